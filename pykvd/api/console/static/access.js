@@ -3,6 +3,7 @@
 import { call, session } from "./api.js";
 import { fromText, prefixEnd, show, toBase64 } from "./bytes.js";
 import { button, dialog, failure, h, replace, tell } from "./dom.js";
+import { View } from "./freshness.js";
 import { may, rangesOf } from "./permissions.js";
 
 const ENDLESS = (end) => end.length === 1 && end[0] === 0;
@@ -58,11 +59,10 @@ const choice = (names) => h("select", {}, names.map((name) => h("option", { valu
 
 export function mount(root) {
   const controller = new AbortController();
-  const { signal } = controller;
   const body = h("div", {});
   replace(root, h("div", { class: "sheet" }, h("h1", {}, "Users and roles"), body));
 
-  async function read() {
+  async function read(signal) {
     const status = await call("auth/status", {}, { signal }).catch((error) => (session.user ? { enabled: true } : Promise.reject(error)));
     let users;
     let roles;
@@ -82,8 +82,10 @@ export function mount(root) {
     draw(Boolean(status.enabled), rolesOf, rangesFor);
   }
 
-  const again = (done) => done && read().catch(fail);
-  const fail = (error) => signal.aborted || replace(body, failure(error));
+  const fail = (error) => replace(body, failure(error));
+  const view = new View({ signal: controller.signal, read, fail });
+  const refresh = () => view.refresh();
+  const again = (done) => done && refresh();
 
   function draw(enabled, users, roles) {
     const admin = !enabled || (users.get(session.user) ?? []).includes("root");
@@ -127,7 +129,7 @@ export function mount(root) {
       { class: "card", "aria-label": name },
       h("h3", {}, name),
       own.length
-        ? h("ul", { class: "links" }, own.map((role) => h("li", { class: "line" }, role, admin && button(`Revoke ${role} from ${name}`, () => call("auth/user/revoke", { name, role }).then(read).catch(fail), { symbol: "close", quiet: true }))))
+        ? h("ul", { class: "links" }, own.map((role) => h("li", { class: "line" }, role, admin && button(`Revoke ${role} from ${name}`, () => call("auth/user/revoke", { name, role }).then(refresh).catch(fail), { symbol: "close", quiet: true }))))
         : h("p", { class: "note" }, "no roles"),
       admin &&
         h(
@@ -155,7 +157,7 @@ export function mount(root) {
       name === "root"
         ? h("p", { class: "note" }, "may do everything")
         : lines.length
-          ? h("ul", { class: "links" }, lines.map(([told, range, kinds]) => h("li", { class: "line" }, h("span", { class: "note" }, kinds), h("code", {}, told), admin && button(`Revoke ${told} from ${name}`, () => call("auth/role/revoke", { role: name, key: toBase64(range[0]), range_end: toBase64(range[1]) }).then(read).catch(fail), { symbol: "close", quiet: true }))))
+          ? h("ul", { class: "links" }, lines.map(([told, range, kinds]) => h("li", { class: "line" }, h("span", { class: "note" }, kinds), h("code", {}, told), admin && button(`Revoke ${told} from ${name}`, () => call("auth/role/revoke", { role: name, key: toBase64(range[0]), range_end: toBase64(range[1]) }).then(refresh).catch(fail), { symbol: "close", quiet: true }))))
           : h("p", { class: "note" }, "no permissions yet"),
       admin &&
         name !== "root" &&
@@ -171,16 +173,9 @@ export function mount(root) {
     );
   }
 
-  read().catch(fail);
-  const fresh = () => read().catch(fail);
-  document.addEventListener("session", fresh);
-  return {
-    update() {},
-    stop() {
-      controller.abort();
-      document.removeEventListener("session", fresh);
-    },
-  };
+  document.addEventListener("session", refresh, { signal: controller.signal });
+  refresh();
+  return { update() {}, stop: () => controller.abort() };
 }
 
 /** "What may alice do with /app/x?", answered as it is typed. */

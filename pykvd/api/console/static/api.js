@@ -1,6 +1,6 @@
 // Calls the JSON gateway, like any other client. The token is kept only in this variable.
 
-import { after, compare, fromBase64, prefixEnd, show, startsWith, toBase64 } from "./bytes.js";
+import { after, compare, equal, fromBase64, prefixEnd, show, startsWith, toBase64 } from "./bytes.js";
 
 const ROOT = new URL("../v3/", document.baseURI);
 
@@ -16,6 +16,9 @@ export class ApiError extends Error {
   }
 }
 
+const OUT_OF_RANGE = 11;
+const UNAVAILABLE = 14;
+
 const NO_USER = "etcdserver: user name is empty";
 const NO_TOKEN = "etcdserver: invalid auth token";
 const OLD_TOKEN = "etcdserver: revision of auth store is old";
@@ -28,6 +31,12 @@ export const isDenied = (error) => error instanceof ApiError && error.status ===
 
 /** Whether a call failed because the server is a real etcd, which has no such route. */
 export const isLacking = (error) => error instanceof ApiError && (error.status === 404 || error.status === 501);
+
+/** Whether a read failed because its revision is compacted, or lies in the future. */
+export const isOutOfRange = (error) => error instanceof ApiError && error.code === OUT_OF_RANGE;
+
+/** Whether the same read would fail again. */
+export const isFinal = (error) => isDenied(error) || isLacking(error) || isOutOfRange(error);
 
 /** Whether a request or its response exceeded a limit of the server, so that a smaller one may work. */
 export const isTooLarge = (error) => /too many operations|too large|larger than max/.test(error.message);
@@ -56,15 +65,46 @@ const PAUSE_MS = 200;
 const PAUSE_MAX_MS = 3000;
 /** The timeout after which a read is sent again. */
 const READ_TIMEOUT_MS = 30000;
-const UNAVAILABLE = 14;
+/** What a proxy answers while the server behind it is down. */
+const GATEWAY_ERRORS = [502, 503, 504];
 
-let silent = "";
+/**
+ * `lost` says why the server does not answer; it is empty while the server does. `replacements` counts
+ * how often another store has answered, such as a restored one. `interruptions` counts those and the
+ * ends of outages; the event "interrupted" announces each.
+ */
+export const contact = { lost: "", interruptions: 0, replacements: 0 };
+
+/** The cluster that answered last, and the highest revision that it has reported. */
+let store = { clusterId: "", revision: 0 };
+
+function interrupted() {
+  contact.interruptions += 1;
+  document.dispatchEvent(new Event("interrupted"));
+}
 
 /** Notify all pages why the server does not answer; an empty text means that it does. */
 function reached(why) {
-  if (silent === why) return;
-  silent = why;
-  document.dispatchEvent(new CustomEvent("contact", { detail: why }));
+  if (contact.lost === why) return;
+  if (!why) interrupted();
+  contact.lost = why;
+  document.dispatchEvent(new Event("contact"));
+}
+
+/** Only such a request can prove that the store went back: others may be answered by a member that lags. */
+const isLinearizable = (path, body) => (path === "kv/range" && !body.serializable) || (path === "kv/txn" && body.success.length > 0);
+
+/** Note the header of a response. It is from another store if its cluster differs, or if its revision is below `floor`. */
+function noteHeader(header, floor = 0) {
+  if (!header?.cluster_id) return;
+  const revision = Number(header.revision ?? 0);
+  const isReplaced = store.clusterId && (header.cluster_id !== store.clusterId || revision < floor);
+  store.clusterId ||= header.cluster_id;
+  store.revision = Math.max(store.revision, revision);
+  if (!isReplaced) return;
+  store = { clusterId: header.cluster_id, revision };
+  contact.replacements += 1;
+  interrupted();
 }
 
 /** Send a request. With `waits` it is sent again until there is an answer or the signal is aborted. */
@@ -84,9 +124,12 @@ async function request(path, body, { signal, streams, waits = READS.test(path) }
     try {
       const limit = waits ? [AbortSignal.timeout(READ_TIMEOUT_MS)] : [];
       options.signal = AbortSignal.any([...limit, ...(signal ? [signal] : [])]);
+      const asked = store;
+      const floor = isLinearizable(path, body) ? store.revision : 0;
       const response = await fetch(new URL(path, ROOT), options);
       if (!response.ok) throw refusal(response, await response.text());
       const reply = streams ? response : await response.json();
+      if (asked === store) noteHeader(reply.header, floor);
       reached("");
       return reply;
     } catch (caught) {
@@ -96,10 +139,12 @@ async function request(path, body, { signal, streams, waits = READS.test(path) }
     // A learner never answers reads, however long one waits.
     const passing = error.code === UNAVAILABLE && !error.message.includes("learner");
     // The first failure may be a network change, at which browsers drop all requests.
-    if (passing && (streams || pause > PAUSE_MS)) {
+    if (passing && pause > PAUSE_MS) {
       if (error.message === NO_LEADER) reached("The server has no leader: reads and writes need a quorum.");
       else reached(error.status ? `The server is unavailable (${error.message}).` : error.message);
     }
+    // A refusal is an answer too: a restarted server may refuse the old token.
+    if (!passing) reached("");
     if (!waits || !passing) throw error;
     await new Promise((resolve) => setTimeout(resolve, pause));
   }
@@ -107,7 +152,7 @@ async function request(path, body, { signal, streams, waits = READS.test(path) }
 
 function refusal(response, text) {
   let message = text.trim() || `${response.status} ${response.statusText}`;
-  let code = 2;
+  let code = GATEWAY_ERRORS.includes(response.status) ? UNAVAILABLE : 2;
   try {
     const told = JSON.parse(text);
     message = told.message ?? told.error?.message ?? message;
@@ -189,9 +234,25 @@ export async function stream(path, requests, receive, signal) {
       if (message.error) {
         throw new ApiError(message.error.http_code, message.error.code, message.error.message);
       }
+      noteHeader(message.result.header);
       await receive(message.result);
     }
   }
+}
+
+let probing = null;
+
+/** Find out whether the same store still answers, for pages that would otherwise send no request. */
+export function probeStore() {
+  if (contact.lost) return;
+  probing ??= request("cluster/member/list", {}, {})
+    .catch((error) => {
+      // A restarted server has forgotten the token, and does not tell who it is without a new one.
+      if (token && !login && needsLogin(error)) interrupted();
+    })
+    .finally(() => {
+      probing = null;
+    });
 }
 
 /** The verdict of `pykvctl doctor`. It needs neither a leader nor a login, but tells more with one. */
@@ -212,6 +273,9 @@ export const pair = (kv) => ({
   modified: Number(kv.mod_revision ?? 0),
   lease: kv.lease ?? "0",
 });
+
+/** Whether two pairs of a key, or nulls, are the same write. After a restore one revision may stand for another value. */
+export const isSamePair = (a, b) => (a && b ? a.modified === b.modified && a.lease === b.lease && equal(a.value, b.value) : !a && !b);
 
 /** The range of all keys with a prefix; the empty one stands for all keys. */
 export const below = (prefix) => ({

@@ -1,6 +1,6 @@
 // Shows the page that the URL names, and what all pages have in common.
 
-import { ApiError, session } from "./api.js";
+import { ApiError, contact, session } from "./api.js";
 import { arrive } from "./arrive.js";
 import { button, failure, h, replace, tell } from "./dom.js";
 import * as keys from "./keys.js";
@@ -88,8 +88,8 @@ document.addEventListener("revoked", () => {
   show();
 });
 
-document.addEventListener("contact", ({ detail: why }) => {
-  lost.textContent = why && `${why} This page retries automatically.`;
+document.addEventListener("contact", () => {
+  lost.textContent = contact.lost && `${contact.lost} This page retries automatically.`;
 });
 
 // A read that an event or a timer began has no caller to show its refusal.

@@ -5,7 +5,7 @@
 // the pair that `key` has now, if any; `value` is null for a deletion; `from` is the pair that is
 // deleted in the same transaction, for a rename. No key in `ranges` may be newer than `revision`.
 
-import { call, isTooLarge } from "./api.js";
+import { call, isSamePair, isTooLarge, pair } from "./api.js";
 import { EMPTY, show, toBase64 } from "./bytes.js";
 import { button, dialog, failure, h, replace, tell } from "./dom.js";
 import { ChangedError, deleting, putting, unchanged } from "./edit.js";
@@ -26,6 +26,11 @@ const operations = ({ key, value, lease = "0", from }) => [
   ...(from ? [deleting(from.key)] : []),
 ];
 
+/** The pairs that a step overwrites or deletes. */
+const destroyed = ({ old, from }) => [old, from].filter(Boolean);
+
+const reading = ({ key }) => ({ request_range: { key: toBase64(key) } });
+
 /** The steps from `at` on that fit into one transaction of at most `most` operations; at least one. */
 function batch(steps, at, most) {
   let [end, used, bytes] = [at, 0, 0];
@@ -38,22 +43,27 @@ function batch(steps, at, most) {
   return steps.slice(at, end);
 }
 
-/** Send the steps in transactions, without their operations unless `writes`. Yields how many are done. */
+/**
+ * Send the steps in transactions, and yield how many are done. Unless `writes`, the transactions read the
+ * values that would be destroyed instead: a restored store may have other ones at the same revisions.
+ */
 async function* send({ steps, revision, ranges = [] }, writes) {
   const untouched = ranges.map(([key, end]) => ({ key: toBase64(key), range_end: toBase64(end), target: "MOD", result: "LESS", mod_revision: revision + 1 }));
   for (let [at, most] = [0, OPERATIONS]; at < steps.length; ) {
     const some = batch(steps, at, most);
     // After the first transaction our own writes may lie in the ranges.
     const compare = [...some.flatMap(guards), ...(at ? [] : untouched)];
+    const expected = writes ? [] : some.flatMap(destroyed);
     let reply;
     try {
-      reply = await call("kv/txn", { compare, success: writes ? some.flatMap(operations) : [] });
+      reply = await call("kv/txn", { compare, success: writes ? some.flatMap(operations) : expected.map(reading) });
     } catch (error) {
       if (!isTooLarge(error) || some.length === 1) throw error;
       most = some.length >> 1;
       continue;
     }
-    if (!reply.succeeded) throw new ChangedError("Another client has changed some of these keys.");
+    const isAsShown = (shown, index) => isSamePair(shown, pair(reply.responses[index].response_range.kvs[0]));
+    if (!reply.succeeded || !expected.every(isAsShown)) throw new ChangedError("Another client has changed some of these keys.");
     at += some.length;
     yield at;
   }

@@ -1,8 +1,9 @@
 // The cluster page: members and their health, the last hour's statistics, and maintenance.
 
-import { call, isLacking, session } from "./api.js";
+import { call, isFinal, isLacking, session } from "./api.js";
 import { button, failure, h, icon, replace } from "./dom.js";
 import { count, hex, hour, seconds, size, time } from "./format.js";
+import { View } from "./freshness.js";
 import * as maintenance from "./maintenance.js";
 import { permissions } from "./permissions.js";
 import { plot } from "./plot.js";
@@ -40,7 +41,6 @@ export function mount(root) {
   const plots = h("div", { class: "plots" });
   const log = h("ul", { class: "links log" });
   const tools = h("div", { class: "actions" });
-  let timer = 0;
   let drawn = 0;
   replace(
     root,
@@ -62,25 +62,26 @@ export function mount(root) {
     ),
   );
 
-  async function look() {
-    if (!document.hidden) {
-      try {
-        const [found, allowed] = await Promise.all([members(signal), permissions()]);
-        draw(found, allowed.root);
-        // Not awaited: without a majority these calls get no answer, and the page must still show.
-        call("maintenance/alarm", {}, { signal }).then((reply) => warn(reply.alarms ?? [], found, allowed.root), () => {});
-        drawQuotas(quotas, allowed.root, signal);
-        await listen();
-        if (Date.now() - drawn >= PLOT_MS) {
-          drawn = Date.now();
-          await recent();
-        }
-      } catch (error) {
-        if (!signal.aborted) replace(alarms, failure(error));
-      }
+  const view = new View({ signal, read, fail, everyMs: LOOK_MS });
+  const again = () => view.refresh();
+  document.addEventListener("interrupted", () => (drawn = 0), { signal });
+
+  async function read(attempt) {
+    const [found, allowed] = await Promise.all([members(attempt), permissions()]);
+    draw(found, allowed.root);
+    // Not awaited: without a majority these calls get no answer, and the page must still show.
+    call("maintenance/alarm", {}, { signal }).then((reply) => warn(reply.alarms ?? [], found, allowed.root), () => {});
+    drawQuotas(quotas, allowed.root, signal);
+    await listen(attempt);
+    if (Date.now() - drawn >= PLOT_MS) {
+      await recent(attempt);
+      drawn = Date.now();
     }
-    clearTimeout(timer); // actions also call this function
-    if (!signal.aborted) timer = setTimeout(look, LOOK_MS);
+  }
+
+  function fail(error) {
+    replace(alarms, failure(error));
+    if (isFinal(error)) for (const part of [summary, table, plots]) replace(part);
   }
 
   function draw(found, admin) {
@@ -91,7 +92,6 @@ export function mount(root) {
     const name = (id) => all.find(({ member }) => member.ID === id)?.member.name || hex(id);
     const furthest = Math.max(0, ...known.map((status) => Number(status.raftIndex)));
     summary.textContent = `Cluster ID ${hex(found.header.cluster_id)} · ${leader ? `leader: ${name(leader)}` : "no leader, so nothing can be written"}`;
-    const again = () => look();
     // Keep the elements that are in use, so that focus and open menus stay.
     const focused = document.activeElement?.closest(".card")?.dataset.member;
     replace(table, all.map((each) => card(each, { here, leader, furthest, admin, whole: found.whole, again })));
@@ -111,14 +111,14 @@ export function mount(root) {
 
   function warn(raised, { members: all }, admin) {
     const name = (id) => all.find(({ member }) => member.ID === id)?.member.name || hex(id);
-    replace(alarms, raised.map((alarm) => maintenance.advice(alarm, name(alarm.memberID), admin, () => look())));
+    replace(alarms, raised.map((alarm) => maintenance.advice(alarm, name(alarm.memberID), admin, again)));
   }
 
   /** The lines of all members' logs about elections and each other, the newest first. */
-  async function listen() {
+  async function listen(attempt) {
     let reply;
     try {
-      reply = await call("overview/log", { limit: LINES }, { signal });
+      reply = await call("overview/log", { limit: LINES }, { signal: attempt });
     } catch (error) {
       if (!isLacking(error)) throw error;
       replace(log, h("li", { class: "note" }, "Only pykvd provides the logs of its members."));
@@ -136,10 +136,10 @@ export function mount(root) {
     );
   }
 
-  async function recent() {
+  async function recent(attempt) {
     let reply;
     try {
-      reply = await call("overview/recent", {}, { signal });
+      reply = await call("overview/recent", {}, { signal: attempt });
     } catch (error) {
       if (!isLacking(error)) throw error;
       replace(plots, h("p", { class: "note" }, "This server keeps no metrics of the last hour; pykvd does. See its /metrics."));
@@ -176,14 +176,8 @@ export function mount(root) {
     );
   }
 
-  look();
-  return {
-    update() {},
-    stop() {
-      controller.abort();
-      clearTimeout(timer);
-    },
-  };
+  view.refresh();
+  return { update() {}, stop: () => controller.abort() };
 }
 
 /** The agreed feature level, and the one that the member could apply if that is higher. */

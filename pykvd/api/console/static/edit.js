@@ -1,6 +1,6 @@
 // Writes keys. Every change is one transaction that does nothing if the key is not as it was shown.
 
-import { below, call, range } from "./api.js";
+import { below, call, contact, isSamePair, range } from "./api.js";
 import { EMPTY, endsWith, show, toBase64, typable } from "./bytes.js";
 import { button, dialog, failure, h, replace, tell } from "./dom.js";
 import { editor } from "./editor.js";
@@ -16,11 +16,15 @@ export const unchanged = (key, modified) => ({
   mod_revision: modified,
 });
 
-/** Run operations if the key was last changed at revision `modified` (0: if there is none). */
-export async function guarded(key, modified, success) {
-  const reply = await call("kv/txn", { compare: [unchanged(key, modified)], success });
-  if (!reply.succeeded) throw new ChangedError(`${show(key)} was modified concurrently; nothing was written.`);
-  return Number(reply.header.revision);
+/**
+ * Run operations if the key is still the pair `shown` (null: if there is none). The transaction compares
+ * only the revision, which a restored store may have given to another value; so the key is read first.
+ * Comparing the value in the transaction would halve the largest value that can be edited.
+ */
+export async function guarded(key, shown, success) {
+  const [now] = (await range({ key: toBase64(key) }, { waits: false })).pairs;
+  const reply = isSamePair(now, shown) && (await call("kv/txn", { compare: [unchanged(key, shown?.modified ?? 0)], success }));
+  if (!reply || !reply.succeeded) throw new ChangedError(`${show(key)} was modified concurrently; nothing was written.`);
 }
 
 export const putting = (key, value, more = {}) => ({
@@ -29,7 +33,7 @@ export const putting = (key, value, more = {}) => ({
 
 export const deleting = (key) => ({ request_delete_range: { key: toBase64(key) } });
 
-/** The choice of a lease: as it is, none, or a new one. `choice()` gives the fields of the put. */
+/** The choice of a lease: as it is, none, or a new one. `choice(base)` gives the fields of a put that replaces the pair `base`. */
 function leases(pair) {
   const seconds = h("input", { type: "number", min: 1, value: 60, "aria-label": "TTL in seconds", class: "short" });
   const select = h(
@@ -42,13 +46,22 @@ function leases(pair) {
   seconds.hidden = true;
   return {
     element: h("div", { class: "line" }, h("label", {}, "Lease ", select), seconds),
-    async choice() {
-      if (select.value === "keep") return { ignore_lease: true };
+    async choice(base) {
+      if (select.value === "keep") return base ? { ignore_lease: true } : {};
       if (select.value === "none") return {};
       const ttl = Math.max(1, Math.round(Number(seconds.value)) || 60);
       return { lease: (await call("lease/grant", { TTL: ttl })).ID };
     },
   };
+}
+
+/** Why a save was refused: the key was the pair `base`, and is `now`. Either may be missing. */
+function conflict(base, now, isStoreReplaced) {
+  const wentBack = base && now && now.modified <= base.modified;
+  if (isStoreReplaced || wentBack) {
+    return `The store was restored or replaced. ${now ? "Compare with its value before you save." : "It does not have this key; saving creates it."}`;
+  }
+  return now ? `Another client wrote it at revision ${now.modified}. Compare with that before you save.` : "Another client deleted it. Saving recreates it.";
 }
 
 /** Edit the value of `pair`, or of a new key below `prefix`. Resolves to the key that was written. */
@@ -65,6 +78,7 @@ export function edit({ pair = null, prefix = new Uint8Array() }) {
       const lease = leases(pair);
       const form = h("div", {});
       let base = pair;
+      let { replacements } = contact;
       const write = () => {
         replace(
           form,
@@ -99,8 +113,8 @@ export function edit({ pair = null, prefix = new Uint8Array() }) {
       };
       const store = async (key, bytes) => {
         try {
-          const fields = await lease.choice();
-          await guarded(key, base?.modified ?? 0, [putting(key, bytes, fields)]);
+          const fields = await lease.choice(base);
+          await guarded(key, base, [putting(key, bytes, fields)]);
           close(key);
           tell(`${show(key)} is saved.`);
         } catch (error) {
@@ -109,15 +123,12 @@ export function edit({ pair = null, prefix = new Uint8Array() }) {
             return;
           }
           // Show the other change, and compare with that from now on.
-          [base] = (await range({ key: toBase64(key) })).pairs;
+          const [now] = (await range({ key: toBase64(key) })).pairs;
+          const message = conflict(base, now, replacements !== contact.replacements);
+          base = now;
+          replacements = contact.replacements;
           await review();
-          form.prepend(
-            failure({
-              message: base
-                ? `Another client wrote it at revision ${base.modified}. Compare with that before you save.`
-                : "Another client deleted it. Saving recreates it.",
-            }),
-          );
+          form.prepend(failure({ message }));
         }
       };
       write();
@@ -135,7 +146,7 @@ export function remove(pair, restore) {
       "Delete 1 key",
       async () => {
         try {
-          await guarded(pair.key, pair.modified, [deleting(pair.key)]);
+          await guarded(pair.key, pair, [deleting(pair.key)]);
           close(true);
           tell(`${show(pair.key)} is deleted.`, button("Undo", () => restore(pair)));
         } catch (error) {
@@ -168,9 +179,10 @@ export function removeAll(prefix, separator) {
     const form = h("div", {}, h("p", { role: "status" }, "Counting …"));
     const count = async () => {
       const { count: keys, revision } = await range({ ...below(prefix), count_only: true });
+      const { interruptions } = contact;
       const text = `Delete ${counted(keys, "key")}`;
       const typed = h("input", { autofocus: true, inputmode: "numeric" });
-      const confirm = button(text, () => run(keys, revision), { kind: "danger" });
+      const confirm = button(text, () => run(keys, revision, interruptions), { kind: "danger" });
       const { box, label } = consent(prefix, separator);
       form.oninput = () => {
         confirm.disabled = box?.checked === false || (keys > 1 && typed.value.replace(/\D/g, "") !== String(keys));
@@ -185,18 +197,22 @@ export function removeAll(prefix, separator) {
       );
       (box ?? (keys > 1 ? typed : confirm)).focus();
     };
-    const run = async (keys, revision) => {
+    const recount = async (reason) => {
+      await count();
+      form.prepend(failure({ message: `${reason}; nothing was deleted. This is the new count:` }));
+    };
+    const run = async (keys, revision, interruptions) => {
       const bounds = below(prefix);
       try {
+        // The comparison below cannot notice a restore: all keys of a restored store may be older.
+        const now = await range({ ...bounds, count_only: true }, { waits: false });
+        if (interruptions !== contact.interruptions) return await recount("The store may have been restored");
+        if (now.count > keys) return await recount("Keys were written concurrently");
         const reply = await call("kv/txn", {
           compare: [{ ...bounds, target: "MOD", result: "LESS", mod_revision: revision + 1 }],
           success: [{ request_delete_range: bounds }],
         });
-        if (!reply.succeeded) {
-          await count();
-          form.prepend(failure({ message: "Keys were written concurrently; nothing was deleted. This is the new count:" }));
-          return;
-        }
+        if (!reply.succeeded) return await recount("Keys were written concurrently");
         close(true);
         tell(`${counted(Number(reply.responses[0].response_delete_range.deleted ?? 0), "key")} deleted.`);
       } catch (error) {

@@ -6,6 +6,7 @@ import { showComparison } from "./compare.js";
 import { button, failure, h, only, replace, waiting } from "./dom.js";
 import { edit, removeAll } from "./edit.js";
 import { counted } from "./format.js";
+import { keepShowing } from "./freshness.js";
 import { showListing } from "./listing.js";
 import { askMoment } from "./moment.js";
 import { showDeleted } from "./past.js";
@@ -56,8 +57,8 @@ export function showFolder(pane, heading, route, go) {
         : [tab("Changes since …", "changes", compare), tab("Deleted keys", "deleted", () => go(at({ tab: "deleted" })), only(!plain, "etcd does not list deleted keys; pykvd does"))],
     );
     replace(body);
-    if (query.tab === "deleted") showDeleted(body, prefix, { signal, query });
-    else if (query.tab === "changes") showComparison(body, prefix, { from: Number(query.from), to: revision, signal, query });
+    if (query.tab === "deleted") keepShowing(signal, (attempt) => showDeleted(body, prefix, { signal: attempt, query }));
+    else if (query.tab === "changes") keepShowing(signal, (attempt) => showComparison(body, prefix, { from: Number(query.from), to: revision, signal: attempt, query }));
     else list(allowed);
   }
 

@@ -1,11 +1,12 @@
 // The page of keys: the tree, and beside it the key or folder that is chosen.
 
-import { call, range, times } from "./api.js";
+import { call, isSamePair, range, times } from "./api.js";
 import { EMPTY, fromText, prefixRange, show, toBase64, toText } from "./bytes.js";
 import { button, download, failure, h, icon, replace, since, tell, waiting } from "./dom.js";
 import { edit, putting, guarded, remove } from "./edit.js";
 import { showFolder } from "./folder.js";
 import { count, hex, seconds, size } from "./format.js";
+import { keepShowing } from "./freshness.js";
 import { foldersOf } from "./level.js";
 import { Live } from "./live.js";
 import { askMoment } from "./moment.js";
@@ -74,7 +75,7 @@ export function mount(root, route, { go }) {
     if (!text) return;
     searching = new AbortController();
     const within = route.folder ? route.path : EMPTY;
-    search(found, fromText(text), { within, revision: route.revision, signal: searching.signal, query: route.query });
+    keepShowing(searching.signal, (signal) => search(found, fromText(text), { within, revision: route.revision, signal, query: route.query }));
   }
 
   const travel = button(
@@ -209,11 +210,12 @@ function showKey(pane, route, go) {
   replace(pane, backTo(folder, query), path(route), head, tabs, body);
   if (past) {
     replace(body).removeAttribute("aria-busy");
-    showHistory(body, key, {
-      chosen: Number(query.at),
-      signal,
-      choose: (revision) => go(addressOf(key, false, { ...query, at: revision }), { quiet: true }),
-    });
+    let chosen = Number(query.at);
+    const choose = (revision) => {
+      chosen = revision;
+      go(addressOf(key, false, { ...query, at: revision }), { quiet: true });
+    };
+    keepShowing(signal, (attempt) => showHistory(body, key, { chosen, signal: attempt, choose }));
     return { stop: () => controller.abort() };
   }
 
@@ -225,14 +227,25 @@ function showKey(pane, route, go) {
       draw(type === "DELETE" ? pair.modified : 0).then(() => body.classList.add("changed"));
     },
   };
-  const live = route.revision ? null : new Live(() => [{ level, key: toBase64(key), range_end: "" }], () => read());
+  const live = new Live({
+    signal,
+    read,
+    fail(error) {
+      current = null;
+      replace(body, failure(error));
+    },
+    ranges: () => (route.revision ? [] : [{ level, key: toBase64(key), range_end: "" }]),
+  });
 
-  async function read() {
-    const found = await range({ key: toBase64(key), revision: route.revision }, { signal });
-    [current = null] = found.pairs;
+  async function read(attempt) {
+    const found = await range({ key: toBase64(key), revision: route.revision }, { signal: attempt });
+    attempt.throwIfAborted();
+    const [pair = null] = found.pairs;
     level.revision = found.revision;
+    // An unchanged key is not drawn again, so that the focus and a selection stay.
+    if (pair && isSamePair(pair, current)) return;
+    current = pair;
     await draw();
-    live?.renew(0);
   }
 
   async function draw(deleted = 0) {
@@ -306,19 +319,18 @@ function showKey(pane, route, go) {
 
   async function restore(pair) {
     try {
-      await guarded(pair.key, 0, [putting(pair.key, pair.value)]);
+      await guarded(pair.key, null, [putting(pair.key, pair.value)]);
       tell(`${show(pair.key)} is restored.`);
     } catch (error) {
       tell(error.message);
     }
   }
 
-  read().catch((error) => signal.aborted || replace(body, failure(error)));
+  live.refresh();
   return {
     stop() {
       controller.abort();
       clearInterval(timer);
-      live?.stop();
     },
   };
 }

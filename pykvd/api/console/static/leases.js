@@ -1,9 +1,10 @@
 // Leases with their keys and jobs; locks, semaphores and elections with their holders and waiters.
 
-import { call, isDenied, keysWithLeases, times } from "./api.js";
+import { call, isDenied, isFinal, keysWithLeases, times } from "./api.js";
 import { after, compare, EMPTY, equal, fromBase64, fromText, prefixEnd, show, toBase64, toText } from "./bytes.js";
 import { button, dialog, failure, h, replace, since, table, tell } from "./dom.js";
 import { count, counted, hex, seconds } from "./format.js";
+import { View } from "./freshness.js";
 import { may, permissions, readableBelow } from "./permissions.js";
 import { contested, jobStates, line, rank, withJobs } from "./recipes.js";
 import { addressOf } from "./route.js";
@@ -92,13 +93,11 @@ const entry = ({ key, job, mark }) => h("span", { class: "each" }, mark && `${ma
 
 export function mount(root) {
   const controller = new AbortController();
-  const { signal } = controller;
   const state = h("div", {});
   const held = h("div", { class: "cards" });
   const rows = h("tbody", {});
   const note = h("p", { class: "note" });
   const limits = h("p", { class: "note limits" });
-  let timer = 0;
   replace(
     root,
     h(
@@ -115,26 +114,24 @@ export function mount(root) {
     ),
   );
 
-  async function look() {
-    if (!document.hidden) {
-      try {
-        const { total, alive, limit, partial, found } = await leases(signal);
-        const allowed = await permissions();
-        await describeMarks(found, allowed, signal);
-        limits.textContent = limit;
-        note.textContent = total > SHOWN ? `${SHOWN} of ${count(total)}` : total || partial ? counted(total, "lease") : "There are none.";
-        replace(rows, found.toSorted((a, b) => a.ttl - b.ttl).map((lease) => row(lease, allowed)));
-        const names = contested(found).filter((name) => may(allowed, "read", name, prefixEnd(name)));
-        const cards = (await Promise.all(names.map((name) => lockCard(name, found, alive, signal)))).filter(Boolean);
-        const none = !cards.length && (partial ? "None is among the keys that were read." : "No lock or semaphore is held, and no election has a leader.");
-        const remark = total > SHOWN ? `Only those of the ${SHOWN} leases below are shown.` : none;
-        replace(held, cards, remark && h("p", { class: "note" }, remark));
-        replace(state);
-      } catch (error) {
-        if (!signal.aborted) replace(state, failure(error));
-      }
-    }
-    if (!signal.aborted) timer = setTimeout(look, LOOK_MS);
+  async function read(signal) {
+    const { total, alive, limit, partial, found } = await leases(signal);
+    const allowed = await permissions();
+    await describeMarks(found, allowed, signal);
+    limits.textContent = limit;
+    note.textContent = total > SHOWN ? `${SHOWN} of ${count(total)}` : total || partial ? counted(total, "lease") : "There are none.";
+    replace(rows, found.toSorted((a, b) => a.ttl - b.ttl).map((lease) => row(lease, allowed)));
+    const names = contested(found).filter((name) => may(allowed, "read", name, prefixEnd(name)));
+    const cards = (await Promise.all(names.map((name) => lockCard(name, found, alive, signal)))).filter(Boolean);
+    const none = !cards.length && (partial ? "None is among the keys that were read." : "No lock or semaphore is held, and no election has a leader.");
+    const remark = total > SHOWN ? `Only those of the ${SHOWN} leases below are shown.` : none;
+    replace(held, cards, remark && h("p", { class: "note" }, remark));
+    replace(state);
+  }
+
+  function fail(error) {
+    replace(state, failure(error));
+    if (isFinal(error)) for (const part of [held, note, rows]) replace(part);
   }
 
   const row = (lease, allowed) =>
@@ -148,14 +145,8 @@ export function mount(root) {
       h("td", {}, lease.keys.every((key) => may(allowed, "write", key)) && button("Revoke …", () => revoke(lease))),
     );
 
-  look();
-  return {
-    update() {},
-    stop() {
-      controller.abort();
-      clearTimeout(timer);
-    },
-  };
+  new View({ signal: controller.signal, read, fail, everyMs: LOOK_MS }).refresh();
+  return { update() {}, stop: () => controller.abort() };
 }
 
 /** The random token that ends the value of a pykvd client's lock. */

@@ -72,69 +72,80 @@ export function showListing(root, route, { go, signal, onCount }) {
   replace(root, tools, table("Keys of the folder", "listing", ["Key", "Value", "Size", "Lease", "Modified"], rows), empty);
   let page = null;
   let level = null;
-  let reading = null;
+  /** The page to show: `{cursor, reverse, isNew}`. It is new from the user's choice until it has been read. */
+  let target = null;
+  let isReading = false;
   let typing = 0;
   let refreshing = 0;
 
   // A search is not repeated at each write; it may read much.
-  const watched = () => (box.value || !page ? [] : [{ level, key: toBase64(page.from ?? start), range_end: toBase64(page.to ?? end) }]);
-  const live = revision ? null : new Live(watched, refresh);
-  signal.addEventListener("abort", () => {
-    live?.stop();
-    clearTimeout(typing);
-  });
+  const watched = () => (revision || box.value || !page ? [] : [{ level, key: toBase64(page.from ?? start), range_end: toBase64(page.to ?? end) }]);
+  const live = new Live({ signal, ranges: watched, read: (attempt) => read(target, attempt), fail });
+  signal.addEventListener("abort", () => clearTimeout(typing));
   box.addEventListener("input", () => {
     clearTimeout(typing);
     typing = setTimeout(() => turn(null), TYPING_MS);
   });
 
+  /** Read the page again soon; the writes of that time share one read. */
   function refresh() {
     refreshing ||= setTimeout(() => {
       refreshing = 0;
       if (signal.aborted) return;
-      if (reading) refresh();
-      else turn(page?.from ?? null, false, true);
+      if (isReading) refresh();
+      else live.refresh();
     }, REFRESH_MS);
   }
 
-  async function turn(cursor, reverse = false, quiet = false) {
-    reading?.abort();
-    const own = (reading = new AbortController());
+  function turn(cursor, reverse = false) {
+    target = { cursor, reverse, isNew: true };
+    root.setAttribute("aria-busy", "true");
+    live.refresh();
+  }
+
+  async function read({ cursor, reverse, isNew }, attempt) {
     const goesOn = (seen) => {
       state.textContent = `Searching … ${counted(seen, "key")}`;
       return !stop.hidden;
     };
-    const options = { reverse, text: box.value, revision, goesOn, signal: AbortSignal.any([signal, own.signal]) };
-    if (!quiet) root.setAttribute("aria-busy", "true");
+    const options = { reverse, text: box.value, revision, goesOn, signal: attempt };
+    isReading = true;
     if (options.text) state.textContent = "Searching …";
     stop.hidden = !options.text;
-    try {
-      const found = await readPage(prefix, cursor, options);
-      const counting = (bounds) => range({ ...bounds, count_only: true, revision: found.revision }, options).then((reply) => reply.count);
-      const [total, before, known] = await Promise.all([
-        counting(below(prefix)),
-        found.from ? counting({ key: toBase64(start), range_end: toBase64(found.from) }) : 0,
-        times(found.rows.map((row) => row.modified)),
-      ]);
-      options.signal.throwIfAborted();
-      const moved = !page || !equal(page.to ?? end, found.to ?? end);
-      page = found;
-      draw(total, before, known, options.text);
-      onCount(total);
-      if (moved || !quiet) {
-        // A new level is watched from its own revision on.
-        level = { revision: page.revision, apply: ({ pair }) => pair.modified > page.revision && refresh() };
-        live?.renew();
-      }
-      if (!quiet && (page.from || options.text || location.hash.match(/[?&](start|value)=/))) {
-        go(addressOf(prefix, true, { ...query, start: page.from && toAddress(page.from), value: options.text }), { quiet: true });
-      }
-    } catch (error) {
-      if (options.signal.aborted) return;
-      replace(state);
-      replace(empty, failure(error));
+    const found = await readPage(prefix, cursor, options);
+    const counting = (bounds) => range({ ...bounds, count_only: true, revision: found.revision }, options).then((reply) => reply.count);
+    const [total, before, known] = await Promise.all([
+      counting(below(prefix)),
+      found.from ? counting({ key: toBase64(start), range_end: toBase64(found.from) }) : 0,
+      times(found.rows.map((row) => row.modified)),
+    ]);
+    attempt.throwIfAborted();
+    const moved = isNew || !equal(page.to ?? end, found.to ?? end);
+    page = found;
+    target = { cursor: page.from, reverse: false, isNew: false };
+    draw(total, before, known, options.text);
+    onCount(total);
+    if (moved) {
+      // A new level is watched from its own revision on.
+      level = { apply: ({ pair }) => pair.modified > page.revision && refresh() };
+      live.renew();
     }
-    reading = null;
+    level.revision = page.revision;
+    if (isNew && (page.from || options.text || location.hash.match(/[?&](start|value)=/))) {
+      go(addressOf(prefix, true, { ...query, start: page.from && toAddress(page.from), value: options.text }), { quiet: true });
+    }
+    endRead();
+  }
+
+  function fail(error) {
+    replace(state);
+    replace(rows);
+    replace(empty, failure(error));
+    endRead();
+  }
+
+  function endRead() {
+    isReading = false;
     stop.hidden = true;
     root.removeAttribute("aria-busy");
   }

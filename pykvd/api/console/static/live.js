@@ -1,39 +1,69 @@
 // Follows ranges of keys with one stream. Hidden pages hold none: browsers have few connections.
 
-import { pair, stream } from "./api.js";
+import { isFinal, pair, stream } from "./api.js";
+import { setOutOfDate, View } from "./freshness.js";
 
 const WATCHERS = 100;
 const SETTLE_MS = 150;
-const RETRY_MS = 2000;
 /** How long an old stream stays open beside the new one, to deliver its remaining events. */
 const OVERLAP_MS = 1000;
 
 /**
+ * A view that follows changes between its reads. When its stream breaks, or its tab was hidden, it is
+ * read again, and is out of date until the server has confirmed the new stream.
+ *
  * `ranges()` tells what to follow, the most important first: `{level, key, range_end}`, where
  * `level.apply` takes events, some of them twice, and `level.revision` is what it was read at.
- * `stale()` is called when changes are lost to compaction.
+ * `signal`, `read` and `fail` are those of `View`.
  */
 export class Live {
-  constructor(ranges, stale) {
+  constructor({ signal, read, fail, ranges }) {
+    this.signal = signal;
     this.ranges = ranges;
-    this.stale = stale;
     this.current = null;
     /** The open streams, the newest last. */
     this.streams = [];
     this.followed = new Set();
     this.timer = 0;
-    this.visible = () => this.renew();
-    document.addEventListener("visibilitychange", this.visible);
+    /** Whether the levels are from before a break, so that no stream may start from their revisions. */
+    this.isBroken = false;
+    this.view = new View({
+      signal,
+      read: async (reading) => {
+        await read(reading);
+        reading.throwIfAborted();
+        this.isBroken = false;
+        if (!this.current) this.renew(0);
+      },
+      fail: (error) => {
+        if (isFinal(error)) setOutOfDate(this, false);
+        fail(error);
+      },
+    });
+    document.addEventListener("interrupted", () => this.reload(), { signal });
+    document.addEventListener("visibilitychange", () => this.ranges().length > 0 && this.reload(), { signal });
+    signal.addEventListener("abort", () => {
+      this.drop();
+      setOutOfDate(this, false);
+    });
   }
 
-  stop() {
-    this.stopped = true;
-    clearTimeout(this.timer);
+  /** Read the view now, and follow it from there. */
+  refresh() {
+    return this.view.refresh();
+  }
+
+  /** Handle a break. A hidden tab is read when it becomes visible. */
+  reload() {
+    if (this.signal.aborted) return;
+    this.isBroken = true;
     this.drop();
-    document.removeEventListener("visibilitychange", this.visible);
+    setOutOfDate(this, true);
+    if (!document.hidden || !this.ranges().length) this.view.reload();
   }
 
   drop() {
+    clearTimeout(this.timer);
     this.end(this.streams.length);
     this.current = null;
     this.followed.clear();
@@ -47,14 +77,14 @@ export class Live {
   /** Handle a change of the ranges to follow. */
   renew(delay = SETTLE_MS) {
     clearTimeout(this.timer);
-    if (document.hidden) this.drop();
-    else if (!this.stopped) this.timer = setTimeout(() => this.follow(), delay);
+    if (!this.signal.aborted && !this.isBroken) this.timer = setTimeout(() => this.follow(), delay);
   }
 
   async follow() {
     const ranges = this.ranges().slice(0, WATCHERS);
-    if (!ranges.length) {
+    if (!ranges.length || document.hidden) {
       this.drop();
+      setOutOfDate(this, false);
       return;
     }
     // The newest stream may still be starting; then the older ones are still open.
@@ -72,7 +102,6 @@ export class Live {
     }));
     const levels = new Map();
     let begun = 0;
-    let lost = false;
     /** All events from before this stream began are delivered by now, by it or by the old stream. */
     const settle = () => {
       if (!this.streams.includes(controller)) return;
@@ -80,31 +109,22 @@ export class Live {
       for (const level of levels.values()) level.revision = Math.max(level.revision, begun);
     };
     const receive = (message) => {
-      if (message.created && !message.canceled) {
+      if (message.canceled) throw new Error("The server has ended a watch.");
+      if (message.created) {
         levels.set(message.watch_id ?? "0", ranges[levels.size].level);
         begun ||= Number(message.header.revision);
-        if (levels.size === ranges.length) {
+        if (levels.size === ranges.length && this.current === controller) {
           this.followed = new Set(levels.values());
+          setOutOfDate(this, false);
           setTimeout(settle, OVERLAP_MS);
         }
-      } else if (message.canceled) {
-        lost ||= Boolean(message.compact_revision);
       }
       for (const event of message.events ?? []) {
         levels.get(message.watch_id ?? "0").apply({ type: event.type ?? "PUT", pair: pair(event.kv) });
       }
-      if (lost) controller.abort();
     };
-    try {
-      await stream("watch", requests, receive, controller.signal);
-    } catch {
-      // The connection is lost or was ended; the signal shows which.
-    }
-    this.streams = this.streams.filter((each) => each !== controller);
-    if (this.stopped || this.current !== controller) return;
-    this.followed.clear();
-    this.current = null;
-    if (lost) this.stale();
-    else if (!document.hidden) this.renew(RETRY_MS);
+    // However a stream ends, by a compaction, a restart or a proxy, changes may be missing from then on.
+    await stream("watch", requests, receive, controller.signal).catch(() => {});
+    if (!controller.signal.aborted) this.reload();
   }
 }

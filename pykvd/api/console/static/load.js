@@ -3,6 +3,7 @@
 import { call, isDenied } from "./api.js";
 import { failure, h, replace, since, table } from "./dom.js";
 import { count, seconds, size } from "./format.js";
+import { View } from "./freshness.js";
 
 /** The server answers after it has sampled for this long. */
 const SAMPLE_S = 2;
@@ -42,7 +43,6 @@ const slowRow = (each) =>
 
 export function mount(root) {
   let controller = new AbortController();
-  let timer = 0;
   const state = h("div", {});
   const usage = h("div", {});
   const slow = h("div", {});
@@ -82,36 +82,25 @@ export function mount(root) {
     );
   }
 
-  async function look(signal) {
-    let pause = SAMPLE_S * 1000;
-    if (!document.hidden) {
-      try {
-        await showSlow(signal);
-        replace(state);
-        await showUsage(signal);
-        pause = 0;
-      } catch (error) {
-        if (signal.aborted) return;
-        replace(state, isDenied(error) ? h("p", { class: "note limits" }, "Only users with the root role can see the load.") : failure(error));
-        replace(usage);
-        replace(slow);
-        // Each refusal is a line in the audit log, so ask again only after another login.
-        if (isDenied(error)) return;
-      }
-    }
-    if (!signal.aborted) timer = setTimeout(look, pause, signal);
+  async function read(signal) {
+    await showSlow(signal);
+    replace(state);
+    await showUsage(signal);
   }
 
-  function halt() {
-    controller.abort();
-    clearTimeout(timer);
+  function fail(error) {
+    replace(state, isDenied(error) ? h("p", { class: "note limits" }, "Only users with the root role can see the load.") : failure(error));
+    replace(usage);
+    replace(slow);
+    // Each refusal is a line in the audit log, so ask again only after another login.
+    if (isDenied(error)) controller.abort();
   }
 
   function restart() {
-    halt();
+    controller.abort();
     controller = new AbortController();
     replace(usage, h("p", { class: "note" }, "Sampling …"));
-    look(controller.signal);
+    new View({ signal: controller.signal, read, fail, everyMs: 0 }).refresh();
   }
 
   document.addEventListener("session", restart);
@@ -119,7 +108,7 @@ export function mount(root) {
   return {
     update() {},
     stop() {
-      halt();
+      controller.abort();
       document.removeEventListener("session", restart);
     },
   };

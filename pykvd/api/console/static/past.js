@@ -1,6 +1,6 @@
 // The history of keys: what changed a key and when, which keys were deleted, and restoring them.
 
-import { below, call, isLacking, pair, range, times } from "./api.js";
+import { below, call, isLacking, isOutOfRange, pair, range, times } from "./api.js";
 import { EMPTY, fromBase64, show, toBase64 } from "./bytes.js";
 import { button, failure, h, replace, since, tell } from "./dom.js";
 import { guarded, putting } from "./edit.js";
@@ -37,7 +37,7 @@ async function walkBack(key, before, signal) {
     try {
       found = (await range({ key: toBase64(key), revision }, { signal })).pairs[0];
     } catch (error) {
-      if (error.code !== 11) throw error; // Compacted.
+      if (!isOutOfRange(error)) throw error;
     }
     if (!found) return { changes, more: false, compacted: 0 };
     changes.push({ revision: found.modified, deleted: false, time: null, pair: found });
@@ -93,9 +93,9 @@ export function showHistory(root, key, { chosen, signal, choose }) {
     list.children[at].scrollIntoView({ block: "nearest" });
     if (at === all.length - 1 && !more.hidden) await read();
     const [after, before] = [await stateAfter(key, change, compacted), await stateAfter(key, all[at + 1], compacted)];
+    const newest = await stateAfter(key, all[0], compacted);
     if (signal.aborted) return;
     const allowed = await permissions();
-    const newest = all[0];
     const restores = after && at > 0 && may(allowed, "write", key);
     replace(
       detail,
@@ -124,7 +124,7 @@ export function showHistory(root, key, { chosen, signal, choose }) {
 /** Write an old value again, unless the key has changed since its history was read. */
 async function restore(key, old, newest) {
   try {
-    await guarded(key, newest.deleted ? 0 : newest.revision, [putting(key, old.value)]);
+    await guarded(key, newest, [putting(key, old.value)]);
     tell(`${show(key)} has the value of revision ${old.modified} again.`);
   } catch (error) {
     tell(error.message);

@@ -5,9 +5,10 @@ import { call, session } from "./api.js";
 import { after, compare, equal, fromBase64, prefixRange, startsWith } from "./bytes.js";
 
 const ALL = { root: true, read: [], write: [] };
+const NO_SUCH_USER = "etcdserver: user name not found";
 
 let known = { user: null, permissions: ALL };
-document.addEventListener("revoked", () => (known.user = null));
+for (const event of ["revoked", "interrupted"]) document.addEventListener(event, () => (known.user = null));
 
 const ending = (end) => end.length === 1 && end[0] === 0;
 
@@ -35,7 +36,16 @@ export async function permissions() {
   const { user } = session;
   if (known.user === user) return known.permissions;
   if (!user) return ALL;
-  const { roles = [] } = await call("auth/user/get", { name: user });
+  let roles;
+  try {
+    ({ roles = [] } = await call("auth/user/get", { name: user }));
+  } catch (error) {
+    if (error.message !== NO_SUCH_USER) throw error;
+    // The store was restored from before the user, and asks for no login.
+    session.leave();
+    document.dispatchEvent(new Event("session"));
+    return ALL;
+  }
   const found = { root: roles.includes("root"), read: [], write: [] };
   if (!found.root) {
     for (const role of roles) {

@@ -1,6 +1,6 @@
 // The tree of keys: levels that are read when they are opened, page by page, and kept up to date.
 
-import { below, counts } from "./api.js";
+import { below, counts, isFinal } from "./api.js";
 import { after, compare, equal, prefixEnd, show, toBase64 } from "./bytes.js";
 import { failure, h, icon } from "./dom.js";
 import { count, counted } from "./format.js";
@@ -60,13 +60,16 @@ class Row {
     return idOf(this);
   }
 
-  /** Apply a newer write; return whether there is anything new. */
+  /** Apply a write, unless the row has a newer one. */
   take(pair) {
-    if (this.folder || pair.modified <= this.pair.modified) return false;
+    if (!this.folder && pair.modified > this.pair.modified) this.show(pair);
+  }
+
+  /** Show what a read has found, which after a restore may be older than the row. */
+  show(pair) {
+    if (pair.modified !== this.pair.modified) this.flash();
     this.pair = pair;
     this.mark();
-    this.flash();
-    return true;
   }
 
   /** Show how many keys a folder holds; flash when that has changed. */
@@ -128,12 +131,23 @@ class Level {
     await this.refreshing?.catch(() => {});
     this.list.setAttribute("aria-busy", "true");
     this.loading ??= read()
-      .catch((error) => this.tree.signal.aborted || this.list.append(h("li", { role: "none" }, failure(error))))
+      .catch((error) => this.tree.signal.aborted || this.fail(error))
       .finally(() => {
         this.loading = null;
         this.list.removeAttribute("aria-busy");
       });
     await this.loading;
+  }
+
+  /** Show an error; a final one in place of the rows. */
+  fail(error) {
+    if (isFinal(error)) {
+      this.rows = [];
+      this.revision = 0;
+      this.list.replaceChildren();
+    }
+    this.list.querySelector(":scope > .failed")?.remove();
+    this.list.append(h("li", { role: "none", class: "failed" }, failure(error)));
   }
 
   async read(from) {
@@ -218,12 +232,26 @@ class Level {
     await this.refreshing;
   }
 
+  /** Read what is shown again after a break, whatever other reads are under way: they may be from before it. */
+  async reload() {
+    while (this.loading || this.refreshing) await (this.loading ?? this.refreshing).catch(() => {});
+    try {
+      await this.refresh();
+    } catch (error) {
+      if (!isFinal(error)) throw error;
+      this.fail(error);
+      return;
+    }
+    this.list.querySelector(":scope > .failed")?.remove();
+    await this.count(this.rows);
+  }
+
   async mend() {
-    const { separator, signal } = this.tree;
+    const { separator, revision, signal } = this.tree;
     const rows = [];
     let found = { next: this.from };
     do {
-      found = await page(this.prefix, { separator, signal, from: found.next });
+      found = await page(this.prefix, { separator, revision, signal, from: found.next });
       rows.push(...found.rows);
     } while (found.next && rows.length < this.rows.length);
     const old = new Map(this.rows.map((row) => [row.id, row]));
@@ -231,7 +259,7 @@ class Level {
     this.rows = rows.map((each) => {
       const row = old.get(idOf(each)) ?? new Row(this, each);
       if (!old.delete(row.id)) added.push(row);
-      else if (each.pair) row.take(each.pair);
+      else if (each.pair) row.show(each.pair);
       return row;
     });
     for (const row of old.values()) this.fade(row);
@@ -359,7 +387,12 @@ export class Tree {
     this.element.addEventListener("keydown", (event) => this.press(event));
     this.element.addEventListener("focus", () => this.items()[0]?.focus());
     this.levels = new Set();
-    this.live = revision ? null : new Live(() => this.ranges(), () => this.refresh());
+    this.live = new Live({
+      signal: this.signal,
+      read: () => this.reload(),
+      fail: (error) => this.root.fail(error),
+      ranges: () => (revision ? [] : this.ranges()),
+    });
     this.timer = setTimeout(() => this.poll(), POLL_MS);
     this.interrupt = () => {
       this.interrupted = true;
@@ -389,7 +422,6 @@ export class Tree {
 
   stop() {
     this.controller.abort();
-    this.live?.stop();
     clearTimeout(this.timer);
     document.removeEventListener("contact", this.interrupt);
   }
@@ -400,8 +432,9 @@ export class Tree {
     return level;
   }
 
+  /** The levels of the open folders, also while search results cover the tree. */
   open() {
-    return [...this.levels].filter((level) => level.list.isConnected && !level.list.closest("[hidden]"));
+    return [...this.levels].filter((level) => level.list.isConnected && !level.list.closest('[role="group"][hidden]'));
   }
 
   /** What to follow: the folders that were opened last come first. */
@@ -410,24 +443,25 @@ export class Tree {
     return read.toReversed().flatMap((level) => level.ranges());
   }
 
-  async refresh() {
-    try {
-      for (const level of this.open()) await level.refresh();
-      this.live.renew();
-    } catch (error) {
-      if (!this.signal.aborted) throw error;
+  /** Read the open folders again. Closed ones are forgotten, and read when they are opened. */
+  async reload() {
+    for (const { row } of this.element.querySelectorAll('[aria-expanded="false"]')) {
+      row.child?.list.remove();
+      row.child = null;
     }
+    this.levels = new Set(this.open());
+    for (const level of this.open()) await level.reload();
   }
 
   changed() {
     if (!this.element.querySelector('[tabindex="0"]')) this.items()[0]?.setAttribute("tabindex", 0);
-    this.live?.renew();
+    this.live.renew();
   }
 
   async poll() {
     this.interrupted = false;
     const begun = performance.now();
-    if (this.live && !document.hidden) {
+    if (!this.revision && !document.hidden) {
       for (const level of this.open()) await level.check().catch(() => {});
     }
     // Counting is slow on a large etcd, so it is done less often there; waiting for a server does not count.
@@ -452,7 +486,7 @@ export class Tree {
   collapse(row) {
     row.element.setAttribute("aria-expanded", "false");
     if (row.child) row.child.list.hidden = true;
-    this.live?.renew();
+    this.live.renew();
   }
 
   /** Open the folders that lead to a key or prefix and mark it; read from there if it is far down. */

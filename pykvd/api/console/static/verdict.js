@@ -1,7 +1,8 @@
-// The verdict of `pykvctl doctor`, as a banner on every page.
+// The verdict of `pykvctl doctor`, as a banner on every page. It also says when the page is out of date.
 
-import { verdict } from "./api.js";
+import { probeStore, verdict } from "./api.js";
 import { h, icon, replace } from "./dom.js";
+import { isOutOfDate } from "./freshness.js";
 
 const POLL_MS = 10000;
 const TITLES = { ok: "Healthy", warning: "Warning", critical: "Critical", unknown: "Health unknown" };
@@ -17,16 +18,29 @@ export function showVerdict(banner) {
   const line = h("span", { role: "status" }, "Checking the cluster …");
   const list = h("ul", { tabindex: 0, "aria-label": "Findings" });
   replace(banner, h("summary", {}, line, icon("chevron")), list);
+  let report = null;
   let shown = "";
   let timer = 0;
   let asked = 0;
 
-  // Behind a gateway the verdict may come from an older member, which has no headline.
-  function draw({ status, summary, headline = summary, findings = [] }) {
+  function draw() {
+    const isStale = isOutOfDate();
+    const state = JSON.stringify([report, isStale]);
+    // Drawn only when it changes, so that a selected command stays selected.
+    if (!report || state === shown) return;
+    shown = state;
+    // Behind a gateway the verdict may come from an older member, which has no headline.
+    const { status, summary, headline = summary, findings = [] } = report;
     const [worst, ...others] = findings.filter(({ severity }) => severity === "warning" || severity === "critical");
     const text = worst ? `${worst.text}${others.length ? ` (and ${others.length} more)` : ""}` : headline;
-    banner.className = status;
-    replace(line, icon(status === "ok" ? "check" : "warning"), h("strong", {}, TITLES[status]), h("span", {}, text));
+    const health = [h("strong", {}, TITLES[status]), h("span", {}, text)];
+    if (isStale) {
+      banner.className = status === "critical" ? status : "warning";
+      replace(line, icon("refresh"), h("strong", {}, "Out of date"), h("span", {}, "This page may differ from the store. "), status !== "ok" && health);
+    } else {
+      banner.className = status;
+      replace(line, icon(status === "ok" ? "check" : "warning"), health);
+    }
     replace(list, worst && h("li", {}, headline), findings.map(finding));
   }
 
@@ -34,15 +48,16 @@ export function showVerdict(banner) {
     clearTimeout(timer);
     const own = (asked += 1);
     if (document.hidden) return;
+    probeStore();
     // An old verdict must not stay when there is no new one.
     const found = await verdict().catch(() => ({ status: "unknown", summary: "The server returned no health report." }));
     if (own !== asked) return;
-    // Drawn only when it changes, so that a selected command stays selected.
-    if (JSON.stringify(found) !== shown) draw(found);
-    shown = JSON.stringify(found);
+    report = found;
+    draw();
     timer = setTimeout(look, POLL_MS);
   }
 
-  for (const event of ["session", "contact", "visibilitychange"]) document.addEventListener(event, look);
+  for (const event of ["session", "contact", "interrupted", "visibilitychange"]) document.addEventListener(event, look);
+  for (const event of ["contact", "freshness"]) document.addEventListener(event, draw);
   look();
 }

@@ -1,20 +1,54 @@
-// Any prefix as a live table.
+// Any prefix as a live table of changes. A log cannot be read again like other views: after a break it
+// continues if the store still has its history, and otherwise a row marks the gap.
 
-import { isDenied, pair, range, stream } from "./api.js";
+import { contact, isDenied, isOutOfRange, isSamePair, pair, range, session, stream } from "./api.js";
 import { prefixRange, show, toAddress, toBase64, typable } from "./bytes.js";
 import { button, failure, h, replace, table } from "./dom.js";
 import { count, counted, exact, time } from "./format.js";
+import { View } from "./freshness.js";
 import { may, permissions, readable, readableBelow } from "./permissions.js";
 import { addressOf } from "./route.js";
 import { preview } from "./value.js";
 
 const ROWS = 300;
 
+/** Whether the store has a change that was seen; true if a compaction or the user's roles hide it. */
+async function hasChange({ type, kv }, signal) {
+  try {
+    const [found] = (await range({ key: toBase64(kv.key), revision: kv.modified }, { signal })).pairs;
+    return isSamePair(found, type === "DELETE" ? null : kv);
+  } catch (error) {
+    if (isOutOfRange(error) || isDenied(error)) return true;
+    throw error;
+  }
+}
+
+const gapRow = ({ gap, at }) => h("tr", { class: "gap" }, h("td", { title: time(at) }, exact(at)), h("td", { class: "name", colspan: 4 }, gap));
+
+function changeRow({ type, kv, at }) {
+  const kind = type === "DELETE" ? "deleted" : kv.version === 1 ? "created" : "written";
+  return h(
+    "tr",
+    { class: kind },
+    h("td", { title: time(at) }, exact(at)),
+    h("td", {}, kind),
+    h("td", { class: "name" }, h("a", { href: addressOf(kv.key, false, type === "DELETE" ? { tab: "history" } : {}) }, show(kv.key))),
+    h("td", { class: "content" }, preview(kv.value)),
+    h("td", { "data-label": "Revision" }, kv.modified),
+  );
+}
+
 export function mount(root, route, { go }) {
   let controller = new AbortController();
   let seen = 0;
   let paused = false;
   const held = [];
+  /** The revision from which each range continues, by its first key. */
+  const positions = new Map();
+  let lastChange = null;
+  let replacements = 0;
+  let view = null;
+  let user = "";
   const state = h("p", { class: "note", role: "status" });
   const limits = h("p", { class: "note limits" });
   const rows = h("tbody", {});
@@ -57,19 +91,13 @@ export function mount(root, route, { go }) {
     state.textContent = seen ? `${counted(seen, "change")} seen${late}` : "Waiting for changes …";
   };
 
-  function add({ type, kv, at }) {
-    const kind = type === "DELETE" ? "deleted" : kv.version === 1 ? "created" : "written";
-    rows.prepend(
-      h(
-        "tr",
-        { class: kind },
-        h("td", { title: time(at) }, exact(at)),
-        h("td", {}, kind),
-        h("td", { class: "name" }, h("a", { href: addressOf(kv.key, false, type === "DELETE" ? { tab: "history" } : {}) }, show(kv.key))),
-        h("td", { class: "content" }, preview(kv.value)),
-        h("td", { "data-label": "Revision" }, kv.modified),
-      ),
-    );
+  /** Show a change or a gap, or hold it while the table is paused. */
+  function add(entry) {
+    if (paused) {
+      if (held.push(entry) > ROWS) held.shift();
+      return;
+    }
+    rows.prepend(entry.gap ? gapRow(entry) : changeRow(entry));
     while (rows.childElementCount > ROWS) rows.lastChild.remove();
   }
 
@@ -83,59 +111,90 @@ export function mount(root, route, { go }) {
     const links = readable(allowed).map(({ path }) => h("a", { href: `#/watch/${toAddress(path)}` }, show(path)));
     const text = ranges.length ? "Only the keys that your roles let you read are shown." : "Your roles do not let you read these keys.";
     replace(limits, !may(allowed, "read", ...prefixRange(route.path)) && [text, links.length > 0 && [" You can watch:", links]]);
-    return ranges.map(([key, end]) => ({ key: toBase64(key), range_end: toBase64(end), start_revision: 0 }));
+    return ranges.map(([key, end]) => ({ key: toBase64(key), range_end: toBase64(end) }));
   }
 
-  /** Follow the ranges until the stream ends. Each keeps the revision from which it resumes. */
-  function watch(ranges, signal) {
-    const watchers = new Map();
+  /** Start from the present if the store is not the one whose changes the table has. */
+  async function checkHistory(ranges, signal) {
+    if (positions.size) {
+      // A linearizable read shows a store that went back; `contact` then counts it.
+      await range({ key: ranges[0].key, count_only: true }, { signal });
+      const continues = replacements === contact.replacements && (!lastChange || (await hasChange(lastChange, signal)));
+      signal.throwIfAborted();
+      if (!continues) {
+        positions.clear();
+        lastChange = null;
+        add({ gap: "The store was restored or replaced. It may not have the changes below.", at: Date.now() });
+      }
+    }
+    replacements = contact.replacements;
+  }
+
+  /** Follow the ranges until the stream ends. Calls `confirm` when the server has accepted them all. */
+  function watch(ranges, confirm, signal) {
+    const keysByWatch = new Map();
     const receive = (message) => {
       const id = message.watch_id ?? "0";
-      if (message.created && !message.canceled) {
-        watchers.set(id, ranges[watchers.size]);
-        watchers.get(id).start_revision ||= Number(message.header.revision) + 1;
-      }
       if (message.canceled) {
         const compacted = Number(message.compact_revision ?? 0);
-        if (!compacted) throw new Error(message.cancel_reason);
-        for (const each of ranges) each.start_revision = Math.max(each.start_revision, compacted);
-        throw new Error("Changes were missed: their history is compacted.");
+        if (compacted) skipTo(compacted);
+        throw new Error(message.cancel_reason ?? "The history is compacted.");
+      }
+      if (message.created) {
+        const { key } = ranges[keysByWatch.size];
+        keysByWatch.set(id, key);
+        if (!positions.has(key)) positions.set(key, Number(message.header.revision) + 1);
       }
       for (const event of message.events ?? []) {
-        const change = { type: event.type ?? "PUT", kv: pair(event.kv), at: Date.now() };
-        watchers.get(id).start_revision = change.kv.modified + 1;
+        lastChange = { type: event.type ?? "PUT", kv: pair(event.kv), at: Date.now() };
+        positions.set(keysByWatch.get(id), lastChange.kv.modified + 1);
         seen += 1;
-        if (!paused) add(change);
-        else if (held.push(change) > ROWS) held.shift();
+        add(lastChange);
       }
-      if (watchers.size === ranges.length) told();
+      if (keysByWatch.size < ranges.length) return;
+      told();
+      confirm();
     };
-    return stream("watch", ranges.map((each) => ({ create_request: each })), receive, signal);
+    const requests = ranges.map((each) => ({ create_request: { ...each, start_revision: positions.get(each.key) ?? 0 } }));
+    return stream("watch", requests, receive, signal);
   }
 
-  async function follow({ signal }) {
-    const fail = (error) => signal.aborted || replace(state, failure(error));
-    const ranges = await permitted(signal).catch((error) => void fail(error));
-    while (ranges?.length && !signal.aborted) {
-      const attempt = new AbortController();
-      await watch(ranges, AbortSignal.any([signal, attempt.signal])).catch(fail);
-      attempt.abort();
-      await new Promise((resolve) => setTimeout(resolve, 2000));
-    }
+  function skipTo(compacted) {
+    for (const [key, position] of positions) positions.set(key, Math.max(position, compacted));
+    add({ gap: `Changes before revision ${compacted} may be missing: their history is compacted.`, at: Date.now() });
+  }
+
+  /** Start or continue the watch; resolves when it runs. Its end is a break of the view. */
+  async function read(signal) {
+    const ranges = await permitted(signal);
+    if (!ranges.length) return;
+    await checkHistory(ranges, signal);
+    let watching;
+    const confirmed = new Promise((confirm) => {
+      watching = watch(ranges, confirm, signal);
+    });
+    await Promise.race([confirmed, watching]);
+    watching.catch(() => {}).then(() => signal.aborted || view.reload());
   }
 
   function update(next) {
     controller.abort();
     controller = new AbortController();
     route = next;
+    user = session.user;
     prefix.value = typable(route.path).text;
     seen = 0;
     rows.replaceChildren();
     replace(state);
-    follow(controller);
+    held.length = 0;
+    positions.clear();
+    lastChange = null;
+    view = new View({ signal: controller.signal, read, fail: (error) => replace(state, failure(error)) });
+    view.refresh();
   }
 
-  const again = () => update(route);
+  // The login after a restart must not empty the table, but another user does not get its rows.
+  const again = () => (session.user === user ? view.reload() : update(route));
   document.addEventListener("session", again);
   update(route);
   return {

@@ -1,0 +1,97 @@
+// The one rule by which views stay true to the store: after a break, read again.
+//
+// A view never continues from a revision that it saw before a break. That revision may be compacted,
+// and after a restore it may belong to another history, even with the same cluster ID. A view is out
+// of date from the break until it has been read again, and the banner says so.
+
+import { contact, isFinal } from "./api.js";
+
+const RETRY_MS = 3000;
+/** The shortest time between two reloads of a view, so that a stream which always breaks causes little load. */
+const RELOAD_GAP_MS = 1000;
+
+const outdated = new Set();
+
+/** Whether anything on the page may differ from the store. The event "freshness" announces changes. */
+export const isOutOfDate = () => Boolean(contact.lost) || outdated.size > 0;
+
+export function setOutOfDate(owner, isStale) {
+  if (outdated.has(owner) === isStale) return;
+  if (isStale) outdated.add(owner);
+  else outdated.delete(owner);
+  document.dispatchEvent(new Event("freshness"));
+}
+
+/**
+ * Reads a part of the page, and reads it again after each interruption, until `signal` is aborted.
+ *
+ * `read(signal)` reads and draws; its signal is aborted when the next read begins. `fail(error)` shows
+ * why a read failed. If the error is final, `fail` must remove the old data; after other errors the
+ * read is retried. A view with `everyMs` is also read that often, while the tab is visible.
+ */
+export class View {
+  constructor({ signal, read, fail, everyMs = null }) {
+    this.signal = signal;
+    this.read = read;
+    this.fail = fail;
+    this.everyMs = everyMs;
+    this.hasData = false;
+    this.attempt = null;
+    this.timer = 0;
+    this.reloadedAt = -Infinity;
+    document.addEventListener("interrupted", () => this.reload(), { signal });
+    if (everyMs !== null) document.addEventListener("visibilitychange", () => this.reload(), { signal });
+    signal.addEventListener("abort", () => {
+      this.cancel();
+      setOutOfDate(this, false);
+    });
+  }
+
+  /** Handle a break: the view is out of date until it has been read again. */
+  reload() {
+    if (this.signal.aborted) return;
+    this.cancel();
+    setOutOfDate(this, this.hasData);
+    const pause = this.reloadedAt + RELOAD_GAP_MS - performance.now();
+    this.timer = setTimeout(() => {
+      this.reloadedAt = performance.now();
+      this.refresh();
+    }, pause);
+  }
+
+  /** Read now: at first, and after an action of the user. */
+  async refresh() {
+    this.cancel();
+    if (this.signal.aborted || (this.everyMs !== null && document.hidden)) return;
+    this.attempt = new AbortController();
+    const { signal } = this.attempt;
+    let pause = this.everyMs;
+    try {
+      await this.read(signal);
+      signal.throwIfAborted();
+      this.hasData = true;
+      setOutOfDate(this, false);
+    } catch (error) {
+      if (signal.aborted) return;
+      this.cancel();
+      this.fail(error);
+      if (isFinal(error)) this.hasData = false;
+      if (!isFinal(error) || pause !== null) pause = RETRY_MS;
+      setOutOfDate(this, this.hasData);
+    }
+    if (pause !== null) this.timer = setTimeout(() => this.refresh(), pause);
+  }
+
+  cancel() {
+    clearTimeout(this.timer);
+    this.attempt?.abort();
+  }
+}
+
+/**
+ * Show a part of the page that does not follow changes, such as a key's history, now and anew after
+ * each interruption. `show(signal)` must remove the old contents at once, and show its own errors.
+ */
+export function keepShowing(signal, show) {
+  new View({ signal, read: (attempt) => void show(attempt) }).refresh();
+}

@@ -1,0 +1,309 @@
+"""Every view recovers from a restart, a compaction and a restore, and says when it is out of date."""
+
+from __future__ import annotations
+
+from contextlib import ExitStack
+from itertools import count
+from typing import TYPE_CHECKING
+
+import pytest
+
+from pykvd import Client
+from tests.harness import PYKVD, running, wait_until
+from tests.integration.console.browser import console
+from tests.integration.console.outages import (
+    copy_directory,
+    in_background,
+    out_of_sight,
+    restore_directory,
+    restore_snapshot,
+)
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    from playwright.sync_api import Browser, Locator, Page
+
+    from tests.harness import Server
+
+#: The address of each view, and the element in which it shows the name of the store's state.
+LIVE_VIEWS = {
+    "tree": ("#/keys//app/", ".tree"),
+    "table": ("#/keys//app/", ".listing"),
+    "value": ("#/key//app/key", ".pane"),
+    "leases": ("#/leases", ".leases"),
+    "cluster": ("#/cluster", ".quotas"),
+}
+#: These do not follow changes, but must not go on showing a store that is gone.
+OTHER_VIEWS = {
+    "history": ("#/key//app/key?tab=history&find=/app/state", ".diff td.added"),
+    "search": ("#/key//app/key?tab=history&find=/app/state", ".found"),
+    "access": ("#/access", ".cards"),
+}
+WATCH = "#/watch//app/"
+LOAD = "#/load"
+NUMBERS = count()
+
+
+def write_state(client: Client) -> str:
+    """Replace what the views show by things with a new name, and return that name."""
+    name = f"state-{next(NUMBERS):03}"
+    client.delete("/app/state", prefix=True)
+    client.put(f"/app/{name}", "", lease=client.lease(600))
+    client.put("/app/key", name)
+    for quota in client.quotas.list():
+        client.quotas.delete(quota.prefix)
+    client.quotas.set(f"/{name}", max_keys=1)
+    for role in client.auth.roles():
+        client.auth.delete_role(role)
+    client.auth.add_role(name)
+    return name
+
+
+def banner(page: Page, text: str) -> Locator:
+    return page.locator("#verdict summary", has_text=text)
+
+
+class Tabs:
+    """A tab for each view of one server."""
+
+    def __init__(self, server: Server, pages: dict[str, Page]) -> None:
+        self.server = server
+        self.pages = pages
+        self.watch = pages[WATCH]
+
+    def write_state(self) -> str:
+        with Client(self.server.endpoint) as client:
+            return write_state(client)
+
+    def expect(self, name: str, views: dict[str, tuple[str, str]]) -> None:
+        """Wait until the views show this state and no other."""
+        for address, selector in views.values():
+            shown = self.pages[address].locator(selector)
+            shown.get_by_text(name).first.wait_for()
+            shown.get_by_text("state-").filter(has_not_text=name).first.wait_for(state="detached")
+
+    def expect_to_follow(self) -> str:
+        """Wait until no tab is out of date, and all live views show a new state."""
+        for page in self.pages.values():
+            banner(page, "Out of date").wait_for(state="detached")
+        name = self.write_state()
+        self.expect(name, LIVE_VIEWS)
+        self.watch.get_by_role("cell", name=name, exact=True).wait_for()
+        with Client(self.server.endpoint) as client:
+
+            def shows_load() -> bool:
+                client.get(f"/{name}/key")
+                return self.pages[LOAD].locator(".usage", has_text=name).count() > 0
+
+            wait_until(shows_load, "the page Load to show new requests", pause=0.1)
+        return name
+
+    def show_newer_state(self) -> None:
+        """Let all views show a state that no backup has."""
+        name = self.write_state()
+        for address in {address for address, _ in OTHER_VIEWS.values()}:
+            self.pages[address].reload()
+        self.expect(name, LIVE_VIEWS | OTHER_VIEWS)
+        self.watch.get_by_role("cell", name=name, exact=True).wait_for()
+
+    def stop_server(self) -> None:
+        """Stop the server, and wait until each tab says that it is out of date."""
+        self.watch.get_by_role("button", name="Clear").click()
+        self.server.stop()
+        # The page Access would notice only with the next verdict, after up to ten seconds.
+        with in_background(self.pages["#/access"]):
+            pass
+        for page in self.pages.values():
+            banner(page, "Out of date").wait_for()
+            assert banner(page, "Healthy").count() == 0
+
+
+@pytest.fixture(scope="module")
+def tabs(browser: Browser) -> Iterator[Tabs]:
+    addresses = {WATCH, LOAD} | {address for address, _ in (LIVE_VIEWS | OTHER_VIEWS).values()}
+    with running(PYKVD) as server, ExitStack() as stack:
+        with Client(server.endpoint) as client:
+            write_state(client)
+        pages = {
+            address: stack.enter_context(console(browser, server.url)).open(address)
+            for address in addresses
+        }
+        pages[LOAD].get_by_label("By").select_option("PREFIX")
+        pages[WATCH].get_by_text("Waiting for changes").wait_for()
+        yield Tabs(server, pages)
+
+
+@pytest.fixture
+def own_server() -> Iterator[Server]:
+    with running(PYKVD, ["--bcrypt-cost=4"]) as server:
+        yield server
+
+
+def test_the_banner_is_not_healthy_while_changes_cannot_be_followed(tab, client):
+    client.put("/blocked/key", "first")
+    page = tab.page
+    page.route("**/doctor", lambda route: route.fulfill(json={"status": "ok", "summary": ""}))
+    tab.open("#/keys//blocked/")
+    banner(page, "Healthy").wait_for()
+    page.route("**/v3/watch", lambda route: route.fulfill(status=502, body="Bad Gateway"))
+    with in_background(page):
+        client.put("/blocked/key", "second")
+    page.get_by_role("cell", name="second").wait_for()
+    banner(page, "Out of date").wait_for()
+    assert banner(page, "Healthy").count() == 0
+    page.unroute("**/v3/watch")
+    banner(page, "Healthy").wait_for()
+    page.unroute("**/doctor")
+
+
+def log_in(page: Page) -> None:
+    dialog = page.get_by_role("dialog", name="Log in")
+    dialog.get_by_label("Name").fill("root")
+    dialog.get_by_label("Password").fill("pw")
+    dialog.get_by_role("button", name="Log in").click()
+    dialog.wait_for(state="detached")
+
+
+def require_login(client: Client) -> None:
+    client.auth.add_user("root", "pw")
+    client.auth.add_role("root")
+    client.auth.grant_role("root", "root")
+    client.auth.enable()
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("backup_has_auth", [True, False])
+def test_a_page_with_a_login_follows_a_restored_store(browser, own_server, backup_has_auth):
+    with Client(own_server.endpoint, user="root", password="pw") as root:
+        root.put("/app/key", "saved")
+        root.maintenance.save_snapshot(own_server.home / "backup.db")
+        require_login(root)
+        if backup_has_auth:
+            root.maintenance.save_snapshot(own_server.home / "backup.db")
+        root.put("/app/key", "damaged")
+    with console(browser, own_server.url) as tab:
+        page = tab.open("#/key//app/key")
+        log_in(page)
+        page.get_by_text("damaged").wait_for()
+        page.get_by_role("button", name="Edit").click()
+        page.get_by_role("textbox", name="Value").fill("my text")
+        own_server.stop()
+        restore_snapshot(own_server, "--bump-revision=1000", "--mark-compacted")
+        own_server.start()
+        if backup_has_auth:
+            page.get_by_role("dialog", name="Log in").wait_for()
+            banner(page, "Out of date").wait_for()
+            log_in(page)
+        page.locator("pre.value", has_text="saved").wait_for()
+        page.get_by_role("button", name="Review").click()
+        page.get_by_role("button", name="Save").click()
+        page.get_by_text("The store was restored").wait_for()
+        page.get_by_role("button", name="Save").click()
+        page.locator("pre.value", has_text="my text").wait_for()
+        banner(page, "Out of date").wait_for(state="detached")
+
+
+def test_open_dialogs_do_not_write_over_a_restored_store(browser, own_server):
+    """The restored key has the cluster ID and the revision that the dialogs saw."""
+    copy_directory(own_server)
+    with Client(own_server.endpoint) as client:
+        revision = client.put("/app/key", "shown").revision
+    with ExitStack() as stack:
+        editor, deletion, rename, folder = (
+            stack.enter_context(console(browser, own_server.url)).open(address)
+            for address in [*["#/key//app/key"] * 3, "#/keys//app/"]
+        )
+        editor.get_by_role("button", name="Edit").click()
+        editor.get_by_role("textbox", name="Value").fill("my text")
+        editor.get_by_role("button", name="Review").click()
+        deletion.get_by_role("button", name="Delete …").click()
+        rename.get_by_role("button", name="Rename …").click()
+        rename.get_by_label("New name").fill("/app/renamed")
+        rename.get_by_role("button", name="Review").click()
+        rename.get_by_role("button", name="Rename 1 key").wait_for()
+        folder.get_by_role("button", name="Delete 1 key").click()
+        folder.get_by_text("This deletes 1 key").wait_for()
+
+        own_server.stop()
+        folder.get_by_text("not responding").wait_for()
+        restore_directory(own_server)
+        with out_of_sight(own_server) as client:
+            assert client.put("/app/key", "restored").revision == revision
+        own_server.start()
+
+        for page, action, refusal in (
+            (editor, "Save", "The store was restored"),
+            (deletion, "Delete 1 key", "nothing was written"),
+            (rename, "Rename 1 key", "Nothing was written"),
+            (folder, "Delete 1 key", "nothing was deleted"),
+        ):
+            page.get_by_role("dialog").get_by_role("button", name=action).click()
+            page.get_by_role("dialog").get_by_text(refusal).wait_for()
+        with Client(own_server.endpoint) as client:
+            assert client.get("/app/key").mod_revision == revision
+            editor.locator(".diff td.removed", has_text="restored").wait_for()
+            editor.get_by_role("button", name="Save").click()
+            editor.get_by_text("is saved").wait_for()
+            assert client.get("/app/key").value == b"my text"
+
+
+# The tabs of `tabs` stay open until the module ends, and would slow down any test behind these.
+
+
+@pytest.mark.long
+def test_views_catch_up_after_a_restart_and_the_watch_misses_nothing(tabs):
+    tabs.show_newer_state()
+    tabs.stop_server()
+    with out_of_sight(tabs.server) as client:
+        missed = write_state(client)
+    tabs.server.start()
+    tabs.expect(missed, LIVE_VIEWS | OTHER_VIEWS)
+    tabs.watch.get_by_role("cell", name=missed, exact=True).wait_for()
+    tabs.expect_to_follow()
+    assert tabs.watch.locator("tr.gap").count() == 0
+
+
+def test_views_follow_changes_after_a_restart_with_a_compaction(tabs):
+    tabs.stop_server()
+    with out_of_sight(tabs.server) as client:
+        missed = write_state(client)
+        client.compact(client.put("other", "").revision)
+    tabs.server.start()
+    tabs.expect(missed, LIVE_VIEWS | OTHER_VIEWS)
+    tabs.watch.get_by_text("their history is compacted").wait_for()
+    tabs.expect_to_follow()
+
+
+def test_views_follow_changes_after_a_compaction_in_the_background(tabs):
+    with in_background(*tabs.pages.values()), Client(tabs.server.endpoint) as client:
+        missed = write_state(client)
+        client.compact(client.put("other", "").revision)
+    tabs.expect(missed, LIVE_VIEWS)
+    tabs.expect_to_follow()
+
+
+@pytest.mark.in_ci("same_id-higher")
+@pytest.mark.parametrize("revision", ["higher", "lower"])
+@pytest.mark.parametrize("cluster", ["same_id", "other_id"])
+def test_views_show_and_follow_a_restored_store(tabs, cluster, revision):
+    saved = tabs.write_state()
+    if cluster == "same_id":
+        copy_directory(tabs.server)
+    else:
+        with Client(tabs.server.endpoint) as client:
+            client.maintenance.save_snapshot(tabs.server.home / "backup.db")
+    tabs.show_newer_state()
+    tabs.stop_server()
+    if cluster == "same_id":
+        restore_directory(tabs.server)
+    else:
+        restore_snapshot(tabs.server)
+    if revision == "higher":
+        with out_of_sight(tabs.server) as client:
+            for _ in range(10):
+                client.put("other", "")
+    tabs.server.start()
+    tabs.expect(saved, LIVE_VIEWS | OTHER_VIEWS)
+    tabs.watch.get_by_text("The store was restored").wait_for()
+    tabs.expect_to_follow()
