@@ -100,7 +100,7 @@ function pieces(text, paint, unit = 1) {
     // A CRLF stays in one piece.
     const end = shown + PIECE + (text.startsWith("\r\n", shown + PIECE - 1) ? 1 : 0);
     const piece = text.slice(shown, end);
-    block.append(h("span", {}, paint(piece, { start: !shown, end: end >= text.length })));
+    for (const part of [paint(piece, { start: !shown, end: end >= text.length })].flat()) block.append(part);
     shown += piece.length;
     if (shown >= text.length) more.remove();
     else {
