@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
 NUMBERS = count()
 BOM = b"\xef\xbb\xbf"
-#: Replaces the whole text in one edit, as a paste does; the driver's `fill` is slow with many lines.
+#: Replaces the whole text in one edit, as a paste does; `fill` is slow with many lines.
 REPLACE_ALL = """(area, text) => {
   area.value = text;
   area.dispatchEvent(new InputEvent("input", { inputType: "insertFromPaste" }));

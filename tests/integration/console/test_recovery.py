@@ -1,4 +1,4 @@
-"""Every view recovers from a restart, a compaction and a restore, and says when it is out of date."""
+"""Views recover from a restart, a compaction and a restore, and say when they are out of date."""
 
 from __future__ import annotations
 
@@ -264,6 +264,7 @@ def test_views_catch_up_after_a_restart_and_the_watch_misses_nothing(tabs):
     assert tabs.watch.locator("tr.gap").count() == 0
 
 
+@pytest.mark.long
 def test_views_follow_changes_after_a_restart_with_a_compaction(tabs):
     tabs.stop_server()
     with out_of_sight(tabs.server) as client:
