@@ -3,7 +3,6 @@
 `PYKVD_CONFORMANCE_SEED` replays a run, `PYKVD_CONFORMANCE_N` sets the number of steps.
 """
 
-import os
 import random
 from collections.abc import Callable
 
@@ -11,14 +10,12 @@ import pytest
 
 from tests.conformance.auth_requests import auth_episode
 from tests.conformance.duel import explain, fresh_duel
+from tests.conformance.episodes import EPISODE, SEED, STEPS
 from tests.conformance.generate import unary_episode
 from tests.conformance.steps import Reset, Step
 from tests.conformance.watch_requests import watch_episode
 from tests.harness import Kind
 
-SEED = int(os.environ.get("PYKVD_CONFORMANCE_SEED", "1"))
-STEPS = int(os.environ.get("PYKVD_CONFORMANCE_N", "0"))
-EPISODE = 250
 #: Of each long test, so that none fills a part of `make long`.
 PARTS = 10
 #: The time limit grows with the steps: one of a watch takes up to 70 ms on a slow machine.

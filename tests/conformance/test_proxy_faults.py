@@ -9,7 +9,7 @@ from contextlib import ExitStack
 import pytest
 
 from tests.conformance.history import Watched, Writer
-from tests.conformance.test_watch_guarantees import KEYS, SEED, Watching, check, finish
+from tests.conformance.watch_checks import KEYS, SEED, Watching, check, finish
 from tests.harness import Client, WatchStream, wait_until
 from tests.harness.server import memory_directory
 from tests.harness.watching import is_progress

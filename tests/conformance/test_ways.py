@@ -14,10 +14,10 @@ from pykvd.common.etcd.keyrange import prefix_end
 from pykvd.pb import rpc_pb2
 from tests.conformance.auth_requests import auth_episode
 from tests.conformance.duel import QUICK_HASHES, Duel
+from tests.conformance.episodes import EPISODE, SEED, STEPS
 from tests.conformance.generate import unary_episode
 from tests.conformance.play import Answer
 from tests.conformance.steps import Call, Cancel, Create, Progress, Reset, Step
-from tests.conformance.test_differential import EPISODE, SEED, STEPS
 from tests.conformance.universe import EVERYTHING
 from tests.conformance.watch_requests import watch_episode
 from tests.harness import PYKVD, Client, methods, running

@@ -41,7 +41,7 @@ from pykvd.store.wal.record import FrameEncoder, SegmentHead
 from tests.harness.memory_filesystem import MemoryFileSystem
 from tests.harness.server import memory_directory
 from tests.unit.net.transport.harness import CHAT, ECHO, LATER, Peer, data_frame, request_headers
-from tests.unit.store.apply.test_decoding import DECODERS, check_decoding
+from tests.unit.store.apply.decoding import DECODERS, check_decoding
 
 CUT = b"||"
 

@@ -5,7 +5,7 @@ import pytest
 from pykvd.client.core import identity
 from pykvd.cluster.node.node import ApplyError
 from pykvd.store.apply.receipts import Receipts
-from tests.simulation.test_exactly_once import count
+from tests.simulation.counting import count
 
 DROP, ENVELOPE = Receipts._drop_receipt, identity._envelope
 

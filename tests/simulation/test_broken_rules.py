@@ -18,14 +18,12 @@ from pykvd.raft.leader import Leader
 from pykvd.raft.log import RaftLog
 from pykvd.store.datadir.committer import Committer
 from pykvd.store.watch.hub import Hub
+from tests.simulation.first_failure import first_failure
 from tests.simulation.simulator.disk import DiskSpeed, SimulatedWalWriter
 from tests.simulation.simulator.network import NetworkConditions
 from tests.simulation.simulator.operation import Method, Outcome
-from tests.simulation.simulator.plan import Plan, draw_plan
 from tests.simulation.simulator.raft_checks import Violation
-from tests.simulation.simulator.run import SeedFailed, run_world
 from tests.simulation.simulator.script import Script
-from tests.simulation.simulator.world import World
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -33,28 +31,8 @@ if TYPE_CHECKING:
     from pykvd.raft import Entry, Message
     from tests.simulation.simulator.member import Process
 
-SEEDS = 200
 PLAIN = {"users": (), "quota_bytes": 0, "weights": {"put": 3.0, "get": 3.0}, "think_seconds": 0.1}
 """Many reads and writes, and nothing that refuses them."""
-
-
-def first_failure(faults: tuple[str, ...], **settings: object) -> str:
-    """The first line of what the first of up to `SEEDS` failing seeds says."""
-    for seed in range(SEEDS):
-        world = World(seed, plan=_plan(seed, faults, settings))
-        try:
-            run_world(world)
-        except SeedFailed as failure:
-            return str(failure).split("\n")[0]
-    pytest.fail(f"not noticed in {SEEDS} runs")
-
-
-def _plan(seed: int, faults: tuple[str, ...], settings: dict[str, object]) -> Plan:
-    plan = draw_plan(World.rng_of(seed, "plan"))
-    plan.faults = faults
-    for name, value in settings.items():
-        setattr(plan, name, value)
-    return plan
 
 
 def test_acknowledging_before_the_sync_loses_entries(monkeypatch: pytest.MonkeyPatch) -> None:

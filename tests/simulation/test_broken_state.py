@@ -17,12 +17,12 @@ from pykvd.pb import rpc_pb2 as rpc
 from pykvd.store.apply.applier import Applier
 from pykvd.store.apply.permissions import Permissions
 from pykvd.store.auth.store import AuthStore
+from tests.simulation.first_failure import first_failure
 from tests.simulation.simulator.auth_check import check_auth
 from tests.simulation.simulator.auth_model import AuthState, Interval, Roles, Users
 from tests.simulation.simulator.operation import Method, Operation, Outcome
 from tests.simulation.simulator.raft_checks import Violation
 from tests.simulation.simulator.time_check import Times, check_times
-from tests.simulation.test_broken_rules import first_failure
 
 if TYPE_CHECKING:
     from collections.abc import Callable

@@ -7,11 +7,11 @@ from itertools import cycle
 import pytest
 
 from pykvd.api.v3 import answer_memory, long_reads, read_scheduler
+from tests.simulation.long_reads import all_keys, read_during_a_snapshot
 from tests.simulation.simulator import client
 from tests.simulation.simulator.call import ClientCall
 from tests.simulation.simulator.operation import Method
 from tests.simulation.simulator.run import run_seed
-from tests.simulation.test_long_reads import all_keys, read_during_a_snapshot
 
 
 @pytest.fixture

@@ -9,7 +9,7 @@ from pykvd.store.membership import Action
 from tests.harness.models import new_seed
 from tests.simulation.simulator.second_cluster import VISITS, Production, run_second_cluster
 from tests.simulation.simulator.site import Layout, site_of
-from tests.simulation.test_site_cases import lose, serve
+from tests.simulation.site_steps import lose, serve
 
 TOKENS = ("etcd-cluster", "production")
 

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.unit.test_layout import imports_of_file
+from tests.unit.imports import imports_of_file
 
 ROOT = Path(__file__).parents[2]
 CLIENT = tomllib.loads((ROOT / "packaging/client/pyproject.toml").read_text())

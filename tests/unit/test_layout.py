@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import ast
 import re
-from functools import cache
 from graphlib import TopologicalSorter
 from pathlib import Path
 
 import pytest
 
 import pykvd
+from tests.unit.imports import imports_of_file
 
 ROOT = Path(pykvd.__file__).parent
 #: For `pykvd` and each folder with layers of its own: its parts from the top down. A part imports
@@ -53,26 +53,6 @@ PURE = (
     "cluster/autopilot",
 )
 IMPURE_MODULES = {"asyncio", "os", "pathlib", "random", "secrets", "socket", "threading", "time"}
-
-
-def imports(node: ast.AST) -> set[str]:
-    """What is imported below `node` when the program runs, as dotted names."""
-    found = set()
-    for child in ast.iter_child_nodes(node):
-        if isinstance(child, ast.expr):  # most nodes are, and none has a statement in it
-            continue
-        if isinstance(child, ast.Import):
-            found |= {name.name for name in child.names}
-        elif isinstance(child, ast.ImportFrom):
-            found |= {f"{child.module}.{name.name}" for name in child.names}
-        elif not (isinstance(child, ast.If) and ast.unparse(child.test) == "TYPE_CHECKING"):
-            found |= imports(child)
-    return found
-
-
-@cache
-def imports_of_file(file: Path) -> set[str]:
-    return imports(ast.parse(file.read_text()))
 
 
 def imports_of(part: Path) -> set[str]:
@@ -167,3 +147,14 @@ def test_only_two_modules_ask_for_windows():
     asking = re.compile(r"\bWINDOWS\b|[\"']win32[\"']|\bos\.name\b|\bmsvcrt\b")
     found = {path.relative_to(ROOT.parent) for path in files if asking.search(path.read_text())}
     assert found == {Path("pykvd/common/platforms.py"), Path("pykvctl/terminal/platforms.py")}
+
+
+def test_no_file_imports_from_a_test_file():
+    """Shared code belongs in a module of its own, so that each test file can change alone."""
+    importing = re.compile(
+        r"^ *(from tests[.\w]*(\.| import )test_|import tests[.\w]*\.test_)", re.MULTILINE
+    )
+    files = Path(__file__).parents[1].rglob("*.py")
+    found = {file.name for file in files if importing.search(file.read_text())}
+    # These two run the tests of another file, to show that those tests catch a planted fault.
+    assert found == {"test_broken_elections.py", "test_broken_liveness.py"}

@@ -40,14 +40,14 @@ from tests.harness import eventually, wait_until
 from tests.harness.server import memory_directory
 from tests.integration.v2.exchanges import ask
 from tests.simulation.simulator.script import Script
+from tests.unit.api.v3.envelopes import IS_FREE, READ, log_index
 from tests.unit.api.v3.secured import OK, Member, verdict
-from tests.unit.api.v3.test_envelopes import IS_FREE, READ, log_index
 from tests.unit.pykvctl.provisioning.model import Model
-from tests.unit.pykvctl.provisioning.test_rollout import install
+from tests.unit.pykvctl.provisioning.operator import install
+from tests.unit.store.apply.envelopes import restart, send
 from tests.unit.store.apply.machine import Machine, put_op
-from tests.unit.store.apply.test_identified import restart, send
-from tests.unit.store.apply.test_picking import picked
-from tests.unit.store.apply.test_quotas import NO_SPACE, grow, limit
+from tests.unit.store.apply.picks import picked
+from tests.unit.store.apply.quotas import NO_SPACE, grow, limit
 
 ROOT = Path(__file__).parents[2]
 FULL = Failure.NO_SPACE.text

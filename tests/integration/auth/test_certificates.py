@@ -4,48 +4,24 @@ import json
 import urllib.error
 import urllib.request
 from collections.abc import Iterator
-from contextlib import contextmanager
-from dataclasses import dataclass
 from pathlib import Path
 
-import grpc
 import pytest
 
 from pykvd.client.wire.tls import verifying_context
 from pykvd.pb import auth_pb2
 from pykvd.pb import rpc_pb2 as rpc
 from tests.harness import Client, Failure, methods
-from tests.harness.certificates import CertificateAuthority, Pair
-from tests.harness.rpc import OPTIONS
+from tests.harness.certificates import CertificateAuthority
 from tests.integration.auth.accounts import ANN, FLAGS, OWN, as_ann, enable_auth, grant_role
+from tests.integration.auth.certified import Certified
 from tests.integration.pykvctl.runner import run_cli
-from tests.integration.tls.processes import SecureServer, key_flags, secure
+from tests.integration.tls.processes import key_flags, secure
 
 DENIED = Failure("PERMISSION_DENIED", "etcdserver: permission denied")
 USER_EMPTY = Failure("INVALID_ARGUMENT", "etcdserver: user name is empty")
 NO_USER = Failure("FAILED_PRECONDITION", "etcdserver: user name not found")
 WITHOUT_PASSWORD = "carol"
-
-
-@dataclass(frozen=True)
-class Certified:
-    """A server that wants certificates, and those of its users."""
-
-    server: SecureServer
-    ca: CertificateAuthority
-    pairs: dict[str, Pair]
-
-    @contextmanager
-    def client(self, name: str) -> Iterator[Client]:
-        """A connection with the certificate of that common name."""
-        pair = self.pairs[name]
-        credentials = grpc.ssl_channel_credentials(
-            self.ca.file.read_bytes(), pair.key.read_bytes(), pair.cert.read_bytes()
-        )
-        with Client(self.server.endpoint) as client:
-            client.channel.close()
-            client.channel = grpc.secure_channel(self.server.endpoint, credentials, OPTIONS)
-            yield client
 
 
 @pytest.fixture(scope="module")

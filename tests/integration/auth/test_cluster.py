@@ -3,13 +3,13 @@
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
+from typing import TYPE_CHECKING
 
 import grpc
 import pytest
 
 from pykvd.pb import rpc_pb2 as rpc
 from tests.harness import Client, Failure, WatchStream, methods, wait_until
-from tests.harness.rpc import Metadata
 from tests.integration.auth.accounts import (
     ANN,
     FLAGS,
@@ -24,10 +24,13 @@ from tests.integration.auth.accounts import (
     grant_role,
     log_in,
 )
+from tests.integration.auth.tokens import INVALID_TOKEN, attempt_put
 from tests.integration.cluster.cluster import QUICK, Cluster, Member, clustered
 from tests.integration.cluster.requests import UNHEALTHY
 
-INVALID_TOKEN = Failure("UNAUTHENTICATED", "etcdserver: invalid auth token")
+if TYPE_CHECKING:
+    from tests.harness.rpc import Metadata
+
 DENIED = Failure("PERMISSION_DENIED", "etcdserver: permission denied")
 
 
@@ -43,12 +46,6 @@ def leader_and_followers(cluster: Cluster) -> tuple[Member, list[Member]]:
     """As `Cluster.leader`, which needs no credentials while auth is off."""
     leader = cluster.leader()
     return leader, [member for member in cluster if member is not leader]
-
-
-def attempt_put(member: Member, who: Metadata, key: bytes = OWN) -> Failure | None:
-    with Client(member.endpoint) as client:
-        answer = client.attempt(methods.PUT, rpc.PutRequest(key=key, value=b"v"), who)
-    return answer if isinstance(answer, Failure) else None
 
 
 def auth_state(member: Member) -> dict[str, object]:

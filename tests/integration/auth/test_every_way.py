@@ -1,4 +1,4 @@
-"""The table of `test_every_rpc`, and one of HTTP routes, for every way in and every identity.
+"""The table of `rpc_table`, and one of HTTP routes, for every way in and every identity.
 
 Each is tried while it has all rights, and again after they were taken away.
 """
@@ -30,36 +30,19 @@ from tests.integration.auth.accounts import (
     grant_role,
     log_in,
 )
-from tests.integration.auth.test_every_rpc import (
+from tests.integration.auth.rpc_table import (
     DENIED,
     INVALID_TOKEN,
     KEY,
     ROWS,
     USER_EMPTY,
     VOTE,
-    Row,
+    has_route,
+    is_outside,
 )
 from tests.integration.v2.exchanges import JSON, ask
 
 REFUSALS = {each.text for each in (DENIED, INVALID_TOKEN, USER_EMPTY)}
-#: Services and methods that a namespace serves; it refuses all others, whoever calls them.
-IN_A_NAMESPACE = (
-    *("KV/", "Watch/", "Lease/", "Lock/", "Election/", "Tree/", "Timeline/"),
-    *("/MemberList", "Maintenance/Status", "/AuthStatus", "/Authenticate"),
-    *("Overview/Members", "Overview/Log", "Overview/Recent", "Quotas/List"),
-)
-
-
-def has_route(way: Way, row: Row) -> bool:
-    if way in {Way.JSON, Way.WEBSOCKET}:
-        return row.path in PATHS
-    return way not in {Way.PROXY, Way.NAMESPACE} or not row.path.startswith("/pykvdpb.Writes/")
-
-
-def is_outside(way: Way, row: Row) -> bool:
-    lists_alarms = row.path == methods.ALARM.path and row.expected is None
-    inside = lists_alarms or any(name in row.path for name in IN_A_NAMESPACE)
-    return way is Way.NAMESPACE and not inside
 
 
 class Table:

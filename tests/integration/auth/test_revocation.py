@@ -21,13 +21,12 @@ from tests.harness.json_channel import replies
 from tests.harness.rpc import TIMEOUT
 from tests.harness.ways import Entrance, Way, entrance
 from tests.integration.auth import accounts
+from tests.integration.auth.certified import Certified
+from tests.integration.auth.rpc_table import OPEN, ROWS, has_route, is_outside
 from tests.integration.auth.served import served_paths
-from tests.integration.auth.test_certificates import Certified
-from tests.integration.auth.test_every_rpc import OPEN, ROWS
-from tests.integration.auth.test_every_way import has_route, is_outside
 from tests.integration.tls.processes import key_flags, secure
+from tests.unit.api.v3.open_streams import DOWNLOADS
 from tests.unit.api.v3.secured import METHODS
-from tests.unit.api.v3.test_revocation import DOWNLOADS
 
 ENTRANCES = [
     *((way, "token") for way in Way),

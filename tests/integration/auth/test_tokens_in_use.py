@@ -14,7 +14,7 @@ from tests.integration.auth.accounts import (
     change_password,
     enable_auth,
 )
-from tests.integration.auth.test_cluster import INVALID_TOKEN, attempt_put
+from tests.integration.auth.tokens import INVALID_TOKEN, attempt_put
 from tests.integration.cluster.cluster import QUICK, clustered
 
 TTL = 4

@@ -20,7 +20,7 @@ from pykvd.store.archive.object_store import PART_BYTES
 from pykvd.store.archive.objects import open_store
 from tests.harness import wait_until
 from tests.harness.ports import free_port
-from tests.integration.backup.test_seaweedfs import WEED, seaweedfs
+from tests.integration.backup.seaweedfs import WEED, seaweedfs
 
 AZURITE = shutil.which("azurite-blob")
 pytestmark = [pytest.mark.interop, pytest.mark.long]

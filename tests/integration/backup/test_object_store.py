@@ -18,7 +18,7 @@ from pykvd.store.archive.object_store import PART_BYTES, ObjectStore
 from pykvd.store.archive.objects import open_store
 from tests.harness import PYKVD, running, wait_until
 from tests.harness.ports import free_port
-from tests.integration.backup.test_commands import Backups
+from tests.integration.backup.commands import Backups
 from tests.integration.docs.samples import ROOT
 
 pytestmark = pytest.mark.interop

@@ -2,17 +2,15 @@
 
 import os
 import time
-from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import suppress
 from pathlib import Path
-from typing import Any
 
 import grpc
 import pytest
 
 import pykvd
 import pykvd.backup
-from pykvd.backup import BUMP_REVISION, ArchiveError, Restored, Target
+from pykvd.backup import BUMP_REVISION, ArchiveError, Target
 from pykvd.config.urls import parse_members
 from pykvd.offline.restore import restore as restore_snapshot
 from pykvd.pb import rpc_pb2 as rpc
@@ -20,40 +18,8 @@ from pykvd.server.bootstrap import new_cluster
 from pykvd.store.archive.objects import Archive
 from pykvd.store.mvcc.backend.environment import TABLES, Environment
 from tests.harness import wait_until
+from tests.integration.backup.site import Site
 from tests.integration.pykvctl.runner import run_cli
-
-
-class Site:
-    """Data directories by name, and one archive."""
-
-    def __init__(self, home: Path) -> None:
-        self.home = home
-        self.place = str(home / "archive")
-
-    @contextmanager
-    def serving(self, name: str, **options: Any) -> Iterator[pykvd.Client]:
-        """A server that has archived its first snapshot, if it archives."""
-        config = pykvd.Config(**{"backup_to": self.place, "backup_lag": 0.05, **options})
-        is_new, before = not (self.home / name / "served").exists(), set(self.objects("snapshot"))
-        with pykvd.serve(config, data_dir=self.home / name, port=0) as server:
-            if config.backup_to and is_new:
-                wait_until(lambda: set(self.objects("snapshot")) - before, "a snapshot")
-                (self.home / name / "served").touch()
-            self.endpoint = server.endpoint
-            with server.client() as client:
-                yield client
-
-    def objects(self, kind: str) -> list[Path]:
-        return sorted(Path(self.place).glob(f"*/0*-{kind}-*"))
-
-    def archived(self, revision: int) -> int:
-        archive = Archive.open(self.place)
-        wait_until(lambda: archive.catalog().timelines[-1].newest.last >= revision, "the archive")
-        return revision
-
-    def restore(self, name: str, member: dict[str, str] | None = None, **moment: Any) -> Restored:
-        target = Target(data_dir=self.home / name, **member or {})
-        return pykvd.backup.restore(self.place, target, **moment)
 
 
 @pytest.fixture

@@ -20,7 +20,7 @@ from pykvd.cluster.archiver.archiver import Archiver
 from pykvd.store.archive.objects import Archive
 from tests.harness import wait_until
 from tests.harness.releases import released
-from tests.integration.backup.test_restore import Site
+from tests.integration.backup.site import Site
 from tests.integration.pykvctl.runner import run_cli
 from tests.integration.pykvctl.terminals import on_pty
 

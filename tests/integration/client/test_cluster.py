@@ -10,42 +10,14 @@ import pytest
 
 from pykvd.client import Unavailable
 from pykvd.client.errors import NotLeader
-from pykvd.pb.rpc_pb2 import PutRequest
-from tests.harness import Failure, wait_until
-from tests.harness.methods import PUT
-from tests.integration.cluster.cluster import Cluster, clustered
+from tests.integration.client.three_members import endpoints, shared, three  # noqa: F401
+
+# Tests take the imported fixtures as arguments.
+# ruff: noqa: F811
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
-
-    from tests.harness import Kind
     from tests.integration.client.blocked import Making
-
-
-@pytest.fixture(scope="module")
-def shared(kind: Kind) -> Iterator[Cluster]:
-    with clustered() as cluster:
-        for member in cluster:
-            member.kind = kind
-            member.flags = (*kind.flags, *member.flags)
-        cluster.start()
-        yield cluster
-
-
-@pytest.fixture
-def three(shared: Cluster) -> Cluster:
-    """Three members that follow one leader and take writes, each of them."""
-    shared.heal()
-    for member in shared:
-        wait_until(
-            lambda: not isinstance(member.ask(PUT, PutRequest(key=b"healed")), Failure),  # noqa: B023
-            f"{member.name} to take a write",
-        )
-    return shared
-
-
-def endpoints(cluster: Cluster) -> list[str]:
-    return [member.endpoint for member in cluster]
+    from tests.integration.cluster.cluster import Cluster
 
 
 def test_calls_go_round(make: Making, three: Cluster) -> None:

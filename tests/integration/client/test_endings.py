@@ -16,7 +16,7 @@ import pytest
 
 from pykvd.client import AsyncClient, Client, EtcdError, errors
 from tests.harness import PYKVD, eventually, running
-from tests.integration.client.test_eventlet import EVENTLET
+from tests.integration.client.under_eventlet import EVENTLET
 
 pytestmark = pytest.mark.filterwarnings("error::pytest.PytestUnraisableExceptionWarning")
 

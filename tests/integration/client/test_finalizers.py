@@ -13,7 +13,7 @@ import pytest
 import pykvd
 from pykvd.client import get, nested
 from tests.harness import PYKVD, running, wait_until
-from tests.integration.client.test_eventlet import EVENTLET, run
+from tests.integration.client.under_eventlet import EVENTLET, run
 
 
 @pytest.fixture(scope="module")

@@ -13,7 +13,7 @@ import pytest
 from pykvd.client import Change, Client, ClientClosed, txn
 from pykvd.client.errors import ResourceExhausted
 from tests.harness import wait_until
-from tests.integration.client.test_cluster import endpoints, shared, three  # noqa: F401 - fixtures
+from tests.integration.client.three_members import endpoints, shared, three  # noqa: F401 - fixtures
 
 
 @contextlib.contextmanager

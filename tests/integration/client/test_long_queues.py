@@ -16,7 +16,7 @@ from pykvd.store.auth.identity import ITSELF
 from tests.harness import wait_until
 from tests.unit.api.v3.secured import secured
 from tests.unit.store.apply.machine import range_op
-from tests.unit.store.apply.test_picking import FREE
+from tests.unit.store.apply.picks import FREE
 
 
 @contextmanager

@@ -12,41 +12,12 @@ from pykvd.client import Client, errors
 from pykvd.client.core.engine import Engine
 from pykvd.client.services.guarded_writes import GuardedWrites
 from tests.harness import PYKVD, running, wait_until
-
-MANY = {b"%03d" % number: b"good" for number in range(400)}
+from tests.integration.client.reverting import MANY, before_second_write, now, spoil, values
 
 
 @pytest.fixture
 def app(client, name):
     return client.namespace(name)
-
-
-def values(db):
-    return {kv.key: kv.value for kv in db.range("", prefix=True)}
-
-
-def now(db):
-    return db.range("k").revision
-
-
-def spoil(db, data=MANY):
-    """Returns the last good revision."""
-    db.put_many(data)
-    good = now(db)
-    db.put_many(dict.fromkeys(data, "bad"))
-    return good
-
-
-def before_second_write(monkeypatch, action):
-    commit, batches = GuardedWrites._commit, []
-
-    def interfering(writer, batch):
-        batches.append(batch)
-        if len(batches) == 2:
-            action()
-        return commit(writer, batch)
-
-    monkeypatch.setattr(GuardedWrites, "_commit", interfering)
 
 
 def test_any_history_is_reverted_and_that_is_taken_back(app):

@@ -23,9 +23,9 @@ from pykvd.server import running
 from tests.harness import Client, Failure
 from tests.harness.methods import COMPACT, GRANT, RANGE
 from tests.harness.wait import wait_until
-from tests.integration.cluster.test_out_of_memory import MIB, TEXT, page
+from tests.integration.cluster.memory_limits import MIB, TEXT, page
+from tests.unit.cluster.node.messages import SNAPSHOT
 from tests.unit.cluster.node.running import start_node
-from tests.unit.cluster.node.test_snapshot_transfer import SNAPSHOT
 
 
 @pytest.fixture(autouse=True)

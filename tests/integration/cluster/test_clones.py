@@ -12,8 +12,8 @@ from tests.harness.releases import released
 from tests.harness.server import memory_directory
 from tests.integration.cluster.cluster import ending
 from tests.integration.cluster.following_advice.site import JOIN, STATIC, Host, Site
+from tests.integration.cluster.pages import page
 from tests.integration.cluster.requests import get, put
-from tests.integration.cluster.test_two_clusters import page
 
 
 @pytest.fixture

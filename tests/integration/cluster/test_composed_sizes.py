@@ -18,8 +18,8 @@ from pykvd.pb.writes_pb2 import Ticket, WriteRequest
 from tests.harness import PYKVD, Client, Failure, frozen, running, wait_until
 from tests.harness import methods as m
 from tests.integration.cluster.cluster import clustered
+from tests.integration.cluster.metrics import metric
 from tests.integration.cluster.requests import get, put
-from tests.integration.cluster.test_shares import metric
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

@@ -13,13 +13,13 @@ from tests.harness.damage import change_in_place, forge_stopped, store_file
 from tests.harness.methods import ALARM, PUT, RANGE, STATUS
 from tests.integration.cluster.cluster import QUICK, clustered
 from tests.integration.cluster.requests import add, get, put, remove, when_connected
+from tests.integration.cluster.values import SECRET, write
 
 if TYPE_CHECKING:
-    from tests.integration.cluster.cluster import Cluster, Member
+    from tests.integration.cluster.cluster import Member
 
 CORRUPT = Failure("DATA_LOSS", "etcdserver: corrupt cluster")
 NO_KEYS = Failure("UNAVAILABLE", "pykvd: the data of this member are corrupt")
-SECRET = b"the value that the disk will change"
 
 
 def forge_value(member: Member) -> None:
@@ -38,14 +38,6 @@ def lift(through: Member, member_id: int) -> None:
         action=rpc_pb2.AlarmRequest.DEACTIVATE, memberID=member_id, alarm=rpc_pb2.CORRUPT
     )
     through.call(ALARM, request)
-
-
-def write(cluster: Cluster, count: int = 30) -> None:
-    """Keys, one of which is the one to be changed, in every member's file."""
-    for number in range(count):
-        put(cluster["n1"], b"k%d" % number, b"v")
-    put(cluster["n2"], b"secret", SECRET)
-    cluster.wait_equal()
 
 
 def stopped(member: Member) -> Member:

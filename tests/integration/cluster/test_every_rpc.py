@@ -5,7 +5,7 @@ import pytest
 from pykvd.pb import rpc_pb2 as rpc
 from tests.harness import Client, Failure, methods
 from tests.integration.auth.accounts import FLAGS, as_ann, as_root, enable_auth
-from tests.integration.auth.test_every_rpc import ROWS, VOTE
+from tests.integration.auth.rpc_table import ROWS, VOTE
 from tests.integration.cluster.cluster import QUICK, clustered
 
 #: These end all tokens.

@@ -11,16 +11,8 @@ from pykvd.pb import rpc_pb2 as rpc
 from tests.harness import Client, free_port
 from tests.harness import methods as m
 from tests.integration.auth import accounts
+from tests.integration.auth.rpc_table import BEGIN, ROWS, VOTE, identified, made, streamed, unary
 from tests.integration.auth.served import served_paths
-from tests.integration.auth.test_every_rpc import (
-    BEGIN,
-    ROWS,
-    VOTE,
-    identified,
-    made,
-    streamed,
-    unary,
-)
 from tests.integration.cluster.cluster import QUICK, clustered
 from tests.integration.cluster.requests import add, grant, promote
 

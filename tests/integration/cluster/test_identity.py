@@ -7,7 +7,7 @@ import pytest
 from tests.harness import wait_until
 from tests.integration.cluster.cluster import clustered
 from tests.integration.cluster.requests import get, put
-from tests.integration.cluster.test_joining import forming, wait_voters  # noqa: F401 - a fixture
+from tests.integration.cluster.self_joining import forming, wait_voters  # noqa: F401 - a fixture
 
 SEEN = "has seen a cluster"
 

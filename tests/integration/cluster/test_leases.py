@@ -20,7 +20,7 @@ from tests.harness.socket_channel import open_socket
 from tests.integration.cluster.cluster import clustered
 from tests.integration.cluster.requests import get, grant, move_leader, put, remaining
 from tests.integration.crash.campaign import on_slow_disk
-from tests.integration.http.test_gateway import Watching
+from tests.integration.http.watching import Watching
 
 if TYPE_CHECKING:
     from tests.integration.cluster.cluster import Cluster, Member

@@ -4,8 +4,6 @@ import re
 import resource
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
-from urllib.error import HTTPError
-from urllib.request import ProxyHandler, build_opener
 
 import pytest
 
@@ -13,12 +11,11 @@ from pykvd.pb import rpc_pb2 as rpc
 from tests.harness import Client, Failure
 from tests.harness.methods import DELETE, PUT, RANGE, TXN
 from tests.integration.cluster.cluster import clustered
+from tests.integration.cluster.memory_limits import MIB, TEXT, page
 
-TEXT = "etcdserver: the member is out of memory"
 TOO_LARGE_ANSWER = (
     "pykvd: the request was carried out, but its answer exceeds 2 GiB or the member's memory"
 )
-MIB = 1 << 20
 LIMITS = {"data": (resource.RLIMIT_DATA, "VmData"), "space": (resource.RLIMIT_AS, "VmSize")}
 linux = pytest.mark.skipif(not hasattr(resource, "prlimit"), reason="needs Linux")
 
@@ -27,15 +24,6 @@ def leave(member, limit, room):
     number, field = LIMITS[limit]
     used = re.search(rf"{field}:\s+(\d+)", Path(f"/proc/{member.pid}/status").read_text())
     resource.prlimit(member.pid, number, ((int(used[1]) << 10) + room, resource.RLIM_INFINITY))
-
-
-def page(member, path, body=None):
-    try:
-        answer = build_opener(ProxyHandler({})).open(f"http://{member.endpoint}{path}", body, 60)
-    except HTTPError as error:
-        answer = error
-    with answer:
-        return answer.status, answer.read().decode()
 
 
 @linux

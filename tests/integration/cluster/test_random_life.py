@@ -19,7 +19,7 @@ from tests.harness.methods import MEMBER_LIST, PUT, RANGE
 from tests.harness.models import new_seed
 from tests.integration.cluster.cluster import QUICK, Cluster, ending
 from tests.integration.cluster.requests import remove
-from tests.integration.cluster.test_joining import SelfJoining
+from tests.integration.cluster.self_joining import SelfJoining
 
 EVENTS = 3
 

@@ -18,7 +18,7 @@ from tests.harness.damage import change_in_place, damage, store_file
 from tests.harness.methods import ALARM, COMPACT, PUT, RANGE
 from tests.harness.models import new_seed
 from tests.integration.cluster.requests import get, put
-from tests.integration.cluster.test_joining import by_name, forming, wait_voters  # noqa: F401
+from tests.integration.cluster.self_joining import by_name, forming, wait_voters  # noqa: F401
 from tests.integration.http.serving import get as fetch
 
 if TYPE_CHECKING:

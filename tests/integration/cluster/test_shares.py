@@ -8,7 +8,6 @@ import os
 import resource
 import socket
 import sys
-import urllib.request
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
@@ -20,8 +19,9 @@ from tests.harness import PYKVD, Client, Failure, Server, free_port, frozen, run
 from tests.harness.certificates import CertificateAuthority
 from tests.harness.methods import DEFRAGMENT, HASH, HASH_KV, PUT, STATUS
 from tests.integration.cluster.cluster import QUICK, clustered
+from tests.integration.cluster.metrics import metric
 from tests.integration.cluster.requests import get, put
-from tests.integration.tls.test_descriptors import limited, still_open
+from tests.integration.tls.descriptors import limited, still_open
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -68,12 +68,6 @@ def is_whole(download) -> bool:
 
 def descriptors(server: Server) -> int:
     return len(os.listdir(f"/proc/{server.pid}/fd"))
-
-
-def metric(server: Server, name: str) -> float:
-    with urllib.request.urlopen(f"{server.url}/metrics", timeout=60) as page:
-        lines = page.read().decode().splitlines()
-    return next(float(line.split()[1]) for line in lines if line.startswith(f"{name} "))
 
 
 def connect(stack: contextlib.ExitStack, port: int, first: bytes = b"") -> socket.socket:

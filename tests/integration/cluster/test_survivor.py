@@ -21,7 +21,7 @@ from tests.harness import (
 )
 from tests.harness.ways import grpc_proxy
 from tests.integration.auth.accounts import FLAGS, enable_auth
-from tests.integration.auth.test_every_rpc import USER_EMPTY
+from tests.integration.auth.rpc_table import USER_EMPTY
 from tests.integration.cluster.cluster import QUICK, clustered
 from tests.integration.cluster.requests import get, move_leader, put
 from tests.integration.http.serving import get as fetch

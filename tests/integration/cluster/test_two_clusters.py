@@ -4,21 +4,16 @@ import json
 import shutil
 import subprocess
 import sys
-from urllib.request import urlopen
 
 import pytest
 
 from tests.harness import wait_until
 from tests.harness.certificates import CertificateAuthority
+from tests.integration.cluster.pages import page
 from tests.integration.cluster.requests import get, put
-from tests.integration.cluster.test_joining import forming, wait_voters  # noqa: F401 - a fixture
+from tests.integration.cluster.self_joining import forming, wait_voters  # noqa: F401 - a fixture
 
 OLD_COPY = "has an old copy of its data"
-
-
-def page(member, path):
-    with urlopen(member.url + path, timeout=60) as answer:
-        return answer.read().decode()
 
 
 @pytest.mark.long

@@ -85,3 +85,9 @@ def console(browser: Browser, url: str, **options: Any) -> Iterator[Console]:
         tab.check()
     finally:
         tab.context.close()
+
+
+#: The elements that reach beyond the right edge of the window.
+CUT_OFF = """[...document.querySelectorAll("body *")]
+    .filter((each) => each.getBoundingClientRect().right > innerWidth)
+    .map((each) => each.outerHTML.slice(0, 80))"""

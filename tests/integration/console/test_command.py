@@ -2,10 +2,6 @@
 
 from __future__ import annotations
 
-import signal
-import subprocess
-import sys
-from contextlib import contextmanager
 from typing import TYPE_CHECKING
 from urllib.parse import urlsplit
 
@@ -14,6 +10,7 @@ import pytest
 from pykvd import Client
 from tests.harness import ETCD, running
 from tests.integration.console.browser import console
+from tests.integration.console.local_console import local_console
 from tests.integration.http.serving import Connection, call, get
 
 pytestmark = pytest.mark.long
@@ -24,22 +21,6 @@ if TYPE_CHECKING:
     from playwright.sync_api import Browser
 
     from tests.harness import Server
-
-
-@contextmanager
-def local_console(endpoint: str) -> Iterator[str]:
-    """The address that `pykvctl ui` prints, without the last part, `/ui/`."""
-    command = [sys.executable, "-m", "pykvctl", "--endpoints", endpoint, "ui"]
-    with subprocess.Popen(
-        [*command, "--no-browser"], stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True
-    ) as process:
-        assert process.stdout
-        try:
-            yield process.stdout.readline().strip().removesuffix("/ui/")
-        finally:
-            process.send_signal(signal.SIGINT)
-        _, errors = process.communicate(timeout=30)
-    assert (process.returncode, errors) == (-signal.SIGINT, "")
 
 
 @pytest.fixture(scope="module")

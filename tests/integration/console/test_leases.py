@@ -7,9 +7,8 @@ import pytest
 from pykvd import Client
 from tests.harness import PYKVD, running
 from tests.harness.server import newest_etcd
-from tests.integration.console.browser import console
-from tests.integration.console.test_command import local_console
-from tests.integration.console.test_pages import CUT_OFF
+from tests.integration.console.browser import CUT_OFF, console
+from tests.integration.console.local_console import local_console
 
 
 @pytest.fixture(autouse=True)

@@ -5,7 +5,7 @@ import pytest
 from pykvd import Client
 from tests.harness import PYKVD, running
 from tests.integration.console.browser import console
-from tests.integration.metrics.test_load import EVERY_REQUEST, busy
+from tests.integration.metrics.busy import EVERY_REQUEST, busy
 
 pytestmark = pytest.mark.long
 

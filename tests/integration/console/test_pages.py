@@ -10,7 +10,7 @@ import pytest
 
 from pykvd.common.levels import HIGHEST
 from pykvd.common.version import VERSION, build
-from tests.integration.console.browser import console
+from tests.integration.console.browser import CUT_OFF, console
 from tests.integration.http.serving import get
 
 if TYPE_CHECKING:
@@ -38,11 +38,6 @@ ADDRESSES = [
     "#/load",
     "#/access",
 ]
-
-#: The elements that reach beyond the right edge of the window.
-CUT_OFF = """[...document.querySelectorAll("body *")]
-    .filter((each) => each.getBoundingClientRect().right > innerWidth)
-    .map((each) => each.outerHTML.slice(0, 80))"""
 
 
 @pytest.fixture(scope="module", autouse=True)

@@ -120,3 +120,11 @@ def copy_of_release(folder, version):
     for library in Path(pykvd.__path__[0]).parent.glob("pykvd__mypyc.*"):
         shutil.copy(library, folder)
     return {"cwd": folder.parent, "env": os.environ | {"PYTHONPATH": str(folder)}}
+
+
+HOLDER = """
+db = pykvd.open(path, pykvd.Config(**{}), timeout=60)
+print(flush=True)
+for _ in sys.stdin:
+    print(db.get_text("k"), flush=True)
+"""

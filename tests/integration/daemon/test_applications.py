@@ -1,21 +1,16 @@
 """`pykvd.open` under real application servers."""
 
-import json
 import os
 import shutil
 import signal
 import subprocess
 import sys
-from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager, suppress
-from http.client import HTTPException
-from urllib.request import urlopen
 
 import pytest
 
 import pykvd
-from tests.harness import free_port, wait_until
-from tests.integration.daemon.processes import BIN, EXAMPLES, kill, output, running, starts, stored
+from tests.integration.daemon.processes import BIN, EXAMPLES, kill, output, starts, stored
+from tests.integration.daemon.sites import site
 
 pytestmark = pytest.mark.interop
 
@@ -73,54 +68,6 @@ if __name__ == "__main__":
         pool.map(count, range(30), chunksize=1)
     print(db.get_json("count"))
 """
-
-
-class Site:
-    def __init__(self, process, port):
-        self.process, self.port = process, port
-
-    def get(self, _=None):
-        with urlopen(f"http://127.0.0.1:{self.port}/", timeout=60) as answer:
-            return json.load(answer)
-
-    def burst(self):
-        with ThreadPoolExecutor(6) as pool:
-            return list(pool.map(self.get, range(12)))
-
-    def wait_for(self, count, greeting="Hello", besides=(), nudge=lambda: None):
-        """Returns `count` workers that have answered with this greeting."""
-        workers = set()
-
-        def enough():
-            assert self.process.poll() is None
-            nudge()
-            # Django's reloader may end between the headers and a body of unknown length.
-            with suppress(OSError, HTTPException, json.JSONDecodeError):
-                workers.update(a["worker"] for a in self.burst() if a["greeting"] == greeting)
-            return len(workers.difference(besides)) >= count
-
-        wait_until(enough, f"{count} workers", timeout=120, pause=0.1)
-        return workers
-
-    def check_counter(self):
-        visits = sorted(each["visits"] for each in self.burst())
-        assert visits == list(range(visits[0], visits[0] + 12))
-
-
-@contextmanager
-def site(path, *command, stop=signal.SIGINT):
-    """Runs a web server beside `path`, stops it with a signal, and checks its output."""
-    port, log = free_port(), path.with_name("site.log")
-    command = [str(word).replace("PORT", str(port)) for word in command]
-    with log.open("w") as file, running(*command, cwd=path.parent, stdout=file, stderr=file) as one:
-        try:
-            yield Site(one, port)
-            one.send_signal(stop)
-            one.wait(60)
-        finally:
-            print(log.read_text())
-    assert "Traceback" not in log.read_text()
-    assert "Warning: " not in log.read_text()
 
 
 def edit(path, file, old, new):

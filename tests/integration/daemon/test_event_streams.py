@@ -14,8 +14,7 @@ import pykvd
 from pykvd.client.wire.endpoint import Endpoint
 from tests.harness import wait_until
 from tests.integration.daemon.processes import BIN, EXAMPLES, kill
-from tests.integration.daemon.test_applications import site
-from tests.integration.daemon.test_web_examples import ask, wait_for
+from tests.integration.daemon.sites import ask, site, wait_for
 
 pytestmark = pytest.mark.interop
 

@@ -3,13 +3,13 @@
 import shutil
 import subprocess
 import sys
-from contextlib import ExitStack, contextmanager, suppress
-from tempfile import TemporaryFile
+from contextlib import ExitStack, suppress
 
 import pykvd
 from tests.harness import free_port
 from tests.integration.daemon.processes import EXAMPLES, kill, output, running, wait_for_reason
-from tests.integration.docs.test_samples import NO_ASYNCIO, PYTEST
+from tests.integration.daemon.sites import without_warnings
+from tests.integration.docs.running import NO_ASYNCIO, PYTEST
 
 #: The arguments of Python for job.py, whose work then lasts until its input ends.
 HELD_JOB = (
@@ -17,16 +17,6 @@ HELD_JOB = (
     "import runpy, sys, time; time.sleep = lambda _: sys.stdin.read(); runpy.run_path(sys.argv[1])",
     EXAMPLES / "job.py",
 )
-
-
-@contextmanager
-def without_warnings(*arguments, cwd):
-    """Runs Python until the block ends; it must print no warning and no traceback."""
-    with TemporaryFile("w+") as log:
-        with running(sys.executable, *arguments, cwd=cwd, stderr=log) as process:
-            yield process
-        log.seek(0)
-        assert [line for line in log if "Warning" in line or "Traceback" in line] == []
 
 
 def printed_by(*arguments, cwd):

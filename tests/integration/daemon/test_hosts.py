@@ -11,6 +11,7 @@ import pytest
 import pykvd
 from tests.harness import free_port, wait_until
 from tests.harness.releases import REPOSITORY
+from tests.integration.daemon.pairs import named_pair
 from tests.integration.daemon.processes import log_of, pykvctl, stored, wait_for_reason
 
 
@@ -104,17 +105,6 @@ def test_a_lone_store_goes_on_beside_a_cluster_that_it_would_not_join(path, neig
         second.put("k", "second")
         assert db.get("k").value == b"v"
         assert "a store of its own" not in log_of(path / "a") + log_of(path / "b")
-
-
-def named_pair():
-    urls = {name: f"http://127.0.0.1:{free_port()}" for name in "ab"}
-    both = ",".join(f"{name}={url}" for name, url in urls.items())
-    return [
-        pykvd.Config(
-            name=name, listen_peer_urls=url, initial_advertise_peer_urls=url, initial_cluster=both
-        )
-        for name, url in urls.items()
-    ]
 
 
 def test_initial_cluster_takes_an_unwritten_store_and_refuses_a_written_one(path):

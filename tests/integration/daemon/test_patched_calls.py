@@ -19,7 +19,7 @@ from pykvd.client import EtcdError
 from tests.harness import free_port
 from tests.integration.client.blocked import Blocked, Making
 from tests.integration.daemon.processes import kill
-from tests.unit.client.test_any_argument import KINDS, VALID
+from tests.unit.client.arguments import KINDS, VALID
 
 CLOCKS = ("time", "monotonic", "perf_counter")
 PATCHED = (

@@ -3,24 +3,15 @@
 import os
 import shutil
 import tempfile
-from contextlib import suppress
 
 import pytest
 
 import pykvd
-from pykvd import backup
 from pykvd.offline import application
 from pykvd.offline.restore import RestoreError, Target, restore
-from pykvd.store.archive import ArchiveError
 from tests.harness import wait_until
+from tests.integration.daemon.disks import has_backup, needs_root
 from tests.integration.daemon.processes import kill, output, pykvctl, python, starts, stored
-
-needs_root = pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
-
-
-def has_backup(archive):
-    with suppress(ArchiveError):
-        return backup.list(archive)
 
 
 def test_one_command_restores_it_with_its_settings(path, monkeypatch):

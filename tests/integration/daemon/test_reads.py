@@ -23,8 +23,11 @@ from pykvd.common.steps import STEP
 from tests.harness import free_port, wait_until
 from tests.harness.certificates import CertificateAuthority
 from tests.harness.releases import released
-from tests.integration.client import test_eventlet
+from tests.integration.client import under_eventlet
+from tests.integration.daemon.disks import on_disk
+from tests.integration.daemon.pairs import named_pair
 from tests.integration.daemon.processes import (
+    HOLDER,
     daemon,
     http_get,
     kill,
@@ -35,9 +38,6 @@ from tests.integration.daemon.processes import (
     running,
     starts,
 )
-from tests.integration.daemon.test_hosts import named_pair
-from tests.integration.daemon.test_releases import HOLDER
-from tests.integration.daemon.test_space import on_disk
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="the change table needs Linux")
 
@@ -280,7 +280,7 @@ while not db.get("green"):
 
 def test_so_do_those_of_eventlet(path):
     opening = "import sys, pykvd; db = pykvd.open(sys.argv[1], timeout=60)\n"
-    test_eventlet.run(test_eventlet.EVENTLET + opening + test_eventlet.WORK, path)
+    under_eventlet.run(under_eventlet.EVENTLET + opening + under_eventlet.WORK, path)
 
 
 def test_a_fork_sees_changes_also_after_its_parent_has_closed(shared):
@@ -376,7 +376,6 @@ def test_where_auth_is_required_there_is_no_table(path):
 def test_a_full_disk_does_not_affect_the_table(path):
     code = """
 from pykvd.client.services import read_cache
-from tests.integration.daemon.test_reads import remember
 read_cache.TRUST_S = 3600
 with pykvd.open(path, timeout=60) as db:
     db.put("k", "v")

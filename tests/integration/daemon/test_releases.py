@@ -20,6 +20,7 @@ from pykvd.common.version import VERSION
 from tests.harness import wait_until
 from tests.harness.releases import HIGHEST_LEVELS, RELEASES, REPOSITORY, newest_in_ci, released
 from tests.integration.daemon.processes import (
+    HOLDER,
     http_get,
     kill,
     output,
@@ -32,12 +33,6 @@ from tests.integration.daemon.processes import (
 RECORDED = REPOSITORY / "tests" / "data" / "daemon_1"
 WITH_HANDOVER = list(RELEASES)[list(RELEASES).index("0.6.0") :]
 TTL = 3_000_000_000
-HOLDER = """
-db = pykvd.open(path, pykvd.Config(**{}), timeout=60)
-print(flush=True)
-for _ in sys.stdin:
-    print(db.get_text("k"), flush=True)
-"""
 
 
 def facts(value, *keys):

@@ -9,8 +9,8 @@ import pytest
 import pykvd
 import pykvd.backup
 from tests.harness import wait_until
+from tests.integration.daemon.disks import has_backup
 from tests.integration.daemon.processes import pykvctl
-from tests.integration.daemon.test_places import has_backup
 from tests.integration.pykvctl.runner import run_cli
 
 MANUAL = Path(__file__).parents[3] / "docs" / "embedding.md"

@@ -1,8 +1,6 @@
 """History gives way to writes, and a full disk stops only writes."""
 
 import contextlib
-import shutil
-import subprocess
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
@@ -10,31 +8,11 @@ import pytest
 import pykvd
 from pykvd.client.errors import NoSpace
 from tests.harness import wait_until
-from tests.integration.daemon.processes import EXAMPLES, log_of, output, python
-from tests.integration.store.test_disk_full import ON_A_SMALL_DISK, in_namespace
+from tests.integration.daemon.disks import on_disk
+from tests.integration.daemon.processes import log_of
 
 QUOTA = 4 << 20
 VALUE = bytes(100_000)
-ON_DISK = """
-import contextlib, pathlib, pytest
-from pykvd.client.errors import NoSpace
-from tests.harness import wait_until
-from tests.integration.daemon.processes import kill, starts
-path = pathlib.Path(path)
-other = path.with_name("other")
-
-def fill():
-    with contextlib.suppress(OSError), other.open("ab", buffering=0) as file:
-        while True:
-            file.write(bytes(1 << 16))
-"""
-
-
-def on_disk(path, size, code):
-    command = in_namespace(ON_A_SMALL_DISK, size, str(path.parent))
-    if not shutil.which("unshare") or subprocess.run([*command, "true"], check=False).returncode:
-        pytest.skip("no disk can be mounted here")
-    output(*command, *python(ON_DISK + code, path), cwd=EXAMPLES.parent)
 
 
 def overwrite(db, times):

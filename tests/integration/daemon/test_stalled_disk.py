@@ -82,7 +82,6 @@ def test_a_frozen_file_system(tmp_path):
     if not shutil.which("fsfreeze") or subprocess.run([*command, "true"], check=False).returncode:
         pytest.skip("needs root, and a loop device")
     code = """
-from tests.integration.daemon.test_stalled_disk import frozen, outlast
 outlast(path, lambda: frozen(os.path.dirname(path)))
 """
     output(*command, *python(code, disk / "app"), cwd=EXAMPLES.parent)

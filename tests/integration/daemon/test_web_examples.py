@@ -7,9 +7,8 @@ import threading
 import time
 from collections import defaultdict
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, closing, contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
-from http.client import HTTPConnection
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import pytest
@@ -17,26 +16,9 @@ import pytest
 import pykvd
 from tests.harness import wait_until
 from tests.integration.daemon.processes import BIN, EXAMPLES, kill
-from tests.integration.daemon.test_applications import site
-from tests.integration.daemon.test_examples import without_warnings
+from tests.integration.daemon.sites import ask, site, wait_for, without_warnings
 
 pytestmark = pytest.mark.interop
-
-
-def ask(web, method, page, headers=None):
-    with closing(HTTPConnection("127.0.0.1", web.port, timeout=60)) as connection:
-        connection.request(method, page, headers=headers or {})
-        answer = connection.getresponse()
-        return answer.status, answer.read().decode("latin-1")
-
-
-def wait_for(web):
-    def answers():
-        assert web.process.poll() is None
-        with suppress(ConnectionError):
-            return ask(web, "GET", "/")
-
-    wait_until(answers, "the site", timeout=120, pause=0.1)
 
 
 def test_the_shop(path):

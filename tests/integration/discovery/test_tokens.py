@@ -15,7 +15,7 @@ from pykvd.cluster.discovery.tokens import join
 from pykvd.config.urls import URL, format_urls
 from tests.harness import ETCD, PYKVD, Client, Kind, Server, WatchStream, running, wait_until
 from tests.harness.listener import forward, listening
-from tests.integration.auth.test_every_rpc import ROWS
+from tests.integration.auth.rpc_table import ROWS
 from tests.integration.discovery.processes import seekers
 from tests.integration.v2.exchanges import ask
 

@@ -11,9 +11,9 @@ from tests.integration.cluster.namespaces import available
 from tests.integration.deploy.machines import lan
 from tests.integration.docs import one_host
 from tests.integration.docs.hosts import Hosts, hosts_on
+from tests.integration.docs.offline_pip import offline_environment
+from tests.integration.docs.production import NAMES, START, wait_for
 from tests.integration.docs.samples import ROOT, sample
-from tests.integration.docs.test_pinning import offline_environment
-from tests.integration.docs.test_production import NAMES, START, wait_for
 
 pytestmark = [pytest.mark.interop, pytest.mark.timeout(600)]
 

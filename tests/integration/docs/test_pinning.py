@@ -2,35 +2,20 @@
 
 import re
 import subprocess
-import venv
 from pathlib import Path
 
 import pytest
 
 from tests.harness.releases import RELEASES, released
+from tests.integration.docs.offline_pip import offline_environment
 from tests.integration.docs.samples import ROOT, sample
 
-PACKAGES = Path(pytest.__file__).parents[1]
 #: The release that stands for the manual's VERSION and COMMIT.
 PINNED = "0.9.0"
-PIP = """#!/bin/sh
-exec "${0%/*}/python" -I -m pip "$@" --no-index --no-deps --no-build-isolation --no-cache-dir
-"""
 
 
 def filled_in(page: str, part: str) -> str:
     return sample(page, part).replace("VERSION", PINNED).replace("COMMIT", RELEASES[PINNED])
-
-
-def offline_environment(home: Path) -> None:
-    """A virtual environment without pykvd, whose pip borrows all other packages from ours."""
-    venv.create(home, symlinks=True)
-    (site,) = home.glob("lib/python*/site-packages")
-    for package in PACKAGES.iterdir():
-        if "pykv" not in package.name:
-            (site / package.name).symlink_to(package)
-    (home / "bin/pip").write_text(PIP)
-    (home / "bin/pip").chmod(0o755)
 
 
 @pytest.fixture

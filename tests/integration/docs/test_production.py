@@ -2,7 +2,6 @@
 
 import re
 import shutil
-from collections.abc import Iterator
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
@@ -11,53 +10,34 @@ import pytest
 
 import pykvd
 import pykvd.backup
-from pykvd.client import TLS, Client, errors
+from pykvd.client import Client, errors
 from tests.harness.wait import wait_until
-from tests.integration.cluster.namespaces import available
-from tests.integration.deploy.machines import PATIENCE, ROOT, lan
-from tests.integration.docs.hosts import Hosts, hosts_on
-from tests.integration.docs.samples import samples
+from tests.integration.deploy.machines import PATIENCE, ROOT
+from tests.integration.docs.hosts import Hosts
+from tests.integration.docs.production import (
+    APPLICATION,
+    BACKUPS,
+    CHECK,
+    NAMES,
+    START,
+    client,
+    folder,
+    hosts,  # noqa: F401
+    is_archived,
+    scripts,
+    wait_for,
+)
 
-NAMES = ("n1.example.com", "n2.example.com", "n3.example.com")
+# Tests take the imported fixtures as arguments.
+# ruff: noqa: F811
+
 NEW = "n4.example.com"
 
 
-def without_install(script: str) -> str:
-    """These hosts have pykvd and no package index; tests/hosts runs that command too."""
-    return re.sub("pykvctl hosts install .*\n", "", script)
-
-
-def scripts(page: str) -> list[str]:
-    return [without_install(each.text) for each in samples(ROOT / "docs" / page)]
-
-
-START, APPLICATION, CHECK, BACKUPS = scripts("production.md")
 USERS, ADD, RENEW, *_REST = scripts("certificates.md")
 ROTATION, (CERTIFY, BOTH_WAYS, MOVE_CLIENTS, HTTPS_ONLY, ENABLE) = _REST[:3], _REST[3:]
 
 pytestmark = [pytest.mark.interop, pytest.mark.timeout(600)]
-
-
-@pytest.fixture
-def hosts() -> Iterator[Hosts]:
-    if not available():
-        pytest.skip("network namespaces need root and iproute2")
-    with lan() as network, hosts_on(network) as hosts:
-        for name in NAMES:
-            hosts.add(name)
-        yield hosts
-
-
-def folder(hosts: Hosts, path: str) -> Path:
-    return hosts.path("laptop") / "pykvd-cluster" / path
-
-
-def client(hosts: Hosts, name: str, files: Path | None, trust: Path | None = None) -> Client:
-    """A client of one member, with the certificate in `files`; with neither, without TLS."""
-    trust = trust or files
-    own = {"cert": str(files / "tls.crt"), "key": str(files / "tls.key")} if files else {}
-    tls = trust and TLS(ca=str(trust / "ca.crt"), server_name=name, **own)
-    return Client(f"{hosts.addresses[name]}:2379", tls=tls, timeout=PATIENCE)
 
 
 def wait_serving(member: Client) -> None:
@@ -91,20 +71,6 @@ def write_through_all(hosts: Hosts, files: Path | None, written: list[str]) -> N
             assert [each.key.decode() for each in found] == written
 
 
-def wait_for(hosts: Hosts, script: str, expected: str = "") -> None:
-    """Repeat a command whose answer depends on work in the background."""
-    attempts = []
-
-    def succeeds() -> bool:
-        attempts.append(hosts.attempt(script))
-        return attempts[-1].returncode == 0 and expected in attempts[-1].stdout
-
-    try:
-        wait_until(succeeds, script, PATIENCE, pause=2)
-    finally:
-        print(attempts[-1])
-
-
 def is_well(report: str) -> bool:
     """Whether the doctor finds no fault in the setup; it may in the speed of a busy machine."""
     print(report)
@@ -114,12 +80,6 @@ def is_well(report: str) -> bool:
         re.IGNORECASE | re.MULTILINE,
     )
     return "3 of 3 members are up" in report and not faults
-
-
-def is_archived(hosts: Hosts, revision: int) -> bool:
-    with suppress(pykvd.backup.ArchiveError):
-        return any(each.last >= revision for each in pykvd.backup.list(f"{hosts.backups}/pykvd"))
-    return False
 
 
 def test_the_guide_leads_to_a_protected_cluster_with_backups(hosts: Hosts, tmp_path: Path) -> None:

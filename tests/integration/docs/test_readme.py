@@ -11,8 +11,8 @@ import pytest
 import pykvd
 from pykvd.embedded.__main__ import PORTS
 from tests.harness.ports import free_port
+from tests.integration.docs.running import run
 from tests.integration.docs.samples import ROOT, samples
-from tests.integration.docs.test_samples import run
 
 pytestmark = pytest.mark.quick
 

@@ -5,8 +5,7 @@ import pytest
 from tests.harness.wait import wait_until
 from tests.integration.deploy.machines import PATIENCE
 from tests.integration.docs.hosts import Hosts
-from tests.integration.docs.samples import sample
-from tests.integration.docs.test_production import (
+from tests.integration.docs.production import (
     APPLICATION,
     NAMES,
     START,
@@ -17,6 +16,7 @@ from tests.integration.docs.test_production import (
     wait_for,
     without_install,
 )
+from tests.integration.docs.samples import sample
 
 FORCE, RESTORE = sample("recovery.md", "force-new-cluster"), sample("recovery.md", "--latest")
 REPLACE = without_install(sample("operating.md", "hosts install"))

@@ -13,15 +13,12 @@ import pytest
 
 import pykvd
 from pykvd.config.support import NO_EFFECT
+from tests.integration.docs.running import NO_ASYNCIO, PYTEST, TIMEOUT_S, run
 from tests.integration.docs.samples import PAGES, ROOT, commands, files, printed, program, samples
 
-TIMEOUT_S = 200.0
 TUTORIAL = ROOT / "docs" / "tutorial.md"
 #: How a sample that needs a server says where it is.
 DEFAULT_ENDPOINT = re.compile(r"\b(127\.0\.0\.1|localhost):2379\b")
-#: The plugin by name: what is run from a checkout announces no entry points.
-PYTEST = ("-m", "pytest", "-q", "-p", "no:pykvd", "-p", "pykvd.testing.plugin", "-W", "error")
-NO_ASYNCIO = ("-p", "no:asyncio", "-p", "no:cacheprovider")
 
 
 def name(page: Path) -> str:
@@ -42,20 +39,6 @@ def pages_with(has: Callable[[Path], object]) -> list[object]:
 
 def has_tests(page: Path) -> bool:
     return any(title.startswith("test_") for title in files(page))
-
-
-def run(
-    command: list[str], directory: Path, **environment: str
-) -> "subprocess.CompletedProcess[str]":
-    return subprocess.run(
-        command,
-        check=False,
-        cwd=directory,
-        capture_output=True,
-        text=True,
-        timeout=TIMEOUT_S,
-        env={**os.environ, "PYTHONPATH": str(ROOT), **environment},
-    )
 
 
 @pytest.fixture

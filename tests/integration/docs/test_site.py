@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 
 from tests.integration.console.browser import browsing
+from tests.integration.docs.running import TIMEOUT_S, run
 from tests.integration.docs.samples import ROOT
-from tests.integration.docs.test_samples import TIMEOUT_S, run
 
 
 @pytest.fixture(scope="module")

@@ -5,7 +5,7 @@ import pytest
 import pykvd
 from tests.harness import wait_until
 from tests.integration.cluster.cluster import clustered
-from tests.integration.cluster.test_joining import forming, wait_voters  # noqa: F401 - a fixture
+from tests.integration.cluster.self_joining import forming, wait_voters  # noqa: F401 - a fixture
 from tests.integration.doctor.faults import make_fallible
 from tests.integration.doctor.visits import Doctor, page, texts
 

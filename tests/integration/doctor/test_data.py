@@ -11,7 +11,7 @@ from pykvd.client import EtcdError
 from tests.harness import ETCD, PYKVD, running, wait_until
 from tests.harness.damage import change_in_place, store_file
 from tests.integration.cluster.cluster import clustered
-from tests.integration.cluster.test_corruption import SECRET, write
+from tests.integration.cluster.values import SECRET, write
 from tests.integration.doctor.visits import Doctor
 
 SMALL = "--quota-backend-bytes=4194304"

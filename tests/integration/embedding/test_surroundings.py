@@ -15,8 +15,8 @@ from tests.harness import free_port, hardened, wait_until
 from tests.harness.certificates import CertificateAuthority
 from tests.harness.releases import released
 from tests.integration.daemon.conftest import path  # noqa: F401
+from tests.integration.daemon.disks import needs_root
 from tests.integration.daemon.processes import BIN, log_of, output, python
-from tests.integration.daemon.test_places import needs_root
 from tests.integration.embedding.entrances import ENTRANCES, open_, serve
 
 # ruff: noqa: F811

@@ -5,7 +5,6 @@ import json
 import subprocess
 import threading
 from pathlib import Path
-from typing import Any
 
 import pytest
 
@@ -14,6 +13,7 @@ from tests.harness import PYKVD, Client, Server, running
 from tests.harness.methods import LEASES, PUT, RANGE
 from tests.harness.wait import wait_until
 from tests.integration.http.serving import Answer, Connection, call
+from tests.integration.http.watching import Watching
 
 MAX_REQUEST = 1_572_864
 
@@ -33,34 +33,6 @@ def metric(server: Server, name: str) -> float:
         page = connection.request("GET", "/metrics").body.decode()
     (line,) = [line for line in page.splitlines() if line.startswith(name + " ")]
     return float(line.split()[1])
-
-
-class Watching:
-    """A stream of the gateway, read a line at a time."""
-
-    def __init__(self, server: Server, path: str, *requests: object) -> None:
-        self._connection = Connection(server.endpoint)
-        body = "\n".join(map(json.dumps, requests)).encode()
-        head = f"POST {path} HTTP/1.1\r\nHost: h\r\nContent-Length: {len(body)}\r\n\r\n"
-        self._connection.send(head.encode() + body)
-        self.head = b""
-
-    def next(self) -> Any:
-        """The next message; the head of the answer comes with the first."""
-        if not self.head:
-            while not self.head.endswith(b"\r\n\r\n"):
-                self.head += self._connection.line()
-        size = int(self._connection.line(), 16)
-        if not size:
-            return None
-        line = self._connection.line()
-        assert len(line) == size
-        assert line.endswith(b"\n")
-        assert self._connection.line() == b"\r\n"
-        return json.loads(line)
-
-    def close(self) -> None:
-        self._connection.close()
 
 
 def test_put_range_delete(server: Server) -> None:

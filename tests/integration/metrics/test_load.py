@@ -2,21 +2,19 @@
 
 import base64
 import json
-import threading
 import urllib.request
-from contextlib import contextmanager
 
 import pytest
 
 import pykvd
 from pykvd import Client
 from tests.harness import PYKVD, running, wait_until
+from tests.integration.metrics.busy import EVERY_REQUEST, busy
 from tests.integration.pykvctl.runner import run_cli
 
 SECRET = "a value that must not be shown"
 ODD = "/odd/\x1b[2J\n<b>"
 QUICK_LOGINS = "--bcrypt-cost=4"
-EVERY_REQUEST = ("--warning-unary-request-duration=1ns", "--warning-apply-duration=1ns")
 
 
 def ctl(endpoint, *words):
@@ -39,24 +37,6 @@ def turn_auth_on(server):
         "auth enable",
     ):
         assert ctl(server.endpoint, *words.split())[2] == 0, words
-
-
-@contextmanager
-def busy(work):
-    """Repeat the work for the time of the block."""
-    over = threading.Event()
-
-    def repeat():
-        while not over.wait(0.005):
-            work()
-
-    thread = threading.Thread(target=repeat)
-    thread.start()
-    try:
-        yield
-    finally:
-        over.set()
-        thread.join()
 
 
 def top(endpoint, by, until, *words):

@@ -13,7 +13,7 @@ from tests.harness.models import new_seed
 from tests.harness.server import memory_directory
 from tests.integration.migration.load import Load, revision_of
 from tests.integration.migration.moving import TTL, Move, is_filled, moving
-from tests.integration.migration.test_v2_keys import call
+from tests.integration.migration.v2_calls import call
 
 FILLED = "being filled by migrate-from"
 

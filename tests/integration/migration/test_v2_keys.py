@@ -1,10 +1,7 @@
 """The v2 data of an etcd with `--enable-v2` arrive with their TTLs, indexes, history and users."""
 
 import json
-from base64 import b64encode
 from collections.abc import Iterator
-from contextlib import closing
-from http.client import HTTPConnection
 from pathlib import Path
 from random import Random
 from typing import Any
@@ -16,21 +13,10 @@ from pykvd.client import Client, EtcdError
 from tests.harness import ETCD, PYKVD, Server, free_port, newest_etcd, wait_until
 from tests.harness.models import new_seed
 from tests.integration.migration.answers import ctl
+from tests.integration.migration.v2_calls import call
 from tests.integration.pykvctl.runner import run_cli
 
 pytestmark = pytest.mark.etcd
-
-
-def call(server: Server, method: str, path: str, body: str = "", user: str = "") -> tuple[int, Any]:
-    """The store's index and the JSON answer."""
-    kind = "json" if body.startswith("{") else "x-www-form-urlencoded"
-    headers = {"Content-Type": f"application/{kind}"}
-    if user:
-        headers["Authorization"] = f"Basic {b64encode(user.encode()).decode()}"
-    with closing(HTTPConnection(server.endpoint, timeout=60)) as connection:
-        connection.request(method, f"/v2/{path}", body, headers)
-        answer = connection.getresponse()
-        return int(answer.getheader("X-Etcd-Index", 0)), json.loads(answer.read() or "null")
 
 
 def timeless(answer: Any) -> Any:

@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from tests.integration.plugin import patched_suite
-from tests.integration.plugin.test_plugin import run
+from tests.integration.plugin.running import run
 
 pytest_plugins = ["pytester"]
 

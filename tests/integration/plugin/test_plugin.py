@@ -7,17 +7,9 @@ from pathlib import Path
 import pytest
 
 from tests.harness.ports import free_port
+from tests.integration.plugin.running import PLUGIN, run
 
 pytest_plugins = ["pytester"]
-
-#: Named here rather than found as an entry point, which only an installed package has.
-PLUGIN = ("-p", "no:pykvd", "-p", "pykvd.testing.plugin", "-p", "no:asyncio")
-
-
-def run(pytester: pytest.Pytester, source: str, *options: str) -> pytest.RunResult:
-    pytester.makepyfile(source)
-    # In this process, pytester would unload the modules that the run imports first.
-    return pytester.runpytest_subprocess(*PLUGIN, "-W", "error", *options)
 
 
 def test_each_test_gets_a_server_of_its_own(pytester: pytest.Pytester) -> None:

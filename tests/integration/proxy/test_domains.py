@@ -13,7 +13,7 @@ from pykvd.proxy.gateway import GatewayError, start_gateway
 from tests.harness.certificates import CertificateAuthority
 from tests.harness.name_server import Records, asked_here
 from tests.harness.ports import free_port
-from tests.integration.proxy.test_commands import secure_config, started
+from tests.integration.proxy.processes import secure_config, started
 
 Start = Callable[..., Coroutine[None, None, None]]
 

@@ -18,7 +18,7 @@ from pykvd.proxy.upstream import Upstream
 from tests.harness import eventually
 from tests.harness.methods import RANGE
 from tests.integration.store.serving import Client, refused
-from tests.integration.store.test_long_ranges import streamed
+from tests.integration.store.streams import streamed
 
 
 @pytest.fixture

@@ -20,7 +20,7 @@ from pykvd.proxy import cache
 from pykvd.proxy.grpc import GrpcProxy
 from pykvd.proxy.upstream import Upstream
 from tests.harness.certificates import CertificateAuthority
-from tests.integration.proxy.test_commands import secure_config
+from tests.integration.proxy.processes import secure_config
 from tests.unit.api.v3.secured import READ, secured
 
 pytestmark = pytest.mark.quick

@@ -10,7 +10,7 @@ from pykvd import Config, Server
 from pykvd.proxy.fallback import FallbackProxy
 from pykvd.proxy.front import FrontOptions, start_front
 from tests.harness.ports import free_port
-from tests.integration.proxy.test_commands import gateway
+from tests.integration.proxy.processes import gateway
 
 
 @pytest.mark.parametrize("proxy", ["gateway", "grpc-proxy", "fallback"])

@@ -5,7 +5,7 @@ import pty
 import select
 import signal
 import subprocess
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from io import BytesIO
 
 import pytest
@@ -14,14 +14,14 @@ from pykvctl.commands.check_perf import Workload, judge, write
 from pykvctl.errors import CommandError, ReportedError
 from pykvctl.session import Session
 from pykvctl.tasks import checking
-from pykvctl.tasks.load import Load, Pace, Results
+from pykvctl.tasks.load import Results
 from pykvctl.terminal.streams import Streams
 from tests.harness import PYKVD, Forked, Server, kind_from_environment, running, wait_until
 from tests.integration.pykvctl.conftest import environment
 from tests.integration.pykvctl.runner import run_cli
+from tests.integration.pykvctl.short_load import WAIT_S, short_load
 from tests.integration.pykvctl.transcript import Outcome, outcome_of, read_transcript
 
-WAIT_S = 60.0
 PERF_PREFIX, SCALE_PREFIX = "/etcdctl-check-perf/", "/etcdctl-check-datascale/"
 
 
@@ -206,20 +206,6 @@ def test_ctrl_c_while_the_bar_starts_leaves_the_cursor_visible(monkeypatch):
     with pytest.raises(KeyboardInterrupt):
         checking.wait_until(session, lambda: True, 1, lambda: 0)
     assert terminal.getvalue().endswith(show)
-
-
-def short_load(environ: dict[str, str]) -> Results:
-    """A hundred pairs of four clients."""
-    session = Session(Streams(BytesIO(), BytesIO(), BytesIO()), environ, {})
-
-    def wait(answered: Callable[[], int]) -> None:
-        wait_until(lambda: answered() >= 100, "all answers", WAIT_S)
-
-    load = Load(b"/count/", 16, 16, clients=4)
-    try:
-        return load.run(session.client, Pace(count=100), wait)
-    finally:
-        session.close()
 
 
 def test_a_pace_without_a_rate_ends_with_its_count(server: Server) -> None:

@@ -9,8 +9,8 @@ from tests.harness.ports import free_port
 from tests.integration.cluster.cluster import clustered
 from tests.integration.pykvctl.conftest import environment
 from tests.integration.pykvctl.runner import run_cli
+from tests.integration.pykvctl.secured import secured
 from tests.integration.pykvctl.terminals import on_pty
-from tests.integration.pykvctl.test_tls import secured
 
 
 def test_members_by_name():

@@ -9,10 +9,10 @@ import pytest
 from _pytest.mark.structures import ParameterSet
 
 from pykvd import Client
-from pykvd.pb import rpc_pb2 as rpc
 from tests.harness import ETCD, Server, running
 from tests.integration.pykvctl.conftest import GOLDEN_IDS, environment, installed_kinds
 from tests.integration.pykvctl.normalise import masked_port, recorded, replayed, without_revisions
+from tests.integration.pykvctl.replaying import current_revision, start_at_revision
 from tests.integration.pykvctl.runner import Runner, run_cli
 from tests.integration.pykvctl.transcript import Outcome, Step, read_transcript
 
@@ -240,21 +240,6 @@ class Replay:
             [masked_port(line, port) for line in outcome.stderr],
             outcome.status,
         )
-
-
-def current_revision(server: Server) -> int:
-    """The revision of the store."""
-    out, _, _ = run_cli(["get", "any", "-w", "protobuf"], environment(server))
-    return int(rpc.RangeResponse.FromString(out).header.revision)
-
-
-def start_at_revision(server: Server, revision: int) -> None:
-    """Change the store, leaving no key behind, until it has reached `revision`."""
-    environ = environment(server)
-    while (missing := revision - current_revision(server)) > 0:
-        run_cli(["put", "filler", "x"], environ)
-        if missing != 3:
-            run_cli(["del", "filler"], environ)
 
 
 def fill_quota(server: Server) -> None:

@@ -9,22 +9,18 @@ import re
 import signal
 import subprocess
 import sys
-import threading
 from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
-from typing import BinaryIO, cast
 
 import pytest
 
-from tests.harness import PYKVD, Forked, Server, kind_from_environment, running, wait_until
+from tests.harness import PYKVD, Server, kind_from_environment, running, wait_until
 from tests.integration.pykvctl.conftest import GOLDEN_IDS, environment
 from tests.integration.pykvctl.normalise import recorded, replayed
+from tests.integration.pykvctl.replaying import WAIT_S, Live, start_at_revision
 from tests.integration.pykvctl.runner import run_cli
-from tests.integration.pykvctl.test_golden import start_at_revision
-from tests.integration.pykvctl.transcript import Outcome, Step, outcome_of, read_transcript
-
-WAIT_S = 60.0
+from tests.integration.pykvctl.transcript import Outcome, Step, read_transcript
 
 # Steps that pykvctl does not have, and why.
 NOT_OURS = {
@@ -32,47 +28,6 @@ NOT_OURS = {
     r"elect -l nobody$": "below: nothing tells when it has begun to listen",
 }
 _TIMED = re.compile(r"timeout --preserve-status -s (?P<signal>\w+) [\d.]+ etcdctl (?P<words>.*)")
-
-
-class Live:
-    """A running pykvctl whose output can be awaited."""
-
-    def __init__(self, words: list[str], environ: dict[str, str]) -> None:
-        self.process = Forked(
-            "pykvctl",
-            words,
-            stdout=subprocess.PIPE,
-            stderr=subprocess.PIPE,
-            env=environ,
-        )
-        self.out, self.err = b"", b""
-        self._threads = [
-            threading.Thread(target=self._read, args=(name,)) for name in ("out", "err")
-        ]
-        for thread in self._threads:
-            thread.start()
-
-    def _read(self, name: str) -> None:
-        pipe = cast("BinaryIO", self.process.stdout if name == "out" else self.process.stderr)
-        while chunk := os.read(pipe.fileno(), 65536):
-            setattr(self, name, getattr(self, name) + chunk)
-        pipe.close()
-
-    def wait_lines(self, count: int) -> None:
-        """Wait until so many lines are printed."""
-        wait_until(lambda: self.out.count(b"\n") >= count, f"{count} lines", WAIT_S)
-
-    def send(self, number: int) -> None:
-        """Send a signal, twice: that is how it comes when a wrapper passes on what it got."""
-        self.process.send_signal(number)
-        self.process.send_signal(number)
-
-    def finish(self) -> Outcome:
-        """The outcome, once it has ended."""
-        status = self.process.wait(WAIT_S)
-        for thread in self._threads:
-            thread.join(WAIT_S)
-        return outcome_of(self.out, self.err, 128 - status if status < 0 else status)
 
 
 class Replay:

@@ -6,19 +6,19 @@ import sys
 import threading
 from collections.abc import Iterator
 from contextlib import suppress
-from typing import BinaryIO, Self, cast
+from typing import BinaryIO, cast
 
 import pytest
 
 import pykvd
 from tests.harness import PYKVD, Forked, Server, kind_from_environment, running, wait_until
 from tests.integration.pykvctl.conftest import environment
+from tests.integration.pykvctl.mirrors import WAIT_S, Mirror, pairs
 from tests.integration.pykvctl.normalise import recorded, replayed
 from tests.integration.pykvctl.runner import Runner, run_cli
-from tests.integration.pykvctl.transcript import Outcome, Step, outcome_of, read_transcript
+from tests.integration.pykvctl.transcript import Step, read_transcript
 
 NAME = "19-make-mirror.txt"
-WAIT_S = 60.0
 # Steps that are not replayed, and why.
 NOT_HERE = {
     "INT 31 etcdctl": "the count of every half minute: below",
@@ -41,41 +41,6 @@ def empty(servers: tuple[Server, Server]) -> tuple[Server, Server]:
     for server in servers:
         assert run_cli(["del", "--prefix", ""], environment(server))[2] == 0
     return servers
-
-
-class Mirror:
-    """A running make-mirror; a context manager that interrupts it."""
-
-    def __init__(self, source: Server, words: list[str]) -> None:
-        self.process = Forked(
-            "pykvctl",
-            ["make-mirror", *words],
-            stdout=subprocess.PIPE,
-            stderr=subprocess.PIPE,
-            env=environment(source),
-        )
-
-    def __enter__(self) -> Self:
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        if self.process.poll() is None:
-            self.process.kill()
-        self.process.communicate()
-
-    def interrupt(self) -> Outcome:
-        """End it by Ctrl-C: its outcome."""
-        self.process.send_signal(signal.SIGINT)
-        out, err = self.process.communicate(timeout=WAIT_S)
-        status = self.process.returncode
-        return outcome_of(out, err, 128 - status if status < 0 else status)
-
-
-def pairs(server: Server) -> dict[str, str]:
-    """All pairs of a server."""
-    out, _, _ = run_cli(["get", "--prefix", ""], environment(server))
-    lines = out.decode().split("\n")
-    return dict(zip(lines[0:-1:2], lines[1::2], strict=True))
 
 
 def put(server: Server, **values: str) -> None:

@@ -13,8 +13,8 @@ import pytest
 from pykvd.client import Client, EtcdError, delete, put
 from tests.harness import PYKVD, Server, kind_from_environment, running, wait_until
 from tests.integration.pykvctl.conftest import environment
+from tests.integration.pykvctl.mirrors import Mirror, pairs
 from tests.integration.pykvctl.runner import run_cli
-from tests.integration.pykvctl.test_mirror import Mirror, pairs
 
 WAIT_S = 60.0
 PAUSE_S = 0.002

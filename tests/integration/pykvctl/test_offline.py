@@ -17,7 +17,7 @@ from pykvd.store.wal.record import HEADER_BYTES, MAGIC, MAGIC_OFFSET
 from tests.harness import PYKVD, Server, running
 from tests.integration.pykvctl.conftest import environment
 from tests.integration.pykvctl.runner import run_cli
-from tests.integration.pykvctl.test_snapshot import comparable, message
+from tests.integration.pykvctl.snapshots import comparable, message
 from tests.integration.pykvctl.transcript import Outcome, outcome_of, read_transcript
 
 #: Steps of the transcript that are not replayed, and why.

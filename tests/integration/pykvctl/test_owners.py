@@ -13,7 +13,7 @@ import pykvd
 from pykvd.server.rejoining import set_aside
 from pykvd.store.datadir.directory import Directory
 from tests.harness import wait_until
-from tests.integration.daemon.test_places import has_backup, needs_root
+from tests.integration.daemon.disks import has_backup, needs_root
 from tests.integration.pykvctl.runner import run_cli
 
 pytestmark = needs_root

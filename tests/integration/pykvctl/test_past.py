@@ -6,7 +6,6 @@ import os
 import re
 import time
 from collections.abc import Iterator
-from datetime import datetime
 
 import pytest
 
@@ -14,37 +13,11 @@ from pykvd.client import Client, errors, txn
 from pykvd.client.services.undoing import Undo
 from pykvd.common.levels import HIGHEST
 from pykvd.common.version import VERSION, build
-from tests.harness import ETCD, PYKVD, Kind, Server, running, wait_until
-from tests.integration.pykvctl.conftest import environment, installed_kinds
+from tests.harness import ETCD, PYKVD, Kind, running, wait_until
+from tests.integration.pykvctl.conftest import installed_kinds
+from tests.integration.pykvctl.past import Cli, time_that_shows, warned
 from tests.integration.pykvctl.runner import run_cli
 from tests.integration.pykvctl.terminals import on_pty
-
-
-class Cli:
-    """Runs commands against one server; a failure of one that should work fails the test."""
-
-    def __init__(self, server: Server) -> None:
-        self.server = server
-        self.environ = environment(server)
-
-    def __call__(self, *words: str, stdin: bytes = b"") -> str:
-        out, err, status = run_cli(list(words), self.environ, stdin)
-        assert status == 0, err
-        return out.decode()
-
-    def fails(self, *words: str) -> tuple[str, int]:
-        """The last line of a failure, and its status."""
-        out, err, status = run_cli(list(words), self.environ)
-        assert out == b""
-        assert status != 0
-        return err.decode().splitlines()[-1], status
-
-    def lines(self, *words: str) -> list[list[str]]:
-        """Cells of the lines that a command prints, without times."""
-        return [
-            [cell for cell in line.split("\t") if not re.match(r"\d{4}-\d\d-\d\dT|-$", cell)]
-            for line in self(*words).splitlines()
-        ]
 
 
 @pytest.fixture(params=installed_kinds(), ids=lambda kind: kind.name)
@@ -290,11 +263,6 @@ def test_undo_of_a_prefix_fails_if_it_restores_nothing(cli: Cli) -> None:
     assert "1 of 1 keys" in cli("undo", "/app/", "--prefix", "--without-lease")
 
 
-def warned(cli: Cli, *words: str) -> tuple[str, str, int]:
-    out, err, status = run_cli(list(words), cli.environ)
-    return out.decode(), err.decode(), status
-
-
 @pytest.mark.parametrize(
     ("damage", "status"),
     [
@@ -441,13 +409,6 @@ def test_get_at_a_time(ours: Cli) -> None:
     ours("compaction", "3")
     line, status = ours.fails("get", "k", "--at", "1d")
     assert (status, "is compacted" in line or "was compacted" in line) == (1, True)
-
-
-def time_that_shows(ours: Cli, value: str) -> str:
-    """Wait until the resolution of a second has passed; the time, in the local time zone."""
-    shown = f"k\n{value}\n"
-    wait_until(lambda: ours("get", "k", "--at", "0s") == shown, "a second to pass")
-    return datetime.now().isoformat()  # noqa: DTZ005
 
 
 @pytest.mark.parametrize(

@@ -21,23 +21,8 @@ from pykvd.offline import directory
 from tests.harness import PYKVD, running, wait_until
 from tests.integration.pykvctl import tmux
 from tests.integration.pykvctl.relay import relayed
-from tests.integration.pykvctl.test_terminal import in_tmux
+from tests.integration.pykvctl.screens import ERASE, Terminal, in_tmux
 from tests.integration.pykvctl.tmux import Tmux
-
-ERASE = b"\r\x1b[K"
-
-
-class Terminal(io.BytesIO):
-    def isatty(self):
-        return True
-
-    def screen(self):
-        """What is left to see."""
-        return b"\n".join(line.rpartition(ERASE)[2] for line in self.getvalue().split(b"\n"))
-
-    def wait_for_refresh(self):
-        seen = self.getvalue().count(ERASE)
-        wait_until(lambda: self.getvalue().count(ERASE) > seen + 1, "the line")
 
 
 @pytest.fixture(scope="module")

@@ -12,9 +12,9 @@ import pytest
 import pykvd
 from pykvd.client.recipes.queue import BaseQueue
 from tests.harness import PYKVD, running
+from tests.integration.pykvctl.past import Cli
 from tests.integration.pykvctl.runner import run_cli
 from tests.integration.pykvctl.terminals import on_pty
-from tests.integration.pykvctl.test_past import Cli
 
 
 @pytest.fixture(scope="module")

@@ -11,10 +11,10 @@ import pytest
 from pykvd.client import Client, errors
 from tests.harness import PYKVD, running
 from tests.harness.releases import REPOSITORY
-from tests.integration.client.test_revert import MANY, before_second_write, now, spoil, values
+from tests.integration.client.reverting import MANY, before_second_write, now, spoil, values
+from tests.integration.pykvctl.past import Cli, time_that_shows, warned
 from tests.integration.pykvctl.runner import run_cli
 from tests.integration.pykvctl.terminals import on_pty
-from tests.integration.pykvctl.test_past import Cli, time_that_shows, warned
 
 
 @pytest.fixture

@@ -8,7 +8,7 @@ from pykvctl.dispatch import run
 from pykvctl.terminal import progress_line
 from pykvctl.terminal.streams import Streams
 from pykvd.store.mvcc.record import encode_key_value
-from tests.integration.pykvctl.test_progress import ERASE, Terminal
+from tests.integration.pykvctl.screens import ERASE, Terminal
 from tests.unit.offline.conftest import make_snapshot
 
 

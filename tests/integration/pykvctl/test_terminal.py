@@ -13,10 +13,9 @@ from tests.harness import PYKVD, Server, running
 from tests.integration.pykvctl.conftest import environment
 from tests.integration.pykvctl.relay import relayed
 from tests.integration.pykvctl.runner import run_cli
+from tests.integration.pykvctl.screens import in_tmux
 from tests.integration.pykvctl.terminals import on_pty
-from tests.integration.pykvctl.tmux import Tmux, installed
-
-in_tmux = pytest.mark.skipif(not installed(), reason="tmux is not installed")
+from tests.integration.pykvctl.tmux import Tmux
 
 ESCAPE = b"\x1b["
 BAR = "━".encode()

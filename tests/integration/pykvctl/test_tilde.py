@@ -26,7 +26,7 @@ from pykvd.proxy.commands import gateway, grpc_proxy
 from pykvd.proxy.front import FrontOptions
 from scripts.surface import MODULES, NAMES
 from tests.harness import free_port, wait_until
-from tests.integration.daemon.test_places import has_backup
+from tests.integration.daemon.disks import has_backup
 from tests.integration.pykvctl.runner import run_cli
 
 #: The name or the help of an option that may be a path.

@@ -5,19 +5,19 @@ import shutil
 import subprocess
 import sys
 from collections.abc import Iterator
-from contextlib import contextmanager
 from datetime import timedelta
 from pathlib import Path
 
 import pytest
 
-from tests.harness import PYKVD, Forked, SecureServer, Server, kind_from_environment, wait_until
+from tests.harness import Forked, SecureServer, Server, wait_until
 from tests.harness.certificates import CLIENT, DAY, LOCAL, CertificateAuthority, encrypt, to_der
-from tests.integration.pykvctl.conftest import GOLDEN_IDS, environment
+from tests.integration.pykvctl.conftest import environment
 from tests.integration.pykvctl.normalise import masked_port, recorded, replayed
+from tests.integration.pykvctl.replaying import Live
 from tests.integration.pykvctl.runner import Runner, run_cli
-from tests.integration.pykvctl.test_check import short_load
-from tests.integration.pykvctl.test_golden_locks import Live
+from tests.integration.pykvctl.secured import secured
+from tests.integration.pykvctl.short_load import short_load
 from tests.integration.pykvctl.transcript import Outcome, Step, read_transcript
 
 NAME = "24-tls.txt"
@@ -28,19 +28,6 @@ NOT_OURS = {
     r"--insecure-skip-tls-verify (get|--command)": "enough by itself since 3.6: below",
     "endpoint health --cluster": "the port is in the member list: below",
 }
-
-
-@contextmanager
-def secured(folder: Path, *flags: str) -> Iterator[SecureServer]:
-    """A server with the certificates of the folder, which is the current one."""
-    kind = kind_from_environment("PYKVCTL_TEST_SERVER", PYKVD)
-    keys = ("--cert-file=server.crt", "--key-file=server.key")
-    server = SecureServer(kind, folder, [*GOLDEN_IDS, *keys, *flags])
-    try:
-        server.start()
-        yield server
-    finally:
-        server.kill()
 
 
 @pytest.fixture

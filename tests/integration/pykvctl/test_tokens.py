@@ -7,9 +7,9 @@ import pytest
 
 from tests.harness import PYKVD, Server, kind_from_environment, running, wait_until
 from tests.integration.pykvctl.conftest import environment
+from tests.integration.pykvctl.replaying import Live
 from tests.integration.pykvctl.runner import run_cli
-from tests.integration.pykvctl.test_check import short_load
-from tests.integration.pykvctl.test_golden_locks import Live
+from tests.integration.pykvctl.short_load import short_load
 
 WAIT_S = 60.0
 ROOT = "--user=root:p"

@@ -13,7 +13,7 @@ from pykvd.pb.migration_pb2 import Changes, FillRequest, FillResponse
 from tests.harness import PYKVD, wait_until
 from tests.harness.methods import Method
 from tests.integration.cluster.cluster import clustered
-from tests.integration.releases.test_mixed import HOLD, connect, level, replace
+from tests.integration.releases.mixed import HOLD, connect, level, replace
 
 pytestmark = pytest.mark.interop
 

@@ -4,7 +4,6 @@ import json
 import threading
 from contextlib import contextmanager
 from random import Random
-from urllib.request import ProxyHandler, build_opener
 
 import pytest
 
@@ -21,40 +20,22 @@ from tests.harness.models import seeds
 from tests.harness.releases import HIGHEST_LEVELS, newest_in_ci
 from tests.integration.cluster.cluster import QUICK, clustered
 from tests.integration.cluster.load import Load
+from tests.integration.releases.mixed import HOLD, OPENER, connect, level, replace
 
 pytestmark = pytest.mark.interop
 
 BELOW_HIGHEST = [release for release, level in HIGHEST_LEVELS.items() if level < HIGHEST]
-HOLD = ("--hold-level",)
 SHORT_LOG = ("--snapshot-count=10", "--snapshot-catchup-entries=2")
-OPENER = build_opener(ProxyHandler({}))
-
-
-def level(member):
-    with OPENER.open(f"{member.url}/metrics", timeout=30) as answer:
-        return parse_metrics(answer.read().decode()).get("pykvd_feature_level", 1)
 
 
 def highest_level(old):
     return HIGHEST_LEVELS[old.name.removeprefix("pykvd ")]
 
 
-def connect(member, **options):
-    return pykvd.Client(member.endpoint, timeout=30, **options)
-
-
 def put_if_store_is_at(member, revision):
     condition = rpc_pb2.Compare(key=b"-", target=STORE_REVISION, mod_revision=revision)
     with connect(member) as client:
         return client.txn().when(condition).then(txn.put("guarded", "value")).commit()
-
-
-def replace(member, kind, *flags):
-    """Restart a member as another release."""
-    assert member.stop() == 0
-    member.kind = kind
-    member.flags = (*(each for each in member.flags if each not in HOLD), *flags)
-    member.start()
 
 
 def mix(cluster, old):

@@ -15,9 +15,8 @@ from tests.harness import Client, Failure, free_port, stray
 from tests.harness.methods import COMPACT, DEFRAGMENT, HASH, PUT, RANGE
 from tests.harness.wait import wait_until
 from tests.integration.store.reader import Reader
+from tests.integration.store.small_disk import ON_A_SMALL_DISK, in_namespace
 
-#: Runs a command with a small disk mounted at a directory, which no other process sees.
-ON_A_SMALL_DISK = 'mount -t tmpfs -o size="$1" none "$2" && shift 2 && exec "$@"'
 #: Runs a command whose files may hold so many blocks of 512 bytes.
 WITH_SMALL_FILES = 'ulimit -f "$1" && shift && exec "$@"'
 
@@ -74,10 +73,6 @@ class Started:
         """Write until the server has ended."""
         self.put(1 << 20)
         assert self.process.wait(30) == 1
-
-
-def in_namespace(script: str, *arguments: str) -> list[str]:
-    return ["unshare", "--user", "--map-root-user", "--mount", "sh", "-c", script, "sh", *arguments]
 
 
 @pytest.fixture

@@ -13,7 +13,8 @@ from pykvd.common.etcd.errors import Failure
 from pykvd.pb import kv_pb2
 from pykvd.pb import rpc_pb2 as rpc
 from tests.harness import methods
-from tests.integration.store.serving import TIMEOUT_S, Client, serving
+from tests.integration.store.serving import Client, serving
+from tests.integration.store.streams import streamed
 
 KEYS = 6000
 ALL: dict[str, Any] = {"key": b"k", "range_end": b"l"}
@@ -26,16 +27,6 @@ async def fill(client: Client) -> None:
         ]
         ops = [rpc.RequestOp(request_put=put) for put in puts]
         await client.call(methods.TXN, rpc.TxnRequest(success=ops))
-
-
-async def streamed(client: Client, request: rpc.RangeRequest) -> list[rpc.RangeResponse]:
-    method = client.channel.unary_stream(
-        "/etcdserverpb.KV/RangeStream",
-        request_serializer=rpc.RangeRequest.SerializeToString,
-        response_deserializer=rpc.RangeStreamResponse.FromString,
-    )
-    call = method(request, timeout=TIMEOUT_S)
-    return [message.range_response async for message in call]
 
 
 async def test_chunks_merge_to_the_unary_answer(

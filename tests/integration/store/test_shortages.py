@@ -15,8 +15,8 @@ import pykvd
 from pykvd.store.mvcc.backend.environment import SHRINK_BYTES, Environment
 from pykvd.store.wal.filesystem import OsFileSystem
 from tests.harness import free_port, wait_until
+from tests.integration.daemon.disks import needs_root
 from tests.integration.daemon.processes import BIN
-from tests.integration.daemon.test_places import needs_root
 from tests.integration.pykvctl.runner import run_cli
 
 #: Root without its capabilities is a user like any other.

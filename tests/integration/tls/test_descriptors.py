@@ -12,24 +12,7 @@ from pykvd.pb import rpc_pb2
 from tests.harness import PYKVD, Client, Server, running, wait_until
 from tests.harness.methods import PUT, STATUS
 from tests.harness.server import ServerError
-
-
-def limited(descriptors: int) -> tuple[str, ...]:
-    """The server's command with so many descriptors."""
-    return ("sh", "-c", f'ulimit -n {descriptors} && exec "$@"', "sh", *PYKVD.command)
-
-
-def still_open(sockets: list[socket.socket]) -> int:
-    """Those that the server has not closed."""
-    count = 0
-    for each in sockets:
-        try:
-            count += each.recv(1, socket.MSG_DONTWAIT | socket.MSG_PEEK) != b""
-        except BlockingIOError:
-            count += 1
-        except ConnectionError:
-            pass
-    return count
+from tests.integration.tls.descriptors import limited, still_open
 
 
 # Of 250 descriptors, 64 are kept for files, 15 for downloads, and 32 more from clients.

@@ -17,8 +17,8 @@ from pykvd.config import Config
 from pykvd.proxy.fallback import FallbackProxy
 from tests.harness import PYKVD, wait_until
 from tests.harness.certificates import CertificateAuthority
+from tests.integration.tls.peers import mutual, rejected, unreachable, works
 from tests.integration.tls.processes import key_flags, put_and_get, run, secure, secure_cluster
-from tests.integration.tls.test_peers import mutual, rejected, unreachable, works
 
 ROOT = Path(__file__).parents[3]
 PACKAGES = Path(pytest.__file__).parents[1]

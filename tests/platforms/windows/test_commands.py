@@ -13,8 +13,8 @@ from pykvd.client import Client
 from pykvd.common.files import durable
 from tests.harness import free_port, wait_until
 from tests.harness.certificates import CertificateAuthority
-from tests.integration.packaging import test_client_commands as tables
-from tests.integration.packaging.test_client_commands import process, server  # noqa: F401
+from tests.integration.packaging import command_table as tables
+from tests.integration.packaging.command_table import process, server  # noqa: F401
 
 WHOLE = Path(sys.executable).parent
 CLIENT = WHOLE.parents[1] / "client/Scripts"

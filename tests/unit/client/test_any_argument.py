@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import inspect
-import os
 from typing import TYPE_CHECKING, Any
 
 import pytest
@@ -12,6 +11,7 @@ from pykvd.client import Client, EtcdError
 from pykvd.client.options import RangeOptions
 from pykvd.client.transport import CallError
 from pykvd.common.status import Code
+from tests.unit.client.arguments import KINDS, VALID
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -20,14 +20,6 @@ WRONG: list[object] = [
     object(), 3.5, float("nan"), float("inf"), -(2**70), 2**70, -1, None, True,
     b"\xff", "\ud800", "", "x", [], ["x"], [5], (), {},
 ]  # fmt: skip
-VALID: dict[str, object] = {
-    "key": "k", "value": "v", "revision": 1, "ttl": 5, "id": 1, "name": "n", "count": 2,
-    "function": lambda _: None, "member_id": 1, "peer_urls": ["http://127.0.0.1:1"], "target": 1,
-    "role": "r", "password": "p", "priority": 1, "prefix": "p",
-    "mapping": {"k": "v"}, "keys": ["k"], "expected": "e", "time": 2e9, "work": print,
-    "n": 2, "item": None, "values": ["v"], "path": os.devnull,
-}  # fmt: skip
-KINDS = {"arm": "NOSPACE", "disarm": "NOSPACE"}
 OTHERS = {
     "prefix": "end",
     "ignore_value": "value",

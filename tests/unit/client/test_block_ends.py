@@ -13,7 +13,7 @@ from tests.unit.client.simulated.actors import Program
 from tests.unit.client.simulated.network import Faults
 from tests.unit.client.simulated.plan import KINDS
 from tests.unit.client.simulated.world import MEMBERS, World
-from tests.unit.client.test_tasks import running
+from tests.unit.client.virtual_runs import running
 
 BLOCKS = {
     "lease": lambda db: db.lease(600),

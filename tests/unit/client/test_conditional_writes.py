@@ -1,6 +1,6 @@
 """What `compare_and_swap` and `undo` leave as it is; on virtual time."""
 
-from tests.unit.client.test_tasks import running
+from tests.unit.client.virtual_runs import running
 
 
 def test_a_swap_keeps_the_lease_of_its_key(make_world):

@@ -14,7 +14,7 @@ from pykvd.client.inputs.requests import watch_request
 from pykvd.client.values import Event
 from pykvd.pb import rpc_pb2 as rpc
 from tests.unit.client.plans import Clock, play
-from tests.unit.client.test_watch_multiplexer import BROKEN, Server, ServerStream
+from tests.unit.client.watch_server import BROKEN, Server, ServerStream
 
 
 class World:

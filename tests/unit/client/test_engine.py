@@ -17,6 +17,7 @@ from pykvd.client.services import calls, leases
 from pykvd.client.transport import CallError
 from pykvd.common.status import Code
 from pykvd.pb import rpc_pb2 as rpc
+from tests.unit.client.network import LOST, REFUSED, Network
 from tests.unit.client.plans import Clock, play, play_on
 
 if TYPE_CHECKING:
@@ -26,8 +27,6 @@ if TYPE_CHECKING:
 
     from pykvd.client.core.methods import Method
 
-LOST = CallError(Code.UNAVAILABLE, "connection lost")
-REFUSED = CallError(Code.UNAVAILABLE, "nobody there", sent=False)
 SILENT = CallError(Code.DEADLINE_EXCEEDED, "context deadline exceeded")
 STALE = CallError(Code.UNAUTHENTICATED, errors.InvalidAuthToken.text)
 WRITES = [
@@ -52,19 +51,6 @@ READS = [
     (methods.STATUS, rpc.StatusRequest()),
     (methods.REVOKE, rpc.LeaseRevokeRequest(ID=1)),
 ]
-
-
-class Network:
-    """Gives each `Send` the next answer of a script, the last one for ever, and keeps what came."""
-
-    def __init__(self, *answers: object) -> None:
-        self.answers = list(answers)
-        self.sent: list[Send] = []
-
-    def __call__(self, step: Step) -> object:
-        assert isinstance(step, Send)
-        self.sent.append(step)
-        return self.answers.pop(0) if len(self.answers) > 1 else self.answers[0]
 
 
 @pytest.fixture

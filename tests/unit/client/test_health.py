@@ -16,8 +16,8 @@ from pykvd.client.sync import runner as sync
 from pykvd.client.transport import CallError
 from pykvd.common.status import Code
 from pykvd.pb import rpc_pb2 as rpc
+from tests.unit.client.network import Network
 from tests.unit.client.plans import Clock, play
-from tests.unit.client.test_engine import Network
 
 NO_LEADER = CallError(Code.UNAVAILABLE, errors.NoLeader.text)
 LOCAL = rpc.RangeRequest(serializable=True)

@@ -11,8 +11,8 @@ from pykvd.common.etcd.methods import PLAIN, WRITES_BEGIN
 from pykvd.common.status import ANSWER_DROPPED, FORGOTTEN, Code
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.pb.writes_pb2 import Ticket, WriteRequest
+from tests.unit.client.network import LOST, REFUSED
 from tests.unit.client.plans import Clock, play
-from tests.unit.client.test_engine import LOST, REFUSED
 
 NO_SERVICE = CallError(Code.UNIMPLEMENTED, "unknown service")
 

@@ -17,8 +17,7 @@ from pykvd.client.services.recipe_keys import queue_of
 from pykvd.pb.writes_pb2 import WriteRequest
 from tests.harness import wait_until
 from tests.unit.client.simulated.network import Faults
-from tests.unit.client.test_queues import at_level, take, work
-from tests.unit.client.test_tasks import running
+from tests.unit.client.virtual_runs import at_level, running, take, work
 
 
 @pytest.fixture(params=[pytest.param("etcd", marks=pytest.mark.slow), 5])

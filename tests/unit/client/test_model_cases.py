@@ -14,7 +14,7 @@ from tests.unit.client.simulated.model import PATIENCE, Run
 from tests.unit.client.simulated.recipes.queues import Item, Queueing
 from tests.unit.client.simulated.recipes.scenario import Violation
 from tests.unit.client.simulated.world import World
-from tests.unit.client.test_tasks import running
+from tests.unit.client.virtual_runs import running
 
 
 def calm_run(recipe, **plan):

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from pykvd.client import errors
-from tests.unit.client.test_tasks import running
+from tests.unit.client.virtual_runs import running
 
 
 def pause(client, seconds):

@@ -11,8 +11,7 @@ from pykvd.client.errors import NoSpace
 from pykvd.client.recipes.items import PAGE
 from pykvd.common import clocks
 from tests.unit.client.simulated.network import Faults
-from tests.unit.client.test_queues import at_level, take, work
-from tests.unit.client.test_tasks import running
+from tests.unit.client.virtual_runs import at_level, running, take, work
 
 pytestmark = pytest.mark.slow
 

@@ -9,16 +9,10 @@ from pykvd.client import LeaseLost, delete
 from pykvd.client.errors import LeaseLostWarning, NoSpace
 from pykvd.common.etcd import methods
 from pykvd.pb import rpc_pb2 as rpc
-from tests.unit.client.simulated.member import ETCD
 from tests.unit.client.simulated.network import Faults
-from tests.unit.client.simulated.world import World
-from tests.unit.client.test_tasks import running
+from tests.unit.client.virtual_runs import at_level, fill, running, take, work
 
 pytestmark = pytest.mark.slow
-
-
-def at_level(level):
-    return World(1, level=ETCD if level == "etcd" else level)
 
 
 @pytest.fixture(params=["etcd", 4, 5])
@@ -58,17 +52,6 @@ def test_callers_that_give_up_beside_a_producer_lose_no_item(world, jobs, way):
         left = await client.range("q/", prefix=True)
         assert sorted(taken + [each.value for each in left]) == items
         assert all(each.key.count(b"at-") <= 1 for each in left)
-
-
-async def work(queue, *, fails=False, **options):
-    """The item and the attempt of one claim."""
-    claim = queue.claim(**{"timeout": 100} | options)
-    with suppress(ZeroDivisionError):
-        async with claim as item:
-            seen = item, claim.attempt
-            if fails:
-                raise ZeroDivisionError
-    return seen
 
 
 @pytest.mark.in_ci("queue-etcd-1")
@@ -168,10 +151,6 @@ def test_a_claim_that_was_kept_is_not_reported(world, event):
         assert not world.store.leases
 
 
-async def take(queue, call, **options):
-    return await queue.get(**options) if call == "get" else (await work(queue, **options))[0]
-
-
 @pytest.mark.quick
 @pytest.mark.parametrize("call", ["get", "claim"])
 def test_a_delayed_item_comes_when_it_is_due_and_others_pass(world, jobs, call):
@@ -243,17 +222,6 @@ def test_wrong_calls_change_nothing(jobs, call, error):
         with pytest.raises(error):
             await call(*jobs(client))
         assert not world.store.writes
-
-
-async def fill(client, put, **limit):
-    """Returns the number of items that a quota for all keys has room for."""
-    await client.quotas.set("", **limit)
-    for count in range(1000):
-        try:
-            await put("job")
-        except NoSpace:
-            return count
-    pytest.fail("the quota refuses nothing")
 
 
 @pytest.mark.in_ci("queue-*max_keys*")

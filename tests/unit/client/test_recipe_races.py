@@ -10,8 +10,7 @@ from pykvd.client.transport import CallError
 from pykvd.common.etcd import methods
 from pykvd.common.status import Code
 from pykvd.pb import rpc_pb2 as rpc
-from tests.unit.client.test_queues import at_level
-from tests.unit.client.test_tasks import running
+from tests.unit.client.virtual_runs import at_level, running
 
 
 def test_a_waiting_get_does_not_repeat_a_take_whose_answer_is_lost():

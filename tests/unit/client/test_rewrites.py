@@ -8,8 +8,7 @@ import pytest
 
 from pykvd.client import QueueEmpty, Unavailable, nested, put, version
 from tests.unit.client.simulated.network import Faults
-from tests.unit.client.test_queues import at_level, fill, work
-from tests.unit.client.test_tasks import running
+from tests.unit.client.virtual_runs import at_level, fill, running, work
 
 KEY = "q/doc"
 DISCARDED = 'discarded.*on_rewrite="progress".*"deliver"'

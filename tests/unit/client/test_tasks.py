@@ -6,12 +6,13 @@ from unittest.mock import patch
 
 import pytest
 
-from pykvd.client import AsyncClient, EtcdError, LeaseLost, put
+from pykvd.client import EtcdError, LeaseLost, put
 from pykvd.client.errors import ElectionNotLeader
 from pykvd.client.recipes import items
 from pykvd.common import clocks
 from tests.unit.client.simulated.network import Faults
-from tests.unit.client.simulated.world import MEMBERS, World
+from tests.unit.client.simulated.world import World
+from tests.unit.client.virtual_runs import running
 
 pytestmark = pytest.mark.slow
 
@@ -19,16 +20,6 @@ pytestmark = pytest.mark.slow
 @pytest.fixture
 def world(make_world):
     return make_world(1)
-
-
-def running(world):
-    """Decorates a scenario, and runs it with a client of one member."""
-
-    async def run(scenario):
-        async with AsyncClient(MEMBERS[0]) as client:
-            await scenario(client)
-
-    return lambda scenario: world.run(run(scenario))
 
 
 async def work(queue, *, fails=False, timeout=100, **options):  # noqa: ASYNC109

@@ -5,8 +5,7 @@ import math
 
 import pytest
 
-from tests.unit.client.test_queues import at_level
-from tests.unit.client.test_tasks import running
+from tests.unit.client.virtual_runs import at_level, running
 
 
 @pytest.fixture(params=["etcd", pytest.param(5, marks=pytest.mark.slow)])

@@ -11,7 +11,7 @@ from pykvd.store.archive.stores import DirectoryStore
 from pykvd.store.datadir.directory import record_leaving
 from pykvd.store.datadir.known_cluster import KnownCluster
 from pykvd.store.wal import DataDirLock
-from tests.unit.common.test_rotation import write
+from tests.unit.common.log_lines import write
 
 
 def test_an_object_of_a_new_archive(disk):

@@ -17,7 +17,7 @@ from pykvd.store.datadir.storage import fill
 from pykvd.store.wal import filesystem
 from tests.harness.server import PYKVD, Server
 from tests.harness.wait import wait_until
-from tests.unit.store.datadir.test_directory import BOOTSTRAP, opened
+from tests.unit.store.datadir.directories import BOOTSTRAP, opened
 
 #: Commits the store and releases the log after every write.
 EAGER = Config(backend_batch_limit=1, snapshot_count=1, snapshot_catchup_entries=1)

@@ -13,7 +13,7 @@ from pykvd.common.files import durable
 from pykvd.net.tls.self_signed import self_signed
 from pykvd.store.archive.stores import DirectoryStore
 from tests.integration.pykvctl.runner import run_cli
-from tests.unit.durability.test_tools import endpoint, inputs, run  # noqa: F401 - fixtures
+from tests.unit.durability.commands import endpoint, inputs, run  # noqa: F401 - fixtures
 
 #: Each command, and one that fails unless its output is whole.
 FILES = {

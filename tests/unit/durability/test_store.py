@@ -10,7 +10,7 @@ import pytest
 from pykvd.store.datadir.storage import follow_store
 from pykvd.store.mvcc.backend.environment import Environment
 from pykvd.store.wal import EntryRecord, HardState, Snapshot, Wal
-from tests.unit.store.mvcc.test_checksums import raise_format
+from tests.unit.store.mvcc.disk import raise_format
 
 
 @pytest.fixture

@@ -11,7 +11,7 @@ import pytest
 
 from pykvd.offline.restore import RestoreError, Target, restore
 from pykvd.store.datadir.storage import StorageMismatchError
-from tests.unit.offline.test_restore import closed, opened, tables, target
+from tests.unit.offline.restored import closed, opened, tables, target
 
 if TYPE_CHECKING:
     from tests.unit.offline.conftest import Old
@@ -25,7 +25,7 @@ SCRIPT = """
 import os, signal, sys
 from pathlib import Path
 from pykvd.offline.restore import restore
-from tests.unit.offline.test_restore import target
+from tests.unit.offline.restored import target
 
 def run(folder, last):
     left = last

@@ -1,18 +1,14 @@
 """The rules of the command line: flags, prefixes, unknown words, usage texts, exit statuses."""
 
-import io
-from collections.abc import Mapping
-
 import pytest
 
 from pykvctl.commands import ROOT
 from pykvctl.commands.retired import Retired
-from pykvctl.dispatch import run
 from pykvctl.options.command import Command, Group
-from pykvctl.terminal.streams import Streams
 from pykvd.common.flags.commands import FlagError
 from pykvd.common.flags.values import BOOL, INT, LIST, STRING, Option
 from tests.integration.pykvctl.transcript import without_hint
+from tests.unit.pykvctl.invoking import cli
 
 FLAGS = Command(
     "any",
@@ -25,13 +21,6 @@ FLAGS = Command(
         Option(["--endpoints"], type=LIST),
     ],
 )
-
-
-def cli(*words: str, environ: Mapping[str, str] | None = None) -> tuple[str, str, int]:
-    """Output, errors and status of a command line that needs no server."""
-    out, err = io.BytesIO(), io.BytesIO()
-    status = run(words, Streams(io.BytesIO(), out, err), environ or {})
-    return out.getvalue().decode(), err.getvalue().decode(), status
 
 
 @pytest.mark.parametrize(

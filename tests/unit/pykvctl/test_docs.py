@@ -11,7 +11,7 @@ from pykvctl.options.summaries import SUMMARIES
 from pykvctl.options.usage import leaves
 from pykvd.config.catalog import FLAGS
 from scripts.cli_docs import REFERENCE, pages
-from tests.unit.pykvctl.test_command_line import cli
+from tests.unit.pykvctl.invoking import cli
 
 COMMANDS = dict(leaves(ROOT))
 RETIRED = ["mkdir", "setdir", "updatedir", "rmdir", "exec-watch"]

@@ -15,7 +15,7 @@ from pykvctl.terminal.streams import Streams
 from pykvd.common.gotext.quoting import quote, unquote
 from pykvd.pb import kv_pb2 as kvpb
 from pykvd.pb import rpc_pb2 as rpc
-from tests.unit.pykvctl.test_output import HEADER, printed
+from tests.unit.pykvctl.invoking import HEADER, printed
 
 FULL = {
     "key": b"<k%s\xff>",

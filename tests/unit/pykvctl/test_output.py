@@ -1,31 +1,20 @@
 """The five formats, byte for byte."""
 
-import io
 import json
-from collections.abc import Callable
 from typing import Any
 
 import pytest
 
 from pykvctl.connection.watcher import WatchUpdate
 from pykvctl.errors import CommandError, RequestError
-from pykvctl.output import Printer, make_printer
 from pykvctl.output.json import dumps, to_json
 from pykvctl.output.printer import EndpointHash, EndpointHealth, EndpointStatus
 from pykvctl.output.table import draw_table
-from pykvctl.terminal.streams import Streams
 from pykvd.pb import kv_pb2 as kvpb
 from pykvd.pb import rpc_pb2 as rpc
+from tests.unit.pykvctl.invoking import HEADER, printed
 
-HEADER = rpc.ResponseHeader(cluster_id=1, member_id=0xF96B36EF9C15ECEC, revision=3, raft_term=2)
 PAIR = kvpb.KeyValue(key=b"foo", create_revision=2, mod_revision=3, version=2, value=b"a\xff")
-
-
-def printed(name: str, act: Callable[[Printer], None], *, hex_bytes: bool = False) -> bytes:
-    out = io.BytesIO()
-    streams = Streams(io.BytesIO(), out, io.BytesIO())
-    act(make_printer(name, streams, hex_bytes=hex_bytes))
-    return out.getvalue()
 
 
 def test_unknown_format_is_refused() -> None:

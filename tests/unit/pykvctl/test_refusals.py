@@ -11,7 +11,7 @@ from pykvctl.errors import RequestError
 from pykvd.common.etcd.methods import DEFRAGMENT
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.pb.pykvd_pb2 import MembersResponse
-from tests.unit.pykvctl.test_command_line import cli
+from tests.unit.pykvctl.invoking import cli
 
 TOO_LONG, RANGE = "--ttl=9000000001", "--ttl must be between"
 INTO = "backup restore archive --latest --into=unix://nowhere:1"

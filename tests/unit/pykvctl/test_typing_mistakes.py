@@ -13,7 +13,7 @@ from pykvctl.errors import BadArgumentsError
 from pykvctl.options.usage import leaves
 from pykvctl.terminal.streams import Streams
 from pykvd.common.flags.commands import FlagError
-from tests.unit.pykvctl.test_command_line import cli
+from tests.unit.pykvctl.invoking import cli
 
 PATHS = [name.split() for name, _ in leaves(ROOT)]
 GROUPS = sorted({" ".join(path[:-1]) for path in PATHS})

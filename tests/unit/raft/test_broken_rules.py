@@ -21,8 +21,8 @@ from pykvd.raft.leader import Leader
 from pykvd.raft.log import RaftLog
 from pykvd.raft.replication import Replication
 from tests.unit.raft.checker import SafetyViolation
-from tests.unit.raft.test_random_network import World, run
-from tests.unit.raft.test_scenarios import parse, play
+from tests.unit.raft.stories import parse, play
+from tests.unit.raft.world import World, run
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

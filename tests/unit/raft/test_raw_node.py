@@ -30,30 +30,13 @@ from pykvd.raft import (
     Role,
     Snapshot,
 )
+from tests.unit.raft.raw_nodes import make
 from tests.unit.raft.subject import change, normal, run
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
 ROOT = Path(__file__).parents[3]
-
-
-def make(
-    *entries: Entry,
-    hard_state: HardState | None = None,
-    voters: tuple[int, ...] = (1,),
-    snapshot_id: tuple[int, int] = (0, 0),
-    applied: int = 0,
-) -> RawNode:
-    return RawNode(
-        RaftConfig(id=1),
-        hard_state=hard_state or HardState(),
-        conf_state=ConfState(voters=voters),
-        snapshot_id=snapshot_id,
-        entries=entries,
-        applied=applied,
-        rng=random.Random(1),
-    )
 
 
 @pytest.mark.parametrize(
@@ -352,7 +335,7 @@ def test_the_core_imports_nothing_that_acts_on_the_world() -> None:
 
 def test_a_run_is_the_same_whatever_the_hash_seed() -> None:
     code = (
-        "from tests.unit.raft.test_random_network import World, run\n"
+        "from tests.unit.raft.world import World, run\n"
         "world = run(World(7))\n"
         "print(world.rng.getrandbits(64), sorted(world.checker.digests.items()))\n"
     )

@@ -15,7 +15,7 @@ from pykvd.server.rejoining import set_aside, stay_out, was_set_aside
 from pykvd.store.datadir.directory import State, record_leaving
 from pykvd.store.datadir.storage import fill
 from tests.harness.files import contents, swap_for_copy
-from tests.unit.store.datadir.test_directory import BOOTSTRAP
+from tests.unit.store.datadir.directories import BOOTSTRAP
 
 if TYPE_CHECKING:
     from pathlib import Path

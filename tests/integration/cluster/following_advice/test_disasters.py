@@ -12,7 +12,7 @@ from tests.harness.ports import free_port
 from tests.harness.server import ServerError
 from tests.integration.cluster.cluster import clustered
 from tests.integration.cluster.requests import get, put
-from tests.integration.cluster.test_joining import forming, wait_voters  # noqa: F401 - a fixture
+from tests.integration.cluster.self_joining import forming, wait_voters  # noqa: F401 - a fixture
 from tests.integration.doctor.visits import Doctor
 from tests.integration.pykvctl.runner import run_cli
 

@@ -5,11 +5,10 @@ import pytest
 from pykvd.common.etcd.errors import Code, Failure
 from pykvd.pb import auth_pb2
 from pykvd.pb import rpc_pb2 as rpc
+from tests.unit.api.v3.envelopes import IS_FREE, READ, TAKE, log_index
 from tests.unit.api.v3.secured import DENIED, EVERYTHING, OK, all_but, secured, verdict
 
 PUT, DELETE = rpc.PutRequest(key=b"k", value=b"1"), rpc.DeleteRangeRequest(key=b"k")
-READ, TAKE = {"request_range": {"key": b"q/"}}, {"request_delete_range": {"key": b"q/"}}
-IS_FREE = {"key": b"c/", "target": "CREATE", "create_revision": 0}
 NO_TEMPLATE = "pick needs a known order, and a Txn of the form"
 
 
@@ -47,10 +46,6 @@ WRONG = [
     (*pick(TAKE, compare=[{"key": b"c/", "target": "MOD", "mod_revision": 0}]), NO_TEMPLATE),
     ("Txn", b"\xff", {"pick": "BY_KEY"}, "unmarshal"),
 ]
-
-
-async def log_index(member):
-    return (await member.root("Maintenance.Status")).raftIndex
 
 
 async def test_wrong_ones_are_refused_and_those_at_the_limits_are_not(tmp_path):

@@ -26,7 +26,7 @@ from pykvd.pb import rpc_pb2 as rpc
 from pykvd.store.apply.commands import BatchId, Command, encode_batch
 from pykvd.store.mvcc.backend.backend import Backend
 from tests.harness.steps import Steps, counting
-from tests.unit.api.v3.test_growth import AUTH, KV, LEASE, QUIET, TIMELINE, Asked, Member
+from tests.unit.api.v3.measured import AUTH, KV, LEASE, QUIET, TIMELINE, Asked, Member
 from tests.unit.cluster.node.running import HeldLog, start_node
 from tests.unit.store.mvcc.disk import put_alone
 

@@ -5,11 +5,11 @@ import asyncio
 import pytest
 
 from pykvd.api.v3 import maintenance, watch
-from pykvd.common.etcd import methods
 from pykvd.common.etcd.errors import Code, Failure
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.store.apply.commands import REQUEST_TYPES, Command
 from pykvd.store.auth.identity import ITSELF
+from tests.unit.api.v3.open_streams import DOWNLOADS, Stream
 from tests.unit.api.v3.secured import (
     DENIED,
     NO_LOGIN,
@@ -23,12 +23,6 @@ from tests.unit.api.v3.secured import (
 from tests.unit.cluster.node.running import turn
 
 INVALID, OLD = Failure.INVALID_TOKEN.text, Failure.AUTH_OLD_REVISION.text
-ALL = {"key": b"\0", "range_end": b"\0"}
-#: Streams that stay open only while their client does not read.
-DOWNLOADS = {
-    "KV.RangeStream": (methods.RANGE_STREAM.path, rpc.RangeRequest(**ALL)),
-    "Maintenance.Snapshot": (methods.SNAPSHOT.path, rpc.SnapshotRequest()),
-}
 
 
 @pytest.fixture
@@ -36,28 +30,6 @@ async def member(tmp_path):
     async with secured(tmp_path) as started:
         await started.grant([(READ, b"lost", b""), (READ, b"kept", b"")])
         yield started
-
-
-class Stream:
-    def __init__(self, member, path=methods.WATCH.path, caller="user"):
-        self.heard, self._services = asyncio.Queue(), member.services
-        self._stream = member.services.stream(path, member.metadata[caller], self.heard.put_nowait)
-
-    def send(self, request):
-        self._services.send(self._stream, request.SerializeToString(), last=False)
-
-    async def read(self):
-        message = await self.heard.get()
-        if isinstance(message, bytes):
-            self._stream.consumed(len(message))
-        return message
-
-    async def response(self):
-        return rpc.WatchResponse.FromString(await self.read())
-
-    async def watch(self, **fields):
-        self.send(rpc.WatchRequest(create_request=fields))
-        assert verdict(await self.response()) == OK
 
 
 @pytest.mark.parametrize("keys", [[b"lost"], [b"lost", b"kept"]])

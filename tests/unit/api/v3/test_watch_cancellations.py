@@ -8,8 +8,8 @@ from pykvd.api.metrics.storage import _watches
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.store.watch import cancellations
 from pykvd.store.watch.cancellations import Cancellations, Reason
+from tests.unit.api.v3.open_streams import Stream
 from tests.unit.api.v3.secured import READ, secured
-from tests.unit.api.v3.test_revocation import Stream
 from tests.unit.cluster.node.running import turn
 
 

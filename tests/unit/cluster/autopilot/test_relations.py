@@ -5,7 +5,7 @@ import pytest
 from pykvd.cluster.autopilot import relations
 from pykvd.cluster.autopilot.contacts import Contacts
 from pykvd.store.membership import Member
-from tests.unit.cluster.autopilot.test_startup_policy import (
+from tests.unit.cluster.autopilot.reports import (
     FORCED,
     GROWN,
     RESTORED,

@@ -4,7 +4,7 @@ import pytest
 
 from pykvd.cluster.autopilot.bootstrap import BootstrapMember
 from pykvd.cluster.autopilot.relations import is_another_cluster, would_expel
-from pykvd.cluster.autopilot.reports import MemberState, Newcomer, PeerReports
+from pykvd.cluster.autopilot.reports import MemberState, Newcomer
 from pykvd.cluster.autopilot.startup_policy import (
     BESIDE_MAJORITY,
     HAS_SEEN,
@@ -22,25 +22,21 @@ from pykvd.cluster.autopilot.startup_policy import (
     Wait,
     decide,
 )
-from pykvd.store.membership import Member, cluster_id, member_id
+from pykvd.store.membership import Member
+from tests.unit.cluster.autopilot.reports import (
+    CLUSTER,
+    FORCED,
+    GROWN,
+    ID,
+    RESTORED,
+    TWIN,
+    blank,
+    heard,
+    running,
+)
 
-# A member's name is also its URL and its nonce.
-ID = {name: member_id((name,), "") for name in "abcd"}
 A, B, C, D = (Newcomer(BootstrapMember(name, (name,)), name) for name in "abcd")
 INITIAL = (A.member, B.member, C.member)
-CLUSTER = cluster_id(ID[name] for name in "abc")
-
-
-def blank(name, listed="abc"):
-    members = tuple(Member(ID[each], "", (each,)) for each in listed)
-    return MemberState(CLUSTER, members, member_id=ID[name])
-
-
-def running(name, voters="abc", learners="", removed="", **fields):
-    members = tuple(Member(ID[n], n, (n,), is_learner=n in learners) for n in voters + learners)
-    gone = frozenset(ID[each] for each in removed)
-    usual = blank(name)._replace(members=members, removed=gone, identity="ours", applied=(10, 2))
-    return usual._replace(**fields)
 
 
 def empty(expected=3, **fields):
@@ -57,10 +53,6 @@ def entries(voters="abc", learners="", **fields):
 
 def own(voters="abc", learners="", **fields):
     return Data(running("a", voters, learners, **fields), (10, 2))
-
-
-def heard(seconds=3.0, calling=None, **answers):
-    return PeerReports(answers, calling or {}, seconds)
 
 
 ALL = {"a": A, "b": B, "c": C}
@@ -266,18 +258,14 @@ def test_one_that_has_served_since_its_restore_yields_only_to_its_old_cluster():
         assert decide(disk, heard(b=other)) == Serve()
 
 
-FORCED = running("c", "c", removed="ab", identity="x", former=("ours",), leader=ID["c"])
 COPY = FORCED._replace(copies=("x",))
 EXPELLING = FORCED._replace(expels=True)
 RENAMED = FORCED._replace(members=(Member(ID["c"], "z", ("z",)),))
-TWIN = running("a", nonce=1, leader=ID["b"])
 LONE_TWIN = running("a", "a", nonce=1, applied=(11, 3), leader=ID["a"])
-GROWN = running("d", members=(Member(ID["a"], "z", ("z",)), Member(ID["d"], "d", ("d",))))
 WAITING = running("b", members=(Member(9, "", ("a",)), Member(ID["b"], "b", ("b",))))
 MOVED_ON = running("b", members=(Member(9, "a", ("z",)),))
 TWO_URLS = (*AHEAD.members[:2], Member(ID["c"], "c", ("y", "c")))
 LEARNER = Member(ID["d"], "d", ("d",), is_learner=True)
-RESTORED = running("b", members=(Member(member_id(("b",), "t"), "b", ("b",)),), token="u")
 SECOND_CLUSTER = {
     "forced in place": (own(), heard(0, b=running("b"), c=FORCED), StopCause.REMOVED),
     "forced in place, beside a leader": (own(leader=1), heard(c=FORCED), Serve),

@@ -6,7 +6,8 @@ from pykvd.cluster.node.read import reads
 from pykvd.cluster.node.responder import FutureResponder
 from pykvd.net.transport.scheduler import Scheduler
 from tests.unit.cluster.node.running import turn
-from tests.unit.raft.test_raw_node import make, run
+from tests.unit.raft.raw_nodes import make
+from tests.unit.raft.subject import run
 
 
 class Member:

@@ -6,14 +6,13 @@ from pathlib import Path
 from typing import TYPE_CHECKING, cast
 from unittest.mock import Mock, patch
 
-from pykvd.raft import ConfState, Message, MessageKind, Snapshot
+from pykvd.raft import Message
 from pykvd.store.mvcc.backend.export import Export
+from tests.unit.cluster.node.messages import SNAPSHOT
 from tests.unit.cluster.node.running import start_node
 
 if TYPE_CHECKING:
     from pykvd.cluster.node.network import Network
-
-SNAPSHOT = Message(MessageKind.SNAPSHOT, 2, sender=1, snapshot=Snapshot(1, 1, ConfState((1, 2))))
 
 
 class Link:

@@ -15,8 +15,7 @@ from pykvctl.provisioning.remote import HostError, Remote
 from tests.harness.aged_folders import YESTERDAY, end_certificates
 from tests.harness.files import contents
 from tests.unit.pykvctl.provisioning.model import Killed, Model
-from tests.unit.pykvctl.provisioning.test_rollout import restore_latest
-from tests.unit.pykvctl.provisioning.test_slips import abort, almost_restore
+from tests.unit.pykvctl.provisioning.operator import abort, almost_restore, restore_latest
 
 
 @pytest.fixture

@@ -9,8 +9,12 @@ import pytest
 from pykvctl.errors import CommandError
 from pykvctl.provisioning import restoring
 from tests.unit.pykvctl.provisioning.model import Killed, Model
-from tests.unit.pykvctl.provisioning.test_rollout import restore_latest
-from tests.unit.pykvctl.provisioning.test_slips import abort, almost_restore, assert_as_before
+from tests.unit.pykvctl.provisioning.operator import (
+    abort,
+    almost_restore,
+    assert_as_before,
+    restore_latest,
+)
 
 pytestmark = pytest.mark.slow
 

@@ -7,8 +7,10 @@ import pytest
 import pykvd
 from pykvctl.provisioning.restoring import Backup, restore
 from tests.integration.pykvctl.runner import run_cli
+from tests.unit.pykvctl.provisioning.local_site import ARCHIVE, MARKS, REVISION, site  # noqa: F401
 from tests.unit.pykvctl.provisioning.model import Model
-from tests.unit.pykvctl.provisioning.test_steps import ARCHIVE, REVISION, pytestmark, site  # noqa: F401
+
+pytestmark = MARKS
 
 
 @pytest.mark.parametrize("source", ["snapshot", pytest.param("archive", marks=pytest.mark.long)])

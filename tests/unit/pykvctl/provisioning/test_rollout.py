@@ -1,38 +1,18 @@
 """`pykvctl hosts`: the order of its steps, where it stops, and repeating it after a kill."""
 
-from itertools import count
-
 import pytest
 
 from pykvctl.errors import CommandError
-from pykvctl.provisioning.release import Release
-from pykvctl.provisioning.restoring import Backup, restore
-from tests.unit.pykvctl.provisioning.model import Host, Killed, Model
+from tests.unit.pykvctl.provisioning.model import Host, Model
+from tests.unit.pykvctl.provisioning.operator import (
+    KEEP,
+    install,
+    killed_at_each_step,
+    remove_first,
+    restore_latest,
+)
 
 pytestmark = pytest.mark.slow
-
-KEEP = "ETCD_BACKUP_KEEP"
-
-
-def install(model: Model, name: str = "second") -> None:
-    model.rollout().install(model.folder.hosts, Release(name, "", {}, False))
-
-
-def restore_latest(model: Model, confirm=str) -> None:
-    restore(model.rollout(), Backup("latest", "", ["--latest"]), confirm)
-
-
-def killed_at_each_step(home, command):
-    for number in count():
-        model = Model(home / str(number))
-        model.steps_left = number
-        try:
-            command(model)
-        except Killed:
-            yield model
-        else:
-            assert number > 3
-            return
 
 
 def test_only_members_with_changes_restart_and_the_leader_last(three):
@@ -119,10 +99,6 @@ def test_beside_a_dead_host_four_restart(home):
     five.lose("b")
     assert five.apply(f"{KEEP}=2d").skipped == ["b"]
     assert five.did("restart") == "cdea"
-
-
-def remove_first(model: Model) -> None:
-    model.rollout().remove("a")
 
 
 #: For clusters of each size, the most dead hosts beside which a command goes on.

@@ -9,14 +9,17 @@ from copy import deepcopy
 import pytest
 
 from pykvctl.errors import CommandError
-from pykvctl.provisioning import recovering, restoring
+from pykvctl.provisioning import recovering
 from pykvctl.provisioning.authority import Authority, read_certificates
 from pykvctl.provisioning.folder import ClusterFolder
 from pykvctl.provisioning.settings import backup_keys
 from tests.harness.releases import released
 from tests.unit.pykvctl.provisioning.model import Host, Killed, Model
-from tests.unit.pykvctl.provisioning.test_rollout import (
+from tests.unit.pykvctl.provisioning.operator import (
     KEEP,
+    abort,
+    almost_restore,
+    assert_as_before,
     install,
     killed_at_each_step,
     remove_first,
@@ -176,27 +179,6 @@ def test_the_key_that_encrypts_is_dropped_only_on_request(three):
     for text, overwrite in ((f"{KEY}\n{old}", False), (KEY, False), (old, True)):
         file.write_text(text)
         three.apply(overwrite=overwrite)
-
-
-def abort(model: Model) -> None:
-    restoring.abort(model.rollout(), str)
-
-
-def assert_as_before(model: Model) -> None:
-    model.apply()
-    assert {(x.data, x.service) for x in model.hosts.values()} == {("old", "running")}
-    assert not model.folder.restoring.exists()
-
-
-def almost_restore(model: Model, name: str = "wrong") -> None:
-    def kill():
-        if model.steps[-1][0] == "c":
-            raise Killed
-
-    model.meanwhile["restart"] = kill
-    with pytest.raises(Killed):
-        restoring.restore(model.rollout(), restoring.Backup(name, "", []), str)
-    model.meanwhile.clear()
 
 
 def test_a_restore_is_given_up_wherever_it_was_killed(home):

@@ -5,7 +5,7 @@ import pytest
 from pykvctl.errors import CommandError, RequestError
 from pykvctl.provisioning.authority import Authority
 from tests.unit.pykvctl.provisioning.model import Host
-from tests.unit.pykvctl.provisioning.test_rollout import install
+from tests.unit.pykvctl.provisioning.operator import install
 
 pytestmark = pytest.mark.slow
 

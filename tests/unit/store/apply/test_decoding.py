@@ -4,7 +4,6 @@ from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any
 
 import pytest
-from google.protobuf.message import DecodeError
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -12,9 +11,10 @@ from pykvd.common.etcd.protowire import delimited, varint
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.store.apply.commands import Command
 from pykvd.store.auth.identity import Identity
-from pykvd.store.mvcc.decoding import decode_delete, decode_put, decode_range
+from pykvd.store.mvcc.decoding import decode_put
 from pykvd.store.mvcc.operations import CONVERTERS
 from tests.harness.models import model_settings
+from tests.unit.store.apply.decoding import DECODERS, check_decoding, fields
 from tests.unit.store.apply.histories import (
     Entry,
     auth_entries,
@@ -26,17 +26,11 @@ from tests.unit.store.apply.histories import (
     puts,
 )
 from tests.unit.store.apply.machine import Machine, decode_txn, delete_op, put_op, range_op
-from tests.unit.store.apply.test_determinism import ROOT_EXISTS, begin, state
+from tests.unit.store.apply.states import ROOT_EXISTS, begin, state
 
 if TYPE_CHECKING:
     from pykvd.store.mvcc.store import Event
 
-DECODERS = {
-    rpc.RangeRequest: decode_range,
-    rpc.PutRequest: decode_put,
-    rpc.DeleteRangeRequest: decode_delete,
-    rpc.TxnRequest: decode_txn,
-}
 Compare = rpc.Compare
 OPERANDS = {
     Compare.VERSION: "version",
@@ -134,26 +128,6 @@ def test_decoded_requests_have_the_effect_of_messages(log: list[Entry]) -> None:
     finally:
         one.close()
         other.close()
-
-
-def fields(op: Any) -> object:
-    """All attributes of a decoded request, at every depth."""
-    if isinstance(op, list):
-        return [fields(each) for each in op]
-    if type(op).__module__ != "pykvd.store.mvcc.operations":
-        return op
-    names = [name for name in dir(op) if not name.startswith("_") and name != "message"]
-    return {name: fields(getattr(op, name)) for name in names}
-
-
-def check_decoding(kind: Any, data: bytes) -> None:
-    try:
-        message = kind.FromString(data)
-    except DecodeError:
-        with pytest.raises(DecodeError):
-            DECODERS[kind](data)
-    else:
-        assert fields(DECODERS[kind](data)) == fields(CONVERTERS[kind](message)), data
 
 
 @st.composite

@@ -11,9 +11,9 @@ from pykvd.pb.pykvd_pb2 import LevelRequest
 from pykvd.store.apply.applier import DROPPED
 from pykvd.store.apply.commands import Command
 from pykvd.store.mvcc import reads
+from tests.unit.store.apply.envelopes import send
 from tests.unit.store.apply.machine import Machine, decoded, delete_op, put_op, range_op, txn_op
-from tests.unit.store.apply.test_identified import send
-from tests.unit.store.apply.test_reopening import tables
+from tests.unit.store.apply.states import tables
 
 KEYS = [b"k%d" % number for number in range(10)]
 #: With values of 400 000 bytes each of these answers is just below 4 MiB.

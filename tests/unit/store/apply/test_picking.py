@@ -8,33 +8,21 @@ from sortedcontainers import SortedList
 
 from pykvd.common.steps import finish
 from pykvd.pb import rpc_pb2 as rpc
-from pykvd.pb.pykvd_pb2 import LevelRequest
 from pykvd.pb.writes_pb2 import WriteRequest
 from pykvd.store.apply import picking
 from pykvd.store.apply.commands import Command
-from tests.unit.store.apply import test_identified
+from tests.unit.store.apply.envelopes import (
+    machine,  # noqa: F401
+    restart,
+    send,
+)
 from tests.unit.store.apply.machine import decoded, delete_op, put_op, range_op
-from tests.unit.store.apply.test_identified import restart, send
+from tests.unit.store.apply.picks import CLAIM, FREE, picked, rise
 
-machine = test_identified.machine
-FREE = rpc.Compare(key=b"c/", target=rpc.Compare.CREATE, create_revision=0)
-CLAIM = rpc.TxnRequest(compare=[FREE], success=[range_op(b"q/"), put_op(b"c/")])
+# Tests take the imported fixtures as arguments.
+# ruff: noqa: F811
+
 ORDERS = [WriteRequest.BY_KEY, WriteRequest.BY_MOD_REVISION]
-
-
-def rise(machine, level):
-    machine.apply(Command.LEVEL, LevelRequest(level=level))
-
-
-def picked(machine, order, template=CLAIM):
-    """The keys of the Txn for the first free item, and the steps that finding it took."""
-    work, steps = machine.applier.picker.pick(decoded(template), order), 0
-    try:
-        while True:
-            steps += 1
-            next(work)
-    except StopIteration as end:
-        return [op.key for op in end.value.success], steps
 
 
 @pytest.mark.parametrize("order", ORDERS)

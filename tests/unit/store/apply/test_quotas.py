@@ -7,7 +7,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from pykvd.common.etcd.errors import Failure, RpcError
+from pykvd.common.etcd.errors import RpcError
 from pykvd.common.steps import ITEM_BYTES
 from pykvd.common.version import build
 from pykvd.pb import quota_pb2 as pb
@@ -16,12 +16,12 @@ from pykvd.pb.kv_pb2 import Event, KeyValue
 from pykvd.pb.migration_pb2 import Changes, FillRequest
 from pykvd.pb.pykvd_pb2 import LevelRequest
 from pykvd.store.apply import quotas
-from pykvd.store.apply.commands import BatchId, Command, decode_commands, encode_batch
+from pykvd.store.apply.commands import Command
 from pykvd.store.apply.validate import check_txn
 from pykvd.store.mvcc.tables import META_TABLE, QUOTA_USE_KEY
 from tests.unit.store.apply.machine import Machine, decoded, delete_op, put_op, txn_op
+from tests.unit.store.apply.quotas import NO_SPACE, grow, limit, run
 
-NO_SPACE = str(Failure.NO_SPACE.error()).encode()
 LEASE = 7
 
 
@@ -29,16 +29,6 @@ LEASE = 7
 def machine():
     with closing(Machine()) as made:
         yield made
-
-
-def run(machine, command, request):
-    """Apply a request as it comes out of the log, which takes the short paths."""
-    data = encode_batch(BatchId(1, 1), 0, [(command, request.SerializeToString())])
-    return machine.apply(*next(decode_commands(data))[:3])
-
-
-def limit(machine, prefix, **limits):
-    return machine.apply(Command.QUOTA_SET, pb.QuotaSetRequest(prefix=prefix, **limits))
 
 
 def count(machine):
@@ -162,12 +152,6 @@ def test_transactions_on_a_prefix_that_is_over_its_quota(machine, ops, passes):
         machine.put(key)
     limit(machine, b"a", max_keys=1, max_bytes=2)
     assert (run(machine, Command.TXN, rpc.TxnRequest(success=ops)) != NO_SPACE) == passes
-
-
-def grow(machine, key, by):
-    [(_, value)] = machine.get(key)
-    request = rpc.PutRequest(key=key, value=bytes(len(value) + by))
-    return run(machine, Command.PUT, request) != NO_SPACE
 
 
 @pytest.mark.parametrize(

@@ -23,12 +23,11 @@ from pykvd.store.apply import picking
 from pykvd.store.apply.commands import BatchId, decode_commands, encode_batch
 from pykvd.store.apply.identified import start_identified
 from pykvd.store.membership import MemberChange
-from pykvd.store.mvcc.integrity.table_checksum import CHECKSUMS_KEY
 from pykvd.store.mvcc.store import Store
-from pykvd.store.mvcc.tables import META_TABLE
 from tests.harness.models import new_seeds
 from tests.unit.store.apply.drawing import KINDS, Drawer
 from tests.unit.store.apply.machine import Machine
+from tests.unit.store.apply.states import tables
 
 pytestmark = pytest.mark.slow
 
@@ -100,14 +99,6 @@ def differences(machine, expected):
     found = state(machine)
     pairs = {path: (expected.get(path, ...), found.get(path, ...)) for path in expected | found}
     return {path: pair for path, pair in pairs.items() if pair[0] != pair[1]}
-
-
-def tables(machine):
-    machine.sweep()
-    machine.commit()
-    rows = machine.disk.run(machine.disk.backend.read(lambda each: list(each.everything())))
-    # That row also says with which commit the records' checksums began.
-    return [row for row in rows if row[:2] != (META_TABLE, CHECKSUMS_KEY)]
 
 
 def apply(machine, content, time_ns):

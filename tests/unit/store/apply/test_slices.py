@@ -9,7 +9,7 @@ from pykvd.store.apply.commands import Command
 from tests.harness.models import model_settings
 from tests.unit.store.apply.histories import KEYS, LEASES, entries
 from tests.unit.store.apply.machine import Machine
-from tests.unit.store.apply.test_determinism import begin, state, undisturbed
+from tests.unit.store.apply.states import begin, state, undisturbed
 
 ALL = {"key": b"\0", "range_end": b"\0"}
 READS = (

@@ -5,13 +5,18 @@ import pytest
 from pykvd.common.etcd.errors import Failure, RpcError
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.pb.writes_pb2 import WriteRequest
-from tests.unit.store.apply import test_identified
+from tests.unit.store.apply.envelopes import (
+    machine,  # noqa: F401
+    restart,
+    send,
+)
 from tests.unit.store.apply.machine import put_op, range_op
-from tests.unit.store.apply.test_identified import restart, send
-from tests.unit.store.apply.test_picking import FREE, rise
-from tests.unit.store.apply.test_quotas import limit
+from tests.unit.store.apply.picks import FREE, rise
+from tests.unit.store.apply.quotas import limit
 
-machine = test_identified.machine
+# Tests take the imported fixtures as arguments.
+# ruff: noqa: F811
+
 NO_SPACE = Failure.NO_SPACE.text
 
 

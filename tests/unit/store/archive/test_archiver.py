@@ -24,9 +24,8 @@ from pykvd.store.archive.names import Name
 from pykvd.store.archive.objects import Archive
 from pykvd.store.mvcc.backend import spool
 from tests.harness import eventually
+from tests.unit.store.archive.archived import HOUR, put, whole
 from tests.unit.store.archive.cluster import LAG_S, Member, MemoryStore
-
-HOUR = 3600
 
 
 @pytest.fixture(autouse=True)
@@ -36,22 +35,11 @@ def short_pauses(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(archiver, "CHECK_MIN_S", 5 * LAG_S)
 
 
-def whole(store: MemoryStore) -> tuple[int, int]:
-    """The first and last revision of the only stretch."""
-    (stretch,) = Archive(store).catalog().stretches()
-    return stretch.first, stretch.last
-
-
 async def checked(member: Member) -> None:
     """Wait until a check of the archive has begun and ended, and has nothing left to mend."""
     inspector = member.archiver._inspector
     count = inspector._checks
     await eventually(lambda: inspector._checks > count + 1 and not member.archiver.state.error)
-
-
-async def put(member: Member, count: int, size: int = 1) -> None:
-    for number in range(count):
-        await member.do(rpc.PutRequest(key=b"%d" % (number % 10), value=bytes(size)))
 
 
 async def test_what_a_dead_store_missed_is_made_up_for(

@@ -10,46 +10,28 @@ from pykvd.config.backup import Keep
 from pykvd.store.archive import ArchiveError
 from pykvd.store.archive.catalog import Catalog, nearest
 from pykvd.store.archive.changes import Changes
-from pykvd.store.archive.names import Name, ObjectKind, Timeline
+from pykvd.store.archive.names import Name, Timeline
 from pykvd.store.archive.objects import Archive
 from pykvd.store.archive.retention import to_remove
 from pykvd.store.archive.timeline import RestorePlan
 from pykvd.store.archive.timestamps import periods_of
 from pykvd.store.mvcc.timeline import RevisionTimes
 from tests.unit.store.archive.cluster import MemoryStore
+from tests.unit.store.archive.listings import (
+    DAY,
+    HOUR,
+    ONE,
+    TWO,
+    A,
+    B,
+    S,
+    catalog,
+    hourly,
+    log,
+    snapshot,
+)
 
-S = 10**9
-HOUR, DAY = 3600, 86400
-ONE, TWO = Timeline(1, 1, 1), Timeline(1, 2, 1)
 ELSEWHERE = Timeline(9, 3, 1)
-A, B = (Timeline(1, number, 2, f"{number:032x}") for number in (10, 11))
-NOW = 1000 * DAY * S
-
-
-def snapshot(
-    last: int, at: int, first: int = -1, since: int = -1, timeline: Timeline = ONE
-) -> Name:
-    first, since = first if first > 0 else last, since if since >= 0 else at
-    return placed(
-        Name(timeline, ObjectKind.SNAPSHOT, first, last, since * S, at * S, 0, last), last
-    )
-
-
-def log(
-    first: int, last: int, since: int, until: int, timeline: Timeline = ONE, writer: int = 0
-) -> Name:
-    return placed(
-        Name(timeline, ObjectKind.LOG, first, last, since * S, until * S, 0, writer), first
-    )
-
-
-def placed(name: Name, start: int) -> Name:
-    """In format 2, with indexes that equal the revisions."""
-    return name._replace(start=start, end=name.last) if name.timeline.format > 1 else name
-
-
-def catalog(*names: Name) -> Catalog:
-    return Catalog(((str(each), 10) for each in names), NOW)
 
 
 def plan_at(found: Catalog, seconds: int) -> RestorePlan:
@@ -327,12 +309,6 @@ def test_a_bad_snapshot_is_replaced_by_an_older_one_and_logs() -> None:
     found = catalog(old, new, *logs)
     assert found.plan() == RestorePlan(new, logs)
     assert found.without({new}).plan() == RestorePlan(old, logs)
-
-
-def hourly(count: int, timeline: Timeline = A, first: int = 0) -> list[Name]:
-    return [
-        snapshot(hour + 1, hour * HOUR, timeline=timeline) for hour in range(first, first + count)
-    ]
 
 
 def removed(names: list[Name], keep: Keep, now: float, **more: int) -> list[Name]:

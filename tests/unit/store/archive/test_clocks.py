@@ -5,16 +5,14 @@
 
 import asyncio
 from collections.abc import AsyncIterator
-from itertools import count
 from pathlib import Path
 from types import SimpleNamespace
-from typing import NamedTuple
 from unittest.mock import AsyncMock
 
 import pytest
 
 import pykvd.backup
-from pykvd.backup.restore_point import Moment, rebuild_moment
+from pykvd.backup.restore_point import Moment
 from pykvd.cluster.archiver import archive_state
 from pykvd.cluster.archiver.archive_formats import Format1, Tip
 from pykvd.cluster.archiver.archive_writer import Writer
@@ -27,59 +25,28 @@ from pykvd.store.archive.catalog import Catalog
 from pykvd.store.archive.names import Name, ObjectKind, Timeline
 from pykvd.store.archive.objects import Archive, read_log
 from pykvd.store.archive.timeline import RestorePlan
-from pykvd.store.mvcc.backend.environment import Environment
-from pykvd.store.mvcc.tables import LEASE_ID
 from tests.harness import eventually
 from tests.unit.store.archive.cluster import LAG_S, START_NS, Member, MemoryStore, no_majority
+from tests.unit.store.archive.timed import (
+    DAY,
+    HOUR,
+    SECOND,
+    archive,
+    both_formats,
+    grant,
+    put,
+    restore,
+)
 
 pytestmark = pytest.mark.slow
 
-SECOND = 10**9
-HOUR, DAY = 3600 * SECOND, 86400 * SECOND
 WRITTEN = Path(__file__).parents[3] / "data" / "archives_0.3"
-both_formats = pytest.mark.parametrize("held", [False, True], ids=["format 2", "format 1"])
-_numbers = count()
-
-
-class State(NamedTuple):
-    revision: int
-    leases: list[int]
-
-
-def restore(archive: Archive, moment: Moment, home: Path) -> State:
-    directory = home / f"restored-{next(_numbers)}"
-    directory.mkdir()
-    done = rebuild_moment(archive, archive.catalog(), moment, directory)
-    assert done.label_ns
-    environment = Environment(directory, readonly=True)
-    leases = [LEASE_ID.unpack(key)[0] for key, _ in environment.table("lease")]
-    environment.close()
-    return State(done.revision, leases)
 
 
 @pytest.fixture
 async def member(tmp_path: Path, held: bool) -> AsyncIterator[Member]:
     async with Member(tmp_path / "member", MemoryStore(), hold_level=held) as running:
         yield running
-
-
-async def archive(member: Member, request: object) -> int:
-    """Apply a request and archive it; returns a time at which nothing else has happened yet."""
-    await member.do(request)
-    await member.archived()
-    member.skip(2)
-    at = member.time_ns()
-    member.skip(2)
-    await member.archived()
-    return at
-
-
-def put() -> rpc.PutRequest:
-    return rpc.PutRequest(key=b"k")
-
-
-def grant(lease: int) -> rpc.LeaseGrantRequest:
-    return rpc.LeaseGrantRequest(ID=lease, TTL=10**6)
 
 
 @both_formats

@@ -10,7 +10,7 @@ from pykvd.store.archive.objects import Archive
 from pykvd.store.archive.retention import to_remove_by_store
 from pykvd.store.archive.spent_links import remove_spent_links
 from tests.unit.store.archive.cluster import MemoryStore
-from tests.unit.store.archive.test_catalog import HOUR, S, snapshot
+from tests.unit.store.archive.listings import HOUR, S, snapshot
 
 DEPLOYED = (LinkKind.RESTORED, LinkKind.SAME_SERVER)
 

@@ -17,8 +17,8 @@ from pykvd.store.archive.names import Name
 from pykvd.store.archive.objects import read_log
 from tests.harness import eventually
 from tests.unit.store.archive.cluster import LAG_S, Member, MemoryStore, no_majority
-from tests.unit.store.archive.test_catalog import A, catalog, snapshot
-from tests.unit.store.archive.test_clocks import DAY, HOUR, SECOND, archive, grant, put, restore
+from tests.unit.store.archive.listings import A, catalog, snapshot
+from tests.unit.store.archive.timed import DAY, HOUR, SECOND, archive, grant, put, restore
 
 
 def is_listed(member: Member, time_ns: int) -> bool:

@@ -13,7 +13,7 @@ from pykvd.store.archive.container import BLOCK_BYTES
 from pykvd.store.archive.objects import Archive, BadObjectError
 from tests.harness import wait_until
 from tests.unit.store.archive.cluster import Member, MemoryStore
-from tests.unit.store.archive.test_catalog import log
+from tests.unit.store.archive.listings import log
 
 
 async def test_verify_and_restore_ask_for_several_logs_at_once(tmp_path):

@@ -18,9 +18,9 @@ from pykvd.store.archive.links import Link
 from pykvd.store.archive.objects import Archive
 from pykvd.store.mvcc.backend import spool
 from tests.harness import eventually
+from tests.unit.store.archive.archived import put, whole
 from tests.unit.store.archive.cluster import LAG_S, Member, MemoryStore
-from tests.unit.store.archive.test_archiver import put, whole
-from tests.unit.store.archive.test_clocks import both_formats, grant, restore
+from tests.unit.store.archive.timed import both_formats, grant, restore
 
 YEAR = 365 * 86400
 
@@ -250,5 +250,5 @@ async def test_a_follower_misses_only_what_the_leader_has_uploaded(tmp_path):
         store.open.set()
         await member.archived()
         assert await followers_error(member, copy) == UNSHARED
-        member.node.peers._answers.clear()  # as a leader of 0.5
+        member.node.peers._handlers.clear()  # as a leader of 0.5
         assert await followers_error(member, copy) == UNSHARED

@@ -13,8 +13,8 @@ from pykvd.store.archive.links import Link, LinkKind
 from pykvd.store.archive.names import Name
 from tests.harness import eventually
 from tests.simulation.simulator.loop import ProcessLoop, Scheduler
+from tests.unit.store.archive.archived import HOUR, put, whole
 from tests.unit.store.archive.cluster import Member, MemoryStore
-from tests.unit.store.archive.test_archiver import HOUR, put, whole
 
 
 @pytest.mark.parametrize(

@@ -7,7 +7,7 @@ from pykvd.store.archive import ArchiveError
 from pykvd.store.archive.catalog import Catalog
 from pykvd.store.archive.links import Link, LinkKind
 from pykvd.store.archive.retention import to_remove_by_store
-from tests.unit.store.archive.test_catalog import DAY, HOUR, NOW, A, B, S, hourly, log, snapshot
+from tests.unit.store.archive.listings import DAY, HOUR, NOW, A, B, S, hourly, log, snapshot
 
 OLD, NEW = hourly(3, A), [each._replace(parent=A.number) for each in hourly(4, B, first=3)]
 

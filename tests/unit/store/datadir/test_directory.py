@@ -9,38 +9,15 @@ import pytest
 
 from pykvd.store.datadir import directory as module
 from pykvd.store.datadir.directory import Directory, State
-from pykvd.store.datadir.storage import (
-    Bootstrap,
-    Identity,
-    Storage,
-    StorageMismatchError,
-    fill,
-    open_storage,
-)
+from pykvd.store.datadir.storage import Bootstrap, Identity, Storage, StorageMismatchError, fill
 from pykvd.store.membership import Member
 from pykvd.store.wal import EntryRecord, HardState, Snapshot, Wal, WalDamaged
+from tests.unit.store.datadir.directories import BOOTSTRAP, MEMBER, closed, contents, opened
 
 if TYPE_CHECKING:
     from pathlib import Path
 
-MEMBER = Member(1, "", ("http://127.0.0.1:2380",))
-BOOTSTRAP = Bootstrap(Identity(1, 2), [MEMBER], joining=False)
 OTHERS = [MEMBER, Member(3, "", ("http://127.0.0.1:2381",))]
-
-
-def opened(data_dir: Path, bootstrap: Bootstrap | None = BOOTSTRAP) -> Storage:
-    def fail(error: BaseException) -> None:
-        raise error
-
-    return open_storage(
-        data_dir, None, bootstrap=bootstrap, sync=False, post=lambda work: work(), on_failure=fail
-    )
-
-
-def closed(storage: Storage) -> None:
-    storage.wal.close()
-    storage.backend.close()
-    storage.lock.release()
 
 
 def committed(storage: Storage, last: int) -> None:
@@ -50,12 +27,6 @@ def committed(storage: Storage, last: int) -> None:
     )
     storage.backend.set("meta", b"applied", (last).to_bytes(8, "big") + (1).to_bytes(8, "big"))
     storage.backend.commit()
-
-
-def contents(path: Path) -> dict[Path, bytes]:
-    """Every file but LMDB's own lock."""
-    files = [each for each in path.rglob("*") if each.is_file() and each.name != "lock.mdb"]
-    return {each: each.read_bytes() for each in files}
 
 
 @pytest.fixture

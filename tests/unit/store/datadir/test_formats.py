@@ -20,7 +20,7 @@ from pykvd.store.archive import ArchiveError
 from pykvd.store.mvcc.backend.environment import Environment
 from pykvd.store.wal.record import HEADER_BYTES, FrameEncoder, HardState, RecordKind, SegmentHead
 from pykvd.store.wal.segment import SegmentReader
-from tests.unit.store.datadir.test_directory import closed, contents, opened
+from tests.unit.store.datadir.directories import closed, contents, opened
 
 if TYPE_CHECKING:
     from pathlib import Path

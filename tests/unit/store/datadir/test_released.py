@@ -17,7 +17,7 @@ from pykvd.store.auth.store import entry_key
 from pykvd.store.membership import Member
 from pykvd.store.mvcc.hash import hash_kv
 from tests.harness.tarballs import unpack
-from tests.unit.store.datadir.test_directory import closed, opened
+from tests.unit.store.datadir.directories import closed, opened
 
 if TYPE_CHECKING:
     from pykvd.store.mvcc.backend.environment import Environment

@@ -93,3 +93,7 @@ def put_alone(store: Store, key: bytes, value: bytes) -> Event:
     store.put(key, value, 0)
     (event,) = store.end()
     return event
+
+
+def raise_format(store: Environment) -> None:
+    store.write([], [], {("meta", b"format"): b"3"})

@@ -21,15 +21,12 @@ from pykvd.store.mvcc.tables import SMALL_TABLES
 from tests.harness.damage import bookkeeping, change_in_place
 from tests.harness.models import model_settings, seeds
 from tests.harness.server import memory_directory
+from tests.unit.store.mvcc.disk import raise_format
 
 pytestmark = pytest.mark.slow
 
 RIGHT, WRONG = b"the right value", b"the wrong"
 LAST = 1 << 90
-
-
-def raise_format(store: Environment) -> None:
-    store.write([], [], {("meta", b"format"): b"3"})
 
 
 def file_of(store: Environment) -> Path:

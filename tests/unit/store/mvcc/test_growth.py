@@ -8,9 +8,9 @@ import pytest
 from pykvd.pb.rpc_pb2 import RangeRequest
 from pykvd.store.mvcc import key_runs
 from tests.harness.steps import assert_linear, count_steps
+from tests.unit.store.mvcc.churn import assert_memory_levels_off
 from tests.unit.store.mvcc.disk import Disk, put_alone
 from tests.unit.store.mvcc.requests import take_all
-from tests.unit.store.mvcc.test_churn import assert_memory_levels_off
 
 OPTIONS: dict[str, dict[str, Any]] = {
     "plain": {},

@@ -8,7 +8,7 @@ from pykvd.pb.rpc_pb2 import RangeRequest
 from pykvd.store.mvcc import past_counts
 from pykvd.store.mvcc.record import parse
 from tests.unit.store.mvcc.requests import check_range, take_all
-from tests.unit.store.mvcc.test_ranges import world
+from tests.unit.store.mvcc.world import world
 
 KEYS = [b"%02d" % number + end for number in range(20) for end in (b"", b"\0")]
 

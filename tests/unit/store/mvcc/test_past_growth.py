@@ -10,9 +10,9 @@ from pykvd.pb.rpc_pb2 import RangeRequest
 from pykvd.store.mvcc.past_counts import KEPT_BYTES
 from pykvd.store.mvcc.record import parse
 from tests.harness.steps import count_steps
+from tests.unit.store.mvcc.churn import bytes_of
 from tests.unit.store.mvcc.disk import Disk, put_alone
 from tests.unit.store.mvcc.requests import take_all
-from tests.unit.store.mvcc.test_churn import bytes_of
 
 SIZE, FACTOR = 500, 4
 

@@ -1,7 +1,6 @@
 """Ranges in steps against the plain model, while writes and compactions come between the steps."""
 
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
 
 import pytest
 from hypothesis import given
@@ -10,9 +9,8 @@ from hypothesis import strategies as st
 from pykvd.pb.rpc_pb2 import RangeRequest
 from pykvd.store.mvcc.errors import CompactedError
 from tests.harness.models import model_settings
-from tests.unit.store.mvcc.disk import Disk
-from tests.unit.store.mvcc.model import Model
 from tests.unit.store.mvcc.requests import check_range, take_all
+from tests.unit.store.mvcc.world import world
 
 
 @pytest.fixture(autouse=True, scope="module")
@@ -51,54 +49,6 @@ values = st.one_of(st.none(), st.sampled_from((b"", b"a", b"bb", b"c" * 300)))
 writes = st.dictionaries(keys, values, min_size=1, max_size=12)
 #: A write, or a compaction so many revisions behind.
 events = st.one_of(writes, writes, st.integers(0, 8))
-
-
-class World:
-    """A store and the model of it; what a compaction leaves is swept up by one key an event."""
-
-    def __init__(self, disk: Disk) -> None:
-        self.disk = disk
-        self.store = disk.store
-        self.model = Model()
-        self.sweeping: Iterator[None] = iter(())
-
-    def write(self, changes: dict[bytes, bytes | None]) -> None:
-        """One revision."""
-        self.store.begin()
-        for key, value in changes.items():
-            if value is not None:
-                lease = len(value) % 2
-                self.store.put(key, value, lease)
-                self.model.put(key, value, lease)
-            elif key in self.model.live:
-                self.store.delete(key)
-                self.model.delete(key)
-        self.store.end()
-        self.model.end()
-
-    def happen(self, event: dict[bytes, bytes | None] | int) -> None:
-        """Something that comes between two steps."""
-        if not self.store.held_before(self.model.compacted):
-            next(self.sweeping, None)
-        if isinstance(event, dict):
-            self.write(event)
-            return
-        revision = self.model.revision - event
-        if revision > max(0, self.model.compacted):
-            self.store.compact(revision)
-            self.model.compacted = revision
-            self.sweeping = self.store.sweep(1)
-            self.disk.commit()
-
-
-@contextmanager
-def world() -> Iterator[World]:
-    disk = Disk(recent_bytes=0)
-    try:
-        yield World(disk)
-        assert not disk.failures
-    finally:
-        disk.remove()
 
 
 @model_settings(max_examples=250)

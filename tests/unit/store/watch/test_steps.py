@@ -3,11 +3,9 @@
 import pytest
 
 from pykvd.store.watch.watcher import Selector
-from tests.unit.store.watch import test_hub
+from tests.unit.store.watch.served import ALL_WITH_PREVIOUS, revisions
 from tests.unit.store.watch.sessions import RecordingSession
-from tests.unit.store.watch.test_hub import ALL_WITH_PREVIOUS, revisions
 
-server, session = test_hub.server, test_hub.session
 KEYS = [b"k%02d" % number for number in range(40)]
 
 
