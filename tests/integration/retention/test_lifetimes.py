@@ -39,7 +39,8 @@ PATIENCE_S = 20
 #: What processes remember on purpose.
 REMEMBERED = (
     # Up to a number or an age:
-    *(".Sample", ".Load", ".Election", ".EventLine", ".SlowRequest", ".CompactionHash"),
+    *(".StatisticsSample", ".UsageSample", ".Load", ".LeaderChange"),
+    *(".EventLine", ".SlowRequest", ".CompactionHash"),
     *(".TableChange", ".Lease", ".Entry", ".RequestHead", ".link.Head"),
     # What the archive held when the member last led:
     *(".names.Name", ".names.Timeline"),
