@@ -297,7 +297,8 @@ def _load(name: str) -> object:
     return found
 
 
-if not TYPE_CHECKING:  # type checkers that see it accept any name
+# Hide `__getattr__` from type checkers, which would then accept any name.
+if not TYPE_CHECKING:
     __getattr__ = _load
 
 

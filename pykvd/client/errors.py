@@ -40,14 +40,14 @@ class EtcdError(Exception):
         self.repeated = False
         """Whether an earlier attempt at this call may have been carried out before this failure."""
         self.timed_out = False
-        """Whether the call was repeated until its deadline; then this is the last error."""
+        """Whether the call was retried until its deadline; then this is the last error."""
         self.written: list[bytes] = []
         """The keys that a `put_many` had written when it failed."""
         self.maybe_written: list[bytes] = []
         """Further keys of a `put_many`, of which either all are written or none."""
 
 
-# By gRPC code.
+# The base classes, one for each gRPC code.
 
 
 class InvalidArgument(EtcdError):
@@ -63,7 +63,7 @@ class NotFound(EtcdError):
 
 
 class FailedPrecondition(EtcdError):
-    """The state of the cluster does not allow it."""
+    """The state of the cluster does not allow the request."""
 
     default_code = Code.FAILED_PRECONDITION
 
@@ -81,7 +81,7 @@ class ResourceExhausted(EtcdError):
 
 
 class PermissionDenied(EtcdError):
-    """The user may not do that."""
+    """The user has no permission for the request."""
 
     text = "etcdserver: permission denied"
     default_code = Code.PERMISSION_DENIED
@@ -112,22 +112,22 @@ class DataLoss(EtcdError):
 
 
 class Unavailable(EtcdError):
-    """No server can carry it out now: none reached, connection lost, or no leader."""
+    """No server can carry out the call now: none reached, connection lost, or no leader."""
 
     default_code = Code.UNAVAILABLE
 
 
 class DeadlineExceeded(Unavailable, TimeoutError):
-    """No answer within the time the call was given."""
+    """No response came within the time that the call was given."""
 
     default_code = Code.DEADLINE_EXCEEDED
 
 
-# Of this client.
+# Errors that this client raises itself.
 
 
 class PermanentlyUnavailable(Unavailable):
-    """Waiting cannot help: the store's directory is gone, or its embedded server is."""
+    """Waiting cannot help: the store's directory or its embedded server is gone."""
 
 
 class ClientClosed(EtcdError, RuntimeError):
@@ -154,7 +154,7 @@ class SessionExpired(LeaseLost):
 
 
 class SemaphoreMismatch(FailedPrecondition):
-    """The holders of a semaphore have given another `n`; that of a lock is 1."""
+    """The holders of a semaphore have given another `n` than the caller; a lock has `n` = 1."""
 
 
 class NameConflict(FailedPrecondition):
@@ -189,18 +189,18 @@ class AmbiguousUndo(KeyChanged):
     """An `undo` of a prefix wrote nothing, because it could mean several deletions."""
 
     deletions: Sequence[Deletion] = ()
-    """These deletions, the oldest first."""
+    """The deletions that could be meant, the oldest first."""
 
 
 class NothingToUndo(NotFound):
-    """The history has no such change, or it is compacted."""
+    """`undo` found no such change in the history, or the change is compacted."""
 
     deletions: Sequence[Deletion] = ()
     """Deletions under the prefix that `revision` would undo, the oldest first."""
 
 
 class QueueEmpty(TimeoutError):
-    """No item came for this worker, although servers answered. It is no EtcdError."""
+    """No item came for this worker, although servers responded. This is no EtcdError."""
 
 
 class TooManyClients(EtcdError):
@@ -209,7 +209,7 @@ class TooManyClients(EtcdError):
     text = "too many clients"
 
 
-# Keys, values, transactions.
+# Errors of keys, values and transactions.
 
 
 class EmptyKey(InvalidArgument):
@@ -219,25 +219,25 @@ class EmptyKey(InvalidArgument):
 
 
 class KeyNotFound(InvalidArgument):
-    """`ignore_value` or `ignore_lease` of a key that does not exist."""
+    """A put with `ignore_value` or `ignore_lease` names a key that does not exist."""
 
     text = "etcdserver: key not found"
 
 
 class ValueProvided(InvalidArgument):
-    """`ignore_value` together with a value."""
+    """A put has both `ignore_value` and a value."""
 
     text = "etcdserver: value is provided"
 
 
 class LeaseProvided(InvalidArgument):
-    """`ignore_lease` together with a lease."""
+    """A put has both `ignore_lease` and a lease."""
 
     text = "etcdserver: lease is provided"
 
 
 class TooManyOps(InvalidArgument):
-    """More operations than `--max-txn-ops`."""
+    """A transaction has more operations than `--max-txn-ops` allows."""
 
     text = "etcdserver: too many operations in txn request"
 
@@ -289,13 +289,13 @@ class NoSpace(ResourceExhausted):
 
 
 class RequestTooLarge(InvalidArgument):
-    """More than `--max-request-bytes`."""
+    """The request is larger than `--max-request-bytes`."""
 
     text = "etcdserver: request is too large"
 
 
 class TooManyRequests(ResourceExhausted):
-    """The server is behind with applying."""
+    """The server refuses the request because it is too far behind with applying its log."""
 
     text = "etcdserver: too many requests"
 
@@ -312,7 +312,7 @@ class EmptyWatchRange(InvalidArgument):
     text = "etcdserver: mvcc: watcher range is empty"
 
 
-# Leases.
+# Errors of leases.
 
 
 class LeaseNotFound(NotFound):
@@ -328,12 +328,12 @@ class LeaseExists(FailedPrecondition):
 
 
 class LeaseTTLTooLarge(OutOfRange):
-    """More than 9 000 000 000 seconds."""
+    """The time to live is more than 9 000 000 000 seconds."""
 
     text = "etcdserver: too large lease TTL"
 
 
-# Members.
+# Errors of membership changes.
 
 
 class MemberExists(FailedPrecondition):
@@ -385,12 +385,12 @@ class TooManyLearners(FailedPrecondition):
 
 
 class ClusterIDMismatch(FailedPrecondition):
-    """Members of different clusters."""
+    """The members belong to different clusters."""
 
     text = "etcdserver: cluster ID mismatch"
 
 
-# Auth.
+# Errors of users, roles and logins.
 
 
 class RootUserNotExist(FailedPrecondition):
@@ -412,7 +412,7 @@ class UserExists(FailedPrecondition):
 
 
 class UserEmpty(InvalidArgument):
-    """No user name; also the answer to calls without a login while auth is on."""
+    """The user name is empty; also the response to calls without a login while auth is on."""
 
     text = "etcdserver: user name is empty"
 
@@ -436,7 +436,7 @@ class RoleNotFound(FailedPrecondition):
 
 
 class RoleEmpty(InvalidArgument):
-    """No role name."""
+    """The role name is empty."""
 
     text = "etcdserver: role name is empty"
 
@@ -489,7 +489,7 @@ class AuthOldRevision(InvalidArgument):
     text = "etcdserver: revision of auth store is old"
 
 
-# The cluster's state.
+# Errors of the cluster's state.
 
 
 class NoLeader(Unavailable):
@@ -499,7 +499,7 @@ class NoLeader(Unavailable):
 
 
 class NotLeader(FailedPrecondition):
-    """Only the leader can do that."""
+    """The call must be sent to the leader, and this member is not the leader."""
 
     text = "etcdserver: not leader"
 
@@ -511,7 +511,7 @@ class LeaderChanged(Unavailable):
 
 
 class NotCapable(FailedPrecondition):
-    """The cluster's version is too old for it."""
+    """The cluster's version is too old for the request."""
 
     text = "etcdserver: not capable"
 
@@ -541,7 +541,7 @@ class TimedOutConnectionLost(RequestTimedOut):
 
 
 class TimedOutAppliedIndex(RequestTimedOut):
-    """The leader is behind with applying."""
+    """The request timed out because the leader is behind with applying its log."""
 
     text = "etcdserver: request timed out, waiting for the applied index took too long"
 
@@ -652,9 +652,10 @@ BY_TEXT: dict[str, type[EtcdError]] = {
 }
 """The class of each text of the API."""
 BY_TEXT |= {
-    "etcdserver: request cancelled": RequestCanceled,  # as it was spelled before 3.7
+    # etcd spelled the text in this way before 3.7.
+    "etcdserver: request cancelled": RequestCanceled,
     "etcdserver: context deadline exceeded": DeadlineExceeded,
-    # Some calls of 3.5 leave the prefix out.
+    # Some calls of etcd 3.5 leave out the prefix "etcdserver: ".
     "auth: user name is empty": UserEmpty,
     "auth: invalid auth token": InvalidAuthToken,
     "auth: permission denied": PermissionDenied,
@@ -662,7 +663,7 @@ BY_TEXT |= {
 
 
 def from_status(code: int, message: str, *, maybe_applied: bool = False) -> EtcdError:
-    """The exception for a status."""
+    """Create the exception for a gRPC status, choosing its class by text, else by code."""
     kind = BY_TEXT.get(message) or _BY_CODE.get(code, EtcdError)
     error = kind(message, code=code, maybe_applied=maybe_applied)
     if kind is Unimplemented:

@@ -16,17 +16,17 @@ class RangeOptions(TypedDict, total=False):
     limit: int
     """The maximum number of keys; 0 for all."""
     revision: int
-    """As they were at this revision; 0 for now."""
+    """Read the keys as they were at this revision; 0 for now."""
     sort_by: SortBy | None
-    """Order by this; without it the order is that of the keys."""
+    """The field to sort by; without it the order is that of the keys."""
     descending: bool
-    """The largest first."""
+    """Sort the largest first."""
     serializable: bool
-    """Answer from the member's local state: faster, maybe stale, needs no leader."""
+    """Read the member's local state: faster, maybe stale, needs no leader."""
     keys_only: bool
     """Leave the values out."""
     count_only: bool
-    """Leave the keys out too."""
+    """Return only the count, without keys or values."""
     min_mod_revision: int
     """Only keys that were changed last at or after this revision."""
     max_mod_revision: int

@@ -11,12 +11,12 @@ The contract, the same for all:
 - `deadline` is on the clock of `time.monotonic()`, in seconds; patches of that function do not
   count. `unary` ends by then, whatever happens: with the reply, or with `CallError`
   DEADLINE_EXCEEDED. Opening a stream may take until its deadline to reach the server and does not
-  wait for an answer. After that a stream lives until it is closed; the deadline of its `receive`
+  wait for a response. After that a stream lives until it is closed; the deadline of its `receive`
   bounds that one wait only, and the TimeoutError leaves the stream usable.
 - `metadata` are pairs of lower-case ASCII names and values (`token`, `hasleader`).
 - Failures are `CallError`, and nothing else. Its `sent` is False only if the request certainly was
   not and will not be carried out: the server could not be reached, or reported that it did not
-  process the request. The client then repeats writes, so in doubt it must be True.
+  process the request. The client then retries writes, so in doubt it must be True.
 - `receive` ends with the next message, with None when the server has ended the stream with OK, or
   with `CallError`. `interrupt` ends the waiting `receive`, or else the next one, with TimeoutError.
 - A `Transport` and its streams may be used by several threads; one at a time receives from a
@@ -81,10 +81,10 @@ def decode(kind: type[M], data: bytes) -> M:
 
 
 class Stream(Protocol):
-    """A streaming call of any kind."""
+    """A streaming call of any kind, for blocking callers."""
 
     def send(self, message: bytes, *, last: bool = False) -> None:
-        """Queue a message; `last` says that none will follow. Does nothing once it is over."""
+        """Queue a message, unless the stream has ended; `last` says that none will follow."""
 
     def receive(self, deadline: float | None = None) -> bytes | None:
         """The next message; None after the last one.
@@ -106,7 +106,7 @@ class Transport(Protocol):
     """A transport to one server, for blocking callers."""
 
     def unary(self, path: str, request: bytes, deadline: float, metadata: Metadata) -> bytes:
-        """The reply, by the deadline; raises CallError."""
+        """Make a unary call and return the reply by the deadline; raises CallError."""
 
     def stream(self, path: str, deadline: float, metadata: Metadata) -> Stream:
         """Open a stream by the deadline; raises CallError."""
@@ -116,16 +116,16 @@ class Transport(Protocol):
 
 
 class AsyncStream(Protocol):
-    """A streaming call of any kind."""
+    """A streaming call of any kind, for coroutines."""
 
     def send(self, message: bytes, *, last: bool = False) -> None:
-        """As `Stream.send`."""
+        """Queue a message, unless the stream has ended; `last` says that none will follow."""
 
     async def receive(self, deadline: float | None = None) -> bytes | None:
-        """As `Stream.receive`."""
+        """Return the next message, or None after the last; raises as `Stream.receive` does."""
 
     def interrupt(self) -> None:
-        """As `Stream.interrupt`."""
+        """End the `receive` that waits, or the next one, with TimeoutError."""
 
     def close(self) -> None:
         """Cancel the call."""
@@ -135,7 +135,7 @@ class AsyncTransport(Protocol):
     """A transport to one server, for coroutines of one event loop."""
 
     async def unary(self, path: str, request: bytes, deadline: float, metadata: Metadata) -> bytes:
-        """The reply, by the deadline; raises CallError."""
+        """Make a unary call and return the reply by the deadline; raises CallError."""
 
     async def stream(self, path: str, deadline: float, metadata: Metadata) -> AsyncStream:
         """Open a stream by the deadline; raises CallError."""

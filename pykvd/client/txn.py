@@ -52,7 +52,7 @@ _is_read: Final = methodcaller("HasField", "request_range")
 
 
 def _always_true(_: Condition) -> bool:
-    # Still true, because `if guard: txn.when(guard)` must not drop a guard.
+    # Warn but stay true, because `if guard: txn.when(guard)` must not drop a guard.
     warn_caller(
         "a condition is always true in Python: give it to txn().when(), and join several with "
         "commas instead of `and`; for what the client knows, test lock.locked or election.leading"
@@ -60,7 +60,8 @@ def _always_true(_: Condition) -> bool:
     return True
 
 
-# Programs use conditions as messages, and a message class cannot have subclasses.
+# Patch the generated class: programs use conditions as messages, and a message class cannot have
+# subclasses.
 Condition.__bool__ = _always_true  # type: ignore[attr-defined]
 
 
@@ -218,13 +219,13 @@ class ItemPut(NamedTuple):
     key: bytes
     """The key that the item gets."""
     operation: Operation
-    """Its response is a PutResult; with a delay, a TxnResult."""
+    """The operation; its response is a PutResult, or with a delay a TxnResult."""
     namespace: bytes = b""
-    """The prefix of the queue's client, which alone may commit it."""
+    """The namespace prefix of the queue's client, which alone may commit the operation."""
 
 
 class Draft:
-    """A transaction that is being written; every method returns it.
+    """A transaction that is being written; every method returns the draft, for chaining.
 
     `nested` takes a draft. The drafts of `Client.txn` and `AsyncClient.txn` can also be committed.
     """
@@ -264,7 +265,7 @@ class Draft:
         return self
 
     def otherwise(self, *operations: Operation | ItemPut) -> Self:
-        """Add operations for the case that they do not hold."""
+        """Add operations for the case that the conditions do not hold."""
         self.request.failure.extend(self._operations("otherwise", operations))
         return self
 
@@ -307,8 +308,9 @@ class Draft:
         self._is_committed = False
 
     def _commit(self, engine: Engine, timeout: Duration | None) -> Plan[TxnResult]:
-        # A copy, because the program may extend it before the answer comes.
-        if engine.namespace:  # which reads the marks of `origins` itself
+        # Send a copy, because the program may extend the draft before the response comes.
+        # An engine in a namespace reads the namespace tags itself (see `origins`), so keep them.
+        if engine.namespace:
             request = rpc.TxnRequest()
             request.CopyFrom(self.request)
         else:
@@ -318,7 +320,7 @@ class Draft:
 
 
 def reads_only(request: rpc.TxnRequest) -> bool:
-    """Whether neither branch can change anything, so that it may be repeated."""
+    """Whether neither branch of a Txn can change anything, so that it may be retried."""
     return all(map(_is_read, request.success[:])) and all(map(_is_read, request.failure[:]))
 
 
@@ -333,7 +335,7 @@ def commit(engine: Engine, request: rpc.TxnRequest, timeout: Duration | None) ->
 
 
 def txn_result(request: rpc.TxnRequest, answer: rpc.TxnResponse) -> TxnResult:
-    """Convert the answer; raises DataLoss unless it has one response for each operation."""
+    """Convert a Txn's response; raises DataLoss unless it has a result for each operation."""
     asked = request.success if answer.succeeded else request.failure
     kinds = [_RESPONSES.get(operation.WhichOneof("request")) for operation in asked[:]]
     if [response.WhichOneof("response") for response in answer.responses[:]] != kinds:

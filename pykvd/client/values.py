@@ -28,9 +28,9 @@ class KeyValue(NamedTuple):
     mod_revision: int
     """The revision that changed the key last."""
     version: int
-    """Number of puts since it was created; 1 for a new key."""
+    """The number of puts since the key was created; 1 for a new key."""
     lease: int
-    """Id of the lease it is attached to; 0 for none."""
+    """The id of the lease that the key is attached to; 0 for none."""
 
     @classmethod
     def of(cls, found: kv_pb2.KeyValue) -> KeyValue:
@@ -68,7 +68,7 @@ class Event(NamedTuple):
 
     @property
     def value(self) -> bytes:
-        """Its new value; empty for a deletion."""
+        """The key's new value; empty for a deletion."""
         return self.kv.value
 
     @property
@@ -90,10 +90,10 @@ class Event(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class RangeResult:
-    """The answer to a range: iterate it, index it, or take its `len`."""
+    """The response to a range: iterate it, index it, or take its `len`."""
 
     revision: int
-    """The store's revision when it was read."""
+    """The store's revision when the range was read."""
     kvs: list[KeyValue]
     """The keys that were read."""
     count: int
@@ -118,7 +118,7 @@ class RangeResult:
 
 
 class PutResult(NamedTuple):
-    """The answer to a put."""
+    """The response to a put."""
 
     revision: int
     """The revision that the put made."""
@@ -133,7 +133,7 @@ class PutResult(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class DeleteResult:
-    """The answer to a deletion; true if anything was deleted."""
+    """The response to a deletion; true if anything was deleted."""
 
     revision: int
     """The store's revision after the call."""
@@ -154,7 +154,7 @@ class DeleteResult:
 
 @dataclass(frozen=True, slots=True)
 class TxnResult:
-    """The answer to a transaction; true if its conditions held.
+    """The response to a transaction; true if its conditions held.
 
     `responses` has one item for each operation carried out: RangeResult for `get`, PutResult,
     DeleteResult, TxnResult.
@@ -196,7 +196,7 @@ class KeyChange(NamedTuple):
     after: KeyValue | None
     """The key after the change; None for a deletion."""
     time: datetime | None = None
-    """When it was made, in UTC and at most a second too early; None if that is not known."""
+    """When the change was made, in UTC and at most a second too early; None if unknown."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -226,15 +226,15 @@ class PrefixChange(NamedTuple):
     revision: int
     """The revision."""
     time: datetime | None
-    """When it was made, in UTC and at most a second too early; None if that is not known."""
+    """When the revision was made, in UTC and at most a second too early; None if unknown."""
     created: int
-    """The number of keys that it created."""
+    """The number of keys that the revision created."""
     updated: int
-    """The number of existing keys that it wrote."""
+    """The number of existing keys that the revision wrote."""
     deleted: int
-    """The number of keys that it deleted, also by the end of their lease."""
+    """The number of keys that the revision deleted, also by the end of their lease."""
     common_prefix: bytes
-    """What all these keys begin with; the whole key if there is only one."""
+    """What all the changed keys begin with; the whole key if there is only one."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -262,18 +262,18 @@ class Deletion(NamedTuple):
     revision: int
     """The revision."""
     time: datetime | None
-    """When it was made, in UTC and at most a second too early; None if that is not known."""
+    """When the deletion was made, in UTC and at most a second too early; None if unknown."""
     deleted: int
-    """The number of keys that it deleted under the prefix."""
+    """The number of keys that the revision deleted under the prefix."""
     missing: int
-    """How many of them were not written since, without those of locks and claims."""
+    """How many deleted keys were not written since, without those of locks and claims."""
 
 
 class _UndoTuple(NamedTuple):
     revision: int
     """The revision whose changes were undone."""
     changes: list[KeyChange]
-    """These changes, one for each key. The key is again as in `before`."""
+    """The undone changes, one for each key. The key is again as in `before`."""
     skipped: list[bytes]
     """Keys of a prefix that were not put back, because they have changed since the deletion."""
     lease_ended: list[bytes]
@@ -283,7 +283,7 @@ class _UndoTuple(NamedTuple):
 class UndoResult(_UndoTuple):
     """What `undo` has done."""
 
-    # Programs unpack the tuple, so it cannot grow.
+    # Programs unpack the tuple, so it cannot grow: newer fields are plain attributes.
     already_restored: Sequence[bytes] = ()
     """Those of `skipped` that have their old value again, as after an undo that stopped."""
     held: Sequence[bytes] = ()
@@ -349,13 +349,13 @@ class Member(NamedTuple):
     id: int
     """The member's id, which pykvctl prints in hexadecimal."""
     name: str
-    """Empty until it has been started."""
+    """The member's name; empty until it has been started."""
     peer_urls: list[str]
-    """Where other members reach it."""
+    """The URLs at which other members reach this member."""
     client_urls: list[str]
-    """Where clients reach it."""
+    """The URLs at which clients reach this member."""
     is_learner: bool
-    """Whether it has no vote yet."""
+    """Whether the member has no vote yet."""
 
     @classmethod
     def of(cls, found: rpc.Member) -> Member:
@@ -369,21 +369,21 @@ class Status(NamedTuple):
     """The status of one member; sizes in bytes."""
 
     member_id: int
-    """The member that answered."""
+    """The member that responded."""
     cluster_id: int
-    """The id of its cluster."""
+    """The id of the member's cluster."""
     revision: int
-    """The revision of its store."""
+    """The revision of the member's store."""
     version: str
-    """The version of etcd's API that it serves."""
+    """The version of etcd's API that the member serves."""
     leader: int
     """The member that leads; 0 for none."""
     raft_term: int
-    """Its Raft term, which rises with each election."""
+    """The member's Raft term, which rises with each election."""
     raft_index: int
-    """The last log entry that it knows to be committed."""
+    """The last log entry that the member knows to be committed."""
     raft_applied_index: int
-    """The last log entry that it has applied."""
+    """The last log entry that the member has applied."""
     db_size: int
     """The size of the store, with free pages."""
     db_size_in_use: int
@@ -391,7 +391,7 @@ class Status(NamedTuple):
     db_size_quota: int
     """The size above which writes are refused."""
     is_learner: bool
-    """Whether it has no vote yet."""
+    """Whether the member has no vote yet."""
     errors: list[str]
     """Active alarms, as text."""
 
@@ -421,7 +421,7 @@ class HashResult(NamedTuple):
     hash: int
     """The hash; compare only those of the same revisions."""
     revision: int
-    """The store's revision when it was taken."""
+    """The store's revision when the hash was taken."""
     compact_revision: int
     """The revision of the last compaction."""
 
@@ -451,7 +451,9 @@ class Quota(NamedTuple):
     used_keys: int | None
     """The number of live keys; None if the user may not read the whole prefix."""
     counting: bool
-    """Whether the keys that existed before it are still being counted; it refuses nothing yet."""
+    """Whether the keys that existed before the quota are still being counted; it refuses nothing
+    yet.
+    """
 
 
 class QueueCounts(NamedTuple):

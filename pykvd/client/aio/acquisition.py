@@ -42,7 +42,10 @@ def _was_made_for(task: asyncio.Task[Any], code: object) -> bool:
 
 
 def by_caller(method: F) -> F:
-    """Notes who makes the call, since `wait_for` and `gather` may run it in another task."""
+    """Decorate a method so that it knows which task has called it.
+
+    `wait_for` and `gather` may run the call in another task than the one that made it.
+    """
 
     async def run(caller: object, held: object, work: Callable[[], Awaitable[Any]]) -> Any:
         task = asyncio.current_task()
@@ -59,8 +62,10 @@ def by_caller(method: F) -> F:
             Acquisition.caller(), self._acquisitions.own(), partial(method, self, *args, **kwargs)
         )
 
-    run.__qualname__ = method.__qualname__  # so that "was never awaited" names the method
-    # An `async def` would not run at the call, but mocks and decorators must take this for one.
+    # Python's warning "was never awaited" should name the method.
+    run.__qualname__ = method.__qualname__
+    # `call` cannot be an `async def`, which would not run until it is awaited. But mocks and
+    # decorators must take it for one.
     if sys.version_info >= (3, 12):
         inspect.markcoroutinefunction(call)
     else:
@@ -70,7 +75,7 @@ def by_caller(method: F) -> F:
 
 
 class Acquisition(BaseAcquisition[R]):
-    """Runs the plans of one recipe."""
+    """One use of a recipe under asyncio: runs its plans, and abandons it if one fails."""
 
     def __init__(self, runner: Runner, recipe: R) -> None:
         super().__init__(recipe)
@@ -88,19 +93,22 @@ class Acquisition(BaseAcquisition[R]):
         return _running() in _callers
 
     def was_held_at_call(self) -> bool:
-        """False if it was won between the making of the present call and its start in a task."""
+        """Whether the caller already held this acquisition when it made the present call.
+
+        False if it was won between the making of that call and its start in a task.
+        """
         return not self.is_delegated() or _callers[_running()][1] is self
 
     @property
     def orphaned(self) -> bool:
-        """Whether the task or thread that began it has ended."""
+        """Whether the task or thread that began this acquisition has ended."""
         owner = self.owner()
         if isinstance(owner, asyncio.Task):
             return owner.done()
         return owner not in threading.enumerate()
 
     async def run(self, plan: Plan[T]) -> T:
-        """As `Runner.settle`; any exception abandons the acquisition."""
+        """Run a plan of the recipe as `Runner.settle` does; any exception abandons the recipe."""
         try:
             return await self._runner.settle(plan)
         except GeneratorExit:
@@ -110,7 +118,7 @@ class Acquisition(BaseAcquisition[R]):
             raise
 
     async def end(self, plan: Plan[T]) -> T | None:
-        """As `run`, for a plan that gives up what it holds."""
+        """Run a plan that releases the recipe's lock, lead or item."""
         return await self.run(plan)
 
     def watch(self, key_watch: KeyWatch[Any]) -> None:
@@ -118,7 +126,7 @@ class Acquisition(BaseAcquisition[R]):
         self._runner.spawn(key_watch.watch(), key_watch.stop)
 
     async def abandon(self) -> None:
-        """Give up what it holds: at once if servers answer, else in the background."""
+        """Give up what the recipe holds: at once if servers respond, else in the background."""
         if not (self.abandoned or self.inherited):
             self.abandoned = True
             with contextlib.suppress(EtcdError):

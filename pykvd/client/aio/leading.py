@@ -24,7 +24,7 @@ class Term(leading.Term[Lease]):
 async def lead(
     runner: Runner, leadership: leading.Leadership[Lease], work: Callable[[Term], Awaitable[T]]
 ) -> T:
-    """See `AsyncClient.lead`."""
+    """Run `work` during each term that the program leads; see `AsyncClient.lead`."""
     while True:
         term = Term(*await runner.settle(leadership.win()))
         stop = partial(leadership.stop, term.lease)

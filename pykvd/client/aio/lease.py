@@ -54,7 +54,7 @@ class Lease:
 
     @property
     def alive(self) -> bool:
-        """Whether it still exists, as far as the client knows; false in a child process.
+        """Whether the lease still exists, as far as the client knows; false in a child process.
 
         If this client renews it, it is also false while the last renewal is older than `ttl`.
         """
@@ -66,13 +66,13 @@ class Lease:
         return self._owner.inherited
 
     def keep_alive(self) -> None:
-        """Renew it in the background until it is revoked or the client is closed."""
+        """Renew the lease in the background until it is revoked or the client is closed."""
         self._owner.check("lease")
         self._runner.check()
         self._renewer.keep(self, self._since)
 
     async def refresh(self, *, timeout: Duration | None = None) -> int:
-        """Renew it once; returns its new time to live. Raises LeaseNotFound."""
+        """Renew the lease once; returns its new time to live. Raises LeaseNotFound."""
         self._owner.check("lease")
         try:
             plan = leases.renew_once(self._engine, self.id, timeout, self.ttl)
@@ -82,23 +82,24 @@ class Lease:
             raise
 
     async def info(self, *, keys: bool = False, timeout: Duration | None = None) -> LeaseInfo:
-        """The remaining time, and the attached keys."""
+        """Ask the server for the lease's remaining time, and with `keys` for its keys."""
         plan = leases.time_to_live(self._engine, self.id, timeout, keys=keys)
         return await self._runner.run(plan)
 
     def let_go(self) -> None:
-        """Stop renewing it; it counts as lost. Its keys stay until it expires."""
+        """Stop renewing the lease, which then counts as lost. Its keys stay until it expires."""
         if not self.inherited:
             self._renewer.forget(self)
             self.lost.set()
 
     async def revoke(self, *, timeout: Duration | None = None) -> None:
-        """Revoke it, which deletes its keys; raises LeaseNotFound."""
+        """Revoke the lease, which deletes its keys; raises LeaseNotFound."""
         self._owner.check("lease")
         plan = leases.revoke(self._engine, self.id, timeout)
 
         async def revoke() -> None:
-            # Mark it lost first: another client may get its lock before the response arrives.
+            # Count the lease as lost first: another client may get its lock before the response
+            # arrives.
             self.let_go()
             await self._runner.run(plan)
 

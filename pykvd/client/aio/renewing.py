@@ -76,6 +76,8 @@ class Renewer(PerProcess):
                 await self._runner.run(self._keeper.renew_due())
         except ClientClosed:
             pass
-        except (Exception, KeyboardInterrupt):  # a signal's handler raises in whichever task runs
+        # A signal handler raises in whichever task is running, so start a new task to go on
+        # renewing.
+        except (Exception, KeyboardInterrupt):
             self._start(RENEWAL_MIN)
             raise

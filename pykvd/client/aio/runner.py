@@ -48,14 +48,14 @@ class Runner(PerProcess):
     def __init__(
         self, dial: Callable[[str], AsyncTransport], *, redials: bool = False, tracing: bool = False
     ) -> None:
-        """`redials` says that `dial` makes new connections, so that a child process can use it."""
+        """Set up the runner; `redials` says that `dial` also works in a forked child."""
         self.dial = dial
         self._redials = redials
         self._tracing = tracing
         self._maker = Owner()
         self.finalizers = Finalizers()
         self.closed = False
-        """Whether it refuses new plans."""
+        """Whether the runner refuses new plans."""
         super().__init__()
 
     def _begin(self) -> None:
@@ -69,7 +69,7 @@ class Runner(PerProcess):
         self._spawned: dict[asyncio.Task[None], Callable[[], None]] = {}
         """The tasks of plans that run until they are stopped, each with its stop function."""
         self._loop: asyncio.AbstractEventLoop | None = None
-        """The loop of its streams."""
+        """The event loop on which the runner's streams were opened."""
 
     async def run(self, plan: Plan[T]) -> T:
         """Run a plan and return its result; raises its errors, and ClientClosed."""
@@ -77,7 +77,7 @@ class Runner(PerProcess):
         return await self._drive(self._as_call(plan))
 
     async def settle(self, plan: Plan[T]) -> T:
-        """Like `run`, for a plan that undoes its writes when the client is closed."""
+        """Run a plan that undoes its writes if the client is closed; `close` waits for that."""
         self.check()
         settled = asyncio.get_running_loop().create_future()
         self._unsettled.add(settled)
@@ -99,7 +99,7 @@ class Runner(PerProcess):
             await self._drive(time_slice.give_way())
 
     def _as_call(self, plan: Plan[T]) -> Plan[T]:
-        """The plan of a call that the application has made; only those are traced."""
+        """Wrap the plan of an application's call for tracing; background plans are not traced."""
         if not self._tracing:
             return plan
         from pykvd.client.core.tracing import traced_call  # noqa: PLC0415 - an extra
@@ -121,11 +121,12 @@ class Runner(PerProcess):
         except StopIteration as done:
             return cast("T", done.value)
         except BaseException:
-            plan.close()  # end it now: a stored traceback would delay its clean-up
+            # Close the plan now: a stored traceback would delay its clean-up.
+            plan.close()
             raise
 
     def check(self) -> None:
-        """Raises ClientClosed, or RuntimeError in a child process that cannot connect anew."""
+        """Raise ClientClosed if closed, or RuntimeError in a child that cannot connect anew."""
         if self.closed:
             raise ClientClosed
         if not self._redials:
@@ -140,7 +141,7 @@ class Runner(PerProcess):
         task.add_done_callback(self._spawned.pop)
 
     def cancel(self, close: Callable[[], None], *, defer: bool) -> None:
-        """See `Canceller.cancel`."""
+        """Call `close` now if that is safe and not deferred, else soon on the event loop."""
         self._check_process()
         loop = self._loop
         # Outside of a task, as in a signal handler, the loop may sleep and must be woken.
@@ -202,7 +203,8 @@ class Runner(PerProcess):
                 self._unsettled.discard(detached)
             return None
         assert isinstance(step, Pause)
-        await asyncio.tasks.sleep(step.seconds)  # programs' tests patch `asyncio.sleep`
+        # Use the `sleep` of `asyncio.tasks`, because programs' tests patch `asyncio.sleep`.
+        await asyncio.tasks.sleep(step.seconds)
         if self._ended:
             raise ClientClosed
         return None

@@ -23,7 +23,10 @@ T = TypeVar("T", bound=Enterable)
 
 
 class AwaitableContext(Generic[T]):
-    """`await` starts it; `async with` starts it and ends it after the block."""
+    """A lease, watch or the like that has yet to start, by `await` or by `async with`.
+
+    `async with` also ends the object after the block.
+    """
 
     def __init__(self, start: Callable[[], Awaitable[T]]) -> None:
         self._start = start
@@ -50,7 +53,10 @@ class AwaitableContext(Generic[T]):
 
 
 class AwaitableWatch(AwaitableContext[Watch]):
-    """`async for` starts it too; the watch then ends when this is dropped or closed."""
+    """A watch that has yet to start, by `await`, `async with` or `async for`.
+
+    After `async for`, the watch ends when this object is dropped or closed.
+    """
 
     @property
     def _watch(self) -> Watch:
@@ -70,7 +76,7 @@ class AwaitableWatch(AwaitableContext[Watch]):
         return await anext(self._started or await self._start_once())
 
     def batches(self) -> AsyncIterator[list[Event]]:
-        """As `Watch.batches`."""
+        """Iterate lists of events, one for each revision, as `Watch.batches` does."""
         return Batches(self._next_batch)
 
     async def _next_batch(self) -> list[Event]:
@@ -78,9 +84,9 @@ class AwaitableWatch(AwaitableContext[Watch]):
 
     @property
     def revision(self) -> int:
-        """As `Watch.revision`, once iterating has started it."""
+        """The watch's `Watch.revision`, once iterating has started the watch."""
         return self._watch.revision
 
     def close(self) -> None:
-        """As `Watch.close`, once iterating has started it."""
+        """Cancel the watch, once iterating has started it."""
         self._watch.close()

@@ -63,7 +63,8 @@ async def run(runner: Runner, memory: Memory, function: Callable[[STM], Awaitabl
         try:
             result = await function(STM(runner, current))
         except Exception:
-            if not current.is_compacted:  # the function may have wrapped that error
+            # Any error may be a wrapped Compacted; after a compaction the function just runs again.
+            if not current.is_compacted:
                 raise
         finally:
             current.has_ended = True

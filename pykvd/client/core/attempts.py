@@ -1,4 +1,4 @@
-"""The one loop that repeats a call, without I/O."""
+"""The one loop that retries a call, without I/O."""
 
 from __future__ import annotations
 
@@ -29,14 +29,14 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 ATTEMPT_MIN: Final = 1.0
-"""Minimum seconds that each of several endpoints gets to answer a repeatable call."""
+"""Minimum seconds that each of several endpoints gets to respond to a repeatable call."""
 
 
 class Attempts:
     """The attempts at one call: decides whether, where and until when to try again.
 
-    Among several endpoints a call asks for `hasleader`, so that a cut-off member refuses it. If all
-    refuse, as in an election, it waits at the one that has worked last.
+    With several endpoints a call asks for `hasleader`, so that a cut-off member refuses it. If all
+    refuse, as in an election, the call waits at the endpoint that has worked last.
     """
 
     def __init__(
@@ -50,7 +50,10 @@ class Attempts:
         only: str | None = None,
         on_doubt: Callable[[], None] | None = None,
     ) -> None:
-        """`data` is the serialized `request`; for `on_doubt` see `in_doubt` of `Engine.call`."""
+        """Prepare the attempts; `data` is the serialized `request`.
+
+        For `on_doubt` see `in_doubt` of `Engine.call`.
+        """
         self._engine = engine
         self.deadline = deadline
         self._method = method
@@ -62,21 +65,21 @@ class Attempts:
         self._tried: tuple[str, ...] = ()
         """The endpoints that have failed in this round."""
         self._leaderless: tuple[str, ...] = ()
-        """Those of them that had no leader."""
+        """The failed endpoints that had no leader."""
         self._failures = 0
         self._reason: errors.EtcdError | None = None
         """The last error other than a timeout."""
         self._refusals: Refusals | None = None
-        """Made at the first failure, which most calls never have."""
+        """Counts refused tokens; created at the first failure, which most calls never have."""
         self.identified = False
-        """Whether it is a write with an identity, which makes all attempts count as one."""
+        """Whether the call is a write with an identity, which makes all attempts count as one."""
         self.in_doubt = False
         """Whether an attempt may have been carried out although it failed."""
         self.until = deadline
         """The deadline of the current attempt."""
 
     def run(self, attempt: Callable[[str, Metadata], Plan[T]], *, logs_in: bool = True) -> Plan[T]:
-        """Repeat `attempt` with an endpoint and metadata until it succeeds; raises EtcdError."""
+        """Retry `attempt` with an endpoint and metadata until it succeeds; raises EtcdError."""
         engine = self._engine
         logs_in &= engine.login is not None
         last = None
@@ -94,7 +97,8 @@ class Attempts:
                     engine.pool.answered(endpoint, recovered=self._needs_leader)
                     return result
         except BaseException as error:
-            # No cycles: the traceback has this frame, and a timeout's context has the task.
+            # Break reference cycles: the traceback refers to this frame, and a timeout's context to
+            # the task.
             if error is last:
                 error.__context__ = None
             last = self._reason = None
@@ -103,7 +107,7 @@ class Attempts:
             raise
 
     def send(self, endpoint: str, metadata: Metadata, envelope: bytes | None = None) -> Plan[Any]:
-        """One attempt at a unary call: the request itself, or the `envelope` that identifies it."""
+        """Make one attempt at a unary call, with the request or the `envelope` that wraps it."""
         path = self._method.path if envelope is None else IDENTIFIED[self._method.path]
         epoch = self._engine.seen.epoch
         before = epoch.revision
@@ -111,10 +115,12 @@ class Attempts:
             reply = yield Send(endpoint, path, envelope or self.data, self.until, metadata)
             response = decode(self._method.response, reply)
         except BaseException as failure:
-            if not isinstance(failure, CallError):  # cancelled or interrupted: it may still arrive
+            # The caller was cancelled or interrupted, but the request may still arrive.
+            if not isinstance(failure, CallError):
                 self._doubt()
             raise
-        # An endpoint that the caller names may be of another cluster.
+        # Ignore the revision of an endpoint that the caller has named: it may be of another
+        # cluster.
         if not self._only and (header := getattr(response, "header", None)):
             epoch.note(revision := header.revision)
             if revision < before and self._is_linearizable_read():
@@ -151,10 +157,10 @@ class Attempts:
             self._on_doubt()
 
     def _choose(self) -> Plan[tuple[str, Metadata]]:
-        """The endpoint of the next attempt, and metadata to add.
+        """Return the endpoint of the next attempt, and metadata to add.
 
-        A call that can be repeated leaves some time for another endpoint, so that one member that
-        does not answer costs a part of the time, not all.
+        A call that can be retried leaves some time for another endpoint, so that one member that
+        does not respond costs a part of the time, not all.
         """
         pool = self._engine.pool
         now = self._engine.clock()
@@ -183,13 +189,14 @@ class Attempts:
     def _failed(
         self, endpoint: str, failure: CallError, token: Metadata | None
     ) -> Plan[errors.EtcdError | None]:
-        """Wait until the next attempt is due; returns the call's error if there is none.
+        """Handle a failed attempt: wait until the next one is due, or return the call's error.
 
         `token` is what the failed attempt carried; None if no login can help.
         """
         engine = self._engine
         now = self._engine.clock()
-        if self._demands_leader and kind_of(failure) is errors.NoLeader:  # not carried out
+        # A member without a leader has not carried out the call, so try the next endpoint.
+        if self._demands_leader and kind_of(failure) is errors.NoLeader:
             engine.pool.failed(endpoint, now, cause=failure)
             self._tried += (endpoint,)
             self._leaderless += (endpoint,)
@@ -209,18 +216,19 @@ class Attempts:
         if retry.may_be_applied(failure):
             self._doubt()
         if failure.sent and failure.message in (FORGOTTEN, ANSWER_DROPPED):
-            # A repeat would fail in the same way.
+            # A retry would fail in the same way.
             return errors.Unavailable(failure.message)
         if retries or (failure.sent and retry.blames_member(failure)):
             engine.pool.failed(endpoint, now, absent=failure.absent, cause=failure)
         elif failure.sent:
             engine.pool.answered(endpoint, recovered=False)
         if not retries:
-            if failure.permanent:  # it says nothing about the earlier attempts
+            # A permanent failure says nothing about whether earlier attempts were applied.
+            if failure.permanent:
                 error.maybe_applied = self.in_doubt and not reads
             return error
         refusals.forget_logins()
-        # An attempt that the deadline has cut short says less than an earlier one.
+        # Keep the error of an earlier attempt if the deadline has cut this one short: it says more.
         if failure.code != Code.DEADLINE_EXCEEDED and now < self.deadline - TIMER_SLACK_S:
             self._reason = error
         if endpoint not in self._tried:

@@ -1,7 +1,7 @@
-"""Whether the store that confirms a watch still has the history that the client has seen. Pure.
+"""Checks that the store which confirms a watch still has the history that the client has seen.
 
 A member that confirms a watch below a revision which the client has seen either lags, or its store
-was rolled back. The watch is then *in doubt*, until a linearizable read tells which.
+was rolled back. The watch is then *in doubt*, until a linearizable read tells which. No I/O.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ class Epoch:
 
     def __init__(self, revision: int = 0) -> None:
         self.revision = revision
-        """The highest one in a response."""
+        """The highest revision in any response of this epoch."""
 
     def note(self, revision: int) -> None:
         """Record the revision of a response."""
@@ -23,7 +23,7 @@ class Epoch:
 
 
 class SeenRevisions:
-    """What one client has seen."""
+    """The highest revisions that one client has seen, before and since the last rollback."""
 
     def __init__(self) -> None:
         self.epoch = Epoch()
@@ -38,32 +38,36 @@ class SeenRevisions:
 
 
 class Continuity:
-    """The doubt of one watch. Its `position` is the revision after which it continues."""
+    """Tracks whether one watch may have been affected by a rollback of the store.
+
+    A `position` is the revision after which the watch continues.
+    """
 
     def __init__(self, seen: SeenRevisions) -> None:
         self._seen = seen
         self.epoch = seen.epoch
         self._is_established = False
-        """Whether the store of `epoch` is known to have served it."""
+        """Whether the store of `epoch` is known to have served the watch."""
         self.expected = self.epoch.revision
         """A revision that the store had before the watch was requested."""
         self.in_doubt = False
 
     def requested(self, position: int) -> None:
-        """Record a request to start or resume it."""
+        """Record a request to start or resume the watch."""
         if not self._is_established:
             self.epoch = self._seen.epoch
         self.expected = max(self.epoch.revision, position if position <= self._seen.lost else 0)
 
     def confirmed(self, revision: int) -> None:
-        """Record the revision at which a member has confirmed it."""
+        """Record the revision at which a member has confirmed the watch."""
         self.in_doubt |= revision < self.expected or self.epoch is not self._seen.epoch
         self._is_established |= not self.in_doubt
 
     def resolve(self, position: int, actual: int) -> StoreRolledBack | None:
-        """End the doubt by the revision of that read; returns the error that ends the watch.
+        """Settle the doubt with the store's `actual` revision, from a linearizable read.
 
-        A position that no epoch has reached is in the future, and the watch goes on waiting for it.
+        Returns the error that ends the watch if the store was rolled back. A position that no epoch
+        has reached is in the future, and the watch goes on waiting for it.
         """
         seen = self._seen
         earlier = self.epoch

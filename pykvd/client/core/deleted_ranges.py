@@ -9,7 +9,9 @@ if TYPE_CHECKING:
     from pykvd.pb import rpc_pb2 as rpc
 
 KEPT: Final = 256
-"""Enough for each thread or task of a program that deletes a prefix and undoes that at once."""
+"""How many deletions are remembered: enough for each thread or task of a program that deletes a
+prefix and undoes that at once.
+"""
 
 
 class _Deleted(NamedTuple):
@@ -21,7 +23,10 @@ class _Deleted(NamedTuple):
 
 
 class DeletedRanges:
-    """Shared by a client and its namespaces; several threads may use it at a time."""
+    """Remembers a client's latest range deletions, for `undo`.
+
+    A client and its namespaces share one instance; several threads may use it at a time.
+    """
 
     def __init__(self) -> None:
         self._recent: deque[_Deleted] = deque(maxlen=KEPT)

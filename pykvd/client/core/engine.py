@@ -1,6 +1,6 @@
 """The client without I/O: plans of single calls.
 
-They choose the endpoint, repeat calls if that is safe until the deadline, and log in when
+The plans choose the endpoint, retry a call until its deadline if that is safe, and log in when
 necessary.
 """
 
@@ -55,13 +55,14 @@ LOGIN_PAUSE: Final = 0.01
 class Engine(PerProcess):
     """Makes plans for calls. Holds the endpoints, the login and the watches, no connection."""
 
-    #: Set in the engines of `pykvd.client.core.view`.
+    #: The namespace that this engine's keys are in; set only in the engines of `core.view`.
     namespace: Namespace | None = None
     #: Set by `pykvd.open`, and called for each lease or key that must end when this process does.
     #: Its arguments: the lease's id; the key's create revision, or 0 for the whole lease; and a
     #: function that says whether the key or lease has ended already.
     on_owned: Callable[[int, int, Callable[[], bool]], None] | None = None
-    #: Gives the name of the user, from the login or the certificate; empty if it is not known.
+    #: Returns the user's name, from the login or the certificate; empty if it is not known.
+    #: Assigned by `settings.make_engine`.
     user: Callable[[], str] = str
 
     def __init__(
@@ -76,7 +77,10 @@ class Engine(PerProcess):
         signal: Callable[[], Signal] = threading.Event,
         identifies: bool | Callable[[], bool] = False,
     ) -> None:
-        """`identifies`: whether writes get an identity; a function is asked before each write."""
+        """Set up the engine; `identifies` says whether writes get an identity (ADR 20).
+
+        If `identifies` is a function, it is asked before each write.
+        """
         self._identifies = identifies if callable(identifies) else lambda: identifies
         self.pool = pool
         self._signal = signal
@@ -97,18 +101,18 @@ class Engine(PerProcess):
         super().__init__()
 
     def _begin(self) -> None:
-        #: By `in_greenlet`.
+        #: One watch stream for real threads and one for greenlets, keyed by `in_greenlet()`.
         self._watches: dict[bool, Watches] = {}
         self._are_watches_shut = False
         self._logging_in: set[str | None] = set()
         """The `issuer` of each login that is under way."""
         self._writers = identity.Writers()
         self.claimed: dict[bytes, OwnWrites] = {}
-        """The items that this process works on."""
+        """The queue items that this process has claimed, with its own writes to each."""
 
     @property
     def writers(self) -> identity.Writers:
-        """The writers of this process."""
+        """The write identities and tickets of this process."""
         self._check_process()
         return self._writers
 
@@ -129,7 +133,7 @@ class Engine(PerProcess):
         return watches
 
     def shut_watches(self) -> None:
-        """As `watches.shut`, but without making the watches if there are none yet."""
+        """End all waits for watches with ClientClosed, without creating `Watches` if unused."""
         self._check_process()
         self._are_watches_shut = True
         if watches := self._watches.get(in_greenlet()):
@@ -171,13 +175,14 @@ class Engine(PerProcess):
         data = arguments.message(request, self._max_request_bytes)
         deadline = self.deadline(timeout)
         writes = (method.changes or not method.repeatable) and method.path in IDENTIFIED
-        # A grant gets no identity: a repeat would get the first answer, whose lease may have
+        # A grant gets no identity: a retry would get the first response, whose lease may have
         # expired since.
         identified = writes and self._identifies() and method is not methods.GRANT
         attempts = Attempts(self, deadline, method, request, data, only=endpoint, on_doubt=in_doubt)
         attempts.identified = identified
         plan = self._call(attempts, extension)
-        # A guarded transaction is a recipe's own, such as the end of a claim, and never a job's.
+        # Record a job's writes to its claimed item. A guarded transaction is always a recipe's own
+        # write, such as the end of a claim.
         if writes and self.claimed and method is not methods.GUARDED_TXN:
             return recorded(self.claimed, request, plan)
         return plan
@@ -200,10 +205,11 @@ class Engine(PerProcess):
         reach: float | None = None,
         before: Callable[[str, Metadata, float], Plan[None]] | None = None,
     ) -> Plan[tuple[Stream | AsyncStream, bytes | None]]:
-        """A server stream and its first message; later ones come from `Receive`.
+        """Open a server stream, and return it with its first message.
 
-        `reach` bounds the search for a server, if a server may take longer for the first message.
-        `before` precedes each attempt, and gets its endpoint, its metadata and its seconds.
+        Later messages come from `Receive`. `reach` bounds the search for a server, if a server may
+        take longer for the first message. `before` precedes each attempt, and gets its endpoint,
+        its metadata and its seconds.
         """
         deadline = self.deadline(timeout)
         search = deadline if reach is None else self.deadline(reach)
@@ -221,7 +227,7 @@ class Engine(PerProcess):
         return (yield from attempts.run(attempt))
 
     def as_request(self, method: Method[Any, Any], plan: Plan[Resp]) -> Plan[Resp]:  # noqa: ARG002
-        """Mark a plan that makes its own attempts as one request, for an engine that traces."""
+        """Make a plan with its own attempts count as one request, for an engine that traces."""
         return plan
 
     def probe(self, now: float) -> Plan[None]:
@@ -324,7 +330,7 @@ class Engine(PerProcess):
 
 
 def prefix_of(engine: Engine) -> bytes:
-    """What an engine puts before every key."""
+    """Return the namespace prefix that an engine puts before every key."""
     return engine.namespace.prefix if engine.namespace else b""
 
 
@@ -341,7 +347,7 @@ def _first(stream: Stream | AsyncStream, deadline: float) -> Plan[bytes | None]:
 
 
 def later_message(stream: Stream | AsyncStream, deadline: float | None) -> Plan[bytes | None]:
-    """A later message of a download; None at its end. Raises EtcdError."""
+    """Wait for a further message of a download; None at its end. Raises EtcdError."""
     try:
         message: bytes | None = yield Receive(stream, deadline)
     except CallError as failure:

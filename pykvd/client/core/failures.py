@@ -15,7 +15,7 @@ _NO_LOGIN: Final = frozenset(
 
 
 def kind_of(failure: RpcError | errors.EtcdError) -> type[errors.EtcdError]:
-    """The class to decide by; just `EtcdError` for a status whose text the API does not define.
+    """Return the error class of a failure; plain `EtcdError` if the API lacks its text.
 
     A message that gRPC refuses for its size counts as `RequestTooLarge`.
     """
@@ -27,5 +27,5 @@ def kind_of(failure: RpcError | errors.EtcdError) -> type[errors.EtcdError]:
 
 
 def needs_login(failure: RpcError | errors.EtcdError) -> bool:
-    """Whether a new login helps; the call was not carried out."""
+    """Whether a call was refused for its token, so that it can succeed after a new login."""
     return failure.message in _NO_LOGIN

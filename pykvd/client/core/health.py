@@ -33,12 +33,12 @@ _LED: Final = (
 )
 """Paths that need a leader, and have had no effect if they fail with "no leader".
 
-MemberPromote is left out, because it may have had one.
+MemberPromote is left out, because it may have had an effect.
 """
 
 
 def needs_leader(path: str, request: Message) -> bool:
-    """Whether a member cannot answer this call by itself."""
+    """Whether a member needs the leader to respond to this call."""
     if isinstance(request, rpc.RangeRequest):
         return not request.serializable
     if isinstance(request, rpc.TxnRequest):
@@ -50,9 +50,10 @@ def needs_leader(path: str, request: Message) -> bool:
 
 
 def probe(pool: Pool, endpoint: str, clock: Callable[[], float], token: Metadata) -> Plan[None]:
-    """Tell the pool whether a member serves again.
+    """Probe a member, and tell the pool whether it serves again.
 
-    A linearizable read needs the way to the leader and back, and every user may list the members.
+    The probe is a linearizable MemberList: that needs the way to the leader and back, and every
+    user may list the members.
     """
     request = rpc.MemberListRequest(linearizable=True).SerializeToString()
     began = clock()
@@ -64,6 +65,8 @@ def probe(pool: Pool, endpoint: str, clock: Callable[[], float], token: Metadata
             pool.failed(endpoint, clock(), absent=failure.absent, cause=failure)
             pool.probe_failed(endpoint, clock() - began)
             return
-    except Exception:  # noqa: BLE001 - closed, or an invalid endpoint: callers get these errors
+    # The client is closed, or the endpoint is invalid. Callers get these errors from their own
+    # calls.
+    except Exception:  # noqa: BLE001
         return
     pool.answered(endpoint)

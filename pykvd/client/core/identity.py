@@ -1,4 +1,4 @@
-"""Gives writes an identity, so that they can be repeated until they are answered (ADR 20)."""
+"""Gives writes an identity, so that they can be retried until they get a response (ADR 20)."""
 
 from __future__ import annotations
 
@@ -31,7 +31,10 @@ ONLY_ETCD: Final = "this endpoint has only etcd's writes"
 
 
 class Ticket(NamedTuple):
-    """`pb.Ticket`, and until when it is used; the epoch is 0 if the endpoint gives none."""
+    """An endpoint's `pb.Ticket` for identified writes, and until when the client uses it.
+
+    The epoch is 0 if the endpoint gives no tickets.
+    """
 
     epoch: int
     since: int
@@ -48,7 +51,7 @@ class Writer:
         self.id = platforms.urandom(16)
         self.sequence = 0
         self.doubted = False
-        """Whether one of its writes has been in doubt, and so may still arrive."""
+        """Whether one of this writer's writes has been in doubt, and so may still arrive."""
 
 
 class Writers:
@@ -59,7 +62,7 @@ class Writers:
         self.idle: deque[Writer] = deque(maxlen=IDLE_WRITERS)
 
     def take(self) -> Writer:
-        """The idle writer that was used last, which members most likely remember; or a new one."""
+        """Take the last used idle writer, which members most likely remember, or make a new one."""
         try:
             return self.idle.pop()
         except IndexError:
@@ -67,21 +70,24 @@ class Writers:
 
 
 class Extension(NamedTuple):
-    """What a write asks beyond etcd's API; without the service it raises Unimplemented."""
+    """What a write asks for beyond etcd's API, such as leases that are granted with it.
+
+    If the endpoint lacks pykvd's service for that, the write raises Unimplemented.
+    """
 
     fields: pb.WriteRequest
-    """Further fields of its envelope."""
+    """Further fields of the write's envelope."""
     writer: Writer | None = None
     """A writer that the caller has taken, to order a later write after this one."""
 
 
 def write(engine: Engine, attempts: Attempts, extension: Extension | None) -> Plan[Any]:
-    """Repeat a write until it is answered; without an identity if its endpoint knows none."""
+    """Retry a write until it gets a response; without an identity if the endpoint has none."""
     writers = engine.writers
     given = extension and extension.writer
     writer = given or writers.take()
-    # Taken from the clock, so that two copies of a process, as after a VM snapshot, do not use the
-    # same numbers.
+    # The sequence number comes from the clock, so that two copies of a process, as after a VM
+    # snapshot, do not use the same numbers.
     writer.sequence = max(writer.sequence + 1, int(engine.clock() * 1e9))
     ticket = _NO_TICKET
 
@@ -135,7 +141,8 @@ def _fetch_ticket(engine: Engine, endpoint: str, deadline: float) -> Plan[Ticket
     except CallError as failure:
         if retry.blames_member(failure) or not failure.sent:
             raise _unsent(failure) from None
-        # Not only Unimplemented: a gateway may forbid the methods that it does not know.
+        # Any refusal means that there are no tickets, not only Unimplemented: a gateway may forbid
+        # the methods that it does not know.
         given = pb.Ticket()
         seconds = TICKET_S
     engine.pool.exists()
@@ -147,14 +154,14 @@ def _fetch_ticket(engine: Engine, endpoint: str, deadline: float) -> Plan[Ticket
 def _for_repeat(
     failure: CallError, writers: Writers, writer: Writer, attempts: Attempts
 ) -> CallError:
-    """Mark a failed identified write as not sent if it is safe to repeat from the start."""
+    """Return a failed identified write's error, as "not sent" if a fresh retry is safe."""
     if failure.message == FORGOTTEN and not attempts.in_doubt:
-        # It certainly was not applied, so it starts over with a new ticket.
+        # The write certainly was not applied, so it starts over with a new ticket.
         writer.id = platforms.urandom(16)
         writer.doubted = False
         writers.tickets.clear()
         return _unsent(failure)
-    # Another endpoint may have the service.
+    # This endpoint lacks the service for identified writes, but another one may have it.
     return _unsent(failure) if failure.code == Code.UNIMPLEMENTED else failure
 
 

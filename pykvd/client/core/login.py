@@ -20,9 +20,11 @@ if TYPE_CHECKING:
     from pykvd.client.transport import CallError, Metadata
 
 RECENT_S: Final = 60.0
-"""For so many seconds after a token was replaced, a refusal may mean that the members differ."""
+"""For so many seconds after a token was replaced, a refusal may mean that the members accept
+different tokens.
+"""
 OFFERS: Final = 16
-"""How often a call then sends a token before it logs in.
+"""How often a call sends a token that some members refuse, before it logs in again.
 
 That is more than there are members, because a load balancer may choose among them at random.
 """
@@ -57,7 +59,7 @@ class Refusals:
     """Counts how often the tokens of one call, or of attempts to open a stream, were refused."""
 
     def __init__(self, login: Login | None, only: str | None = None) -> None:
-        """`only` is the endpoint of a call that cannot go to another."""
+        """Start counting; `only` is the endpoint of a call that cannot go to another one."""
         self._login = login
         self._only = only
         self._logins = 0
@@ -87,7 +89,8 @@ class Refusals:
         self._logins += 1
         self._offered = None
         if self._only in login.own_tokens:
-            login.own_tokens.pop(self._only, None)  # by now the members may agree again
+            # Try the shared token again: by now the members may accept the same tokens.
+            login.own_tokens.pop(self._only, None)
         elif self._only and members_may_differ:
             login.own_tokens[self._only] = None
         else:
@@ -100,7 +103,10 @@ class Refusals:
         self._logins = 0
 
     def _may_offer_again(self, used: Metadata, now: float, deadline: float) -> bool:
-        """Count a refusal. Half of the call's time is kept for a login."""
+        """Count a refusal, and return whether to send the same token again.
+
+        Half of the call's time is kept for a login.
+        """
         if used != self._offered:
             self._offered = used
             self._offers = 0

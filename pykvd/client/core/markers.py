@@ -1,11 +1,12 @@
-"""Progress reports that can be trusted, from an etcd whose own cannot. Pure.
+"""Gets trustworthy progress reports from an etcd whose own reports are unreliable. No I/O.
 
-Asked while a watch is still behind, etcd before 3.4.25 and 3.5.8 reports progress all the same,
-and its report can overtake events. From there up to 3.4.30 and 3.5.12 it may never report again.
+Asked while a watch is still behind, etcd before 3.4.25 and 3.5.8 reports progress all the same, and
+its report can overtake events. From there up to 3.4.30 and 3.5.12 it may never report again.
 
 etcd serves the watches that are behind in rounds, and cancels compacted ones as a round begins. A
-*marker* is a watch that always counts as compacted. Of two markers in turn, the second is cancelled
-after all events of the first one's round. So two markers precede the question, and two the answer.
+*marker* is a probe watch that always counts as compacted. Of two consecutive markers, the second is
+cancelled after all events of the first one's round. So two markers precede the request for
+progress, and two more precede passing the report on.
 """
 
 from __future__ import annotations
@@ -21,14 +22,14 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
 BEFORE_ANY_REVISION: Final = -2
-"""Not -1, for which etcd drops the events of other watches."""
+"""The start revision of a marker. It is not -1, for which etcd drops other watches' events."""
 PROGRESS_REQUEST: Final = rpc.WatchRequest(progress_request={}).SerializeToString()
 _ROUNDS: Final = 2
 _ALL_WATCHES: Final = -1
 
 
 def needs_markers(version: str) -> bool:
-    """Whether a cluster may have such members, by the version in the status of one member."""
+    """Whether a cluster may have members with unreliable progress reports, by one's version."""
     return version.startswith(("3.4.", "3.5."))
 
 
@@ -46,12 +47,15 @@ class MarkerRefusedError(CallError):
 
 
 class Markers:
-    """The markers of a stream that has one other watch, which the server has confirmed."""
+    """Sends probe watches on a stream to make the progress reports of its one watch reliable.
+
+    The server must have confirmed that watch already.
+    """
 
     def __init__(
         self, watch: rpc.WatchCreateRequest, watch_id: int, send: Callable[[bytes], None]
     ) -> None:
-        """`send` writes to that stream. The markers take the ids above `watch_id`."""
+        """Set up the markers, which take the ids above `watch_id`; `send` writes to the stream."""
         self._send = send
         self._watch_id = watch_id
         self._marker = rpc.WatchCreateRequest(
@@ -65,7 +69,7 @@ class Markers:
         self._rounds = _ROUNDS
         """The markers still to be cancelled before the watch is known to have caught up."""
         self._report: rpc.WatchResponse | None = None
-        """The report that waits for them."""
+        """The progress report that is held back until those markers are cancelled."""
 
     def ask_progress(self) -> None:
         """Request a report, or the marker that must come first."""
@@ -88,7 +92,7 @@ class Markers:
                 self._rounds = _ROUNDS
             return response
         if response.created and response.canceled:
-            # The latest releases, whose reports are sound, refuse a marker at once.
+            # The latest etcd releases, whose progress reports are sound, refuse a marker at once.
             if not response.cancel_reason.endswith(Failure.COMPACTED.text):
                 self._is_pending = False
                 self._report = None
@@ -99,13 +103,16 @@ class Markers:
             self._rounds = _ROUNDS
             self.ask_progress()
         elif response.compact_revision and self._is_pending_marker(response.watch_id):
-            # Or it would count as a watch that is behind.
+            # Cancel the marker, or etcd would go on counting it as a watch that is behind.
             self._request(rpc.WatchRequest(cancel_request={"watch_id": response.watch_id}))
             return self._marker_ended()
         return None
 
     def _is_pending_marker(self, watch_id: int) -> bool:
-        """With hundreds of watches behind, etcd repeats a cancellation."""
+        """Whether a cancellation is for the marker at the server, and no duplicate.
+
+        With hundreds of watches behind, etcd sends a cancellation more than once.
+        """
         return self._is_pending and watch_id == self._marker.watch_id
 
     def _marker_ended(self) -> rpc.WatchResponse | None:

@@ -1,6 +1,7 @@
-"""The calls that the client makes, some under shorter names, and which of them it repeats.
+"""The calls that the client makes, some under shorter names, and which of them it retries.
 
-It also repeats writes that do nothing the second time, or whose outcome it can find out afterwards.
+The client also retries writes that do nothing the second time, or whose outcome it can find out
+afterwards.
 """
 
 from __future__ import annotations
@@ -23,9 +24,9 @@ COMPACT = api.COMPACT
 WATCH = api.WATCH
 
 GRANT = api.LEASE_GRANT.repeated()
-"""With an id that the client chooses anew for each attempt."""
+"""LeaseGrant with an id that the client chooses anew for each attempt."""
 GRANT_ID = api.LEASE_GRANT
-"""With an id of the caller's choice: a second attempt would find the lease of the first."""
+"""LeaseGrant with the caller's id. It is not retried, as a retry would find the first lease."""
 REVOKE = api.LEASE_REVOKE.repeated()
 KEEP_ALIVE = api.LEASE_KEEP_ALIVE.repeated()
 TIME_TO_LIVE = api.LEASE_TIME_TO_LIVE
@@ -39,7 +40,7 @@ MEMBER_PROMOTE = api.MEMBER_PROMOTE
 
 ALARM = api.ALARM.repeated()
 ALARMS = api.ALARM.repeated(changes=False)
-"""With the action GET."""
+"""Alarm with the action GET, which only reads."""
 STATUS = api.STATUS
 DEFRAGMENT = api.DEFRAGMENT
 HASH = api.HASH

@@ -12,17 +12,18 @@ if TYPE_CHECKING:
 
 
 def quoted(key: bytes) -> str:
-    """A key or a name, for a message."""
+    """Quote a key or a name for a message."""
     return repr(key.decode(errors="backslashreplace"))
 
 
 def warn_once(engine: Engine, kind: str, name: bytes, text: str) -> None:
     """Warn, unless this client has given that kind of warning for the recipe's name."""
     if not engine.warned.swap((kind, prefix_of(engine) + name), value=True):
-        warn_caller(text, may_raise=False)  # the call may hold a job or a lock by now
+        # Never raise the warning as an error: the call may hold a job or a lock by now.
+        warn_caller(text, may_raise=False)
 
 
 def warn_if_closed(what: str, *, is_closed: bool) -> None:
-    """For the start of a `with` block whose object cannot begin again."""
+    """Warn if a `with` block is entered on a closed object that cannot start again."""
     if is_closed:
         warn_caller(f"this {what} is closed, and `with` does not start it again: make a new {what}")

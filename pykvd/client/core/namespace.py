@@ -1,4 +1,4 @@
-"""Adds a prefix to the keys in requests, and removes it from answers. Pure."""
+"""Adds a namespace's prefix to the keys in requests, and removes it from responses. No I/O."""
 
 from __future__ import annotations
 
@@ -52,7 +52,8 @@ class Namespace:
     def enter_txn(self, request: rpc.TxnRequest, *, reads_guards: bool = False) -> None:
         """Add the prefix to all keys of a transaction.
 
-        `reads_guards` gives those of `held()` their own prefix. A proxy must not allow that.
+        With `reads_guards`, the conditions from a recipe's `held()` get the prefix of the namespace
+        in which they were made. A proxy must not allow that.
         """
         for compare in request.compare[:]:
             if reads_guards and (key := guarded_key(compare)):
@@ -71,17 +72,17 @@ class Namespace:
                     self.enter_txn(operation.request_txn, reads_guards=reads_guards)
 
     def leave(self, pairs: Iterable[kvpb.KeyValue | pb.DeletedKey]) -> None:
-        """Remove the prefix."""
+        """Remove the namespace's prefix from the keys of the pairs."""
         for pair in pairs:
             pair.key = pair.key.removeprefix(self.prefix)
 
     def leave_events(self, events: Iterable[kvpb.Event]) -> None:
-        """Remove the prefix in events."""
+        """Remove the namespace's prefix from the keys of watch events."""
         for event in events if self.prefix else ():
             self.leave([event.kv, event.prev_kv] if event.HasField("prev_kv") else [event.kv])
 
     def leave_txn(self, response: rpc.TxnResponse) -> None:
-        """Remove the prefix in all answers of a transaction."""
+        """Remove the namespace's prefix from all responses of a transaction."""
         for answer in response.responses:
             match answer.WhichOneof("response"):
                 case "response_range":

@@ -1,7 +1,8 @@
-"""Marks the parts of a transaction that belong to a namespace of their own. Pure.
+"""Tags the parts of a transaction with the namespace in which they were made. No I/O.
 
-Programs use conditions and operations as protobuf messages, which take no attributes. So the mark
-is a field that the API does not have. Copies keep it, and a commit removes it.
+Programs use conditions and operations as protobuf messages, which take no attributes. So the
+*namespace tag* is a field that the API does not have. Copies keep the tag, and a commit removes it.
+A *guard* is a tagged condition from a recipe's `held()`.
 """
 
 from __future__ import annotations
@@ -16,9 +17,10 @@ from pykvd.pb.rpc_pb2 import Compare, TxnRequest
 if TYPE_CHECKING:
     from google.protobuf.message import Message
 
-_FIELD: Final = 19_000  # reserved by protobuf, so no release of the API can use it
+# The field number of the namespace tag. Protobuf reserves it, so no release of the API can use it.
+_FIELD: Final = 19_000
 _TAG: Final = b"\xc2\xa3\x09"
-"""That field with the type bytes, as protobuf encodes it."""
+"""The number `_FIELD` with the type bytes, as protobuf encodes them."""
 
 
 def set_origin(part: Message, prefix: bytes) -> None:
@@ -52,11 +54,12 @@ def guarded_key(condition: Compare) -> bytes:
 
 
 def resolved(request: TxnRequest) -> TxnRequest:
-    """A copy to send outside of any namespace: guards have their complete keys, and no marks."""
+    """Return a copy to send outside any namespace: guards have complete keys, and no tags."""
     copy = TxnRequest()
     copy.CopyFrom(request)
     copy.DiscardUnknownFields()
-    if copy.ByteSize() != request.ByteSize():  # most have no marks, and a search takes longer
+    # Most requests have no tags, and comparing sizes is quicker than searching for them.
+    if copy.ByteSize() != request.ByteSize():
         _complete_guards(request, copy)
     return copy
 

@@ -16,9 +16,9 @@ class OwnWrites:
 
     def __init__(self) -> None:
         self.revisions: set[int] = set()
-        """Those of its puts."""
+        """The revisions of this client's puts of the key."""
         self.unanswered: list[bytes] = []
-        """The values of its puts that are in flight, or whose outcome is unknown."""
+        """The values of this client's puts that are in flight, or whose outcome is unknown."""
 
 
 def recorded(claimed: dict[bytes, OwnWrites], request: object, call: Plan[Any]) -> Plan[Any]:

@@ -1,7 +1,8 @@
 """Keeps the health of a cluster's endpoints, and chooses the next one. Times are in seconds.
 
-An endpoint that has failed rests. A client calls `to_probe` before each `pick`, which prolongs the
-rest until the probe has ended; so while another endpoint works, no caller tries a failed one.
+An endpoint that has failed is skipped for a while. A client calls `to_probe` before each `pick`,
+which prolongs that time until the probe has ended; so while another endpoint works, no caller tries
+a failed one.
 """
 
 from __future__ import annotations
@@ -22,27 +23,27 @@ REST_MIN: Final = 0.1
 """Seconds that an endpoint is skipped after a failure; doubled with each further one."""
 REST_MAX: Final = 5.0
 OVERDUE: Final = 1.0
-"""Seconds without any answer after which an endpoint is probed, though no call has failed yet."""
+"""Seconds without any response after which an endpoint is probed, though no call has failed."""
 PROBE_TIMEOUT: Final = 3.0
 """Seconds for a probe; more than an election takes."""
 
 
 class _State:
-    """The state of one endpoint."""
+    """The health of one endpoint: its recent failures, and until when it is skipped."""
 
     def __init__(self) -> None:
         self.failures = 0
         self.failing_since = math.inf
         self.rests_until = 0.0
         self.probed_until = 0.0
-        """When its running probe ends at the latest; a flag would stay set in a forked child."""
+        """When the running probe ends at the latest; a flag would stay set in a forked child."""
         self.overdue_at = math.inf
         self.absent = False
         """Whether nothing listened there at the last attempt."""
         self.refuses = False
-        """Whether it was absent or had no leader, so that another attempt costs little time."""
+        """Whether the endpoint was absent or had no leader, so that a retry costs little time."""
         self.hangs = False
-        """Whether its last probe has timed out."""
+        """Whether the endpoint's last probe has timed out."""
 
     def skipped_until(self) -> float:
         return max(self.rests_until, self.probed_until)
@@ -62,7 +63,7 @@ class Pool:
         stays: bool = False,
         logs: bool = False,
     ) -> None:
-        """`waits`: wait for servers even if none has ever answered.
+        """Set up the pool; with `waits`, calls wait for servers even if none has ever responded.
 
         `stays` sticks to one endpoint until it fails, which saves connections. With `logs` the
         first failure of an endpoint and its recovery are logged.
@@ -114,7 +115,7 @@ class Pool:
         return order[index][0]
 
     def has_quick(self, now: float, tried: Collection[str]) -> bool:
-        """Whether an endpoint that was not tried is likely to answer or refuse at once."""
+        """Whether an endpoint that was not tried is likely to respond or refuse at once."""
         others = (state for endpoint, state in self._order if endpoint not in tried)
         return any(state.refuses or state.skipped_until() <= now for state in others)
 
@@ -144,7 +145,7 @@ class Pool:
 
     @property
     def absent(self) -> bool:
-        """Whether there is no server to wait for: none has answered yet, and none listens."""
+        """Whether there is no server to wait for: none has responded yet, and none listens."""
         return not self._waits and all(state.absent for state in self._states.values())
 
     def failed(
@@ -163,7 +164,7 @@ class Pool:
             state.failures = min(state.failures + 1, 16)
 
     def asked(self, endpoint: str, now: float) -> None:
-        """Record that a call has begun, so that the endpoint is probed if no answer comes."""
+        """Record that a call has begun, so that the endpoint is probed if no response comes."""
         state = self._states.get(endpoint)
         if state is not None and state.overdue_at == math.inf:
             state.overdue_at = now + OVERDUE
@@ -173,7 +174,7 @@ class Pool:
         self._waits = True
 
     def answered(self, endpoint: str, *, recovered: bool = True) -> None:
-        """Record an answer. `recovered` is false if a cut-off member could have given it too."""
+        """Record a response; `recovered` is false if a cut-off member could have sent it too."""
         self._waits = True
         state = self._states.get(endpoint)
         if state is None:
@@ -201,7 +202,8 @@ class Pool:
         state = self._states.get(endpoint)
         if state is not None:
             state.probed_until = 0.0
-            state.hangs = seconds > PROBE_TIMEOUT - REST_MIN  # the server may time out first
+            # Allow some slack, because the server may time out just before the probe does.
+            state.hangs = seconds > PROBE_TIMEOUT - REST_MIN
 
     def replace(self, endpoints: Iterable[str]) -> None:
         """Replace the endpoints; those that stay keep their state."""

@@ -20,15 +20,15 @@ class Recent(Generic[K, V]):
         return len(self._entries)
 
     def get(self, key: K) -> V | None:
-        """The value, unless it is forgotten."""
+        """Return a key's value, or None if it was never set or has been evicted."""
         return self._entries.get(key)
 
     def pop(self, key: K) -> V | None:
-        """As `get`, and forget it."""
+        """Remove a key and return its value, or None."""
         return self._entries.pop(key, None)
 
     def swap(self, key: K, value: V) -> V | None:
-        """Set a value, and return the one before."""
+        """Set a key's value, and return its previous value."""
         before = self.pop(key)
         self._entries[key] = value
         if len(self._entries) > self._size:

@@ -1,8 +1,8 @@
-"""Decides whether to repeat a failed call. Pure.
+"""Decides whether to retry a failed call. No I/O.
 
-A call is repeated only if that cannot apply a change twice: because repeating it changes nothing,
-or because it certainly was not carried out (never sent, or refused before the server processed it).
-A write whose outcome is unknown is sent again only if it has an identity; otherwise its error says
+A call is retried only if that cannot apply a change twice: because repeating it changes nothing, or
+because it certainly was not carried out (never sent, or refused before the server processed it). A
+write whose outcome is unknown is sent again only if it has an identity; otherwise its error says
 `maybe_applied`.
 """
 
@@ -88,7 +88,10 @@ def may_be_applied(failure: CallError) -> bool:
 
 
 def translate(failure: CallError, *, repeatable: bool) -> errors.EtcdError:
-    """The exception for the caller; `repeatable` says that the call changes nothing."""
+    """Convert a transport's failure to the exception that the caller gets.
+
+    `repeatable` says that the call changes nothing.
+    """
     uncertain = not repeatable and may_be_applied(failure)
     code = failure.code
     message = failure.message

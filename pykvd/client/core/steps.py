@@ -93,7 +93,7 @@ class Detach(NamedTuple):
 
     plan: Plan[None]
     expendable: bool = False
-    """Whether closing the client need not wait for it."""
+    """Whether closing the client need not wait for the plan."""
 
 
 Step = Send | Open | Receive | Await | Pause | Finish | Detach
@@ -101,5 +101,5 @@ Plan = Generator[Step, Any, T]
 
 
 def mapped(plan: Plan[T], convert: Callable[[T], U]) -> Plan[U]:
-    """The plan's result, converted."""
+    """Run a plan, and return its result converted by `convert`."""
     return convert((yield from plan))

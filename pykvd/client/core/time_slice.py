@@ -13,7 +13,7 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 SLICE_S: Final = 0.005
-"""As Python's switch interval for threads."""
+"""Seconds of one slice; the same as Python's switch interval for threads."""
 
 
 class TimeSlice:
@@ -23,16 +23,16 @@ class TimeSlice:
         self.end = clocks.monotonic() + SLICE_S
 
     def is_over(self) -> bool:
-        """Whether it is time to `give_way`."""
+        """Whether the slice is used up, so that the consumer should call `give_way`."""
         return clocks.monotonic() > self.end
 
     def give_way(self) -> Plan[None]:
-        """Let others run, and begin the next slice."""
+        """Let other tasks or greenlets run, and begin the next slice."""
         yield Pause(0)
         self.end = clocks.monotonic() + SLICE_S
 
     def fetching(self, plan: Plan[T]) -> Plan[T]:
-        """Run the plan that waits for the next items; its time does not count."""
+        """Run the plan that waits for the next items, without charging its time to the slice."""
         if self.is_over():
             yield from self.give_way()
         began = clocks.monotonic()

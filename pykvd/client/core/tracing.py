@@ -36,11 +36,14 @@ T = TypeVar("T")
 READ_ROUNDS: Final = 3
 """In how many rounds of a call its reads have spans. A round lasts from one wait to the next."""
 WRITE_ROUNDS: Final = 10
-"""The same for writes, which count apart so that the write that ends a long wait has a span."""
+"""In how many rounds of a call its writes have spans. Writes count apart from reads, so that the
+write that ends a long wait has a span.
+"""
 
 #: OpenTelemetry's stand-in, which starts to work when the program sets a provider.
 _tracer = trace.get_tracer("pykvd.client", VERSION)
-#: Set only between two steps of a call's plan. With its thread, as the plan may start another.
+#: The traced call whose plan is running, set only while that plan computes its next step. The
+#: thread's id is included, as the plan may start another thread.
 _current: ContextVar[tuple[_Call, int]] = ContextVar("pykvd_traced_call")
 
 
@@ -48,15 +51,15 @@ class TracingEngine(Engine):
     """An engine whose requests are spans; a span covers all attempts, and a login."""
 
     def call(self, method: Method[Any, Any], *args: Any, **kwargs: Any) -> Plan[Any]:
-        """As `Engine.call`."""
+        """Make a unary call as `Engine.call` does, inside a span."""
         return _traced_request(method, super().call(method, *args, **kwargs))
 
     def download(self, method: Method[Any, Any], *args: Any, **kwargs: Any) -> Plan[Any]:
-        """As `Engine.download`; the span ends with the first message."""
+        """Open a download as `Engine.download` does, in a span that ends with its first message."""
         return _traced_request(method, super().download(method, *args, **kwargs))
 
     def as_request(self, method: Method[Any, Any], plan: Plan[T]) -> Plan[T]:
-        """As `Engine.as_request`."""
+        """Wrap a plan that makes its own attempts in one span."""
         return _traced_request(method, plan)
 
 
@@ -114,7 +117,8 @@ class _Call:
             return resume(outcome)
         finally:
             _current.reset(token)
-            del outcome  # an error's traceback has this frame
+            # Avoid a reference cycle: an error's traceback refers to this frame.
+            del outcome
 
     def admit(self, method: Method[Any, Any]) -> bool:
         """Count a request, and say whether it gets a span."""
@@ -135,7 +139,8 @@ class _Call:
     def end(self, failure: BaseException | None) -> None:
         """End the spans that were kept; `failure` is what the call raises."""
         self._has_ended = True
-        with suppress(IndexError):  # the thread of such a write may take the last one
+        # The thread of an abandoned write may take the last span concurrently.
+        with suppress(IndexError):
             while True:
                 failed = self._failed.popleft()
                 if _has_caused(failed.error, failure):
@@ -156,10 +161,11 @@ def _traced_request(method: Method[Any, Any], plan: Plan[T]) -> Plan[T]:
     call, thread = _current.get((None, 0))
     if call is None or thread != threading.get_ident() or not call.admit(method):
         return (yield from plan)
-    first = next(plan)  # raises, before there is a span, for an extension that the server lacks
+    # For an extension that the server lacks, this first step raises before there is a span.
+    first = next(plan)
     name = method.path.rpartition("/")[2]
     attributes = {"db.system.name": "pykvd", "db.operation.name": name}
-    # Never the current span: a plan may go on in another thread or task.
+    # The span is never made the current one, because a plan may go on in another thread or task.
     span = _tracer.start_span(name, kind=trace.SpanKind.CLIENT, attributes=attributes)
     began_in = call.round
     try:
@@ -168,7 +174,8 @@ def _traced_request(method: Method[Any, Any], plan: Plan[T]) -> Plan[T]:
         call.request_failed(span, failure)
         raise
     finally:
-        call.round = began_in  # the pauses between attempts are no waits of the call
+        # The pauses between attempts do not count as rounds of the call.
+        call.round = began_in
     span.end()
     return result
 

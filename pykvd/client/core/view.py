@@ -28,12 +28,15 @@ def in_namespace(engine: Engine, prefix: arguments.Data) -> Engine:
 
 
 def outside_namespace(engine: Engine) -> Engine:
-    """The engine that sees all keys."""
+    """Return the engine that sees all keys, without the namespace of `engine`."""
     return engine.parent if isinstance(engine, _View) else engine
 
 
 class _View:
-    """Translates unary calls; watchers translate their own messages by `namespace`."""
+    """An engine inside a namespace: adds the prefix to unary calls, and delegates the rest.
+
+    Watchers translate their own messages by `namespace`.
+    """
 
     def __init__(self, parent: Engine, namespace: Namespace) -> None:
         self.parent = parent
@@ -51,7 +54,7 @@ class _View:
         in_doubt: Callable[[], None] | None = None,
         extension: Extension | None = None,
     ) -> Plan[Resp]:
-        """As `Engine.call`."""
+        """Make a call as `Engine.call` does, with its keys translated to and from the namespace."""
         plan = self.parent.call(
             method, self._enter(request), timeout, endpoint, in_doubt, extension
         )
@@ -66,9 +69,12 @@ class _View:
             self.namespace.enter_put(entered)
         elif isinstance(entered, rpc.TxnRequest):
             self.namespace.enter_txn(entered, reads_guards=True)
-            entered.DiscardUnknownFields()  # the marks of `origins`
+            # Drop the namespace tags; see `origins`.
+            entered.DiscardUnknownFields()
         else:
-            return request  # the caller may change it between attempts
+            # A request without keys is not copied, because the caller may change it between
+            # attempts.
+            return request
         return entered
 
     def _leave(self, response: Resp) -> Resp:

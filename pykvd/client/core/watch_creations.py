@@ -1,13 +1,13 @@
 """Matches the confirmations on a watch stream to the watches that were requested. Pure.
 
-Each request names an id. pykvd, its proxy and etcd repeat that id in the confirmation, so many
+Each request names an id. pykvd, its proxy and etcd echo that id in the confirmation, so many
 requests can be under way at once. A refusal has no id, but those servers respond in order.
 
 etcd's grpc-proxy ignores the id and numbers the watches from 0. It also confirms out of order: a
 watch that another client already has is confirmed at once, before earlier requests. There only a
 request that is under way alone can be matched.
 
-So a stream has one request under way until a confirmation has repeated its id. Each new stream
+So a stream has one request under way until a confirmation has echoed its id. Each new stream
 finds that out again, because a load balancer can lead it to another kind of server.
 """
 
@@ -36,9 +36,9 @@ class Creations:
         self._next_id = FIRST_WATCH_ID
         self._unsent: deque[AnyWatcher] = deque()
         self._under_way: OrderedDict[int, AnyWatcher] = OrderedDict()
-        """By the id in the request, oldest first."""
+        """The watches that await confirmation, by the id in their request, oldest first."""
         self.server_keeps_ids = False
-        """Whether a confirmation has repeated the id of its request."""
+        """Whether a confirmation has echoed the id of its request."""
 
     @property
     def is_waiting(self) -> bool:

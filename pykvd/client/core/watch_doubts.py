@@ -1,6 +1,6 @@
 """Makes the linearizable reads for the watches that are in doubt (see `continuity`).
 
-That happens in the background, so that events and timeouts do not depend on a quorum.
+The reads run in the background, so that events and timeouts do not depend on a quorum.
 """
 
 from __future__ import annotations
@@ -25,17 +25,24 @@ READ_TIMEOUT: Final = 10.0
 
 
 class Doubts:
-    """Those of one stream; one read serves all watches that were in doubt when it began."""
+    """The watches of one stream that may have been hit by a rollback, until a read tells.
+
+    One read serves all watches that were in doubt when it began.
+    """
 
     def __init__(self, engine: Engine, lock: threading.Lock) -> None:
         self._engine = outside_namespace(engine)
         self._lock = lock
         self.watchers: dict[AnyWatcher, None] = {}
-        """Changed under the lock."""
+        """The watches in doubt; changed only under the lock."""
         self.is_resolving = False
 
     def resolve(self, then: Callable[[AnyWatcher, errors.EtcdError | None], None]) -> Plan[None]:
-        """Read until no watch is in doubt; `then` gets each with its failure, under the lock."""
+        """Read the store's revision until no watch is in doubt.
+
+        `then` is called under the lock with each watch, and with its failure if the store was
+        rolled back.
+        """
         with self._lock:
             if self.is_resolving:
                 return
@@ -43,7 +50,8 @@ class Doubts:
         failures = 0
         while positions := self._next_round():
             try:
-                # A watch's own key, which its user may read; in turn, as permissions may be lost.
+                # Read a watch's own key, which its user may read. After a failure take the next
+                # watch's key, as permissions may be lost.
                 actual = yield from self._read([*positions][failures % len(positions)].key)
             except errors.EtcdError:
                 failures += 1

@@ -77,7 +77,7 @@ class Watches:
         *,
         marked: rpc.WatchCreateRequest | None = None,
     ) -> None:
-        """`signal` creates the event that a sleeping caller waits for.
+        """Set up the stream's state; `signal` creates the event that a sleeping caller waits for.
 
         `marked` is the request of the only watch, if its progress reports need `Markers`.
         """
@@ -106,13 +106,13 @@ class Watches:
         self._endpoint = ""
         self._metadata: Metadata = ()
         self._refusals = Refusals(engine.login)
-        """Those of the token since the last confirmed watch."""
+        """The refusals of the auth token since the last confirmed watch."""
         self._shut = False
         self._pause = PAUSE_MIN
         self._rests_until = 0.0
         self._lost_at: float | None = None
         self._failed_at: list[float] = []
-        """The times of the last failures since then, as many as there are endpoints."""
+        """The times of the last failures since `_lost_at`, as many as there are endpoints."""
 
     @property
     def idle(self) -> bool:
@@ -161,7 +161,10 @@ class Watches:
             self._leave(watcher)
 
     def poll(self, watcher: AnyWatcher, ready: Callable[[], bool]) -> Plan[None]:
-        """As `wait`, for what has arrived. It has no time to resume, and only starts that."""
+        """Read what has arrived for a watch without waiting; raises TimeoutError if nothing has.
+
+        A poll has no time to resume a lost watch, so it starts that in the background.
+        """
         deadline = self._engine.clock() + POLL_S
         with contextlib.suppress(TimeoutError):
             yield from self.wait(watcher, lambda: ready() or self._stream is None, deadline)
@@ -170,7 +173,8 @@ class Watches:
         if self._leader is None and not watcher.is_confirmed():
             yield Detach(self._resume(watcher), expendable=True)
         if self._stream is None:
-            yield Pause(POLL_S)  # or a loop of polls would starve that plan
+            # Yield, or a loop of polls would starve the plan that resumes the watch.
+            yield Pause(POLL_S)
         raise TimeoutError
 
     def _resume(self, watcher: AnyWatcher) -> Plan[None]:
@@ -230,7 +234,7 @@ class Watches:
             self._sleepers.pop(watcher, None)
             self._pass_lead(watcher)
 
-    # Under the lock.
+    # The following methods are called under the lock.
 
     def _pass_lead(self, leaving: object) -> None:
         if self._leader is leaving:
@@ -282,7 +286,8 @@ class Watches:
         if not self._watchers:
             self._drop()
         elif self._by_id.get(watcher.watch_id) is watcher:
-            # After a reconnect its old id may be another's.
+            # Cancel the id only if it is still this watch's: after a reconnect another watch may
+            # have it.
             self._cancel(watcher.watch_id)
 
     def _cancel(self, watch_id: int) -> None:
@@ -306,7 +311,7 @@ class Watches:
         for watcher in self._watchers:
             watcher.detached()
 
-    # Called by the leader only.
+    # The following methods are called only by the caller that reads the stream for all.
 
     def _lead(
         self, watcher: AnyWatcher, ready: Callable[[], bool], deadline: float | None
@@ -322,7 +327,8 @@ class Watches:
                     yield from self._connect(deadline)
             except CallError as failure:
                 with self.lock:
-                    if self._stream is stream:  # or it was closed on purpose
+                    # If the stream is no longer the current one, it was closed on purpose.
+                    if self._stream is stream:
                         self._broken(failure)
             if self._doubts.watchers and not self._doubts.is_resolving:
                 yield Detach(self._doubts.resolve(self._resolved), expendable=True)
@@ -342,7 +348,8 @@ class Watches:
         try:
             stream = yield Open(self._endpoint, methods.WATCH.path, until, metadata)
         except CallError:
-            if until == deadline and engine.clock() >= until:  # maybe the caller's short timeout
+            # The caller's own short timeout may be the cause, so do not blame the endpoint.
+            if until == deadline and engine.clock() >= until:
                 raise TimeoutError from None
             raise
         with self.lock:
@@ -350,7 +357,8 @@ class Watches:
             for one in self._watchers:
                 self._creations.add(one)
             self._send_create_requests()
-            if not self._watchers:  # all closed meanwhile
+            # All watches were closed while the stream was being opened.
+            if not self._watchers:
                 self._drop()
 
     def _rest(self, watcher: AnyWatcher, deadline: float | None) -> Plan[None]:
@@ -405,12 +413,13 @@ class Watches:
                         self._dispatch(passed, len(data))
         except CallError:
             raise
-        except BaseException:  # from a signal handler; the next stream repeats the lost message
+        # A signal handler has raised, and the message may be lost. A new stream delivers it again.
+        except BaseException:
             with self.lock:
                 self._drop()
             raise
         if creating and not response.created and self.is_behind_etcds_proxy:
-            # That proxy never responds to a request that its member has refused. All later
+            # etcd's grpc-proxy never responds to a request that its member has refused. All later
             # requests wait for this one, so the events of other watches must not hide the silence.
             self._silence += engine.clock() - began
             if self._silence >= OPEN_TIMEOUT:
@@ -440,7 +449,8 @@ class Watches:
         found = self._by_id.get(response.watch_id)
         if response.created:
             found = self._confirmed(response)
-        if found is not None:  # else it is a late message for a cancelled watch
+        # A message without a known watch is a late one for a cancelled watch.
+        if found is not None:
             self._deliver(found, response, size)
         if response.created:
             self._send_create_requests()

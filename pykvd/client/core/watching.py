@@ -45,7 +45,7 @@ class Progress:
     """
 
     def __init__(self, request: rpc.WatchCreateRequest, *, fragments: bool = True) -> None:
-        """`fragments` lets the server cut large batches into several messages."""
+        """Start tracking a watch; `fragments` lets the server cut large batches into messages."""
         self.request = request
         self.fragments = fragments
         self._held: list[kv_pb2.Event] = []
@@ -56,7 +56,7 @@ class Progress:
         self.wanted = request.progress_notify
         """Whether the consumer wants progress notifications, which then move `next_revision`."""
         self.confirmed = False
-        """Whether the present stream has confirmed it."""
+        """Whether the present stream has confirmed the watch."""
 
     def detached(self) -> None:
         """Record that the watch has no stream now."""
@@ -65,7 +65,7 @@ class Progress:
 
     @property
     def start_revision(self) -> int:
-        """Where it starts or resumes; if negative, for the server to refuse."""
+        """The revision at which the watch starts or resumes; the server refuses a negative one."""
         if self._after_progress:
             return max(self.next_revision, self._after_progress)
         return self.next_revision
@@ -76,7 +76,7 @@ class Progress:
         self._held = [event for event in self._held if event.kv.mod_revision > revision]
 
     def create(self) -> rpc.WatchCreateRequest:
-        """The request that starts or resumes it on another stream."""
+        """Build the request that starts the watch, or resumes it on another stream."""
         create = rpc.WatchCreateRequest()
         create.CopyFrom(self.request)
         create.start_revision = self.start_revision
@@ -148,24 +148,24 @@ class BaseWatcher(Generic[T]):
         self._progress = progress
         self._events: list[T] = []
         self._next_revision = progress.next_revision
-        """That of `_progress`, once the events before it are in `_events`."""
+        """The `next_revision` of `_progress`, copied once the events before it are in `_events`."""
         self.key = progress.request.key
         self.continuity = Continuity(engine.seen)
         self._failure: errors.EtcdError | None = None
         self.patience = None if patience is None else arguments.seconds("patience", patience)
-        """Seconds that it may go without reaching a server; None for no limit."""
+        """Seconds that the watch may go without reaching a server; None for no limit."""
         self.signal = self._watches.signal()
-        """Set when something has changed while its consumer sleeps."""
+        """Set when something has changed while the watch's consumer sleeps."""
         self.watch_id = -1
-        """Its id on the current stream."""
+        """The watch's id on the current stream."""
         self.backlog = 0
         """The bytes of the messages whose events were not taken yet."""
         self.awaited = False
-        """Whether its consumer waits."""
+        """Whether the consumer is waiting for this watch."""
         self.closed = False
-        """Whether its consumer has closed it."""
+        """Whether the consumer has closed the watch."""
 
-    # For its consumer.
+    # The following methods are for the watch's consumer.
 
     def start(self, deadline: float) -> Plan[None]:
         """Wait until the server has confirmed the watch or ended it; `fill` raises the reason.
@@ -197,12 +197,15 @@ class BaseWatcher(Generic[T]):
             return events
 
     def close(self) -> None:
-        """Cancel the watch; `fill` returns no more events. A parent's watch stays open."""
+        """Cancel the watch, so that `fill` returns no more events.
+
+        In a forked child this does nothing: the parent's watch stays open.
+        """
         if not self._owner.inherited:
             self._watches.close(self)
 
     def is_confirmed(self) -> bool:
-        """Whether the present stream has confirmed it."""
+        """Whether the present stream has confirmed the watch."""
         return self._progress.confirmed
 
     def _has_events(self) -> bool:
@@ -213,7 +216,7 @@ class BaseWatcher(Generic[T]):
             raise copy(self._failure)
         return not self.closed
 
-    # For `Watches`, under its lock.
+    # The following methods are for `Watches`, which calls them under its lock.
 
     @property
     def over(self) -> bool:
@@ -222,11 +225,11 @@ class BaseWatcher(Generic[T]):
 
     @property
     def position(self) -> int:
-        """The revision after which it would resume."""
+        """The revision after which the watch would resume."""
         return self._progress.start_revision - 1
 
     def create(self) -> rpc.WatchCreateRequest:
-        """See `Progress.create`."""
+        """Build the request that starts or resumes the watch, and note it for rollback checks."""
         self.continuity.requested(self.position)
         return self._progress.create()
 
@@ -254,17 +257,19 @@ class BaseWatcher(Generic[T]):
         return self.patience is not None and seconds >= self.patience
 
     def detached(self) -> None:
-        """See `Progress.detached`."""
+        """Record that the watch has lost its stream, and so its id."""
         self.watch_id = -1
         self._progress.detached()
-        self._progress.next_revision = self._next_revision  # in case `receive` was interrupted
+        # An interrupt in `receive` may have advanced the position past events that were not kept.
+        self._progress.next_revision = self._next_revision
 
     def end(self, failure: errors.EtcdError | None) -> None:
         """End the watch; without a failure, its consumer gets no more events."""
         if failure is None:
             self.closed = True
         elif not self.over:
-            self._failure = copy(failure)  # without a traceback, which refers to the consumer
+            # Keep a copy without the traceback, which refers to the consumer.
+            self._failure = copy(failure)
         self.signal.set()
 
 
@@ -284,7 +289,7 @@ class Watcher(BaseWatcher[Event]):
         super().__init__(engine, Progress(request), patience)
 
     def read(self, response: rpc.WatchResponse) -> list[Event]:
-        """The events that are new."""
+        """Return the new events of a message, without the namespace's prefix."""
         if self._namespace:
             self._namespace.leave_events(response.events)
         return [*map(Event.of, self._progress.receive(response))]
@@ -303,9 +308,9 @@ class ProgramWatcher(Watcher):
 
     @property
     def revision(self) -> int:
-        """All of the watch's events up to this revision have been handed out."""
-        # A signal handler may ask, so this takes no lock. It reads in the order in which events
-        # move, and so overlooks none.
+        """The revision up to which all of the watch's events have been handed out."""
+        # A signal handler may ask, so this takes no lock. It reads the buffers in the order in
+        # which events move through them, and so overlooks none.
         following = self._next_revision or self._seen_before + 1
         for event in self._events[:1]:
             following = event.revision
@@ -315,9 +320,10 @@ class ProgramWatcher(Watcher):
             return following - 1
 
     def start(self, deadline: float) -> Plan[None]:
-        """A watch from now on begins after all that the client has seen, even if its member lags.
+        """Wait until the server has confirmed the watch.
 
-        Without a quorum it begins at its member's revision, where it misses nothing.
+        A watch from now on begins after all revisions that the client has seen, even if its member
+        lags. Without a quorum it begins at its member's revision, where it misses nothing.
         """
         self._seen_before = self._engine.seen.epoch.revision
         yield from super().start(deadline)
@@ -336,7 +342,7 @@ class ProgramWatcher(Watcher):
                 self._events = [event for event in self._events if event.revision > seen]
 
     def load(self, deadline: float | None, *, polls: bool = False) -> Plan[None]:
-        """As `fill`, but into `pending`; for `polls` see `Watches.poll`."""
+        """Wait for events and move them into `pending`; for `polls` see `Watches.poll`."""
         self._owner.check("watch")
         if polls:
             yield from self._watches.poll(self, self._has_events)

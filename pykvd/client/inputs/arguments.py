@@ -25,13 +25,15 @@ Data = str | bytes
 INT64_MAX: Final = 2**63 - 1
 UINT64_MAX: Final = 2**64 - 1
 MAX_REQUEST_BYTES: Final = 2 << 20
-"""Larger requests are refused: it is the default limit of servers (slightly above 1.5 MiB)."""
+"""The client refuses larger requests. This matches the default limit of servers, which is slightly
+above 1.5 MiB.
+"""
 
 
 MAX_SECONDS: Final = 1e9
 """The longest timeout: the system's clocks do not support infinite ones."""
 CACHE_BYTES: Final = 32 << 20
-"""The default limit of the answers that a client of `pykvd.open` keeps."""
+"""The default size limit of the read cache of a client of `pykvd.open`."""
 MAX_TTL: Final = 9_000_000_000
 
 
@@ -44,7 +46,7 @@ class HasId(Protocol):
 
 
 def data(field: str, given: object) -> bytes:
-    """Bytes of a key or value; raises TypeError or ValueError."""
+    """Convert a key or value to bytes; raises TypeError or ValueError."""
     if isinstance(given, bytes):
         return given
     if isinstance(given, str):
@@ -53,7 +55,7 @@ def data(field: str, given: object) -> bytes:
 
 
 def key(field: str, given: object) -> bytes:
-    """Bytes of a key, which must not be empty; raises TypeError or ValueError."""
+    """Convert a key, which must not be empty, to bytes; raises TypeError or ValueError."""
     found = given.encode() if type(given) is str and given.isascii() else data(field, given)
     if not found:
         raise ValueError(f"{field}: must not be empty")
@@ -61,12 +63,12 @@ def key(field: str, given: object) -> bytes:
 
 
 def keys(field: str, given: Iterable[Data]) -> list[bytes]:
-    """Several keys, without duplicates; raises TypeError or ValueError."""
+    """Convert several keys to bytes and drop duplicates; raises TypeError or ValueError."""
     return list(dict.fromkeys(key(field, one) for one in several(field, given)))
 
 
 def text(field: str, given: object) -> str:
-    """A string that can be encoded as UTF-8; raises TypeError or ValueError."""
+    """Check that an argument is a string that UTF-8 can encode; raises TypeError or ValueError."""
     if not isinstance(given, str):
         raise TypeError(f"{field}: expected str, got {type(given).__name__}")
     try:
@@ -77,7 +79,7 @@ def text(field: str, given: object) -> str:
 
 
 def path(field: str, given: object) -> str:
-    """The name of a file, with `~` expanded; raises TypeError or ValueError."""
+    """Return a path argument as a string with `~` expanded; raises TypeError or ValueError."""
     if not isinstance(given, str | os.PathLike):
         raise TypeError(f"{field}: expected str or a path, got {type(given).__name__}")
     with suppress(UnicodeEncodeError):
@@ -87,14 +89,14 @@ def path(field: str, given: object) -> str:
 
 
 def several(field: str, given: Iterable[T]) -> list[T]:
-    """A list of an iterable that is not a single string; raises TypeError."""
+    """Return an iterable argument as a list; raises TypeError for a single string."""
     if isinstance(given, str | bytes) or not isinstance(given, Iterable):
         raise TypeError(f"{field}: expected a list, got {type(given).__name__}")
     return list(given)
 
 
 def choice(field: str, given: object, choices: Iterable[str]) -> str:
-    """One of `choices`; raises ValueError."""
+    """Check that an argument is one of `choices`; raises ValueError."""
     words = list(choices)
     if not isinstance(given, str) or given not in words:
         raise ValueError(f"{field}: {given!r} is not one of {', '.join(words)}")
@@ -102,14 +104,14 @@ def choice(field: str, given: object, choices: Iterable[str]) -> str:
 
 
 def flag(field: str, given: object) -> bool:
-    """True or False; raises TypeError."""
+    """Check that an argument is True or False; raises TypeError."""
     if not isinstance(given, bool):
         raise TypeError(f"{field}: expected bool, got {type(given).__name__}")
     return given
 
 
 def integer(field: str, given: object, low: int = 0, high: int = INT64_MAX) -> int:
-    """A whole number in bounds; raises TypeError or ValueError."""
+    """Check that an argument is an integer within bounds; raises TypeError or ValueError."""
     if not isinstance(given, int) or isinstance(given, bool):
         raise TypeError(f"{field}: expected int, got {type(given).__name__}")
     if not low <= given <= high:
@@ -128,7 +130,7 @@ def lease(given: object, field: str = "lease") -> int:
 
 
 def seconds(field: str, given: object, most: float = MAX_SECONDS) -> float:
-    """The seconds of a positive duration; raises TypeError or ValueError."""
+    """Convert a positive duration to seconds; raises TypeError or ValueError."""
     if isinstance(given, timedelta):
         given = given.total_seconds()
     elif not isinstance(given, int | float) or isinstance(given, bool):
@@ -149,12 +151,12 @@ def deadline(timeout: Duration | None) -> float | None:
 
 
 def request_limit(of_server: int) -> int:
-    """`max_request_bytes` for a client that knows the limit of its server."""
+    """Return `max_request_bytes` for a client that knows the limit of its server."""
     return max(MAX_REQUEST_BYTES, of_server)
 
 
 def message(request: Message, limit: int) -> bytes:
-    """The request as bytes; raises ValueError that names its largest field."""
+    """Serialize a request; above `limit`, raises a ValueError that names its largest field."""
     serialized = request.SerializeToString()
     if (size := len(serialized)) > limit:
         field = max(request.ListFields(), key=lambda item: len(str(item[1])))[0].name

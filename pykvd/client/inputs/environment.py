@@ -13,7 +13,8 @@ if TYPE_CHECKING:
     from collections.abc import Mapping
 
 PREFIX: Final = "ETCDCTL_"
-#: Ignoring these would reach another server, or act as another user, than etcdctl does.
+#: Variables that raise an error. Ignoring them would reach another server, or act as another user,
+#: than etcdctl does.
 UNSUPPORTED: Final = ("DISCOVERY_SRV", "AUTH_JWT_TOKEN")
 _TIMES: Final = {
     "DIAL_TIMEOUT": "dial",
@@ -24,7 +25,10 @@ _BOOLS: Final = {"1": True, "t": True, "true": True, "0": False, "f": False, "fa
 
 
 def client_arguments(environ: Mapping[str, str] | None) -> dict[str, Any]:
-    """Read the variables; empty ones count as not set. ValueError names a wrong variable."""
+    """Return the arguments of a client from the ETCDCTL_ variables; empty ones count as unset.
+
+    Raises a ValueError that names a wrong variable.
+    """
     given = {
         name.removeprefix(PREFIX): value
         for name, value in (os.environ if environ is None else environ).items()

@@ -11,7 +11,7 @@ T = TypeVar("T")
 
 
 def text_of(found: KeyValue | None, default: T) -> str | T:
-    """The value as UTF-8; raises ValueError with the key."""
+    """Decode a key's value as UTF-8; raises a ValueError that names the key."""
     if found is None:
         return default
     try:
@@ -21,7 +21,7 @@ def text_of(found: KeyValue | None, default: T) -> str | T:
 
 
 def json_of(found: KeyValue | None, default: Any) -> Any:
-    """The value as JSON; raises ValueError with the key."""
+    """Decode a key's value as JSON; raises a ValueError that names the key."""
     import json  # noqa: PLC0415
 
     if found is None:

@@ -33,7 +33,7 @@ _FILTERS: Final = {
 
 
 def span(key: Data, end: Data | None, *, prefix: bool) -> tuple[bytes, bytes]:
-    """`key` and `range_end` of one key, of the keys from `key` up to `end`, or with a prefix.
+    """Return `key` and `range_end` for one key, the keys from `key` to `end`, or a prefix.
 
     An empty `key` means the first key, an empty `end` the end of all keys.
     """
@@ -50,7 +50,7 @@ def span(key: Data, end: Data | None, *, prefix: bool) -> tuple[bytes, bytes]:
 
 
 def key_request(key: Data, revision: int, *, serializable: bool) -> rpc.RangeRequest:
-    """As `range_request` for one key, in a third of the time."""
+    """Build the Range request for one key, in a third of the time of `range_request`."""
     if type(revision) is int and not revision and serializable is False:
         return rpc.RangeRequest(key=arguments.key("key", key))
     return rpc.RangeRequest(
@@ -77,7 +77,7 @@ def range_request(
     min_create_revision: int = 0,
     max_create_revision: int = 0,
 ) -> rpc.RangeRequest:
-    """A range; see `Client.range` for the arguments."""
+    """Build a Range request; see `Client.range` for the arguments."""
     first, range_end = span(key, end, prefix=prefix)
     request = rpc.RangeRequest(
         key=first,
@@ -110,9 +110,9 @@ def put_request(
     ignore_value: bool = False,
     ignore_lease: bool = False,
 ) -> rpc.PutRequest:
-    """A put; see `Client.put` for the arguments."""
+    """Build a Put request; see `Client.put` for the arguments."""
     request = rpc.PutRequest(key=arguments.key("key", key), value=arguments.data("value", value))
-    # Setting a field takes time even if it gets its default.
+    # Set only the fields that were given: setting one takes time even if it gets its default.
     if lease is not None:
         request.lease = arguments.lease(lease)
     if not prev_kv is ignore_value is ignore_lease is False:
@@ -147,7 +147,7 @@ def ttl_of(request: rpc.PutRequest) -> int:
 
 
 def puts_of(request: object) -> Iterator[rpc.PutRequest]:
-    """A Put itself, or the puts of a Txn in both branches and at all levels."""
+    """Yield a Put request itself, or the puts of a Txn in both branches and at all levels."""
     if isinstance(request, rpc.PutRequest):
         yield request
     elif isinstance(request, rpc.TxnRequest):
@@ -160,7 +160,7 @@ def puts_of(request: object) -> Iterator[rpc.PutRequest]:
 
 
 def applied_puts(request: object, answer: object) -> Iterator[rpc.PutRequest]:
-    """Those of `puts_of` that have run, by the server's answer."""
+    """Yield the puts of a request that have run, according to the server's response."""
     if isinstance(request, rpc.PutRequest):
         yield request
     elif isinstance(request, rpc.TxnRequest) and isinstance(answer, rpc.TxnResponse):
@@ -173,7 +173,7 @@ def applied_puts(request: object, answer: object) -> Iterator[rpc.PutRequest]:
 def delete_request(
     key: Data, end: Data | None = None, *, prefix: bool = False, prev_kv: bool = False
 ) -> rpc.DeleteRangeRequest:
-    """A deletion; see `Client.delete` for the arguments."""
+    """Build a DeleteRange request; see `Client.delete` for the arguments."""
     first, range_end = span(key, end, prefix=prefix)
     return rpc.DeleteRangeRequest(
         key=first, range_end=range_end, prev_kv=arguments.flag("prev_kv", prev_kv)
@@ -190,7 +190,7 @@ def watch_request(
     progress: bool = False,
     skip: Skip | Iterable[Skip] = (),
 ) -> rpc.WatchCreateRequest:
-    """A watch; see `Client.watch` for the arguments."""
+    """Build the request that creates a watch; see `Client.watch` for the arguments."""
     first, range_end = span(key, end, prefix=prefix)
     names: list[Skip] = [skip] if isinstance(skip, str) else arguments.several("skip", skip)
     return rpc.WatchCreateRequest(

@@ -28,7 +28,7 @@ MIRROR_BYTES = 64 << 20
 
 
 def parse_endpoints(given: str | Iterable[str]) -> list[str]:
-    """Endpoints, or several in one string with commas, each checked."""
+    """Check a list of endpoints, or one string with commas, and return them as a list."""
     texts = given.split(",") if isinstance(given, str) else arguments.several("endpoints", given)
     found = [arguments.text("endpoints", text) for text in texts]
     named = [text for text in found if clean(text)] or found  # a list may end with a comma
@@ -49,7 +49,7 @@ def make_engine(
     tracing: bool = False,
     tls: TLS | None = None,
 ) -> Engine:
-    """The engine of a client; raises TypeError or ValueError that names the argument."""
+    """Create a client's engine; raises a TypeError or ValueError that names a bad argument."""
     if (user is None) != (password is None):
         raise ValueError("user: goes together with password")
     login = None
@@ -76,7 +76,7 @@ def make_engine(
 
 
 def check_tls(tls: TLS | None) -> None:
-    """Read the files, so that errors show at once; raises the errors of TLS."""
+    """Read the TLS files now, so that their errors show when the client is created."""
     if tls is not None:
         from pykvd.client.wire.tls import TLS  # noqa: PLC0415 - most clients do without
 

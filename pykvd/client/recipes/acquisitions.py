@@ -42,10 +42,10 @@ class Recipe(Protocol):
 
     @property
     def acquired(self) -> bool:
-        """Whether it has something to release."""
+        """Whether the contender holds something that must be released."""
 
     def abandon(self) -> Plan[None]:
-        """Give up whatever it has, in any state."""
+        """Give up the contender's key and own lease, whether it waits or holds."""
 
 
 R = TypeVar("R", bound=Recipe)
@@ -53,7 +53,7 @@ T = TypeVar("T")
 
 
 class BaseAcquisition(Owner, Generic[R]):
-    """What the acquisitions of both clients have in common."""
+    """One use of a lock, election, claim or double barrier; the base for both clients."""
 
     def __init__(self, recipe: R) -> None:
         super().__init__()
@@ -62,38 +62,39 @@ class BaseAcquisition(Owner, Generic[R]):
         self.delegated = self.is_delegated()
         self.abandoned = self.in_block = self.waiting = False
         self.checked = False
-        """Set when its block ends, so that the release checks for a loss; a loss clears it."""
+        """Set when the `with` block ends, so that the release checks for a loss; a loss clears it.
+        """
         self.failure: object = None
-        """The class of the exception that ends its block."""
+        """The class of the exception that ends the `with` block."""
         self.endings = itertools.count()
-        """Counts the calls that wanted to end it; `next` is atomic."""
+        """Counts the calls that wanted to end this acquisition; `next` is atomic."""
 
     @staticmethod
     @abstractmethod
     def caller() -> object:
-        """The thread or task that made the present call."""
+        """Return the thread or task that made the present call."""
 
     @staticmethod
     def is_delegated() -> bool:
-        """Whether the present call runs in a task of its own, so that its caller may go on."""
+        """Whether the present call runs in a task of its own, while its caller may continue."""
         return False
 
     def was_held_at_call(self) -> bool:
-        """Whether the caller already held this when it made the present call."""
+        """Whether the caller already held this acquisition when it made the present call."""
         return True
 
     @property
     @abstractmethod
     def orphaned(self) -> bool:
-        """Whether its owner has ended."""
+        """Whether the thread or task that owns this acquisition has ended."""
 
     @property
     def active(self) -> bool:
-        """Whether it waits or holds, in this process."""
+        """Whether this acquisition is waiting or holding, and belongs to this process."""
         return (self.waiting or self.recipe.acquired) and not (self.abandoned or self.inherited)
 
     def bind(self, statement: Statement) -> None:
-        """Give it to a `with` statement."""
+        """Make a `with` statement the owner of this acquisition."""
         self.in_block = True
         statement.acquisition = self
 
@@ -102,10 +103,10 @@ U = TypeVar("U", bound=BaseAcquisition[Any])
 
 
 class Acquisitions(Generic[U]):
-    """The acquisitions of one object.
+    """Tracks the acquisitions of one lock or similar object, and finds the one a call means.
 
-    It uses no mutex, because an interrupt or a fork could leave that locked. It builds lists
-    instead of generators, because closing an unfinished generator would swallow an interrupt.
+    The class uses no mutex, because an interrupt or a fork could leave a mutex locked. It builds
+    lists instead of generators, because closing an unfinished generator would swallow an interrupt.
     """
 
     def __init__(
@@ -123,7 +124,7 @@ class Acquisitions(Generic[U]):
         """Whether two acquisitions have ever overlapped. Until then the callers count as one."""
 
     def new(self, manager: object = None) -> U:
-        """An acquisition for the caller, or for the `with` statement that is entering `manager`."""
+        """Create an acquisition for the caller, or for the `with` statement entering `manager`."""
         use = self._latest = self._last[self._caller()] = self._make()
         if statement := self._statement() if manager is None else Statement.entering(manager):
             use.bind(statement)
@@ -139,11 +140,12 @@ class Acquisitions(Generic[U]):
             _within.set(cell)
             yield
         finally:
-            cell.clear()  # for the tasks and threads that have copied the context
+            # Tasks and threads that have copied the context must stop seeing the statement too.
+            cell.clear()
             _within.set(before)
 
     def entering(self, use: U, plan: Plan[T]) -> Plan[T]:
-        """Wraps the plan by which an acquisition waits and wins."""
+        """Run the plan in which an acquisition waits and wins, and record it as waiting."""
         use.waiting = True
         self._entered[use] = None
         try:
@@ -158,23 +160,26 @@ class Acquisitions(Generic[U]):
             use.waiting = False
 
     def replace_lost(self) -> None:
-        """Forget earlier holders after a new win; only their owners and blocks still see them."""
+        """Forget earlier holders after a new win, since they must have lost the lock.
+
+        Only their owners and their `with` blocks still see them.
+        """
         for other in self._holding():
             if not other.in_block:
                 self._entered.pop(other, None)
 
     def own(self) -> U | None:
-        """The caller's own acquisition, if that holds the lock, lead or item."""
+        """Return the caller's own acquisition, if it holds the lock, the lead or an item."""
         return next(iter(self.all_own()), None)
 
     def all_own(self) -> list[U]:
-        """The caller's acquisitions that hold, the latest first."""
+        """Return the caller's acquisitions that hold the lock, lead or item, the latest first."""
         caller = self._caller()
         held = self._holding()[::-1]
         return [t for t in held if t.owner() is caller and (self._thread_local or t.in_block)]
 
     def orphans(self) -> list[U]:
-        """The acquisitions that hold, and whose owners have ended."""
+        """Return the acquisitions that still hold although their thread or task has ended."""
         held = self._holding() if self._thread_local else []
         return [use for use in held if not use.in_block and use.orphaned]
 
@@ -183,14 +188,14 @@ class Acquisitions(Generic[U]):
         return self._meant()[0]
 
     def possible(self) -> list[U]:
-        """The acquisition that the caller means; or all holders, if it could be any of them."""
+        """Return the acquisition that the caller means, or all holders if that is ambiguous."""
         try:
             return [self.current()]
         except RuntimeError:
             return self._holding()
 
     def ending(self) -> U:
-        """Like `current`, for a release: two releases at once get different acquisitions."""
+        """Return the acquisition that a release ends; concurrent releases get different ones."""
         meant = self._meant()
         if meant[0].waiting and meant[0].owner() is not self._caller():
             self._require_one([use for use in self._entered.copy() if use.active])
@@ -200,19 +205,20 @@ class Acquisitions(Generic[U]):
         return meant[0]
 
     def leaving(self, statement: Statement | None) -> U:
-        """The acquisition that the end of a `with` statement ends."""
+        """Return the acquisition to release at the end of a `with` statement."""
         if not (statement and statement.acquisition and statement.acquisitions is self):
             return self.ending()  # `__enter__` was mocked, or called by hand
         use: U = statement.acquisition
         statement.acquisition = None
-        if not use.active:  # the block may have released it, and acquired again
+        # The block may have released its acquisition and acquired a new one.
+        if not use.active:
             for later in self._holding():
                 if later.owner() is use.owner() and not later.in_block:
                     return later
         return use
 
     def hint(self) -> str:
-        """Text to add to a "not held" error if another caller's acquisition holds."""
+        """Return advice for a "not held" error if another caller is the holder, else ""."""
         return f" by this caller, but by another; {self._advice}" if self._holding() else ""
 
     def _meant(self) -> list[U]:
@@ -226,7 +232,8 @@ class Acquisitions(Generic[U]):
         holding = self._holding()
         if self._thread_local:
             self._require_one(holding)
-        else:  # a block ends its own acquisition
+        # Prefer holders outside `with` blocks, because a block ends its own acquisition.
+        else:
             holding.sort(key=lambda use: use.in_block)
         return holding or [self._latest]
 
@@ -253,12 +260,15 @@ class Block:
         self.is_strict = on_lost == "raise"
 
     def timed_out(self, line: Line) -> Plan[TimeoutError]:
-        """The error for a block that could not begin."""
+        """Build the TimeoutError for a `with` block that did not get its lock or lead in time."""
         within = "" if self.timeout is None else f" within {self.timeout:g} s"
         return TimeoutError(f"{self._what} was not free{within}: {(yield from line.blocker())}")
 
     def lost(self, *, failed: bool) -> None:
-        """Report the loss; the exception of a block that has `failed` is not replaced."""
+        """Raise or warn, as `on_lost` says, that the lock, lead or claim was lost in the block.
+
+        If the block has `failed`, its own exception is not replaced.
+        """
         text = f"{self._what} was lost before the end of the block; another client may have had it"
         if self.is_strict and not failed:
             raise errors.LeaseLost(text)

@@ -37,17 +37,17 @@ _APART = "give the barrier a name of its own, such as 'barriers/start'"
 
 
 class Barrier:
-    """Closed while its key exists."""
+    """A barrier that makes clients wait for as long as its key exists."""
 
     def __init__(self, engine: Engine, name: bytes) -> None:
         self._engine = engine
         self._name = name
         self._made = 0
-        """The revision at which `hold` closed it."""
+        """The revision at which `hold` closed the barrier."""
 
     @property
     def acquired(self) -> bool:
-        """Whether `hold` has closed it."""
+        """Whether this object has closed the barrier with `hold`."""
         return bool(self._made)
 
     def hold(self) -> Plan[None]:
@@ -57,7 +57,7 @@ class Barrier:
             raise errors.KeyExists
 
     def abandon(self) -> Plan[None]:
-        """Undo `hold`."""
+        """Open the barrier again if this object's `hold` has closed it."""
         return undo(self._engine, self._reopen, stays=lambda: self.acquired)
 
     def _close(self) -> Plan[bool]:
@@ -83,7 +83,7 @@ class Barrier:
             yield from commit(self._engine, draft, guarded=True)
 
     def wait(self, deadline: float | None) -> Plan[None]:
-        """Wait until it is open; raises TimeoutError."""
+        """Wait until the barrier is open; raises TimeoutError at the deadline."""
         found = yield from read(self._engine, range_request(self._name), deadline)
         if found.kvs:
             revision = found.revision + 1
@@ -97,10 +97,10 @@ class Barrier:
 
 
 class DoubleBarrier(Generic[L]):
-    """Opens when `count` have entered, and again when all of them have left.
+    """A barrier that opens when `count` clients have entered, and again when all have left.
 
     Each client that has entered has a key `<name>/waiters/<time>`; `<name>/ready` says that all are
-    there. They vanish with the leases of those who made them.
+    there. The keys vanish with the leases of the clients that made them.
     """
 
     def __init__(self, name: bytes, count: int, session: Session[L]) -> None:
@@ -118,7 +118,7 @@ class DoubleBarrier(Generic[L]):
 
     @property
     def acquired(self) -> bool:
-        """Whether it has entered, and not left since."""
+        """Whether this client has entered the barrier, and not left since."""
         return self._entry is not None
 
     def enter(self, deadline: float | None) -> Plan[None]:
@@ -173,7 +173,7 @@ class DoubleBarrier(Generic[L]):
     def _wait_for_others(
         self, entry: ContenderKey, lease_id: int, deadline: float | None
     ) -> Plan[int]:
-        """Returns the revision that opens the barrier."""
+        """Wait until `count` clients have entered; return the revision that opens the barrier."""
         entered = _entered((yield from self._read_patiently(deadline)))
         if len(entered) >= self._count:
             last = entered[self._count - 1].create_revision
@@ -198,7 +198,10 @@ class DoubleBarrier(Generic[L]):
         return done.revision
 
     def _until_ready(self, entry: ContenderKey, deadline: float | None) -> Plan[int]:
-        """Wait for a put of `ready`; if our key is lost, that may never come."""
+        """Wait until the `ready` key is put, and return that revision.
+
+        Raises LeaseLost if this client's key is lost, because `ready` may then never be put.
+        """
 
         def opens(pair: KeyValue) -> bool:
             is_put = pair.key == self._ready and pair.version > 0
@@ -226,7 +229,10 @@ class DoubleBarrier(Generic[L]):
                 raise errors.LeaseLost
 
     def _leave(self, deadline: float | None) -> Plan[None]:
-        """Leave in etcd's order: the first to enter leaves last, and the others wait for it."""
+        """Leave in the order of etcd's recipe: the first client to enter is the last to leave.
+
+        The other clients wait for the deletion of that client's key.
+        """
         entry = self._entry
         found = yield from self._read(deadline)
         while True:
@@ -249,7 +255,7 @@ class DoubleBarrier(Generic[L]):
     def abandon(
         self, failure: BaseException | None = None, deadline: float | None = None
     ) -> Plan[None]:
-        """Leave without waiting; for the arguments see `undo`."""
+        """Leave the barrier without waiting for the others; for the arguments see `undo`."""
         entry, self._entry = self._entry, None
         if not self.session.given:
             yield from self.session.give_up(failure, deadline)

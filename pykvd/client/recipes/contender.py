@@ -1,15 +1,16 @@
 r"""Lock and election keys that a delayed request cannot recreate.
 
-A request that a client has abandoned, or repeated at another member, may still be applied, even
+A request that a client has abandoned, or retried at another member, may still be applied, even
 minutes later when a frozen member resumes. If the contender has its own lease, revoking that lease
 makes such requests fail. Under a lease that the caller keeps, a delayed request could recreate a
-deleted key. So each creation also requires that a marker key, `<name>\0<token>`, is absent. The
-marker is written only if a request's outcome is unknown when the contender leaves; it expires with
-the lease. Nothing else ends a key under such a lease, so a deletion that fails is retried in the
-background.
+deleted key. So each creation also requires that a *void key*, `<name>\0<token>`, is absent. The
+void key is written only if a request's outcome is unknown when the contender leaves; it expires
+with the lease. Nothing else ends a key under such a lease, so a deletion that fails is retried in
+the background.
 
-Contenders with one lease have one key, and after a lost answer each knows its own by the value. A
-candidate's value is the caller's choice, so it also puts its token into `<name>\0<lease>`.
+Contenders that share a lease compete for the same key, and after a lost response each recognizes
+its own key by the value. A candidate's value is the caller's choice, so a candidate also puts its
+token into a *signature key*, `<name>\0<lease>`.
 """
 
 from __future__ import annotations
@@ -44,7 +45,10 @@ def new_token() -> bytes:
 
 
 class ContenderKey:
-    """One key under a lease, made once. `name` is that of the recipe."""
+    """The leased key of one contender for the lock, election or barrier called `name`.
+
+    Each object creates its key only once.
+    """
 
     def __init__(
         self,
@@ -57,12 +61,16 @@ class ContenderKey:
         shared: KeptLease | None,
         unique: bool = True,
     ) -> None:
-        """`shared`: the lease, if it is the caller's. `unique`: no other has this `content`."""
+        """Describe the key without creating it yet.
+
+        `shared` is the lease if it belongs to the caller. `unique` says that no other contender has
+        the same `content`.
+        """
         self.key = key
         self.revision = 0
-        """The revision that created it; 0 while it is not there, as far as we know."""
+        """The revision that created the key; 0 while the key is not known to exist."""
         self.vanished = False
-        """Whether `leave` found that it was gone."""
+        """Whether `leave` found that the key was already gone."""
         self._engine = engine
         self._content = content
         self._lease_id = lease_id
@@ -70,26 +78,26 @@ class ContenderKey:
         self._unique = unique
         self._left: list[bool] = []
         self._is_given_up = False
-        """Whether an `undo` has taken over its deletion."""
+        """Whether an `undo` has taken over the deletion of the key."""
         self._changed = 0
-        """The revision that changed it last."""
+        """The revision that last changed the key."""
         self._is_unleased = False
         """Whether another contender has the key, and a put has taken it off the lease."""
         self._token = new_token() if shared else b""
         self._void = name + b"\0" + self._token if shared else b""
-        """The marker key, whose presence turns our create requests into no-ops."""
+        """The void key, whose presence turns our create requests into no-ops."""
         self._signature = name + b"\0%x" % lease_id if shared and not unique else b""
-        """A second key with the creator's token, to recognize our key after a lost answer."""
+        """A second key with the creator's token, to recognize our key after a lost response."""
         self._doubtful = False
         """Whether a create request may still be applied late."""
         self._may_have_left = False
-        """Whether a request to delete it has had no answer."""
+        """Whether a request to delete the key has had no response."""
 
     def enter(self, deadline: float | None, *reads: Operation) -> Plan[TxnResult | None]:
-        """Create the key; in the result the responses to `reads` follow one for the key.
+        """Create the key, and run `reads` in the same transaction.
 
-        Returns None if another contender has the key already. If the caller gives up, the
-        key is deleted.
+        In the result, the responses to `reads` follow the response for the key. Returns None if
+        another contender has the key already. If the caller gives up, the key is deleted.
         """
         creating = self._create(deadline, reads)
         try:
@@ -98,7 +106,9 @@ class ContenderKey:
             self._is_given_up = not was_refused(failure)
             raise
         if self.revision and self._shared and self._engine.on_owned:
-            left = self._left  # not `self`, which would keep the client from being collected
+            # The callback must not refer to `self`, which would keep the client from being
+            # collected.
+            left = self._left
             self._engine.on_owned(self._lease_id, self.revision, lambda: bool(left))
         return done
 
@@ -118,7 +128,9 @@ class ContenderKey:
             if done is not None:
                 return done
             look = None
-            if self._is_unleased:  # it outlives the lease, whose end then causes no event
+            # A key without a lease outlives the lease, so no event reports the lease's end: poll
+            # for it.
+            if self._is_unleased:
                 yield from patiently(self._engine, partial(self._check_lease, deadline), deadline)
                 look = self._engine.clock() + LOOK_S
             yield from line.behind({self.key}, self._changed, deadline, look)
@@ -130,7 +142,7 @@ class ContenderKey:
             raise errors.SessionExpired
 
     def put_request(self) -> rpc.PutRequest:
-        """The request that creates it, for a write that is applied once."""
+        """Return the put that creates the key, for use in a write that is applied only once."""
         return rpc.PutRequest(key=self.key, value=self._content, lease=self._lease_id)
 
     def exists(self) -> Condition:
@@ -138,7 +150,7 @@ class ContenderKey:
         return rpc.Compare(target=rpc.Compare.CREATE, key=self.key, create_revision=self.revision)
 
     def check(self, deadline: float | None) -> Plan[None]:
-        """Raise SessionExpired if it is gone."""
+        """Raise SessionExpired if the contender's key no longer exists."""
         found = only((yield from read(self._engine, range_request(self.key), deadline)))
         if found is None or found.create_revision != self.revision:
             raise errors.SessionExpired
@@ -176,14 +188,15 @@ class ContenderKey:
     def give_up(
         self, failure: BaseException | None, deadline: float | None, *also: Operation
     ) -> Plan[None]:
-        """As `leave`: at once if servers answer, else in the background; see `undo`."""
+        """Delete the key: at once if servers respond, else in the background; see `undo`."""
         if (self.revision or self._doubtful) and not self._is_given_up:
             self._is_given_up = True
             attempt = partial(self._undo, also=also)
             yield from undo(self._engine, attempt, failure, deadline, stays=self._stays)
 
     def _stays(self) -> bool:
-        # A candidate that may not write a signature cannot tell its key from that of a later one.
+        # A candidate that may not write a signature key cannot tell its own key from that of a
+        # later candidate.
         is_recognizable = bool(self.revision or self._unique or self._signature)
         return is_recognizable and self._shared is not None and is_kept(self._shared)
 
@@ -200,7 +213,8 @@ class ContenderKey:
     def leave(self, timeout: float | None, *also: Operation) -> Plan[None]:
         """Delete the key and apply `also` in the same transaction; a no-op if the key is gone."""
         self._left.append(True)
-        # A refusal drops these for this call only: the next one may have the permission again.
+        # After a refusal this call does without the void and signature keys. The next call tries
+        # them again, since the permission may be back.
         marker = self._void
         signature = self._signature
         while self.revision or self._doubtful:
@@ -226,10 +240,12 @@ class ContenderKey:
             except errors.NoSpace:
                 if not void:
                     raise
-                marker = b""  # no marker is needed: a late create would find no room either
+                # No void key is needed: a late create request would find no room either.
+                marker = b""
                 continue
             except errors.LeaseNotFound:
-                self.vanished = True  # with its lease
+                # The key was deleted together with its lease.
+                self.vanished = True
             self.revision = 0
             self._doubtful = False
 
@@ -253,7 +269,9 @@ class ContenderKey:
             except errors.PermissionDenied:
                 if not self._void:
                     raise
-                self._void = self._signature = b""  # the role covers the contenders' keys only
+                # The user's role covers only the contenders' keys, so do without the two extra
+                # keys.
+                self._void = self._signature = b""
                 continue
             if done.succeeded:
                 self.revision = self._changed = done.revision
@@ -265,7 +283,7 @@ class ContenderKey:
                 return None
             if self._signature and getattr(_first(done, -1), "value", b"") != self._token:
                 return None
-            # Made by an attempt whose answer was lost.
+            # The key is ours: an earlier attempt created it, and the response was lost.
             self.revision = found.create_revision
             self._changed = found.mod_revision
             return done

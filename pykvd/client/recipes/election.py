@@ -39,7 +39,7 @@ class Candidacy(Generic[L]):
         self._entry: ContenderKey | None = None
         """The key of this candidate, once there is one."""
         self.key_watch: KeyWatch[L] | None = None
-        """Its lead, from being elected until it resigns."""
+        """Watches the candidate's key, from being elected until resigning."""
         self.revision = 0
         """The revision at which our key was created."""
         self.deposed = False
@@ -52,7 +52,7 @@ class Candidacy(Generic[L]):
 
     @property
     def holds(self) -> bool:
-        """Whether it leads, as far as the client knows."""
+        """Whether this candidate is the leader, as far as the client knows."""
         return self.key_watch is not None and self.key_watch.lasts
 
     @property
@@ -79,7 +79,7 @@ class Candidacy(Generic[L]):
     def abandon(
         self, failure: BaseException | None = None, deadline: float | None = None
     ) -> Plan[None]:
-        """Give up whatever it has; for the arguments see `undo`."""
+        """Give up the candidacy or the lead, in any state; for the arguments see `undo`."""
         entry = self._entry
         self._step_down()
         if not self.session.given:
@@ -88,7 +88,7 @@ class Candidacy(Generic[L]):
             yield from entry.give_up(failure, deadline)
 
     def proclaim(self, value: bytes) -> Plan[None]:
-        """Announce another value; raises ElectionNotLeader."""
+        """Change the value that this leader announces; raises ElectionNotLeader."""
         entry = self._entry
         if entry is None or not self.acquired or self.session.inherited:
             raise errors.ElectionNotLeader
@@ -159,19 +159,22 @@ def _check_leader(warn: Callable[[str], None], name: bytes, leader: KeyValue) ->
 
 
 class Observation:
-    """The values that leaders announce, in order; some may be skipped, never the last."""
+    """Follows an election and yields the values that its leaders announce, in order.
+
+    Some values may be skipped, but never the last one.
+    """
 
     def __init__(self, engine: Engine, name: bytes) -> None:
         self._engine = engine
         self.name = name
         self._prefix = name + b"/"
         self.warn: Callable[[str], None] = partial(warn_once, engine, "stranger", name)
-        """Reports a leader that is no contender."""
+        """Reports a leader that is no contender. `pykvctl` may assign its own function."""
         self._watcher: Watcher | None = None
         self._leader = b""
         """The key that is watched; empty while the watch is for the first candidate."""
         self._leased = True
-        """Whether that key has a lease; if not, the end of its lead causes no event."""
+        """Whether the watched key has a lease; if not, the end of its lead causes no event."""
         self._pending: list[KeyValue] = []
         self.closed = self._waits = False
 
@@ -182,7 +185,7 @@ class Observation:
             self._watcher.close()
 
     def next(self) -> Plan[KeyValue | None]:
-        """The next announcement; None once closed."""
+        """Wait for the next value that a leader announces; return None once closed."""
         while not (self._pending or self.closed):
             if self._watcher is None:
                 yield from self._find_leader()
@@ -210,7 +213,7 @@ class Observation:
         self._watcher = Watcher(self._engine, request, None)
 
     def _watch_leader(self, leader: KeyValue, revision: int) -> None:
-        """Announce a leader and watch it."""
+        """Queue a leader's value for `next`, and start watching the leader's key."""
         _check_leader(self.warn, self.name, leader)
         self._pending.append(leader)
         self._leader = leader.key

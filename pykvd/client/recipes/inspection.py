@@ -1,4 +1,7 @@
-"""A queue for an operator, who knows its name but not its kind; `queue` lists the keys."""
+"""Inspects a queue for an operator, who knows its name but not whether it has priorities.
+
+The module `queue` lists the keys.
+"""
 
 from __future__ import annotations
 
@@ -20,7 +23,7 @@ if TYPE_CHECKING:
     from pykvd.client.values import KeyValue
 
 PAGE: Final = 1000
-"""The most failed items in one answer."""
+"""The largest number of failed items in one response."""
 # The name of a failed item ends with what `unique_key` has added, if anything, and a revision.
 _FAILED: Final = re.compile(
     rb"(?P<folder>(?:[^/]*/)*?)(?:\d{34}/\d{19}|(?P<plain>\d{34}|\d{19})|\d{16}|(?P<name>[^/]*))"
@@ -37,12 +40,13 @@ class FailedItems:
         self._request = range_request(queue.aside, prefix=True, limit=FIRST_PAGE)
         self._revision = 0
         self.count = 0
-        """How many there were at the first page."""
+        """The number of failed items when the first page was read."""
         self.has_more = True
 
     def next_page(self) -> Plan[list[KeyValue]]:
         """The next items, in the order of their keys; a page may be empty."""
-        # Each page is read at the newest revision, because the first one may be compacted.
+        # Each page is read at the newest revision, because the first page's revision may be
+        # compacted.
         page = yield from read(self._queue.engine, self._request)
         if not self._revision:
             self._revision = page.revision
@@ -54,9 +58,9 @@ class FailedItems:
 
 
 def retry(queue: BaseQueue, item: KeyValue) -> Plan[bool]:
-    """Put a failed item back with its priority, and into its own queue if that is a nested one.
+    """Put a failed item back with its priority; return False if the item is gone.
 
-    Returns False if it is gone.
+    An item of a nested queue goes back into that nested queue.
     """
     if parts := _FAILED.fullmatch(item.key.removeprefix(queue.aside)):
         folder = queue.prefix + parts["folder"]
@@ -74,7 +78,7 @@ def given_name(queue: BaseQueue, key: bytes) -> bytes | None:
 
 
 def retry_key(queue: BaseQueue, key: bytes) -> Plan[bool]:
-    """As `retry`; False if the queue has no failed item with this key."""
+    """Put the failed item with this key back into the queue; False if there is none."""
     if not key.startswith(queue.aside):
         return False
     item = only((yield from read(queue.engine, range_request(key))))

@@ -1,4 +1,4 @@
-"""The counts of an item of a queue; `queue` describes their keys."""
+"""The counters of a queue item's attempts and redeliveries; `queue` describes their keys."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
 
 class ItemCounts:
-    """The counts as a claim has found them; only the holder of the claim changes them."""
+    """An item's counters as a claim has read them; only the claim's holder changes them."""
 
     def __init__(
         self, queue: BaseQueue, item: KeyValue, attempts: KeyValue | None, returns: KeyValue | None
@@ -29,13 +29,13 @@ class ItemCounts:
         self.repeats_key = queue.repeats + name
         self._found = [each for each in (attempts, returns) if each]
         self.unlimited = _number(returns)
-        """Its failures under claims without `attempts`."""
+        """The number of the item's failures under claims without `attempts`."""
         given_back = max(returns.version - self.unlimited, 0) if returns else 0
         self.limited = max((attempts.version if attempts else 0) - given_back, 0)
-        """Its earlier claims with `attempts`."""
+        """The number of the item's earlier claims with `attempts`."""
 
     def are_older(self, revision: int) -> bool:
-        """Whether they belong to a job that had the item's key before this revision."""
+        """Whether the counters belong to a job that had the item's key before this revision."""
         return any(each.create_revision < revision for each in self._found)
 
     def reset(self, repeats: int = 0) -> list[Operation]:
@@ -44,12 +44,18 @@ class ItemCounts:
         return [*operations, put(self.repeats_key, b"%d" % repeats)] if repeats else operations
 
     def removal(self, *, has_counted: bool = True) -> list[Operation]:
-        """Operations that delete the item and its counts; `has_counted`: since they were found."""
+        """Return the operations that delete the item and its counters.
+
+        `has_counted` says that a counter may have been written since the counters were read.
+        """
         operations = [delete(self._item.key), *(self.reset() if has_counted or self._found else ())]
         return [*operations, delete(self.repeats_key)] if self._item.version > 1 else operations
 
     def repeats(self, deadline: float | None) -> Plan[int]:
-        """How often a write has made the item come again; few claims need this read."""
+        """Read how often the item was redelivered because it was rewritten during a claim.
+
+        This is a separate read because few claims need it.
+        """
         count = only((yield from read(self._engine, range_request(self.repeats_key), deadline)))
         return _number(count) if count and count.mod_revision > self._item.create_revision else 0
 

@@ -24,7 +24,10 @@ SHORT_HOLD: Final = 0.1
 
 
 class KeyWatch(Generic[L]):
-    """The time from winning to releasing. A deletion ends the recipe's own lease too."""
+    """Watches a holder's key from winning to releasing, to notice that it was deleted.
+
+    A deletion ends the recipe's own lease too.
+    """
 
     def __init__(self, session: Session[L], entry: ContenderKey) -> None:
         self._session = session
@@ -42,7 +45,10 @@ class KeyWatch(Generic[L]):
         return not self._deleted and bool(self._lease and self._lease.alive)
 
     def watch(self, pause: float = SHORT_HOLD) -> Plan[None]:
-        """Wait for the deletion, beginning after `pause` seconds; `stop` ends this plan."""
+        """Wait until the holder's key is deleted, starting to watch after `pause` seconds.
+
+        `stop` ends this plan.
+        """
         failures = 0
         reason = "the key was deleted"
         while True:
@@ -54,7 +60,8 @@ class KeyWatch(Generic[L]):
                 break
             except errors.ClientClosed:
                 return
-            except errors.PermissionDenied:  # it would no longer notice a deletion
+            # Without read permission a deletion would go unnoticed, so count the key as lost.
+            except errors.PermissionDenied:
                 reason = "the user may not read the key"
                 break
             except errors.PermanentlyUnavailable as error:
@@ -70,7 +77,7 @@ class KeyWatch(Generic[L]):
             self._deleted = True
 
     def stop(self) -> None:
-        """End `watch`; the key stays."""
+        """Stop watching the key, without deleting it."""
         self._stopped = True
         if not self._session.inherited:
             self._stopping.set()
@@ -95,7 +102,7 @@ class KeyWatch(Generic[L]):
         return not self._stopped and self._lease is not None and is_kept(self._lease)
 
     def _seen(self, deadline: float | None) -> Plan[int]:
-        """The present revision if the key is there, else 0."""
+        """Read the key; return the store's revision if the key still exists, else 0."""
         found = yield from read(self._engine, range_request(self._key), deadline)
         return found.revision if found.kvs and found[0].create_revision == self._created else 0
 
@@ -104,5 +111,6 @@ class KeyWatch(Generic[L]):
             request = watch_request(self._key, start_revision=revision + 1, skip="put")
             self._watcher = watcher = Watcher(self._engine, request, None)
             with contextlib.closing(watcher):
-                if not self._stopped:  # else `stop` ran before there was a watcher to close
+                # `stop` may have run before there was a watcher to close.
+                if not self._stopped:
                     yield from watcher.fill()

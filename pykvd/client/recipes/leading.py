@@ -43,7 +43,7 @@ class Term(Generic[L]):
         self._name = candidacy.name
         self._is_leading = True
         self.lease = lease
-        """Keys that are put with it end with the term."""
+        """The term's lease; keys that are put with it end with the term."""
         self.revision: int = candidacy.revision
         """A fencing token, which is higher for each new leader."""
 
@@ -53,7 +53,8 @@ class Term(Generic[L]):
     @property
     def leading(self) -> bool:
         """Whether the work may go on."""
-        # It stays false after a late renewal, or `lead` would take the stopped work for finished.
+        # The flag stays false after a late renewal. Otherwise `lead` would take work that stopped
+        # for the lost term for finished work.
         self._is_leading = self._is_leading and self.lease.alive
         return self._is_leading
 
@@ -121,11 +122,11 @@ class Leadership(Generic[L]):
 
     @property
     def acquired(self) -> bool:
-        """Whether it has won, and not resigned since."""
+        """Whether this program has won the election, and not resigned since."""
         return self._candidacy.acquired
 
     def abandon(self) -> Plan[None]:
-        """Resign: at once if servers answer, else in the background."""
+        """Resign: at once if servers respond, else in the background."""
         return self._candidacy.abandon()
 
     def stop(self, lease: L) -> None:

@@ -70,14 +70,17 @@ OnChange = Callable[[list[Change]], object]
 
 
 class _Unresumed(Watcher):
-    """A watch that ends with its stream."""
+    """A watch that ends when its stream fails, instead of resuming on a new stream."""
 
     def gives_up(self, failure: CallError, seconds: float) -> bool:  # noqa: ARG002 - as the base
         return True
 
 
 class Replica(Generic[V]):
-    """The copy, and the plans that keep it up to date. One plan writes it; any thread reads."""
+    """A mirror's local copy of a prefix, and the plans that keep the copy up to date.
+
+    One plan writes the copy; any thread may read it.
+    """
 
     def __init__(
         self,
@@ -104,7 +107,8 @@ class Replica(Generic[V]):
         self._sizes: dict[str, int] = {}
         self._bytes = 0
         self._slice = TimeSlice()
-        #: Starts `follow` again in a child process, if that is possible.
+        #: Starts `follow` again in a forked child. The client's `Mirror` assigns it if that is
+        #: possible.
         self.restart: Callable[[], object] | None = None
         self._begin()
         _replicas[id(self)] = self
@@ -117,7 +121,7 @@ class Replica(Generic[V]):
         self._closing = self._engine.watches.signal()
 
     def forked(self) -> None:
-        """Follow in a child process too; its parent's watch stays as it is."""
+        """Resume following changes in a forked child, without touching the parent's watch."""
         self._begin()
         if self.restart and not self.closed:
             try:
@@ -126,9 +130,10 @@ class Replica(Generic[V]):
                 self.failure = errors.EtcdError(f"the mirror cannot follow after a fork: {error}")
 
     def close(self) -> None:
-        """Stop following."""
+        """Stop following changes, and wake the callers that wait for a revision."""
         self.closed = self.stale = True
-        self.restart = None  # it refers to this replica
+        # The callback refers to this replica, so drop it to break the cycle.
+        self.restart = None
         self._closing.set()
         if watcher := self._watcher:
             watcher.close()
@@ -142,7 +147,7 @@ class Replica(Generic[V]):
         yield from self._watch(timeout)
 
     def follow(self) -> Plan[None]:
-        """Follow until it is closed, and start over after every failure."""
+        """Apply changes until the mirror is closed; reload the prefix after every failure."""
         failures = 0
         try:
             while not self.closed:
@@ -236,7 +241,9 @@ class Replica(Generic[V]):
         values = {n: _ABSENT if each.deleted else self._value(each.kv) for n, each in last.items()}
         with self._lock:
             if revision <= self.revision:
-                return []  # `wait` has found that these changes cancel each other
+                # `wait` has already advanced past this revision, having found that its changes
+                # cancel out.
+                return []
             growth = sum(size - self._sizes.get(name, 0) for name, size in sizes.items())
             self._bytes = self._within_limit(self._bytes + growth)
             changes = _differences(self.data, values)
@@ -259,7 +266,7 @@ class Replica(Generic[V]):
         try:
             return self._decode(found.value)
         except Exception as error:  # noqa: BLE001 - one bad value must not end the mirror
-            # Only the type, since the text of the error may quote a secret value.
+            # Log only the error's type, since its text may quote a secret value.
             logger().warning("the mirror leaves out %r: %s", found.key, type(error).__name__)
             return _ABSENT
 
@@ -279,11 +286,14 @@ class Replica(Generic[V]):
     # Reading and waiting
 
     def snapshot(self) -> dict[str, V]:
-        """All keys as of one revision."""
+        """Return a dict of all mirrored keys and values as of one revision."""
         return {name: value for name, value in self.data.copy().items() if value is not _ABSENT}
 
     def wait(self, revision: object, timeout: Duration | None) -> Plan[None]:
-        """Wait until the copy has a revision, or for None the cluster's; raises TimeoutError."""
+        """Wait until the copy has reached `revision`, or for None the cluster's present revision.
+
+        Raises TimeoutError.
+        """
         deadline = self._engine.deadline(timeout)
         if revision is None:
             wanted = yield from self._probe(deadline)
@@ -352,7 +362,7 @@ def _revision_of(event: Event) -> int:
 
 
 def _differences(before: Mapping[str, Any], after: Mapping[str, Any]) -> list[Change]:
-    """How the keys of `after`, which are `_ABSENT` if deleted, differ from those `before`."""
+    """Return the changes from `before` to `after`, in which deleted keys are `_ABSENT`."""
     pairs = ((name, before.get(name, _ABSENT), new) for name, new in after.items())
     return [
         Change(
@@ -374,7 +384,7 @@ _replicas: WeakValues[int, Replica[Any]] = WeakValues()
 
 
 def _follow_in_child() -> None:
-    # At once: a worker's first read may come hours after the fork.
+    # Restart the mirrors at once: a worker's first read may come hours after the fork.
     for replica in _replicas.values():
         replica.forked()
 
@@ -404,7 +414,8 @@ class MirrorView(Mapping[str, V]):
         state = f"{len(self)} keys at revision {self.revision}{', stale' * self.stale}"
         return f"<Mirror of {self._replica.prefix!r}, {state}>"
 
-    if not TYPE_CHECKING:  # the overloads of `Mapping` describe it
+    # Type checkers use the overloads of `Mapping.get` instead.
+    if not TYPE_CHECKING:
 
         def get(self, key, default=None):
             """The value of a key, or `default`."""
@@ -435,5 +446,5 @@ class MirrorView(Mapping[str, V]):
 
     @property
     def failure(self) -> errors.EtcdError | None:
-        """Why it is stale, unless it was closed."""
+        """The error that has made the mirror stale; None if it is up to date or was just closed."""
         return self._replica.failure

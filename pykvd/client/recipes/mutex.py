@@ -40,7 +40,7 @@ class Mutex(Generic[L]):
     """One contender for the lock, which acquires it once."""
 
     def __init__(self, name: bytes, session: Session[L], places: int | None = None) -> None:
-        """`places` makes it a semaphore."""
+        """Create a contender; with `places` the lock is a semaphore with that many holders."""
         self._engine = session.engine
         self._name = name
         self._prefix = name + b"/"
@@ -49,7 +49,7 @@ class Mutex(Generic[L]):
         self._entry: ContenderKey | None = None
         """The key of this contender while it has the lock."""
         self.key_watch: KeyWatch[L] | None = None
-        """Watches its key while it has the lock."""
+        """Watches the contender's key while it has the lock."""
         self.revision = 0
         """The revision at which our key was created: a fencing token, higher for each holder."""
 
@@ -60,12 +60,12 @@ class Mutex(Generic[L]):
 
     @property
     def acquired(self) -> bool:
-        """Whether it was acquired and not released since, by this process."""
+        """Whether this process has acquired the lock and not released it since."""
         return self._entry is not None and not self.session.inherited
 
     @property
     def holds(self) -> bool:
-        """Whether it has the lock, as far as the client knows."""
+        """Whether this contender has the lock, as far as the client knows."""
         return self.acquired and self.key_watch is not None and self.key_watch.lasts
 
     def acquire(self, deadline: float | None, *, blocking: bool) -> Plan[bool]:
@@ -117,7 +117,7 @@ class Mutex(Generic[L]):
         return (yield from entry.release())
 
     def abandon(self) -> Plan[None]:
-        """Give up whatever it has."""
+        """Give up the lock or the wait for it, in any state."""
         entry, self._entry = self._entry, None
         if self.key_watch:
             self.key_watch.stop()
@@ -130,7 +130,8 @@ class Mutex(Generic[L]):
 
     def _new_entry(self, lease_id: int) -> ContenderKey:
         shared = self.session.given_lease
-        apart = new_token() + b"/" if shared and self.line.n > 1 else b""  # holders of one lease
+        # The holders of a semaphore that share a lease need a token each to get different keys.
+        apart = new_token() + b"/" if shared and self.line.n > 1 else b""
         key = b"%b%b%x" % (self.line.prefix, apart, lease_id)
         return ContenderKey(self._engine, self._name, key, _holder(), lease_id, shared=shared)
 
@@ -148,7 +149,8 @@ class Mutex(Generic[L]):
         count.key = self._prefix
         count.range_end = prefix_end(self._prefix)
         count.count_only = True
-        fields = WriteRequest(spare_room=True)  # a full store's clean-up may need this lock
+        # Use the quota's spare room: the clean-up of a full store may need this lock.
+        fields = WriteRequest(spare_room=True)
         try:
             done = yield from self.session.begin_with(lease_id, request, fields, deadline)
         except errors.Unimplemented:
@@ -159,7 +161,7 @@ class Mutex(Generic[L]):
         return entry, done.responses[-1].response_range.count == 1
 
     def _take(self, entry: ContenderKey, deadline: float | None, *, blocking: bool) -> Plan[bool]:
-        """Compete under a lease that exists."""
+        """Compete for the lock under an existing lease; return whether the lock was won."""
         owner = get(self._prefix, prefix=True, sort_by="create_revision", limit=1)
         done = yield from entry.enter(deadline, owner)
         if done is None:

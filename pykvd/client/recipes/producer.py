@@ -33,9 +33,11 @@ class Producer:
         self._lane = lane
         self._delay = whole_seconds("delay", delay)
         self._hiding = (queue.claims, queue.delays) if self._delay else ()
-        """A delay hides its item from `get`, and as a claim from any release's `claim`."""
+        """The prefixes of the keys that hide a delayed item: the delay hides it from `get`, and the
+        claim hides it from `claim` in every release.
+        """
         self._width = 1 + len(self._hiding)
-        """Keys for each item."""
+        """The number of keys that are written for each item."""
 
     def put(self, value: Data) -> Plan[bytes]:
         """Add an item, and return its key."""
@@ -47,7 +49,7 @@ class Producer:
         return key
 
     def put_many(self, values: Iterable[Data]) -> Plan[list[bytes]]:
-        """Add items in order, and return their keys; an error has those that are written."""
+        """Add items in order and return their keys; an error lists the keys already written."""
         if isinstance(values, Mapping):
             raise TypeError(f"values: expected a list, got {type(values).__name__}")
         engine = self._engine
@@ -86,7 +88,7 @@ class Producer:
         return ItemPut(key, operation, prefix_of(self._engine))
 
     def _pairs(self, keys: list[bytes], values: list[bytes]) -> list[tuple[bytes, bytes]]:
-        """Each item, followed by the keys that hide it."""
+        """Return the key-value pairs to write: each item, then the keys that delay it."""
         items = list(zip(keys, values, strict=True))
         start = len(self._queue.prefix)
         if not self._hiding:

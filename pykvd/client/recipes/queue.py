@@ -65,7 +65,10 @@ def whole_seconds(field: str, delay: Duration) -> int:
 
 
 class BaseQueue:
-    """What both kinds of queue do alike. A *lane* is the prefix of the items of one priority."""
+    """The base of the FIFO queue and the priority queue.
+
+    A *lane* is the prefix of the items of one priority.
+    """
 
     def __init__(self, engine: Engine, prefix: bytes, order: WriteRequest.Pick) -> None:
         self.engine = engine
@@ -84,7 +87,7 @@ class BaseQueue:
         """The serialized Txn of a claim, by whether it counts the attempt."""
 
     def explained(self, plan: Plan[T], *prefixes: bytes) -> Plan[T]:
-        """Run a plan that uses the items and these prefixes, and name them all in a refusal."""
+        """Run a plan, and add the queue's prefix and `prefixes` as a hint to PermissionDenied."""
         try:
             return (yield from plan)
         except errors.PermissionDenied as error:
@@ -92,7 +95,7 @@ class BaseQueue:
             raise
 
     def remedy(self, *prefixes: bytes) -> str:
-        """Advice for a user who may not use the items or these prefixes."""
+        """Return advice for a user who lacks permission for the queue's items or `prefixes`."""
         outer = prefix_of(self.engine)
         names = ", ".join(quoted(outer + each) for each in (self.prefix, *prefixes))
         return (
@@ -101,7 +104,7 @@ class BaseQueue:
         )
 
     def next_keys(self, lane: bytes, many: int, deadline: float) -> Plan[list[bytes]]:
-        """Keys for items that come after all those whose puts have returned."""
+        """Return keys for new items that sort after all items whose puts have returned."""
         if not (self.is_by_key and many):
             return new_keys(lane, many)
         least = yield from self.explained(next_number(self.engine, lane, deadline))
@@ -122,7 +125,7 @@ class BaseQueue:
         return self.explained(items.first(attempt, deadline, blocking=blocking))
 
     def failed(self, limit: int) -> Plan[list[KeyValue]]:
-        """The items that were set aside."""
+        """Return the items that were set aside after their last attempt failed."""
         request = range_request(self.aside, prefix=True, limit=limit)
         return (yield from self.explained(read(self.engine, request), self.aside)).kvs
 
@@ -143,14 +146,18 @@ class BaseQueue:
         return (yield from self.explained(move, self.aside)).succeeded
 
     def cancel(self, key: bytes) -> Plan[bool]:
-        """Delete an item with all that belongs to it; whether it was there and not claimed."""
+        """Delete an item with its claim, delay and counters.
+
+        Returns whether the item existed and was not claimed.
+        """
         if not key.startswith(self.prefix) or key == self.prefix:
             raise ValueError(f"key: {key!r} is not an item of this queue")
         yield from self.explained(self.checks.refuse_holder_at(key, None))
         name = key.removeprefix(self.prefix)
         failed = delete(self.aside + name + b"/0", self.aside + name + b"/:")
         draft = Draft().then(get(key, keys_only=True), get(self.claims + name))
-        draft.then(delete(key + b"/at-", prefix=True))  # its key after `_restore`
+        # `_restore` may have put the item back under a key with this suffix.
+        draft.then(delete(key + b"/at-", prefix=True))
         draft.then(nested(Draft().when(version(key) == 0).then(failed)))
         owned = self.prefix, self.claims, self.delays, self.attempts, self.returns, self.repeats
         write = commit(self.engine, draft.then(*(delete(each + name) for each in owned)))
@@ -184,7 +191,8 @@ class BaseQueue:
         while True:
             try:
                 return (yield from self.explained(self._counts(), self.claims, self.aside))
-            except errors.Compacted:  # between its reads
+            # A compaction came between the reads, so count again.
+            except errors.Compacted:
                 if self.engine.clock() >= deadline:
                     raise
 
@@ -209,7 +217,8 @@ class BaseQueue:
         item = yield from self._remove_first(items, deadline)
         if item is None:
             return None
-        # A member cannot see a key that is still in the log, and one of 0.8.0 does not look.
+        # The member's check can miss a lock's key: it cannot see keys that are still in the log,
+        # and members of 0.8.0 do not check.
         if is_no_item(item):
             items.note_holder()
             self.checks.refuse_holder(item, is_deleted=True)
@@ -240,7 +249,10 @@ class BaseQueue:
     def _remove(
         self, write: Plan[TxnResult | None], deadline: float | None
     ) -> Plan[KeyValue | None]:
-        """The item that a write deletes. If the caller gives up, the item is put back."""
+        """Run a write that deletes an item, and return the item.
+
+        If the caller gives up, the item is put back.
+        """
         removed: list[KeyValue] = []
 
         def remove() -> Plan[KeyValue | None]:
@@ -263,7 +275,7 @@ class BaseQueue:
         if removed and timeout >= UNDO_TIMEOUT:
             yield from self._restore(removed.pop())
         elif removed:
-            # Repeating the put could add the item twice, so this one attempt goes on after the
+            # Retrying the put could add the item twice, so this one attempt goes on after the
             # caller stops waiting.
             restoring = self._restore(removed.pop())
             now = self.engine.clock()
@@ -272,7 +284,7 @@ class BaseQueue:
                 yield from finished(self.engine, restoring, again, now + timeout - GRACE)
 
     def _restore(self, item: KeyValue) -> Plan[None]:
-        """Add an item again that was removed for a caller who has left."""
+        """Put back an item that was removed for a caller who has stopped waiting."""
         draft = Draft().then(put(unique_key(item.key, item.mod_revision), item.value))
         try:
             yield from commit_spare(self.engine, draft, UNDO_TIMEOUT)
@@ -281,7 +293,10 @@ class BaseQueue:
 
 
 def _state(created: int, claim: KeyValue | None) -> str:
-    """Of the item with this create revision, which is 0 if there is no item."""
+    """Return whether an item is "waiting", "claimed", "delayed" or "gone".
+
+    `created` is the item's create revision, or 0 if there is no item.
+    """
     # A claim that is older than its item was left by a deleted one.
     if not (created and claim and claim.lease) or claim.create_revision < created:
         return "waiting" if created else "gone"
@@ -293,7 +308,8 @@ class Queue(BaseQueue):
     """First in, first out. Items are the values of `<name>/<time><random>`."""
 
     def __init__(self, engine: Engine, name: bytes) -> None:
-        # With the slash, since etcd's recipe lets the queue `jobs` consume `jobs-config` too.
+        # The prefix ends with a slash. Without it, as in etcd's recipe, the queue `jobs` would
+        # consume `jobs-config` too.
         super().__init__(engine, name.removesuffix(b"/") + b"/", WriteRequest.BY_MOD_REVISION)
 
 

@@ -1,4 +1,4 @@
-"""Notices what else has a queue's name: a lock, a queue below it, or itself in a namespace."""
+"""Detects clashes with a queue's name: locks, nested queues, and use through a namespace."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from pykvd.client.values import KeyValue, TxnResult
 
 NAMESPACES_MAX: Final = 4
-"""Beginnings of a name that are tried as a namespace."""
+"""How many beginnings of a queue's name are tried as a namespace."""
 SCAN_PAGE: Final = 1000
 _APART: Final = "give each recipe a name of its own, such as 'queues/mail' and 'locks/mail'"
 _OWN_ITEM: Final = re.compile(rb"(\d{5}/)?\d{34}")
@@ -33,13 +33,16 @@ _SEPARATOR: Final = re.compile(rb"[/:._-]")
 
 
 def is_no_item(pair: KeyValue) -> bool:
-    """Whether the key is that of another recipe; a double barrier's `ready` has no value."""
+    """Whether a key among a queue's items belongs to a lock or a similar recipe.
+
+    A double barrier's `ready` key has no value, so a `ready` key with a value is an item.
+    """
     return is_holder(pair.key, pair.lease) and not (pair.value and pair.key.endswith(b"/ready"))
 
 
 @lru_cache(maxsize=1024)
 def _claims_by_namespace(name: bytes) -> dict[bytes, Operation]:
-    """Each namespace at which others may have split the name, with a count of the claims there."""
+    """Map each namespace that could begin a queue's name to a read that counts claims there."""
     ends = [each.end() for each in _SEPARATOR.finditer(name)][:NAMESPACES_MAX]
     return {
         name[:end]: get(name[:end] + CLAIMS + name[end:] + b"/", prefix=True, count_only=True)
@@ -48,7 +51,7 @@ def _claims_by_namespace(name: bytes) -> dict[bytes, Operation]:
 
 
 class NameChecks:
-    """The checks of one queue."""
+    """Checks that the keys below one queue's name belong to that queue alone."""
 
     def __init__(self, engine: Engine, prefix: bytes) -> None:
         self._engine = engine
@@ -57,7 +60,7 @@ class NameChecks:
         self._user: str | None = None
 
     def refuse_holder(self, pair: KeyValue, *, is_deleted: bool = False) -> None:
-        """Raise NameConflict if the key is that of another recipe."""
+        """Raise NameConflict if a key among the items belongs to a lock or a similar recipe."""
         if is_no_item(pair):
             found = "has deleted" if is_deleted else "has found"
             raise errors.NameConflict(
@@ -66,15 +69,15 @@ class NameChecks:
             )
 
     def refuse_holder_at(self, key: bytes, deadline: float | None) -> Plan[None]:
-        """The same for a key whose lease is not known."""
+        """Read a key, and raise NameConflict if it belongs to a lock or a similar recipe."""
         if not may_be_holder(key):
             return
-        # With the value, since etcd 3.7 leaves the lease out of a `keys_only` answer.
+        # Read the value too, since etcd 3.7 leaves the lease out of a `keys_only` response.
         if pair := only((yield from read(self._engine, range_request(key), deadline))):
             self.refuse_holder(pair)
 
     def refuse_any_holder(self) -> Plan[None]:
-        """The same for all keys of the queue."""
+        """Raise NameConflict if any key of the queue belongs to a lock or a similar recipe."""
         request = range_request(self._prefix, prefix=True, limit=SCAN_PAGE, keys_only=True)
         while True:
             page = yield from read(self._engine, request)
@@ -98,7 +101,7 @@ class NameChecks:
             warn_once(self._engine, "foreign", self._name, text)
 
     def warn_of_any_foreign(self, prefix: bytes) -> Plan[None]:
-        """The same for the keys below the prefix of the items, or of the failed ones."""
+        """Warn if a nested queue has made any key below `prefix`, that of items or failed items."""
         request = range_request(prefix, prefix=True, limit=paging.FIRST_PAGE, keys_only=True)
         while True:
             page = yield from read(self._engine, request)
@@ -112,7 +115,11 @@ class NameChecks:
                 request.key = prefix + own[0][:4] + b":"  # ":" is the byte after "9"
 
     def read(self, draft: Draft, timeout: float | None) -> Plan[tuple[int, list[RangeResult]]]:
-        """The revision and results of a draft's reads; it also looks for claims in namespaces."""
+        """Run a draft's reads, and return the revision and their results.
+
+        The same request counts the queue's claims in namespaces, and a warning is given if it finds
+        any.
+        """
         inner = self._inner_claims()
         both = Draft().then(*draft.request.success[:], *inner.values()) if inner else draft
         try:
@@ -131,9 +138,10 @@ class NameChecks:
         return done.revision, results[:asked]
 
     def _inner_claims(self) -> dict[bytes, Operation]:
-        """Empty if a read in another namespace could be denied."""
+        """Return reads that count the queue's claims in namespaces; none if they may be denied."""
         if (reads := _claims_by_namespace(self._name)) and self._user is None:
-            self._user = self._engine.user()  # once: it may read a certificate
+            # Ask for the user only once, because that may read a certificate.
+            self._user = self._engine.user()
         return reads if self._user in ("", "root") else {}
 
     def _read(self, draft: Draft, timeout: float | None) -> Plan[TxnResult]:

@@ -20,7 +20,10 @@ if TYPE_CHECKING:
 
 
 class Registrar(Generic[L]):
-    """Keeps one key. It reads the key instead of watching it, which also notices a restore."""
+    """Keeps one key registered by putting it again whenever it is gone.
+
+    The key is polled instead of watched, because polling also notices a restore.
+    """
 
     def __init__(self, key: bytes, value: bytes, session: Session[L]) -> None:
         self.key = key
@@ -40,7 +43,7 @@ class Registrar(Generic[L]):
 
     @property
     def acquired(self) -> bool:
-        """Whether it has yet to be closed."""
+        """Whether the registration is still open."""
         return not self.closed
 
     def start(self, deadline: float) -> Plan[None]:
@@ -62,7 +65,7 @@ class Registrar(Generic[L]):
                 yield from self._put(lease, deadline)
 
     def keep(self) -> Plan[None]:
-        """Check the key as often as its lease is renewed, until it is closed."""
+        """Check the key as often as its lease is renewed, until the registration is closed."""
         failures = 0
         while True:
             lease = self._session.lease
@@ -87,13 +90,14 @@ class Registrar(Generic[L]):
 
     def _check(self) -> Plan[None]:
         lease = yield from self._session.begin(None)
-        if self.closed:  # while the lease was granted
+        # The registration was closed while the lease was being granted.
+        if self.closed:
             yield from self._session.give_up(None, None)
             return
         found = yield from calls.get(self._engine, range_request(self.key), None)
         if found is not None and lease.id == self._under:
-            # Two programs with one key would overwrite each other for ever. A key without a lease
-            # is no program's, and would outlive this one.
+            # Leave a key under another lease alone: two programs with one key would overwrite each
+            # other for ever. Do replace a key without a lease, which would outlive this program.
             is_theirs = found.lease not in (0, lease.id)
             if is_theirs or (found.lease, found.value) == (lease.id, self.value):
                 return
@@ -112,13 +116,13 @@ class Registrar(Generic[L]):
         self._under = lease.id
 
     def stop(self) -> None:
-        """End `keep`; the key stays until its lease ends."""
+        """Stop checking and renewing the key, which then stays until its lease ends."""
         self.closed = True
         self._closing.set()
         if lease := self._session.lease:
             lease.let_go()
 
     def abandon(self) -> Plan[None]:
-        """Stop, and delete the key: at once if servers answer, else in the background."""
+        """Stop, and delete the key: at once if servers respond, else in the background."""
         self.stop()
         yield from self._session.give_up(None, None)

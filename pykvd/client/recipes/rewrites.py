@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 
 OnRewrite = Literal["auto", "deliver", "progress"]
 
-# The warnings of "auto", each after the item's key.
+# The warnings of on_rewrite="auto". Each text follows the item's key in the message.
 _CHOOSE: Final = '; pass on_rewrite="progress" if the job writes to it, else "deliver"'
 TAKEN_FOR_PROGRESS: Final = (
     "was written in a second claim; that is taken for progress, and not delivered" + _CHOOSE
@@ -50,26 +50,30 @@ class ClaimedItem:
         self._whole_key = prefix_of(engine) + pair.key
 
     def record(self) -> None:
-        """Begin to record this client's writes."""
+        """Begin to record this client's writes to the item."""
         self._engine.claimed[self._whole_key] = self.own
 
     def stop_recording(self) -> None:
-        """Stop that, unless the claim was lost and this client has claimed the item again."""
+        """Stop recording writes to the item, unless this client has lost and reclaimed it."""
         if self._engine.claimed.get(self._whole_key) is self.own:
             self._engine.claimed.pop(self._whole_key, None)
 
     @property
     def version(self) -> int | None:
-        """The key's version if it has no new job; None if any version will do."""
+        """The version that the key has if no new job was written; None if any version will do."""
         if self.on_rewrite == "progress":
             return None
         return self.pair.version + (len(self.own.revisions) if self.on_rewrite == "auto" else 0)
 
     def new_job(self, now: KeyValue, deadline: float | None) -> Plan[KeyValue | None]:
-        """The last write up to `now` that is a new job; raises Compacted if progress hides it."""
+        """Return the last write up to `now` that is a new job, or None if all were progress.
+
+        Raises Compacted if progress has overwritten the new job and its revision is compacted.
+        """
         if self.on_rewrite != "auto":
             return now if self.on_rewrite == "deliver" else None
-        unanswered = set(self.own.unanswered)  # first, since an answer may arrive meanwhile
+        # Copy the unanswered writes before the revisions, since a response may arrive meanwhile.
+        unanswered = set(self.own.unanswered)
         revisions = sorted(
             each for each in self.own.revisions.copy() if each >= now.create_revision
         )
@@ -87,12 +91,14 @@ class ClaimedItem:
         return pair
 
     def adopt(self, now: KeyValue, job: KeyValue, deadline: float | None) -> Plan[None]:
-        """Stand for a new job from now on, and write it again if progress hides it."""
+        """Switch to the new job, and write its value again if progress has overwritten it."""
         self.pair = now
         self.on_rewrite = "progress"  # a further write must not keep the claim from ending
         if job == now:
             return
-        for lease in (job.lease, 0):  # that of a `ttl` may have ended when the key left it
+        # A lease from put(ttl=) ends with its last key, so it may be gone. Then write the job
+        # without a lease.
+        for lease in (job.lease, 0):
             draft = Draft().when(*self.is_at(now.version))
             draft.then(put(self.key, job.value, lease=lease))
             with suppress(errors.LeaseNotFound):
@@ -101,7 +107,8 @@ class ClaimedItem:
 
     def is_at(self, expected: int | None) -> list[Condition]:
         """Conditions that the item exists, with the expected version if there is one."""
-        if expected == self.pair.version:  # the usual case needs only one
+        # In the usual case nothing was written, and one condition is enough.
+        if expected == self.pair.version:
             return [mod_revision(self.key) == self.pair.mod_revision]
         exists = create_revision(self.key) == self.pair.create_revision
         return [exists] if expected is None else [exists, version(self.key) == expected]
@@ -111,7 +118,8 @@ class ClaimedItem:
         return now is not None and now.create_revision == self.pair.create_revision
 
     def _is_touched_progress(self, pair: KeyValue, deadline: float | None) -> Plan[bool]:
-        # A touch of the claimed value looks like a producer's put of the same job with a `ttl`.
+        # A `touch` of the claimed value looks like a producer's put of the same job with a `ttl`,
+        # so it does not count as progress.
         if not (pair.lease and self.own.revisions) or pair.value == self.pair.value:
             return False
         before = yield from self._before(pair, deadline)

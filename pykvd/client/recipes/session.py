@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 
 
 class KeptLease(Protocol):
-    """A lease of either client."""
+    """The interface of a lease that the blocking and the asyncio client both implement."""
 
     @property
     def id(self) -> int:
@@ -34,7 +34,7 @@ class KeptLease(Protocol):
 
     @property
     def alive(self) -> bool:
-        """Whether it still exists, as far as the client knows."""
+        """Whether the lease still exists, as far as the client knows."""
 
     @property
     def ttl(self) -> int:
@@ -42,24 +42,27 @@ class KeptLease(Protocol):
 
     @property
     def lost(self) -> Signal:
-        """Set once it has ended."""
+        """A signal that is set once the lease has ended."""
 
     @property
     def inherited(self) -> bool:
         """Whether the lease belongs to the parent process."""
 
     def keep_alive(self) -> None:
-        """Renew it in the background."""
+        """Renew the lease in the background."""
 
     def let_go(self) -> None:
-        """Stop renewing it; it counts as lost."""
+        """Stop renewing the lease, which then counts as lost."""
 
 
 L = TypeVar("L", bound=KeptLease)
 
 
 def is_kept(lease: KeptLease) -> bool:
-    """Whether it is still renewed. After a pause it may not be `alive` until a server answers."""
+    """Whether this process still renews the lease.
+
+    After a pause of the process, such a lease may not be `alive` until a server responds.
+    """
     return not (lease.lost.is_set() or lease.inherited)
 
 
@@ -125,7 +128,9 @@ class Session(Generic[L]):
         self.granted_at = self.engine.clock()
         fields.leases.add(ID=lease_id, TTL=self.ttl)
         lease = self._make(lease_id, self.ttl, self.granted_at)
-        if engine.on_owned:  # first, since the process may die before the answer
+        # Report the lease before sending the request, since the process may die before the
+        # response.
+        if engine.on_owned:
             engine.on_owned(lease_id, 0, lease.lost.is_set)
         try:
             answer = yield from expiring.write_with_leases(engine, request, fields, deadline)
@@ -133,7 +138,7 @@ class Session(Generic[L]):
                 return None
             self.lease = lease
             self.ends_with_key = True
-            # A repeat gets the answer of the first attempt, so the lease may be old by now.
+            # A retry gets the response of the first attempt, so the lease may be old by now.
             if engine.clock() - self.granted_at > self.ttl / RENEWALS:
                 yield from leases.renew_once(engine, lease_id, bounded(engine, deadline), self.ttl)
         except errors.LeaseNotFound:
@@ -173,12 +178,12 @@ class Session(Generic[L]):
         return True
 
     def end_quietly(self, deadline: float | None = None) -> Plan[None]:
-        """Like `end`, for callers that do not care when the lease is revoked."""
+        """Revoke our own lease and ignore errors, for callers that do not care when it ends."""
         with contextlib.suppress(errors.EtcdError):
             yield from self.end(deadline)
 
     def give_up(self, failure: BaseException | None, deadline: float | None) -> Plan[None]:
-        """Like `end`, for a caller that leaves because of a failure; see `undo`."""
+        """Revoke our own lease after a failure, in the background if need be; see `undo`."""
         lease_id = self._leave()
         if lease_id is not None:
             attempt = partial(leases.revoke_once, self.engine, lease_id)

@@ -4,8 +4,8 @@ The levels of isolation are those of etcd's Go client. At all but `read_committe
 is serializable; they differ in what a run sees that is not committed, and in whether writes
 conflict too.
 
-A run whose commit is refused is repeated after a random pause, which grows. That alone would favour
-newcomers. So a caller that has lost often also repeats at once, with the values that the failed
+A run whose commit is refused is retried after a random pause, which grows. That alone would favour
+newcomers. So a caller that has lost often also retries at once, with the values that the failed
 transaction returned: it needs one call where the others need two.
 """
 
@@ -37,7 +37,7 @@ Isolation = Literal["serializable_snapshot", "serializable", "repeatable_reads",
   that was read has changed since, or one that is written was changed after that revision.
 - `serializable`: the same without the check of what is only written: there the last one wins.
 - `repeatable_reads`: each key is read when it is asked for, so a run may see keys of different
-  revisions; it is not committed then. Reads are answered by any member from its local state.
+  revisions; it is not committed then. Any member serves reads from its local state.
 - `read_committed`: the same, and nothing is checked: updates of others may be lost.
 
 Within a run a key that was read stays the same at every level.
@@ -55,12 +55,12 @@ class Read(NamedTuple):
 
     @property
     def changed(self) -> int:
-        """The revision that changed it last; 0 if there is no such key."""
+        """The revision that last changed the key; 0 if there is no such key."""
         return self.found.mod_revision if self.found else 0
 
 
 class Memory:
-    """The runs of one function: begins each, commits it, and pauses after a conflict."""
+    """Manages the runs of one STM function: begins and commits each, and pauses on conflict."""
 
     def __init__(
         self,
@@ -69,7 +69,7 @@ class Memory:
         prefetch: Iterable[Data],
         timeout: Duration | None,
     ) -> None:
-        """Raises TypeError or ValueError that names the argument."""
+        """Check the options; raises a TypeError or ValueError that names the bad argument."""
         arguments.choice("isolation", isolation, get_args(Isolation))
         self.engine = engine
         self.is_snapshot = isolation in {"serializable_snapshot", "serializable"}
@@ -102,10 +102,11 @@ class Memory:
         return dict(zip(keys, _reads(done, at), strict=True))
 
     def commit(self, run: Run) -> Plan[bool]:
-        """Write everything; False, ready for another run, if a client or compaction interfered."""
+        """Commit a run's writes; return False if a conflict or a compaction requires a new run."""
         self._known = {}
         if not run.is_compacted:
-            reads = run.reads.copy()  # a read that the function has left behind may still arrive
+            # Copy the reads, because one that the function has left running may still arrive.
+            reads = run.reads.copy()
             if done := (yield from self._send(self._draft(run, reads))):
                 return True
             self._known = dict(zip(reads, _reads(done), strict=True))
@@ -144,16 +145,17 @@ class Run:
         self.reads: dict[bytes, Read] = {}
         self.writes: dict[bytes, tuple[bytes | None, rpc.RequestOp]] = {}
         self.snapshot = 0
-        """The revision of all reads; 0 before the first answer, and at the weaker levels."""
+        """The revision of all reads; 0 before the first response, and at the weaker levels."""
         self.is_compacted = False
-        """Whether a read has found that revision compacted."""
+        """Whether a read has found the snapshot's revision compacted."""
         self.has_ended = False
 
     def get(self, key: Data) -> Plan[bytes | None]:
         """The value as this run sees it; None if there is no such key."""
         name = arguments.key("key", key)
         found = None if name in self.writes else (yield from self._read(name)).found
-        if name in self.writes:  # also if another task has written it during the read
+        # Check again, because another task may have written the key during the read.
+        if name in self.writes:
             return self.writes[name][0]
         return found.value if found else None
 
@@ -162,9 +164,10 @@ class Run:
         return (yield from self._read(arguments.key("key", key))).changed
 
     def put(self, request: rpc.PutRequest, *, ignore_lease: bool) -> None:
-        """Write a key, at the commit."""
+        """Buffer a put until the commit."""
         self._check_running()
-        if ignore_lease and request.key in self.writes:  # the server never sees the earlier write
+        # The server never sees the earlier buffered write, so take the lease from it here.
+        if ignore_lease and request.key in self.writes:
             value, earlier = self.writes[request.key]
             if value is None:
                 raise errors.KeyNotFound
@@ -173,12 +176,16 @@ class Run:
         self.writes[request.key] = request.value, rpc.RequestOp(request_put=request)
 
     def delete(self, key: Data) -> None:
-        """Delete a key, at the commit."""
+        """Buffer the deletion of a key until the commit."""
         self._check_running()
         self.writes[arguments.key("key", key)] = None, delete(key)
 
     def keep(self, reads: dict[bytes, Read]) -> None:
-        """Record answers. The first fixes the snapshot, and the first for a key its value."""
+        """Record the results of reads.
+
+        The first result fixes the run's snapshot, and the first result for a key fixes that key's
+        value.
+        """
         for key, read in reads.items():
             if self.memory.is_snapshot and not self.snapshot:
                 self.snapshot = read.revision
@@ -189,7 +196,8 @@ class Run:
         if key in self._known:
             self.keep({key: self._known[key]})
         try:
-            while key not in self.reads:  # twice if another read fixes the snapshot meanwhile
+            # This reads twice if a concurrent read fixes the snapshot meanwhile.
+            while key not in self.reads:
                 self.keep((yield from self.memory.fetch([key], self.snapshot)))
         except errors.Compacted:
             self.is_compacted = True

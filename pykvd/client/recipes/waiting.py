@@ -38,9 +38,10 @@ def patiently(
     deadline: float | None,
     waits: Callable[[], bool] = lambda: True,
 ) -> Plan[T]:
-    """Repeat a request while no server answers and the caller `waits`; raises DeadlineExceeded.
+    """Retry a request while no server responds and `waits()` is true.
 
-    A write that may have been applied is not repeated: its error is raised, as is a permanent one.
+    Raises DeadlineExceeded at the deadline. A write that may have been applied is not retried: its
+    error is raised, as is a permanent error.
     """
     while True:
         try:
@@ -71,10 +72,10 @@ def commit(
     guarded: bool = False,
     in_doubt: Callable[[], None] | None = None,
 ) -> Plan[TxnResult]:
-    """Carry out a transaction.
+    """Send a transaction and return its result.
 
-    `guarded` says that it does nothing the second time, so that it may be repeated; for `in_doubt`
-    see `Engine.call`.
+    `guarded` says that the transaction does nothing the second time, so that it may be retried; for
+    `in_doubt` see `Engine.call`.
     """
     method = methods.GUARDED_TXN if guarded else methods.TXN
     answer = yield from engine.call(method, draft.request, timeout, in_doubt=in_doubt)
@@ -82,7 +83,7 @@ def commit(
 
 
 def commit_spare(engine: Engine, draft: Draft, timeout: float | None) -> Plan[TxnResult]:
-    """As `commit`, for a write that workers need also when a quota is full; it may have a `ttl`."""
+    """Commit a write that workers need even when a quota is full; its puts may have a `ttl`."""
     request = draft.request
     answer = yield from expiring.write(engine, methods.TXN, request, timeout, spare_room=True)
     return txn_result(request, answer)
@@ -108,7 +109,7 @@ def until_put(
         try:
             return (yield from first_event(engine, request, deadline, missed)).kv
         except errors.Compacted as gone:
-            # It may have been put in the compacted history; after a rollback, at any revision.
+            # The key may have been put in the compacted history; after a rollback, at any revision.
             revision = 0 if isinstance(gone, errors.StoreRolledBack) else revision
             look = requests.range_request(key, prefix=prefix, min_mod_revision=revision, limit=1)
             found = yield from patiently(engine, partial(read, engine, look, deadline), deadline)
@@ -156,7 +157,7 @@ def until_deleted(
         try:
             yield from first_event(engine, request, deadline, missed)
         except errors.Compacted:
-            # It may have been deleted in the compacted part of the history.
+            # The key may have been deleted in the compacted part of the history.
             look = partial(read, engine, requests.range_request(key), deadline)
             found = yield from patiently(engine, look, deadline)
             pair = only(found)
@@ -167,12 +168,12 @@ def until_deleted(
 
 
 def first_created(prefix: bytes) -> rpc.RangeRequest:
-    """The oldest key with a prefix."""
+    """Build the request that reads the oldest key with a prefix."""
     return requests.range_request(prefix, prefix=True, sort_by="create_revision", limit=1)
 
 
 def blocks(key: bytes) -> str:
-    """Names the key that a wait is for."""
+    """Return the part of a message that names the key that blocks a wait."""
     return f"the key {quoted(key)} blocks it"
 
 

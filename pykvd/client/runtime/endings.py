@@ -1,4 +1,4 @@
-"""Ending an object from anywhere: a finalizer, a signal handler, a callback, another thread.
+"""Lets a program end an object from a finalizer, a signal handler, a callback or any thread.
 
 Finalizers and signal handlers run between any two instructions of a thread, which may hold a lock
 of the client, read its socket, or run an embedded server. So each public method that ends something
@@ -20,12 +20,12 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
-#: Modules that call a program's functions and overridden methods, and hold nothing meanwhile.
+#: Modules that call a program's functions and overridden methods, and hold no lock meanwhile.
 _INTERFACES: Final = frozenset(
     [f"pykvd.client.sync.{name}" for name in ("client", "leading", "live", "recipes", "stm")]
     + ["pykvd.client.runtime.statements", "pykvd.daemon.opening", "pykvd.daemon.sync"]
 )
-#: Functions of `threading` and `logging` that hold a lock which an ending may need too.
+#: Functions of `threading` and `logging` that hold a lock which closing an object may need too.
 _LOCKING: Final = frozenset({"Event.wait", "Handler.handle"})
 
 
@@ -81,7 +81,7 @@ class Closer:
             runner.finalizers.add(owner, self.close)
 
     def close(self) -> None:
-        """The source counts as closed at once, even if the rest is deferred."""
+        """Close the source; it counts as closed at once, even if the cleanup is deferred."""
         self._source.closed = True
         self._runner.cancel(self._source.close, defer=is_reentrant())
         self._runner.finalizers.discard(self.close)

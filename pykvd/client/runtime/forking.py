@@ -22,18 +22,18 @@ after_fork(_renew_lock)
 
 
 class Owner:
-    """The process that created an object."""
+    """Remembers the process that created an object, to detect its use after a fork."""
 
     def __init__(self) -> None:
         self._pid = os.getpid()
 
     @property
     def inherited(self) -> bool:
-        """Whether this is a child of that process."""
+        """Whether the present process is a forked child of the one that created the object."""
         return os.getpid() != self._pid
 
     def check(self, what: str) -> None:
-        """Raise RuntimeError in a child."""
+        """Raise RuntimeError if the object is used in a forked child."""
         if self.inherited:
             raise RuntimeError(f"this {what} belongs to the process before the fork: make another")
 
@@ -50,11 +50,12 @@ class PerProcess:
         raise NotImplementedError
 
     def _check_process(self) -> None:
-        # By the pid, since servers written in C may fork without running Python's hooks.
+        # Compare the pid, since servers written in C may fork without running Python's hooks.
         if os.getpid() != self._pid:
             with _lock:
                 if os.getpid() != self._pid:
-                    # Kept, since finalizers would close sockets and streams of the parent.
+                    # Keep the inherited state, since its finalizers would close the parent's
+                    # sockets and streams.
                     self._inherited = dict(vars(self))
                     self._begin()
                     self._pid = os.getpid()

@@ -1,4 +1,4 @@
-"""The logger `pykvd.client`. `logging` is imported for the first line: programs start sooner."""
+"""The logger `pykvd.client`; `logging` is imported on first use, so programs start sooner."""
 
 from __future__ import annotations
 
@@ -10,13 +10,15 @@ if TYPE_CHECKING:
 
 
 class _Silent:
+    """A logger that discards everything, for when `logging` can no longer be imported."""
+
     def __getattr__(self, _level: str) -> object:
         return lambda *_: None
 
 
 @cache
 def logger() -> Logger:
-    """The logger; it is silent until the program configures `logging`."""
+    """Return the client's logger, which is silent until the program configures `logging`."""
     try:
         import logging  # noqa: PLC0415
     except ImportError:  # Python is exiting, and a finalizer releases a lock

@@ -21,23 +21,28 @@ if TYPE_CHECKING:
 F = TypeVar("F", bound="Callable[..., Any]")
 
 _looked_up: ContextVar[list[Statement]] = ContextVar("pykvd_looked_up")
-"""The last lookup, until an `__enter__` takes it; a list, as tasks copy their context."""
+"""The statement of the last `__exit__` lookup, until an `__enter__` takes it. It is in a list,
+because tasks copy their context.
+"""
 
 
 class Statement:
-    """One `with` statement."""
+    """One execution of a `with` statement; links its `__enter__` to its `__exit__`."""
 
     def __init__(self) -> None:
         self.acquisition: Any = None
-        """What it began."""
+        """The acquisition that the statement's `__enter__` began."""
         self.acquisitions: object = None
-        """All acquisitions of the object that it entered."""
+        """All acquisitions of the object that the statement entered."""
         self.exit: Callable[[], object] = lambda: None
-        """A weak reference to the `__exit__` that it has looked up."""
+        """A weak reference to the `__exit__` that the statement has looked up."""
 
     @classmethod
     def entering(cls, manager: object) -> Statement:
-        """The statement that is calling `__enter__`; for a call by hand, one that no exit gets."""
+        """Return the `with` statement that is calling `manager.__enter__`.
+
+        If `__enter__` is called by hand, return a new statement that no `__exit__` gets.
+        """
         waiting = _looked_up.get(None)
         statement = waiting.pop() if waiting else cls()
         return statement if _is_exit_of(statement.exit(), manager) else cls()
@@ -45,11 +50,16 @@ class Statement:
     def at_end(self, then: Callable[[], None]) -> object:
         """Call `then` when the statement is over, unless the result is dropped before."""
         found = self.exit()
-        # The class's attribute may be dropped at any time.
+        # An `__exit__` that was looked up on the class may be dropped at any time, so its end means
+        # nothing.
         return weakref.ref(found, lambda _: then()) if isinstance(found, partial) else None
 
     def abandon_if_collected(self) -> bool:
-        """Whether the garbage collector ends the statement; its thread must not wait then."""
+        """If the garbage collector is ending the statement, abandon its acquisition.
+
+        Returns whether the acquisition is abandoned. The collector's thread must not wait for a
+        release.
+        """
         use = self.acquisition
         if not use or self.exit() or sys.is_finalizing():
             return False
@@ -60,26 +70,34 @@ class Statement:
 
 def _is_exit_of(found: object, manager: object) -> bool:
     if isinstance(found, FunctionType):
-        # Not if a wrapper has replaced it in the class: all statements then share one lookup.
+        # If a wrapper has replaced `__exit__` in the class, all statements share one lookup, so it
+        # cannot be matched.
         kinds = [kind for kind in type(manager).__mro__ if found.__name__ in vars(kind)]
         return bool(kinds) and isinstance(vars(kinds[0])[found.__name__], _Exit)
     return isinstance(found, partial) and found.args[0] is manager
 
 
 class _Exit(partial[Any]):
-    """A `partial`, so that `inspect` sees a coroutine function through it."""
+    """A descriptor for `__exit__` that creates a new `Statement` at each lookup.
+
+    It is a `partial`, so that `inspect` sees a coroutine function through it.
+    """
 
     def __get__(self, manager: object, _: object = None) -> Callable[..., Any]:
         statement = Statement()
         method = self.func
         found: Callable[..., Any]
-        if manager is None:  # a copy of the function, as ExitStack and mocks expect one
+        # A lookup on the class gets a copy of the function, as ExitStack and mocks expect a
+        # function.
+        if manager is None:
             found = FunctionType(method.__code__, method.__globals__, closure=method.__closure__)
             found.__kwdefaults__ = {"_statement": statement}
             update_wrapper(found, method)
-        else:  # no frame, and so no traceback, refers to a `partial`
+        # Use a `partial`: no frame, and so no traceback, refers to it and keeps it alive.
+        else:
             found = partial(method, manager, _statement=statement)
-        # With a callback, the collector of every Python clears it before it runs finalizers.
+        # The weak reference has a callback, so that the collector of every Python version clears it
+        # before running finalizers.
         statement.exit = weakref.ref(found, id)
         _looked_up.set([statement])
         return found

@@ -42,13 +42,14 @@ def under_eventlet() -> bool:
 
 
 def _is_patched() -> bool:
-    if "greenlet" not in sys.modules:  # quicker, and every call of a client asks
+    # This quick test comes first, because every call of a client asks.
+    if "greenlet" not in sys.modules:
         return False
     return _has_patched("gevent.monkey", "is_module_patched") or under_eventlet()
 
 
 def in_greenlet() -> bool:
-    """Whether the caller is on the side of gevent or eventlet."""
+    """Whether the caller runs in a greenlet of gevent or eventlet, not in a real thread."""
     return _is_patched() and threading.get_native_id() not in _real_threads
 
 
@@ -63,7 +64,7 @@ def in_hub() -> bool:
 
 
 def make_thread(work: Callable[[], None], name: str = "pykvd-client") -> threading.Thread:
-    """A daemon thread that is not started yet."""
+    """Create a daemon thread for `work`, without starting it."""
 
     def run() -> None:
         _real_threads.add(threading.get_native_id())
@@ -87,23 +88,24 @@ class Job(Generic[T]):
     """
 
     def __init__(self, work: Callable[[], T], then: Callable[[], object] = lambda: None) -> None:
-        """`then` follows in the same thread, and is not waited for."""
+        """Prepare the job; `then` runs after `work` in the same thread, and is not waited for."""
         self._work = work
         self._then = then
         self._results: list[T] = []
         self._failures: list[BaseException] | None = None
-        """None unless a caller waits; Python then reports an exception, as for any thread."""
+        """The exceptions for a caller that waits. If None, Python reports them as for any thread.
+        """
         self._ident: int | None = None
         self._done = _thread.allocate_lock()
         self._done.acquire()
 
     def start(self) -> bool:
-        """False if no thread can start, as when Python exits."""
+        """Start the job in another thread; False if none can start, as when Python exits."""
         run = partial(contextvars.copy_context().run, self._run)
         return _start(run) if _is_patched() else _start_or_reuse(partial(_as_real, run))
 
     def start_thread(self) -> None:
-        """Start it in a `threading.Thread`, which debuggers and coverage tools follow.
+        """Start the job in a `threading.Thread`, which debuggers and coverage tools follow.
 
         Raises RuntimeError if no thread can start.
         """
@@ -112,15 +114,17 @@ class Job(Generic[T]):
         make_thread(partial(contextvars.copy_context().run, self._run)).start()
 
     def run(self, deadline: float | None = None, undo: Callable[[], None] = lambda: None) -> T:
-        """Start it, and return its result.
+        """Start the job, wait for it, and return its result.
 
-        If the caller is interrupted, or gets TimeoutError at the deadline, the work goes on and
-        the caller calls `undo`.
+        If the caller is interrupted, or gets TimeoutError at the deadline, the work goes on and the
+        caller calls `undo`.
         """
         self._failures = failures = list[BaseException]()
         try:
             if not self.start():
-                self._call()  # a lock must be released also at the exit
+                # Without a thread do the work here: a lock must be released even while Python
+                # exits.
+                self._call()
             elif not self.wait(deadline):
                 raise TimeoutError  # noqa: TRY301
             if self._results:
@@ -131,7 +135,10 @@ class Job(Generic[T]):
         raise failures.pop()
 
     def wait(self, deadline: float | None) -> bool:
-        """Whether it has ended by the deadline. Its own thread does not wait for it."""
+        """Wait for the job; return whether it has ended by the deadline.
+
+        The job's own thread does not wait.
+        """
         left = WAKE
         while left > 0 and self._ident != threading.get_ident():
             left = WAKE if deadline is None else max(deadline - clocks.monotonic(), 0)
@@ -169,7 +176,10 @@ def _as_real(run: Callable[[], None]) -> None:
 
 
 class _Spare:
-    """An idle real thread's wait for work. An interrupted `offer` cannot leave it hanging."""
+    """An idle real thread that waits briefly for more work.
+
+    An interrupted `offer` cannot leave the thread hanging.
+    """
 
     def __init__(self) -> None:
         self._pid = os.getpid()
@@ -216,4 +226,5 @@ def _start(run: Callable[[], None]) -> bool:
     except RuntimeError as error:
         if "new thread" in str(error):
             return False
-        raise  # from a signal's handler
+        # Any other RuntimeError comes from a signal handler.
+        raise

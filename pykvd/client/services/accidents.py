@@ -1,14 +1,16 @@
-"""Chooses the deletion that an undo of a prefix means. Pure.
+"""Chooses which deletion an undo of a prefix should take back. No I/O.
 
-The history does not say who deleted a key, or with which call. So this goes by what was deleted:
+The history does not say who deleted a key, or with which call. So the choice goes by what was
+deleted:
 
-- A recipe or an expiry removes one thing in a revision: an item of a queue, an empty key as of a
-  barrier, or the keys of one lease. That is *everyday work*.
+- A recipe or an expiry removes one thing in a revision: an item of a queue, an empty key such as
+  a barrier's, or the keys of one lease. Such a deletion is *everyday work*.
 - If an item, an empty key or a key that is named after its lease was the last below the prefix, a
-  `del --prefix` would look the same. That is *doubtful*, unless a claim or signature ended with it.
-- Of the other deletions, the last one that left the prefix empty is meant, unless there is a
+  `del --prefix` would look the same. Such a deletion is *doubtful*, unless a claim or a
+  candidate's signature key was deleted with it.
+- Of the other deletions, the last one that left the prefix empty is chosen, unless there is a
   rival whose keys are still missing; see `Deletions.rivals`.
-- If that restores nothing, a deletion of several keys that is the last change is meant.
+- If that deletion restores nothing, the last change is chosen if it deleted several keys.
 """
 
 from __future__ import annotations
@@ -23,8 +25,9 @@ if TYPE_CHECKING:
     from pykvd.client.values import Event, KeyValue
 
 FAR_MORE: Final = 2
-"""A deletion that lacks more than this many times the keys of the last one is its rival. Sizes that
-only vary are those of a program that fills and deletes its prefix again and again."""
+"""An earlier deletion rivals the last one if it lacks more than this many times as many keys.
+Smaller differences are normal for a program that fills and deletes its prefix again and again.
+"""
 DOUBTS: Final = 10
 """How many doubtful deletions are kept; a busy queue has one for each item."""
 
@@ -35,17 +38,17 @@ class Candidate:
 
     revision: int
     deleted: int
-    """The number of all its keys."""
+    """The number of all keys that the revision deleted."""
     keys: list[bytes]
-    """Those that an undo puts back without being given the revision."""
+    """The deleted keys that an undo puts back without being given the revision."""
     emptied: bool
-    """Whether it left no key below the prefix."""
+    """Whether the deletion left no key below the prefix."""
     series: int
     """Equal for deletions between which no permanent key was written."""
     has_data: bool
-    """Whether it took a key that neither a recipe nor an expiry would delete."""
+    """Whether the deletion took a key that neither a recipe nor an expiry would delete."""
     lease: int
-    """The lease of its first key."""
+    """The lease of the first deleted key."""
     written: int
     """The last revision that had written one of `keys`."""
     leased: set[bytes]
@@ -55,7 +58,10 @@ class Candidate:
 
 
 class Deletions:
-    """Takes the revisions of a prefix in order, with `prev_kv`; `count` keys exist before them."""
+    """Collects the deletions below a prefix from its history, as candidates for an undo.
+
+    Pass the revisions to `take` in order, with `prev_kv`. `count` keys exist before the first one.
+    """
 
     def __init__(self, count: int) -> None:
         self._count = count
@@ -63,21 +69,23 @@ class Deletions:
         self.newest = 0
         """The revision of the last change."""
         self.last: Candidate | None = None
-        """That change, if it is a deletion."""
+        """The last change, if it is a deletion."""
         self.repaired = 0
         """The last revision that wrote a missing key of `emptying`."""
         self.doubtful: deque[Candidate] = deque(maxlen=DOUBTS)
         """The last doubtful deletions since `emptying`, the oldest first."""
         self._by_key: dict[bytes, Candidate] = {}
-        """For each missing key its deletion, unless that was everyday work."""
+        """For each missing key the deletion that took it, unless that was everyday work."""
         self.emptying: Candidate | None = None
         """The last deletion that emptied the prefix, and was no everyday work."""
         self.expiry: Candidate | None = None
-        """A later one that emptied it of the keys of one lease, as an expiry does."""
+        """A deletion after `emptying` that emptied the prefix of one lease's keys, as an expiry
+        does.
+        """
         self._permanent_at: dict[bytes, int] = {}
         """For each permanent key that was given a lease, the revision before that."""
         self.expired: dict[bytes, int] = {}
-        """The same, once the key is missing."""
+        """The entries of `_permanent_at` whose keys have since been deleted."""
 
     def take(self, events: list[Event]) -> None:
         """Note the events of one revision."""
@@ -88,7 +96,7 @@ class Deletions:
             self._follow_lease(event)
             if not event.deleted:
                 self._written(event.kv)
-        # Without `previous` if a compaction has just taken it.
+        # An event has no `previous` if a compaction has just removed that version.
         if pairs := [event.previous or event.kv for event in events if event.deleted]:
             self._deleted(pairs)
 
@@ -103,7 +111,9 @@ class Deletions:
     def _written(self, pair: KeyValue) -> None:
         if deletion := self._by_key.pop(pair.key, None):
             deletion.missing.discard(pair.key)
-            if deletion is self.emptying:  # or a second undo would go on to the expiry
+            # Once the emptying is being repaired, forget the expiry, or a second undo would take it
+            # back too.
+            if deletion is self.emptying:
                 self.expiry = None
                 self.repaired = self.newest
         for each in filter(None, (self.expiry, *self.doubtful)):
@@ -143,7 +153,10 @@ class Deletions:
             self.doubtful.append(found)
 
     def _outweighs_expiry(self, found: Candidate) -> bool:
-        """One key that expires does not hide the many that `put_many` gave one lease."""
+        """Whether a new expiry replaces the remembered one as a candidate for an undo.
+
+        A single key that expires must not hide the many keys to which `put_many` gave one lease.
+        """
         return len(found.keys) > 1 or not self.expiry or len(self.expiry.missing) <= 1
 
     def unrestored(self) -> list[Candidate]:
@@ -151,7 +164,7 @@ class Deletions:
         return sorted(set(self._by_key.values()), key=lambda each: each.revision)
 
     def others(self, revision: int) -> list[Candidate]:
-        """The deletions beside this one that a user may mean: not each single key of the past."""
+        """Return the other deletions that a user may mean, leaving out old ones of single keys."""
         unrestored = self.unrestored()
         known = (*unrestored, *self.doubtful, self.emptying, self.expiry, self.last)
         series = {each.series for each in known if each and each.revision == revision}
@@ -163,10 +176,11 @@ class Deletions:
         ]
 
     def rivals(self, chosen: Candidate) -> list[Candidate]:
-        """The deletions that could as well be meant as `chosen`, even if that was just now."""
+        """Return the deletions that a user could mean as well as `chosen`, however recent it is."""
         rest = [each for each in self.unrestored() if each is not chosen]
         rivals = _earlier_parts(chosen, rest) if len(chosen.keys) == 1 else []
-        # A single key is more likely the application's, which knows nothing of the accident.
+        # A single key was more likely deleted by the application, which knows nothing of the
+        # accident.
         if len(chosen.keys) == 1 or (chosen.missing and chosen is not self.last):
             rivals += [each for each in rest if len(each.missing) > FAR_MORE * len(chosen.keys)]
         if not chosen.missing:
@@ -175,7 +189,7 @@ class Deletions:
 
 
 def _earlier_parts(last: Candidate, rest: list[Candidate]) -> list[Candidate]:
-    """The deletions just before that of a single key, if the prefix was emptied key by key."""
+    """Return the deletions just before `last`, if the prefix was emptied key by key."""
     parts = [
         each
         for each in rest
@@ -188,14 +202,17 @@ def _earlier_parts(last: Candidate, rest: list[Candidate]) -> list[Candidate]:
 
 
 def moments_before(deletions: list[Candidate]) -> Counter[int]:
-    """The revisions before the last series of deletions and before all, with counts of keys."""
+    """Return revisions to revert to, each with the number of missing keys that it restores.
+
+    They are the revisions before the last series of deletions, and before all deletions.
+    """
     deletions = [each for each in deletions if each.missing - each.leased]
     last = max((each.series for each in deletions), default=0)
     return _covering([each for each in deletions if each.series == last]) | _covering(deletions)
 
 
 def _covering(deletions: list[Candidate]) -> Counter[int]:
-    """The fewest revisions that have all missing permanent keys, and how many each has."""
+    """Return the fewest revisions that together have all missing permanent keys, with counts."""
     moments = Counter[int]()
     moment = 0
     for each in sorted(deletions, key=lambda each: each.revision):

@@ -1,6 +1,6 @@
-"""Why a change of members was refused, and what a rescue call has left undone.
+"""Explains why a change of members was refused, and what a rescue call has left undone.
 
-Answers keep etcd's texts, which name no member. So the members are surveyed afterwards, and
+Responses keep etcd's texts, which name no member. So the members are surveyed afterwards, and
 `pykvctl` and the clients add the same advice. Only `survey` makes a call.
 """
 
@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from pykvd.client.core.steps import Plan
 
 MEMBERS: Final = Method(OVERVIEW_MEMBERS, pb.MembersRequest, pb.MembersResponse, repeatable=True)
-#: The member that answers waits 2 s for silent ones.
+#: The timeout of a survey. The member that responds waits 2 s for silent members.
 SURVEY_S: Final = 5.0
 #: The errors that `why_refused` explains.
 REFUSALS: Final = (
@@ -51,7 +51,7 @@ ChangeT = TypeVar("ChangeT", bound=Change)
 
 
 def survey(engine: Engine, deadline: float) -> Plan[list[pb.MemberStatus]]:
-    """All members as one of them reaches them; empty if the server cannot tell, as etcd."""
+    """Ask one member for the status of all members; empty if it cannot tell, as with etcd."""
     timeout = min(SURVEY_S, engine.left(deadline))
     try:
         found = yield from engine.call(MEMBERS, pb.MembersRequest(), timeout)
@@ -66,7 +66,7 @@ def survey(engine: Engine, deadline: float) -> Plan[list[pb.MemberStatus]]:
 def why_refused(
     kind: type[errors.EtcdError], change: Change, members: Sequence[pb.MemberStatus]
 ) -> str:
-    """The cause of one of the `REFUSALS`, and what to do; empty if the members show none."""
+    """Explain the cause of one of the `REFUSALS` and what to do; empty if none is visible."""
     if not members:
         return ""
     if kind is errors.MemberNotFound:
@@ -122,7 +122,8 @@ def _why_too_few(
 
 
 def _is_down(member: pb.MemberStatus) -> bool:
-    return not member.version  # 0.1.0 answers without a status
+    # Test the version, because a member of 0.1.0 responds without a status.
+    return not member.version
 
 
 def _faulty(members: Iterable[pb.MemberStatus]) -> list[pb.MemberStatus]:
@@ -147,14 +148,14 @@ def _removal(member: rpc.Member) -> str:
 
 
 def described(member: rpc.Member) -> str:
-    """A member's name and ID; one that has not started has no name, and shows its peer URLs."""
+    """Describe a member by name and ID, or by ID and peer URLs if it has not started yet."""
     if member.name:
         return f"{visible(member.name)} ({member.ID:x})"
     return f"{member.ID:x} ({visible(','.join(member.peerURLs))})"
 
 
 def after_adding(answer: rpc.MemberAddResponse, name: str = "") -> Iterator[str]:
-    """Warnings about a member that was added, and is to be started as `name`."""
+    """Yield warnings about a member that was added, and is to be started as `name`."""
     added = answer.member
     voters = [each for each in answer.members if not each.isLearner]
     # A member has no name until its first start.
@@ -181,7 +182,7 @@ def after_adding(answer: rpc.MemberAddResponse, name: str = "") -> Iterator[str]
 
 
 def after_removing(member_id: int, before: Sequence[pb.MemberStatus]) -> Iterator[str]:
-    """A warning if the member was down, and so has not recorded its removal."""
+    """Yield a warning if a removed member was down, and so has not recorded its removal."""
     for each in before:
         if member_id == each.member.ID and each.member.name and _is_down(each):
             yield (
@@ -195,7 +196,7 @@ def after_removing(member_id: int, before: Sequence[pb.MemberStatus]) -> Iterato
 
 
 def still_full(members: Sequence[pb.MemberStatus]) -> Iterator[str]:
-    """A warning if the file of any member has no room below its quota."""
+    """Yield a warning if any member's store file has no room left below its quota."""
     full = [
         each
         for each in members
@@ -222,7 +223,7 @@ def still_full(members: Sequence[pb.MemberStatus]) -> Iterator[str]:
 def after_disarming(
     disarmed: Iterable[rpc.AlarmMember], members: Sequence[pb.MemberStatus]
 ) -> Iterator[str]:
-    """Warnings about alarms whose cause is still there."""
+    """Yield warnings about disarmed alarms whose cause is still there."""
     yield from still_full(members)
     corrupt = {each.memberID for each in disarmed if each.alarm == rpc.CORRUPT}
     for each in members:
@@ -235,7 +236,7 @@ def after_disarming(
 
 
 def has_alarms(members: Sequence[pb.MemberStatus]) -> bool:
-    """Whether every member that answers reports an alarm; one alone may lag behind."""
+    """Whether every member that responds reports an alarm; a single member may lag behind."""
     reports = [each.status.errors for each in members if each.HasField("status")]
     return bool(reports) and all(any(" alarm:" in line for line in each) for each in reports)
 

@@ -29,7 +29,9 @@ K = TypeVar("K")
 MAX_OPS: Final = 128
 """The default of `--max-txn-ops`."""
 BYTES_SHARE: Final = 0.73
-"""The part of the client's limit that a batch fills; by default the server's is three quarters."""
+"""The share of the client's request limit that a batch fills. By default the server's limit is
+three quarters of the client's.
+"""
 OP_BYTES: Final = 32
 """The most that an operation adds to a request, beside its key and value."""
 LISTED: Final = 8
@@ -42,15 +44,15 @@ def in_batches(
     send: Callable[[slice, int], Plan[None]],
     capacity: Callable[[int], int],
 ) -> Plan[None]:
-    """Send items in order, one batch after the other. Raises the error that ends it.
+    """Send items in order, one batch after the other; raises the error of a batch that fails.
 
-    Servers do not tell their limits, so a batch that exceeds one is sent again in smaller ones.
+    Servers do not tell their limits, so a batch that exceeds one is sent again in smaller batches.
 
     Args:
         engine: makes the calls.
         sizes: the bytes of key and value of each item.
         send: makes the request for a slice of the items, given the assumed `--max-txn-ops`.
-        capacity: the most items in one request, given the same.
+        capacity: the most items in one request, given the assumed `--max-txn-ops`.
 
     """
     extra = OP_BYTES + len(prefix_of(engine))
@@ -76,7 +78,7 @@ def in_batches(
 
 
 def puts_capacity(max_ops: int) -> int:
-    """The most pairs for `transaction_of`.
+    """Return how many pairs `transaction_of` can put in one Txn under `max_ops`.
 
     A nested transaction may have as many operations as its parent leaves of `max_ops`.
     """
@@ -85,7 +87,7 @@ def puts_capacity(max_ops: int) -> int:
 
 
 def transaction_of(pairs: Sequence[tuple[bytes, bytes]], max_ops: int) -> rpc.TxnRequest:
-    """A Txn that puts the pairs in order. The caller may add one operation and one condition."""
+    """Build a Txn that puts the pairs in order, with room for one more operation and condition."""
     request = rpc.TxnRequest()
     if len(pairs) < max_ops or len(pairs) == 1:
         _add_puts(request, pairs)
@@ -125,7 +127,8 @@ def put_many(
         request = transaction_of(pairs[some], max_ops)
         for put in requests.puts_of(request) if seconds else ():
             requests.set_ttl(put, seconds)
-        if some.stop - some.start == 1:  # the largest values fit only into a Put
+        # Send a single pair as a Put, because the largest values do not fit into a Txn.
+        if some.stop - some.start == 1:
             yield from calls.put(engine, request.success[0].request_put, timeout)
         elif seconds:
             yield from expiring.write(engine, methods.TXN, request, timeout, one_lease=True)
@@ -140,7 +143,7 @@ def put_many(
 
 
 def checked_sizes(engine: Engine, field: str, pairs: Sequence[tuple[bytes, bytes]]) -> list[int]:
-    """The bytes of each pair; raises ValueError if one alone is too large for a request."""
+    """Return the size of each pair; raises ValueError if one alone is too large for a request."""
     sizes = [len(key) + len(value) for key, value in pairs]
     limit = engine.max_request_bytes - len(prefix_of(engine))
     if (largest := max(sizes, default=0)) + OP_BYTES > limit:
@@ -150,7 +153,7 @@ def checked_sizes(engine: Engine, field: str, pairs: Sequence[tuple[bytes, bytes
 
 
 def note_written(error: errors.EtcdError, keys: list[bytes], failed: slice) -> None:
-    """Record in the error of a batch which of all keys are written."""
+    """Record in a failed batch's error which keys are written, and which may be."""
     error.written = keys[: failed.start]
     in_doubt = error.maybe_applied or isinstance(error, errors.ClientClosed)
     error.maybe_written = keys[failed] if in_doubt else []
@@ -161,7 +164,7 @@ def note_written(error: errors.EtcdError, keys: list[bytes], failed: slice) -> N
 def get_many(
     engine: Engine, given: Iterable[K], timeout: Duration | None
 ) -> Plan[dict[K, KeyValue]]:
-    """Those of the keys that exist, at one revision, each under the name that was given."""
+    """Read keys at one revision; return those that exist, under the names that were given."""
     names = arguments.several("keys", given)
     keys = [arguments.key("keys", name) for name in names]
     deadline = engine.deadline(timeout)
@@ -169,7 +172,8 @@ def get_many(
         try:
             found = yield from read(engine, keys, 0, timeout)
             return {name: kv for name, kv in zip(names, found, strict=True) if kv}
-        except errors.Compacted:  # between two requests
+        # A compaction came between two requests, so read all keys again.
+        except errors.Compacted:
             if engine.clock() >= deadline:
                 raise
 
@@ -182,12 +186,12 @@ def read(
     *,
     keys_only: bool = False,
 ) -> Plan[list[KeyValue | None]]:
-    """Each key as of a revision; 0 is that of the first answer."""
+    """Read each key as of `revision`; 0 means the revision of the first response."""
     found: list[KeyValue | None] = []
 
     def send(some: slice, _: int) -> Plan[None]:
         nonlocal revision
-        # Not nested, because such a transaction would go through the log.
+        # The reads are not nested, because a nested transaction would go through the Raft log.
         request = rpc.TxnRequest()
         for key in keys[some]:
             one = request.success.add().request_range
@@ -206,7 +210,10 @@ def read(
 def create_revisions(
     engine: Engine, keys: Sequence[bytes], revision: int
 ) -> Plan[dict[bytes, int]]:
-    """Of those of the sorted keys that exist at a revision, and of some keys between them."""
+    """Return the create revision of each of the sorted keys that exists at `revision`.
+
+    The result may also include other keys that lie between them.
+    """
     if len(keys) <= MAX_OPS:
         found = yield from read(engine, keys, revision, None, keys_only=True)
         return {pair.key: pair.create_revision for pair in found if pair}
@@ -222,7 +229,7 @@ def create_revisions(
 def read_versions(
     engine: Engine, key: bytes, revisions: Sequence[int], timeout: Duration | None
 ) -> Plan[list[KeyValue | None]]:
-    """One key as of each revision."""
+    """Read one key as of each of several revisions."""
     found: list[KeyValue | None] = []
 
     def send(some: slice, _: int) -> Plan[None]:

@@ -33,24 +33,26 @@ def is_interrupt(failure: object) -> bool:
 
 
 def logged_errors(failure: object, *, is_strict: bool) -> tuple[type[Exception], ...]:
-    """The errors of a block's end that go to `log` instead of the program."""
+    """Return the errors at a `with` block's end that are logged instead of raised."""
     if failure:
         return (Exception,)
-    # An embedded server that is closed answers with Cancelled.
+    # An embedded server that is closed responds with Cancelled.
     return () if is_strict else (errors.Unavailable, errors.ClientClosed, errors.Cancelled)
 
 
 def log(block: object, error: Exception) -> None:
     """Report a release that has failed."""
     text = "the end of %s has failed; what it holds is released later or ends with its lease: %s"
-    logger().warning(text, repr(block), repr(error))  # a kept record must not keep their frames
+    # Log strings, so that a log record that someone keeps does not keep the error's frames alive.
+    logger().warning(text, repr(block), repr(error))
 
 
 def ending(block: object, engine: Engine, release: Plan[T], failure: object) -> Plan[T | None]:
-    """The plan of a block's end; its result is None if the release fails or goes on.
+    """Return the plan that runs `release` at the end of a `with` block.
 
-    After an interrupt, or an error while no endpoint works, it waits only for `GRACE`. Other errors
-    wait for the release, since the program goes on and expects to see it.
+    If the body has failed, the result is None when the release fails or is still running. After an
+    interrupt, or an error while no endpoint works, the plan waits only for `GRACE`. After other
+    errors it waits for the release, since the program goes on and expects to see it.
     """
     return _after_failure(block, engine, release, failure) if failure else release
 

@@ -103,7 +103,7 @@ def compact(
 
 
 class Scan:
-    """A range in pages, all of the same revision; the request's limit is that of the first."""
+    """Reads a range in pages, all at one revision; the request's limit sizes the first page."""
 
     def __init__(
         self, engine: Engine, request: rpc.RangeRequest, page_size: int, timeout: Duration | None
@@ -118,7 +118,7 @@ class Scan:
         self.done = False
 
     def page(self) -> Plan[list[KeyValue]]:
-        """The next page; `done` after the last one."""
+        """Read the next page, and set `done` after the last one."""
         request = self._request
         found = yield from self._read()
         if not request.revision:
@@ -149,7 +149,7 @@ class Scan:
 
 
 def members(engine: Engine, timeout: Duration | None, *, linearizable: bool) -> Plan[list[Member]]:
-    """All members."""
+    """List all members of the cluster."""
     request = rpc.MemberListRequest(linearizable=arguments.flag("linearizable", linearizable))
     return mapped(engine.call(methods.MEMBER_LIST, request, timeout), _members)
 
@@ -157,7 +157,7 @@ def members(engine: Engine, timeout: Duration | None, *, linearizable: bool) -> 
 def add_member(
     engine: Engine, peer_urls: Iterable[str], timeout: Duration | None, *, learner: bool
 ) -> Plan[Member]:
-    """Add a member; it is started afterwards."""
+    """Add a member to the cluster; its process is started afterwards."""
     request = rpc.MemberAddRequest(
         peerURLs=_urls(peer_urls), isLearner=arguments.flag("learner", learner)
     )
@@ -176,7 +176,7 @@ def _change(
     request: advice.ChangeT,
     timeout: Duration | None,
 ) -> Plan[methods.Resp]:
-    """Change the members; a refusal gets a note with its cause."""
+    """Send a membership change, and add the cause of a refusal as a note to the error."""
     deadline = engine.deadline(timeout)
     call = engine.call(method, request, timeout)
 
@@ -233,7 +233,7 @@ def _member_id(member_id: int) -> int:
 
 
 def status(engine: Engine, endpoint: str | None, timeout: Duration | None) -> Plan[Status]:
-    """The status of one member."""
+    """Read the status of one member."""
     return mapped(engine.call(methods.STATUS, rpc.StatusRequest(), timeout, endpoint), Status.of)
 
 
@@ -279,7 +279,7 @@ def move_leader(
 
 
 def alarms(engine: Engine, timeout: Duration | None) -> Plan[list[Alarm]]:
-    """The active alarms."""
+    """List the active alarms."""
     request = rpc.AlarmRequest(action=rpc.AlarmRequest.GET)
     return mapped(engine.call(methods.ALARMS, request, timeout), _alarms)
 
@@ -297,7 +297,7 @@ def arm(
 def disarm(
     engine: Engine, member_id: int, kind: AlarmKind, timeout: Duration | None
 ) -> Plan[list[Alarm]]:
-    """Disarm an alarm; returns the disarmed ones, and warns if that has not helped."""
+    """Disarm an alarm and return the disarmed alarms; warns if the cause is still there."""
     request = rpc.AlarmRequest(
         action=rpc.AlarmRequest.DEACTIVATE, memberID=_member_id(member_id), alarm=_alarm_kind(kind)
     )

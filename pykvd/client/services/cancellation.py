@@ -1,8 +1,8 @@
 """Writes that leave nothing behind when their caller gives up.
 
 A caller may be cancelled, or time out, while a write is in flight: the server carries it out, and
-the caller never learns of it. So such a write runs until it is answered, and is then undone. That
-takes a moment at most; where servers do not answer, the rest happens in the background.
+the caller never learns of it. So such a write runs until its response arrives, and is then undone.
+That takes a moment at most; where servers do not respond, the rest happens in the background.
 
 Most writes also end with a lease that nobody renews, so one attempt in the background is enough. A
 write that would stay, as under a lease that the program keeps, is undone however long that takes.
@@ -36,9 +36,10 @@ CLOSE_TIMEOUT: Final = 1.0
 
 
 def bounded(engine: Engine, deadline: float | None) -> float | None:
-    """The timeout of a single call of a recipe that has a deadline.
+    """Return the timeout for one call of a recipe that has a deadline.
 
-    The call may end a little later, so that its outcome is known and can be used or undone.
+    The call may end a little after the deadline, so that its outcome is known and can be used or
+    undone.
     """
     return engine.timeout_until(None if deadline is None else deadline + GRACE)
 
@@ -55,13 +56,13 @@ def undo(
     *,
     stays: Callable[[], bool] = _never,
 ) -> Plan[None]:
-    """Undo a write: at once if servers answer, else in the background.
+    """Undo a write: at once if servers respond, else in the background.
 
     Args:
         engine: makes the calls.
-        attempt: makes the plan that undoes it, given a timeout in seconds; it may run twice.
+        attempt: makes the plan that undoes the write, given a timeout in seconds; may run twice.
         failure: why the write is of no use any more.
-        deadline: of the caller.
+        deadline: the caller's deadline.
         stays: whether the write would stay for ever. While it would, failed attempts are retried
             until the client closes, so `attempt` must spare whatever is written later.
 
@@ -75,10 +76,12 @@ def undo(
             pass
         except errors.EtcdError:
             if not stays():
-                return  # refused: there is nothing to undo, or we may not
+                # The server has refused: there is nothing to undo, or the user may not undo it.
+                return
         except GeneratorExit:
             raise
-        except BaseException:  # cancelled again
+        # The caller was cancelled a second time, so finish in the background.
+        except BaseException:
             yield Detach(_undo_in_background(attempt, stays))
             raise
         else:
@@ -95,8 +98,8 @@ def _undo_in_background(
         return
     except errors.EtcdError:
         if stays():
-            # A new plan instead of a loop: the blocking client has few threads for all such plans,
-            # and the others get their turn first.
+            # Retry in a new plan instead of a loop: the blocking client has few threads for all
+            # background plans, and the waiting plans should run first.
             yield Detach(_after_pause(_undo_in_background(attempt, stays)))
 
 
@@ -113,16 +116,18 @@ def finished(
     *,
     stays: Callable[[], bool] = _never,
 ) -> Plan[T]:
-    """Return the result of a write, which is one call; without a result the write is undone.
+    """Run a write of one call and return its result; undo it if the caller gets no result.
 
     For `attempt` and `stays` see `undo`. With a deadline the caller leaves soon after it by
     TimeoutError, and the write may continue until its own timeout, so that its outcome becomes
-    known and can be undone even if servers are slow. Without one the caller waits for the write.
+    known and can be undone even if servers are slow. Without a deadline the caller waits for the
+    write.
     """
     pending = _PendingWrite(write, partial(_undo_in_background, attempt, stays))
     try:
         until = None if deadline is None else deadline + GRACE
-        result: T = yield Finish(pending.run(), until)  # None only if it was abandoned
+        # `run` returns None only if the write was abandoned, and then nobody waits here.
+        result: T = yield Finish(pending.run(), until)
     except GeneratorExit:
         raise
     except BaseException as failure:
@@ -142,7 +147,7 @@ def was_refused(failure: BaseException) -> bool:
 
 
 class _PendingWrite(Generic[T]):
-    """A write that outlives its caller."""
+    """A write in flight that continues if its caller gives up, and is then undone."""
 
     def __init__(self, write: Plan[T], undoing: Callable[[], Plan[None]]) -> None:
         self._write = write
@@ -152,7 +157,10 @@ class _PendingWrite(Generic[T]):
         self._over: Signal | None = None
 
     def abandon(self, over: Signal) -> bool:
-        """Have the write undone when it finishes, and `over` set then; False if it has finished."""
+        """Have the write undone when it finishes, and the signal `over` set afterwards.
+
+        Returns False if the write has finished already.
+        """
         with self._lock:
             self._over = over
             return self._running

@@ -27,7 +27,7 @@ def swap(
     ttl: Duration | None,
     timeout: Duration | None,
 ) -> Plan[bool]:
-    """Write a key if it is as expected, or with None if it is absent; says whether it wrote."""
+    """Write a key if it is as `expected` (None: absent); return whether it was written."""
     if expected is None:
         condition = txn.create_revision(key) == 0
     elif not isinstance(expected, KeyValue):
@@ -44,14 +44,15 @@ def swap(
 
 def time_left(engine: Engine, key: Data, timeout: Duration | None) -> Plan[float | None]:
     """The seconds until a key expires: infinity without a lease, None without the key."""
-    # With the value, since etcd 3.7 leaves the lease out of a `keys_only` answer.
+    # Read the value too, since etcd 3.7 leaves the lease out of a `keys_only` response.
     request = requests.range_request(key)
     deadline = engine.deadline(timeout)
     ended = 0
     while found := (yield from calls.get(engine, request, engine.left(deadline))):
         if not found.lease:
             return math.inf
-        if found.lease == ended:  # expired, and about to be deleted
+        # The lease has expired, and the key is about to be deleted.
+        if found.lease == ended:
             return 0
         info = yield from leases.time_to_live(
             engine, found.lease, engine.left(deadline), keys=False

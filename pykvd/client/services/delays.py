@@ -21,7 +21,7 @@ MARKS_AT_ONCE = 1000
 
 
 def places_of_marks(keys: Iterable[bytes]) -> list[bytes]:
-    """The prefixes below which the marks of these items can be."""
+    """Return the prefixes below which the claims and delays of these queue items can lie."""
     queues = set(map(queue_of, keys)) - {b""}
     return [prefix for queue in queues for prefix in mark_prefixes(queue)]
 
@@ -29,14 +29,14 @@ def places_of_marks(keys: Iterable[bytes]) -> list[bytes]:
 def delayed(
     engine: Engine, keys: Collection[bytes], revision: int, timeout: Duration | None
 ) -> Plan[set[bytes]]:
-    """Those of the keys that have a delay at a revision, as far as the user may read that."""
+    """Return those of the keys that are delayed items at a revision, if the user may see that."""
     return (yield from delayed_in_queues_of(engine, keys, revision, timeout)).intersection(keys)
 
 
 def delayed_in_queues_of(
     engine: Engine, keys: Collection[bytes], revision: int, timeout: Duration | None
 ) -> Plan[set[bytes]]:
-    """As `delayed`, for all items of the queues that have these keys."""
+    """Return all delayed items, at a revision, of the queues to which these keys belong."""
     items: set[bytes] = set()
     for prefix in places_of_marks(keys):
         request = requests.range_request(
@@ -55,9 +55,13 @@ def delayed_in_queues_of(
 def cut_short(
     engine: Engine, keys: Collection[bytes], deletion: int, timeout: Duration | None
 ) -> Plan[list[bytes]]:
-    """Those of the keys of a deletion whose delay is not known to have ended since."""
+    """Return the deleted items whose delay an undo would cut short.
+
+    These are the keys that were delayed before the deletion, unless the delay is known to have
+    ended since.
+    """
     before = yield from delayed(engine, keys, deletion - 1, timeout)
-    # The delays that the deletion has spared have run on.
+    # A delay that the deletion has spared kept running, so it may have ended by now.
     running = yield from delayed(engine, before, deletion, timeout)
     ended = running - (yield from delayed(engine, running, 0, timeout))
     return sorted(before - ended)

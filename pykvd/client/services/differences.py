@@ -11,41 +11,42 @@ if TYPE_CHECKING:
 
 
 class Difference(NamedTuple):
-    """A key in two states; None where it does not exist."""
+    """One key before and after a change; a side is None where the key does not exist."""
 
     before: KeyValue | None
     after: KeyValue | None
 
     @property
     def sign(self) -> str:
-        """`+` added, `-` removed, `~` changed."""
+        """`+` if the key was added, `-` if it was removed, `~` if it was changed."""
         if self.before is None:
             return "+"
         return "-" if self.after is None else "~"
 
     @property
     def key(self) -> bytes:
-        """The key."""
+        """The key that differs."""
         pair = self.before or self.after
         assert pair is not None
         return pair.key
 
     @property
     def added_keys(self) -> int:
-        """By how much it changes the number of keys: 1, 0 or -1."""
+        """By how much the difference changes the number of keys: 1, 0 or -1."""
         return {"+": 1, "~": 0, "-": -1}[self.sign]
 
     @property
     def added_bytes(self) -> int:
-        """By how much it changes the bytes that a quota counts; negative if it frees some."""
+        """By how much the difference changes the bytes that a quota counts; may be negative."""
         before, after = (len(pair.key) + len(pair.value) if pair else 0 for pair in self)
         return after - before
 
     @property
     def frees_space(self) -> bool:
-        """Whether it deletes a key or shortens a value, which no quota refuses.
+        """Whether the difference deletes a key or shortens a value, which no quota refuses.
 
-        If these are written first, the others only add, and so succeed whenever the result fits.
+        If such differences are written first, the others only add, and so succeed whenever the
+        result fits.
         """
         return self.added_bytes < 0
 

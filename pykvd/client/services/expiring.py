@@ -1,4 +1,4 @@
-"""Writes that bring their leases: one call where servers allow it (ADR 20), else several."""
+"""Writes that grant their own leases: one call where servers allow it (ADR 20), else several."""
 
 from __future__ import annotations
 
@@ -34,10 +34,11 @@ def write(
     spare_room: bool = False,
     on_granted: Callable[[int], object] = lambda _: None,
 ) -> Plan[Resp]:
-    """Make a Put or a Txn; each `ttl` in the request is replaced with a new lease.
+    """Send a Put or a Txn, replacing each `ttl` in the request with a new lease.
 
     With `one_lease` all `ttl`s are equal, and share one lease. For `spare_room` see `WriteRequest`.
-    `on_granted` gets each lease that etcd's calls have made, and that so outlives its keys.
+    `on_granted` gets each lease that needed a separate LeaseGrant call, as at etcd; such a lease
+    outlives its keys.
     """
     deadline = engine.deadline(timeout)
     fields = WriteRequest(spare_room=spare_room)
@@ -86,10 +87,11 @@ def _revoke(engine: Engine, lease_ids: Iterable[int], error: Exception | None) -
 def write_with_leases(
     engine: Engine, request: rpc.TxnRequest, fields: WriteRequest, deadline: float | None
 ) -> Plan[rpc.TxnResponse]:
-    """Make a Txn with the leases of `fields`, for a caller that renews them: a lock, a claim.
+    """Send a Txn that grants the leases of `fields`, for a lock or a claim that renews them.
 
-    If the outcome stays unknown, the leases are revoked as `undo` says. The same writer does
-    that, so no delayed attempt can grant them afterwards. Raises Unimplemented as `Extension` says.
+    If the outcome stays unknown, the leases are revoked as `undo` says. The revocation has the same
+    writer identity, so no delayed attempt can grant them afterwards. Raises Unimplemented as
+    `Extension` says.
     """
     writer = engine.writers.take()
     doubts = list[bool]()

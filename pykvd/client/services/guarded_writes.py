@@ -28,10 +28,11 @@ OVERHEAD_BYTES = 64
 
 
 class GuardedWrites:
-    """Changes keys from `before` to `after`, and keeps their leases; `written` counts them.
+    """Applies differences to keys that nobody has changed meanwhile, and keeps their leases.
 
-    `on_skip` gets each key that has changed, or is too large; then with the refusal. Without
-    `splits_conflicts` a changed key skips its whole batch, and `on_skip` gets the first key.
+    `written` counts the written keys. `on_skip` gets each key that has changed, or that is too
+    large; for the latter it also gets the refusal. Without `splits_conflicts` a changed key skips
+    its whole batch, and `on_skip` gets the first key.
     """
 
     def __init__(
@@ -52,7 +53,7 @@ class GuardedWrites:
         self.written = 0
 
     def batches(self, differences: Iterable[Difference]) -> Iterator[list[Difference]]:
-        """Groups that fit into a transaction; a large value is alone."""
+        """Group differences into batches that fit a transaction; a large value goes alone."""
         batch: list[Difference] = []
         total = 0
         for each in differences:
@@ -67,7 +68,10 @@ class GuardedWrites:
             yield batch
 
     def write_next(self) -> Plan[list[Difference]]:
-        """Try the first pending batch, and return what is written; if it fails, its halves wait."""
+        """Try to write the first pending batch, and return the differences that were written.
+
+        If the batch is refused, its two halves become pending instead.
+        """
         batch = self.pending.popleft()
         try:
             if (yield from self._commit(batch)):
@@ -125,7 +129,7 @@ class GuardedWrites:
         return True
 
     def _call(self, method: Method[Req, Resp], request: Req) -> Plan[Resp]:
-        """A request above the client's limit fails like one above the server's."""
+        """Make a call; a request above the client's limit fails like one above the server's."""
         try:
             return self._engine.call(method, request, self._timeout)
         except ValueError:
@@ -135,7 +139,7 @@ class GuardedWrites:
 
 
 def request_bytes(key: bytes, value: bytes) -> int:
-    """The most that a guarded write adds to a request."""
+    """Return the most bytes that a guarded write of this pair adds to a request."""
     return 2 * len(key) + len(value) + OVERHEAD_BYTES
 
 

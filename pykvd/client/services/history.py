@@ -1,4 +1,4 @@
-"""The changes that are not compacted, and their times.
+"""Reads the changes of a key or prefix that are not compacted, and their times.
 
 pykvd lists the revisions of a key. For a prefix, and at etcd, a watch searches the history. Only
 pykvd has the times.
@@ -42,7 +42,7 @@ HISTORY: Final = methods.Method(
     methods.TIMELINE_HISTORY, pb.HistoryRequest, pb.HistoryResponse, repeatable=True
 )
 TIMES_AT_ONCE: Final = 10_000
-#: Values that are read only to be hashed; of the largest usual size they take 24 MiB.
+#: How many values are read at once only to be hashed; at the largest usual size they take 24 MiB.
 VALUES_AT_ONCE: Final = 16
 
 _EPOCH: Final = datetime.fromtimestamp(0, UTC)
@@ -64,7 +64,8 @@ def history(
     """
     name, limit = arguments.key("key", key), arguments.integer("limit", limit)
     while True:
-        with contextlib.suppress(errors.Compacted):  # again, just now
+        # Start over if another compaction happens during the reads.
+        with contextlib.suppress(errors.Compacted):
             try:
                 compacted, revisions = yield from _listed(engine, name, limit, timeout)
             except errors.Unimplemented:
@@ -79,7 +80,7 @@ def history(
 def _listed(
     engine: Engine, key: bytes, limit: int, timeout: Duration | None
 ) -> Plan[tuple[int, list[int]]]:
-    """The compacted revision and those of the changes, from pykvd's index."""
+    """Return the compacted revision and the revisions that changed a key, from pykvd's index."""
     request = pb.HistoryRequest(key=prefix_of(engine) + key)
     newest_first = list[int]()
     while True:
@@ -97,7 +98,11 @@ def _listed(
 def _searched(
     engine: Engine, key: bytes, limit: int, timeout: Duration | None, progress: Progress
 ) -> Plan[tuple[int, list[int]]]:
-    """As `_listed`, with etcd's calls: each version leads to the one before, up to a creation."""
+    """Return the compacted revision and the revisions that changed a key, using etcd's calls.
+
+    Each version leads to the one before, up to the key's creation. A watch searches for older
+    changes.
+    """
     request = requests.range_request(key, keys_only=True)
     compacted = yield from compact_revision(engine, request, timeout)
     found = yield from calls.range_(engine, request, timeout)
@@ -139,7 +144,7 @@ def _with_values(
 def _read_digests(
     engine: Engine, key: bytes, revisions: Sequence[int], timeout: Duration | None
 ) -> Plan[list[KeyValue | None]]:
-    """As `read_versions`, with a hash in place of each value."""
+    """Read one key as of each revision, with a hash in place of each value."""
     found: list[KeyValue | None] = []
     for start in range(0, len(revisions), VALUES_AT_ONCE):
         some = revisions[start : start + VALUES_AT_ONCE]
@@ -164,7 +169,8 @@ def prefix_history(
     replay = Replay(engine, keys, last, timeout, progress)
     while True:
         compacted = yield from compact_revision(engine, keys, timeout)
-        with contextlib.suppress(errors.Compacted):  # again, just now
+        # Start over if another compaction happens during the search.
+        with contextlib.suppress(errors.Compacted):
             yield from replay.run(compacted + 1, lambda events: found.append(_summary(events)))
             break
         found.clear()
@@ -184,7 +190,7 @@ def _summary(events: list[Event]) -> PrefixChange:
 def times(
     engine: Engine, revisions: list[int], timeout: Duration | None
 ) -> Plan[dict[int, datetime]]:
-    """When revisions were written; unknown ones are left out."""
+    """Return the time at which each revision was written, leaving out unknown ones."""
     found: dict[int, datetime] = {}
     with contextlib.suppress(errors.Unimplemented):
         for start in range(0, len(revisions), TIMES_AT_ONCE):
@@ -200,7 +206,10 @@ def _moment(time_ns: int) -> datetime:
 
 
 def nanoseconds(time: object, field: str = "time") -> int:
-    """Since the epoch, of a datetime, a timestamp or an age; raises TypeError or ValueError."""
+    """Convert a datetime, a timestamp or an age to nanoseconds since the epoch.
+
+    Raises TypeError or ValueError.
+    """
     if isinstance(time, timedelta):
         seconds = clocks.wall() - (arguments.seconds(field, time) if time else 0)
     elif isinstance(time, datetime):
@@ -210,13 +219,14 @@ def nanoseconds(time: object, field: str = "time") -> int:
     else:
         kind = type(time).__name__
         raise TypeError(f"{field}: expected a datetime, a timestamp or a timedelta, got {kind}")
-    if not 1e9 <= seconds < 9e9:  # a small number is meant as an age
+    # A caller who passes a small number probably means an age, so refuse it.
+    if not 1e9 <= seconds < 9e9:
         raise ValueError(f"{field}: {time} is not between 2001 and 2255; an age is a timedelta")
     return round(seconds * 1e6) * 1000
 
 
 def revision_at(engine: Engine, time_ns: int, timeout: Duration | None) -> Plan[int]:
-    """The newest revision at a time; raises Compacted if it cannot be read any more."""
+    """Return the newest revision at a time; raises Compacted if it can no longer be read."""
     when = f"{_moment(time_ns):%Y-%m-%dT%H:%M:%SZ}"
     try:
         answer = yield from engine.call(REVISION_AT, pb.RevisionAtRequest(time_ns=time_ns), timeout)
@@ -233,7 +243,7 @@ def revision_at(engine: Engine, time_ns: int, timeout: Duration | None) -> Plan[
 
 
 def _why_unknown(engine: Engine, when: str, timeout: Duration | None) -> Plan[str]:
-    """Explain a time before all that the server knows; it refuses any such time as compacted."""
+    """Explain why the server has refused, as compacted, a time before all that it knows."""
     unknown = "the server has no times that old, as after a restore from etcd: name a revision"
     try:
         oldest = requests.range_request(b"\0", revision=1, count_only=True)

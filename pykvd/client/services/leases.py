@@ -50,7 +50,7 @@ REFUSED_RENEWALS: Final = 10
 def grant(
     engine: Engine, ttl: Duration, lease_id: int, timeout: Duration | None
 ) -> Plan[tuple[int, int]]:
-    """The id and the time to live (seconds) of a new lease."""
+    """Grant a lease, and return its id and its time to live in seconds."""
     request = rpc.LeaseGrantRequest(
         TTL=arguments.ttl(ttl),
         ID=arguments.integer("id", lease_id, -arguments.INT64_MAX - 1),
@@ -135,7 +135,7 @@ def revoke(engine: Engine, lease_id: int, timeout: Duration | None) -> Plan[None
 
 
 def revoke_once(engine: Engine, lease_id: int, timeout: Duration | None) -> Plan[None]:
-    """Revoke it; succeeds if an earlier attempt, whose answer was lost, has revoked it."""
+    """Revoke a lease; succeeds too if an earlier attempt, whose response was lost, did so."""
     try:
         yield from engine.call(methods.REVOKE, rpc.LeaseRevokeRequest(ID=lease_id), timeout)
     except errors.LeaseNotFound as error:
@@ -146,7 +146,7 @@ def revoke_once(engine: Engine, lease_id: int, timeout: Duration | None) -> Plan
 def time_to_live(
     engine: Engine, lease_id: int, timeout: Duration | None, *, keys: bool
 ) -> Plan[LeaseInfo]:
-    """What the server knows about a lease."""
+    """Ask the server for a lease's remaining and granted time, and optionally its keys."""
     request = rpc.LeaseTimeToLiveRequest(ID=lease_id, keys=arguments.flag("keys", keys))
     return mapped(
         engine.call(methods.TIME_TO_LIVE, request, timeout),
@@ -165,9 +165,9 @@ def all_leases(engine: Engine, timeout: Duration | None) -> Plan[list[int]]:
 def renew_once(
     engine: Engine, lease_id: int, timeout: Duration | None, granted_ttl: int = 0
 ) -> Plan[int]:
-    """Renew a lease; its time to live from now on. Raises LeaseNotFound.
+    """Renew a lease, and return its time to live from now on; raises LeaseNotFound.
 
-    With the `granted_ttl` that the caller knows, a response that renews nothing raises Unavailable.
+    If the caller passes the `granted_ttl`, a response that has renewed nothing raises Unavailable.
     """
     renewal = keep_alive(engine, lease_id, timeout)
 
@@ -176,7 +176,7 @@ def renew_once(
         if response.TTL <= 0:
             raise errors.LeaseNotFound
         if granted_ttl > response.TTL:
-            # The id may have been granted again since, with a shorter time.
+            # The lease id may have been granted again since, with a shorter time to live.
             found = yield from time_to_live(engine, lease_id, timeout, keys=False)
             if found.granted_ttl > response.TTL:
                 raise errors.Unavailable(NOT_RENEWED)
@@ -201,13 +201,15 @@ def keep_alive(
 
     def attempt(endpoint: str, metadata: Metadata) -> Plan[rpc.LeaseKeepAliveResponse]:
         now = engine.clock()
-        # If the lease has outlived its time, no member could end it, and there is no hurry.
+        # If the lease has outlived its time to live, no member was able to end it, so there is no
+        # hurry.
         seconds = attempt_timeout(expires - now, ttl) if now < expires else RENEWAL_MAX
         until = min(call.until, now + seconds)
         try:
             yield from attempts.attempt(endpoint, metadata, [lease_id], on_response, until)
         except TimeoutError:
-            if not responses:  # of an earlier attempt
+            # The response to an earlier attempt may have arrived meanwhile.
+            if not responses:
                 raise CallError(Code.DEADLINE_EXCEEDED, DEADLINE) from None
         return responses[0]
 
@@ -215,7 +217,10 @@ def keep_alive(
 
 
 class Renewal:
-    """A renewed lease: its next renewal and its end. Times in seconds."""
+    """The schedule of one lease that the client renews: when it is due and when it expires.
+
+    Times are in seconds.
+    """
 
     __slots__ = ("batch", "confirmed", "due", "expires", "lease_id", "lost", "on_lost", "ttl")
 
@@ -251,10 +256,10 @@ class Renewal:
 
 
 class Keeper:
-    """The leases that a client renews. All due renewals share one short-lived stream.
+    """Renews all leases of a client; the renewals that are due share one short-lived stream.
 
     A renewal that is not permitted ends the stream, and the server does not say which one it was.
-    The unanswered ones are then tried in halves, until the refused one is alone.
+    The renewals without a response are then tried in halves, until the refused one is alone.
     """
 
     def __init__(self, engine: Engine) -> None:
@@ -263,7 +268,7 @@ class Keeper:
         self._failures = 0
         """Consecutive failures."""
         self._refusals = Refusals(engine.login)
-        """Those of the token since the last successful round."""
+        """The refusals of the auth token since the last successful round."""
         self._attempts = RenewalAttempts(engine)
 
     def add(self, lease_id: int, ttl: int, on_lost: Callable[[], None], since: float) -> Renewal:
@@ -275,7 +280,8 @@ class Keeper:
         if known and (known.ttl, known.on_lost) == (ttl, on_lost) and known.expires >= since + ttl:
             return known
         renewal = Renewal(lease_id, ttl, since, on_lost)
-        # Others may have renewed an old lease, so servers get time to say whether it lives.
+        # Others may have renewed a lease that seems expired, so give the servers time to say
+        # whether it lives.
         renewal.expires = max(renewal.expires, self._engine.clock() + ttl / RENEWALS)
         self._renewals[lease_id] = renewal
         return renewal
@@ -294,7 +300,7 @@ class Keeper:
         return renewal.expires if renewal and renewal.confirmed else -math.inf
 
     def is_overdue(self, lease_id: int) -> bool:
-        """Whether a lease is past its deadline; after a pause, `renew_due` has yet to find that."""
+        """Whether a lease is past its expiry, as after a pause before `renew_due` has run."""
         renewal = self._renewals.get(lease_id)
         return renewal is not None and renewal.expires <= self._engine.clock()
 
@@ -313,7 +319,7 @@ class Keeper:
         batch = [renewal for renewal in due if renewal.batch == size][: size or 1]
         metadata: Metadata = ()
         # Leases that are not due yet cannot be renewed until this round ends, so the earliest
-        # expiry of all limits it.
+        # expiry among all leases limits the round.
         waiting = [*batch, *(each for each in list(self._renewals.values()) if each.batch)]
         expires = min(renewal.expires for renewal in waiting)
         try:
@@ -344,14 +350,15 @@ class Keeper:
             yield Pause(seconds)
 
     def _timeout(self, renewals: list[Renewal]) -> float:
-        """Seconds for an attempt that all these leases have to wait for."""
+        """Return the timeout of a renewal attempt that all these leases have to wait for."""
         now = self._engine.clock()
         first = min(renewals, key=lambda renewal: renewal.expires)
         left = first.expires - now
         seconds = attempt_timeout(left, first.ttl)
         if self._attempts.failures:
             return seconds
-        # A first attempt is cancelled at its timeout, which on a slow link would always come first.
+        # A first attempt is cancelled at its timeout. On a slow link that would always come before
+        # the response, so allow for the recent round trips.
         return max(seconds, min(2 * self._attempts.recent_duration, left / 2))
 
     def _renew(self, due: Iterable[Renewal], metadata: Metadata, deadline: float) -> Plan[None]:

@@ -1,4 +1,4 @@
-"""Notes the keys that only begin like a prefix, as `/tenants/10/plan` like `/tenants/1`. Pure."""
+"""Finds keys that only begin like a prefix, as `/tenants/10/plan` does like `/tenants/1`."""
 
 from typing import Final
 
@@ -10,7 +10,7 @@ NAMED: Final = 10
 
 
 class Neighbours:
-    """Counts such keys, and names their first folders."""
+    """Counts the keys that match a prefix only in the middle of a name, and notes their folders."""
 
     def __init__(self, prefix: bytes) -> None:
         self._prefix = prefix
@@ -18,14 +18,17 @@ class Neighbours:
         self.count = 0
 
     def note(self, key: bytes) -> None:
-        """Take any key that has the prefix."""
+        """Count a key that has the prefix if the prefix ends in the middle of one of its names."""
         if is_beside(key, self._prefix):
             self.count += 1
             if len(self._names) <= NAMED:
                 self._names.add(key[: key.find(b"/", len(self._prefix)) + 1] or key)
 
     def warning(self, option: str) -> str:
-        """For a revert that includes them; `option` is how its user allows that."""
+        """Return the warning for a revert that includes neighbouring keys.
+
+        `option` is the flag or argument with which the user allows that.
+        """
         names = ", ".join(map(quote, sorted(self._names)[:NAMED]))
         return (
             f"the revert includes keys that only begin like {quote(self._prefix)}: {self.count}, "

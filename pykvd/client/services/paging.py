@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 PAGE_BYTES: Final = 4 << 20
 #: Keys in a first page: few, because each value may have 1.5 MiB.
 FIRST_PAGE: Final = 32
-#: The most that a page grows over the one before, whose values may have been the small ones.
+#: The largest factor by which a page grows, since the page before may have had only small values.
 GROWTH: Final = 4
 
 

@@ -33,7 +33,7 @@ FAR_FUTURE: Final = 1 << 62
 QUIET_S: Final = 0.3
 """Seconds without an event of the wanted keys, after which all keys are watched instead."""
 LAST_WAIT_S: Final = 3.0
-"""Seconds to wait for such an event if the user may not watch all keys."""
+"""Seconds to wait for an event of the wanted keys if the user may not watch all keys."""
 _NO_END: Final = (
     "cannot search the history behind etcd's grpc-proxy: it drops requests for progress, and {}; "
     "connect to a member"
@@ -75,7 +75,10 @@ def is_behind_etcds_proxy(
 
 
 class ProxiedSearch:
-    """The changes that `request` asks for, batch by batch; `timeout` is for each request."""
+    """Reads past changes through etcd's grpc-proxy, with a new watch for each batch.
+
+    `request` selects the changes; `timeout` is for each request.
+    """
 
     def __init__(
         self, engine: Engine, request: rpc.WatchCreateRequest, timeout: Duration | None
@@ -110,7 +113,8 @@ class ProxiedSearch:
         all_keys.prev_kv = self._wanted.prev_kv
         try:
             events = yield from self._first_batch(all_keys, self._timeout)
-        except (errors.PermissionDenied, errors.WatchCanceled):  # the proxy of 3.4 gives no reason
+        # etcd's grpc-proxy 3.4 cancels a forbidden watch without giving a reason.
+        except (errors.PermissionDenied, errors.WatchCanceled):
             obstacle = "this user may not watch all keys instead"
             events = yield from self._first_batch(self._wanted, LAST_WAIT_S)
         else:
@@ -123,7 +127,7 @@ class ProxiedSearch:
     def _first_batch(
         self, keys: rpc.WatchCreateRequest, wait: Duration | None
     ) -> Plan[list[Event]]:
-        """The first events of a new watch after `reached`; none if it is silent for `wait`."""
+        """Return the first events of a new watch after `reached`; none if silent for `wait`."""
         engine = self._engine
         request = rpc.WatchCreateRequest()
         request.CopyFrom(keys)

@@ -1,4 +1,4 @@
-"""The calls of the service Quotas as plans, as in `calls`."""
+"""The calls of the Quotas service as plans, in the style of the module `calls`."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 def set_request(
     prefix: arguments.Data, max_bytes: int | None, max_keys: int | None, *, warn: bool
 ) -> pb.QuotaSetRequest:
-    """Check the arguments; raises TypeError or ValueError."""
+    """Check the arguments and build a QuotaSet request; raises TypeError or ValueError."""
     if max_bytes is None and max_keys is None:
         raise ValueError("max_bytes, max_keys: at least one is needed")
     return pb.QuotaSetRequest(

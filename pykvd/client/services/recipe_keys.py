@@ -1,7 +1,7 @@
-"""Recognizes the keys that recipes write, ours and etcd's. Pure.
+"""Recognizes the keys that recipes write, ours and etcd's. No I/O.
 
-A queue that was made in a namespace has its marks below that namespace, so `__claims/` and
-`__delays/` may stand anywhere in a key.
+A queue's *marks* are its keys for claims, delays and counters. A queue that was made in a namespace
+has them below that namespace, so `__claims/` and `__delays/` may stand anywhere in a key.
 """
 
 from __future__ import annotations
@@ -21,11 +21,12 @@ FAILED: Final = b"__failed/"
 DELAYED: Final = b"delayed"
 """The value of a claim that only times the delay before the next attempt."""
 
-# After a priority, if any: the time and random digits, or the time or counter of etcd's recipes.
+# The end of an item's key. After a priority, if any, come the time and random digits, or the time
+# or counter of etcd's recipes.
 _ITEM: Final = re.compile(
     rb"/(\d{5}/)?(\d{34}|\d{19}|(?<=/\d{5}/)\d{16})((/\d{19})?/at-\d+)?(/\d+){0,2}\Z"
 )
-# The marker and signature of a contender, and the keys of a double barrier.
+# The void key and signature key of a contender, and the keys of a double barrier.
 _HELPER: Final = re.compile(rb"(\x00[0-9a-f]{1,16}|/waiters/\d+)\Z")
 # The value of a lock or semaphore: none in etcd's, a token after host and process in ours.
 _HOLDER: Final = re.compile(rb"\A\Z|(\A| pid \d+ )[0-9a-f]{16}\Z")
@@ -37,20 +38,21 @@ def is_mark(key: bytes) -> bool:
 
 
 def is_held(pair: KeyValue | kv_pb2.KeyValue) -> bool:
-    """Whether it surely stands for a client: in a lock, semaphore, double barrier or claim."""
+    """Whether a key surely represents a client in a lock, semaphore, double barrier or claim."""
     if is_named_after(pair.key, pair.lease) and _HOLDER.search(pair.value):
         return True
     return bool(pair.lease) and (is_mark(pair.key) or _HELPER.search(pair.key) is not None)
 
 
 def may_be_held(pair: KeyValue) -> bool:
-    """Whether it is either a candidate of an election or a registered service: they look alike."""
+    """Whether a key is an election's candidate or a registered service, which look alike."""
     return is_named_after(pair.key, pair.lease) and not is_held(pair)
 
 
 def ends_work(deleted: list[KeyValue]) -> bool:
-    """Whether a claim or a signature is among them, which a recipe deletes with its key."""
-    if any(map(delayed_item, deleted)):  # the claim of a delayed item is no worker's
+    """Whether deleted keys include a claim or a signature, which shows that a recipe did it."""
+    # The claim of a delayed item belongs to no worker.
+    if any(map(delayed_item, deleted)):
         return False
     return any(
         pair.lease and (CLAIMS in pair.key or pair.key.endswith(b"\0%x" % pair.lease))
@@ -59,13 +61,16 @@ def ends_work(deleted: list[KeyValue]) -> bool:
 
 
 def queue_of(key: bytes) -> bytes:
-    """The prefix of the queue, if the key is that of an item; else empty."""
+    """Return the prefix of the queue of which the key is an item; empty if it is no item."""
     found = None if is_mark(key) else _ITEM.search(key)
     return key[: found.start() + 1] if found else b""
 
 
 def mark_prefixes(queue: bytes) -> list[bytes]:
-    """Where the marks of a queue can be, if its namespace does not end within a word."""
+    """Return the prefixes that can hold a queue's claims and delays, in any namespace.
+
+    A namespace that ends within a word is not considered.
+    """
     ends = [at for at in range(len(queue)) if not (at and queue[at - 1 : at + 1].isalnum())]
     return [queue[:end] + kind + queue[end:] for end in ends for kind in (CLAIMS, DELAYS)]
 

@@ -1,8 +1,9 @@
-"""How long a renewal waits for a member, and what follows if none comes. Times are in seconds.
+"""Times the attempts to renew a lease, and retries them if a member does not respond.
 
-A lease has a few seconds left when it is due, and behind a load balancer each attempt may meet the
-same hung member. So attempts follow each other quickly. But the member may just be slow, so a retry
-is not cancelled when the next one begins: whichever gets a response first renews the lease.
+Times are in seconds. A lease has a few seconds left when it is due, and behind a load balancer each
+attempt may meet the same hung member. So attempts follow each other quickly. But the member may
+just be slow, so a retry is not cancelled when the next one begins: whichever gets a response first
+renews the lease.
 
 Retries also leave their connection, because a gateway or load balancer ties it to one member.
 """
@@ -25,7 +26,7 @@ if TYPE_CHECKING:
     from pykvd.client.core.steps import Plan
     from pykvd.client.transport import Metadata
 
-    #: Gets each response, and the time at which its request was sent.
+    #: A callback that gets each renewal's response, and the time at which its request was sent.
     OnResponse = Callable[[rpc.LeaseKeepAliveResponse, float], None]
 
 RENEWALS: Final = 3
@@ -79,18 +80,23 @@ class RenewalAttempts:
                 until = max(deadline, self._engine.clock() + RETRY_LIFETIME)
                 opening = Open(endpoint, path, until, metadata, self._should_reconnect())
                 yield Finish(self._exchange(opening, lease_ids, on_response), deadline)
-            else:  # the usual case, which needs no further thread or task
+            # A first attempt is the usual case, and needs no further thread or task.
+            else:
                 opening = Open(endpoint, path, deadline, metadata)
                 yield from self._exchange(opening, lease_ids, on_response)
         except (CallError, TimeoutError) as failure:
             if isinstance(failure, CallError) and not retry.blames_member(failure):
                 self.failures = 0
-            elif self.failures or not is_retry:  # else an earlier retry has succeeded meanwhile
+            # Do not count a retry's failure if an earlier retry has succeeded meanwhile.
+            elif self.failures or not is_retry:
                 self.failures += 1
             raise
 
     def _should_reconnect(self) -> bool:
-        """Another endpoint is the cheaper remedy, so each of them gets an attempt first."""
+        """Whether the next retry should open a new connection; if so, note the time.
+
+        Another endpoint is the cheaper remedy, so each endpoint gets an attempt first.
+        """
         now = self._engine.clock()
         if self.failures < len(self._engine.pool) or now < self._reconnected_at + RECONNECT_PAUSE:
             return False
@@ -107,7 +113,8 @@ class RenewalAttempts:
         try:
             sent = clock()
             for lease_id in lease_ids:
-                # No request is the `last`: etcd's grpc-proxy would end the call without a response.
+                # Send no request as the `last` one: etcd's grpc-proxy would end the call without a
+                # response.
                 stream.send(rpc.LeaseKeepAliveRequest(ID=lease_id).SerializeToString())
             while waiting:
                 data = yield Receive(stream, opening.deadline)

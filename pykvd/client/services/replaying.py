@@ -1,4 +1,4 @@
-"""Reads the changes of a range with a watch, which etcd serves too, and keeps none of them."""
+"""Streams the past changes of a range through a watch, which etcd serves too."""
 
 from __future__ import annotations
 
@@ -25,29 +25,31 @@ if TYPE_CHECKING:
     from pykvd.common.clocks import Duration
 
     Progress = Callable[[int, int], None]
-    """Gets the numbers of revisions that are searched, and to be searched in all."""
+    """A callback that gets the number of revisions searched so far, and the total."""
 
 PROGRESS_S: Final = 0.05
 """Seconds without an event after which a watch is asked whether it has caught up."""
 CHECK_S: Final = 1.0
-"""Seconds between checks that the server still answers, while it searches in silence."""
+"""Seconds between checks that the server still responds, while it searches in silence."""
 LONGEST_SILENCE_S: Final = 600.0
-"""No server searches that long; an unknown proxy may drop requests for progress."""
+"""Seconds of silence after which a search fails. No server searches that long, but an unknown proxy
+may drop requests for progress.
+"""
 CUTTING_CHECKS: Final = 5
 """Checks without a message after which etcd is asked for whole batches. Fragments bound our memory,
 but etcd's time to cut one grows with the square of its events."""
 WHOLE_BATCH_BYTES: Final = 256 << 20
-"""The largest store that is asked for them; a batch can be as large as the store."""
+"""The largest store that is asked for whole batches; a batch can be as large as the store."""
 VALUE_BYTES: Final = 32
-"""Enough of a value's end to recognize that of a lock."""
+"""How many bytes of a value's end are kept: enough to recognize the value of a lock."""
 
 
 def no_progress(_done: int, _total: int) -> None:
-    """For a search that nobody looks at."""
+    """Ignore the progress of a search."""
 
 
 class Replay:
-    """The changes of `keys` up to revision `last`; `timeout` is for each request.
+    """Replays the changes of `keys` up to revision `last`; `timeout` is for each request.
 
     Values may be cut to their last `VALUE_BYTES`.
     """
@@ -101,10 +103,11 @@ class Replay:
                 take(list(group))
 
     def _search(self, create: rpc.WatchCreateRequest) -> Plan[_Search]:
-        """The watch that suits the server."""
+        """Create the watch for the search, with the options that the server's version needs."""
         try:
             status = yield from calls.status(self._engine, None, self._timeout)
-        except errors.PermissionDenied:  # no release that needs markers refuses that
+        # No etcd release that needs marker watches refuses a Status call.
+        except errors.PermissionDenied:
             return _Search(self._engine, create, marked=False, may_be_whole=False)
         is_etcd = status.version != API_VERSION
         may_be_whole = is_etcd and status.db_size_in_use <= WHOLE_BATCH_BYTES
@@ -112,7 +115,7 @@ class Replay:
         return _Search(self._engine, create, marked=marked, may_be_whole=may_be_whole)
 
     def _next(self, search: _Search, done: int, total: int) -> Plan[list[Event]]:
-        """The next whole revisions; none if the watch has caught up."""
+        """Wait for the events of the next whole revisions; none if the watch has caught up."""
         clock = self._engine.clock
         began = checked = clock()
         while True:
@@ -143,7 +146,8 @@ class _Search(Watcher):
         self, engine: Engine, request: rpc.WatchCreateRequest, *, marked: bool, may_be_whole: bool
     ) -> None:
         super().__init__(engine, request, None)
-        # Its own stream: a watch of a future revision on the shared one would stop the reports.
+        # Use a separate stream: a watch of a future revision on the shared one would stop the
+        # progress reports.
         self._watches = Watches(engine, engine.watches.signal, marked=request if marked else None)
         self.reported = 0
         """The revision of the last progress report."""
@@ -151,7 +155,7 @@ class _Search(Watcher):
         self._silent_checks = 0
 
     def note_check(self) -> None:
-        """Record that the server answers other requests; see `CUTTING_CHECKS`."""
+        """Record that the server responds while the watch is silent; see `CUTTING_CHECKS`."""
         self._silent_checks += 1
         if self._may_be_whole and self._silent_checks >= CUTTING_CHECKS:
             self._may_be_whole = self._progress.fragments = False
@@ -164,7 +168,8 @@ class _Search(Watcher):
         self._silent_checks = 0
         if not (response.events or response.created):
             self.reported = response.header.revision
-        # Copies, because a message keeps the memory of its values as long as any part of it lives.
+        # Cut the values and copy the message, which would keep their memory as long as any part of
+        # it lives.
         for event in response.events:
             event.kv.value = event.kv.value[-VALUE_BYTES:]
             if event.HasField("prev_kv"):
@@ -175,7 +180,7 @@ class _Search(Watcher):
 def replay_of_prefix(
     engine: Engine, prefix: bytes, timeout: Duration | None, progress: Progress
 ) -> Plan[Replay]:
-    """For the changes up to now."""
+    """Return a `Replay` of the changes below a prefix up to the present revision."""
     keys = requests.range_request(prefix, prefix=True, count_only=True)
     last = (yield from calls.range_(engine, keys, timeout)).revision
     return Replay(engine, keys, last, timeout, progress)
@@ -187,7 +192,8 @@ def compact_revision(engine: Engine, keys: rpc.RangeRequest, timeout: Duration |
     with contextlib.suppress(errors.Compacted):
         yield from calls.range_(engine, oldest, timeout)
         return 0
-    try:  # only the refusal of a watch has the number
+    # Only the refusal of a watch tells the compacted revision.
+    try:
         yield from Replay(engine, keys, 1, timeout).run(1, lambda _: None)
     except errors.Compacted as error:
         return error.compact_revision

@@ -1,4 +1,4 @@
-"""The commands that `revert` and `undo` name, ready for a shell."""
+"""Builds the commands that `revert` and `undo` suggest, quoted for a shell."""
 
 from __future__ import annotations
 
@@ -24,12 +24,12 @@ REPEAT_DISCARDS: Final = (
 
 
 def counted(number: int, noun: str = "key") -> str:
-    """`1 key`, or `2 keys`."""
+    """Return a number with its noun in the singular or plural: `1 key`, `2 keys`."""
     return f"{number} {noun}{'s' * (number != 1)}"
 
 
 def _word(key: bytes) -> str:
-    """A key as one argument, in printable characters."""
+    """Quote a key as one shell argument, in printable characters."""
     text = key.decode(errors="surrogateescape")
     if text.isprintable():
         return shlex.quote(text)
@@ -37,14 +37,15 @@ def _word(key: bytes) -> str:
 
 
 def command_line(name: str, key: bytes, *flags: str) -> str:
-    """A command for a key, which may look like a flag."""
+    """Return a `pykvctl` command line for a key, safe even if the key looks like a flag."""
     words = [*flags, "--", _word(key)] if key.startswith(b"-") else [_word(key), *flags]
     return " ".join(["pykvctl", name, *words])
 
 
 def revert_command(prefix: bytes, revision: int | str, *flags: str, prune: bool = False) -> str:
     """The command that takes a prefix back to a revision."""
-    if b"\0" in prefix:  # a shell would end the word there, and so widen the prefix
+    # A shell would end the argument at a NUL byte, and so widen the prefix.
+    if b"\0" in prefix:
         return f"Client.{revert_call(prefix, revision, prune=prune)}"
     is_wide = not prefix or (prune and ends_within_name(prefix))
     options = f"--rev {revision}" + " --prune" * prune + " --any-prefix" * is_wide
@@ -52,12 +53,12 @@ def revert_command(prefix: bytes, revision: int | str, *flags: str, prune: bool 
 
 
 def revert_call(prefix: bytes, revision: int | str, *, prune: bool = False) -> str:
-    """As `revert_command`, in Python."""
+    """Return the Python call that takes a prefix back to a revision."""
     return f"revert({prefix!r}, revision={revision}{', prune=True' * prune})"
 
 
 def after_compaction(oldest: int) -> str:
-    """What is left to do if the target of a revert is compacted; `oldest` is 0 if unknown."""
+    """Return advice for a revert whose target is compacted; `oldest` is 0 if unknown."""
     if not oldest:
         return FROM_BACKUP
     return (
@@ -67,8 +68,9 @@ def after_compaction(oldest: int) -> str:
 
 
 def repair_of_leased(prefix: bytes, revision: int, *flags: str) -> str:
-    """How to get the values of the leased keys that a revert skips."""
-    if b"\0" in prefix:  # as in `revert_command`
+    """Return advice on how to get the values of the leased keys that a revert skips."""
+    # A shell would end the argument at a NUL byte, so suggest a Python call.
+    if b"\0" in prefix:
         return f"`Client.scan({prefix!r}, prefix=True, revision={revision})` has their values"
     file = f"revision-{revision}.yaml"
     export = command_line("export", prefix, f"--rev {revision} --with-leased", *flags)
@@ -82,7 +84,7 @@ def repair_of_leased(prefix: bytes, revision: int, *flags: str) -> str:
 
 @contextmanager
 def keeping_history(revision: int, verb: str) -> Iterator[None]:
-    """Add notes to NoSpace: the usual way to free space drops the values of `revision`."""
+    """Add a warning to NoSpace that the usual compaction would drop the values of `revision`."""
     try:
         yield
     except errors.NoSpace as error:

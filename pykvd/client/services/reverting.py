@@ -61,7 +61,7 @@ def revert(
     any_prefix: bool,
     dry_run: bool,
 ) -> Plan[RevertResult]:
-    """See `Client.revert`."""
+    """Take the keys below a prefix back to a revision or a time; see `Client.revert`."""
     name = arguments.data("prefix", prefix)
     arguments.flag("prune", prune)
     arguments.flag("any_prefix", any_prefix)
@@ -131,9 +131,10 @@ def _naming_oldest(
 
 
 class Revert:
-    """One revert: `begin`, then `step` until it is `done`. `timeout` is for each request.
+    """One revert of a prefix: call `begin`, then `step` until it is `done`.
 
-    It writes only keys that are still as at `begin`, so a revert to that revision takes it back.
+    `timeout` is for each request. Only keys that have not changed since `begin` are written, so a
+    revert to the revision of `begin` takes this revert back.
     """
 
     def __init__(
@@ -163,11 +164,13 @@ class Revert:
         self._delayed: dict[bytes, set[bytes]] = {}
         """By queue, the items that were delayed at the revision."""
         self.total = self.compared = 0
-        """Numbers of the revision's keys."""
+        """How many keys the target revision has, and how many of them are compared so far."""
         self.neighbours = Neighbours(prefix)
-        """Among the keys that `step` has returned."""
+        """The neighbouring keys among those that `step` has returned."""
         self.written_prefix = prefix + b"/" * ends_within_name(prefix)
-        """Has all keys that it may have written, and leaves the neighbours out if it can."""
+        """A prefix of all keys that the revert may have written, without the neighbours if
+        possible.
+        """
         self.may_have_written = False
 
     def begin(self) -> Plan[None]:
@@ -180,7 +183,7 @@ class Revert:
         count.revision = self._revision
         found = yield from self._reading(calls.range_(self._engine, count, self._timeout))
         self.total = found.count
-        # The damage may have used up the prefix's quota.
+        # When pruning, free space in a first pass: the damage may have used up the prefix's quota.
         for selects in [_frees_space] * self._prune + [self._must_restore]:
             self._passes.append((_Comparison(self._prefix, self._start, self._revision), selects))
 
@@ -229,7 +232,7 @@ class Revert:
         self._writer.pending.extend(self._writer.batches(wanted))
 
     def _must_restore(self, difference: Difference) -> bool:
-        """Whether a key needs its old value; any other key is counted."""
+        """Whether a key needs its old value written; if not, count it under its reason."""
         now, then = difference
         self.compared += bool(then)
         if _has_lease(difference):
@@ -239,12 +242,14 @@ class Revert:
         elif now and now.value == then.value:
             self._counts["unchanged"] += 1
         else:
-            return not (self._prune and _frees_space(difference))  # the first pass has done that
+            # When pruning, the first pass has already written the differences that free space.
+            return not (self._prune and _frees_space(difference))
         return False
 
     def _count_leased(self, now: KeyValue | None, then: KeyValue | None) -> None:
         self._counts["leased"] += 1
-        if not then or is_held(then):  # a released lock is no damage
+        # A lock that was released since is no damage.
+        if not then or is_held(then):
             return
         if not then.lease:
             self._expiring.append(then.key)
@@ -259,7 +264,7 @@ class Revert:
         self._skipped.append(difference.key)
 
     def result(self) -> RevertResult:
-        """What is done so far."""
+        """Return what the revert has done so far."""
         counts = self._counts
         return RevertResult(
             revision=self._revision,
@@ -278,7 +283,10 @@ class Revert:
         )
 
     def shortfalls(self, *flags: str) -> Iterator[str]:
-        """Warnings for a revert that has ended short of its aim; `flags` are for their commands."""
+        """Yield warnings about what the revert could not restore.
+
+        `flags` are added to the commands that the warnings suggest.
+        """
         if not (self.total or self._counts["-"]):
             yield f"revision {self._revision} had no keys under {quote(self._prefix)}"
         if keys := self._expiring:
@@ -303,7 +311,10 @@ class Revert:
             )
 
     def how_to_go_on(self, spell: Callable[..., str]) -> str:
-        """After a stop; `spell` is `revert_command` or `revert_call`."""
+        """Return advice on how to finish or take back a revert that was stopped.
+
+        `spell` is `revert_command` or `revert_call`.
+        """
         rest = spell(self._prefix, self._revision, prune=self._prune)
         back = spell(self.written_prefix, self._start, prune=True)
         return (
@@ -322,7 +333,7 @@ def _has_lease(difference: Difference) -> bool:
 
 
 class _Pages:
-    """The pairs of a revision that are read and not yet compared.
+    """Reads a prefix at one revision in pages, and holds the pairs that are not yet compared.
 
     etcd counts a whole range whatever its limit, so a list of keys gives each page its end.
     """
@@ -355,7 +366,7 @@ class _Pages:
             advance_page(page, self.pairs, PAGE)
 
     def take(self, last: bytes | None) -> Iterator[KeyValue]:
-        """Those up to a key; None for all."""
+        """Remove and return the pairs up to the key `last`, or all pairs for None."""
         pairs = self.pairs
         end = len(pairs) if last is None else bisect_right(pairs, last, key=lambda pair: pair.key)
         self.pairs = pairs[end:]
@@ -363,7 +374,7 @@ class _Pages:
 
 
 class _Comparison:
-    """Each key of a prefix at two revisions, with one page of either in memory."""
+    """Compares a prefix at two revisions, with one page of each in memory."""
 
     def __init__(self, prefix: bytes, before: int, after: int) -> None:
         self._sides = _Pages(prefix, before), _Pages(prefix, after)

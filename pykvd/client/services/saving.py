@@ -12,7 +12,7 @@ from pykvd.common.platforms import open_descriptor
 
 
 def is_special(name: str) -> bool:
-    """Whether it is a FIFO or a device, which a rename would replace with a file."""
+    """Whether a path is a FIFO or a device, which a rename would replace with a file."""
     try:
         mode = os.stat(name).st_mode
     except OSError:
@@ -35,7 +35,7 @@ class SnapshotFile:
         self._pacer: Pacer | None = None
 
     def open(self) -> BinaryIO:
-        """Make the file."""
+        """Create the temporary file, or open the FIFO or device."""
         owners.check_output(Path(self._name))
         if is_special(self._name):
             self._file = open(self._name, "wb")  # noqa: SIM115 - see `close`
@@ -49,7 +49,7 @@ class SnapshotFile:
         return self._file
 
     def write(self, *chunks: bytes) -> None:
-        """Append bytes, in slices: the disk may also have a member's log."""
+        """Append bytes in paced slices, because the disk may also hold a member's log."""
         assert self._file
         for chunk in chunks:
             (self._pacer or self._file).write(chunk)
@@ -64,7 +64,8 @@ class SnapshotFile:
     def close(self) -> None:
         """Remove the file unless it was published."""
         if self._file:
-            with suppress(OSError):  # its buffer does not fit on the disk
+            # Closing fails if the file's buffer does not fit on the disk.
+            with suppress(OSError):
                 self._file.close()
             if self.part:
                 with suppress(OSError):

@@ -1,4 +1,4 @@
-"""A snapshot as it is downloaded, without I/O."""
+"""Downloads a snapshot and verifies its checksum, as plans that do no I/O themselves."""
 
 from __future__ import annotations
 
@@ -44,7 +44,10 @@ class Freshness:
         self.warning = ""
 
     def check(self, endpoint: str, metadata: Metadata, left_s: float) -> Plan[None]:
-        """Set or clear `warning`; leaves at least half of `left_s` to the download."""
+        """Set `warning` unless the member confirms that it is up to date.
+
+        The check leaves at least half of `left_s` to the download.
+        """
         self.warning = ""
         request = rpc.RangeRequest(key=b"health", count_only=True).SerializeToString()
         deadline = self._clock() + min(CONFIRM_S, left_s / 2)
@@ -71,7 +74,8 @@ class Checksum:
         """Add the next bytes."""
         if len(blob) < DIGEST_BYTES:
             data = self._tail + blob
-        else:  # joining would copy the whole file once more
+        # Hash a large blob apart from the tail: joining them would copy the whole file once more.
+        else:
             self._digest.update(self._tail)
             data = blob
         self._digest.update(memoryview(data)[:-DIGEST_BYTES])
@@ -79,7 +83,7 @@ class Checksum:
         self.size += len(blob)
 
     def fault(self) -> str:
-        """What is wrong with the bytes so far, in etcd's words; empty if they are a whole file."""
+        """Return what is wrong with the bytes so far, in etcd's words; empty for a whole file."""
         if self.size % SECTOR_BYTES != DIGEST_BYTES:
             return f"sha256 checksum not found [bytes: {self.size}]"
         if self._digest.digest() == self._tail:
@@ -89,7 +93,7 @@ class Checksum:
 
 
 class Snapshot:
-    """The chunks of the file; the last one is the SHA-256 of the others."""
+    """One download of a snapshot in chunks; the last chunk is the SHA-256 of the others."""
 
     def __init__(
         self,
@@ -98,7 +102,7 @@ class Snapshot:
         timeout: Duration | None,
         reach: float | None = None,
     ) -> None:
-        """For `reach` see `Engine.download`."""
+        """Prepare the download; for `reach` see `Engine.download`."""
         if not isinstance(endpoint, str | None):
             raise TypeError(
                 f"endpoint: expected a member's address, got {type(endpoint).__name__}; "
@@ -135,13 +139,17 @@ class Snapshot:
         try:
             return self._check((yield from self._receive()))
         except EtcdError as failure:
-            self._failure = copy(failure)  # its traceback would keep the reader alive
+            # Keep a copy of the error, because its traceback would keep the reader alive.
+            self._failure = copy(failure)
             self.close()
             raise
 
     @classmethod
     def for_saving(cls, engine: Engine, endpoint: str | None, timeout: Duration | None) -> Snapshot:
-        """Without `timeout` only the search for a member is limited: it may take long to begin."""
+        """Create a download that, without `timeout`, limits only the search for a member.
+
+        A member may take long to begin sending its snapshot.
+        """
         if timeout is not None:
             return cls(engine, endpoint, timeout)
         return cls(engine, endpoint, MAX_SECONDS, reach=engine.left(engine.deadline(None)))
@@ -163,11 +171,13 @@ class Snapshot:
     def _receive(self) -> Plan[bytes | None]:
         if self._stream is None:
             self._stream, data = yield from self._start
-            if self.closed:  # while it had no stream to cancel
+            # `close` was called while there was no stream to cancel.
+            if self.closed:
                 self.close()
             if warning := self._freshness.warning:
                 logger().warning("%s", warning)
-                warn_caller(warning, may_raise=False)  # an old backup beats none
+                # Never raise this warning as an error: an old backup is better than none.
+                warn_caller(warning, may_raise=False)
             return data
         return (yield from later_message(self._stream, self._engine.deadline(self._timeout)))
 

@@ -1,9 +1,9 @@
 """Gives a key a new expiry.
 
-Other keys may share its old lease, so it gets its own. pykvd ends that lease when the key leaves
-it. etcd does not, and revoking it could delete a key that has just joined it. So with etcd's calls
-the client takes turns with two leases, and renews none that another key has. Each `touch` then
-still changes the lease, by which `undo` knows it.
+Other keys may share the key's old lease, so the key gets its own. pykvd ends that lease when the
+key leaves it. etcd does not, and revoking it could delete a key that has just joined it. So with
+etcd's calls the client alternates between two leases, and renews none that another key has. Each
+`touch` then still changes the key's lease, which is how `undo` recognizes a touch.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 
 
 def touch(engine: Engine, key: Data, ttl: Duration, timeout: Duration | None) -> Plan[bool]:
-    """Let a key expire after `ttl`, or never with infinity; says whether it exists."""
+    """Let a key expire after `ttl`, or never with infinity; return whether the key exists."""
     if ttl == math.inf:
         return bool((yield from txn.commit(engine, _request(key), timeout)))
     seconds = arguments.ttl(ttl)

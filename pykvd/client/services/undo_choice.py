@@ -25,13 +25,16 @@ if TYPE_CHECKING:
     from pykvd.common.clocks import Duration
 
 AT_ONCE: Final = timedelta(minutes=1)
-"""An undo this soon after a deletion is taken for a program's, which means that deletion."""
+"""An undo this soon after a deletion is assumed to come from a program that means that deletion."""
 LISTED: Final = 20
 """The most deletions in a message."""
 
 
 class Choice:
-    """The deletions below a prefix, after `search`; `timeout` is for each request."""
+    """Finds the deletions below a prefix, and chooses the one to undo.
+
+    Call `search` first. `timeout` is for each request.
+    """
 
     def __init__(
         self, engine: Engine, prefix: bytes, timeout: Duration | None, *, without_lease: bool
@@ -42,7 +45,8 @@ class Choice:
         self._without_lease = without_lease
         self._compacted = 0
         self._deletions = Deletions(0)
-        # These three have no deletion that an ended lease has made final.
+        # The next three attributes leave out deletions that are final because their lease has
+        # ended.
         self._doubtful: list[Candidate] = []
         self._expiries: list[Candidate] = []
         self.last = 0
@@ -73,7 +77,8 @@ class Choice:
                 deletions = Deletions((yield from calls.range_(engine, keys, timeout)).count)
                 replay = yield from replay_of_prefix(engine, self._prefix, timeout, progress)
                 yield from replay.run(self._compacted + 1, deletions.take, prev_kv=True)
-            except errors.Compacted:  # again, just now
+            # Another compaction has happened during the search, so start over.
+            except errors.Compacted:
                 continue
             return deletions
 
@@ -83,7 +88,8 @@ class Choice:
         request = requests.delete_request(self._prefix, prefix=True)
         since = engine.clock() - AT_ONCE.total_seconds()
         own = engine.deleted_ranges.last(prefix_of(engine), request, since)
-        # A single key is more likely the application's; several were a deletion like our own.
+        # A later deletion of a single key is more likely the application's work. One of several
+        # keys is a deletion like our own, and supersedes it.
         is_outdated = any(
             each.revision > own and each.emptied and len(each.missing) > 1
             for each in self._deletions.unrestored()
@@ -126,7 +132,10 @@ class Choice:
             raise _offering(errors.AmbiguousUndo, text, listed)
 
     def _last_doubtful(self) -> Plan[int]:
-        """Its revision, if it is undone at once and nothing else could be meant; else raise."""
+        """Return the revision of the last doubtful deletion, or raise NothingToUndo.
+
+        The deletion is chosen only if it is undone at once and no other deletion could be meant.
+        """
         last = self._doubtful[-1]
         others = self.others(last.revision)
         at_once = last is self._deletions.last and (yield from self._is_recent(last))
@@ -139,7 +148,7 @@ class Choice:
         raise _offering(errors.NothingToUndo, text, (yield from self.described([*others, last])))
 
     def others(self, revision: int) -> list[Candidate]:
-        """The deletions beside this revision that a user may mean."""
+        """Return the deletions other than that of `revision` which a user may mean."""
         found = *self._deletions.others(revision), *self._doubtful, *self._expiries
         return [each for each in found if each.missing and each.revision != revision]
 
@@ -149,17 +158,17 @@ class Choice:
 
     @property
     def expired(self) -> dict[bytes, int]:
-        """See `Deletions.expired`."""
+        """The missing keys that were once permanent, each with its last permanent revision."""
         return self._deletions.expired
 
     def _is_recent(self, deletion: Candidate) -> Plan[bool]:
-        """True also if the server does not know the time."""
+        """Whether a deletion happened within `AT_ONCE`, or the server does not know its time."""
         times = yield from history.times(self._engine, [deletion.revision], self._timeout)
         oldest = clocks.wall() - AT_ONCE.total_seconds()
         return all(time.timestamp() >= oldest for time in times.values())
 
     def described(self, found: list[Candidate]) -> Plan[list[Deletion]]:
-        """With their times, the oldest first."""
+        """Describe deletions for the user, with their times, the oldest first."""
         by_revision = {each.revision: each for each in found}
         times = yield from history.times(self._engine, sorted(by_revision), self._timeout)
         return [
@@ -169,7 +178,7 @@ class Choice:
 
 
 def ended_leases(engine: Engine, ids: Iterable[int], timeout: Duration | None) -> Plan[set[int]]:
-    """Those of the leases that no longer exist."""
+    """Return the ids of the leases that no longer exist."""
     ended = set()
     for lease in set(ids) - {0}:
         if (yield from leases.time_to_live(engine, lease, timeout, keys=False)).ttl <= 0:
@@ -178,7 +187,7 @@ def ended_leases(engine: Engine, ids: Iterable[int], timeout: Duration | None) -
 
 
 def listing(deletions: Sequence[Deletion]) -> str:
-    """A line for each deletion; of too many, for those that lack the most keys."""
+    """Format one line for each deletion; of too many, list those that lack the most keys."""
     largest = sorted(deletions, key=lambda each: (each.missing, each.revision))[-LISTED:]
     lines = [
         f"  revision {each.revision}"

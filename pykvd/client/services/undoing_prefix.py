@@ -38,7 +38,7 @@ NO_REVERT: Final = (
     "compacted values"
 )
 MOMENTS: Final = 3
-"""The most commands in that advice."""
+"""The most `revert` commands that the advice suggests."""
 
 
 class Stop(NamedTuple):
@@ -56,12 +56,12 @@ class Stop(NamedTuple):
 
 
 def note_stop(error: BaseException, stop: Stop) -> None:
-    """Tell a program's user how to go on."""
+    """Add a note to an undo's error that says how to restore the remaining keys."""
     error.add_note(f"{stop}; undo with revision={stop.revision} does the rest")
 
 
 class Shortfall(NamedTuple):
-    """What an undo has left wrong, and the `revert` for that."""
+    """What an undo could not restore, and the `revert` command that would."""
 
     reasons: list[str]
     other_deletions: Sequence[Deletion]
@@ -74,12 +74,12 @@ class _Work:
 
     revision: int
     pairs: list[KeyValue] = field(default_factory=list)
-    """To be put back."""
+    """The pairs to put back."""
     held: set[bytes] = field(default_factory=set)
     need_revision: set[bytes] = field(default_factory=set)
     lease_ended: list[bytes] = field(default_factory=list)
     skipped: set[bytes] = field(default_factory=set)
-    """Written since."""
+    """The deleted keys that were written again since."""
     already_restored: list[bytes] = field(default_factory=list)
     """Those of `skipped` that have their old value, and no other lease."""
     differing: set[bytes] = field(default_factory=set)
@@ -118,7 +118,7 @@ class PrefixUndo:
         self._choice = Choice(engine, prefix, timeout, without_lease=without_lease)
 
     def run(self, wanted: int) -> Plan[UndoResult]:
-        """Undo the deletions of revision `wanted`, or for 0 the accident."""
+        """Undo the deletions of revision `wanted`; for 0, find the accidental deletion first."""
         try:
             work = yield from (self._prepare(wanted, is_named=True) if wanted else self._choose())
             return (yield from self._undo(work))
@@ -132,14 +132,18 @@ class PrefixUndo:
                 moments[min(expired.values())] += len(expired)
             if moments or self._choice.unrestored() or isinstance(error, errors.LeaseNotFound):
                 error.add_note((yield from self._advice(moments)))
-            else:  # no deletion is known, but values may have been overwritten
+            # No deletion is known, but values may have been overwritten.
+            else:
                 error.add_note(self._going_back({}))
             raise
 
-    # Which deletion
+    # Choosing the deletion
 
     def _choose(self) -> Plan[_Work]:
-        """That of the whole prefix; if it restores nothing, a last deletion of several keys."""
+        """Choose the deletion of the whole prefix, or else a last deletion of several keys.
+
+        The latter is chosen if undoing the former would restore nothing.
+        """
         yield from self._choice.search(self._progress)
         if not self._choice.last:
             return (yield from self._of_whole_prefix())
@@ -150,14 +154,18 @@ class PrefixUndo:
 
     def _of_whole_prefix(self) -> Plan[_Work]:
         if own := self._choice.own():
-            with suppress(errors.KeyChanged):  # a later deletion has taken its keys
+            # KeyChanged means that a later deletion has taken the keys of this client's deletion.
+            with suppress(errors.KeyChanged):
                 return (yield from self._prepare(own))
         return (yield from self._prepare((yield from self._choice.emptying())))
 
-    # Which of its keys
+    # Choosing the keys to restore
 
     def _prepare(self, revision: int, *, is_named: bool = False) -> Plan[_Work]:
-        """Writes nothing; raises if keys are missing, and none can be or has been restored."""
+        """Work out what an undo of this revision does with each key, without writing.
+
+        Raises if keys are missing, and none can be or has been restored.
+        """
         work = _Work(revision)
         if not (keys := (yield from self._replay(work))):
             raise errors.NothingToUndo(
@@ -173,7 +181,7 @@ class PrefixUndo:
         return batches.read(self._engine, keys, revision, self._timeout)
 
     def _replay(self, work: _Work) -> Plan[set[bytes]]:
-        """The keys that the revision deleted; notes what was written since."""
+        """Return the keys that the revision deleted, and note in `work` what was written since."""
         deleted = set[bytes]()
 
         def take(events: list[Event]) -> None:
@@ -196,11 +204,14 @@ class PrefixUndo:
 
     def _sort_by_lease(self, work: _Work, pairs: list[KeyValue], *, is_named: bool) -> Plan[None]:
         work.leased = {kv.key for kv in pairs if kv.lease}
-        # Their clients have gone on, and a lock that came back would block until its lease ends.
+        # Leave out the keys of lock holders: their clients have gone on, and a lock that came back
+        # would block until its lease ends.
         work.held = {kv.key for kv in pairs if is_held(kv) or may_be_held(kv)}
         leased = [] if self._without_lease else [kv for kv in pairs if not is_held(kv)]
         ended = yield from ended_leases(self._engine, (kv.lease for kv in leased), self._timeout)
-        # A service comes back if nothing else can be meant; an election must never be permanent.
+        # A key named after its lease may be a service or an election's candidate. Restore it only
+        # if nothing else can be meant, and never without its lease: an election must not become
+        # permanent.
         services = {kv.key for kv in leased if may_be_held(kv) and kv.lease not in ended}
         if is_named or len(work.held) == len(pairs) + len(work.skipped):
             work.held -= services
@@ -255,7 +266,7 @@ class PrefixUndo:
             )
         return error
 
-    # Putting them back
+    # Putting the keys back
 
     def _undo(self, work: _Work) -> Plan[UndoResult]:
         revision = work.revision
@@ -281,7 +292,7 @@ class PrefixUndo:
         return result
 
     def _restore(self, revision: int, pairs: list[KeyValue]) -> Plan[list[KeyValue]]:
-        """Put those of the keys that are still absent, and return them."""
+        """Put back those of the pairs whose keys are still absent, and return them."""
         restored: list[KeyValue] = []
 
         def put_back(kv: KeyValue) -> txn.Draft:
@@ -299,7 +310,7 @@ class PrefixUndo:
                     restored.append(kv)
 
         prefix = prefix_of(self._engine)
-        # The condition has the key too.
+        # Each key counts twice, since the condition has it too.
         sizes = [len(prefix) + 2 * len(kv.key) + len(kv.value) for kv in pairs]
         try:
             yield from batches.in_batches(self._engine, sizes, send, lambda max_ops: max_ops - 1)
@@ -309,7 +320,7 @@ class PrefixUndo:
             raise
         return restored
 
-    # What is left
+    # Reporting what could not be restored
 
     def _report(self, work: _Work, others: list[Deletion], moments: Counter[int]) -> Plan[None]:
         reasons = []
@@ -326,7 +337,8 @@ class PrefixUndo:
         ):
             if keys:
                 reasons.append(f"keys {which}: {len(keys)}, such as {quote(min(keys))}")
-                # The expired keys were still permanent at their moment.
+                # A revert skips leased keys, but the expired keys were still permanent at their
+                # revision.
                 mended = keys if keys is expired else set(keys) - work.leased
                 moments[moment] += len(mended)
         if reasons or others:
@@ -334,7 +346,11 @@ class PrefixUndo:
             self._on_shortfall(Shortfall(reasons, others, advice))
 
     def _advice(self, moments: Counter[int], undone: int = 0) -> Plan[str]:
-        """Names the undo's own moment or the latest, which takes back least; then the largest."""
+        """Return advice to revert to some of the revisions in `moments`.
+
+        First comes the undo's own revision or else the latest, which takes back least. Then come
+        those that restore the most keys.
+        """
         first = sorted(moments, key=lambda each: (each == undone, each))[-1:]
         named = {each: moments[each] for each in first} | dict(moments.most_common(MOMENTS - 1))
         with suppress(errors.EtcdError):  # a failed check must not hide the undo's own result
@@ -348,7 +364,7 @@ class PrefixUndo:
 
 
 def going_back(prefix: bytes, moments: dict[int, int], flags: Sequence[str]) -> str:
-    """The advice to revert; `moments` has revisions, and how many keys each is known to mend."""
+    """Return the advice to revert; `moments` maps revisions to how many keys each restores."""
 
     def command(revision: int | str, count: int) -> str:
         purpose = f" for {counted(count)}" if count else ""

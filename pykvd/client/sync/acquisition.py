@@ -35,7 +35,7 @@ class _Abandoned(BaseException):
 
 
 class Acquisition(BaseAcquisition[R]):
-    """Runs the plans of one recipe."""
+    """One use of a recipe by a blocking caller: runs its plans in threads of their own."""
 
     def __init__(self, runner: Runner, recipe: R) -> None:
         super().__init__(recipe)
@@ -52,16 +52,16 @@ class Acquisition(BaseAcquisition[R]):
 
     @property
     def orphaned(self) -> bool:
-        """Whether the thread that began it has ended."""
+        """Whether the thread that began this acquisition has ended."""
         return self.owner() not in threading.enumerate()
 
     def bind(self, statement: Statement) -> None:
-        """End this with the statement, even if an interrupt cuts its `__exit__` short."""
+        """End this acquisition with the statement, even if an interrupt cuts `__exit__` short."""
         super().bind(statement)
         self._guard = statement.at_end(self.abandon_later)
 
     def run(self, plan: Plan[T]) -> T:
-        """As `Runner.settle`; an interrupt abandons the acquisition."""
+        """Run a plan of the recipe in another thread; an interrupt abandons the acquisition."""
         left: list[bool] = []
         caller = [sys._getframe()]
 
@@ -69,7 +69,8 @@ class Acquisition(BaseAcquisition[R]):
             waiting_caller.set(caller)
             self._steps[plan] = None
             try:
-                if left:  # the caller has left, and its undo may have run before this
+                # The caller has left, and its undo may have run already, so do not start the plan.
+                if left:
                     raise _Abandoned
                 return self._runner.settle(self._while_wanted(plan, left))
             finally:
@@ -86,7 +87,7 @@ class Acquisition(BaseAcquisition[R]):
         return Job(work, self._watch).run(undo=undo)
 
     def end(self, plan: Plan[T]) -> T | None:
-        """As `run`, for a plan that gives up what it holds; see `Runner.end`."""
+        """Run a plan that releases the recipe's lock, lead or item; see `Runner.end`."""
         return self._runner.end(partial(self.run, plan))
 
     def watch(self, key_watch: KeyWatch[Any]) -> None:
@@ -101,14 +102,14 @@ class Acquisition(BaseAcquisition[R]):
                 self._runner.run_untraced(key_watch.watch())
 
     def abandon(self) -> None:
-        """Give up what it holds or waits for: at once if servers answer, else in the background."""
+        """Give up what the recipe holds or waits for; in the background if no server responds."""
         if not (self.inherited or sys.is_finalizing()):
             self.abandoned = True
             with contextlib.suppress(TimeoutError):
                 Job(self._undo).run(clocks.monotonic() + GRACE)
 
     def abandon_later(self) -> None:
-        """As `abandon`, for a finalizer."""
+        """Give up what the recipe holds or waits for, without waiting; for finalizers."""
         if not (self.inherited or sys.is_finalizing()):
             self.abandoned = True
             self._runner.end_later(self._undo)

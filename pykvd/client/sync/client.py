@@ -8,8 +8,8 @@ import threading
 from functools import partial
 from typing import TYPE_CHECKING, Any, Literal, Self, TypeVar, Unpack, overload
 
-# The engine imports these two late, for pykvctl's sake. In a program that could be too late: when
-# it has no descriptors left, while it exits, or beside a fork.
+# Import these two modules now. The engine imports them late, so that pykvctl starts sooner. In a
+# program that could be too late: when it has no descriptors left, while it exits, or beside a fork.
 import pykvd.client.core.watch_multiplexer
 import pykvd.common.etcd.errors  # noqa: F401
 from pykvd.client.core.engine import DEFAULT_TIMEOUT
@@ -69,11 +69,11 @@ class Client:
     """A client of the etcd v3 API. Any number of threads may share one.
 
     Every call takes a `timeout` in seconds; without one it is the client's. Until then the call
-    returns or raises; it is repeated on other endpoints if that cannot apply a change twice. Keys
+    returns or raises; it is retried on other endpoints if that cannot apply a change twice. Keys
     and values are bytes or text (sent as UTF-8) and come back as bytes.
     """
 
-    #: Set by `pykvd.open`.
+    #: The cache for `get`; only `pykvd.open` sets one.
     _read_cache: ReadCache | None = None
 
     def __init__(
@@ -96,15 +96,15 @@ class Client:
 
         Args:
             endpoints: `host:port`, `https://host:port`, `unix:path`; several as a list or with
-                commas. Calls use them in turn, and skip those that do not answer.
+                commas. Calls use them in turn, and skip those that do not respond.
             user: the user to log in as; the login is renewed when necessary.
             password: of that user.
             tls: the CAs of the servers' certificates, and the client's own certificate.
             timeout: seconds for calls without a `timeout`.
             max_request_bytes: larger requests raise ValueError.
             sync_interval: seconds between updates of the endpoints from the cluster.
-            wait_for_server: wait for the first answer even if no server listens; by default that
-                raises `Unavailable` at once. After the first answer the client always waits.
+            wait_for_server: wait for the first response even if no server listens; by default that
+                raises `Unavailable` at once. After the first response the client always waits.
             times: the dial and keepalive timeouts.
             proxy: whether to use `HTTPS_PROXY`; "auto" connects directly where the proxy fails.
             transport: carries the calls instead of sockets (see `pykvd.client.transport`); or a
@@ -192,7 +192,7 @@ class Client:
 
     @property
     def closed(self) -> bool:
-        """Whether it was closed."""
+        """Whether the client was closed."""
         return self._runner.closed
 
     @property
@@ -219,7 +219,7 @@ class Client:
         Args:
             key: the key.
             revision: as it was at this revision; 0 for now.
-            serializable: answer from the member's local state: faster, maybe outdated, needs no
+            serializable: read from the member's local state: faster, maybe outdated, needs no
                 leader.
             timeout: seconds.
 
@@ -260,7 +260,7 @@ class Client:
         timeout: Duration | None = None,
         **options: Unpack[RangeOptions],
     ) -> RangeResult:
-        """The keys from `key` up to `end`, or with a prefix, in one answer (see `scan`).
+        """The keys from `key` up to `end`, or with a prefix, in one response (see `scan`).
 
         An empty `key` means the first key, an empty `end` the end of all keys.
 
@@ -338,7 +338,7 @@ class Client:
     ) -> PutResult:
         """Write a key.
 
-        It is applied at most once. If the answer is lost, the client repeats it until the timeout;
+        It is applied at most once. If the response is lost, the client retries until the timeout;
         against etcd it raises Unavailable with `maybe_applied` set.
 
         Args:
@@ -480,7 +480,8 @@ class Client:
         timeout: Duration | None = None,
     ) -> PutResult:
         """Write a value as JSON; the rest is as for `put`. With `ignore_value` it must be None."""
-        # A `put` that a subclass has overridden for 0.7.0 may not take these.
+        # Pass only the flags that are set: a `put` that a subclass has overridden for 0.7.0 may not
+        # take them.
         flags = {"prev_kv": prev_kv, "ignore_value": ignore_value, "ignore_lease": ignore_lease}
         given = {name: flag for name, flag in flags.items() if flag is not False}
         data = b"" if ignore_value and value is None else formats.as_json(value)
@@ -509,7 +510,7 @@ class Client:
         """Compact the history before a revision; `physical` waits until the records are removed."""
         self._runner.run(calls.compact(self._engine, revision, timeout, physical=physical))
 
-    # The past.
+    # History, undo and revert.
 
     @overload
     def history(
@@ -950,5 +951,5 @@ class Txn(Draft):
         self._engine = engine
 
     def commit(self, *, timeout: Duration | None = None) -> TxnResult:
-        """Commit the transaction; as with `put`, it may be repeated but is applied at most once."""
+        """Commit the transaction; as with `put`, it may be retried but is applied at most once."""
         return self._runner.run(self._commit(self._engine, timeout))

@@ -1,4 +1,4 @@
-"""Runs the endings that their callers cannot run themselves (`runtime.endings`) in threads."""
+"""Runs closes and releases in threads if their callers cannot (see `runtime.endings`)."""
 
 from __future__ import annotations
 
@@ -18,13 +18,18 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 WAIT_S: Final = 0.1
-"""Less than an ending's shortest timeout: the caller may be the thread that reads its response."""
+"""Seconds that a caller waits for a deferred ending. That is less than an ending's shortest
+timeout, since the caller may be the thread that reads its response.
+"""
 START_S: Final = 0.005
 """Seconds in which a new thread can send its request."""
 
 
 class DeferredEndings:
-    """Those of one client. Their callers take no lock."""
+    """One client's closes and releases that run in other threads than their callers'.
+
+    The callers may be finalizers or signal handlers, so they take no lock.
+    """
 
     def __init__(self) -> None:
         self._closes: deque[Callable[[], None]] = deque()
@@ -35,7 +40,7 @@ class DeferredEndings:
         self._waits_at_exit = False
 
     def cancel(self, close: Callable[[], None]) -> None:
-        """Start an ending that needs no server. One thread serves all: there may be thousands."""
+        """Start a close that needs no server; one thread serves all, as there may be thousands."""
         self._closes.append(close)
         if not self._closing.locked():
             Job(self._run_closes).start()
@@ -49,11 +54,14 @@ class DeferredEndings:
                 self._closing.release()
 
     def start(self, work: Callable[[], object]) -> None:
-        """Start an ending that needs a server."""
+        """Start a release that needs a server, without waiting for it."""
         self._add(work, [True]).start()
 
     def run(self, work: Callable[[], T]) -> T | None:
-        """As `start`, but wait a moment, as a signal handler may exit next; None if it goes on."""
+        """Start a release that needs a server, and wait a moment; None if it is still running.
+
+        The wait is for a signal handler, which may exit the program next.
+        """
         if in_hub():
             self.start(work)
             return None
@@ -84,7 +92,8 @@ class DeferredEndings:
         key = object()
         self._jobs[key] = job, threading.get_ident()
         if not self._waits_at_exit:
-            atexit.register(self.wait)  # late, so that it runs before an embedded server stops
+            # Register this late, so that it runs before an embedded server stops.
+            atexit.register(self.wait)
             self._waits_at_exit = True
         return job
 

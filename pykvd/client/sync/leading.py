@@ -37,7 +37,7 @@ class Term(leading.Term[Lease]):
 
 
 def lead(runner: Runner, leadership: leading.Leadership[Lease], work: Callable[[Term], T]) -> T:
-    """See `Client.lead`."""
+    """Run `work` during each term that the program leads; see `Client.lead`."""
     if is_lazy := any(test(work) for test in _LAZY):
         warn_caller(_RUNS_TOO_LATE)
     acquisition = Acquisition(runner, leadership)
@@ -53,7 +53,8 @@ def lead(runner: Runner, leadership: leading.Leadership[Lease], work: Callable[[
         while True:
             term = acquisition.run(begin())
             result = work(term)
-            if inspect.iscoroutine(result) and not is_lazy:  # as from a lambda
+            # A plain function, such as a lambda, can return a coroutine too.
+            if inspect.iscoroutine(result) and not is_lazy:
                 warn_caller(_RUNS_TOO_LATE)
             if acquisition.inherited:
                 return result

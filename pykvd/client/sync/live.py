@@ -32,7 +32,7 @@ class HasRevision(Protocol):
 
     @property
     def revision(self) -> int:
-        """The store's revision after it."""
+        """The store's revision after the write."""
 
 
 class Mirror(MirrorView[V]):
@@ -41,7 +41,8 @@ class Mirror(MirrorView[V]):
     def __init__(self, runner: Runner, replica: Replica[V]) -> None:
         super().__init__(replica)
         self._runner = runner
-        # A callback has an effect without a reference to the mirror.
+        # Close a dropped mirror only if it has no callback: `on_change` has an effect even without
+        # a reference to the mirror.
         self._closer = Closer(runner, replica, self if replica.on_change is None else None)
 
     def start(self, timeout: Duration | None) -> Self:
@@ -103,14 +104,14 @@ class Registration:
         return self._registrar.registered
 
     def update(self, value: Data, *, timeout: Duration | None = None) -> None:
-        """Register another value. After an EtcdError it is still written as soon as possible."""
+        """Register another value; after an EtcdError it is still written as soon as possible."""
         self._acquisition.check("registration")
         data = arguments.data("value", value)
         deadline = self._engine.deadline(timeout)
         self._runner.run(self._registrar.update(data, deadline))
 
     def close(self) -> None:
-        """Delete the key; if no server answers, it expires with its lease."""
+        """Delete the key; if no server responds, it expires with its lease."""
         if not (self._acquisition.inherited or self._runner.closed):
             self._acquisition.end(self._registrar.abandon())
 

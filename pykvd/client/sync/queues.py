@@ -113,7 +113,9 @@ class Claim:
                 if kind is not None:
                     use.recipe.choose_delay()
             except Exception as problem:
-                if not block_ends.is_interrupt(kind):  # the program's own bug must not stay hidden
+                # An error of `retry_delay` is the program's own bug and must not stay hidden, but
+                # it must not replace an interrupt either.
+                if not block_ends.is_interrupt(kind):
                     raise
                 logger().warning("retry_delay has failed: %s", repr(problem))
             finally:
@@ -261,17 +263,20 @@ class PriorityQueue(_Taking):
         self._queue = queue.PriorityQueue(session(1).engine, arguments.key("name", name))
 
     def put(self, value: Data, priority: int, *, delay: Duration = 0) -> bytes:
-        """As `Queue.put`, with a priority from 0 (first) to 65535."""
+        """Add an item as `Queue.put` does, with a priority from 0 (first) to 65535."""
         return self._runner.run(self._producer(priority, delay).put(value))
 
     def put_many(
         self, values: Iterable[Data], priority: int, *, delay: Duration = 0
     ) -> list[bytes]:
-        """As `Queue.put_many`, all with one priority."""
+        """Add any number of items as `Queue.put_many` does, all with one priority."""
         return self._runner.run(self._producer(priority, delay).put_many(values))
 
     def put_operation(self, value: Data, priority: int, *, delay: Duration = 0) -> ItemPut:
-        """As `Queue.put_operation`; within its priority, this host's clock places it."""
+        """An operation that adds one item, as `Queue.put_operation` makes it.
+
+        Within its priority, this host's clock places the item.
+        """
         return self._producer(priority, delay).operation(value)
 
     def _producer(self, priority: int, delay: Duration) -> Producer:

@@ -43,7 +43,7 @@ C = TypeVar("C", bound="mutex.Mutex[Lease] | election.Candidacy[Lease]")
 
 
 def _abandon(use: Acquisition[Any] | None) -> None:
-    """Give up what is still held because an interrupt has kept the release from running."""
+    """Give up a lock or lead that is still held because an interrupt has skipped its release."""
     if use and use.active and not use.waiting:
         use.abandon()
 
@@ -66,7 +66,7 @@ def _begin_block(
 
 
 class _Contest(Generic[C]):
-    """What locks and elections do alike."""
+    """The base of locks and elections: their `with` block, and watching the holder's key."""
 
     _runner: Runner
     _acquisitions: Acquisitions[Acquisition[C]]
@@ -86,11 +86,12 @@ class _Contest(Generic[C]):
     def _is_lost(self, recipe: C) -> bool: ...
 
     def _holds(self) -> bool:
-        # A list, not `any` of a generator: closing that could swallow an interrupt.
+        # Build a list instead of using `any` on a generator, whose closing could swallow an
+        # interrupt.
         return True in [u.recipe.holds for u in self._acquisitions.possible() if not u.abandoned]
 
     def _winning(self, use: Acquisition[C], plan: Plan[bool]) -> Plan[bool]:
-        """Once the plan has won, watch the contender's key."""
+        """Run the plan that competes, and start watching the contender's key if it wins."""
         won = yield from plan
         if key_watch := use.recipe.key_watch:
             try:
@@ -125,7 +126,8 @@ class _Contest(Generic[C]):
                 is_ending = True
                 with self._acquisitions.within(block):
                     self._end_for_block()
-                if is_owner:  # an override may not have passed the call on
+                # A subclass's override of the release may not have passed the call on.
+                if is_owner:
                     _abandon(use)
         except block_ends.logged_errors(failure, is_strict=self._block.is_strict) as problem:
             _abandon(block.acquisition)
@@ -204,7 +206,8 @@ class Lock(_Contest["mutex.Mutex[Lease]"]):
         """
         deadline = arguments.deadline(timeout)
         text = f"the {self._kind} is held already"
-        # No deadlock if this call runs apart from its caller, who can still release the lock.
+        # Acquiring again would deadlock, unless this call runs apart from its caller, who can then
+        # still release the lock.
         if len(self._acquisitions.all_own()) >= self._n and not Acquisition.is_delegated():
             raise RuntimeError(text)
         orphans = self._acquisitions.orphans() if blocking and deadline is None else []
@@ -310,7 +313,7 @@ class Election(_Contest["election.Candidacy[Lease]"]):
         return use.run(self._acquisitions.entering(use, self._campaign(use, data, deadline)))
 
     def _present_lead(self) -> Acquisition[election.Candidacy[Lease]] | None:
-        """The lead that this campaign continues: its caller's, or that of one that has ended."""
+        """Return the lead that a new campaign continues: the caller's own, or an ended caller's."""
         if own := self._acquisitions.own():
             return own if own.was_held_at_call() else None
         orphan = next(iter(self._acquisitions.orphans()), None)

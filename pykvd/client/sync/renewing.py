@@ -24,7 +24,7 @@ LINGER: Final = 0.02
 class Renewer(PerProcess):
     """Renews the leases of a client. The thread runs only while there is a lease to renew.
 
-    Callers take no lock and leave no mark, so an interrupt of one cannot stop the renewals.
+    Callers take no lock and set no flag, so an interrupt of a caller cannot stop the renewals.
     """
 
     def __init__(self, runner: Runner, keeper: Keeper) -> None:
@@ -78,7 +78,8 @@ class Renewer(PerProcess):
             thread.join(CLOSE_TIMEOUT)
 
     def _wake(self) -> None:
-        with contextlib.suppress(RuntimeError):  # it is woken already
+        # Releasing fails if the thread has been woken already.
+        with contextlib.suppress(RuntimeError):
             self._changed.release()
 
     def _has_work(self) -> bool:
@@ -89,7 +90,8 @@ class Renewer(PerProcess):
         while self._has_work() and self._running.acquire(blocking=False):
             try:
                 self._thread = threading.current_thread()
-                # Made here, so that they suit this thread if gevent has patched `threading`.
+                # Create the locks here, so that they suit this thread if gevent has patched
+                # `threading`.
                 self._changed = threading.Lock()
                 self._closing = threading.Lock()
                 self._closing.acquire()
@@ -105,7 +107,8 @@ class Renewer(PerProcess):
             # Windows cannot wait longer than 49 days.
             pause = min(seconds or LINGER, threading.TIMEOUT_MAX)
             if seconds != 0 and self._changed.acquire(timeout=pause):
-                # Rest, or a loop of locks would wake this thread at each acquire and release.
+                # Pause briefly, or a loop of locks would wake this thread at each acquire and
+                # release.
                 self._closing.acquire(timeout=LINGER)
             elif seconds is None:
                 return

@@ -52,7 +52,7 @@ class Runner(PerProcess):
     def __init__(
         self, dial: Callable[[str], Transport], *, redials: bool = False, tracing: bool = False
     ) -> None:
-        """`redials` says that `dial` makes new connections, so that a child process can use it."""
+        """Set up the runner; `redials` says that `dial` also works in a forked child."""
         self.dial = dial
         self._redials = redials
         self._tracing = tracing
@@ -63,12 +63,12 @@ class Runner(PerProcess):
 
     def _begin(self) -> None:
         self._transports: dict[tuple[str, bool], Transport] = {}
-        """By endpoint and `in_greenlet`."""
+        """The transports, by endpoint and by whether greenlets use them."""
         self._lock = threading.Lock()
         self._ended = threading.Event()
         """Set when the transports are closed."""
         self._unsettled: set[object] = set()
-        """A mark for each thread that may have something to undo."""
+        """The running plans that may have something to undo; `close` waits for them."""
         self._detached: deque[Plan[None]] = deque()
         """The plans that wait for a thread."""
         self._helpers = 0
@@ -78,7 +78,7 @@ class Runner(PerProcess):
 
     @property
     def closed(self) -> bool:
-        """Whether it refuses new plans."""
+        """Whether the runner refuses new plans."""
         return self._closed
 
     def run(self, plan: Plan[T]) -> T:
@@ -87,17 +87,17 @@ class Runner(PerProcess):
         return self._drive(self._as_call(plan))
 
     def run_untraced(self, plan: Plan[T]) -> T:
-        """Like `run`, for work in the background."""
+        """Run a plan of background work, which is never traced."""
         self.check()
         return self._drive(plan)
 
     def settle(self, plan: Plan[T]) -> T:
-        """Like `run`, for a plan that undoes its writes when the client is closed."""
+        """Run a plan that undoes its writes if the client is closed; `close` waits for that."""
         self.check()
         return self.settle_late(self._as_call(plan))
 
     def settle_late(self, plan: Plan[T]) -> T:
-        """Like `settle`, also while the client closes."""
+        """Run a plan as `settle` does, but also while the client is closing."""
         try:
             self._unsettled.add(plan)
             return self._drive(plan)
@@ -114,7 +114,7 @@ class Runner(PerProcess):
             self._drive(time_slice.give_way())
 
     def _as_call(self, plan: Plan[T]) -> Plan[T]:
-        """The plan of a call that the application has made; only those are traced."""
+        """Wrap the plan of an application's call for tracing; background plans are not traced."""
         if not self._tracing:
             return plan
         from pykvd.client.core.tracing import traced_call  # noqa: PLC0415 - an extra
@@ -135,11 +135,12 @@ class Runner(PerProcess):
             result = done.value
             return cast("T", result)
         except BaseException:
-            plan.close()  # end it now: a stored traceback would delay its clean-up
+            # Close the plan now: a stored traceback would delay its clean-up.
+            plan.close()
             raise
 
     def check(self) -> None:
-        """Raises ClientClosed, or RuntimeError in a child process that cannot connect anew."""
+        """Raise ClientClosed if closed, or RuntimeError in a child that cannot connect anew."""
         if self._closed:
             raise ClientClosed
         if not self._redials:
@@ -152,13 +153,14 @@ class Runner(PerProcess):
         job = Job(partial(self._ignore, plan), lambda: self._spawned.pop(job, None))
         self._spawned[job] = stop
         try:
-            job.start_thread()  # it may run the program's callbacks
+            # Use a real `threading.Thread`, because the plan may run the program's callbacks.
+            job.start_thread()
         except RuntimeError:
             self._spawned.pop(job, None)
             raise
 
     def cancel(self, close: Callable[[], None], *, defer: bool) -> None:
-        """See `Canceller.cancel`."""
+        """Call `close` now, or with `defer` soon in another thread."""
         self._check_process()
         if not defer:
             close()
@@ -174,7 +176,7 @@ class Runner(PerProcess):
         return work()
 
     def end_later(self, work: Callable[[], None]) -> None:
-        """As `end`, for a finalizer."""
+        """Start a function that ends something at a server, without waiting; for finalizers."""
         if not self._closed:
             self._deferred.start(work)
 
@@ -219,7 +221,8 @@ class Runner(PerProcess):
         if isinstance(step, Finish):
             if step.deadline is None:
                 return self._drive(step.plan)
-            self._unsettled.add(step.plan)  # now, since the caller may leave before the job begins
+            # Register the plan now, since the caller may leave before the job begins.
+            self._unsettled.add(step.plan)
             return Job(partial(self.settle_late, step.plan)).run(step.deadline)
         if isinstance(step, Detach):
             if not step.expendable:
@@ -245,7 +248,8 @@ class Runner(PerProcess):
             self._helpers += 1
         if not Job(self._help).start():
             with self._lock:
-                self._helpers -= 1  # the plan waits for the next helper
+                # No thread could start, so the plan waits for the next helper thread.
+                self._helpers -= 1
 
     def _help(self) -> None:
         """Run detached plans until there is none."""

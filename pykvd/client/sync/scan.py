@@ -1,4 +1,4 @@
-"""A range that is iterated."""
+"""The iterator that `scan` returns, which reads a range page by page."""
 
 # Written by `make generate` from pykvd/client/aio/scan.py: change that one.
 
@@ -17,7 +17,10 @@ if TYPE_CHECKING:
 
 
 class ScanIterator:
-    """An iterator; a generator would look finished after a failure or a cancellation."""
+    """Iterates over the keys of a scan.
+
+    It is a class, because a generator would look finished after a failure or a cancellation.
+    """
 
     def __init__(self, runner: Runner, scan: Scan) -> None:
         self._runner = runner
@@ -30,7 +33,8 @@ class ScanIterator:
         return self
 
     def __next__(self) -> KeyValue:
-        if clocks.monotonic() > self._slice.end:  # `is_over` would cost a call for each key
+        # This is `is_over` inlined, which would cost a call for each key.
+        if clocks.monotonic() > self._slice.end:
             self._runner.give_way(self._slice)
         while not self._page:
             self._check_idle()
@@ -44,7 +48,7 @@ class ScanIterator:
         return self._page.popleft()
 
     def close(self) -> None:
-        """End it early, like a generator."""
+        """End the scan early, as closing a generator would."""
         self._check_idle()
         self._scan.done = True
         self._page.clear()

@@ -65,7 +65,8 @@ def run(runner: Runner, memory: Memory, function: Callable[[STM], T]) -> T:
         try:
             result = function(STM(runner, current))
         except Exception:
-            if not current.is_compacted:  # the function may have wrapped that error
+            # Any error may be a wrapped Compacted; after a compaction the function just runs again.
+            if not current.is_compacted:
                 raise
         finally:
             current.has_ended = True

@@ -1,4 +1,4 @@
-"""A watch that is iterated."""
+"""The watch that a program iterates to get events."""
 
 # Written by `make generate` from pykvd/client/aio/watch.py: change that one.
 
@@ -129,7 +129,10 @@ class Watch:
 
 
 class Batches:
-    """An iterator; a generator would look finished after a failure or a cancellation."""
+    """Iterates over a watch's events in lists, one for each revision.
+
+    It is a class, because a generator would look finished after a failure or a cancellation.
+    """
 
     def __init__(self, next_batch: Callable[[], list[Event]]) -> None:
         self._next_batch = next_batch

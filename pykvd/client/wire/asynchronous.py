@@ -51,15 +51,15 @@ class AsyncioTransport:
         self._limits = limits
         self._connection: ClientDriver | None = None
         self._connections: set[ClientDriver] = set()
-        """All open connections, also those that take no new calls but may still answer some."""
+        """All open connections, also those that take no new calls but still have some running."""
         self._dialling: asyncio.Future[ClientDriver] | None = None
         """The dial that calls wait for."""
         self._dials: set[asyncio.Future[ClientDriver]] = set()
-        """All that are under way; after `reconnect` there may be several."""
+        """All dials that are under way; after `reconnect` there may be several."""
         self._closed = False
 
     async def unary(self, path: str, request: bytes, deadline: float, metadata: Metadata) -> bytes:
-        """See `pykvd.client.transport.AsyncTransport`."""
+        """Make a unary call and return the reply; see `transport.AsyncTransport`."""
         connection = self._connection
         if connection is None or connection.lost:
             connection = await self._dial(deadline)
@@ -83,7 +83,7 @@ class AsyncioTransport:
         return call.messages[0]
 
     async def stream(self, path: str, deadline: float, metadata: Metadata) -> AsyncioStream:
-        """See `pykvd.client.transport.AsyncTransport`."""
+        """Open a stream; see `pykvd.client.transport.AsyncTransport`."""
         connection = self._connection
         if connection is None or connection.lost:
             connection = await self._dial(deadline)
@@ -100,7 +100,7 @@ class AsyncioTransport:
         return AsyncioStream(connection, call)
 
     def reconnect(self) -> None:
-        """See `pykvd.client.transport`."""
+        """Let later calls use a new connection, while open calls finish on the old one."""
         self._dialling = None
         if self._connection is not None:
             self._connection.retire(REPLACED)
@@ -115,7 +115,7 @@ class AsyncioTransport:
             await asyncio.wait([connection.gone])
 
     async def _dial(self, deadline: float) -> ClientDriver:
-        """A new connection, made once for all that wait for it; raises CallError."""
+        """Dial one new connection for all calls that wait for one; raises CallError."""
         if self._closed:
             raise CallError(Code.CANCELLED, CLOSED, sent=False)
         if self._dialling is None or self._dialling.done():
@@ -127,7 +127,8 @@ class AsyncioTransport:
             async with asyncio.timeout(max(0.0, deadline - clocks.monotonic())):
                 return await shield(awaited)
         except OSError as error:  # also TimeoutError and ssl.SSLError
-            # The caller's deadline may have come during the look-up.
+            # The caller's deadline may have come during the DNS look-up; then report the look-up's
+            # last error.
             dns = None if awaited.done() else forward(self._endpoint.host).error
             secure = self._tls is not None
             raise dial_failure(dns or error, self._endpoint, deadline, secure=secure) from None
@@ -136,12 +137,15 @@ class AsyncioTransport:
                 raise CallError(Code.CANCELLED, CLOSED, sent=False) from None
             raise
         finally:
-            del awaited  # its error's traceback has this frame
+            # Avoid a reference cycle: the traceback of the dial's error refers to this frame.
+            del awaited
 
     async def _connect(self) -> ClientDriver:
         """Dial, and return the connection to use: the new one, unless another dial was faster."""
         if self._connection is not None and self._connection.pinged_too_often:
-            self._connection = None  # so that a failed dial does not double the interval again
+            # Forget the connection now, so that a failed dial does not double the ping interval
+            # again.
+            self._connection = None
             self._times = with_fewer_pings(self._times, self._endpoint.text)
         connection = await dial(self._endpoint, self._tls, self._times, self._limits)
         self._connections.add(connection)
@@ -154,7 +158,7 @@ class AsyncioTransport:
 
 
 class AsyncioStream:
-    """See `pykvd.client.transport.AsyncStream`."""
+    """A gRPC stream on an event loop's connection; see `pykvd.client.transport.AsyncStream`."""
 
     def __init__(self, connection: ClientDriver, call: Call) -> None:
         self._connection = connection
@@ -195,7 +199,8 @@ async def _wait(connection: ClientDriver, call: Call, deadline: float | None) ->
 
     def wake(*, in_time: bool = True) -> None:
         if not changed.done():
-            changed.set_result(in_time)  # an exception would form a cycle with this frame
+            # Report a timeout as a result, because an exception would form a cycle with this frame.
+            changed.set_result(in_time)
 
     call.changed = wake
     timer = None

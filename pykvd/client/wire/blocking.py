@@ -35,7 +35,7 @@ class BlockingTransport:
         self._times = times or Times()
         self._connection: Connection | None = None
         self._draining: list[Connection] = []
-        """Connections that take no new calls, but may still answer some."""
+        """Connections that take no new calls, but may still have some running."""
         self._dialling = threading.Lock()
         """Held by the thread that dials for all. `reconnect` replaces it, so dials may overlap."""
         self._replacing = threading.Lock()
@@ -43,7 +43,7 @@ class BlockingTransport:
         self._closed = False
 
     def unary(self, path: str, request: bytes, deadline: float, metadata: Metadata) -> bytes:
-        """See `pykvd.client.transport.Transport`."""
+        """Make a unary call and return the reply; see `pykvd.client.transport.Transport`."""
         connection, call = self._start(path, deadline, metadata, request)
         started = clocks.monotonic()
         try:
@@ -62,7 +62,7 @@ class BlockingTransport:
         return call.messages[0]
 
     def stream(self, path: str, deadline: float, metadata: Metadata) -> BlockingStream:
-        """See `pykvd.client.transport.Transport`."""
+        """Open a stream; see `pykvd.client.transport.Transport`."""
         connection, call = self._start(path, deadline, metadata, None)
         try:
             connection.wait(call, deadline, opened)
@@ -75,7 +75,7 @@ class BlockingTransport:
         return BlockingStream(connection, call)
 
     def reconnect(self) -> None:
-        """See `pykvd.client.transport`."""
+        """Let later calls use a new connection, while open calls finish on the old one."""
         self._dialling = threading.Lock()
         if connection := self._connection:
             connection.retire(REPLACED)
@@ -97,7 +97,7 @@ class BlockingTransport:
                 return connection, call
 
     def _ready(self, deadline: float) -> Connection:
-        """The connection, dialled if there is none; raises CallError."""
+        """Return a usable connection, dialling one if necessary; raises CallError."""
         connection = self._connection
         if connection is not None and connection.usable:
             return connection
@@ -105,7 +105,8 @@ class BlockingTransport:
         dialling = self._dialling
         taken: list[bool] = []
         try:
-            # In one call, so that no interrupt comes between taking the lock and noting that.
+            # Take the lock and record that in one built-in call, so that no interrupt can come in
+            # between.
             taken.extend(filter(None, map(dialling.acquire, [True], [left])))
             if not taken:
                 raise CallError(Code.DEADLINE_EXCEEDED, DEADLINE, sent=False)
@@ -149,13 +150,13 @@ class BlockingTransport:
 
 
 class BlockingStream:
-    """See `pykvd.client.transport.Stream`."""
+    """A gRPC stream on a connection that threads share; see `pykvd.client.transport.Stream`."""
 
     def __init__(self, connection: Connection, call: Call) -> None:
         self._connection = connection
         self._call = call
         self._has_begun = False
-        """Whether its headers were written."""
+        """Whether the stream's headers were written."""
         self._interrupted = False
 
     def send(self, message: bytes, *, last: bool = False) -> None:

@@ -1,22 +1,28 @@
-"""Whether a transport may get pykvd's own methods in place of etcd's."""
+"""Decides whether a transport may be sent pykvd's own methods in place of etcd's."""
 
 from typing import Any, TypeVar
 
 T = TypeVar("T", bound=type[Any])
 
 _NAME = "carries_any_method"
-#: Our classes with that attribute, and the `unary` that each was written with.
+#: pykvd's own transport classes with `carries_any_method`, and the original `unary` of each.
 _OURS: dict[object, object] = {}
 
 
 def ours(kind: T) -> T:
-    """Mark a class of ours: its `carries_any_method` does not count for subclasses or patches."""
+    """Register one of pykvd's own transport classes.
+
+    Its `carries_any_method` then does not count for subclasses, or once `unary` is patched.
+    """
     _OURS[kind] = kind.unary
     return kind
 
 
 def carries_any_method(transport: Any) -> bool:
-    """Whether a transport or its factory has opted in; otherwise it may filter by etcd's paths."""
+    """Whether a transport or its factory has opted in to carrying pykvd's own methods.
+
+    A transport that has not may filter calls by etcd's paths.
+    """
     if getattr(transport, _NAME, False) is not True:
         return False
     if _NAME in getattr(transport, "__dict__", ()) and not isinstance(transport, type):
@@ -24,6 +30,6 @@ def carries_any_method(transport: Any) -> bool:
     kind = transport if isinstance(transport, type) else type(transport)
     if kind in _OURS:
         return getattr(transport.unary, "__func__", transport.unary) is _OURS[kind]
-    # The class that sets it must not be ours. If no class does, a wrapper's `__getattr__` has
-    # passed it on, which does not count.
+    # The class that sets the attribute must not be one of pykvd's. If no class sets it, a wrapper's
+    # `__getattr__` has passed it on, which does not count.
     return next((each not in _OURS for each in kind.__mro__ if _NAME in vars(each)), False)

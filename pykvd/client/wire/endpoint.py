@@ -15,7 +15,7 @@ IN_PROCESS = "in-process"
 
 
 class EndpointError(ValueError):
-    """A text is no endpoint; `go_text` says why in the words of etcdctl."""
+    """Raised for a text that is no endpoint; `go_text` says why in the words of etcdctl."""
 
     def __init__(self, message: str, go_text: str = "invalid host name") -> None:
         super().__init__(message)
@@ -23,13 +23,13 @@ class EndpointError(ValueError):
 
 
 def clean(text: str) -> str:
-    """An endpoint without blanks, the quotes of CSV, and a login, which etcdctl ignores too."""
+    """Strip an endpoint of blanks, CSV quotes and a login, which etcdctl ignores too."""
     text = text.strip().strip('"')
     return re.sub(r"(?i)^(https?://)[^/?#]*@", r"\1", text) if "@" in text else text
 
 
 def split_scheme(text: str) -> tuple[str, str]:
-    """The scheme in lower case, if it is a known one, and the address or path."""
+    """Split an endpoint into its lower-case scheme (empty if unknown) and address or path."""
     scheme, colon, rest = text.partition(":")
     scheme = scheme.lower()
     if colon and scheme in UNIX:
@@ -59,7 +59,7 @@ class Endpoint(NamedTuple):
 
     @classmethod
     def parse(cls, text: str, *, needs_port: bool = False) -> Endpoint:
-        """Raises EndpointError that quotes the text."""
+        """Parse an endpoint; raises an EndpointError that quotes the text."""
         text = clean(text)
         scheme, address = split_scheme(text)
         secure = scheme.endswith("s") if scheme else None
@@ -89,10 +89,12 @@ class Endpoint(NamedTuple):
 def _is_host(host: str) -> bool:
     if any(sign in host for sign in "/?#@"):
         return False
-    if host.isascii():  # the codec's rule for such names, as it takes a millisecond to load
+    # Apply the idna codec's rule for ASCII names here, as the codec takes a millisecond to load.
+    if host.isascii():
         return all(0 < len(label) < 64 for label in host.removesuffix(".").split("."))
     try:
-        # The resolver encodes a name in this way, and would raise no OSError.
+        # The resolver encodes a name in this way, and its UnicodeError would not be handled as an
+        # OSError.
         return bool(host.encode("idna"))
     except UnicodeError:
         return False

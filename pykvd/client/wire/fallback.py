@@ -18,10 +18,11 @@ _NO_ANSWER = (Code.UNAVAILABLE, Code.DEADLINE_EXCEEDED, Code.CANCELLED)
 
 
 class FallbackTransport:
-    """See `pykvd.client.transport.Transport`. It keeps a route until a call gets no answer.
+    """A `Transport` that uses the HTTP proxy or a direct connection, whichever works.
 
-    `open_proxied` may raise ValueError. A probe takes at most `dial_s` seconds. `objection` is a
-    reason to try the direct route first, or empty. `warn` is told why the direct route is taken.
+    It keeps a route until a call gets no response. `open_proxied` may raise ValueError. A probe
+    takes at most `dial_s` seconds. `objection` is a reason to try the direct route first, or empty.
+    `warn` is told why the direct route is taken.
     """
 
     def __init__(
@@ -44,7 +45,7 @@ class FallbackTransport:
         self._closed = False
 
     def unary(self, path: str, request: bytes, deadline: float, metadata: Metadata) -> bytes:
-        """Return the reply; raises CallError."""
+        """Make a unary call on the chosen route and return the reply; raises CallError."""
         route = self._chosen or self._choose(deadline)
         try:
             return route.unary(path, request, deadline, metadata)
@@ -58,12 +59,14 @@ class FallbackTransport:
         route = self._choose(deadline)
         try:
             return route.stream(path, deadline, metadata)
-        except CallError as failure:  # as grpcio's under gevent
+        # The route cannot open streams, as with grpcio under gevent: prefer the direct route next
+        # time.
+        except CallError as failure:
             self._objection = failure.message
             raise
 
     def reconnect(self) -> None:
-        """See `pykvd.client.transport`."""
+        """Let later calls use a new connection, on both routes."""
         reconnect(self._direct)
         if proxied := self._proxied:
             reconnect(proxied)
@@ -79,7 +82,8 @@ class FallbackTransport:
         left = min(max(0.0, deadline - clocks.monotonic()), threading.TIMEOUT_MAX)
         taken: list[bool] = []
         try:
-            # In one call, so that no interrupt comes between taking the lock and noting that.
+            # Take the lock and record that in one built-in call, so that no interrupt can come in
+            # between.
             taken.extend(filter(None, map(self._choosing.acquire, [True], [left])))
             if not taken:
                 raise CallError(Code.DEADLINE_EXCEEDED, DEADLINE, sent=False)
@@ -87,8 +91,10 @@ class FallbackTransport:
             if route is not self._direct:
                 self._objection = ""
                 self._proxy_has_worked = True
-            elif self._proxied and not self._proxy_has_worked:  # so it carries no calls
-                self._proxied.close()  # or grpcio would keep dialling
+            # The proxy has never worked, so it carries no calls and can be closed.
+            elif self._proxied and not self._proxy_has_worked:
+                # Close it, or grpcio would keep dialling.
+                self._proxied.close()
                 self._proxied = None
             objection = self._objection
         finally:
@@ -112,7 +118,9 @@ class FallbackTransport:
                     raise CallError(Code.CANCELLED, CLOSED, sent=False) from None
                 failures[name] = failure
                 if order == ["direct"] and failure.code == Code.DEADLINE_EXCEEDED:
-                    order.append("proxy")  # it may only be slow, and grpcio goes on connecting
+                    # Try the proxy once more at the end: it may only be slow, and grpcio goes on
+                    # connecting.
+                    order.append("proxy")
             else:
                 if "proxy" in failures:
                     self._objection = failures["proxy"].message
@@ -135,7 +143,7 @@ class FallbackTransport:
 
 
 def _probe(route: Transport, deadline: float) -> None:
-    """Raise CallError unless a server answers; a refusal is an answer, too."""
+    """Raise CallError unless a server responds on this route; a refusal is a response too."""
     try:
         route.unary(HEALTH_CHECK, b"", deadline, ())
     except CallError as failure:

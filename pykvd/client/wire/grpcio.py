@@ -23,7 +23,8 @@ from pykvd.common.status import CANNOT_CONNECT, DEADLINE, Code
 #: Messages that a stream reads before they are asked for.
 AHEAD = 8
 CLOSE_TIMEOUT_S = 2.0
-#: Seconds that calls get to end on a channel that was replaced; grpcio cannot close it after them.
+#: Seconds that calls get to end on a channel that was replaced; grpcio cannot close a channel when
+#: its last call ends.
 DRAIN_S = 30.0
 #: A signal that comes just before a thread blocks does not wake it, so waits are this short.
 LOOK_UP_S = 0.5
@@ -40,7 +41,7 @@ _CUT = ("Stream removed", "Received RST_STREAM")
 
 @ours
 class GrpcioTransport:
-    """One endpoint; nothing is dialled before the first call.
+    """A transport to one endpoint through grpcio; nothing is dialled before the first call.
 
     `proxy` is the URL of an HTTP proxy; without it grpcio looks at `grpc_proxy`, `https_proxy` and
     `no_proxy`. Raises ValueError for TLS settings that grpcio does not have.
@@ -72,7 +73,7 @@ class GrpcioTransport:
         return f"<GrpcioTransport {self._endpoint.text}>"
 
     def unary(self, path: str, request: bytes, deadline: float, metadata: Metadata) -> bytes:
-        """See `pykvd.client.transport.Transport`."""
+        """Make a unary call and return the reply; see `pykvd.client.transport.Transport`."""
         left = None if deadline == math.inf else deadline - clocks.monotonic()
         if left is not None and left <= 0:  # grpcio would still try for a moment
             raise CallError(Code.DEADLINE_EXCEEDED, DEADLINE, sent=False)
@@ -90,11 +91,13 @@ class GrpcioTransport:
 
     def stream(self, path: str, deadline: float, metadata: Metadata) -> "GrpcioStream":  # noqa: ARG002
         """Open a stream; a server that cannot be reached fails the first `receive`."""
-        if in_greenlet() and "grpc.experimental.gevent" not in sys.modules:  # it would hang
+        # In a greenlet, grpcio's streams hang unless its gevent support was set up.
+        if in_greenlet() and "grpc.experimental.gevent" not in sys.modules:
             text = "under gevent, grpcio's streams need grpc.experimental.gevent.init_gevent()"
             if under_eventlet():
                 text = "under eventlet, grpcio opens no streams"
-            warn_caller(text, may_raise=False)  # waits take the error for an outage
+            # Warn too, because waiting calls take the error for an outage and would hide it.
+            warn_caller(text, may_raise=False)
             raise CallError(Code.UNAVAILABLE, text, sent=False)
         try:
             return GrpcioStream(self._failure, self._channel.stream_stream(path), metadata)
@@ -128,7 +131,7 @@ class GrpcioTransport:
         if code == Code.DEADLINE_EXCEEDED and not details.startswith("etcdserver: "):
             return CallError(code, DEADLINE)
         if code in {Code.INTERNAL, Code.UNKNOWN} and details.startswith(_CUT):
-            # That is how a reverse proxy reports that it has lost the server.
+            # A reverse proxy reports in this way that it has lost the server.
             return CallError(Code.UNAVAILABLE, details)
         if not details.startswith(_NEVER_SENT):
             return CallError(code, details)
@@ -138,7 +141,8 @@ class GrpcioTransport:
 
     def _renew_files(self) -> None:
         """Connect with the certificates that are on disk now: the old ones may have expired."""
-        with self._lock, suppress(OSError):  # being replaced; checked again at the next failure
+        # An unreadable file is probably being replaced; it is checked again at the next failure.
+        with self._lock, suppress(OSError):
             files = self._read_files()
             if files != self._files and not self._closed:
                 self._files = files
@@ -164,14 +168,16 @@ def _options(times: Times, tls: TLS | None, proxy: str) -> list[tuple[str, int |
         ("grpc.max_receive_message_length", -1),
         ("grpc.keepalive_time_ms", _ms(times.keepalive_interval)),
         ("grpc.keepalive_timeout_ms", _ms(times.keepalive_timeout)),
-        # grpcio has no TCP keep-alive. Without these it pings a quiet watch only twice, and waits a
-        # minute for the answer.
+        # grpcio has no TCP keep-alive. Without the next two options it pings a quiet watch only
+        # twice, and waits a minute for the response.
         ("grpc.http2.max_pings_without_data", 0),
         ("grpc.http2.ping_timeout_ms", _ms(times.keepalive_timeout)),
         ("grpc.initial_reconnect_backoff_ms", 100),
         ("grpc.max_reconnect_backoff_ms", 2000),
-        ("grpc.min_reconnect_backoff_ms", _ms(times.dial)),  # the timeout of connecting
-        ("grpc.use_local_subchannel_pool", 1),  # or a child would use its parent's connection
+        # Despite its name, this option is the timeout of connecting.
+        ("grpc.min_reconnect_backoff_ms", _ms(times.dial)),
+        # Without a local pool, a forked child would use its parent's connection.
+        ("grpc.use_local_subchannel_pool", 1),
     ]
     if proxy:
         options.append(("grpc.http_proxy", proxy))
@@ -211,13 +217,13 @@ class GrpcioStream:
         threading.Thread(target=self._read, name="stream", daemon=True).start()
 
     def send(self, message: bytes, *, last: bool = False) -> None:
-        """See `pykvd.client.transport.Stream`."""
+        """Queue a message; `last` ends the sending side of the stream."""
         self._requests.put(message)
         if last:
             self._requests.put(None)
 
     def receive(self, deadline: float | None = None) -> bytes | None:
-        """See `pykvd.client.transport.Stream`."""
+        """Return the next message, or None at the end; raises CallError or TimeoutError."""
         while True:
             left = math.inf if deadline is None else deadline - clocks.monotonic()
             try:
@@ -232,11 +238,11 @@ class GrpcioStream:
             return message
 
     def interrupt(self) -> None:
-        """See `pykvd.client.transport.Stream`."""
+        """End the `receive` that waits, or the next one, with TimeoutError."""
         self._inbox.put(TimeoutError())
 
     def close(self) -> None:
-        """See `pykvd.client.transport.Stream`."""
+        """Cancel the call and end the thread that reads it."""
         self._call.cancel()
         self._requests.put(None)
         self._wanted.put(False)

@@ -38,7 +38,7 @@ class Times(NamedTuple):
     time that happens, the client doubles the interval for that endpoint.
     """
     keepalive_timeout: Duration = 5.0
-    """Timeout for the answer to a PING; then the connection counts as lost."""
+    """Timeout for the response to a PING; then the connection counts as lost."""
 
     def keepalive(self) -> KeepAlive:
         """Create the keepalive state of one connection."""

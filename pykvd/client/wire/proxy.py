@@ -21,7 +21,8 @@ if TYPE_CHECKING:
     from pykvd.client.wire.limits import Times
     from pykvd.client.wire.tls import TLS
 
-#: With any other URL grpcio silently connects directly, or puts the password into its errors.
+#: The proxy URLs that are accepted. With any other URL grpcio silently connects directly, or puts
+#: the password into its errors.
 URL_PATTERN = r"http://(?!.*%40)([^/?#@]*@)?([\w.-]+|\[[\w:.%]+\])(:\d+)?(/[\w./-]*)?"
 _IMPORTED_BY = os.getpid()
 
@@ -45,12 +46,18 @@ class Router:
         self._warnings = itertools.count()
 
     def routes(self, endpoint: Endpoint) -> list[str]:
-        """What to try in turn: the proxy's URL, which may be unusable, and "" for directly."""
+        """Return the routes to try in order: the proxy's URL, and "" for a direct connection.
+
+        The URL may be unusable.
+        """
         url = proxy_for(endpoint, self._environ)
         return [url, ""] if url and self._mode == "auto" else [url]
 
     def transport(self, endpoint: Endpoint, tls: TLS | None, times: Times | None) -> Transport:
-        """The transport to an endpoint; with "always", raises ValueError if grpcio cannot be it."""
+        """Create the transport to an endpoint.
+
+        In the mode "always", raises ValueError if grpcio cannot serve as that transport.
+        """
         from pykvd.client.wire.blocking import BlockingTransport  # noqa: PLC0415 - in-process
         from pykvd.client.wire.limits import Times  # noqa: PLC0415
 
@@ -85,7 +92,8 @@ def _inherits_grpcio(pid: int) -> bool:
 def _open_grpcio(endpoint: Endpoint, tls: TLS | None, times: Times | None, url: str) -> Transport:
     if not re.fullmatch(URL_PATTERN, url):
         raise ValueError("the proxy must be http://[user:password@]host:port, without %40")
-    if "grpc" not in sys.modules:  # it would log each failure of the proxy to standard error
+    # Silence grpcio, which would log each failure of the proxy to standard error.
+    if "grpc" not in sys.modules:
         os.environ.setdefault("GRPC_VERBOSITY", "NONE")
     try:
         from pykvd.client.wire.grpcio import GrpcioTransport  # noqa: PLC0415 - slow to import
@@ -111,7 +119,10 @@ def proxy_for(address: Endpoint, environ: Mapping[str, str]) -> str:
 
 
 def _matches(rule: str, host: str, port: int) -> bool:
-    """A rule is `*`, an address or network, a domain, or `.domain` for its subdomains alone."""
+    """Whether a rule of NO_PROXY matches a host and port.
+
+    A rule is `*`, an address or network, a domain, or `.domain` for its subdomains alone.
+    """
     from ipaddress import ip_address, ip_network  # noqa: PLC0415  # only with a proxy
 
     if rule.count(":") == 1 or "]:" in rule:

@@ -1,4 +1,4 @@
-"""Why a connection failed, in words. It does without `ssl`, which takes long to import."""
+"""Explains why a connection failed, without `ssl`, which takes long to import."""
 
 from __future__ import annotations
 
@@ -27,12 +27,12 @@ _REFUSALS: Final = {
     "CERTIFICATE_REQUIRED": "",
 }
 """What a server's alert says about our certificate, by the end of OpenSSL's name for it."""
-#: OpenSSL's names for an answer that is no TLS record.
+#: OpenSSL's names for a response that is no TLS record.
 _NOT_TLS: Final = ("WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE", "PACKET_LENGTH_TOO_LONG")
 
 
 class PermanentDialError(OSError):
-    """No later attempt to connect can succeed either."""
+    """Raised if a dial has failed in a way that no later attempt can mend."""
 
 
 def reason(error: BaseException) -> str:
@@ -50,7 +50,10 @@ def reason(error: BaseException) -> str:
 
 
 def dial_reason(error: BaseException, *, secure: bool) -> str:
-    """Like `reason`, for a new connection; servers silently close one with the wrong protocol."""
+    """Say why a new connection failed, with a hint if the port may speak another protocol.
+
+    Servers silently close a connection with the wrong protocol.
+    """
     if secure and (
         isinstance(error, ConnectionResetError) or getattr(error, "reason", "") in _NOT_TLS
     ):
@@ -79,5 +82,6 @@ def dial_failure(error: OSError, endpoint: Endpoint, deadline: float, *, secure:
 
 def _nothing_listens(error: OSError) -> bool:
     if isinstance(error, FileNotFoundError):
-        return error.filename is None  # a unix socket, not a certificate
+        # A missing unix socket has no filename in its error; a missing certificate has one.
+        return error.filename is None
     return isinstance(error, ConnectionRefusedError) and not isinstance(error, PartlyRefusedError)

@@ -1,8 +1,8 @@
 """A connection that threads share, without a thread or an event loop of its own.
 
-The threads that wait for answers read the socket: one of them *leads* and reads for all, the others
-sleep until their call has changed or the lead is passed on to them. A program with one thread pays
-for one `poll` and one `recv` per call.
+The threads that wait for responses read the socket: one of them *leads* and reads for all, the
+others sleep until their call has changed or the lead is passed on to them. A program with one
+thread pays for one `poll` and one `recv` per call.
 
 While no thread waits, nothing is read. Before a connection is used, what has arrived until then is
 read first, so that a server that went away is noticed before a request is sent to it.
@@ -41,7 +41,10 @@ TORN: Final = "an interrupt has ended the connection"
 
 
 def _whole(method: F) -> F:
-    """End the connection if a signal's handler raises in here: bytes may be lost or doubled."""
+    """Decorate a method so that an exception in it, as from a signal, ends the connection.
+
+    After such an interrupt, bytes may be lost or doubled.
+    """
 
     def guarded(connection: Connection, *arguments: Any, **options: Any) -> Any:
         try:
@@ -59,7 +62,7 @@ def over(call: Call) -> bool:
 
 
 def opened(call: Call) -> bool:
-    """Whether the server has admitted it."""
+    """Whether the server has admitted the call."""
     return call.opened
 
 
@@ -74,13 +77,13 @@ class _Waiter:
         self._set = False
 
     def set(self) -> None:
-        """Wake it; under the connection's lock."""
+        """Wake the sleeping thread; call this under the connection's lock."""
         if not self._set:
             self._set = True
             self._lock.release()
 
     def wait(self, seconds: float) -> None:
-        """Sleep; outside of that lock."""
+        """Sleep until woken, at most `seconds`; call this outside the connection's lock."""
         self._lock.acquire(timeout=seconds)
 
 
@@ -129,7 +132,7 @@ class Connection:
 
     @property
     def open(self) -> bool:
-        """Whether there are sockets."""
+        """Whether the connection has not been closed yet."""
         return not self._core.closed
 
     @_whole
@@ -158,7 +161,7 @@ class Connection:
 
     @_whole
     def flush(self) -> None:
-        """Write what is queued."""
+        """Write the queued output to the socket."""
         with self._lock:
             self._flush()
 
@@ -171,7 +174,7 @@ class Connection:
 
     @_whole
     def take(self, call: Call) -> bytes:
-        """The oldest message of a call."""
+        """Remove and return the oldest received message of a call."""
         with self._lock:
             message = self._core.take(call)
             self._flush()
@@ -230,7 +233,8 @@ class Connection:
         with self._lock:
             self._flush()
             self._leading = True
-            if self._session is not None:  # it may have come with the end of the handshake
+            # The server's preface may have come with the end of the TLS handshake.
+            if self._session is not None:
                 self._core.receive(self._session.decrypt(b"")[0])
         try:
             while not self._core.greeted:
@@ -258,7 +262,8 @@ class Connection:
     def _wait(self, call: Call, deadline: float | None, ready: Callable[[Call], bool]) -> None:
         while True:
             with self._lock:
-                if self._core.closed and call.code is None:  # torn while this call was ending
+                # An interrupt has closed the connection while this call was ending.
+                if self._core.closed and call.code is None:
                     call.code = Code.UNAVAILABLE
                     call.text = TORN
                 if call.code is not None or ready(call):
@@ -282,7 +287,7 @@ class Connection:
         return None
 
     def _follow(self, call: Call, waiter: _Waiter, deadline: float | None) -> None:
-        """Sleep; a thread that is woken to lead returns to `wait`, which makes it the leader."""
+        """Sleep until the call changes or this thread has to read; `_wait` then checks which."""
         left = LONGEST_WAIT_S if deadline is None else max(0.0, deadline - clocks.monotonic())
         waiter.wait(min(left, LONGEST_WAIT_S))
         with self._lock:
@@ -366,7 +371,7 @@ class Connection:
             self._core.close(SILENT)
 
     def _flush(self) -> None:
-        """Write what is ready; what the socket does not take waits for the leader."""
+        """Write the queued output; the reading thread writes the rest if the socket is full."""
         if self._sock.fileno() < 0:
             return
         data = b"".join(self._core.take_output())
@@ -384,7 +389,8 @@ class Connection:
             events = POLLIN | POLLOUT if self._polling_out else POLLIN
             self._poll.modify(self._sock.fileno(), events)
             self._wake_leader()
-        self._settle()  # a failed write ends all calls, so no reader will come to do it
+        # A failed write ends all calls, so no reading thread will come to close the sockets.
+        self._settle()
 
     def _wake_leader(self) -> None:
         if self._leading:

@@ -27,13 +27,14 @@ def verifying_context(ca: str | Path | None = None) -> ssl.SSLContext:
     context = contexts.new_client_context()
     contexts.trust(context, ca)
     key_log = os.environ.get("SSLKEYLOGFILE")
-    if key_log and not ca and not sys.flags.ignore_environment:  # as Python's default context
+    # Honour SSLKEYLOGFILE in the same cases as Python's default context.
+    if key_log and not ca and not sys.flags.ignore_environment:
         context.keylog_filename = key_log
     return context
 
 
 class _Loaded(NamedTuple):
-    """A context, and the state of the files when it was made."""
+    """An SSL context, and the state of its certificate files when it was made."""
 
     context: ssl.SSLContext
     stamp: tuple[object, ...]
