@@ -35,7 +35,7 @@ if TYPE_CHECKING:
 
     __version__: str
 
-# Without `open`, which would hide the built-in one after `from pykvd import *`.
+# `open` is left out of `__all__`: after `from pykvd import *` it would hide the built-in function.
 __all__ = [
     "URL",
     "AsyncClient",
@@ -78,14 +78,16 @@ _HOMES = {
 
 
 def _is_installed(name: str) -> bool:
-    """Whether the folder of a name is there: the distribution pykvd-client lacks the server's."""
-    from importlib.util import find_spec  # noqa: PLC0415 - as cheap as can be
+    """Return whether a public name's package is installed: pykvd-client lacks the server's."""
+    # Imported late, to keep `import pykvd` as cheap as possible.
+    from importlib.util import find_spec  # noqa: PLC0415
 
     return name not in _HOMES or find_spec(".".join(_HOMES[name].split(".")[:2])) is not None
 
 
 def _load(name: str) -> object:
-    from importlib import import_module  # noqa: PLC0415 - as cheap as can be
+    # Imported late, to keep `import pykvd` as cheap as possible.
+    from importlib import import_module  # noqa: PLC0415
 
     if name == "__version__":
         value: object = import_module("pykvd.common.version").VERSION
@@ -119,7 +121,8 @@ def _refuse_both_distributions() -> None:
         )
 
 
-if "pytest" not in sys.modules:  # it imports the plugin in every run; `_load` refuses then
+# Under pytest, which imports the plugin in every run, leave this check to `_load`.
+if "pytest" not in sys.modules:
     _refuse_both_distributions()
 else:
     # pytest rewrites the asserts of every package that ships a plugin. It cannot use installed
@@ -131,7 +134,8 @@ else:
 if os.environ.get("PYKVD_PURE") == "1":
     import pykvd.common.pure as _pure  # noqa: F401 - it does its work when it is loaded
 
-if not TYPE_CHECKING:  # type checkers that see it accept any name
+# Hide `__getattr__` from type checkers, which would then accept any name.
+if not TYPE_CHECKING:
     __getattr__ = _load
 
 

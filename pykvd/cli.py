@@ -14,7 +14,8 @@ import click
 
 from pykvd.common.platforms import open_descriptor, server_refusal
 
-if _refusal := server_refusal("pykvd's server"):  # before the imports that fail on Windows
+# Refuse before the imports below, which fail on Windows.
+if _refusal := server_refusal("pykvd's server"):
     sys.exit(_refusal)
 
 from pykvd.common.files.oserrors import opening, reason
@@ -44,7 +45,7 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
     from types import FrameType
 
-#: With any of these options the log is as they say, also on a terminal.
+#: If any of these logging flags is given, the log follows them, even on a terminal.
 _LOG_FLAGS = frozenset(option.flag for option in GROUPS["Logging"])
 
 _log = get_logger()
@@ -91,7 +92,7 @@ def main(argv: Sequence[str] | None = None) -> int:
     """
     for number in (signal.SIGTERM, signal.SIGINT):
         signal.signal(number, _end)
-    # `warn_of_fallbacks` says the same as a log line.
+    # Silence the library's warning about its slow fallback: `warn_of_fallbacks` logs the same.
     warnings.filterwarnings("ignore", category=RuntimeWarning, module="google_crc32c")
     return run(sys.argv[1:] if argv is None else argv)
 
@@ -101,7 +102,8 @@ def run(arguments: Sequence[str]) -> int:
     try:
         return int(_PROGRAM.main(arguments, "pykvd", standalone_mode=False))
     except HelpRequested as request:
-        from pykvd.config.usage import help_screen, usage  # noqa: PLC0415 - a start does without
+        # Imported late, because starting a server does not need the help texts.
+        from pykvd.config.usage import help_screen, usage  # noqa: PLC0415
 
         if sys.stdout and is_fancy(sys.stdout, os.environ):
             complete = isinstance(request, CompleteHelpRequested)
@@ -158,7 +160,7 @@ def _print(text: str) -> int:
         sys.stdout.write(text)
         sys.stdout.flush()
     except OSError as error:
-        # Python would write the rest of the buffer again at the exit.
+        # Redirect stdout to /dev/null, or Python would write the rest of the buffer again at exit.
         os.dup2(open_descriptor(os.devnull, os.O_WRONLY), sys.stdout.fileno())
         sys.stderr.write(f"write /dev/stdout: {reason(error)}\n")
         return 1
@@ -168,7 +170,8 @@ def _print(text: str) -> int:
 def _open_server_log(config: Config, pins: Pins) -> Log:
     rotation = None
     if config.enable_log_rotation:
-        from pykvd.common.logs.rotation import RotationConfig  # noqa: PLC0415 - few ask for it
+        # Imported late, because few servers rotate their log.
+        from pykvd.common.logs.rotation import RotationConfig  # noqa: PLC0415
 
         rotation = RotationConfig.parse(config.log_rotation_config_json)
     outputs = pinned_log_outputs(config, pins)
@@ -187,7 +190,8 @@ def _serve(config: Config, *, is_readable: bool) -> int:
         # Tools that rotate logs send SIGHUP: ignore it until the loop installs its handler.
         # Until then each line opens its file by name.
         signal.signal(signal.SIGHUP, lambda *_: None)
-    # Before the imports, which make many permanent objects.
+    # Raise the garbage collector's thresholds before the imports, which make many permanent
+    # objects.
     gc.set_threshold(*GC_THRESHOLDS)
     with log:
         if is_readable:
@@ -224,8 +228,9 @@ def _print_hint(message: str) -> None:
 
 
 def version_text() -> str:
-    """The output of `--version`: four lines as in etcd, and the build."""
-    import platform  # noqa: PLC0415 - a start does without
+    """Return the output of `--version`: four lines as in etcd, and the build."""
+    # Imported late, because starting a server does not need it.
+    import platform  # noqa: PLC0415
 
     system = platform.system().lower()
     machine = platform.machine()

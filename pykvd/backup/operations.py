@@ -60,7 +60,7 @@ def _catalog(archive: Archive, place: str | Path, timeline: str = "") -> Catalog
 
 
 def _checked(catalog: Catalog, place: str | Path, timeline: str) -> Catalog:
-    """Raise ArchiveError if the catalog is empty, as the URL is probably wrong.
+    """Return the catalog; raise ArchiveError if it is empty, as the URL is probably wrong.
 
     Also if a part of it cannot be read, because the newest state may be there.
     """
@@ -164,7 +164,7 @@ def restore_moment(
     how_to_bump: str,
     if_missing: bool,
 ) -> Restored | None:
-    """As `restore`; for `how_to_bump` see `make_member`."""
+    """Restore a `Moment` as `restore` does; `make_member` explains `how_to_bump`."""
     if exact and bump_revision:
         raise ArchiveError("an exact restore keeps the revision: give no bump")
     if if_missing and target.replaces:
@@ -212,14 +212,17 @@ def restore_moment(
             if_missing=if_missing,
         )
     except (RestoreError, OSError):
-        if if_missing and has_store(target):  # another process of the application was faster
+        # Another process of the application has restored the store first.
+        if if_missing and has_store(target):
             return None
         raise
     return found[0]
 
 
 def _bump(catalog: Catalog, revision: int) -> int:
-    """How far to raise the revision to exceed every archived one by at least half a bump.
+    """Return how far to raise a restored revision, to put it well above all archived ones.
+
+    The margin is at least half of BUMP_REVISION.
 
     It is a round number, so that all members get the same one while the archive grows.
     """
@@ -228,7 +231,7 @@ def _bump(catalog: Catalog, revision: int) -> int:
 
 
 def _parent(catalog: Catalog, source_id: Timeline | None) -> RestorableTimeline:
-    """The timeline that the restored cluster follows: the end of its source's only lineage.
+    """Choose the timeline that a restored cluster follows: the last of its source's lineage.
 
     If that end has lost data of the source, the restore brings them back and follows the source.
     """
@@ -239,7 +242,10 @@ def _parent(catalog: Catalog, source_id: Timeline | None) -> RestorableTimeline:
 
 
 def _check_not_started(catalog: Catalog, target: Target, store: Environment, revision: int) -> None:
-    """Refuse what may be a late member of a restored cluster: it would get a higher revision."""
+    """Refuse to restore one more member of a restored cluster that has already run.
+
+    Such a late member would get a higher revision than the others.
+    """
     members = parse_members(target.initial_cluster)
     bootstrap = new_cluster(target.name, members, target.initial_cluster_token)
     for timeline in catalog.timelines if len(members) > 1 else ():
@@ -262,7 +268,7 @@ def reading(
     key_file: str | Path = "",
     progress: Progress = no_progress,
 ) -> Iterator[tuple[Restored, Iterable[KeyValue]]]:
-    """Like `read`, but each iteration over the pairs reads them from a file below TMPDIR."""
+    """Yield a moment's pairs as `read` does, but from a file below TMPDIR, not from memory."""
     archive = Archive.open(place, key_file)
     catalog = _catalog(archive, place, moment.timeline)
     with tempfile.TemporaryDirectory(prefix="pykvd-read-") as name:

@@ -1,4 +1,4 @@
-"""Reads the next objects while one is in use: most are small, so round trips take the time."""
+"""Downloads the next objects while one is in use, since round trips dominate for small ones."""
 
 from collections import deque
 from collections.abc import Iterable, Iterator
@@ -9,12 +9,16 @@ from pykvd.store.archive.container import BLOCK_BYTES
 from pykvd.store.archive.names import Name
 from pykvd.store.archive.objects import Archive
 
-#: Objects that are read ahead. Of a large one only the first block is, which bounds the memory.
+#: How many archived objects are downloaded ahead. Of a large object only the first block is, which
+#: bounds the memory.
 OBJECTS_AHEAD = 16
 
 
 def read_ahead(archive: Archive, names: Iterable[Name]) -> Iterator[tuple[Name, Iterable[bytes]]]:
-    """Each name with its content, in order; iterating the content raises as `Archive.read` does."""
+    """Yield each object's name and content in order, downloading the next ones meanwhile.
+
+    Iterating over the content raises as `Archive.read` does.
+    """
     started: deque[tuple[Name, _Download]] = deque()
     work: SimpleQueue[_Download | None] = SimpleQueue()
     try:
@@ -25,7 +29,8 @@ def read_ahead(archive: Archive, names: Iterable[Name]) -> Iterator[tuple[Name, 
             if len(started) > OBJECTS_AHEAD:
                 yield started.popleft()
             else:
-                # Python waits for an executor at its end, so a silent store would delay Ctrl-C.
+                # Use daemon threads: Python waits for an executor at exit, so an object store that
+                # does not respond would delay Ctrl-C.
                 Thread(target=_serve, args=(work,), name="pykvd-read-ahead", daemon=True).start()
     finally:
         for _ in range(OBJECTS_AHEAD):
@@ -35,7 +40,7 @@ def read_ahead(archive: Archive, names: Iterable[Name]) -> Iterator[tuple[Name, 
 
 
 class _Download:
-    """A thread reads the beginning of an object, and whoever iterates reads the rest."""
+    """The download of one object: a thread reads its beginning, and the consumer the rest."""
 
     def __init__(self, blocks: Iterator[bytes]) -> None:
         self._rest = blocks
@@ -49,7 +54,8 @@ class _Download:
                 self._beginning.append(block)
                 if sum(map(len, self._beginning)) >= BLOCK_BYTES:
                     break
-        except BaseException as error:  # noqa: BLE001 - raised if the object is used
+        # The error is raised later, if the object is used.
+        except BaseException as error:  # noqa: BLE001
             self._outcome.put(error)
         else:
             self._outcome.put(None)

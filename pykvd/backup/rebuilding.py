@@ -46,19 +46,19 @@ Progress = Callable[[int, int], object]
 
 
 class Rebuilt(NamedTuple):
-    """The newest change in a rebuilt store."""
+    """The result of rebuilding a store from an archive: its last revision, and any doubts."""
 
     revision: int
     time_ns: int
     """When that revision was written, at most a second too early; 0 if it is unknown."""
     label_ns: int
-    """The same even if the clock was wrong, or else the label of the last object that was read."""
+    """That time even if the clock was wrong, or else the timestamp of the last object read."""
     base_ns: int
-    """The label of the newest change in the snapshot; 0 if it has none."""
+    """The timestamp of the newest change in the snapshot; 0 if it has none."""
     inexact: bool
     """Whether users, roles and leases may be those of a later moment."""
     known: int | None
-    """Then a revision close by of which they are known, if the logs have shown one."""
+    """If `inexact`: a nearby revision whose users, roles and leases the logs have shown."""
     corrupt: bool
     """Whether the alarm CORRUPT was raised at that moment."""
 
@@ -74,7 +74,7 @@ def fetch(archive: Archive, snapshot: Name, directory: Path) -> Path:
 
 
 def discard(directory: Path) -> None:
-    """Remove what `fetch` and `rebuild` have made."""
+    """Remove the store's files that `fetch` and `rebuild` have made in `directory`."""
     for name in (DATA_FILE, "lock.mdb"):
         (directory / name).unlink(missing_ok=True)
 
@@ -121,7 +121,7 @@ def read_through(name: Name, content: Iterable[bytes]) -> None:
 
 
 class _Builder:
-    """A store that is being rebuilt."""
+    """Applies archived logs to the data file of a snapshot, up to the end of a restore plan."""
 
     def __init__(self, environment: Environment, plan: RestorePlan) -> None:
         self._environment = environment
@@ -134,7 +134,7 @@ class _Builder:
         #: All samples of the times of revisions, including those that a compaction dropped.
         self._samples = dict(environment.table(TIME_TABLE))
         self._last = plan.snapshot
-        #: All leases in the archive, for keys that need one.
+        #: Every lease seen in the snapshot and the logs, for restored keys whose lease is missing.
         self._leases = dict(environment.table(LEASE_TABLE))
 
     def apply(self, name: Name, changes: Changes) -> bool:
@@ -175,7 +175,8 @@ class _Builder:
         # An alarm is about a member, and the new cluster has none of the old ones.
         alarms = [key for key, _ in self._environment.table(ALARM_TABLE)]
         entries |= {(ALARM_TABLE, key): None for key in alarms}
-        # The quota usage is the snapshot's; without it the first start counts again.
+        # The stored quota usage is the snapshot's and outdated. Remove it, so that the first start
+        # counts again.
         meta = self._environment.table(META_TABLE)
         entries |= {(META_TABLE, key): None for key, _ in meta if key.startswith(QUOTA_USE_KEY)}
         self._environment.write([], [], entries)
@@ -189,7 +190,7 @@ class _Builder:
         return Rebuilt(self._at, time_ns, label_ns, base_ns, replay.inexact, replay.known, corrupt)
 
     def _sampled(self, revision: int) -> int:
-        """The label of a revision, right or wrong; 0 if it has none."""
+        """Return the recorded time of a revision, even from a wrong clock; 0 if it has none."""
         samples = ((sampled_revision(v), int.from_bytes(k)) for k, v in self._samples.items())
         return max((each for each in samples if each[0] < revision), default=(0, 0))[1]
 
@@ -210,7 +211,7 @@ class _Builder:
         self._at = revision
 
     def _attached(self) -> set[bytes]:
-        """The leases of the live keys."""
+        """Return the ids of the leases that live keys are attached to."""
         lease_of: dict[bytes, int] = {}
         for ids, records in self._environment.slices(1):
             for record_id, framed in zip(ids, records, strict=True):

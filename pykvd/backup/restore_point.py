@@ -1,4 +1,4 @@
-"""Names a moment, and rebuilds it from the objects that can be read."""
+"""Describes the moment to restore, and rebuilds it from the objects that can be read."""
 
 from dataclasses import dataclass
 from datetime import datetime
@@ -34,7 +34,7 @@ WAS_CORRUPT = (
 
 
 def no_progress(_done: int, _total: int) -> None:
-    """The default for a `Progress`."""
+    """Ignore the progress of a restore; the default `Progress` callback."""
 
 
 @dataclass(frozen=True)
@@ -85,13 +85,13 @@ class Moment:
 
     @property
     def includes(self) -> Includes | None:
-        """The test for the stretches that have it; None for the newest state."""
+        """A test for whether a restorable range has this moment; None for the newest state."""
         if self.time_ns is not None:
             return has_time(self.time_ns)
         return None if self.revision is None else has_revision(self.revision)
 
     def among(self, catalog: Catalog) -> Catalog:
-        """The timelines that may be meant. Raises ArchiveError."""
+        """Narrow a catalog to this moment's timeline, if it names one. Raises ArchiveError."""
         return catalog.only(self.timeline) if self.timeline else catalog
 
 
@@ -120,7 +120,8 @@ def rebuild_moment(
         except ArchiveError as error:
             if not bad:
                 raise
-            # Where one object is damaged others may be, and the advice must work.
+            # Where one object is damaged, others may be. Check that the revision which the error
+            # advises can really be restored.
             more = _damage_in_advice(archive, usable, moment, error)
             if more:
                 bad[more.name] = str(more)
@@ -186,7 +187,10 @@ def _attempt(
 
 
 def _inexact(moment: Moment, known: int | None) -> ArchiveError:
-    """The error for a moment of which only the keys are known; of revision `known` all is."""
+    """Build the error for a moment of which the archive has only the keys.
+
+    It advises revision `known`, whose users, roles and leases are known too.
+    """
     what = f"revision {moment.revision}" if moment.time_ns is None else show_time(moment.time_ns)
     return RefusedError(
         f"the archive has the keys of {what}, but not the users, roles and leases of that moment: "

@@ -17,7 +17,10 @@ if TYPE_CHECKING:
 
 
 class Selection:
-    """The keys below one of the prefixes that match one of the patterns; none of either means any.
+    """A set of keys, given by prefixes and shell patterns, for a partial restore.
+
+    A key must lie below one of the prefixes and match one of the patterns; an empty list of either
+    allows any key.
 
     Patterns are those of the shell, but `*` also matches `/`.
     """
@@ -36,7 +39,7 @@ class Selection:
 
 
 class _SortedPairs:
-    """The live pairs in the database of `selected`; each iteration begins with the first key."""
+    """Iterates over the live pairs that `selected` has sorted, each time from the first key."""
 
     def __init__(self, database: "sqlite3.Connection") -> None:
         self._database = database
@@ -48,8 +51,9 @@ class _SortedPairs:
 
 @contextmanager
 def selected(file: Path, selection: Selection) -> Iterator[Iterable[KeyValue]]:
-    """The selected live pairs of a data file in the order of keys, sorted in a file beside it."""
-    import sqlite3  # noqa: PLC0415 - a Python may lack it
+    """Yield the selected live pairs of a data file in key order, sorted in a file beside it."""
+    # Python may be built without sqlite3.
+    import sqlite3  # noqa: PLC0415
 
     try:
         with closing(sqlite3.connect(file.with_name("selected.sqlite"))) as database:

@@ -13,7 +13,8 @@ from pykvd.common.hints import TOO_SHORT
 from pykvd.offline.restore import RestoreError, Target, restore
 from pykvd.offline.source import plain_snapshot
 
-#: For errors with etcd's texts, which say little or name the command's flags.
+#: Hints to add to restore errors that keep etcd's texts, which say little or name command-line
+#: flags.
 _HINTS = {
     "^seek .*: invalid argument$": TOO_SHORT,
     "--skip-hash-check": "for a copied data file, give skip_hash_check=True",

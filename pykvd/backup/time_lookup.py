@@ -1,4 +1,4 @@
-"""Turns a time into a position in the log. Nothing else that restores looks at a clock's labels.
+"""Turns a time into a position in the Raft log; no other part of a restore uses timestamps.
 
 The names of the objects say between which two of them the time lies, and the steps of the logs
 there say before which entry. A time in an undated period is refused.
@@ -19,12 +19,15 @@ from pykvd.store.archive.timestamps import labels_of, periods_of, trusted
 from pykvd.store.mvcc.errors import UncertainTimeError
 from pykvd.store.mvcc.timeline import TOLERANCE_NS, RevisionTimes
 
-#: A refusal lists at most this many states.
+#: The error for an uncertain time lists at most this many candidate revisions.
 CANDIDATES_MAX = 8
 
 
 class Locator:
-    """Finds a time in a lineage. `times_of` reads the times of a snapshot's revisions."""
+    """Finds the state that a cluster had at a given time, and plans its restore.
+
+    `times_of` reads the times of a snapshot's revisions.
+    """
 
     def __init__(
         self,
@@ -41,11 +44,11 @@ class Locator:
         self._times_of = times_of
         self._periods = periods_of(lineage, catalog.now_ns)
         self._runs = [(timeline, run) for timeline in lineage for run in timeline.runs]
-        #: The object whose label is the last one before the time.
+        #: The last object whose timestamp is before the time to restore.
         self._after: Name | None = None
 
     def locate(self) -> RestorePlan:
-        """Plan the restore of the state at the time. Raises ArchiveError."""
+        """Plan the restore of the state at the requested time. Raises ArchiveError."""
         if self._time_ns > self._catalog.now_ns:
             newest = self._lineage[-1].newest.last
             raise refusal(f"{show_time(self._time_ns)} is in the future", self._lineage, newest)
@@ -55,14 +58,14 @@ class Locator:
             raise self._doubt() from None
 
     def _in_a_run(self) -> RestorePlan | None:
-        """The plan if a dated period has the time; of several, the last."""
+        """Plan the restore if a reliably dated period has the time; of several, use the last."""
         time_ns = self._time_ns
         places = []
         for timeline, run in self._runs:
             for position, (name, _) in enumerate(run):
                 before, since, until, dated = self._periods[name]
                 if dated and since <= time_ns <= until:
-                    # Prefer an object dated at this time to one whose label was raised to it.
+                    # Prefer an object dated at this time to one whose timestamp was raised to it.
                     is_raised = min(before.until, name.until) < since == time_ns
                     is_raised |= position == 0 and min(name.until, time_ns) < until
                     count = max(1, position + (time_ns == until))
@@ -74,7 +77,7 @@ class Locator:
         return timeline.plan_time(run, count, name, time_ns, self._read)
 
     def _before_a_run(self) -> RestorePlan:
-        """The plan for the keys in the past of a snapshot, by its own samples."""
+        """Plan a restore of only the keys, from the history inside a later snapshot."""
         if any(self._crossings()):
             raise UncertainTimeError
         time_ns = self._time_ns
@@ -89,19 +92,20 @@ class Locator:
         )
 
     def confirm(self, plan: RestorePlan, found: Rebuilt) -> None:
-        """Refuse the time if the rebuilt store's own samples contradict the archive's labels."""
+        """Refuse the time if the rebuilt store's time samples contradict the object timestamps."""
         base = plan.snapshot
         if self._after == base and found.base_ns > base.until + TOLERANCE_NS:
             raise self._doubt((base.last, base.until, found.base_ns))
-        # Format 1 dates changes by samples, and none is taken shortly before one from the future.
+        # Format 1 dates changes by time samples, and the store takes no sample shortly before one
+        # that is dated in the future.
         is_sampled = plan.loose and self._after and found.revision > self._after.last
         if is_sampled and not 0 < found.time_ns <= self._time_ns:
             raise self._doubt()
 
-    # Refusals
+    # Errors for a time that cannot be restored
 
     def _crossings(self) -> Iterator[tuple[RestorableTimeline, Name, Name]]:
-        """Successive objects whose labels lie on both sides of the time."""
+        """Yield the successive objects whose timestamps lie on both sides of the time."""
         labels = labels_of(self._lineage)
         for timeline, run in self._runs:
             for (before, _), (name, _) in pairwise([run[0], *run]):
@@ -110,7 +114,7 @@ class Locator:
                     yield timeline, before, name
 
     def _candidates(self) -> Iterator[tuple[int, int, int]]:
-        """The states whose own label and the next one's enclose the time: revision and both."""
+        """Yield each revision that may have been current at the time, with its start and end."""
         for timeline, before, name in islice(self._crossings(), 2 * CANDIDATES_MAX):
             steps = timeline.steps(name, self._read(name)) if name.kind is ObjectKind.LOG else []
             labelled = [Step(0, before.until, 0), *steps, Step(0, name.until, name.last)]
@@ -119,7 +123,10 @@ class Locator:
                     yield max(following.before, before.last), one.time_ns, following.time_ns
 
     def _doubt(self, *known: tuple[int, int, int]) -> ArchiveError:
-        """The error for a time that the labels do not settle, with `known` candidates or all."""
+        """Build the error for a time that the timestamps do not settle, listing candidates.
+
+        The candidates are those in `known`, or else all that can be found.
+        """
         found = known or list(islice(self._candidates(), CANDIDATES_MAX))
         shown = [f"revision {r} (from {show_time(a)} to {show_time(b)})" for r, a, b in found]
         listed = "; ".join(dict.fromkeys(shown))
@@ -130,7 +137,7 @@ class Locator:
         return refusal(reason, self._lineage, near)
 
     def _closest(self) -> int:
-        """The revision of the restorable object whose label is closest to the time."""
+        """Return the revision of the restorable object that is dated closest to the time."""
         names = (each.name for _, run in self._runs for each in run)
         closest = min(names, key=lambda each: abs(each.until - self._time_ns), default=None)
         return closest.last if closest else 0

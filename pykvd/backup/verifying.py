@@ -30,7 +30,7 @@ class Verified:
     objects: int
     """The number of objects that were read."""
     size: int
-    """Their bytes."""
+    """The total size of those objects, in bytes."""
     revision: int
     """The newest revision that was restored."""
     problems: tuple[str, ...]
@@ -41,7 +41,7 @@ class Verified:
 
 
 def verify_archive(archive: Archive, catalog: Catalog, place: str, progress: Progress) -> Verified:
-    """Do the work of `pykvd.backup.verify`."""
+    """Read all objects and restore each timeline's newest state, for `pykvd.backup.verify`."""
     catalog, problems = survey(archive, catalog, progress)
     key_advice = [*_key_advice(archive, catalog, place)] if problems else []
     restored: list[Restored] = []
@@ -70,7 +70,7 @@ def survey(
             bad[name] = str(error)
         progress(number, len(names))
     if bad:
-        # The leader may have pruned them meanwhile.
+        # List the archive again: the leader may have pruned the unreadable objects meanwhile.
         catalog = archive.catalog().within(set(names))
         bad = {n: bad[n] for timeline in catalog.timelines for n, _ in timeline.objects if n in bad}
     holes = (each for timeline in catalog.timelines for each in timeline.orphans())
@@ -104,7 +104,7 @@ def _losses(archive: Archive, catalog: Catalog, place: str) -> Iterator[str]:
 
 
 def _key_advice(archive: Archive, catalog: Catalog, place: str) -> Iterator[str]:
-    """How to pass again, for each timeline that needs another key."""
+    """Yield advice for each timeline with objects that the given keys cannot decrypt."""
     has_usable_key = any(each.plan_newest() for each in catalog.succession.current())
     for timeline in catalog.timelines:
         lacks_key = [archive.lacks_key(each) for each in (timeline.oldest, timeline.newest)]

@@ -19,7 +19,7 @@ STDERR_BYTES = 1 << 20
 
 
 def main(files: Files) -> int:
-    """Returns the exit code, in the launcher and in the daemon."""
+    """Lock the directory, fork the daemon, and return each of the two processes' exit code."""
     _close_inherited()
     caller = socket.socket(fileno=os.dup(0))
     caller.setblocking(True)
@@ -42,7 +42,8 @@ def main(files: Files) -> int:
         from pykvd.daemon.process import run  # noqa: PLC0415
 
         return run(files, seat, caller, hello)
-    except Exception as error:  # noqa: BLE001 - the caller raises it
+    # Send any error to the caller, which raises it.
+    except Exception as error:  # noqa: BLE001
         send(caller, Failed(str(error) or repr(error)))
         return 1
 
@@ -56,9 +57,11 @@ def _close_inherited() -> None:
 
 
 def _lock(files: Files) -> int | None:
-    """A descriptor that holds the lock until the process ends; None if another daemon has it."""
-    with suppress(OSError):  # the daemon warns, once it has a log
-        os.chmod(os.curdir, 0o700)  # copies and volumes come with other modes
+    """Lock the directory until the process ends, and return the descriptor; None if taken."""
+    # If the mode cannot be set, the daemon warns once it has a log.
+    with suppress(OSError):
+        # Copied folders and mounted volumes come with other modes.
+        os.chmod(os.curdir, 0o700)
     lock = os.open(basename(files.lock), os.O_RDWR | os.O_CREAT, 0o600)
     try:
         fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)

@@ -42,7 +42,7 @@ class AsyncDatabase(AsyncClient):
         return repr(self._attachment.files.directory)
 
     async def close(self) -> None:
-        """As `Database.close`."""
+        """Close the client. The server stops a few seconds after its last user has closed."""
         try:
             await super().close()
         finally:
@@ -50,19 +50,21 @@ class AsyncDatabase(AsyncClient):
                 self._attachment.close()
 
     async def wait_stopped(self, timeout: Duration = START_TIMEOUT_S) -> None:  # noqa: ASYNC109
-        """As `Database.wait_stopped`."""
+        """Close the client, and wait until the server has stopped; see `Database.wait_stopped`."""
         await self.close()
         await in_thread(lambda: self._attachment.wait_stopped(timeout))
         self._attachment.warn_of_unarchived()
 
 
 class _Transport(AsyncioTransport):
+    """The asyncio transport to a directory's daemon, which restarts the daemon if needed."""
+
     def __init__(self, attachment: Attachment) -> None:
         super().__init__(Endpoint.parse(attachment.endpoint))
         self._attachment = attachment
 
     def reconnect(self) -> None:
-        """Keep the connection: a new one would reach the same server."""
+        """Keep the connection instead of reconnecting: a new one would reach the same server."""
 
     async def _connect(self) -> ClientDriver:
         # Wait only briefly, so that a call's error can say what the start waits for. The call dials

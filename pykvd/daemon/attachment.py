@@ -55,11 +55,11 @@ if TYPE_CHECKING:
     from pykvd.config import Config
 
 START_TIMEOUT_S = 60.0
-#: Seconds between attempts while another daemon starts, ends, or has other callers.
+#: Seconds between attempts to attach while another daemon starts, ends, or has other callers.
 RETRY_S = 0.02
 #: Seconds between checks of whether the daemon lives, or the client was closed.
 CHECK_S = 0.25
-#: Seconds without another attempt after a failed restart.
+#: Seconds to wait after a failed restart of the daemon before trying again.
 BACKOFF_S = 3.0
 #: How often a caller starts a daemon that dies without giving a reason.
 STARTS = 3
@@ -72,17 +72,20 @@ class _StoreLostError(OpenError):
 
 
 class Retry(NamedTuple):
-    """The attempt got no final answer. `has_died`: the daemon that it launched has ended."""
+    """The outcome of an attempt to attach that got no final response, and must be retried.
+
+    `has_died` says that the daemon that the attempt launched has ended.
+    """
 
     has_died: bool = False
 
 
-#: How an attempt to attach ends.
+#: The possible outcomes of an attempt to attach to a daemon.
 Outcome: TypeAlias = Ready | Refused | Failed | Retry
 
 
 class Attachment:
-    """Keeps the daemon running from `attach` to `close`.
+    """A client's connection to its directory's daemon, which keeps it running until `close`.
 
     It has no lock, which a fork or gevent could break. Threads that attach at once behave as
     separate processes do, and one of their connections is kept.
@@ -94,10 +97,11 @@ class Attachment:
         self._hello = hello._replace(step="return", directory=self.files.directory)
         self._connections: list[socket.socket] = []
         self._closed = self._was_alone = False
-        #: The thread that attaches again, whether or not a call still waits for it.
+        #: The thread that attaches to a new daemon after the old one has ended, whether or not a
+        #: call still waits for it.
         self._start: threading.Thread | None = None
         self._waiting_for = _SILENT
-        #: Until when no new start is tried, and why the last one has failed.
+        #: The time until which no restart of the daemon is tried, and why the last restart failed.
         self._backoff = (-math.inf, "")
         #: How many attempts in a row have found the store lost.
         self._losses = 0
@@ -109,17 +113,22 @@ class Attachment:
         )
         self._finalizer.atexit = False
         self.owned_locks = OwnedLocks(self._pins.path(self.files.home))
-        #: Set by a client that answers reads from memory; it gets the change table of each daemon.
+        #: The cache of a client that serves reads from memory, which that client sets. It gets the
+        #: change table of each daemon.
         self.cache: ReadCache | None = None
         self._prepare: Callable[[], object] | None = None
 
     @classmethod
     def of(cls, path: str | os.PathLike[str], config: Config | None) -> Attachment:
-        """That of an application; raises TypeError or ValueError for the arguments of `open`."""
+        """Create an application's attachment from the arguments of `pykvd.open`.
+
+        Raises TypeError or ValueError for an invalid argument.
+        """
         directory = directory_named(path)
         settings = None
         if config is not None:
-            from pykvd.daemon.settings import settings_of  # noqa: PLC0415 - others start sooner
+            # Imported late, so that callers without a Config start sooner.
+            from pykvd.daemon.settings import settings_of  # noqa: PLC0415
 
             settings = settings_of(config)
         return cls(directory, Hello("application", VERSION, settings))
@@ -183,14 +192,17 @@ class Attachment:
             start = make_thread(self._keep_attaching, "pykvd-start")
             try:
                 start.start()
-            except RuntimeError:  # no thread can start, as when Python exits
+            # No thread can start, as when Python exits, so attach in this thread.
+            except RuntimeError:
                 self._attach_again(deadline)
             self._start = start
         self._wait_for_start(deadline)
         if reason := self._backoff[1]:
-            # One loss may pass: to join a cluster, a daemon drops its store, then records why.
+            # Only a repeated loss of the store is permanent: to join a cluster, a daemon first
+            # drops its store, and then records why.
             if self._losses > 1:
-                # The transport has loaded it by now; at the top it would delay the daemon's launch.
+                # Imported here, where the transport has already loaded it; at the top of the file
+                # it would delay the daemon's launch.
                 from pykvd.client.wire.reasons import PermanentDialError  # noqa: PLC0415
 
                 raise PermanentDialError(reason)
@@ -220,18 +232,19 @@ class Attachment:
         return self._start is not None and self._start.is_alive()
 
     def _wait_for_start(self, deadline: float) -> None:
-        # Not `join`: a thread from before gevent's patching would block all greenlets.
+        # Poll instead of calling `join`: joining a thread from before gevent's patching would block
+        # all greenlets.
         while self._is_starting():
             sleep(min(RETRY_S, self._left(deadline)))
 
     def _left(self, deadline: float) -> float:
-        """Seconds until the deadline; raises TimeoutError after it."""
+        """Return the seconds until the deadline; raise TimeoutError after it."""
         if (left := deadline - clocks.monotonic()) <= 0:
             raise TimeoutError(f"the server is not ready in time: {self._waiting_for}")
         return left
 
     def close(self) -> None:
-        """Detach; forks of this process stay attached."""
+        """Detach from the daemon; forks of this process stay attached."""
         self._closed = True
         self.owned_locks.close()
         self._follow(None)
@@ -242,7 +255,8 @@ class Attachment:
         """Wait until no daemon runs; raises TimeoutError."""
         timeout = arguments.seconds("timeout", timeout)
         deadline = clocks.monotonic() + timeout
-        self._wait_for_start(deadline)  # its daemon may not listen yet
+        # First wait for a restart in progress, whose daemon may not listen yet.
+        self._wait_for_start(deadline)
         with (
             suppress(FileNotFoundError, ConnectionError),
             connect_unix(self.files.control, timeout) as connection,
@@ -263,7 +277,8 @@ class Attachment:
             warn_of_unarchived(self.files.directory, reason)
 
     def _attach(self, hello: Hello, deadline: float) -> None:
-        # A reload starts the new workers just before the old ones end.
+        # Retry a refusal for a while: an application server's reload starts the new workers just
+        # before the old ones end.
         patience = 0 if hello.step == "return" else LINGER_S
         refused_from = min(clocks.monotonic() + patience, deadline - CHECK_S)
         deaths = 0
@@ -291,7 +306,10 @@ class Attachment:
         raise OpenError(f"the server died {STARTS} times at its start: see {self.files.home}")
 
     def _use_legacy(self, hello: Hello, deadline: float) -> Outcome:
-        """A daemon of 0.5 cannot hand over, and admits another release only as a tool."""
+        """Attach to a daemon of 0.5 as a tool, the only way that it admits another release.
+
+        Such a daemon cannot hand over to a successor.
+        """
         if hello.step == "return":
             return self._connect(hello._replace(role="tool", settings=None), deadline) or Retry()
         from pykvd.daemon.legacy import callers_at  # noqa: PLC0415 - seldom needed
@@ -306,7 +324,7 @@ class Attachment:
         return outcome
 
     def _attempt(self, hello: Hello, deadline: float) -> Outcome:
-        """Ask the running daemon, or a new one."""
+        """Make one attempt to attach: to the running daemon, or else to a newly launched one."""
         if self._closed:
             raise OpenError(_CLOSED)
         if not os.path.isdir(self.files.home):
@@ -335,7 +353,9 @@ class Attachment:
                             stack.pop_all()
                         return answer
                     case Failed() if not _concerns(hello, answer):
-                        pass  # ours can start once this daemon has ended
+                        # Another release's daemon has failed; this caller's own can start once that
+                        # one has ended.
+                        pass
                     case Refused() | Failed():
                         return answer
         return Retry()
@@ -351,7 +371,8 @@ class Attachment:
             return self._connect(self._hello, deadline) or Retry()
         finally:
             with suppress(OSError):
-                # After a mere close, a fork would keep it open.
+                # Shut the connection down: after a mere close, a fork of this process would keep it
+                # open.
                 restart_connection.shutdown(socket.SHUT_RDWR)
 
     def _launch(self, hello: Hello, deadline: float) -> Outcome:
@@ -364,7 +385,8 @@ class Attachment:
                 match answer:
                     case Launched(pid):
                         spawning.reap(child, exiting=True)
-                        child = pid  # as a container's first process, we have to reap the daemon
+                        # If this is a container's first process, it has to reap the daemon.
+                        child = pid
                         self._run_preparation()
                     case Ready(table=table):
                         if table:
@@ -387,7 +409,7 @@ class Attachment:
     def _ask(
         self, connection: socket.socket, hello: Hello, deadline: float
     ) -> Iterator[Answer | str]:
-        """Say hello, and yield what arrives until the connection ends."""
+        """Send the daemon a `Hello`, and yield its responses until the connection ends."""
         send(connection, hello._replace(process=_this_process()))
         unread = b""
         self._waiting_for = _SILENT
@@ -426,7 +448,7 @@ class Attachment:
 
 
 def _concerns(hello: Hello, failure: Failed) -> bool:
-    """Whether another caller's daemon has failed as ours would."""
+    """Return whether a daemon of this release would fail as another caller's daemon has."""
     if failure.release == VERSION:
         return True
     # A tool starts its own server only if the other release is too old to read the data.
@@ -440,7 +462,7 @@ def _this_process() -> str:
 
 
 def _parse(line: bytes) -> Answer | str | None:
-    """An answer, or what Python itself has printed."""
+    """Parse a line from the daemon: a response, or else text that Python itself printed."""
     try:
         return parse_answer(line)
     except ValueError:
@@ -448,13 +470,17 @@ def _parse(line: bytes) -> Answer | str | None:
 
 
 def _is_open(connection: socket.socket) -> bool:
-    """After `ready` a connection becomes readable only when its daemon ends or hands over."""
+    """Return whether a control connection still leads to a running daemon.
+
+    After `Ready`, a connection becomes readable only when its daemon ends or hands over.
+    """
     # eventlet removes `poll`, and its `select` refuses a socket that another greenlet waits for.
     patcher = sys.modules.get("eventlet.patcher")
     poll = patcher.original("select").poll() if patcher else select.poll()
     try:
         poll.register(connection, select.POLLIN)
-    except ValueError:  # another thread has closed it
+    # Another thread has closed the connection.
+    except ValueError:
         return False
     return not poll.poll(0)
 

@@ -11,21 +11,21 @@ T = TypeVar("T", bound=Hashable)
 
 
 class Arrival(Enum):
-    """What becomes of a caller that is not refused."""
+    """What a daemon decides to do with a new caller that it does not refuse."""
 
     ADMITTED = auto()
-    #: It learns of the daemon's end when its connection closes.
+    #: The caller is not admitted, and learns of the daemon's end when its connection closes.
     AWAITS_END = auto()
-    #: It is to launch a successor.
+    #: The caller needs other settings or code, and must launch a successor of this daemon.
     RESTARTER = auto()
-    #: It is that successor, and gets the callers.
+    #: The caller is the successor daemon, and gets this daemon's callers.
     SUCCESSOR = auto()
-    #: It needs a restart, but another restart comes first.
+    #: The caller needs a restart, but another restart comes first, so it must ask again.
     ASKS_AGAIN = auto()
 
 
 class Callers(Generic[T]):
-    """The callers of one daemon.
+    """Tracks the processes that use a daemon, and decides when it ends or hands over.
 
     Invariants: once it is `ending` it admits nobody, and it ends with admitted callers only for a
     `successor`, or when its `proposers` have left.
@@ -35,13 +35,13 @@ class Callers(Generic[T]):
         self._release = release
         self._settings = settings
         self._idle_since = now
-        #: The hellos of the admitted callers, and of those that wait for the daemon's end.
+        #: The `Hello` message of each admitted caller, and of each that waits for the daemon's end.
         self.hellos: dict[T, Hello] = {}
         self.admitted: set[T] = set()
         #: The callers that asked for this start's new settings or code. None once the server is
         #: ready, or if nothing is new.
         self.proposers: set[T] | None = None
-        #: The one caller that may start a successor.
+        #: The one caller that may start a successor of this daemon, if any.
         self.restarter: T | None = None
         self.successor: T | None = None
         self.has_lost_code = False
@@ -57,7 +57,7 @@ class Callers(Generic[T]):
         )
 
     def adopt(self, caller: T, hello: Hello) -> Arrival:
-        """Keep a caller, whatever it has asked for."""
+        """Register a caller, without checking the settings and release that it asks for."""
         self.hellos[caller] = hello
         if self.ending or hello.role == "observer":
             return Arrival.AWAITS_END
@@ -65,7 +65,7 @@ class Callers(Generic[T]):
         return Arrival.ADMITTED
 
     def arrive(self, caller: T, hello: Hello) -> Arrival | Refused:
-        """Decide about a new caller."""
+        """Decide whether a new caller is admitted, refused, or must restart the daemon."""
         takes_any = hello.step == "return" or (
             hello.role == "tool" and not self._differences(hello)
         )
@@ -154,5 +154,5 @@ class Callers(Generic[T]):
 
 
 def listed(processes: Iterable[str]) -> str:
-    """Processes for a message, each once."""
+    """Join the descriptions of processes for a message, naming each once."""
     return ", ".join(sorted({each or "an unknown process" for each in processes}))

@@ -4,7 +4,7 @@ import re
 
 from pykvd.daemon.protocol import Settings
 
-#: Each of these makes the server a member of a cluster.
+#: Setting any of these options makes the server a member of a cluster.
 CLUSTER = ("join", "initial_cluster", "discovery", "discovery_srv", "discovery_endpoints")
 #: Options that restrict access or protect the data.
 PROTECTIONS = (
@@ -19,17 +19,20 @@ _UNSAFE = ("unsafe_no_fsync", "peer_skip_client_san_verification")
 
 
 def differences(old: Settings, new: Settings) -> list[str]:
-    """The options that differ."""
+    """Return the names of the options that differ between two settings."""
     return sorted(name for name in {*old, *new} if old.get(name) != new.get(name))
 
 
 def in_cluster(settings: Settings) -> bool:
-    """Whether they name other members, or a way to find them."""
+    """Return whether the settings name other members, or a way to find them."""
     return any(map(settings.get, CLUSTER))
 
 
 def loss(old: Settings, new: Settings) -> str:
-    """What is lost from `old` to `new`, as words to follow "would"; empty if nothing is."""
+    """Describe what a change of settings gives up, such as "leave the cluster"; else empty.
+
+    The text is worded to follow "would".
+    """
     if in_cluster(old) and not in_cluster(new):
         return "leave the cluster"
     names = [name for name in differences(old, new) if _weakens(name, old, new)]
@@ -47,7 +50,7 @@ def _weakens(name: str, old: Settings, new: Settings) -> bool:
 
 
 def numbers(release: str) -> list[int]:
-    """The numbers of a release, for comparing it with another."""
+    """Return the first three numbers of a release's version, for comparing releases."""
     return [int(each) for each in re.findall(r"\d+", release)[:3]]
 
 

@@ -1,4 +1,4 @@
-"""The daemon's control socket. It has a thread, to answer also before and after the server runs."""
+"""The daemon's control socket, whose own thread also responds while the server is not running."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ _log = get_logger("daemon")
 
 
 class Control:
-    """Answers callers, and sends this process SIGTERM when it has to end."""
+    """Serves a daemon's control socket, and sends the process SIGTERM when it has to end."""
 
     def __init__(
         self,
@@ -48,7 +48,7 @@ class Control:
         settings: Settings,
         proposer: socket.socket | None,
     ) -> None:
-        """`proposer` is the caller whose settings or release have not run here yet."""
+        """Start serving; `proposer` is the caller whose settings or release are new here."""
         self._directory = files.directory
         self._pins = pins
         self._path = pins.pin(files.control)
@@ -79,7 +79,7 @@ class Control:
             return self._callers.has_older
 
     def announce(self, state: Waiting | Ready | Failed) -> None:
-        """Tell present and later callers how the start goes, unless it is over."""
+        """Tell present and later callers how the server's start goes, unless it is over."""
         with self._lock:
             callers = self._callers
             is_repeated = isinstance(state, Waiting) and state == self._state
@@ -160,7 +160,9 @@ class Control:
 
     def _greet(self, caller: socket.socket, hello: Hello) -> None:
         if isinstance(self._state, Failed) or self._pins.loss():
-            return  # the cause may be gone: the caller sees this daemon end, and starts another
+            # Do not respond, since the cause of the failure may be gone: the caller sees this
+            # daemon end, and starts another.
+            return
         callers, hello = self._callers, self._completed(caller, hello)
         callers.has_lost_code = bool(self._code.loss())
         match callers.arrive(caller, hello):

@@ -21,7 +21,7 @@ SEND_TIMEOUT_S = 10.0
 
 
 class Seat(NamedTuple):
-    """What makes a process the daemon of its directory."""
+    """The lock, control socket and callers that make a process its directory's daemon."""
 
     lock: int
     listener: socket.socket
@@ -29,13 +29,17 @@ class Seat(NamedTuple):
 
     def write_pid(self) -> None:
         """Put this process's ID into the lock's file."""
-        with suppress(OSError):  # a full disk: the ID is only for people
+        # The disk may be full; only people read the process ID, so go on without it.
+        with suppress(OSError):
             os.ftruncate(self.lock, 0)
             os.pwrite(self.lock, b"%d\n" % os.getpid(), 0)
 
 
 def give(successor: socket.socket, seat: Seat) -> None:
-    """Send the seat. If the successor has died, the callers start a daemon after this one."""
+    """Send the daemon's lock, control socket and callers to its successor.
+
+    If the successor has died, the callers start a new daemon after this one.
+    """
     lines = dict.fromkeys((seat.lock, seat.listener.fileno()), b"{}\n")
     lines |= {each.fileno(): encode(hello) for each, hello in seat.callers.items()}
     with suppress(OSError):
@@ -45,9 +49,9 @@ def give(successor: socket.socket, seat: Seat) -> None:
 
 
 def take(control: str, hello: Hello) -> Seat | None:
-    """Get the running daemon's seat, and wait for its end; None if it ends without handing over.
+    """Take over the running daemon's lock, socket and callers, and wait for its end.
 
-    Raises OpenError if it refuses.
+    Returns None if that daemon ends without handing over. Raises OpenError if it refuses.
     """
     lines = b""
     descriptors = []

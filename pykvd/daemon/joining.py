@@ -83,7 +83,7 @@ def _was_written(storage: Storage) -> bool:
 
 
 def separation(member: RunningMember, directory: str) -> OpenError | None:
-    """The error of a member that was always alone, and whose `Config` reaches another cluster."""
+    """Return an error if a lone member's `Config` reaches a cluster that it is not in."""
     node = member.node
     if not node or not node.event_log.joinable:
         return None

@@ -21,14 +21,14 @@ _REQUEST = struct.pack(
 
 
 def caller_of(connection: socket.socket) -> str:
-    """The process that has made a connection; empty if it is unknown."""
+    """Describe the process that has made a unix connection; empty if it is unknown."""
     with suppress(OSError, AttributeError):
         return _describe(connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED))
     return ""
 
 
 def callers_at(path: str) -> Iterator[str]:
-    """The processes that are connected to a socket, as far as this one may see them."""
+    """Describe each process connected to a unix socket, as far as this one may see them."""
     with suppress(OSError, AttributeError):
         links = {f"socket:[{each}]" for each in _peers(os.stat(path).st_ino & 0xFFFFFFFF)}
         for pid in filter(str.isdigit, os.listdir("/proc")):
@@ -55,7 +55,7 @@ def _peers(inode: int) -> Iterator[int]:
 
 
 def _parts(data: bytes, head: str) -> Iterator[tuple[int, bytes]]:
-    """The kinds and contents of netlink's messages or attributes."""
+    """Yield the kind and content of each netlink message or attribute in `data`."""
     while data:
         size, kind = struct.unpack_from(head, data)
         yield kind, data[struct.calcsize(head) : size]

@@ -11,7 +11,7 @@ from pykvd.daemon.protocol import Files, OpenError
 
 
 def directory_named(path: object) -> str:
-    """The directory for the argument `path`. Raises TypeError or ValueError."""
+    """Return the directory that `pykvd.open`'s `path` names. Raises TypeError or ValueError."""
     if not isinstance(path, str | os.PathLike):
         raise TypeError(f"path is {path!r}: expected a directory")
     name = os.fsdecode(path)
@@ -39,7 +39,10 @@ def make_home(files: Files) -> None:
 
 
 def check_owner(path: str) -> None:
-    """Not even root starts another user's daemon: the owner could not read its files."""
+    """Raise OpenError if `path` belongs to another user, even if this process is root's.
+
+    The owner could not read the files of another user's daemon.
+    """
     with suppress(FileNotFoundError, NotADirectoryError):
         if (owner := os.stat(path).st_uid) != os.geteuid() and not _is_handed_over(path):
             raise OpenError(
@@ -51,7 +54,7 @@ def check_owner(path: str) -> None:
 def _is_handed_over(path: str) -> bool:
     """Whether a private folder was opened to our group alone, as Kubernetes' fsGroup does."""
     found = os.stat(path)
-    # In a directory such as /tmp, anyone could have put it there.
+    # In a public directory such as /tmp, anyone could have created the folder.
     is_public = os.stat(os.path.dirname(path)).st_mode & stat.S_ISVTX
     is_our_group = found.st_gid in {os.getegid(), *os.getgroups()}
     return found.st_mode & 0o77 == stat.S_IRWXG and is_our_group and not is_public

@@ -18,7 +18,7 @@ _PARTS = {
 
 
 def for_older_releases(settings: Settings) -> Settings:
-    """The settings with hours in place of the days and weeks that those releases refuse."""
+    """Rewrite durations in days and weeks as hours, where releases before 0.9.0 refuse them."""
     return {
         name: _in_hours(value, _PARTS[name]) if name in _PARTS else value
         for name, value in settings.items()
@@ -32,5 +32,6 @@ def _in_hours(text: str, pattern: str) -> str:
     try:
         hours = format_as_typed(parse_duration(found[1]))
     except ValueError:
-        return text  # the server refuses it, and says why
+        # Keep an invalid duration: the server refuses it, and says why.
+        return text
     return text[: found.start(1)] + hours + text[found.end(1) :]

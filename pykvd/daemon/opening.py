@@ -1,4 +1,4 @@
-"""`pykvd.open`. It imports the client while a new server imports its own modules."""
+"""Implements `pykvd.open`, which imports the client while a new server imports its modules."""
 
 from __future__ import annotations
 

@@ -27,21 +27,25 @@ if TYPE_CHECKING:
     from pathlib import Path
 
 PREFIX = f"holdings-{DAEMON_HOLDINGS}-"
-#: A lease, and the revision that created one of its keys, or 0 for the whole lease.
+#: One record of the file of held locks: a lease id, and the revision that created one of its keys,
+#: or 0 for the whole lease.
 RECORD = struct.Struct("<qq")
 #: A record is reused only once there are this many, because the client counts a lock as ended a
 #: moment before the server has freed it.
 RECORDS = 64
 
-#: The files that are open, which may outlive their clients.
+#: The open files of held locks, which may outlive their clients.
 _files: set[_File] = set()
 
 
 class OwnedLocks(PerProcess):
-    """What one client holds. Each process makes its file when it first holds something."""
+    """Lists a client's locks in a file, so that the daemon frees them if the process dies.
+
+    Each process makes its own file when it first holds something.
+    """
 
     def __init__(self, home: Path) -> None:
-        """`home` is the daemon's folder."""
+        """Prepare to keep the file of held locks in `home`, the daemon's folder."""
         self._home = home
         super().__init__()
 
@@ -51,13 +55,13 @@ class OwnedLocks(PerProcess):
         self._has_warned = False
 
     def add(self, lease_id: int, revision: int, has_ended: Callable[[], bool]) -> None:
-        """See `Engine.on_owned`."""
+        """List a lease, or its key created at `revision`, as held (`Engine.on_owned`)."""
         self._check_process()
         try:
             with self._lock:
                 while self._file is None:
                     with suppress(BlockingIOError):
-                        # The daemon removed the file before we locked it.
+                        # Retry if the daemon removed the new file before this process locked it.
                         self._file = _File(self._home)
                         self._finalizer = weakref.finalize(self, self._file.close)
                         self._finalizer.atexit = False
@@ -79,6 +83,8 @@ class OwnedLocks(PerProcess):
 
 
 class _File:
+    """One process's file of held locks, which stays `flock`ed while the process lives."""
+
     def __init__(self, home: Path) -> None:
         self._path = home / f"{PREFIX}{platforms.urandom(8).hex()}"
         self._owner = Owner()
@@ -94,8 +100,10 @@ class _File:
 
     def _take(self) -> None:
         with suppress(OSError):  # some file systems have no modes
-            os.fchmod(self._fd, 0o644)  # root may use the daemon of another user
-        # Not `lockf`: closing any descriptor of the file ends that, as a copy of the folder would.
+            # Let the daemon read the file, also if root uses the daemon of another user.
+            os.fchmod(self._fd, 0o644)
+        # Use `flock`, because a `lockf` lock ends when the process closes any descriptor of the
+        # file, as it would when copying the folder.
         fcntl.flock(self._fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
         if not self._path.exists():
             raise BlockingIOError

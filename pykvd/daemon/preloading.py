@@ -9,17 +9,18 @@ from importlib import import_module
 from pykvd.common.logs import get_logger
 from pykvd.common.optional import import_zstd
 
-#: Seconds before it begins, so that a short script does not pay for it.
+#: Seconds before the daemon preloads its modules, so that a short script does not pay for them.
 DELAY_S = 1.0
 PACKAGES = ("api", "cluster", "common", "doctor", "net", "server", "store")
-#: Libraries that a request may need. Those that an option needs are imported at the start.
+#: Libraries to preload because a request may need them. Those that an option needs are imported at
+#: the start.
 LIBRARIES = ("bcrypt", "ctypes", "encodings.idna", "lmdb._envid", "tempfile")
 
 _log = get_logger("daemon")
 
 
 def preload() -> None:
-    """Begin to load in the background."""
+    """Start a thread that imports the rest of the server's modules after a short delay."""
     threading.Thread(target=_load_later, name="pykvd-preload", daemon=True).start()
 
 
@@ -29,7 +30,7 @@ def _load_later() -> None:
 
 
 def load() -> None:
-    """Load it now."""
+    """Import the rest of the server's modules and read the console's files now."""
     for name in (*(f"pykvd.{each}" for each in PACKAGES), *LIBRARIES):
         _import(name)
     with suppress(ImportError):

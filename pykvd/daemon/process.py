@@ -42,7 +42,7 @@ if TYPE_CHECKING:
 
 #: Seconds between reports of what the start waits for.
 REPORT_S = 0.2
-#: Seconds between checks of a server that is ready.
+#: Seconds between the daemon's checks of its running server.
 CHECK_S = 1.0
 #: A lone store may see another cluster in this many checks in a row before the daemon fails.
 SEPARATE_CHECKS = 2
@@ -88,7 +88,7 @@ def run(files: Files, seat: handover.Seat | None, starter: socket.socket, hello:
 
 
 def _last_and_next(files: Files, hello: Hello) -> tuple[Settings | None, Settings]:
-    """The settings of the last start if they can be used, and those for this one."""
+    """Return the settings of the last start, if they can be used, and those for this start."""
     try:
         last = remembered(files, hello)
     except (OSError, NewerFormatError):
@@ -121,7 +121,7 @@ def _pin(files: Files) -> Pins:
 
 
 def _make_table(config: Config) -> TableWriter | None:
-    """The change table, unless every read has to reach the server."""
+    """Create the change table for clients' caches; None if every read must reach the server."""
     if sys.platform == "linux" and not config.require_auth:
         try:
             return TableWriter()
@@ -131,6 +131,8 @@ def _make_table(config: Config) -> TableWriter | None:
 
 
 class _Daemon:
+    """Runs the server in the daemon's process, and tells callers how its start goes."""
+
     def __init__(
         self,
         files: Files,
@@ -140,7 +142,7 @@ class _Daemon:
         control: Control,
         starter: Hello,
     ) -> None:
-        #: Whether it follows a server whose clients are still open.
+        #: Whether this daemon replaces a server whose clients are still open.
         self._has_old_clients = starter.step in {"return", "take over"}
         self._files = files
         self._pins = pins
@@ -157,7 +159,8 @@ class _Daemon:
         self._served: Server | None = None
 
     def serve(self) -> int:
-        from pykvd.server import process  # noqa: PLC0415 - callers are answered meanwhile
+        # Imported late, so that the control socket serves callers during the import.
+        from pykvd.server import process  # noqa: PLC0415
         from pykvd.server.unattended import Unattended  # noqa: PLC0415
 
         holds = self._holds_level and Path(self._files.directory, "member").exists()
@@ -187,7 +190,10 @@ class _Daemon:
         return code
 
     def _record_unarchived(self, reason: str) -> None:
-        """In a file, because `wait_stopped` may be called after this process has ended."""
+        """Write to a file why the archive may lack the last changes, or remove that file.
+
+        `wait_stopped` may be called after this process has ended.
+        """
         file = self._pins.path(self._files.unarchived)
         with suppress(OSError):  # a full disk
             if reason and self._config.backup_to:
@@ -216,7 +222,8 @@ class _Daemon:
                     self._fails_if_separate(server)
 
     def _fails_if_separate(self, server: Server) -> bool:
-        from pykvd.daemon.joining import separation  # noqa: PLC0415 - as above
+        # Imported late, because it imports the server.
+        from pykvd.daemon.joining import separation  # noqa: PLC0415
 
         running = server._running
         if running and (error := separation(running, self._files.directory)):
@@ -225,30 +232,36 @@ class _Daemon:
         return False
 
     async def _follow_start(self, server: Server) -> None:
-        from pykvd.daemon import reaper  # noqa: PLC0415 - callers are answered meanwhile
+        # Imported late, so that the control socket serves callers during the import.
+        from pykvd.daemon import reaper  # noqa: PLC0415
 
         reporting = asyncio.create_task(self._report(server))
         try:
             await server.wait_ready()
-        except Exception:  # noqa: BLE001 - `on_failure` gets it
+        # The error of a failed start reaches the callers through `on_failure`.
+        except Exception:  # noqa: BLE001
             return
         finally:
             reporting.cancel()
         running = server._running
         if running and running.node and running.maintenance and not self._fails_if_separate(server):
-            if not self._has_old_clients:  # their watches need the history to resume
+            # Do not compact if clients of the previous server are still open: their watches need
+            # the history to resume.
+            if not self._has_old_clients:
                 await running.maintenance.catch_up()
             self._term = running.node.applier.header.term
             home = self._pins.path(self._files.home)
             await reaper.reap(server, home)
             self._served = server
-            self._record_unarchived("its server has failed or was killed")  # until a stop says more
+            # Assume a crash, until an orderly stop records something else.
+            self._record_unarchived("its server has failed or was killed")
             self._finish_start(running.warning)
             await reaper.keep_reaping(server, home)
 
     def _finish_start(self, warning: str) -> None:
         try:
-            # Only now, so that a Config that fails does not fail the callers without one.
+            # Store the settings only after a successful start, so that a Config that fails does not
+            # fail later callers without one.
             remember(self._files, self._settings, self._pins)
         except OSError as error:
             # A full disk need not stop reads, as long as the stored settings are still right.
@@ -265,7 +278,10 @@ class _Daemon:
             self._control.announce(Waiting(server.waiting_for))
 
     def _downtime(self, term: int) -> float:
-        """Seconds in which no lease can have had a holder; 0 if that is unknown."""
+        """Return the seconds for which the server was stopped without clients; 0 if unknown.
+
+        No lease can have had a holder in that time.
+        """
         with suppress(OSError, ValueError):
             last_term, stopped = map(float, self._stopped.read_text().split())
             # Each start raises the term by one, so no other server has used the directory since.

@@ -23,7 +23,8 @@ Settings: TypeAlias = dict[str, Any]
 
 #: Seconds that a daemon stays after its last caller, so that a reload finds it running.
 LINGER_S = 3.0
-#: The release in a refusal that names none. Its daemon cannot hand over to a successor.
+#: The release assumed for a daemon whose refusal names none. Such a daemon cannot hand over to a
+#: successor.
 LEGACY_RELEASE = "0.5"
 
 
@@ -37,14 +38,15 @@ class Files:
     def __init__(self, directory: str) -> None:
         self.directory = directory
         self.home = os.path.join(directory, "daemon")
-        #: Locked while the daemon lives; holds its process ID.
+        #: The file that is locked while the daemon lives, and holds its process ID.
         self.lock = os.path.join(self.home, "pid")
         self.control = os.path.join(self.home, "control")
         self.socket = os.path.join(self.home, "socket")
         self.settings = os.path.join(self.home, "settings.json")
         self.leases = os.path.join(self.home, "leases")
         self.stopped = os.path.join(self.home, "stopped")
-        #: Says why the archive may lack the last changes; a stop that archives them removes it.
+        #: The file that says why the archive may lack the last changes; a stop that archives them
+        #: removes it.
         self.unarchived = os.path.join(self.home, "unarchived")
         self.log = os.path.join(self.home, "server.log")
         self.stderr = os.path.join(self.home, "stderr")
@@ -60,7 +62,7 @@ class Hello(NamedTuple):
     release: str
     settings: Settings | None = None
     step: Literal["open", "return", "take over", "legacy"] = "open"
-    """Why it connects.
+    """Why the caller connects.
 
     `open`: a new caller, which may restart the server. `return`: a caller whose daemon has ended.
     `take over`: the successor of a restart. `legacy`: a caller of 0.5, which cannot follow one.
@@ -72,7 +74,7 @@ class Hello(NamedTuple):
 
     @classmethod
     def parse(cls, line: bytes) -> Hello:
-        """Raises ValueError."""
+        """Parse a caller's first message from its JSON line. Raises ValueError."""
         match message := json.loads(line):
             case {"role": role, "release": str(release), "settings": dict() | None as settings}:
                 process, directory = (str(message.get(key, "")) for key in ("process", "directory"))
@@ -82,25 +84,31 @@ class Hello(NamedTuple):
 
 
 class Launched(NamedTuple):
-    """Only to the caller that has spawned the daemon; `pid` is 0 if another one has the lock."""
+    """The launcher's response to the caller that spawned it, with the daemon's process ID.
+
+    `pid` is 0 if another daemon has the directory's lock.
+    """
 
     pid: int
 
 
 class Waiting(NamedTuple):
-    """The start goes on, and waits for `reason`."""
+    """The daemon's message that its server is still starting, and waits for `reason`."""
 
     reason: str
 
 
 class Ready(NamedTuple):
-    """Calls work. `has_port`: the server has other listeners than the directory's socket."""
+    """The daemon's message that its server is ready for calls.
+
+    `has_port` says that the server has other listeners than the directory's socket.
+    """
 
     has_port: bool
     table: ChangeTable | None = None
     """The change table. It travels as a descriptor beside the line; 0.6 sends and takes none."""
     warning: str = ""
-    """What a program that opens the directory should be told."""
+    """A warning for a program that opens the directory; empty if there is none."""
 
 
 class Restart(NamedTuple):
@@ -111,14 +119,20 @@ class Restart(NamedTuple):
 
 
 class Refused(NamedTuple):
-    """Other callers prevent a restart. `release` is the daemon's."""
+    """The daemon's response that other callers prevent the restart that this one needs.
+
+    `release` is the daemon's.
+    """
 
     reason: str
     release: str
 
 
 class Failed(NamedTuple):
-    """The server cannot start. `release` is the daemon's; empty before 0.8."""
+    """The daemon's message that its server cannot start.
+
+    `release` is the daemon's; it is empty before 0.8.
+    """
 
     reason: str
     release: str = VERSION
@@ -128,7 +142,7 @@ Answer: TypeAlias = Launched | Waiting | Ready | Restart | Refused | Failed
 
 
 def encode(message: Hello | Answer) -> bytes:
-    """The line of a message."""
+    """Encode a message of the control socket as one line of JSON."""
     fields: dict[str, object]
     match message:
         case Hello():
@@ -149,7 +163,7 @@ def encode(message: Hello | Answer) -> bytes:
 
 
 def parse_answer(line: bytes) -> Answer | None:
-    """None for an answer that only later releases know. Raises ValueError if it is no message."""
+    """Parse a daemon's response; None if only later releases know it. Raises ValueError."""
     answer: Answer | None
     match fields := json.loads(line):
         case {"restart": _}:
@@ -172,7 +186,7 @@ def parse_answer(line: bytes) -> Answer | None:
 
 
 def stored_settings(files: Files) -> Settings:
-    """The settings of the last start, unchecked; empty if they cannot be read."""
+    """Read the settings of the daemon's last start, unchecked; empty if they are unreadable."""
     with suppress(OSError, ValueError, LookupError, TypeError), open(files.settings, "rb") as file:
         return dict(json.load(file)["settings"])
     return {}

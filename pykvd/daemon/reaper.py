@@ -27,16 +27,17 @@ if TYPE_CHECKING:
     from pykvd.server.member import Server
     from pykvd.store.apply.applier import Applier
 
-#: Seconds between looks at the files.
+#: Seconds between two polls of the files in which processes list their locks.
 LOOK_S = 0.25
-#: Without leases nothing is held, and only every nth look is made, to remove files.
+#: While there are no leases, no lock is held. Then the files are only polled every nth time, to
+#: remove those of ended processes.
 IDLE_LOOKS = 20
 
 _log = get_logger("daemon")
 
 
 async def keep_reaping(server: Server, home: Path) -> None:
-    """`reap` until it is cancelled."""
+    """Keep freeing the locks of processes that have ended, until this task is cancelled."""
     for look in itertools.count(1):
         await sleep_on_beat(LOOK_S)
         node = server._running and server._running.node
@@ -50,7 +51,8 @@ async def reap(server: Server, home: Path) -> None:
         for path, records in (await asyncio.to_thread(_of_the_dead, home)).items():
             if not (node := server._running and server._running.node):
                 return
-            # An empty write, to wait for the process's last one, which may still grant a lease.
+            # Send an empty write, to wait for the dead process's last write, which may still grant
+            # a lease.
             await node.writes.proposals.execute(Command.TXN, rpc.TxnRequest(), ITSELF)
             if ends := list(_ends(node.applier, records)):
                 await asyncio.gather(*(node.writes.proposals.execute(*end, ITSELF) for end in ends))
@@ -64,14 +66,17 @@ def _of_the_dead(home: Path) -> dict[Path, bytes]:
         with suppress(OSError), path.open("rb", buffering=0) as file:
             fcntl.flock(file, fcntl.LOCK_SH | fcntl.LOCK_NB)
             if not (records := file.read()):
-                path.unlink()  # under the lock, so that a process that has just made it notices
-            elif path.exists():  # else its client was closed meanwhile
+                # Remove an empty file while holding its lock, so that a process that has just made
+                # it notices.
+                path.unlink()
+            # If the file is gone, its client was closed meanwhile.
+            elif path.exists():
                 found[path] = records[: len(records) - len(records) % RECORD.size]
     return found
 
 
 def _ends(applier: Applier, records: bytes) -> Iterator[tuple[Command, Message]]:
-    """The commands that remove those leases and keys of the records that still exist."""
+    """Yield the commands that remove the listed leases and keys, if they still exist."""
     for lease_id, revision in RECORD.iter_unpack(records):
         lease = applier.lessor.leases.get(lease_id)
         if lease and not revision:

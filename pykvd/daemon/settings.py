@@ -37,7 +37,7 @@ _PLACES = ("wal_dir", "backup_to")
 
 
 def settings_of(config: Config) -> Settings:
-    """The options that were set, with absolute paths. Raises TypeError or ConfigError."""
+    """Return the options set in a Config, with absolute paths. Raises TypeError, ConfigError."""
     if not isinstance(config, Config):
         raise TypeError(f"config has the type {type(config).__name__}: expected a pykvd.Config")
     if config.force_new_cluster:
@@ -66,7 +66,7 @@ def _to_json(value: object) -> object:
 
 
 def remember(files: Files, settings: Settings, pins: Pins) -> None:
-    """Store the settings for callers that bring none."""
+    """Store the daemon's settings in its folder, for later callers that bring no Config."""
     record = {
         "format": formats.DAEMON_SETTINGS,
         "release": VERSION,
@@ -87,7 +87,7 @@ def _inode(home: Path) -> list[int]:
 
 
 def relocated(settings: Settings, old: str, new: str) -> Settings:
-    """Rewrite each path below `old` to lie below `new`."""
+    """Rewrite each path in the settings that lies below `old` to lie below `new`."""
 
     def rewritten(text: str) -> str:
         return re.sub(f"(^|://|=){re.escape(old)}/", lambda found: f"{found[1]}{new}/", text)
@@ -101,7 +101,7 @@ def relocated(settings: Settings, old: str, new: str) -> Settings:
 
 
 def remembered(files: Files, hello: Hello) -> Settings:
-    """The settings of the last start. Raises OpenError if this caller must not start with them."""
+    """Read the settings of the last start. Raises OpenError if this caller must not use them."""
     try:
         record = json.loads(Path(files.settings).read_bytes())
         if record["format"] > formats.DAEMON_SETTINGS:
@@ -139,7 +139,7 @@ def remembered(files: Files, hello: Hello) -> Settings:
 
 
 def server_config(files: Files, settings: Settings) -> Config:
-    """The settings, completed for a server that runs unattended. Raises ConfigError."""
+    """Build the daemon's Config from its settings and defaults. Raises ConfigError."""
     config = Config(**settings, data_dir=files.directory)
     own = URL.parse(f"unix://{files.socket}")
     public = config.listen_client_urls if "listen_client_urls" in settings else ()
@@ -158,7 +158,10 @@ def server_config(files: Files, settings: Settings) -> Config:
 
 
 def _peer_defaults(config: Config, settings: Settings) -> Settings:
-    """No peer port for a lone member; with `join`, the same `Config` serves on every host."""
+    """Return the daemon's defaults for peer options: a lone member gets no peer port.
+
+    With `join`, the defaults let the same `Config` serve on every host.
+    """
     if not config.join:
         in_cluster = config.initial_cluster_is_chosen or config.discovers
         return {} if in_cluster else {"listen_peer_urls": ()}
@@ -191,7 +194,7 @@ def _own_url(config: Config, settings: Settings, members: set[URL]) -> URL:
 
 
 def _local_address(host: str) -> str:
-    """The IP address to listen on if `host` is this one; else empty."""
+    """Return the IP address to listen on if `host` names this machine; else an empty text."""
     with suppress(OSError, UnicodeError):
         for family, _, _, _, place in socket.getaddrinfo(host, 0, type=socket.SOCK_STREAM):
             with suppress(OSError), socket.socket(family) as probe:

@@ -51,7 +51,7 @@ def _python() -> str:
 
 
 def _import_path() -> list[str]:
-    """`sys.path` without the application's folder, whose modules could hide the server's."""
+    """Return `sys.path` without the application's folder, which could hide server modules."""
     script = getattr(sys.modules.get("__main__"), "__file__", None) or ""
     application = {_real(""), os.path.dirname(_real(script)) if script else "", ""}
     application.discard(_real(os.path.join(os.path.dirname(__file__), "..", "..")))
@@ -65,12 +65,15 @@ def _real(path: str) -> str:
 
 
 def sleep(seconds: float) -> None:
-    """As `time.sleep`, which programs' tests patch. Under faketime a lock's timeout never ends."""
+    """Sleep without `time.sleep`, which applications' tests patch.
+
+    A lock's timeout would not do either: under faketime it never ends.
+    """
     select.select([], [], [], seconds)
 
 
 def reap(pid: int, *, exiting: bool = False) -> None:
-    """Leave no zombie if `pid` is our child; waits only for one that is `exiting`."""
+    """Reap the process `pid` if it is our child; block only for one that is `exiting`."""
 
     def has_ended() -> bool:
         with suppress(ChildProcessError):

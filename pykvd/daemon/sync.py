@@ -20,7 +20,10 @@ if TYPE_CHECKING:
 
 
 class ClientOptions(TypedDict, total=False):
-    """`user`, `password`, `timeout`, `max_request_bytes` and `tracing` are as for `Client`."""
+    """The options of `pykvd.open` that configure the client.
+
+    `user`, `password`, `timeout`, `max_request_bytes` and `tracing` are as for `Client`.
+    """
 
     user: str | None
     password: str | None
@@ -30,7 +33,7 @@ class ClientOptions(TypedDict, total=False):
 
 
 def client_options(options: ClientOptions) -> dict[str, Any]:
-    """The client's arguments; raises TypeError for an unknown one."""
+    """Turn `pykvd.open`'s options into the client's arguments; TypeError for unknown ones."""
     if unknown := options.keys() - ClientOptions.__optional_keys__:
         raise TypeError(f"unexpected argument {min(unknown)!r}: server options go into a Config")
     return {**options, "wait_for_server": True}
@@ -86,12 +89,14 @@ class Database(Client):
 
 
 class _Transport(BlockingTransport):
+    """The blocking transport to a directory's daemon, which restarts the daemon if needed."""
+
     def __init__(self, attachment: Attachment) -> None:
         super().__init__(Endpoint.parse(attachment.endpoint))
         self._attachment = attachment
 
     def reconnect(self) -> None:
-        """Keep the connection: a new one would reach the same server."""
+        """Keep the connection instead of reconnecting: a new one would reach the same server."""
 
     def _connect(self, deadline: float) -> Connection:
         self._attachment.ensure(deadline)

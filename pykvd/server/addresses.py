@@ -25,20 +25,26 @@ if TYPE_CHECKING:
     from pykvd.cluster.node.reconfigurer import Reconfigurer
     from pykvd.config import Config
 
-#: Seconds between two attempts to have the URLs recorded.
+#: Seconds between two attempts to record this member's new peer URLs in the cluster.
 INTERVAL = 1.0
 
 _log = get_logger("server")
 
 
 def advertised(config: Config) -> tuple[str, ...]:
-    """The member's peer URLs. The flag may be left out once there is data; then there are none."""
+    """Return the peer URLs that the member advertises; none if the flag has its default.
+
+    The flag may be left out once there is data.
+    """
     own = config.initial_advertise_peer_urls
     return () if own == DEFAULT_PEER_URLS else tuple(sorted(map(str, own)))
 
 
 class Addresses(PeriodicTask):
-    """Follows changed peer URLs; made before the member connects to the others."""
+    """Updates the cluster's record of this member's peer URLs after a move, or warns of it.
+
+    Create it before the member connects to the others.
+    """
 
     def __init__(
         self, local: LocalMember, peers: Peers, reconfigurer: Reconfigurer, config: Config
@@ -85,7 +91,7 @@ class Addresses(PeriodicTask):
                 await asyncio.sleep(INTERVAL)
 
     async def _update(self) -> None:
-        """Record the new URLs. Raises RpcError."""
+        """Record this member's new peer URLs in the cluster. Raises RpcError."""
         others = [
             each for each in self._local.membership.in_order() if each.id != self._local.member_id
         ]

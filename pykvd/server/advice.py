@@ -73,7 +73,8 @@ def advise(config: Config, error: DamagedError, members: Sequence[Member] = ()) 
         source = ["snapshot", "restore", kept, "--skip-hash-check"]
     else:
         what, source = _newest_backup(config)
-    if source[0] == "snapshot":  # clients may have seen later revisions
+    # Raise the revision, since clients may have seen later revisions than the snapshot has.
+    if source[0] == "snapshot":
         source += _BUMP
     error.is_alone = len(members) == 1
     if len(members or config.initial_members or ()) <= 1 and (members or not config.join):
@@ -105,7 +106,10 @@ def advise(config: Config, error: DamagedError, members: Sequence[Member] = ()) 
 
 
 def _after_stop(config: Config, error: ForgottenError) -> str:
-    """A member with data has just answered, so a restore here would make a second cluster."""
+    """Return the advice for a member that stopped because of what a peer reported.
+
+    A member with data has just responded, so a restore here would make a second cluster.
+    """
     members = error.witness.members
     other = error.member
     directory = directory_of(config)
@@ -143,7 +147,7 @@ def _after_stop(config: Config, error: ForgottenError) -> str:
 
 
 def after_mismatch(config: Config, members: Sequence[Member]) -> str:
-    """What the cluster with these members knows of one that it did not let join, and the cure."""
+    """Explain why the cluster of `members` did not let this member join, and what to do."""
     own = _listed(config, members)
     steps = _entering(config, members, own)
     if own:
@@ -163,7 +167,7 @@ def after_mismatch(config: Config, members: Sequence[Member]) -> str:
 
 
 def beside_cluster(config: Config, other: MemberState, *, has_keys: bool) -> dict[str, str]:
-    """Fields of the log line of a member that finds the cluster of `other` in place of its own."""
+    """Return the log fields for a member that finds another cluster at its peers' addresses."""
     own = _listed(config, other.members)
     state = "is not in it" if not own else "has run in it" if own.started else "has yet to join it"
     causes = "was first started without --initial-cluster-state=existing, or with another"
@@ -187,7 +191,7 @@ def beside_cluster(config: Config, other: MemberState, *, has_keys: bool) -> dic
 
 
 def beside_other_data(config: Config, own: MemberState, others: Sequence[MemberState]) -> str:
-    """The ways out for an initial member whose store differs from those of `others`.
+    """Return the advice for an initial member whose store differs from those of `others`.
 
     No way gives up a member's data for a store that has never held any.
     """
@@ -216,7 +220,7 @@ def _began_empty(member: MemberState) -> bool:
 
 
 def _spreading_own_data(config: Config) -> str:
-    """How to give the other initial members the data of this one."""
+    """Return the steps that give the other initial members this member's data."""
     force = _typed("touch", str(Path(config.data_dir) / FORCE_ONCE))
     return (
         "stop the other members, restore the same backup on each with the same flags and "
@@ -227,7 +231,7 @@ def _spreading_own_data(config: Config) -> str:
 
 
 def beside_successor(config: Config, other: MemberState) -> str:
-    """Says that the cluster of `other` has removed this member by force, and both ways out."""
+    """Explain that `other` forced a new cluster without this member, and how to keep either."""
     joining = f"stop this member, {_entering(config, other.members, None)}"
     back = ""
     if config.join:
@@ -244,7 +248,7 @@ def beside_successor(config: Config, other: MemberState) -> str:
 
 
 def _listed(config: Config, members: Sequence[Member]) -> Member | None:
-    """The member at this one's URLs."""
+    """Find the entry of `members` that has one of this member's peer URLs."""
     own = set(map(str, config.initial_advertise_peer_urls))
     return next((each for each in members if own.intersection(each.peer_urls)), None)
 
@@ -254,7 +258,7 @@ def _update(member: Member, *urls: str) -> str:
 
 
 def _replacing(config: Config, members: Sequence[Member], own: str) -> str:
-    """How to replace the member with the id `own` in a cluster that works."""
+    """Return the steps that replace the member with the id `own` in a working cluster."""
     if config.join:
         aside, _ = _aside(directory_of(config))
         steps = f"{_quoted(*aside)}, and start it again: --join replaces the old member"
@@ -265,7 +269,10 @@ def _replacing(config: Config, members: Sequence[Member], own: str) -> str:
 
 
 def _entering(config: Config, members: Sequence[Member], own: Member | None, *first: str) -> str:
-    """How to join `members` without data, after the commands `first`; `own` is its entry there."""
+    """Return the steps by which this member joins the cluster of `members` without data.
+
+    They begin with the commands `first`. `own` is this member's entry in that cluster, if any.
+    """
     aside, _ = _aside(directory_of(config))
     if config.join:
         return f"{_quoted(*aside)}, and start it again"
@@ -299,7 +306,7 @@ def _own_urls(config: Config) -> str:
 
 
 def _restoring(config: Config, source: list[str], members: dict[str, str]) -> str:
-    """The command, which begins with the words `source`, that restores this directory."""
+    """Build the `pykvctl` command that restores this member's directory from `source`."""
     cluster = ",".join(f"{name}={url}" for name, urls in members.items() for url in urls.split(","))
     directories = [f"--data-dir={config.data_dir}"]
     if config.wal_dir:
@@ -321,7 +328,7 @@ def _quoted(*commands: str) -> str:
 
 
 def _aside(directory: Directory) -> tuple[list[str], Path]:
-    """Commands that set the data aside, and the new path of the member's folder."""
+    """Return the commands that move the member's data aside, and its folder's new path."""
     kept, kept_log = directory.paths_aside()
     commands = [_typed("mv", str(directory.member), str(kept))] if directory.member.exists() else []
     if directory.has_own_log_directory and directory.wal.exists():
@@ -333,7 +340,7 @@ def _aside(directory: Directory) -> tuple[list[str], Path]:
 
 
 def stored_members(directory: Directory) -> list[Member]:
-    """The members in the store of a directory; none if it has no readable one."""
+    """Read the cluster's members from a data directory; none if its store is unreadable."""
     return _read_members(file) if (file := _store_file(directory)) else []
 
 
@@ -343,7 +350,7 @@ def _store_file(directory: Directory) -> Path | None:
 
 
 def _read_members(file: Path) -> list[Member]:
-    """The members in a store; none if their table is corrupt."""
+    """Read the cluster's members from a store's file; none if their table is corrupt."""
     try:
         with file.open("rb") as source:
             tables = SalvageReader(file, source.fileno(), file.stat().st_size).tables
@@ -361,14 +368,15 @@ def _is_sound(file: Path) -> bool:
 
 
 def _newest_backup(config: Config) -> tuple[str, list[str]]:
-    """Describe the newest backup; also the words of `pykvctl` that restore it."""
+    """Return a description of the newest backup, and the `pykvctl` arguments that restore it."""
     if not config.backup_to:
         return "the snapshot file BACKUP, if there is one", ["snapshot", "restore", "BACKUP"]
     words = ["backup", "restore", config.backup_to, "--latest"]
     if config.backup_key_file:
         words.append(f"--key-file={config.backup_key_file}")
     found = [f"which was not listed within {LISTING_S:g} s"]
-    # A daemon: an object store that does not answer must not keep the process.
+    # List in a daemon thread: an object store that does not respond must not keep the process from
+    # exiting.
     listing = Thread(target=lambda: found.append(_describe_newest(config)), daemon=True)
     listing.start()
     listing.join(LISTING_S)
@@ -386,7 +394,7 @@ def _describe_newest(config: Config) -> str:
 
 
 def _member_id(directory: Directory, members: Sequence[Member], urls: str) -> str:
-    """The member's id from its log or else its store; "ID" if neither can be read."""
+    """Read the member's id from its log or else its store; "ID" if neither can be read."""
     for segment in segment_paths(directory.wal):
         reader = SegmentReader(segment.read_bytes())
         try:

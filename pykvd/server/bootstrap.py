@@ -35,7 +35,7 @@ if TYPE_CHECKING:
 
 #: The timeout, in seconds, for a joining member to get the member list from its peers.
 JOIN_TIMEOUT = 10.0
-#: Seconds that a member without --join waits for the answers of its peers.
+#: Seconds that a member without --join waits for its peers to respond.
 ASKING_TIMEOUT = 1.0
 
 #: The file with a member's bootstrap promises to its peers; removed once it has data.
@@ -82,24 +82,25 @@ class MismatchError(BootstrapError):
 
 
 def refusal_of(stop: startup_policy.Stop, memory: KnownCluster) -> BootstrapError:
-    """The error of a member that must stop; `memory` keeps that, if the disk can."""
+    """Build the error of a member that must stop, and record the stop in `memory` if possible."""
     if stop.cause is startup_policy.StopCause.REMEMBERED:
         return BootstrapError(memory.refusal())
     names = ", ".join(each.name for each in stop.witness.members if each.started)
     with suppress(OSError):
         memory.note(f"the cluster has gone on with {names or 'other members'}")
         if stop.cause is startup_policy.StopCause.CLONE:
-            record_leaving(memory.path.parent)  # or it would rejoin once its original is removed
+            # Without this record, the clone would rejoin once its original is removed.
+            record_leaving(memory.path.parent)
     return ForgottenError(stop)
 
 
 def directory_of(config: Config) -> Directory:
-    """The paths of the member's files."""
+    """Return the paths of the member's files, from --data-dir and --wal-dir."""
     return Directory.of(Path(config.data_dir), Path(config.wal_dir) if config.wal_dir else None)
 
 
 def has_data(config: Config) -> bool:
-    """Whether there is a member's log or store, whole or corrupt."""
+    """Return whether the data directory has a member's log or store, intact or corrupt."""
     return directory_of(config).examine().state is not State.EMPTY
 
 
@@ -178,7 +179,9 @@ async def _join_or_bootstrap(
             each.name: [URL.parse(url) for url in each.urls] for each in outcome.initial_members
         }
         bootstrap = new_cluster(config.name, named, config.initial_cluster_token)
-        acceptor.known_cluster.forget()  # any cluster seen since its vote is this one
+        # Any cluster that this member has seen since its bootstrap vote is the one that it now
+        # founds.
+        acceptor.known_cluster.forget()
         identity = bootstrap.identity._replace(cluster_id=outcome.cluster_id)
         return bootstrap._replace(identity=identity)
     members = [Member.decode(data) for data in outcome.members]
@@ -188,12 +191,16 @@ async def _join_or_bootstrap(
 async def ask_others(
     bootstrap: Bootstrap, tls: TlsClient | None, remembered: str = ""
 ) -> startup_policy.Decision:
-    """Ask all other members once whether they have seen this one run; one alone may lag behind."""
+    """Ask all other members whether this member has run before, and decide how to start.
+
+    All are asked, once, because a single member may lag behind.
+    """
     number, identity = bootstrap.identity
     own = MemberState(identity, tuple(bootstrap.members), member_id=number)
     heard = PeerReports({})
     if urls := [url for each in own.members if each.id != number for url in each.peer_urls]:
-        from pykvd.cluster.discovery.survey import Survey  # noqa: PLC0415 - one without others starts sooner
+        # Imported late, so that a member without peers starts sooner.
+        from pykvd.cluster.discovery.survey import Survey  # noqa: PLC0415
 
         heard = PeerReports(await Survey(None, tls, timeout=ASKING_TIMEOUT).ask_all(None, urls))
     return startup_policy.decide(
@@ -202,7 +209,10 @@ async def ask_others(
 
 
 class _Initial(NamedTuple):
-    """The members to bootstrap with or join; `advertised` are the URLs to list for this one."""
+    """The initial members of a cluster, from the flags or from discovery.
+
+    `advertised` are the URLs under which this member must be listed.
+    """
 
     named: Mapping[str, Sequence[URL]]
     advertised: Sequence[URL]
@@ -210,12 +220,13 @@ class _Initial(NamedTuple):
 
 
 async def _initial(config: Config) -> _Initial:
-    """The members given by the options or found by discovery. Raises BootstrapError."""
+    """Return the initial members, from the flags or from discovery. Raises BootstrapError."""
     own = config.initial_advertise_peer_urls
     token = config.initial_cluster_token
     if not config.discovers:
         return _Initial(config.initial_members or {config.name: own}, own, token)
-    from pykvd.cluster.discovery.errors import DiscoveryError, FullError  # noqa: PLC0415 - few ask for it
+    # Imported late, because few members use discovery.
+    from pykvd.cluster.discovery.errors import DiscoveryError, FullError  # noqa: PLC0415
 
     try:
         if config.discovery_srv:
@@ -241,7 +252,8 @@ async def _initial(config: Config) -> _Initial:
         raise FullClusterError(error.peer_urls) from None
     except DiscoveryError as error:
         raise BootstrapError(str(error)) from None
-    return _Initial({}, own, token)  # a service name without a domain to look it up in
+    # Only a service name is given, without a domain to look it up in.
+    return _Initial({}, own, token)
 
 
 def new_cluster(name: str, named: Mapping[str, Sequence[URL]], token: str) -> Bootstrap:
@@ -312,7 +324,7 @@ def _difference(left: Sequence[str], right: Sequence[str]) -> str:
 async def _join(
     config: Config, named: Mapping[str, Sequence[URL]], tls: TlsClient | None
 ) -> Bootstrap:
-    """Ask the others for the cluster's members and find this one among them."""
+    """Ask the other members for the member list, and find this member in it."""
     others = [str(url) for name, urls in named.items() if name != config.name for url in urls]
     if not others:
         raise BootstrapError("--initial-cluster lists no other member to join")
@@ -330,7 +342,8 @@ async def _join(
         Identity(members[config.name].id, identity), list(members.values()), joining=True
     )
     decision = await ask_others(bootstrap, tls)
-    # One that does not list this member may not have applied its addition yet.
+    # Stop only if a peer has seen this member run. A peer that does not list this member may not
+    # have applied its addition yet.
     if (
         isinstance(decision, startup_policy.Stop)
         and decision.cause is startup_policy.StopCause.FORGOTTEN
@@ -344,7 +357,7 @@ def match_members(
     existing: Sequence[Member],
     addresses: Mapping[str, frozenset[str]],
 ) -> dict[str, Member]:
-    """The existing members by the names given to them here, matched by their peer URLs.
+    """Match the cluster's members to the names in --initial-cluster, by their peer URLs.
 
     Raises BootstrapError with etcd's text if they are not the same members.
     """

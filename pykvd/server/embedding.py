@@ -1,4 +1,4 @@
-"""What differs for a server in a program: options, and what the program may patch."""
+"""Checks for a server embedded in a program: options without effect, patched libraries."""
 
 from __future__ import annotations
 
@@ -19,7 +19,8 @@ if TYPE_CHECKING:
     from pykvd.config import Config
 
 USE_OPEN = "use pykvd.open(path), which runs one server for all processes"
-#: A loop's clock that is off by more seconds is not the system's.
+#: If the event loop's clock differs from the system's by more seconds than this, a test library has
+#: patched it.
 FROZEN_S = 3600.0
 
 _LOG_FLAGS = (
@@ -37,7 +38,7 @@ _FOR_PROCESSES = {
 
 
 def warn_of_options(config: Config) -> None:
-    """Warn of options that do not work in a program, which may show no log."""
+    """Warn of options that have no effect in an embedded server, whose log may be unseen."""
     for flag, advice in _FOR_PROCESSES.items():
         if is_set(config, flag):
             warn_caller(
@@ -48,7 +49,7 @@ def warn_of_options(config: Config) -> None:
 
 
 def add_advice(error: BaseException) -> None:
-    """Say in the error's text what helps, if it is a lack of rights or resources."""
+    """Add advice to an error's text, if the error is a lack of permissions or resources."""
     if not (
         isinstance(error, OSError | WalFailed) and (advice := advice_for(error, is_server=True))
     ):

@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 
 
 def conversion_advice(config: Config) -> str:
-    """Say how to go on from directories of etcd; empty if the member has none."""
+    """Return how to convert etcd's --data-dir or --wal-dir; empty if neither is etcd's."""
     return _data_dir_advice(config) or _wal_dir_advice(config)
 
 
@@ -43,7 +43,10 @@ def _data_dir_advice(config: Config) -> str:
 
 
 def _wal_dir_advice(config: Config) -> str:
-    """Catch a --wal-dir that the conversion did not write to; the member would look damaged."""
+    """Return advice for a --wal-dir that the conversion from etcd did not write to.
+
+    Without this check the member would look damaged.
+    """
     if not config.wal_dir:
         return ""
     from pykvd.store.etcdfiles.log import holds_log  # noqa: PLC0415  # few members have a --wal-dir

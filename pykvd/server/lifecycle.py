@@ -37,7 +37,8 @@ if TYPE_CHECKING:
 
 OnFailure: TypeAlias = "Callable[[BaseException], None]"
 
-#: This file in --data-dir says that the last start had the flag, which may therefore be left over.
+#: This file in --data-dir says that the last start had --force-new-cluster, so the flag may be left
+#: over from a recovery.
 FLAG_USED = "force-flag-used"
 #: Seconds between checks for corruption that the running member has detected.
 CORRUPTION_INTERVAL = 1.0
@@ -79,7 +80,7 @@ class Lifecycle:
         self._watch()
         #: Done when the member listens for the first time.
         self.up: asyncio.Future[None] = asyncio.Future()
-        #: Returns the error that ended the member; `end` cancels it.
+        #: The task that runs the member, and returns the error that ended it; `end` cancels it.
         self.task = asyncio.create_task(self._live())
 
     def _renew(self) -> None:
@@ -96,7 +97,8 @@ class Lifecycle:
         loop = asyncio.get_running_loop()
 
         def report(error: pinned_paths.LostError) -> None:
-            with suppress(RuntimeError):  # the loop was closed without a stop
+            # The event loop may have been closed without a stop of the member.
+            with suppress(RuntimeError):
                 loop.call_soon_threadsafe(lambda: self.member.fail(error))
 
         self._pinning.enter_context(self._pins.watching(report))
@@ -112,10 +114,12 @@ class Lifecycle:
             check_data_dir(self._config)
             while isinstance(error := await self._run(), OthersLostError) or self._rejoins(error):
                 await self._replace(error)
-        except Exception as raised:  # noqa: BLE001 - the owner reports it
+        # The error is reported by whoever owns this Lifecycle.
+        except Exception as raised:  # noqa: BLE001
             error = raised
         if isinstance(error, OSError) and error.filename:
-            error.filename = format(error.filename)  # the name of a held path
+            # Show a pinned path by its ordinary name.
+            error.filename = format(error.filename)
         if isinstance(error, RemovedWhileConnectedError) and not self._is_leaving:
             _record_removal(self.member.directory.member)
         self.serving = False
@@ -127,12 +131,13 @@ class Lifecycle:
     async def _run(self) -> BaseException:
         """Start the member and wait until it fails; returns why."""
         error = await self._unless_failed(self._serve())
-        # A loss may first show as another error, even as corruption.
+        # The loss of the data directory may first show as another error, even as corruption.
         error = self._pins.loss() or error
         if isinstance(error, InvariantError):
             error = StaleError(f"the log does not fit what the other members have: {error}")
         if isinstance(error, DamagedError):
-            from pykvd.server.advice import advise  # noqa: PLC0415 - sound members start without
+            # Imported late, so that healthy members start without it.
+            from pykvd.server.advice import advise  # noqa: PLC0415
 
             node = self.member.node if self._failed.done() else None
             advise(self._config, error, node.local.membership.in_order() if node else ())
@@ -162,7 +167,8 @@ class Lifecycle:
         member = self.member.directory.member
         pinned_paths.verify(member.parent)
         self._record_forcing()
-        (member / LEFT).unlink(missing_ok=True)  # still a member, so a request to leave failed
+        # The member is still in its cluster, so an earlier request to leave has failed.
+        (member / LEFT).unlink(missing_ok=True)
         for mark in removal_marks(member.parent):
             mark.unlink()
         self.serving = True
@@ -183,7 +189,8 @@ class Lifecycle:
 
     def _rejoins(self, error: BaseException) -> bool:
         if isinstance(error, ForgottenError) and error.cause is StopCause.CLONE:
-            return False  # it never was a member
+            # A clone never was a member, so it must not rejoin.
+            return False
         removed_before = isinstance(error, RemovedError) and not self.serving
         unusable = removed_before or isinstance(error, DamagedError)
         return unusable and may_rejoin(self._config, error)
@@ -254,7 +261,7 @@ def _record_removal(member: Path) -> None:
 
 
 def _forces_new_cluster(config: Config) -> bool:
-    """Whether this start expels the other members without asking if they run."""
+    """Return whether this start forces a new cluster without asking if the others run."""
     directory = Path(config.data_dir)
     is_new_flag = config.force_new_cluster and not os.path.exists(directory / FLAG_USED)
     return is_new_flag or os.path.exists(directory / FORCE_ONCE)

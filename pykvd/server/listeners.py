@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
 
 def client_limits(config: Config) -> Limits:
-    """The limits of clients' connections."""
+    """Return the limits for client connections that the configuration asks for."""
     return Limits(
         max_connections=connections(),
         max_message_bytes=message_bytes(config.max_request_bytes),

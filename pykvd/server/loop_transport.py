@@ -28,7 +28,9 @@ _INTERRUPTED = RpcError(Code.CANCELLED, "interrupted")
 
 
 class InProcessTransport:
-    """What transports to `host`, a server in this process, have in common.
+    """The base class of client transports to `host`, a server in the same process.
+
+    Such a transport outlives a restart of the server, and raises ForkedError after a fork.
 
     They outlive a restart of the server, and raise ForkedError after a fork.
     """
@@ -66,7 +68,10 @@ class InProcessTransport:
 
 @ours
 class LoopTransport(InProcessTransport):
-    """An `AsyncTransport`. Raises RuntimeError on another loop than the server's."""
+    """The `AsyncTransport` to a server on the same event loop, without a socket.
+
+    It raises RuntimeError on another loop than the server's.
+    """
 
     carries_any_method = True
 
@@ -76,7 +81,7 @@ class LoopTransport(InProcessTransport):
         self._streams: dict[LoopStream, None] = {}
 
     async def unary(self, path: str, request: bytes, deadline: float, metadata: Metadata) -> bytes:
-        """See `AsyncTransport.unary`."""
+        """Call a unary method of the in-process server, and return its response."""
         services = self._enter(deadline)
         answer: asyncio.Future[bytes] = services.loop.create_future()
         left = deadline - clocks.monotonic()
@@ -100,13 +105,13 @@ class LoopTransport(InProcessTransport):
             call.abandon()
 
     async def stream(self, path: str, deadline: float, metadata: Metadata) -> LoopStream:
-        """See `AsyncTransport.stream`."""
+        """Open a streaming call to the in-process server."""
         stream = LoopStream(self._enter(deadline), self._peer, path, metadata, self._streams)
         self._streams[stream] = None
         return stream
 
     async def close(self) -> None:
-        """See `AsyncTransport.close`."""
+        """Close the transport, and cancel its calls and streams."""
         self._closed = True
         for answer in list(self._calls):
             _settle(answer, RpcError(Code.CANCELLED, CLOSED))
@@ -119,7 +124,7 @@ class LoopTransport(InProcessTransport):
 
 
 class LoopStream:
-    """An `AsyncStream`."""
+    """The client's side of a streaming call to a server on the same event loop."""
 
     def __init__(
         self,
@@ -141,11 +146,11 @@ class LoopStream:
             self._waiter.set_result(None)
 
     def send(self, message: bytes, *, last: bool = False) -> None:
-        """See `AsyncStream.send`."""
+        """Send a request message to the server; `last` ends the requests."""
         self._services.send(self._stream, message, last=last)
 
     async def receive(self, deadline: float | None = None) -> bytes | None:
-        """See `AsyncStream.receive`."""
+        """Wait for the server's next message; return None when the stream has ended."""
         while not self._heard:
             self._waiter = self._services.loop.create_future()
             left = None if deadline is None else deadline - clocks.monotonic()
@@ -157,18 +162,19 @@ class LoopStream:
             return item
         if item is _INTERRUPTED:
             raise TimeoutError
-        self._heard.appendleft(item)  # every later receive gets the same end
+        # Put the end of the stream back, so that every later receive gets it too.
+        self._heard.appendleft(item)
         self._siblings.pop(self, None)
         if item is None:
             return None
         raise CallError(item.code, item.message)
 
     def interrupt(self) -> None:
-        """See `AsyncStream.interrupt`."""
+        """Make the waiting or next `receive` raise TimeoutError."""
         self._deliver(_INTERRUPTED)
 
     def close(self) -> None:
-        """See `AsyncStream.close`."""
+        """Cancel the streaming call, and drop its unread messages."""
         self._siblings.pop(self, None)
         self._heard.clear()
         self._stream.cancel()

@@ -16,21 +16,21 @@ MEMBERSHIP: Final = Path("/proc/self/cgroup")
 
 
 def usable_memory(cgroups: Path = CGROUPS, membership: Path = MEMBERSHIP) -> int:
-    """The smallest limit that applies to the process, in bytes."""
+    """Return the smallest memory limit that applies to this process, in bytes."""
     own = {resource.getrlimit(each)[0] for each in (resource.RLIMIT_DATA, resource.RLIMIT_AS)}
     own.discard(resource.RLIM_INFINITY)
     return min([_physical(), *own, *(limit for _, limit in _limits(cgroups, membership))])
 
 
 def memory_use(cgroups: Path = CGROUPS, membership: Path = MEMBERSHIP) -> tuple[int, int] | None:
-    """The bytes that the process uses, and those that are left for it; None without /proc.
+    """Return the bytes of memory that the process uses and has left; None without /proc.
 
     Cached and mapped files do not count: the kernel drops them before it kills a process.
     """
     used = _sum(Path("/proc/self/status"), "RssAnon:") << 10
     if not used:
         return None
-    # systemd's ProcSubset=pid hides that file.
+    # systemd's ProcSubset=pid hides /proc/meminfo; then estimate from the physical memory.
     left = _sum(Path("/proc/meminfo"), "MemAvailable:") << 10 or _physical() - used
     for group, limit in _limits(cgroups, membership):
         names = (
@@ -41,11 +41,11 @@ def memory_use(cgroups: Path = CGROUPS, membership: Path = MEMBERSHIP) -> tuple[
 
 
 def memory_use_within_limits() -> tuple[int, int] | None:
-    """As `memory_use`, but no more is left than the limits of the process allow (`ulimit -d`)."""
+    """Return the memory used and left, also within the process's limits (`ulimit -d`)."""
     if not (memory := memory_use()):
         return None
     used, left = memory
-    # These limits also count what is only reserved, such as the stacks of threads.
+    # Resource limits also count memory that is only reserved, such as the stacks of threads.
     for kind, counted in ((resource.RLIMIT_DATA, "VmData:"), (resource.RLIMIT_AS, "VmSize:")):
         if (limit := resource.getrlimit(kind)[0]) != resource.RLIM_INFINITY:
             left = min(left, limit - (_sum(Path("/proc/self/status"), counted) << 10))
@@ -57,12 +57,12 @@ def _physical() -> int:
 
 
 def _sum(path: Path, names: str) -> int:
-    """The sum of the numbers behind these names, which are a pattern."""
+    """Sum the numbers in a file's lines that begin with a name matching the pattern `names`."""
     return sum(map(int, re.findall(rf"^(?:{names})\s+(\d+)", _read(path), re.MULTILINE)))
 
 
 def _limits(cgroups: Path, membership: Path) -> Iterator[tuple[Path, int]]:
-    """The process's groups and all groups around them that have a limit, each with it."""
+    """Yield each cgroup of the process, or above it, that has a memory limit, with the limit."""
     for line in _read(membership).splitlines():
         _, controllers, path = line.split(":", 2)
         if not controllers:
@@ -73,7 +73,7 @@ def _limits(cgroups: Path, membership: Path) -> Iterator[tuple[Path, int]]:
             name = "memory.limit_in_bytes"
         else:
             continue
-        # A container may see its own group as the root, whatever its path is outside.
+        # A container may see its own cgroup as the root, whatever its path is outside.
         group = root / path.lstrip("/")
         for directory in (group, *group.parents):
             limit = _read(directory / name).strip()
@@ -84,7 +84,7 @@ def _limits(cgroups: Path, membership: Path) -> Iterator[tuple[Path, int]]:
 
 
 def _read(path: Path) -> str:
-    """The text of a file; empty if there is none."""
+    """Return the text of a file; empty if it cannot be read."""
     try:
         return os.fsdecode(path.read_bytes())
     except OSError:

@@ -40,7 +40,7 @@ _log = get_logger("server")
 
 
 class MaintenanceTasks:
-    """The background work of one member; created before the member answers peer calls."""
+    """Owns a member's background tasks; create it before the member serves peer calls."""
 
     def __init__(
         self,
@@ -49,7 +49,7 @@ class MaintenanceTasks:
         tls: "MemberTls | None" = None,
         archive: "Archive | None" = None,
     ) -> None:
-        """`tls` is for the metrics and for calls to new members, `archive` for backups."""
+        """Create the tasks; `tls` serves metrics and calls to new members, `archive` backups."""
         self._node = node
         self._config = config
         gates = config.feature_gates
@@ -114,7 +114,7 @@ class MaintenanceTasks:
         self._tracer = _make_tracer(config) if config.enable_distributed_tracing else None
 
     def traced(self, services: Services) -> Services:
-        """The services, traced if `--enable-distributed-tracing` is set."""
+        """Wrap the gRPC services in tracing, if `--enable-distributed-tracing` is set."""
         if self._tracer is None:
             return services
         unary = self._tracer.unary(services.unary)
@@ -142,7 +142,8 @@ class MaintenanceTasks:
 
     def _report_corruption(self) -> None:
         """Log once that the member's data are corrupt, and what to do."""
-        from pykvd.server.advice import advise  # noqa: PLC0415 - sound members start without
+        # Imported late, so that healthy members start without it.
+        from pykvd.server.advice import advise  # noqa: PLC0415
 
         def report() -> None:
             advise(self._config, error, members)
@@ -157,7 +158,7 @@ class MaintenanceTasks:
             file = node.store.backend.environment.contents.file
             members = node.local.membership.in_order()
             error = StoreDamagedError(file, -1, node.local.corruption)
-            # On a thread: the advice looks for the newest backup.
+            # Report from a thread, because the advice lists the archive for the newest backup.
             self._reporting = asyncio.create_task(asyncio.to_thread(report))
 
     async def start(self) -> None:
@@ -176,7 +177,9 @@ class MaintenanceTasks:
         self._addresses.record_own()
         if self.archiver:
             self.archiver.start()
-        else:  # a new member must know of the archive, in case backups are turned on again
+        # Even without backups, a new member must learn the archive position, in case backups are
+        # turned on again.
+        else:
             self._exchange = asyncio.create_task(self._marks.exchange())
         self.metrics.start()
 
@@ -189,7 +192,7 @@ class MaintenanceTasks:
         await self._compactor.catch_up()
 
     def stop(self) -> None:
-        """Stop everything but the archiver."""
+        """Stop all background tasks except the archiver."""
         if self._exchange:
             self._exchange.cancel()
         self._compactor.stop()
@@ -217,7 +220,7 @@ class MaintenanceTasks:
             self.archiver.stop()
 
     async def send_last_spans(self) -> None:
-        """Send the spans of the last calls, which have ended."""
+        """Export the tracing spans of the last calls, once those have ended."""
         if self._tracer:
             await in_thread(self._tracer.close)
 
@@ -226,7 +229,8 @@ def open_archive(config: Config) -> "Archive | None":
     """Open the archive at `--backup-to`, if it is set. Raises ConfigError if it is unusable."""
     if not config.backup_to:
         return None
-    from pykvd.store.archive import ArchiveError  # noqa: PLC0415 - others start sooner
+    # Imported late, so that members without backups start sooner.
+    from pykvd.store.archive import ArchiveError  # noqa: PLC0415
     from pykvd.store.archive.objects import Archive  # noqa: PLC0415
 
     try:
@@ -236,7 +240,7 @@ def open_archive(config: Config) -> "Archive | None":
 
 
 def _shared_keys(tokens: Tokens, archive: "Archive | None") -> dict[str, bytes]:
-    """The loaded keys that all members should share, by flag."""
+    """Return the secret keys that all members should share, by the flag that names each."""
     keys = {}
     if tokens.key:
         keys["auth-token"] = tokens.key

@@ -66,7 +66,8 @@ class Server:
         timeout: Duration | None = None,
     ) -> None:
         if timeout is not None:
-            from pykvd.client.inputs.arguments import seconds  # noqa: PLC0415 - servers run without it
+            # Imported late, because a server runs without the client package.
+            from pykvd.client.inputs.arguments import seconds  # noqa: PLC0415
 
             timeout = seconds("timeout", timeout)
         self.timeout = timeout
@@ -84,7 +85,8 @@ class Server:
         #: Why the server has failed since its last start, if it has.
         self.failure: BaseException | None = None
         self._life: Lifecycle | None = None
-        #: Why the last stop may have left changes unarchived, until the program is told.
+        #: Why the last stop may have left changes unarchived. Cleared once the program has been
+        #: warned.
         self._unarchived = ""
         self._ended = asyncio.Event()
 
@@ -121,7 +123,8 @@ class Server:
 
     @property
     def _running(self) -> RunningMember | None:
-        life = self._life  # other threads read this while the loop changes it
+        # Read the attribute only once: other threads call this while the event loop changes it.
+        life = self._life
         return life.member if life else None
 
     @property
@@ -223,7 +226,8 @@ class Server:
             async with limit:
                 await asyncio.wait((life.up, life.task), return_when=asyncio.FIRST_COMPLETED)
                 if self._awaits_promotion and (deadline := limit.when()):
-                    # The leader waits on purpose, which is no failure of the other members.
+                    # The leader delays the promotion on purpose, so that wait does not count
+                    # against the start's timeout.
                     delay = (PAIRING_WAIT_PERIODS + 1) * self.config.stabilization_time
                     limit.reschedule(deadline + delay)
                     allowed += delay
@@ -319,7 +323,8 @@ class Server:
     def _forget(self, life: Lifecycle) -> None:
         if self._life is life:
             self._unarchived = life.member.unarchived
-            # The next start may be on another event loop, where this event could not be used.
+            # Make a new event: the next start may be on another event loop, where the old one could
+            # not be used.
             self._life = None
             self._ended = asyncio.Event()
 

@@ -49,7 +49,7 @@ def _hosts(host: str, addresses: Mapping[str, frozenset[str]]) -> frozenset[str]
 def missing_from(
     wanted: Iterable[URL], present: Sequence[URL], addresses: Mapping[str, frozenset[str]]
 ) -> list[URL]:
-    """The URLs in `wanted` without an equivalent in `present`."""
+    """Return the URLs in `wanted` that have no equivalent in `present`."""
     return [url for url in wanted if not any(same_listener(url, to, addresses) for to in present)]
 
 
@@ -66,7 +66,7 @@ def spelled(url: URL) -> str:
 
 
 def _host(url: URL) -> str:
-    """A host in normal form."""
+    """Return a URL's host in normal form: a canonical IP address, or a lower-case name."""
     try:
         address = ipaddress.ip_address(url.host)
     except ValueError:
@@ -75,7 +75,7 @@ def _host(url: URL) -> str:
 
 
 def look_up(urls: Iterable[URL]) -> dict[str, frozenset[str]]:
-    """The addresses of the host names in `urls`, without those that do not resolve; blocks."""
+    """Resolve the host names in `urls`, leaving out those that fail. This call blocks."""
     found = {}
     for name in sorted(_names(urls)):
         try:
@@ -95,7 +95,7 @@ def _names(urls: Iterable[URL]) -> set[str]:
 async def resolve(
     urls: Sequence[URL], patience: float = RESOLVE_TIMEOUT_S
 ) -> dict[str, frozenset[str]]:
-    """Like `look_up`, but wait `patience` seconds for names that do not resolve yet."""
+    """Resolve the host names in `urls`, retrying until the timeout for those that fail."""
     loop = asyncio.get_running_loop()
     deadline = loop.time() + patience
     found: dict[str, frozenset[str]] = {}

@@ -70,7 +70,7 @@ class _ProcessServer(Server):
 
     @property
     def _is_ready(self) -> bool:
-        """Whether reads and writes work. A learner or a corrupt member listens, but refuses."""
+        """Whether reads and writes work; a learner or corrupt member listens, but refuses them."""
         node = self._node
         if not (node and self._life and self._life.serving):
             return False
@@ -78,7 +78,8 @@ class _ProcessServer(Server):
 
     async def introduce(self) -> None:
         """Show a person where the server listens, and later that it is ready, unless it fails."""
-        from pykvd.server import start_screen  # noqa: PLC0415 - services do without
+        # Imported late, because a server without a terminal does not need it.
+        from pykvd.server import start_screen  # noqa: PLC0415
 
         if node := self._node:
             start_screen.show_places(self, has_auth=node.applier.auth.enabled)
@@ -132,7 +133,8 @@ def _exit_at_alarm() -> None:
     The handler is C's `_exit`, since one in Python needs memory, and a main thread that runs.
     """
     try:
-        import ctypes  # noqa: PLC0415 - a Python may lack it
+        # Python may be built without ctypes.
+        import ctypes  # noqa: PLC0415
     except ImportError:
         signal.signal(signal.SIGALRM, lambda number, _: os._exit(number))
     else:
@@ -144,7 +146,8 @@ async def _serve(
     server: _ProcessServer, beside: Beside | None, on_failure: Callable[[str], object]
 ) -> int:
     if server.config.workers:
-        from pykvd.server.workers.processes import Workers  # noqa: PLC0415 - few ask for them
+        # Imported late, because few servers use --workers.
+        from pykvd.server.workers.processes import Workers  # noqa: PLC0415
 
         server.workers_type = Workers
     living = asyncio.create_task(_live(server))
@@ -175,13 +178,14 @@ async def _serve(
 
 
 async def _live(server: _ProcessServer) -> None:
-    """Serve until it is cancelled; raises the error that ends the member."""
+    """Run the server until this task is cancelled; raise the error that ends the member."""
     try:
         await server.start(as_learner=True)
     except FullClusterError as error:
         if server.config.discovery_fallback != "proxy":
             raise
-        from pykvd.proxy.fallback import FallbackProxy  # noqa: PLC0415 - few need it
+        # Imported late, because few servers fall back to a proxy.
+        from pykvd.proxy.fallback import FallbackProxy  # noqa: PLC0415
 
         _log.info("discovery cluster full, falling back to proxy")
         return await FallbackProxy(server.config, error.peer_urls).run()
@@ -194,7 +198,7 @@ async def _live(server: _ProcessServer) -> None:
 
 
 def _keep_freed_memory() -> None:
-    """Have the C library reuse the memory of long answers instead of getting new pages for each.
+    """Have the C library reuse the memory of long responses instead of getting new pages.
 
     glibc keeps up to twice the size of the largest block that was freed (mallopt(3), "dynamic mmap
     threshold"). This block is never written, so it takes no memory itself.
@@ -204,7 +208,7 @@ def _keep_freed_memory() -> None:
 
 
 def _describe(error: Exception) -> str:
-    """The text of an error; OS errors are worded as in Go, and a shortage gets its advice."""
+    """Return an error's text for the log: OS errors as Go words them, shortages with advice."""
     if isinstance(error, MemoryError):
         return memory.ENDED
     text = opening(error) if isinstance(error, OSError) and error.filename else str(error)

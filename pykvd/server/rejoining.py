@@ -29,7 +29,8 @@ _log = get_logger("server")
 def may_rejoin(config: Config, reason: BaseException) -> bool:
     """Whether the options allow rejoining as a new member after this error."""
     if config.force_new_cluster:
-        return False  # this is the cluster's last copy of the data
+        # A member that forces a new cluster has the cluster's last copy of the data.
+        return False
     if isinstance(reason, DamagedError):
         return config.on_damage == "rejoin" and not reason.is_alone
     return bool(config.join)
@@ -85,7 +86,7 @@ def mark_removed(directory: Directory, identity: str) -> None:
 
 
 def removal_marks(data_dir: Path) -> list[Path]:
-    """The files that say that this member was removed, and has not been in a cluster since."""
+    """Return the files that say that this member was removed and has joined no cluster since."""
     return sorted(data_dir.glob(f"member*/{WAS_REMOVED}"))
 
 

@@ -59,7 +59,7 @@ if TYPE_CHECKING:
 
 #: The default of --connection-memory-bytes is the memory divided by this.
 MEMORY_SHARE = 4
-#: Seconds that a stop may spend on progress notifications.
+#: Seconds that a stopping member may spend on sending its watches a last progress notification.
 LAST_PROGRESS_S = 2.0
 #: The error of a removed member, in etcd's words.
 REMOVED = (
@@ -75,11 +75,14 @@ class RemovedError(Exception):
 
 
 class RemovedWhileConnectedError(RemovedError):
-    """It had a leader then, or applied the change itself: it was not removed for being dead."""
+    """The member was removed on purpose, not for being dead.
+
+    It had a leader at that time, or applied the removal itself.
+    """
 
 
 class OthersLostError(Exception):
-    """None of the other members answers."""
+    """No other member responds, so a leftover --force-new-cluster should take effect."""
 
 
 class RunningMember:
@@ -103,7 +106,7 @@ class RunningMember:
         #: Pinned paths: the member reaches its files only through these.
         self.directory = directory
         self._on_failure = on_failure
-        #: Stops serving at once, also during a stop, and reports the error.
+        #: Call it with an error to stop serving at once, also during a stop, and report the error.
         self.fail = on_failure
         self._network_type = network_type
         self._workers_type = workers_type
@@ -114,11 +117,12 @@ class RunningMember:
         self.addresses: list[tuple[str, int]] = []
         #: What the start waits for while there is no node yet.
         self.waiting_for = "looking for the other members"
-        #: What a program that has started the member should be told.
+        #: A warning for the program that has started the member; empty if there is none.
         self.warning = ""
         #: After a stop: why the archive may lack the last changes.
         self.unarchived = ""
-        #: None before the data directory is open, and from the beginning of a stop.
+        #: The member's node; None before the data directory is open, and from the beginning of a
+        #: stop.
         self.node: Node | None = None
         self.maintenance: MaintenanceTasks | None = None
         self.endpoints: Endpoints | None = None
@@ -159,7 +163,8 @@ class RunningMember:
         )
         self._refusing.callback(guard.stop)
         await self._listen_to_peers()
-        # It answers while it asks, because the others may have the flag too.
+        # The member already listens to peers while it asks them, because they may have a leftover
+        # --force-new-cluster too.
         if has_leftover_force:
             if not storage.fresh and await guard.has_lost_others(logged_urls):
                 raise OthersLostError
@@ -171,7 +176,8 @@ class RunningMember:
         await self._join(node, maintenance, guard)
         if unattended:
             await unattended.start()
-        else:  # a daemon knows whether watches will resume, and calls `catch_up` if not
+        # Not for a daemon, which knows whether watches will resume, and calls `catch_up` if not.
+        else:
             await maintenance.resume()
         await self._listen_to_clients(node, maintenance)
         if config.hold_level and node.local.level == Level.BASE:
@@ -199,7 +205,7 @@ class RunningMember:
         await self._closing.aclose()
 
     async def kill(self) -> None:
-        """Close without announcing or finishing anything."""
+        """Close the member as in a crash, without announcing or finishing anything."""
         node, self.node = self.node, None
         self._refusing.close()
         if self.maintenance:
@@ -300,8 +306,8 @@ class RunningMember:
             budget=self._budget,
         )
         self._closing.push_async_callback(listener.close)
-        # Pushed again to close before its listener: peers then get the reason, not a cut
-        # connection.
+        # Register the network's close again, so that it closes before its listener: peers then get
+        # the reason, not a cut connection.
         self._closing.push_async_callback(network.close)
         for url in self._config.listen_peer_urls:
             await listen(self._config, listener, [url], self._tls and self._tls.peers)
@@ -310,14 +316,16 @@ class RunningMember:
     async def _join(
         self, node: Node, maintenance: MaintenanceTasks, guard: SplitBrainGuard
     ) -> None:
-        """Check the data and catch up with the cluster; health probes are answered meanwhile."""
+        """Check the data and catch up with the cluster, while already serving health probes."""
         if self.endpoints:
             await self.endpoints.listen_early(self._listen_for_clients)
         await guard.confirm()
         await maintenance.prepare()
         guard.start()
         await node.start()
-        await node.update_log_format()  # once it serves, a host program's tests may fake all files
+        # Update the log's format before serving: after that, the embedding program's tests may fake
+        # the file system.
+        await node.update_log_format()
         if self._network:
             await self._network.caught_up()
         await maintenance.start()
@@ -344,7 +352,7 @@ class RunningMember:
         self._refusing.callback(self.in_process.close)
         self._closing.push_async_callback(_refuse_posts, self.in_process)
 
-    # Helpers of the phases
+    # Helpers for the phases of a start
 
     def _add(self, part: Listener | Endpoints | Workers) -> None:
         """Register a part that serves clients, so that a stop drains and closes it."""
@@ -358,7 +366,7 @@ class RunningMember:
     async def _answering(
         self, unary: Mapping[str, UnaryHandler], streams: Mapping[str, StreamHandler]
     ) -> AsyncIterator[None]:
-        """Answer other members on the peer port before this one has data."""
+        """Serve calls of other members on the peer port, before this member has data."""
         from pykvd.cluster.peer import PeerLimits  # noqa: PLC0415
 
         limits = PeerLimits().listener()
@@ -381,7 +389,8 @@ class RunningMember:
         from pykvd.cluster.peer import PeerLimits, PeerNetwork  # noqa: PLC0415
 
         local = handler.local
-        # A lost connection starts an election, so silence must not end one before the timeout.
+        # A lost peer connection starts an election, so keepalives must not close a silent
+        # connection before the election timeout.
         timeout = max(PeerLimits().keepalive_timeout, local.config.election_timeout)
         self._network = (self._network_type or PeerNetwork)(
             member_id=local.member_id,
@@ -417,7 +426,7 @@ class RunningMember:
         return workers
 
     def _clients_http(self) -> Http | None:
-        """The HTTP server behind the gRPC addresses, unless HTTP has addresses of its own."""
+        """Return the HTTP server for the gRPC addresses; None if HTTP has its own addresses."""
         if self.endpoints and not self._config.listen_client_http_urls:
             return self.endpoints.clients
         return None
@@ -425,7 +434,8 @@ class RunningMember:
     async def _listen_for_clients(
         self, listener: Listener, urls: list[URL]
     ) -> list[tuple[str, int]]:
-        pinned_paths.verify(self.directory.member.parent)  # a unix socket in it is bound by name
+        # Check that the data directory is still in place: a unix socket in it is bound by name.
+        pinned_paths.verify(self.directory.member.parent)
         return await listen(self._config, listener, urls, self._tls and self._tls.clients)
 
 
@@ -477,7 +487,7 @@ def _force_new_cluster(storage: Storage) -> None:
 
 
 def node_config(config: Config, names: Mapping[str, str]) -> NodeConfig:
-    """The options that the node needs; `names` are the members' names by peer URL, if known."""
+    """Build the node's configuration; `names` are the members' names by peer URL, if known."""
     return NodeConfig(
         name=config.name,
         client_urls=tuple(str(url) for url in config.advertise_client_urls),

@@ -122,7 +122,10 @@ def _check_port(port: object) -> None:
 
 
 def temporary_directory(owner: object) -> tuple[Callable[[], object], str]:
-    """Make a directory that is removed with `owner` at the latest; returns how to remove it."""
+    """Make a temporary directory that lasts at most as long as the object `owner`.
+
+    Returns a function that removes the directory, and its path.
+    """
     path = tempfile.mkdtemp(prefix="pykvd-")
     return weakref.finalize(owner, _remove, path, os.getpid()), path
 

@@ -1,8 +1,9 @@
 """Applies `startup_policy` to a member with data: before it votes or leads, and while it runs.
 
-The member asks the addresses of --join, the members that it cannot connect to (all of them while it
-has no leader), and while it has always been alone those of --initial-cluster. Its questions tell
-members without data that the cluster exists and where; the answers tell it where others have moved.
+The member polls the addresses of --join, the members that it cannot connect to (all of them while
+it has no leader), and while it has always been alone those of --initial-cluster. Its requests tell
+members without data that the cluster exists and where; the responses tell it where others have
+moved.
 """
 
 from __future__ import annotations
@@ -40,17 +41,20 @@ if TYPE_CHECKING:
     from pykvd.raft import RawNode
     from pykvd.store.datadir.committer import Committer
 
-#: Seconds between two rounds; with a round's timeout it must stay below the policy's `LISTEN`.
+#: Seconds between two rounds of polling the peers. Together with a round's timeout it must stay
+#: below `startup_policy.LISTEN`.
 INTERVAL = 1.0
-#: The same while all addresses of --join are connected members, and the least before a first vote.
+#: Seconds between rounds of polling while all addresses of --join are connected members.
 CALM_INTERVAL = 10.0
+# The fewest seconds between rounds of polling before a member's first vote.
 BLANK_INTERVAL = 0.05
 #: Seconds between two decisions of a member that may not campaign yet.
 ABSTAINING_INTERVAL = 0.05
-#: Longest time, in seconds, between two log lines about members that do not answer.
+#: Longest time, in seconds, between two log lines about members that do not respond.
 SILENCE_MAX = 600.0
-#: Seconds for which a member that was forced beside a majority tells that majority to stop. The
-#: majority asks every `INTERVAL`. If it hears only later, it has served meanwhile, and goes on.
+#: Seconds for which a member that was forced beside a running majority tells that majority to stop.
+#: The majority polls every `INTERVAL`. If it learns of this only later, it has served meanwhile,
+#: and goes on.
 EXPELLING_SECONDS = 15.0
 
 ANOTHER_CLUSTER = "the other members belong to another cluster"
@@ -60,7 +64,7 @@ _log = get_logger("bootstrap")
 
 
 class Controls(NamedTuple):
-    """What the rule may make a member do."""
+    """The actions by which the split-brain guard makes its member campaign, leave or fail."""
 
     campaign: Callable[[], None]
     process: Callable[[], None]
@@ -71,7 +75,11 @@ class Controls(NamedTuple):
 
 
 class SplitBrainGuard:
-    """Made before the member answers peers. `is_fresh` says that it had no data until now."""
+    """Stops this member if its peers show that it was removed, cloned or rolled back.
+
+    It also keeps the member from campaigning until it has asked them. Create it before the member
+    serves its peers. `is_fresh` says that the member had no data until now.
+    """
 
     def __init__(
         self,
@@ -128,17 +136,18 @@ class SplitBrainGuard:
         peers.serve("meet", self._serve)
 
     async def has_lost_others(self, logged_urls: Sequence[str]) -> bool:
-        """Whether there are other members, and none answers or calls; ask before `confirm`."""
+        """Return whether there are other members and none is reachable; call before `confirm`."""
         if not (logged_urls or self._recorded_urls()):
             return False
-        # Members that restart together do not listen at the same moment.
+        # Wait a while: members that restart together do not listen at the same moment.
         patience = self._local.config.request_timeout
         _log.warn("forcing a new cluster unless another member answers", within=f"{patience:g}s")
         deadline = self._now() + patience
         own = self._standing()
         while True:
             await self._ask(logged_urls)
-            self._has_asked = False  # so that `start` still waits for a round of its own
+            # Reset the flag, so that `start` still waits for a round of polling of its own.
+            self._has_asked = False
             heard = self._contacts.reports().states
             if any(relations.would_expel(own, each) for _, each in heard):
                 return False
@@ -165,7 +174,8 @@ class SplitBrainGuard:
                 return
             waited = self._now() - self._begun
             if decision.with_other_data:
-                self._event_log.abstaining = decision.reason  # for /health and a start's timeout
+                # /health and the error of a start that times out show this reason.
+                self._event_log.abstaining = decision.reason
             if decision != startup_policy.LISTENING and waited >= silence:
                 self._tell_wait(decision)
                 silence = waited + min(waited, SILENCE_MAX)
@@ -175,8 +185,9 @@ class SplitBrainGuard:
         """Learn whether the operator forces this member on purpose beside a running majority."""
         from pykvd.cluster.discovery.survey import Survey  # noqa: PLC0415 - as in `_ask`
 
-        # The question has no state. With its old identity, a clone would pass for a member that has
-        # moved; the others would connect to it, and then be told that it has removed them.
+        # Ask without sending this member's state. With its old identity, a clone would pass for a
+        # member that has moved; the others would connect to it, and then be told that it has
+        # removed them.
         survey = Survey(None, self._tls, timeout=ASKING_TIMEOUT)
         heard = PeerReports(await survey.ask_all(None, self._recorded_urls()))
         if relations.has_majority_responded(self._standing(), heard):
@@ -198,13 +209,19 @@ class SplitBrainGuard:
         return is_restored and self._local.alone and bool(self._config.join or self._initial_urls())
 
     def _note_lone_restore(self) -> None:
-        """Its old cluster may only be down, and its first entry ends all signs of the restore."""
+        """Record on disk that this member was restored alone, though it is given peers.
+
+        Its old cluster may only be down, and its first log entry ends all signs of the restore.
+        """
         if self._is_lone_restore():
             durable.write_file(self._local.directory / RESTORED_ALONE, b"")
             self._was_restored_alone = True
 
     def start(self) -> None:
-        """Keep the member from campaigning until the rule allows it; call before its start."""
+        """Start polling the peers, and allow no campaign until `startup_policy` does.
+
+        Call it before the node starts.
+        """
         if self._peers.network:
             has_others = self._config.join or self._recorded_urls() or self._unmet_urls()
             if not self._has_asked and has_others:
@@ -212,7 +229,7 @@ class SplitBrainGuard:
             self._task = asyncio.get_running_loop().create_task(self._run())
 
     def stop(self) -> None:
-        """Stop asking."""
+        """Stop polling the other members."""
         for task in filter(None, (self._task, self._splitting)):
             task.cancel()
         self._task = self._splitting = None
@@ -231,14 +248,14 @@ class SplitBrainGuard:
             await self._pause(begun + on_beat(begun, INTERVAL))
 
     async def _pause(self, until: float) -> None:
-        """Wait for the next round; a member that abstains may be ready before it."""
+        """Wait for the next round of polling, checking meanwhile if the member may campaign."""
         while self._event_log.abstaining and self._now() + ABSTAINING_INTERVAL < until:
             await asyncio.sleep(ABSTAINING_INTERVAL)
             self._follow_rule()
         await asyncio.sleep(max(0.0, until - self._now()))
 
     def _is_due(self, asked: float) -> bool:
-        """Whether anything may have changed at the addresses since the round at `asked`."""
+        """Return whether the peers need polling again after the round at the time `asked`."""
         has_neighbour = self._contacts.has_others or self._event_log.calling_clusters
         if has_neighbour or self._unmet_urls() or self._missing_urls():
             return True
@@ -255,7 +272,7 @@ class SplitBrainGuard:
             )
         )
 
-    # Hearing
+    # Polling the other members
 
     def _recorded_urls(self) -> list[str]:
         others = (
@@ -264,26 +281,29 @@ class SplitBrainGuard:
         return [url for each in others for url in each.peer_urls]
 
     def _missing_urls(self) -> list[str]:
-        """Those of the members that are not connected: one may have forced a new cluster."""
+        """Return the URLs of unconnected members, of which one may have forced a new cluster."""
         members = self._local.membership.members
         connected = self._peers.connected_since
         missing = (e for e in members if e != self._local.member_id and connected(e) is None)
         return [url for each in missing for url in members[each].peer_urls]
 
     def _initial_urls(self) -> list[str]:
-        """Those of the others in --initial-cluster, which a restored store may not list."""
+        """Return the other members' URLs in --initial-cluster, which a restored store may lack."""
         named = self._config.initial_members
         if self._is_fresh or len(named) < 2:
             return []
         return [str(url) for name in named.keys() - {self._config.name} for url in named[name]]
 
     def _unmet_urls(self) -> list[str]:
-        """The same if this member has always been alone: they may be a cluster without it."""
+        """Return the others' URLs in --initial-cluster, if this member has always been alone.
+
+        Those members may have formed a cluster without it.
+        """
         membership = self._local.membership
         return [] if len(membership.members) != 1 or membership.removed else self._initial_urls()
 
     def _further_urls(self, more_urls: Sequence[str]) -> list[str]:
-        """The URLs to ask beside those of --join."""
+        """Return the URLs to poll in addition to those of --join."""
         if self._local.leader:
             return [*self._missing_urls(), *self._unmet_urls()]
         urls = [*self._recorded_urls(), *more_urls, *self._unmet_urls()]
@@ -296,7 +316,8 @@ class SplitBrainGuard:
         if not (self._config.join or further or self._survey or self._contacts.has_others):
             self._has_asked = True
             return
-        from pykvd.cluster.discovery.survey import TIMEOUT, Survey  # noqa: PLC0415 - a lone member starts without it
+        # Imported late, so that a lone member starts without it.
+        from pykvd.cluster.discovery.survey import TIMEOUT, Survey  # noqa: PLC0415
 
         timeout = TIMEOUT if self._config.join else ASKING_TIMEOUT
         self._survey = self._survey or Survey(self._config, self._tls, self._answer, timeout)
@@ -306,7 +327,8 @@ class SplitBrainGuard:
         heard = PeerReports(self._contacts.responses)
         for other in heard.responding:
             self._note(own, other)
-        # Only now: in older answers a survivor would still run as a member, beside itself.
+        # Look for copies only in fresh responses: in older ones, a survivor that has forced a new
+        # cluster would still appear as a member, beside itself.
         with suppress(OSError):
             self._copies.note(relations.copies(own, self._contacts.reports()))
         self._report(self._survey)
@@ -336,17 +358,19 @@ class SplitBrainGuard:
         is_ours = self._contacts.note(own, other, self._now())
         if is_ours and self._peers.network:
             for member_id, urls in other.addresses:
-                said = self._contacts.urls_of(member_id)  # a member knows best where it is
+                # Include the URLs that the member itself has reported, since it knows best where it
+                # is.
+                said = self._contacts.urls_of(member_id)
                 self._peers.network.hint(member_id, sorted({*urls, *said}))
 
     async def _serve(self, request: bytes) -> bytes:
-        """Answer `Meet` of another member."""
+        """Serve another member's `Meet` call: note its state, and respond with this member's."""
         from pykvd.cluster.discovery.survey import caller_of  # noqa: PLC0415
 
         try:
             hello = json.loads(request)
             if "standing" not in hello:
-                # Older releases take whoever answers for a member without data.
+                # Older releases take any member that responds for one without data.
                 raise RpcError(Code.UNIMPLEMENTED, "this member has data")
             caller = caller_of(hello)
         except (ValueError, TypeError, KeyError, AttributeError) as error:
@@ -363,7 +387,8 @@ class SplitBrainGuard:
         return json.dumps(as_json(self._standing())).encode()
 
     def _standing(self) -> MemberState:
-        # Half of --force-new-cluster would pass for a change that the old cluster has committed.
+        # While the log is replayed, report the state at the start: a half-applied
+        # --force-new-cluster would pass for a change that the old cluster has committed.
         is_replaying = self._committer.index < self._first_commit
         return self._at_start if is_replaying else self._present()
 
@@ -391,7 +416,7 @@ class SplitBrainGuard:
             expels=self._now() < self._expels_until,
         )
 
-    # Deciding
+    # Acting on the decision of `startup_policy`
 
     def _decide(self) -> startup_policy.Decision:
         log = self._raft.log_state()
@@ -444,7 +469,8 @@ class SplitBrainGuard:
     async def _split(self, clone: MemberState) -> None:
         text = "another server runs on a copy of the same data; this one becomes another cluster"
         _log.warn(text, other=clone.describe())
-        with suppress(RpcError):  # the member stops
+        # An RpcError here means that the member is stopping.
+        with suppress(RpcError):
             await self._controls.replace_identity()
         self._splitting = None
 
@@ -453,7 +479,7 @@ class SplitBrainGuard:
         self._raft.allow_campaigns(allowed=not reason)
 
     def _end(self, stop: startup_policy.Stop) -> Exception | None:
-        """Leave, if the member was removed; else return its error, which it remembers."""
+        """Leave if the member was removed; otherwise record the stop and return its error."""
         if stop.cause is not startup_policy.StopCause.REMOVED:
             return refusal_of(stop, self._memory)
         if relations.descends_from(stop.witness, self._standing()):

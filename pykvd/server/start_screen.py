@@ -55,7 +55,8 @@ def _rows(config: Config, urls: Sequence[URL], *, has_auth: bool) -> list[tuple[
     http_urls = [url for url in http_urls if not url.is_unix and url.port]
     if config.discovery_only:
         return rows + [("Try", f"curl '{url}/new?size=3'") for url in http_urls[:1]]
-    if config.enable_ui is None:  # then the console answers only at a loopback address
+    # Without --enable-ui, the console responds only at a loopback address.
+    if config.enable_ui is None:
         http_urls = [url for url in http_urls if is_loopback(url.host)]
     if http_urls and not missing_flags(config):
         rows.append(("Console", f"{http_urls[0]}{ROOT.rstrip('/')}"))
@@ -73,7 +74,7 @@ def _table(rows: Sequence[tuple[str, str]]) -> str:
 
 
 def _bound_urls(server: Server) -> list[URL]:
-    """The URLs for clients, with the ports that the system has chosen for port 0."""
+    """Return the URLs for clients, with the ports that the system has chosen for port 0."""
     ports = (port for _, port in server.addresses)
     urls: list[URL] = []
     for group in by_address(server.config.listen_client_urls):
@@ -86,7 +87,7 @@ def _bound_urls(server: Server) -> list[URL]:
 
 
 def _dialable(config: Config, urls: Sequence[URL]) -> list[URL]:
-    """The URLs by which a client on this machine reaches the listening `urls`."""
+    """Return the URLs by which a client on this machine reaches the listening `urls`."""
     found = []
     for url in urls:
         # A certificate names the advertised host, but seldom the address that is bound.
@@ -111,7 +112,8 @@ def _moved(url: URL, host: str, port: int | None) -> URL:
 def _command_to_try(config: Config, url: URL, *, has_auth: bool) -> str:
     words = [typed_name("pykvctl"), "put", "greeting", "hello"]
     endpoint = shlex.quote(str(url))
-    if os.environ.get("ETCDCTL_ENDPOINTS"):  # pykvctl refuses the flag beside its variable
+    # pykvctl refuses --endpoints while ETCDCTL_ENDPOINTS is set, so override the variable.
+    if os.environ.get("ETCDCTL_ENDPOINTS"):
         words.insert(0, f"ETCDCTL_ENDPOINTS={endpoint}")
     elif str(url) not in {"http://localhost:2379", "http://127.0.0.1:2379"}:
         words += ["--endpoints", endpoint]
@@ -123,9 +125,11 @@ def _command_to_try(config: Config, url: URL, *, has_auth: bool) -> str:
 
 
 def _tls_flags(config: Config) -> list[str]:
-    if not config.cert_file:  # --auto-tls, whose certificate nobody has signed
+    # With --auto-tls, no CA has signed the server's certificate.
+    if not config.cert_file:
         return ["--insecure-skip-tls-verify"]
-    # The CA of the clients may be another one, so trust the server's certificate itself.
+    # The CA for client certificates may not have signed the server's, so trust the server's
+    # certificate itself.
     flags = ["--cacert", shlex.quote(os.path.abspath(config.cert_file))]
     if config.client_cert_auth or config.trusted_ca_file:
         flags += ["--cert", "YOUR.crt", "--key", "YOUR.key"]

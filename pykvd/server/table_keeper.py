@@ -1,4 +1,4 @@
-"""Keeps a change table open exactly while clients may answer reads themselves."""
+"""Keeps the daemon's change table open exactly while clients may serve reads from a cache."""
 
 from __future__ import annotations
 
@@ -13,7 +13,10 @@ if TYPE_CHECKING:
 
 
 class TableKeeper:
-    """Follows one run of a member. It acts before the call that caused a change is answered."""
+    """Opens and closes the change table as a member's auth and membership change.
+
+    It serves one run of the member, and acts before the response to the call that caused a change.
+    """
 
     def __init__(self, table: TableWriter, local: LocalMember, applier: Applier) -> None:
         self._table = table
@@ -23,7 +26,7 @@ class TableKeeper:
         self._is_open = False
 
     def start(self) -> None:
-        """Call it once the member serves."""
+        """Begin to follow the member's state; call it once the member serves."""
         self._auth.listeners.append(self._follow)
         self._local.changed = self._follow
         self._follow()

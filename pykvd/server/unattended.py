@@ -1,4 +1,4 @@
-"""What a member without an operator does besides: it keeps room, and counts its time stopped."""
+"""Extra tasks of the member behind `pykvd.open`: reserving disk, counting leases' downtime."""
 
 from __future__ import annotations
 
@@ -23,19 +23,22 @@ CHECK_S = 1.0
 
 
 class Unattended(NamedTuple):
-    """The options of such a member."""
+    """The options of a member that runs without an operator, as the daemon of `pykvd.open`."""
 
     lease_file: Path
     downtime: Callable[[int], float]
-    """Seconds since the stop before this term, for a release that kept no such file; or 0."""
+    """Returns the seconds since the stop before a term, or 0; used if `lease_file` has none."""
     drops_history: bool
-    """Whether the retention gives way to writes."""
+    """Whether history within the retention may be compacted to make room for writes."""
     table: TableWriter | None = None
-    """Tells clients which of their answers are still current."""
+    """Tells clients which of their cached responses are still current."""
 
 
 class UnattendedTasks(PeriodicTask):
-    """That work for one run of the member."""
+    """Reserves disk space, keeps lease expiries across stops, and runs the change table.
+
+    It serves one run of a member without an operator.
+    """
 
     def __init__(self, options: Unattended, node: Node, wal: Wal, space: Space) -> None:
         super().__init__()
@@ -46,12 +49,13 @@ class UnattendedTasks(PeriodicTask):
         space.reserve_disk(wal, drops_history=options.drops_history)
 
     async def start(self) -> None:
-        """Call it after the node has started, and before clients can see or renew a lease."""
+        """Resume the leases; call it after the node's start, before clients can see a lease."""
         if self._table:
             self._table.start()
         node = self._node
         if node.peers.network:
-            return  # the cluster's leader has the clocks
+            # In a cluster, the leader keeps the leases' clocks.
+            return
         lessor = node.applier.lessor
         term = node.applier.header.term
         self._leases = LeaseFile(self._options.lease_file, lessor, node.local.identity, term)

@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 def make_space(
     node: Node, limit: int, *, auto_disarm: bool = False, defragments: bool = False
 ) -> Space:
-    """The owner of the quota and of the alarm NOSPACE."""
+    """Build the task that enforces the storage quota and owns the alarm NOSPACE."""
     space = Space(
         node.local,
         node.applier,
@@ -45,7 +45,7 @@ def make_monitor(
     interval: float = INTERVAL,
     replaces_itself: bool = False,
 ) -> ConsistencyMonitor:
-    """The task that compares the members' data, and this member's answers to it."""
+    """Build the task that compares the members' data, and serves this member's checksums."""
     own = MemberChecksums(
         node.local,
         node.store,
@@ -69,7 +69,7 @@ def make_monitor(
 
 
 def make_autopilot(node: Node, config: Config, tls: TlsClient | None) -> Autopilot:
-    """The task that adds, promotes and removes members."""
+    """Build the task that adds, promotes and removes members."""
     return Autopilot(
         node.local,
         node.applier,
@@ -86,7 +86,7 @@ def make_autopilot(node: Node, config: Config, tls: TlsClient | None) -> Autopil
 def make_split_brain_guard(
     node: Node, config: Config, tls: TlsClient | None, *, is_fresh: bool
 ) -> SplitBrainGuard:
-    """The task that decides whether the member may vote and lead."""
+    """Build the task that decides whether the member may vote and lead."""
     return SplitBrainGuard(
         node.local,
         node.peers,
@@ -109,7 +109,7 @@ def make_split_brain_guard(
 
 
 def source_of(node: Node) -> Source:
-    """The parts that an archiver reads."""
+    """Collect the parts of a node that the archiver reads."""
     return Source(
         node.local,
         node.applier,

@@ -19,13 +19,13 @@ class Announcement(NamedTuple):
     level: int = Level.BASE
     """The cluster's feature level at the member's applied index."""
     highest: int = Level.BASE
-    """The highest level that it can apply."""
+    """The highest feature level that the member's release can apply."""
     holds: bool = False
-    """Whether it runs with --hold-level."""
+    """Whether the member runs with --hold-level."""
     identity: str = ""
     """The cluster's identity; empty in a new member, or a 0.2.0 cluster until its level rises."""
     started: bool = False
-    """Whether its store on disk has its own name, which proves that it was in a cluster."""
+    """Whether the member's store on disk has its own name, which proves it was in a cluster."""
     peer_started: bool = False
     """Whether the peer has published its name in this member's cluster."""
 
@@ -36,7 +36,7 @@ class Announcement(NamedTuple):
 
     @property
     def has_data(self) -> bool:
-        """Whether its cluster may have acknowledged a write."""
+        """Whether the member's cluster may have acknowledged a write."""
         return bool(self.identity) or self.started or self.is_silent
 
 
@@ -46,7 +46,7 @@ def is_foreign(own: Announcement, other: Announcement) -> bool:
 
 
 def refusal(receiver: Announcement, sender: Announcement) -> str:
-    """Why two members must not exchange messages, for the log of both; empty if they may."""
+    """Return why two members must not exchange messages, for both logs; empty if they may."""
     for role, old, new in (("sender", sender, receiver), ("receiver", receiver, sender)):
         if old.highest < new.level:
             return (
@@ -72,7 +72,7 @@ def _disagree(identified: Announcement, other: Announcement) -> bool:
 
 
 def holds_back(member: Announcement | None, level: int) -> str:
-    """Why a member keeps the cluster from rising to `level`; empty if it does not.
+    """Return why a member keeps the cluster below feature level `level`; empty if it does not.
 
     None stands for a member that is not connected: it may come back as any release.
     """

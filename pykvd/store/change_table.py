@@ -23,7 +23,8 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
 
 SLOTS: Final = 1 << 16
-#: In every slot of a closed table: no answer is that recent.
+#: The revision in every slot of a closed change table, which makes every cached response look
+#: outdated.
 CLOSED: Final = (1 << 63) - 1
 _WORD: Final = struct.Struct("q")
 _DESCRIPTOR: Final = struct.Struct("i")
@@ -35,15 +36,19 @@ _SEAL_SIZE: Final = 7
 _WHOLE_FILE: Final = struct.pack("hhqqi4x", fcntl.F_RDLCK, os.SEEK_SET, 0, 0, 0)
 _LOCKED: Final = struct.pack("hhqq", fcntl.F_WRLCK, os.SEEK_SET, 0, _BYTES)
 
-#: Kept open: a fork may have closed their descriptors, and given the numbers to other files.
+#: The mappings of change tables that a fork has inherited. They are kept open: the fork may have
+#: closed their descriptors, and given the numbers to other files.
 _inherited: list[mmap.mmap] = []
 
 
 class ChangeTable:
-    """Any thread or fork may use it, so its memory stays until its last reference ends."""
+    """Shared memory that tells a client at which revision a key may last have changed.
+
+    Any thread or fork may use it, so its memory stays until its last reference ends.
+    """
 
     def __init__(self, descriptor: int, access: int = mmap.ACCESS_READ) -> None:
-        """Takes the descriptor over. Raises OSError, or ValueError for another format."""
+        """Map the table and own its descriptor. Raises OSError; ValueError for other formats."""
         self.descriptor = descriptor
         try:
             if os.pread(descriptor, _WORD.size, 0) != _WORD.pack(formats.DAEMON_TABLE):
@@ -61,12 +66,13 @@ class ChangeTable:
         return crc32(key) % SLOTS
 
     def has_writer(self) -> bool:
-        """Whether the daemon that writes it still lives; for other processes than that."""
+        """Return whether the daemon that writes the table still lives; for other processes."""
         try:
             lock = fcntl.fcntl(self.descriptor, fcntl.F_GETLK, _WHOLE_FILE)
         except OSError:
             return False
-        # Asked last: after another thread's `close`, the number may be that of a newer table.
+        # Check the finalizer last: after another thread's `close`, the descriptor's number may be
+        # that of a newer table.
         return lock.startswith(_LOCKED) and self._finalizer.alive
 
     def close(self) -> None:
@@ -75,20 +81,22 @@ class ChangeTable:
 
 
 class TableWriter(ChangeTable):
-    """The daemon's side. The table begins closed."""
+    """The daemon's side of the change table, which records changed keys; it begins closed."""
 
     def __init__(self) -> None:
-        """Raises OSError if this system cannot share such memory."""
+        """Create the shared memory. Raises OSError if this system cannot share such memory."""
         with memory_file("pykvd-changes") as file:
-            # Written, since a page that cannot be had at its first use would cause SIGBUS.
+            # Write every page now: a page that cannot be allocated at its first use would cause
+            # SIGBUS.
             file.write(_WORD.pack(formats.DAEMON_TABLE) + _WORD.pack(CLOSED) * SLOTS)
             descriptor = os.dup(file.fileno())
         super().__init__(descriptor, mmap.ACCESS_WRITE)
         with suppress(PermissionError):  # a file in /dev/shm takes no seals
             fcntl.fcntl(descriptor, _ADD_SEALS, _SEAL_SIZE)
-        # Not `flock`: at a death this lock must end before that of the data directory.
+        # Use `lockf`, not `flock`: when the daemon dies, this lock must end before that of the data
+        # directory.
         fcntl.lockf(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB, _BYTES)
-        #: Whether it is closed for good.
+        #: Whether the table is closed for good, and must not be opened again.
         self.is_retired = False
 
     def fill(self, revision: int) -> None:
@@ -103,8 +111,8 @@ class TableWriter(ChangeTable):
 
 
 def receive(connection: socket.socket, size: int) -> tuple[bytes, ChangeTable | None]:
-    """As `connection.recv`, with the table that comes with these bytes, if it can be used."""
-    # Not `socket.recv_fds`, which ignores its flags.
+    """Receive bytes from a socket, with the change table sent along with them, if usable."""
+    # Call `recvmsg` directly, because `socket.recv_fds` ignores its flags.
     control_bytes = socket.CMSG_LEN(_DESCRIPTOR.size)
     flags = getattr(socket, "MSG_CMSG_CLOEXEC", 0)
     try:

@@ -22,11 +22,12 @@ from pykvd.store.mvcc.tables import LEASE_ID, LEASE_TABLE, LeaseRow, Read, Save
 
 #: etcd's bound on a TTL, in seconds.
 MAX_TTL = 9_000_000_000
-#: The queue is rebuilt when it has this many entries more than twice the number of leases.
+#: The queue of expiries is rebuilt when it has this many entries more than twice the number of
+#: leases.
 LEFTOVERS = 100
 #: From this many keys on, a lease also keeps them in order.
 SORTED_FROM = 4096
-#: Seconds after `Lessor.awake_at` from which the process must have stood still.
+#: If this many seconds have passed since `Lessor.awake_at`, the process must have stalled.
 STALL_S = 1.0
 TTL_BOUNDS = exponential(1, 2, 24)
 
@@ -62,15 +63,16 @@ class Lease:
         self.id = lease_id
         self.ttl = row.ttl
         self.remaining = row.remaining
-        #: Whether it ends with its last key.
+        #: Whether the lease ends when its last key is removed.
         self.bound = row.bound
-        #: When this member learnt `remaining`, in seconds with a leader.
+        #: When this member learnt `remaining`, on the clock that only runs while there is a leader.
         self.recorded_at = 0.0
         self.recording = 0
         self.expiry = inf
         self.due = inf
         self.keys: set[bytes] = set()
-        #: The same keys, once there were SORTED_FROM: permissions are then checked by ranges.
+        #: The lease's keys in order, once there were SORTED_FROM of them: permissions are then
+        #: checked by ranges.
         self.ordered: SortedList[bytes] | None = None
         self.first = self.last = b""
         self.fresh: set[bytes] = set()
@@ -78,11 +80,14 @@ class Lease:
 
     @property
     def recorded(self) -> bool:
-        """Whether the log has a remaining time, or will have one."""
+        """Whether the Raft log records a remaining time for this lease, or soon will."""
         return bool(self.remaining or self.recording)
 
     def portions(self, step: int) -> Iterator[list[bytes]]:
-        """Its keys in order, in parts that each take a step; they must not change meanwhile."""
+        """Yield the lease's keys in order, in portions small enough for one step of work.
+
+        The keys must not change meanwhile.
+        """
         if self.ordered is None:
             yield from in_order(self.keys, step)
             return
@@ -92,31 +97,34 @@ class Lease:
 
 
 class Lessor:
-    """All leases of a member."""
+    """Holds all leases of a member and, on the leader, decides when they expire."""
 
     def __init__(self, save: Save) -> None:
         self._save = save
         self.leases: dict[int, Lease] = {}
-        #: Bound leases whose last key the write in progress has detached.
+        #: The leases that end with their last key, and whose last key the write in progress has
+        #: detached.
         self.emptied: list[int] = []
         self.primary = False
-        #: Whether no clock runs, not even on the leader.
+        #: Whether all lease clocks are stopped, even on the leader.
         self.frozen = False
         # (due, id). A renewal only changes Lease.expiry; an entry that comes up too early is put
         # back with the newer time. Entries that differ from their lease's `due` are outdated.
         self._queue: list[tuple[float, int]] = []
-        #: Leases whose clocks `promote` has left for `start_clocks`, and the time that they run
-        #: from.
+        #: The leases whose clocks `promote` has left for `start_clocks`. `_promoted` is the time
+        #: that they run from.
         self._unstarted: list[Lease] = []
         self._promoted = 0.0
-        #: Seconds with a leader up to the last change, and since when the present one is known.
+        #: The seconds with a leader up to the last change of leader. `_led_since` is when the
+        #: present leader became known.
         self._led = 0.0
         self._led_since = inf
-        #: When renewals were last being read. After a stall they count as of that time.
+        #: The last time at which the member was reading lease renewals. After a stall, renewals
+        #: count as of that time.
         self.awake_at = inf
-        #: Called when a lease's clock starts or restarts.
+        #: Called when a lease's clock starts or restarts; the daemon's `LeaseFile` assigns it.
         self.on_started: Callable[[Lease], None] | None = None
-        #: Whether this leader is still applying the entries of earlier leaders.
+        #: Tells whether this leader is still applying earlier leaders' entries; `Node` assigns it.
         self.inherits: Callable[[], bool] = lambda: False
         self.granted = self.revoked = self.renewed = 0
         self.ttls = Histogram(TTL_BOUNDS)
@@ -144,7 +152,8 @@ class Lessor:
         if lease.remaining:
             lease.recorded_at = self._time_with_leader(now)
         if self.primary:
-            # The leader that granted it may still answer renewals, so it gets the grace period.
+            # If an earlier leader granted the lease, it may still accept renewals, so the lease
+            # gets the grace period.
             self._start(lease, max(now, self._promoted) if self.inherits() else now)
         return lease
 
@@ -153,7 +162,7 @@ class Lessor:
         self._save(LEASE_TABLE, LEASE_ID.pack(lease.id), row.encode())
 
     def reset(self, lease_id: int, ttl: int) -> None:
-        """Give a frozen lease a TTL, all of which remains."""
+        """Give a lease a new TTL, all of which remains, while the clocks are frozen."""
         lease = self.leases[lease_id]
         lease.ttl = ttl
         lease.remaining = 0
@@ -171,7 +180,7 @@ class Lessor:
         self._run_until(lease, now + (lease.remaining or lease.ttl) - passed)
 
     def leader_changed(self, now: float, *, known: bool) -> None:
-        """Count only the time with a leader: without one, no holder can renew."""
+        """Note a change of leader, to count only the time in which holders can renew leases."""
         self._led = self._time_with_leader(now)
         self._led_since = now if known else inf
 
@@ -179,11 +188,14 @@ class Lessor:
         return self._led + max(0.0, now - self._led_since)
 
     def time(self, now: float) -> float:
-        """The time by which leases expire: `now`, or the start of a stall that has just ended."""
+        """Return the time by which leases expire: `now`, or the start of a stall just ended."""
         return now if now - self.awake_at < STALL_S else self.awake_at
 
     def _restart(self, lease: Lease, now: float) -> None:
-        """Keep the grace period: the last leader may still answer a later renewal."""
+        """Restart a lease's clock, without cutting short a new leader's grace period.
+
+        The last leader may still accept a later renewal.
+        """
         granted = lease.expiry if lease.expiry < inf else self._promoted + lease.ttl
         self._run_until(lease, max(granted, now + lease.ttl))
 
@@ -209,7 +221,7 @@ class Lessor:
             self._drop_leftovers()
 
     def end_unused(self, lease_ids: Iterable[int]) -> None:
-        """Remove those of the leases that exist and have no key."""
+        """Revoke each of the given leases that exists and has no key."""
         for lease_id in lease_ids:
             lease = self.leases.get(lease_id)
             if lease is not None and not lease.keys:
@@ -291,7 +303,7 @@ class Lessor:
         """Start some clocks, backdated to the promotion; returns whether more are left."""
         for lease in self._unstarted[-STEP:]:
             lease.recording = 0
-            # A renewal may have started it.
+            # A renewal may already have started this lease's clock.
             if lease.expiry == inf and self.leases.get(lease.id) is lease:
                 self._start(lease, self._promoted)
         del self._unstarted[-STEP:]
@@ -311,12 +323,12 @@ class Lessor:
         self._stop_clocks()
 
     def freeze(self) -> None:
-        """Stop the clocks until `thaw`, whichever member leads."""
+        """Stop the clocks of all leases until `thaw`, whichever member leads."""
         self.frozen = True
         self._stop_clocks()
 
     def thaw(self, now: float) -> None:
-        """Let the leader's clocks run again, from their start."""
+        """Let the leases' clocks run again on the leader, each from its start."""
         self.frozen = False
         if self.primary:
             self.promote(now, 0.0)
@@ -328,7 +340,7 @@ class Lessor:
             lease.expiry = lease.due = inf
 
     def expired(self, now: float, limit: int) -> list[int]:
-        """Up to `limit` leases whose time is over, in order of expiry; each is reported once.
+        """Return up to `limit` expired leases, in order of expiry; each is reported once.
 
         It also examines at most STEP renewed leases; `has_due` tells whether others
         wait. A lease whose revoke fails is put back with `retry`.
@@ -359,14 +371,14 @@ class Lessor:
             self._enqueue(lease, at)
 
     def remaining(self, lease_id: int, now: float) -> int:
-        """Whole seconds left; may be negative for an expired lease that is not revoked yet."""
+        """Return a lease's whole seconds left; negative if it is expired but not revoked yet."""
         lease = self.leases[lease_id]
         if lease.expiry == inf:
             return lease.remaining or lease.ttl
         return int((lease.expiry - self.time(now)) // 1)
 
     def by_expiry(self, step: int) -> Iterator[list[int]]:
-        """Ids of the present leases, in the order of expiry, in bounded steps.
+        """Yield the ids of all leases in the order of expiry, in bounded steps.
 
         Each step handles `step` leases; the steps that sort yield nothing yet.
         """
@@ -375,7 +387,7 @@ class Lessor:
     def to_checkpoint(
         self, now: float, at_least: float, among: Iterable[Lease] | None = None
     ) -> list[tuple[int, int]]:
-        """`(id, remaining)` of the leases (all, or `among`) with over `at_least` seconds left.
+        """Return `(id, remaining)` of the leases (all, or `among`) with over `at_least` s left.
 
         The grace period of a promotion is left out, or it would accumulate from leader to leader.
         """

@@ -14,51 +14,61 @@ from pykvd.store.archive.names import Name
 from pykvd.store.archive.objects import Archive, BadObjectError
 from pykvd.store.archive.timeline import Archived, RestorableTimeline
 
-#: Bytes that are read back for each second between two checks, and in one check at most.
+#: The budget for reading backups back: bytes per second between two checks, and the most bytes in
+#: one check.
 BYTES_PER_SECOND = 512 << 10
 BYTES_MAX = 8 << 20
-#: Bytes charged for a request, however small its object is.
+#: Each read counts as at least this many bytes of a check's budget, however small the object is.
 REQUEST_BYTES = 128 << 10
-#: Bytes that trying keys may download from an object store, as a share of those uploaded.
+#: Testing the encryption keys may download at most this share of the uploaded bytes from an object
+#: store.
 KEY_TRIALS_SHARE = 0.5
 
 
 class Verdict(NamedTuple):
-    """The problem, if any; with a problem, also the newest restorable time (0 for none)."""
+    """The result of checking whether a timeline's newest moment can be restored.
+
+    `problem` is empty if it can. Otherwise `until_ns` is the newest restorable time, or 0.
+    """
 
     problem: str = ""
     until_ns: int = 0
     timeline: RestorableTimeline | None = None
-    """What was listed."""
+    """The timeline as the check listed it, without the objects that cannot be read."""
 
 
 class Inspector:
-    """Checks a timeline, and remembers which objects it has read. Its calls block."""
+    """Checks that a timeline can be restored, by reading a few objects back each time.
+
+    It remembers which objects it has read. Its calls block.
+    """
 
     def __init__(self, archive: Archive, interval_s: float) -> None:
         self._archive = archive
         self._budget = min(BYTES_MAX, interval_s * BYTES_PER_SECOND)
         self._sizes: dict[Name, int] = {}
-        #: When each object was read last, as the number of the check.
+        #: For each object, the number of the check that last read it.
         self._read_at: dict[Name, int] = {}
         self._checks = 0
         self._bad: dict[Name, str] = {}
-        #: The bytes that trying keys may have downloaded.
+        #: An upper bound on the bytes downloaded so far to test the encryption keys.
         self._tried_bytes = 0
         self.start_over()
 
     def start_over(self) -> None:
-        """Note that other members, with their own keys, may have written since the last check."""
-        #: The objects on which the keys are still to be tried; None until they are listed.
+        """Test the encryption keys anew: other leaders may have written with their own keys."""
+        #: The objects on which the encryption keys are still to be tested; None until they are
+        #: listed.
         self._untried: list[Archived] | None = None
-        #: The bad objects at the last trial, and its result.
+        #: The objects that were known to be bad when the encryption keys were last tested.
         self._known_bad: set[Name] = set()
         self._unreadable: Name | None = None
 
     def find_unreadable(self, snapshots: Sequence[Archived], uploaded: int) -> Name | None:
-        """An object of this cluster that no key fits, while it is there. Raises StoreError.
+        """Test the encryption keys on one more object; return an object that no key fits.
 
-        `snapshots` are the cluster's, in order; `uploaded` is the bytes that this member has sent.
+        Such an object is returned for as long as it exists. `snapshots` are the cluster's, in
+        order; `uploaded` is the bytes that this member has sent. Raises StoreError.
         """
         is_first = self._untried is None
         if (untried := self._untried) is None:
@@ -70,21 +80,26 @@ class Inspector:
         if untried and (is_first or bad or is_affordable or not self._archive.is_remote):
             name, size = untried[0]
             lacks_key = self._archive.lacks_key(name)
-            self._tried_bytes += min(size, BYTES_MAX)  # more arrives than the block that is read
+            # Only the first block is read, but the object store sends more than that.
+            self._tried_bytes += min(size, BYTES_MAX)
             self._unreadable = name if lacks_key else None
             if not lacks_key:
                 del untried[0]
         return self._unreadable
 
     def check(self, catalog: Catalog, base: Name, reached: int) -> Verdict:
-        """Whether a snapshot and the logs after it lead to a position. Raises StoreError."""
+        """Check that the snapshot `base` and its logs lead to the position `reached`.
+
+        Raises StoreError.
+        """
         if timeline := catalog.timeline(base.timeline):
             self._read_back(timeline)
         timeline = catalog.without(self._bad).timeline(base.timeline)
         if timeline is None or not timeline.runs:
             return Verdict(self._bad.get(base, f"{base} is missing"))
         end = timeline.runs[-1][-1].name
-        # A restore may have a way around a bad object, but that way has not been read back.
+        # Any bad object is a problem: a restore may get around it, but only through objects that
+        # have not been read back.
         if end.span[1] >= reached and timeline.plan_newest() and not self._bad:
             return Verdict(timeline=timeline)
         missing = f"the object that follows {end} is missing"
@@ -102,7 +117,8 @@ class Inspector:
         self._sizes = sizes
         self._checks += 1
         left = self._budget
-        # The newest first: a member that lacks their key must find that out at once.
+        # Read the newest objects first, so that a member that lacks their encryption key finds out
+        # at once.
         order = sorted(sizes, key=lambda name: (self._read_at[name], -name.span[1]))
         if plan and not self._read_at[plan.snapshot]:
             order.sort(key=lambda name: name != plan.snapshot)
@@ -125,6 +141,6 @@ class Inspector:
 
 
 def _spread(snapshots: Sequence[Archived]) -> list[Archived]:
-    """In the order 0, 4, 2, 6, 1, 3, 5, 7, so that a few trials cover the whole time."""
+    """Reorder snapshots as 0, 4, 2, 6, 1, 3, 5, 7, so that the first few span the whole time."""
     later = sorted(range(1, len(snapshots)), key=lambda each: each & -each, reverse=True)
     return [*snapshots[:1], *(snapshots[each] for each in later)]

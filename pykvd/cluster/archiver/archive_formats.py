@@ -1,7 +1,7 @@
-"""What differs between the archive's formats when a timeline is written.
+"""The decisions of an archive's writer that differ between the two formats.
 
 Format 2 names entries of the Raft log, so each object says where it belongs. Format 1, which is
-written below feature level 2, has only revisions and labels.
+written below feature level 2, has only revisions and timestamps.
 """
 
 from collections.abc import Iterable, Sequence
@@ -20,16 +20,17 @@ from pykvd.store.mvcc.backend.environment import Environment
 from pykvd.store.mvcc.backend.export import Export
 from pykvd.store.mvcc.timeline import RESOLUTION_NS
 
-#: Format 1: when a log would repeat more table changes, the writer begins anew with all tables.
+#: In format 1, each log repeats earlier table changes. Beyond this many, a new writer starts over
+#: with the complete tables.
 REPEATED_MAX = 10_000
-#: Format 1: the writer remembers its labels at this many revisions.
+#: In format 1, the writer remembers the timestamps of its objects for this many revisions.
 REVISIONS_KEPT = 8
-#: The resolution of the labels of format 1.
+#: The resolution of the timestamps in the object names of format 1.
 _TICK_NS = 10**6
 
 
 class Tip(NamedTuple):
-    """Where a timeline ends: the entry, the revision and checksum after it, and a time."""
+    """The end of a timeline: its last Raft entry, and the revision, checksum and time there."""
 
     entry: int
     revision: int
@@ -38,88 +39,97 @@ class Tip(NamedTuple):
 
 
 class Tables(NamedTuple):
-    """The table changes of a log, as in `Changes`."""
+    """The changes to users, roles, leases and other small tables that go into one log object."""
 
     changes: Sequence[TableChange]
     complete: bool = False
 
 
 def timeline_of(local: LocalMember) -> Timeline:
-    """The timeline that a cluster begins; members of 0.2.0 can continue only format 1."""
+    """Return the id of the timeline that this member's cluster would begin.
+
+    The format is 1 while the cluster may have members of 0.2.0, which can continue no other.
+    """
     if local.level < Level.V0_3:
         return Timeline(local.cluster_id, 0, 1)
     return Timeline(local.cluster_id, int(local.identity[:8], 16), identity=local.identity)
 
 
 class Format2:
-    """The decisions of one writer of format 2."""
+    """Decides where a writer of format 2 resumes, and how it dates and fills its objects.
 
-    #: Whether names have an identity and entries: a follower may then add to the timeline too.
+    `Format1` overrides these decisions. The methods that do nothing here exist for it.
+    """
+
+    #: Whether object names have the cluster's identity and Raft indexes. If so, a follower may add
+    #: to the timeline too.
     has_entries = True
 
     def __init__(self, source: Source, journal: Journal) -> None:
         self._source = source
         self._journal = journal
-        #: Whether a log is due although nothing has changed.
+        #: Whether a log object must be written although nothing has changed.
         self.owes_log = False
-        #: Whether a new writer should take this one's place.
+        #: Whether the archiver should replace this writer with a new one.
         self.is_spent = False
-        #: No log may end before this entry.
+        #: No log object may end before the Raft entry with this index.
         self.first_end = 0
-        #: Up to this revision, names would not show that a snapshot is older than listed objects.
+        #: Up to this revision, a new snapshot's name would not show that it is older than objects
+        #: already in the archive.
         self.listed_revision = 0
 
     def new_timeline(self, own: Timeline, *, is_taken: bool) -> Timeline:
-        """The timeline to begin; the cluster's `own` one `is_taken` if it cannot be continued."""
+        """Return the timeline to begin: the cluster's `own`, renumbered if that `is_taken`."""
         if not is_taken:
             return own
         return own._replace(number=self._source.local.machine.rng.getrandbits(32))
 
     def ends(self, timeline: RestorableTimeline) -> list[Name]:
-        """Take up a timeline; returns the objects from which it may go on, the best first."""
+        """Return the objects from which the writer may continue a timeline, the best first."""
         # A change of leader can leave a hole before the last run, which this member may fill.
         return [run[-1].name for run in timeline.runs[-2:]]
 
     async def resume(self, name: Name) -> int | None:
-        """The entry at which an object ends, if all table changes since then can be given."""
+        """Return the Raft index at which an object ends; None if later changes are forgotten."""
         is_covered = await self._journal.reach_back(name.end, name.last)
         return name.end if is_covered else None
 
     def seen(self, timeline: RestorableTimeline) -> None:
-        """Note what a check has listed of the timeline's end."""
+        """Take note of the objects that a periodic check has listed at the timeline's end."""
 
     def position(self, tip: Tip) -> int:
-        """A tip in the terms of `Name.span`."""
+        """Return the position of a timeline's end in the unit of `Name.span`: a Raft index."""
         return tip.entry
 
     def quiet(self, time_ns: int) -> None:
-        """Note that nothing has changed from the tip until a time."""
+        """Note that the store has not changed between the archive's end and `time_ns`."""
 
     def snapshot_until(self, end: Tip) -> int:
-        """The label of a snapshot. Raises ArchiveError."""
+        """Return the timestamp for the name of a snapshot. Raises ArchiveError."""
         return end.time_ns
 
     def snapshot_is_head(self, end: Tip, export: Export) -> None:
-        """Note that the timeline is to go on from a snapshot, which is not being read yet."""
+        """Note that the next log will follow a snapshot, before the upload reads `export`."""
 
     def log(self, head: Tip, end: Tip, since: int, earliest: int) -> tuple[int, int, Tables]:
-        """The two labels and the table changes of a log. Raises ArchiveError.
+        """Return the start and end timestamps and the table changes of the next log object.
 
-        `since` is 0 if it is undated; `earliest` is the time of its first change.
+        `since` is 0 if the log is undated; `earliest` is the time of its first change. Raises
+        ArchiveError.
         """
         del earliest
         return since, end.time_ns, Tables(self._journal.tables(head.entry, end.entry))
 
     def log_is_head(self, name: Name, tables: Tables) -> None:
-        """Note that the next log follows this one."""
+        """Note that the log object `name` is encoded, and that the next log will follow it."""
 
 
 class Format1(Format2):
-    """The decisions of one writer of format 1.
+    """Decides how a writer of format 1, whose names lack Raft indexes, fills its objects.
 
     Names do not show that a log without a new revision is lost. So each log repeats the table
     changes of the revision at which it begins, and the `since` of such logs before it. A writer
-    that lacks them gives all tables. Labels ascend within a revision, whatever the clock does.
+    that lacks them gives all tables. Timestamps ascend within a revision, whatever the clock does.
     """
 
     has_entries = False
@@ -127,42 +137,48 @@ class Format1(Format2):
     def __init__(self, source: Source, journal: Journal) -> None:
         super().__init__(source, journal)
         self._term = source.raft.term
-        #: What the next log repeats. If complete, the tables were read at revision `_read_at`.
+        #: The table changes that the next log repeats. If they are the complete tables, those were
+        #: read at revision `_read_at`.
         self._repeated = Tables([])
         self._read_at = self._read_count = 0
-        #: The revision at which logs without a new one were written, and their `since`.
+        #: The last revision at which logs without a new revision were written, and the `since` of
+        #: those logs.
         self._keyless = (0, 0)
         self._quiet_ns = 0
-        #: The revision, entry and label of the latest objects.
+        #: The revision, Raft index and timestamp of each recent object.
         self._labelled: list[tuple[int, int, int]] = []
         #: Whether the timeline has objects, whose table changes a snapshot may skip.
         self._has_past = False
 
     def new_timeline(self, own: Timeline, *, is_taken: bool) -> Timeline:
-        """Without an identity, every timeline has a random number."""
+        """Return a timeline with a random number, since format 1 has no cluster identity."""
         del is_taken
         return own._replace(number=self._source.local.machine.rng.getrandbits(32))
 
     def ends(self, timeline: RestorableTimeline) -> list[Name]:
-        """Only the last run: names of format 1 would not show a hole that a new log spans."""
+        """Return only the end of the last run: names would not show a hole that a log spans."""
         last = self.listed_revision = timeline.newest.last
         names = [each.name for each in timeline.objects if each.name.last == last]
         self._labelled = [(last, -1, each.until) for each in names]
         self._has_past = True
         if keyless := [each.since for each in names if is_keyless(each)]:
-            # An undated log with all tables also ends a doubt about their order.
+            # If the order of these logs is in doubt, an undated log with the complete tables
+            # settles it.
             self._keyless = last, min(keyless) if timeline.plan_newest() else 0
         return [run[-1].name for run in timeline.runs[-1:]]
 
     def seen(self, timeline: RestorableTimeline) -> None:
-        """Begin anew if a deposed leader has written meanwhile: its label may sort last."""
+        """Ask for a new writer if a deposed leader has written an object that may sort last."""
         last = timeline.newest.last
         known = {label // _TICK_NS for revision, _, label in self._labelled if revision == last}
         listed = {name.until // _TICK_NS for name, _ in timeline.objects if name.last == last}
         self.is_spent |= bool(known and listed - known)
 
     async def resume(self, name: Name) -> int | None:
-        """Read all tables, if the journal has what happened after the object's revision."""
+        """Read the complete tables for the next log; return the Raft index to resume from.
+
+        Returns None if the journal lacks what happened after the object's revision.
+        """
 
         def read(environment: Environment) -> list[tuple[str, bytes, bytes]]:
             return [(table, *entry) for table in TABLES for entry in environment.table(table)]
@@ -175,22 +191,22 @@ class Format1(Format2):
         return self._journal.at_revision(name.last)
 
     def _begin_with(self, entries: Iterable[tuple[str, bytes, bytes]], first: int, at: int) -> None:
-        """Have the next logs give all tables, as if made at revision `first`."""
+        """Make the next logs carry the complete tables, as changes at revision `first`."""
         self._repeated = Tables([TableChange(first, *each) for each in entries], complete=True)
         self._read_at = at
         self._read_count = len(self._repeated.changes)
         self._quiet_ns = 0
 
     def position(self, tip: Tip) -> int:
-        """The tip's revision."""
+        """Return the position of a timeline's end, which in format 1 is its revision."""
         return tip.revision
 
     def quiet(self, time_ns: int) -> None:
-        """Let the next log begin at this time, so that its table changes count as later."""
+        """Let the next log begin at `time_ns`, so that its table changes count as later."""
         self._quiet_ns = time_ns
 
     def snapshot_until(self, end: Tip) -> int:
-        """A label that sorts the snapshot among the other objects of its revision."""
+        """Return a timestamp that sorts a snapshot among the other objects of its revision."""
         return self._in_order(end)
 
     def snapshot_is_head(self, end: Tip, export: Export) -> None:
@@ -201,12 +217,14 @@ class Format1(Format2):
         self._has_past = True
 
     def log(self, head: Tip, end: Tip, since: int, earliest: int) -> tuple[int, int, Tables]:
-        """As in format 2, with the table changes that are repeated from earlier logs."""
+        """Return a log's timestamps and table changes, with those repeated from earlier logs."""
         until = self._in_order(end)
         if max(until, head.time_ns) - end.time_ns > RESOLUTION_NS:
-            since = 0  # its place among the labels would date it too early
+            # Leave the log undated: the timestamp that keeps it in order would date it too early.
+            since = 0
         if head.revision < self._keyless[0] == end.revision:
-            since = 0  # it replaces a lost log; dated, it would look like a clock set back
+            # This log replaces a lost one. With a date, it would look as if the clock was set back.
+            since = 0
         if since and self._keyless[0] == head.revision:
             since = self._keyless[1]
         elif since:
@@ -229,7 +247,7 @@ class Format1(Format2):
             self.is_spent |= len(tables.changes) > self._read_count + REPEATED_MAX
 
     def _in_order(self, end: Tip) -> int:
-        """A label that sorts an object by its entry among those of its revision."""
+        """Return a timestamp that sorts an object by Raft index among those of its revision."""
         local = self._source.local
         is_deposed = not local.is_leader or self._source.raft.term != self._term
         if is_deposed and timeline_of(local).format > 1:
@@ -238,7 +256,8 @@ class Format1(Format2):
         earlier = [label + _TICK_NS for at, label in same if at <= end.entry]
         later = [label - _TICK_NS for at, label in same if at > end.entry]
         label = min([max([end.time_ns, *earlier]), *later])
-        # A snapshot may be named after logs of some later revisions.
+        # Remember several revisions: a snapshot may get its name only after logs of later revisions
+        # got theirs.
         kept = sorted({end.revision, *(each[0] for each in self._labelled)})[-REVISIONS_KEPT:]
         self._labelled = [each for each in self._labelled if each[0] in kept]
         self._labelled.append((end.revision, end.entry, label))
@@ -246,5 +265,5 @@ class Format1(Format2):
 
 
 def format_of(timeline: Timeline, source: Source, journal: Journal) -> Format2:
-    """The decisions for a new writer of a timeline."""
+    """Create the `Format1` or `Format2` object for a new writer of a timeline."""
     return (Format2 if timeline.format > 1 else Format1)(source, journal)

@@ -23,9 +23,9 @@ class ArchiveState:
 
     clock: Callable[[], float]
     time_ns: Callable[[], int]
-    """The wall clock."""
+    """Returns the wall-clock time in nanoseconds."""
     allowed_age: float
-    """The age of the newest restorable moment that the options ask for."""
+    """How old the newest restorable moment may be, in seconds, by the --backup flags."""
     archives: bool = False
     """Whether this member archives."""
     last_snapshot: float | None = None
@@ -34,11 +34,11 @@ class ArchiveState:
     restorable_until: float | None = None
     """The newest moment that can be restored."""
     lacks_key: bool = False
-    """Whether no key fits an older object."""
+    """Whether an older object cannot be decrypted with any of the keys."""
     behind: "Notice | None" = None
-    """That the store has started empty or behind its archive."""
+    """The warning that the store has started empty or behind its archive."""
     kept: "Notice | None" = None
-    """That related timelines are not pruned."""
+    """The warning that related timelines are not pruned."""
     bytes: int = 0
     objects: int = 0
     failures: int = 0
@@ -46,7 +46,7 @@ class ArchiveState:
 
     @property
     def error(self) -> str:
-        """Why the archive is behind; empty if it is not."""
+        """The reasons why the archive is behind the cluster; empty if it is up to date."""
         return "; ".join(dict.fromkeys(each.text for each in self.troubles if each.text))
 
     @property
@@ -56,7 +56,7 @@ class ArchiveState:
 
     @property
     def lag(self) -> float:
-        """Seconds since everything was written."""
+        """Seconds since the last moment up to which all changes are archived."""
         return self._age(self.archived_until)
 
     @property
@@ -65,17 +65,17 @@ class ArchiveState:
         return self._age(self.restorable_until)
 
     def _age(self, moment: float | None) -> float:
-        """Seconds since a moment. What is not known to be in the archive is as old as 1970."""
+        """Return the seconds since a moment; an unknown moment counts as the year 1970."""
         return self.time_ns() / 1e9 if moment is None else self.clock() - moment
 
     def leads(self) -> None:
-        """Note that this member archives."""
+        """Note that this member has begun to write the archive, and clear earlier errors."""
         if not self.archives:
             self.archives = True
             self._forget()
 
     def follows(self) -> None:
-        """Note that another member archives."""
+        """Note that another member writes the archive now, and clear this member's status."""
         if self.archives:
             self.archives = False
             self.last_snapshot = self.archived_until = self.restorable_until = None
@@ -88,7 +88,7 @@ class ArchiveState:
 
 
 class Trouble:
-    """Something that can be wrong with the archive; the state shows its text while it is."""
+    """One kind of problem with the archive; while it lasts, `ArchiveState.error` shows it."""
 
     def __init__(self, state: ArchiveState) -> None:
         self.failing = False
@@ -96,14 +96,14 @@ class Trouble:
         state.troubles.append(self)
 
     def begin(self, text: str) -> bool:
-        """Note that it is wrong; returns whether that is new."""
+        """Record that the problem is present; return whether it has just begun."""
         is_new = not self.failing
         self.failing = True
         self.text = text
         return is_new
 
     def end(self) -> bool:
-        """Note that it is right; returns whether that is new."""
+        """Record that the problem is gone; return whether it was present until now."""
         is_new = self.failing
         self.failing = False
         self.text = ""
@@ -124,7 +124,7 @@ class Attempts(Trouble):
 
     @property
     def is_due(self) -> bool:
-        """Whether to try again."""
+        """Whether the work may be tried now: it is not failing, or the retry pause is over."""
         return not self.failing or self._state.clock() >= self._next
 
     def failed(self, error: Exception) -> None:
@@ -137,7 +137,7 @@ class Attempts(Trouble):
         self._state.failures += 1
 
     def hurry(self) -> None:
-        """End the pause: the cause may be gone."""
+        """Allow the next retry at once, because the cause of the failure may be gone."""
         self._next = 0.0
 
     def succeeded(self) -> None:

@@ -1,6 +1,7 @@
-"""Finds the end of this cluster's timeline in the archive, on the leader and on the others.
+"""Finds the end of this cluster's timeline in the archive, on the leader and on followers.
 
-A follower that never finds it uses a different object store, and would split the archive as leader.
+A follower that never finds the timeline uses a different object store, and would split the archive
+as leader.
 """
 
 from pykvd.cluster.archiver.archive_formats import timeline_of
@@ -16,14 +17,18 @@ from pykvd.store.archive.names import Name
 UNSHARED = "this member does not see the leader's backups: do all members share --backup-to?"
 #: The peer call for the last revision that a member has uploaded, in decimal; 0 for none.
 ARCHIVED = "archived-revision"
-#: Checks within which a listing must show that revision.
+#: A follower warns if the leader's last uploaded revision is still missing from its listing after
+#: this many checks.
 LOOKS = 3
 
 _log = get_logger("backup")
 
 
 class TipFinder:
-    """Lists as little as it can: from `base`, the newest snapshot that the caller knows."""
+    """Finds the end of this cluster's timeline while listing as few objects as possible.
+
+    A listing begins at `base`, the newest snapshot that the caller knows.
+    """
 
     def __init__(self, parts: Parts, interval_s: float) -> None:
         self._source, self._archive, _, self._state, self._run, _ = parts
@@ -33,7 +38,7 @@ class TipFinder:
         self._revisions: list[int] = []
 
     def start_over(self) -> None:
-        """Forget earlier checks."""
+        """Forget the archived revisions that the leader reported at earlier checks."""
         self._revisions.clear()
 
     async def own_catalog(self, base: Name | None) -> tuple[Catalog, bool]:
@@ -44,18 +49,22 @@ class TipFinder:
         own = timeline_of(self._source.local)
         if base and own.identity and base.timeline.identity == own.identity:
             end = await self._list(base)
-            # Where there are copies, `base` may be of another store's timeline.
+            # If the store has been copied, `base` may belong to the copy's timeline.
             has_copies = any(each.kind in COPIES for each in end.links)
             if end.timelines and end.timelines[-1].runs and not has_copies:
                 return end, False
         return await self._list(None), True
 
     async def look(self, base: Name | None) -> Name | None:
-        """Warn if the leader's backups are not there; returns the new base. Raises StoreError."""
+        """On a follower: warn if the leader's backups are not visible from this member.
+
+        Returns the newest snapshot, as the next `base`. Raises StoreError.
+        """
         local = self._source.local
         revision = await self._archived_revision()
         self._revisions = [*self._revisions, revision][-LOOKS:] if revision else []
-        # With a long lag, or without logs, any object of this cluster will do.
+        # With a long --backup-lag, or without logs, recent revisions need not be archived yet: any
+        # object of this cluster will do.
         is_due = self._revisions and self._state.allowed_age < self._interval_s
         wanted = self._revisions[0] if is_due else 0
         for since in (base, None) if base else (None,):
@@ -76,14 +85,16 @@ class TipFinder:
         try:
             return int(await source.peers.ask_leader(ARCHIVED, b""))
         except RpcError as error:
-            # Releases up to 0.5, and a leader without --backup-to, do not know the call.
+            # Releases up to 0.5, and a leader without --backup-to, do not serve the call for the
+            # archived revision.
             return source.applier.store.revision if error.code == Code.UNIMPLEMENTED else 0
 
     async def _list(self, since: Name | None) -> Catalog:
         def work() -> Catalog:
             catalog = self._archive.catalog(since)
             for timeline in catalog.timelines:
-                _ = timeline.runs  # computed here, because a week of logs would block the loop
+                # Compute the runs in this thread: for a week of logs it would block the event loop.
+                _ = timeline.runs
             return catalog
 
         catalog: Catalog = await self._run(work)

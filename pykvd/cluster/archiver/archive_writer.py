@@ -37,16 +37,20 @@ from pykvd.store.mvcc.integrity.running_crc import Digest
 from pykvd.store.mvcc.tables import APPLIED_KEY, COMPACT_KEY, DIGEST_KEY, META_TABLE
 from pykvd.store.mvcc.timeline import EMPTY, RESOLUTION_NS, TOLERANCE_NS
 
-#: A log object is written once it has this many bytes of records. If that is before the lag is
-#: over, the load is high and the changes are not compressed.
+#: A log object is written once it has this many bytes of records. If that happens within
+#: --backup-lag, the load is high and the log is not compressed.
 LOG_BYTES = 8 << 20
-#: In format 1 the object store may also have the timelines of other clusters with the same ID.
+#: How many timelines of format 1 a new leader tries to continue. The object store may also have
+#: those of other clusters with the same ID.
 TIMELINES_TRIED = 3
 _FORGOTTEN = "the changes since the last backup are no longer known"
 
 
 class Writer:
-    """Call `join` first, and `drop` in the end. `feed` is None if only snapshots are archived."""
+    """Encodes and uploads the snapshots and logs of one timeline, for one leadership.
+
+    Call `join` first, and `drop` in the end. `feed` is None if only snapshots are archived.
+    """
 
     def __init__(self, parts: Parts, feed: ChangeFeed | None, quota: int) -> None:
         self._source, self._archive, self._journal, self._state, self._run, self._marks = parts
@@ -59,22 +63,23 @@ class Writer:
         self.joined = False
         #: Where the archive ends; None while only a snapshot can continue the timeline.
         self.tip: Tip | None = None
-        #: Where the next log begins: after the backlog, and the snapshot that is to become the tip.
+        #: Where the next log begins: after the logs in the backlog, and after a snapshot that is
+        #: still being uploaded.
         self.head: Tip | None = None
         self._backlog = Backlog(self._store.backend)
         self._encoding = asyncio.Lock()
         self._spool = Spool(self._source.local.directory, self._store.backend, quota)
         self._parent = 0
-        #: The timeline that the new one takes over, after a restore with --if-missing.
+        #: The earlier timeline that this one takes over, after a restore with --if-missing.
         self.absorbed: Timeline | None = None
         self.sole = SoleWriter(parts)
-        #: The journal's `jumps` at the last snapshot.
+        #: How often the wall clock had been set (`Journal.jumps`) when the last snapshot was taken.
         self._jumps = 0
         self._last_snapshot: Tip | None = None
 
     @property
     def is_current(self) -> bool:
-        """Whether it can go on: the cluster has the identity and feature level of its start."""
+        """Whether this writer may go on: the cluster's identity and format have not changed."""
         return timeline_of(self._source.local) == self._begun and not self.format.is_spent
 
     def drop(self) -> None:
@@ -89,10 +94,11 @@ class Writer:
     async def join(
         self, catalog: Catalog, *, leads: bool = True, shared: Timeline | None = None
     ) -> RestorableTimeline | None:
-        """Continue the timeline that leads to this store's state; returns it if there is one.
+        """Continue the timeline that leads to this store's state, or else begin a new one.
 
-        Unless this member `leads`, it only adds to a timeline that is behind it. After it has met
-        another store in the timeline `shared`, it begins a new one.
+        Returns the continued timeline, if any. Unless this member `leads`, it only adds to a
+        timeline that is behind it. After it has met another store in the timeline `shared`, it
+        always begins a new one.
         """
         timelines = own_timelines(catalog, self._source.local)
         timelines = timelines if self.format.has_entries else timelines[:TIMELINES_TRIED]
@@ -130,7 +136,7 @@ class Writer:
         return found
 
     async def _continue_from(self, name: Name) -> bool:
-        """Make an object's end the tip, if all changes since then are still known."""
+        """Resume archiving after the object `name`, if all changes since then are known."""
         feed = self.feed
         if feed is None or name.last < self._store.swept_revision:
             return False
@@ -145,12 +151,13 @@ class Writer:
         self.tip = self.head = Tip(entry, name.last, name.crc, name.until)
         return True
 
-    # Times
+    # Timestamps
 
     async def _confirmed(self) -> int | None:
-        """A monotonic time by which every committed entry is applied here, if a majority confirms.
+        """Return a monotonic time at which a majority confirms that this member was current.
 
-        A leader that was frozen or cut off must not claim that its state has lasted until now.
+        Every entry committed by then is applied here. Returns None without a majority: a leader
+        that was frozen or cut off must not claim that its state has lasted until now.
         """
         began = self._machine.elapsed_ns()
         if not self._source.local.leader:
@@ -163,24 +170,27 @@ class Writer:
         return began
 
     def _label(self, confirmed: int | None, at_least_ns: int, steps: Sequence[int]) -> int:
-        """The time of the state after some steps, by the wall clock as it is set now."""
+        """Return the timestamp for the state after `steps`, by the wall clock's present setting."""
         now_ns = self._journal.now_ns()
         if confirmed is not None:
             at_least_ns = now_ns - (self._machine.elapsed_ns() - confirmed)
         return min(max((at_least_ns, *steps[-STEP:][1:2])), now_ns)
 
     def _raised(self, end: Tip) -> Tip:
-        """Raise an unconfirmed label to that of earlier objects, or a clock would seem set back."""
+        """Raise a timestamp that no majority confirmed to that of the earlier objects.
+
+        Otherwise a restore would conclude that a clock was set back.
+        """
         known = (self.tip, self.head, self._last_snapshot)
         earlier = (each.time_ns for each in known if each and each.entry <= end.entry)
         now_ns = self._journal.now_ns()
         return end._replace(time_ns=max([end.time_ns, *(e for e in earlier if e < now_ns)]))
 
-    # The log
+    # Log objects
 
     @property
     def has_news(self) -> bool:
-        """Whether the archive may lack a change."""
+        """Whether the store may have a change that is not in the archive yet."""
         head = self.head
         journal = self._journal
         if head is None or journal.revision > head.revision or not journal.covers(head.entry):
@@ -190,7 +200,10 @@ class Writer:
 
     @property
     def is_behind(self) -> bool:
-        """Whether entries follow the tip, even ones without an effect; never in format 1."""
+        """Whether Raft entries follow the archive's end, even ones that changed nothing.
+
+        Always False in format 1.
+        """
         return self.format.has_entries and bool(self.tip and self.tip.entry < self._journal.index)
 
     async def write_log(self, reached: Callable[[float], None] = lambda _: None) -> None:
@@ -205,7 +218,7 @@ class Writer:
         await self._encode_changes(partial(self._upload_backlog, reached))
 
     async def spill_changes(self) -> None:
-        """Spool all changes, so that store and journal may forget them.
+        """Move all unarchived changes to disk, so that store and journal may forget them.
 
         Raises ArchiveError, SpoolError.
         """
@@ -230,14 +243,17 @@ class Writer:
             raise ArchiveError(_FORGOTTEN)
 
     def _release(self, end: Tip) -> None:
-        """Let compaction remove the records up to a position."""
+        """Let compaction remove the records up to `end`, which the archive no longer needs."""
         if self.feed and end.revision >= (self.feed.held or 0):
             self.feed.hold(end.revision)
 
     async def _encode_changes(
         self, pass_on: Callable[[], Awaitable[None]], *, is_slow: bool = False
     ) -> None:
-        """Add the changes up to now to the backlog, in logs of a bounded size; `pass_on` each."""
+        """Encode all changes so far as logs of bounded size in the backlog.
+
+        `pass_on` is awaited after each log, to upload or spill it.
+        """
         assert self.feed
         origin = self.head
         begun = self._journal.index
@@ -245,14 +261,16 @@ class Writer:
         confirmed = await self._confirmed()
         now = self._journal.index, self._journal.revision
         if confirmed is not None and begun < now[0] and self._journal.doubted >= begun:
-            # A wrong clock has dated a change that came meanwhile, so it cannot raise the label.
+            # A change that came during the confirmation was dated by a wrong clock, so its time
+            # cannot raise the log's timestamp.
             confirmed = self._machine.elapsed_ns()
         compress = is_slow or self.feed.waiting_bytes < LOG_BYTES
         is_last = False
         while not is_last:
             async with self._encoding:
                 head = self._checked(self.head)
-                # An upload and a spill run side by side, and the other may have got further.
+                # An upload and a spill may both run this loop, and the other task may already have
+                # encoded these changes.
                 is_last = head is not origin and head.entry >= now[0]
                 if not is_last:
                     end, content = await self._read(self.feed, head, now)
@@ -264,7 +282,10 @@ class Writer:
     async def _read(
         self, feed: ChangeFeed, head: Tip, end: tuple[int, int]
     ) -> tuple[tuple[int, int], tuple[list[int], list[bytes]]]:
-        """The records up to an entry and its revision, or for one object up to an earlier one."""
+        """Read the records for the next log, and return the position at which they end.
+
+        That is `end`, a Raft index and its revision, or earlier if the log would be too large.
+        """
         ids: list[int] = []
         records: list[bytes] = []
         size = 0
@@ -284,7 +305,7 @@ class Writer:
         return end, (ids, records)
 
     def _checked(self, head: Tip | None) -> Tip:
-        """Raise ArchiveError if the head has moved, or a change after it is no longer known."""
+        """Return `head`; raise ArchiveError if it has moved or later changes are forgotten."""
         if self.head and not self._journal.covers(self.head.entry):
             self.drop()
         if head is None or head is not self.head:
@@ -299,7 +320,10 @@ class Writer:
         confirmed: int | None,
         content: tuple[list[int], list[bytes]],
     ) -> tuple[Name, Tip, Chunk]:
-        """Encode the log up to an entry, after which the store had `revision`; moves the head."""
+        """Encode the log from `head` up to a Raft entry, and move the head there.
+
+        `revision` is the store's revision after that entry.
+        """
         crc = self._checked(head).crc
         for each in content[1]:
             crc = google_crc32c.extend(crc, each)
@@ -308,9 +332,11 @@ class Writer:
         times = [*steps[1::STEP], end.time_ns]
         dated = self._journal.doubted < head.entry and _ascend([head.time_ns, *times])
         if self.format.owes_log and confirmed is None and not steps:
-            dated = False  # its tables may have changed at any time since the head
+            # The tables in this log may have changed at any time since the previous object.
+            dated = False
         if confirmed is None:
-            # The next log begins at this label, so it must not come from a step with a wrong time.
+            # The next log begins at this timestamp, so it must not come from a change that a wrong
+            # clock has dated.
             end = self._raised(end) if dated else end._replace(time_ns=self._journal.now_ns())
         since, until, tables = self.format.log(head, end, head.time_ns if dated else 0, min(times))
         end = end._replace(time_ns=until)
@@ -321,14 +347,17 @@ class Writer:
         return name, end, Chunk(b"".join(changes.encode(self.timeline.format)))
 
     def note_quiet(self) -> None:
-        """Record that nothing has changed until now."""
+        """Note that the store has not changed since the last archived object."""
         self.format.quiet(self._journal.now_ns())
 
     # Snapshots
 
     @asynccontextmanager
     async def exporting(self) -> AsyncIterator[Callable[[], Awaitable[tuple[Name, int]]]]:
-        """Pin the current state; yields a function that archives it and returns name and size."""
+        """Pin the store's state, and yield a function that uploads it as a snapshot.
+
+        The function returns the snapshot's name and size.
+        """
         feed = self.feed
         if feed and self.tip is None:
             feed.hold(self._store.revision)
@@ -339,7 +368,8 @@ class Writer:
             async with self._store.backend.export(Receiver("upload", self._spool)) as export:
                 first, end = self._describe(export, begun, confirmed)
                 if begun < end.entry and self._journal.doubted >= begun:
-                    first = first._replace(time_ns=0)  # a wrong clock has dated its last changes
+                    # Leave the snapshot undated: a wrong clock has dated its last changes.
+                    first = first._replace(time_ns=0)
                 if not self._journal.covers(begun):
                     # A snapshot from the next leader replaced the store, so its time is unknown.
                     end = end._replace(time_ns=0)
@@ -352,13 +382,14 @@ class Writer:
                 self.drop()
 
     def _describe(self, export: Export, begun: int, confirmed: int | None) -> tuple[Tip, Tip]:
-        """The oldest revision of an export and its time, and the exported state."""
+        """Return the oldest revision in an export and the exported state, each with its time."""
         meta = export.table(META_TABLE)
         entry, _ = APPLIED.unpack(meta[APPLIED_KEY])
         crc = Digest.decode(meta[DIGEST_KEY]).newest.crc if DIGEST_KEY in meta else 0
         first = max(int(meta.get(COMPACT_KEY, b"0")), EMPTY)
         newest = revision_of(export.newest())
-        # Entries up to `begun` were applied before the confirmation, whatever their labels say.
+        # Entries up to `begun` were applied before a majority confirmed this member's state,
+        # whatever their timestamps say.
         steps = self._journal.steps(0 if confirmed is None else begun, entry)
         now_ns = self._journal.now_ns()
         since = until = self._label(confirmed, 0, steps)
@@ -366,7 +397,8 @@ class Writer:
         # Just after a restore with a raised revision, there is no record to take a time from.
         if oldest <= newest:
             since = min(until, self._source.applier.revision_times.time_of(oldest, until) or until)
-        # Without a majority the label is the last write's, by the clock of the member that took it.
+        # Without a majority, the snapshot's timestamp is that of the last write, by the clock of
+        # the member that accepted the write.
         is_off = confirmed is None and not now_ns - TOLERANCE_NS <= until < now_ns
         since = 0 if is_off or self._journal.jumps > self._jumps else since
         return Tip(entry, first, 0, since), Tip(entry, max(newest, first), crc, until)
@@ -377,7 +409,9 @@ class Writer:
         if not end.time_ns or (confirmed is None and end.revision <= self.format.listed_revision):
             raise ArchiveError("no majority confirms that this member is up to date")
         if confirmed is None and first.time_ns:
-            end = self._raised(end)  # a new leader learns the tip after it has pinned its state
+            # Raise the timestamp again: a new leader learns where the archive ends only after it
+            # has pinned its state.
+            end = self._raised(end)
         head = self.head
         journal = self._journal
         if head and journal.covers(head.entry) and not journal.steps(head.entry, end.entry):
@@ -401,7 +435,7 @@ class Writer:
         return name, size
 
     def _name(self, kind: ObjectKind, first: Tip, end: Tip) -> Name:
-        """A name that no other writer uses."""
+        """Build an object's name, with a random part so that no other writer uses the same."""
         revisions = (first.revision, end.revision)
         times = (first.time_ns, end.time_ns)
         name = Name(
@@ -409,7 +443,7 @@ class Writer:
         )
         term = self._source.raft.term_of(end.entry) or 0
         name = name._replace(start=first.entry, end=end.entry, term=term, parent=self._parent)
-        # As a listing shows it: format 1 has fewer fields and digits.
+        # Return the name as a listing would show it: format 1 has fewer fields and digits.
         return Name.parse(str(name)) or name
 
     async def _write(self, name: Name, content: Iterator[bytes], *, compress: bool = True) -> int:
@@ -421,6 +455,6 @@ class Writer:
 
 
 def _ascend(times: Sequence[int]) -> bool:
-    """Whether no time is earlier than one before it by more than clocks may differ."""
+    """Return whether the times ascend, allowing for the difference between members' clocks."""
     highest = accumulate(times, max)
     return all(high - each <= TOLERANCE_NS for high, each in zip(highest, times, strict=True))

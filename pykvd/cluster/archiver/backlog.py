@@ -1,7 +1,7 @@
-"""The logs that are encoded and wait for their upload, in order.
+"""Queues the log objects that are encoded and wait for their upload.
 
-Usually that is one, in memory. More are encoded, and spooled, only when the store or the journal
-cannot keep the changes until a slow upload ends.
+Usually the queue has one log, in memory. More are encoded, and spooled to disk, only when the store
+or the journal cannot keep the changes until a slow upload ends.
 """
 
 from collections import deque
@@ -12,8 +12,9 @@ from pykvd.store.archive.names import Name
 from pykvd.store.mvcc.backend.backend import Backend
 from pykvd.store.mvcc.backend.spool import Chunk, Spool, SpoolError
 
-#: By how much the backlog may be larger than the store. If uploads are faster than writes, less
-#: than a snapshot's size is written during its upload; if not, a snapshot is the shorter way.
+#: The backlog of logs may exceed the store's size by this much. If uploads are faster than writes,
+#: less than a snapshot's size is written during its upload; if not, a new snapshot catches up
+#: sooner than the logs.
 SLACK_BYTES = 256 << 20
 #: A log counts as at least this size, because each takes a request and some memory.
 LEAST_BYTES = 1 << 20
@@ -27,11 +28,11 @@ class Log(NamedTuple):
     content: Chunk
     compress: bool
     complete_at: float | None
-    """A monotonic time up to which it completes the archive, in seconds."""
+    """Once this log is uploaded, the archive is complete up to this monotonic time, in seconds."""
 
 
 class Backlog:
-    """A queue of logs, bounded in bytes."""
+    """The log objects that wait for their upload, in order and bounded in bytes."""
 
     def __init__(self, backend: Backend) -> None:
         self._backend = backend
@@ -44,10 +45,12 @@ class Backlog:
         return self.logs[0] if self.logs else None
 
     async def spill(self, spool: Spool) -> None:
-        """Move the logs out of memory. Raises SpoolError."""
-        if all(each.content.in_memory for each in self.logs):  # the last backlog is over
+        """Move the waiting logs from memory to the spool on disk. Raises SpoolError."""
+        # No log is on disk, so the previous backlog has been uploaded.
+        if all(each.content.in_memory for each in self.logs):
             self._largest_store = 0
-        # The store may have shrunk since the snapshot that they wait for.
+        # Use the store's largest size: it may have shrunk since the snapshot that the logs wait
+        # for.
         self._largest_store = max(self._largest_store, self._backend.size)
         size = sum(max(each.content.size, LEAST_BYTES) for each in self.logs)
         if size > self._largest_store + SLACK_BYTES:

@@ -26,14 +26,17 @@ ROOM_SHARE = 0.25
 
 
 class Piece(NamedTuple):
-    """Successive records: their ids and their joined contents."""
+    """A batch of successive records from the store: their ids and their joined contents."""
 
     ids: list[int]
     records: bytes
 
 
 class ChangeFeed:
-    """The records after a revision, which `hold` advances; `release` it in the end."""
+    """Reads the unarchived records of the store, and pins them against compaction.
+
+    `hold` moves the pin forward as records are archived. Call `release` in the end.
+    """
 
     def __init__(self, source: Source, quota: int) -> None:
         """`quota` is the limit of the store in bytes; 0 or less is none."""
@@ -44,7 +47,7 @@ class ChangeFeed:
         self._holding = ExitStack()
         self._written = 0
         self._written_at_first = self._all_written
-        #: The revision after which records are kept.
+        #: The pinned revision: compaction keeps the records after it.
         self.held: int | None = None
 
     def hold(self, revision: int) -> None:
@@ -57,7 +60,7 @@ class ChangeFeed:
         self._written = self._all_written
 
     def release(self) -> None:
-        """Let compaction go on."""
+        """Remove the revision pin, so that compaction may remove unarchived records."""
         self._holding.close()
         self.held = None
 
@@ -67,7 +70,7 @@ class ChangeFeed:
 
     @property
     def waiting_bytes(self) -> int:
-        """Bytes of records written since `hold` was called last."""
+        """Bytes of records written to the store since the revision pin last moved."""
         return self._all_written - self._written
 
     @property
@@ -76,14 +79,17 @@ class ChangeFeed:
 
     @property
     def pressure(self) -> float:
-        """The part of their allowed space that changes delaying a sweep use; 1 is all of it."""
+        """How much of their allowed space the unarchived changes use, where 1 is all of it.
+
+        It is 0 unless they delay the sweep of a compaction.
+        """
         if not self._delays_sweep:
             return 0.0
         return self.waiting_bytes / max(self._allowed_bytes, 1)
 
     @property
     def has_room(self) -> bool:
-        """Whether all changes since this feed was made fit into their allowed space."""
+        """Whether all changes since this feed was created fit the space for unarchived ones."""
         return self._all_written - self._written_at_first < self._allowed_bytes
 
     @property
@@ -94,7 +100,7 @@ class ChangeFeed:
 
     @property
     def is_in_the_way(self) -> bool:
-        """Whether it delays a sweep that a client waits for, or that a nearly full store needs."""
+        """Whether the revision pin delays a compaction that a client or a full store needs."""
         is_short = 0 < SHORT * self._quota < self._backend.size
         return self._delays_sweep and (is_short or self._source.sweeper.waiting > 0)
 

@@ -20,12 +20,14 @@ from pykvd.store.archive.changes import STEP, TableChange, is_kept, sampled_revi
 from pykvd.store.mvcc.tables import LEASE_TABLE, TIME_TABLE, LeaseRow
 from pykvd.store.mvcc.timeline import RESOLUTION_NS, TOLERANCE_NS
 
-#: With more than this the journal starts over, even if the archive then has a gap.
+#: With more steps or table changes than these, the journal forgets everything, even if the archive
+#: then has a gap.
 STEPS_MAX = 1_000_000
 TABLE_CHANGES_MAX = 200_000
-#: Above this share of either limit, archived changes are dropped and the others go to the spool.
+#: When the journal is fuller than this share of its limits, archived changes are dropped and the
+#: others go to the spool.
 CROWDED = 0.75
-#: Old steps are dropped at this interval, in seconds.
+#: The journal drops old steps at this interval, in seconds.
 TRIM_S = 5.0
 #: Bytes of entries that are decoded in one loop iteration.
 ITERATION_BYTES = 64 << 10
@@ -41,7 +43,11 @@ _ENTRY = attrgetter("entry")
 
 
 class Journal:
-    """The steps and table changes (`pykvd.store.archive.changes`) after some entry; `close` it."""
+    """Records, for the archiver, what recent Raft entries changed and when.
+
+    A *step* is an entry that changed something; a *table change* is a write to users, roles, leases
+    or another small table (`pykvd.store.archive.changes`). Call `close` in the end.
+    """
 
     def __init__(self, source: Source, keep_s: float) -> None:
         """Start recording. Steps are kept for `keep_s` seconds, and longer if `trim` needs them."""
@@ -54,7 +60,8 @@ class Journal:
         self._steps = array("Q")
         self._tables: list[TableChange] = []
         self._marks: deque[tuple[float, int]] = deque()
-        #: The entry that is being applied, or was last, and the revision before it.
+        #: The Raft entry that is being applied, or was applied last. `_before` is the revision
+        #: before it.
         self._entry = self._committer.reached
         self._before = self._store.revision
         self._changed = False
@@ -64,7 +71,7 @@ class Journal:
         self._current_at = -inf
         #: How often this member's clock was set.
         self.jumps = 0
-        #: The last entry after which that happened, or a step followed with a wrong time.
+        #: The last Raft entry after which the clock was set, or a change had a wrong time.
         self.doubted = -1
         self._start_over(self._committer.reached)
         self._batches.listeners.append(self)
@@ -77,11 +84,12 @@ class Journal:
             self._store.backend.listeners.remove(self._observe)
 
     def _start_over(self, index: int) -> None:
-        #: Everything after this entry is known.
+        #: The journal knows all changes after the Raft entry with this index.
         self._start = index
-        #: Steps up to this entry were reconstructed, and all have its index.
+        #: Steps up to this Raft index were reconstructed by `reach_back`, and all carry this index.
         self._reconstructed = index
-        #: Replaced when the store is, by a snapshot from the leader.
+        #: The store's key index. A different object shows that a snapshot from the leader has
+        #: replaced the store.
         self._keys = self._store.index
         del self._steps[:], self._tables[:]
 
@@ -107,7 +115,7 @@ class Journal:
         self._applying = self._changed = False
 
     def now_ns(self) -> int:
-        """Read the wall clock, and note whether the monotonic one shows that it was set."""
+        """Read the wall clock, and count a jump if the monotonic clock shows that it was set."""
         now_ns = self._local.machine.time_ns()
         origin = now_ns - self._local.machine.elapsed_ns()
         if abs(origin - self._origin) > TOLERANCE_NS:
@@ -117,7 +125,8 @@ class Journal:
 
     def _observe(self, table: str, key: bytes, value: bytes | None) -> None:
         if table == LEASE_TABLE and value:
-            # Of a lease only the TTL is restored.
+            # A restore keeps only a lease's TTL, so checkpoints of its remaining time are not
+            # archived.
             row = LeaseRow.decode(value)
             if row.remaining:
                 return
@@ -128,28 +137,28 @@ class Journal:
 
     @property
     def index(self) -> int:
-        """The last entry that was applied whole."""
+        """The index of the last Raft entry that was applied completely."""
         committer = self._committer
         return committer.index if committer.paused else max(committer.index, self._entry)
 
     @property
     def revision(self) -> int:
-        """The revision after the entry `index`."""
+        """The store's revision after the last completely applied Raft entry."""
         return self._before if self._applying else self._store.revision
 
     def covers(self, index: int) -> bool:
-        """Whether all changes after an entry are known."""
+        """Return whether the journal knows all changes after the Raft entry `index`."""
         if self._applying and not self._committer.paused:
-            # An entry failed, and the store may have a part of it.
+            # Applying an entry has failed, and the store may have a part of its changes.
             return False
         return self._store.index is self._keys and self._start <= index <= self.index
 
     def steps(self, after: int, last: int) -> Sequence[int]:
-        """The steps after one entry up to another."""
+        """Return the steps of the Raft entries after `after`, up to and including `last`."""
         return self._steps[self._position(after) : self._position(last)]
 
     def tables(self, after: int, last: int) -> list[TableChange]:
-        """The table changes after one entry up to another."""
+        """Return the table changes of the Raft entries after `after`, up to `last`."""
         first, end = (bisect_right(self._tables, each, key=_ENTRY) for each in (after, last))
         return self._tables[first:end]
 
@@ -159,7 +168,10 @@ class Journal:
         return STEP * bisect_right(positions, index, key=self._steps.__getitem__)
 
     def boundary(self, revision: int) -> tuple[int, int] | None:
-        """The index and revision of the first known state from a revision on that has a step."""
+        """Find the first state at or after `revision` at which a log object may end.
+
+        Returns the Raft index and the revision just before a recorded step, or None.
+        """
         steps = self._steps
         positions = range(self._position(self._reconstructed), len(steps), STEP)
         found = bisect_right(positions, revision - 1, key=lambda at: steps[at + 2])
@@ -170,7 +182,7 @@ class Journal:
         )
 
     def at_revision(self, revision: int) -> int | None:
-        """The first known entry after which the store had a revision; None if that is too old."""
+        """Return the first known Raft index at which the store had `revision`; None if too old."""
         steps = self._steps
         positions = range(0, len(steps), STEP)
         if (steps[2] if steps else self.revision) > revision or not self.covers(self._start):
@@ -184,7 +196,7 @@ class Journal:
 
     @property
     def is_crowded(self) -> bool:
-        """Whether it will soon have to start over."""
+        """Whether the journal is so full that it will soon have to forget everything."""
         return self._fullness > CROWDED
 
     def trim(self, now: float, needed: int | None) -> None:
@@ -213,9 +225,10 @@ class Journal:
         del self._tables[: bisect_right(self._tables, self._start, key=_ENTRY)]
 
     async def reach_back(self, index: int, revision: int) -> bool:
-        """Cover the time after a state from before this process, if only keys have changed since.
+        """Extend the journal back to before this process, if only keys have changed since.
 
-        The Raft log shows that. The times of those changes are then known to a second.
+        `index` and `revision` name the state to reach. The Raft log shows what has changed, and the
+        times of those changes are then known to a second. Returns whether `index` is covered.
         """
         start = self._start
         if index >= start or (latest := await self._time_of_keys(index, start)) is None:
@@ -231,7 +244,10 @@ class Journal:
         return True
 
     async def _time_of_keys(self, after: int, last: int) -> int | None:
-        """The latest time of some entries; None unless the log shows that only keys changed."""
+        """Return the latest time in a range of Raft entries, if they changed only keys.
+
+        Returns None if they changed anything else, or are no longer in the log.
+        """
         entries = self._raft.entries(after, last)
         size = latest = 0
         for entry in entries or ():
@@ -250,7 +266,7 @@ class Journal:
     def _add_samples(
         self, samples: list[tuple[bytes, bytes]], first: int, end: int, latest: int
     ) -> None:
-        """Make steps for the revisions after `first` up to `end` from the store's timeline."""
+        """Reconstruct the steps of revisions `first` to `end` from the store's time samples."""
         ordered = sorted((sampled_revision(value), key, value) for key, value in samples)
         # A time of 0 marks revisions that no sample dates.
         bounds = [(0, b"", b""), *ordered, (end, b"", b"")]
@@ -260,7 +276,9 @@ class Journal:
             if max(before, first) < min(following, end):
                 time_ns = int.from_bytes(key) + RESOLUTION_NS if key else 0
                 if time_ns - RESOLUTION_NS <= latest < time_ns:
-                    time_ns = latest  # exact steps may follow within the sample's second
+                    # Do not round the time up: steps with exact times may follow within the
+                    # sample's second.
+                    time_ns = latest
                 steps.extend((self._start, time_ns, max(before, first)))
                 tables += [TableChange(before, TIME_TABLE, key, value, self._start)] if key else []
         self._steps[:0] = steps

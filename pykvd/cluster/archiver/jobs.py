@@ -6,7 +6,7 @@ from enum import Enum, auto
 
 
 class Job(Enum):
-    """Work of which one task runs at a time."""
+    """A kind of background work of the archiver; at most one task of each kind runs."""
 
     SNAPSHOT = auto()
     LOG = auto()
@@ -19,7 +19,7 @@ class Job(Enum):
 
 
 class Jobs(dict[Job, asyncio.Task[None]]):
-    """The task of each job that is running."""
+    """The archiver's running tasks, by the kind of job."""
 
     def spawn(self, job: Job, work: Callable[[], Coroutine[None, None, None]]) -> None:
         """Start a job, unless it is running."""
@@ -33,7 +33,7 @@ class Jobs(dict[Job, asyncio.Task[None]]):
             await asyncio.wait([task])
 
     def cancel(self, *jobs: Job) -> None:
-        """End those of the jobs that are running."""
+        """Cancel the tasks of the given jobs, if they are running."""
         for job in jobs:
             if task := self.pop(job, None):
                 task.cancel()

@@ -21,7 +21,10 @@ _log = get_logger("backup")
 
 
 class Origin:
-    """Call one of `continues`, `splits` and `begins`; then read the attributes."""
+    """Works out where a store's data came from, as links from its timeline to earlier ones.
+
+    Call one of `continues`, `splits` and `begins`; then read the attributes.
+    """
 
     def __init__(self, parts: Parts, catalog: Catalog, timeline: Timeline) -> None:
         self._parts = parts
@@ -33,9 +36,9 @@ class Origin:
         self._bootstrap_id = cluster_id(self._source.applier.membership.members)
         #: The number of the timeline that this one follows, or 0.
         self.parent = 0
-        #: That timeline, if --if-missing has restored all of its data.
+        #: The parent timeline, if --if-missing has restored all of its data.
         self.absorbed: Timeline | None = None
-        #: Each link, with its earlier timeline.
+        #: The links to write, each with the earlier timeline that it names.
         self.links: dict[Link, Timeline | None] = {}
 
     def _link(self, kind: LinkKind, *earlier: RestorableTimeline | None) -> None:
@@ -45,12 +48,12 @@ class Origin:
             self.links[link] = each.id if each else None
 
     def _link_members(self, known_ids: set[int]) -> None:
-        """Record the ID that these members would get on empty disks, if no link has it."""
+        """Record the cluster ID that these members would get on empty disks, if no link has it."""
         if self._timeline.identity and not self.links and self._bootstrap_id not in known_ids:
             self._link(LinkKind.SAME_SERVER, None)
 
     def continues(self, timeline: RestorableTimeline) -> None:
-        """The store goes on in its timeline, which may have been retired meanwhile."""
+        """Find the links for a store that continues its timeline, perhaps a retired one."""
         self.parent = timeline.parent
         others = (each for each in self._succession.current() if each is not timeline)
         if self._timeline.identity:
@@ -60,11 +63,11 @@ class Origin:
         self._link_members(self._succession.cluster_ids(timeline))
 
     def splits(self, shared: Timeline) -> None:
-        """The store leaves a timeline in which another store writes."""
+        """Find the link for a store that leaves a timeline because a clone writes there too."""
         self._link(LinkKind.SPLIT, self._catalog.timeline(shared))
 
     async def begins(self) -> None:
-        """No timeline leads to the store's state."""
+        """Find the links for a store that begins a timeline, since none leads to its state."""
         if not self._timeline.identity:
             return
         if ahead := own_timelines(self._catalog, self._source.local):
@@ -103,7 +106,10 @@ class Origin:
         self._link_members({self._timeline.cluster_id})
 
     def _of_former_identities(self, former: tuple[str, ...]) -> tuple[Timelines, Timelines]:
-        """The timelines that this store has left by force, and those before its last split."""
+        """Return the timelines of this store's former identities, as two lists.
+
+        The first has those left by --force-new-cluster, the second those before the last split.
+        """
         forced: Timelines = []
         has_split = False
         for later, earlier in pairwise((self._timeline.identity, *former)):
@@ -119,7 +125,10 @@ class Origin:
         self._link(kind, parent)
 
     async def _forced(self, former: list[RestorableTimeline]) -> None:
-        """The user has given up the other members, but may not know what they had archived."""
+        """Link a store that was started with --force-new-cluster to its former timeline.
+
+        The user has given up the other members, but may not know what they had archived.
+        """
         own = await find_continuable(self._parts, former)
         parent = own or former[0]
         self._follows(LinkKind.FORCED, parent)
@@ -132,7 +141,8 @@ class Origin:
         timelines = self._catalog.timelines
         identity, _, crc = meta.get(REPLACED_KEY, b"").decode().partition(" ")
         replaced = [each for each in timelines if identity and each.id.identity == identity]
-        if len(replaced) > 1:  # copies share an identity
+        # Copies of a store share its identity, so tell them apart by the checksum.
+        if len(replaced) > 1:
             replaced = [each for each in replaced if each.newest.crc == int(crc)]
         self._link(LinkKind.RETIRED, *replaced)
         if PARENT_KEY in meta:
@@ -151,9 +161,12 @@ class Origin:
         self._link(LinkKind.LACKS_DATA, *(e for e in self._earlier_starts() if e not in replaced))
 
     async def _compare_with_end(self, parent: RestorableTimeline, meta: dict[bytes, bytes]) -> None:
-        """The old container may have archived more between the restore and this start."""
+        """Link the restored timeline as lost if it has grown since the restore.
+
+        The old container may have archived more between the restore and this start.
+        """
         restored = Name.parse(meta.get(PARENT_END_KEY, b"").decode())
-        # A restore by a release up to 0.10 leaves the key of an earlier restore in place.
+        # A restore by a release up to 0.10 leaves PARENT_END_KEY as an earlier restore wrote it.
         if restored is None or restored.timeline != parent.id:
             return
         has_all = await is_unchanged_since(self._parts, parent, restored)
@@ -164,7 +177,7 @@ class Origin:
             self.absorbed = parent.id if has_all else None
 
     def _earlier_starts(self) -> list[RestorableTimeline]:
-        """The timelines of other stores that began with the same restored data.
+        """Return the timelines of other stores that began with the same restored data.
 
         Say a disk is restored, saved as an image, used for a week, and rolled back to the image.
         Both starts have the same parent and cluster ID, and the second lacks that week.

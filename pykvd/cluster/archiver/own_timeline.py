@@ -10,25 +10,27 @@ from pykvd.store.archive.timeline import RestorableTimeline
 
 
 def own_timelines(catalog: Catalog, local: LocalMember) -> list[RestorableTimeline]:
-    """The timelines that may be this cluster's, the newest first."""
+    """Return the archive's timelines that may be this cluster's, the newest first."""
     return timelines_like(catalog, timeline_of(local))
 
 
 def timelines_like(catalog: Catalog, timeline_id: Timeline) -> list[RestorableTimeline]:
-    """The timelines that differ from one only in their number, the newest first."""
+    """Return the timelines that differ from `timeline_id` only in number, the newest first."""
     own = timeline_id._replace(number=0)
     found = [each for each in catalog.timelines[::-1] if each.id._replace(number=0) == own]
-    # The head of a lineage comes before what it has replaced, whatever their labels say.
+    # The last timeline of a lineage comes before those that it has replaced, whatever their
+    # timestamps say.
     return sorted(found, key=lambda each: -len(catalog.lineage(each))) if found[1:] else found
 
 
 async def find_own(parts: Parts, timelines: list[RestorableTimeline]) -> RestorableTimeline | None:
-    """The timeline whose newest state this store had.
+    """Find the timeline whose newest state this store once had.
 
     If compaction has removed the proof, the same identity is enough. Format 1 has no identity.
     """
     unproven = None
-    # The longest first: this store also had the last state of a timeline that it has left.
+    # Try the longest timeline first: this store also had the last state of any timeline that it has
+    # left.
     for timeline in sorted(timelines, key=lambda each: -each.newest.end):
         proof = await had_state(parts, timeline.newest)
         if proof:
@@ -42,7 +44,7 @@ async def find_own(parts: Parts, timelines: list[RestorableTimeline]) -> Restora
 async def _has_left(
     parts: Parts, timeline: RestorableTimeline, others: list[RestorableTimeline]
 ) -> bool:
-    """Whether this store went on in another timeline, and was then rolled back."""
+    """Return whether this store went on in another timeline, and was then rolled back."""
     for other in others:
         later = next((name for name, _ in other.objects if name.end > timeline.newest.end), None)
         if later is None:
@@ -54,9 +56,10 @@ async def _has_left(
 
 
 async def had_state(parts: Parts, name: Name) -> bool | None:
-    """Whether this store had the state at an object's end; None if it can no longer tell."""
+    """Return whether this store once had the state at an object's end; None if unknown."""
     if name.end > parts.journal.index or name.last > parts.journal.revision:
-        # A later leader wrote it, unless the data directory is an older copy.
+        # The object is ahead of this member. A later leader wrote it, unless the data directory is
+        # an older copy: catch up first.
         await parts.source.reads.read_barrier()
     term = parts.source.raft.term_of(name.end)
     if name.end > parts.journal.index or (term and name.term and term != name.term):
@@ -65,5 +68,5 @@ async def had_state(parts: Parts, name: Name) -> bool | None:
 
 
 async def had_keys(parts: Parts, name: Name) -> bool | None:
-    """As `had_state`, for the keys alone."""
+    """Return whether this store once had the keys at an object's end; None if unknown."""
     return await ChangeFeed(parts.source, 0).leads_on_from(name.last, name.crc)

@@ -1,4 +1,4 @@
-"""What the archiver's classes work with."""
+"""Bundles the dependencies that the archiver's classes share."""
 
 from collections.abc import Awaitable, Callable
 from typing import Any, NamedTuple

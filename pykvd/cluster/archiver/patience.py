@@ -6,9 +6,10 @@ from contextlib import asynccontextmanager
 
 from pykvd.store.archive.objects import Archive
 
-#: Seconds that a stop waits in all; `wait_stopped` and our systemd unit allow 60.
+#: The most seconds that a stopping member waits for its archive; `wait_stopped` and our systemd
+#: unit allow 60.
 STOP_S = 45.0
-#: Seconds that it waits for an archive that makes no progress.
+#: Seconds that a stopping member waits for an archive that makes no progress.
 STALL_S = 5.0
 #: An upload shows no progress within a part. It counts as stalled below this many bytes a second.
 SLOWEST_UPLOAD = 50_000
@@ -16,7 +17,10 @@ _LOOK_S = 0.25
 
 
 class Patience:
-    """Waits that together take at most `seconds` from now, by default those of a stop."""
+    """A deadline for the last uploads, which also gives up early if the archive stalls.
+
+    All waits together take at most `seconds` from now, by default STOP_S.
+    """
 
     def __init__(self, archive: Archive, seconds: float | None = None) -> None:
         self._archive = archive
@@ -25,7 +29,7 @@ class Patience:
 
     @asynccontextmanager
     async def while_progressing(self) -> AsyncIterator[None]:
-        """Raise TimeoutError once the archive stalls, or the time is over."""
+        """Raise TimeoutError in the block once the archive stalls or the deadline passes."""
         async with asyncio.timeout(None) as limit:
             watch = self._loop.create_task(self._expire(limit))
             try:

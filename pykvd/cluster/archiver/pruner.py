@@ -27,7 +27,7 @@ from pykvd.store.archive.timeline import RestorableTimeline
 if TYPE_CHECKING:
     from pykvd.config import Config
 
-#: Checks within which a store that still runs answers an object or a link of another.
+#: A store that still runs reacts to another store's object or link within this many of its checks.
 ANSWER_CHECKS = 2
 _NS = 10**9
 
@@ -35,19 +35,25 @@ _log = get_logger("backup")
 
 
 def is_postponement(link: Link) -> bool:
-    """Whether a link only passes a wait on, and says nothing about two timelines."""
+    """Return whether a link only records a postponed pruning, and relates no two timelines."""
     return link.kind is LinkKind.PRUNING_POSTPONED
 
 
 def _longest_silence_s(timeline: RestorableTimeline) -> float:
-    """A running store shows itself by a check or a snapshot; its settings may differ from ours."""
+    """Return how long a timeline's store may run without writing to the archive.
+
+    A running store shows itself by a check or a snapshot; its settings may differ from ours.
+    """
     pairs = pairwise(each.name.until for each in timeline.snapshots)
     every_s = max((abs(later - each) / _NS for each, later in pairs), default=inf)
     return ANSWER_CHECKS * min(every_s, CHECK_MAX_S)
 
 
 class Pruner:
-    """Says when pruning is due, and does it. `check_s` is the time between two checks."""
+    """Decides when the leader may remove old backups, and removes them.
+
+    `check_s` is the time between two checks of the archive.
+    """
 
     def __init__(self, parts: Parts, config: "Config", check_s: float) -> None:
         _, self._archive, _, self._state, self._run, _ = parts
@@ -58,21 +64,23 @@ class Pruner:
     def start_over(
         self, *, is_new_timeline: bool, absorbed: RestorableTimeline | None = None
     ) -> None:
-        """Note that a writer has joined a timeline, or begun one."""
+        """Reset the wait before pruning, when a writer has joined a timeline or begun one."""
         self._wait_s = max(self._answer_s, _longest_silence_s(absorbed) if absorbed else 0)
-        #: Whether a clone can have noticed this leader, by a snapshot; a new timeline has no clone.
+        #: Whether this leader has written a snapshot by which a clone can notice it. True for a new
+        #: timeline, which has no clone.
         self._is_announced = is_new_timeline
         #: The monotonic times from which pruning is allowed, and at which it is next due.
         self._allowed_from = 0.0 if is_new_timeline else inf
         self._due = inf
         #: The wall-clock time since which this leader or an earlier one has waited to prune.
         self._waiting_since_ns: int | None = None
-        #: The postponements that this leader has removed, and those that it could not remove.
+        #: The links about postponed pruning that this leader has removed, and those that it could
+        #: not remove.
         self._removed: set[Link] = set()
         self._locked: set[Link] = set()
 
     def want(self, *, has_written: bool) -> None:
-        """Note that a snapshot was written, or that a write has failed: the store may be full."""
+        """Ask for pruning, after a snapshot or after a failed write: the archive may be full."""
         if self._allowed_from == inf or (has_written and not self._is_announced):
             self._allowed_from = self._state.clock() + self._wait_s
         self._is_announced |= has_written
@@ -81,12 +89,16 @@ class Pruner:
 
     @property
     def is_due(self) -> bool:
-        """Whether it is wanted and allowed."""
+        """Whether pruning has been asked for, and the wait for a possible clone is over."""
         return self._state.clock() >= self._due
 
     async def postpone(self, timeline: Timeline) -> bool:
-        """Leave a wait to the next leader; False if the store takes no write and may be full."""
-        # A locked link already passes a wait on, and further ones would pile up.
+        """Write a link that lets the next leader finish this leader's wait before pruning.
+
+        Returns False if the object store takes no write and may be full.
+        """
+        # A link that cannot be deleted already records the postponed pruning, and further links
+        # would pile up.
         if self._waiting_since_ns and not self._locked:
             link = Link(
                 LinkKind.PRUNING_POSTPONED, 0, timeline.number, (0, 0), self._waiting_since_ns
@@ -98,13 +110,17 @@ class Pruner:
         return True
 
     async def resume(self, links: set[Link], timeline: Timeline) -> None:
-        """Take over a postponed wait, so that no clone finds its link while this store runs."""
+        """Take over the wait of a pruning that an earlier leader postponed.
+
+        The link is removed, so that no clone finds it while this store runs.
+        """
         untried = filter(is_postponement, links - self._removed - self._locked)
         own = sorted(each for each in untried if each.later == timeline.number)
         if not own:
             return
         removed: list[Link] = []
-        with suppress(StoreError):  # then no object can be removed either
+        # If links cannot be removed, no old backup can be removed either.
+        with suppress(StoreError):
             removed = await self._run(partial(self._archive.remove_links, own, timeline))
         self._removed.update(removed)
         self._locked.update({*own} - self._removed)
@@ -123,7 +139,7 @@ class Pruner:
         base: Name,
         base_age_s: float,
     ) -> int:
-        """Prune what `listing` gives, if anything; returns the number of removed objects.
+        """Remove the expired objects in the catalog from `listing`; return their number.
 
         `listing` also gives the catalog's age in seconds. `base` is the store's newest snapshot.
         """
@@ -136,12 +152,14 @@ class Pruner:
                 return 0
             counts: tuple[int, int] = await self._run(partial(work, catalog, catalog_age_s))
             expired, removed = counts
-        except Exception as error:  # noqa: BLE001 - it is tried again after the next snapshot
+        # Pruning is tried again after the next snapshot.
+        except Exception as error:  # noqa: BLE001
             if not any(each.failing for each in self._state.troubles):
                 _log.warn("failed to remove old backups", error=str(error))
             return 0
         if removed:
-            self._locked.clear()  # their locks may have expired too
+            # Try the locked links again: their locks may have expired too.
+            self._locked.clear()
         if expired:
             _log.info("removed old backups", objects=removed, locked=expired - removed)
         return removed

@@ -1,4 +1,4 @@
-"""Writes the links of the leader's timeline, and reports what those of others mean for it."""
+"""Writes the links of the leader's timeline, and warns of lost or unpruned timelines."""
 
 import os
 from functools import partial
@@ -17,7 +17,7 @@ _log = get_logger("backup")
 async def write_links(
     parts: Parts, own: Timeline, links: dict[Link, Timeline | None], *, is_new: bool = False
 ) -> None:
-    """Put each link into the directories of `own` and of its other timeline.
+    """Write each link into the directories of both timelines that it relates.
 
     Raises StoreError if a new timeline would begin without its links. Other failures are logged:
     the other directory may be another user's, and a leader must go on to prune a full archive.

@@ -1,7 +1,8 @@
-"""Keeps the leader's reports about other timelines up to date, with few whole listings.
+"""Keeps the leader's warnings about other timelines up to date, with few whole listings.
 
-A busy week fills 76 pages. So the listing of a start also serves the first check, and a pruning
-that follows at once. Later checks list only the ends of timelines, until one of them has news.
+A busy week fills 76 pages of a listing. So the listing made at the start also serves the first
+check, and a pruning that follows at once. Later checks list only the ends of timelines, until one
+of them has changed.
 """
 
 from collections import deque
@@ -20,13 +21,17 @@ if TYPE_CHECKING:
     from pykvd.store.archive.timeline import Archived
 
 
+# A listing of the whole archive, and the monotonic time at which it was complete.
 class _Listing(NamedTuple):
     catalog: Catalog
     ended_at: float
 
 
 class Reviewer:
-    """Reviews the archive for one leader. Its coroutines raise StoreError."""
+    """Lists the whole archive when needed, to warn of lost timelines and respond to links.
+
+    One reviewer serves one leader. Its coroutines raise StoreError.
+    """
 
     def __init__(self, parts: Parts, place: str, check_s: float) -> None:
         self._parts = parts
@@ -35,22 +40,26 @@ class Reviewer:
         self.start_over()
 
     def start_over(self, whole: Catalog | None = None) -> None:
-        """Forget earlier reviews; `whole` is a listing of everything that has just ended."""
+        """Forget earlier reviews; `whole` is a fresh listing of the whole archive, if any."""
         self._of_start = _Listing(whole, self._parts.state.clock()) if whole else None
-        #: The links of the last review; None if a review is due.
+        #: The links that the last review of the archive found; None if a review is due.
         self._links: set[Link] | None = None
         #: The newest object of each timeline that is reported as lost, or was just absorbed.
         self._watched: deque[Name] = deque()
-        #: The snapshots of this store, and of those that it was restored from.
+        #: The snapshots of this store, and of the stores that it was restored from.
         self.snapshots: list[Archived] = []
 
     async def check(self, writer: Writer, end: Catalog) -> None:
-        """Review the archive if there is news; `end` lists the end of the writer's timeline."""
+        """Review the archive if it has a new link, or a watched timeline has changed.
+
+        `end` lists the end of the writer's timeline.
+        """
         if self._links is not None:
             self._drop_old_listing()
             has_news = bool(_new_links(end, self._links))
             if self._watched and not has_news:
-                self._watched.rotate()  # one request for each check, however many there are
+                # List one watched timeline per check, however many there are.
+                self._watched.rotate()
                 has_news = await self._has_changed(self._watched[0], self._links)
             if not has_news:
                 return
@@ -62,7 +71,8 @@ class Reviewer:
         self._drop_old_listing()
         listing = self._of_start
         catalog = await self._review(writer, listing)
-        self._of_start = None  # it has objects that are about to be removed
+        # The listing made at the start has objects that are about to be pruned.
+        self._of_start = None
         return catalog, self._parts.state.clock() - listing.ended_at if listing else 0.0
 
     def _drop_old_listing(self) -> None:
@@ -70,7 +80,10 @@ class Reviewer:
             self._of_start = None
 
     async def _review(self, writer: Writer, listing: _Listing | None) -> Catalog | None:
-        """Report, and answer links; returns None unless the timeline is this store's alone."""
+        """Update the warnings about other timelines, and respond to their links.
+
+        Returns the catalog, or None unless this store is the only writer of its timeline.
+        """
         parts = self._parts
         catalog = None
         if listing:
@@ -89,12 +102,14 @@ class Reviewer:
         if own:
             self._watched.extend(each.newest for each in catalog.succession.lost(own))
             if listing and writer.absorbed and (old := catalog.timeline(writer.absorbed)):
-                self._watched.append(old.newest)  # a store that writes on answers no link
+                # Watch the absorbed timeline: if its store still runs, it adds objects and responds
+                # to no link.
+                self._watched.append(old.newest)
             self.snapshots = [e for each in catalog.lineage(own) for e in each.snapshots]
         return catalog
 
     async def _update(self, old: Catalog, writer: Writer) -> Catalog | None:
-        """Add what the writer has written since a listing; None if another store has news."""
+        """Add the writer's new objects to an old listing; None if another store has written."""
         parts = self._parts
         catalog: Catalog = await parts.run(partial(parts.archive.relist, old, writer.timeline))
         own = catalog.timeline(writer.timeline)
@@ -108,7 +123,7 @@ class Reviewer:
         return None if has_gone_on else catalog
 
     async def _has_changed(self, newest: Name, links: set[Link]) -> bool:
-        """Whether a timeline no longer ends with an object, or has other links than these."""
+        """Return whether a timeline has grown past `newest`, or has links beyond `links`."""
         end: Catalog = await self._parts.run(partial(self._parts.archive.catalog, newest))
         timeline = end.timeline(newest.timeline)
         return not timeline or timeline.newest.order != newest.order or bool(_new_links(end, links))

@@ -2,7 +2,8 @@
 
 import math
 
-#: Part of the lag that may pass until changes are archived; the rest is for a slower upload.
+#: The share of --backup-lag after which changes are archived; the rest is a reserve for a slower
+#: upload.
 LAG_SHARE = 0.8
 #: The time between two checks of the archive as a multiple of the lag, and its bounds in seconds.
 CHECK_LAGS = 3
@@ -11,16 +12,21 @@ CHECK_MAX_S = 60.0
 
 
 class Schedule:
-    """The schedule of one leader, from --backup-lag and --backup-every; all is due at first."""
+    """When a leader's next log and snapshot are due, by --backup-lag and --backup-every.
+
+    Both are due at first.
+    """
 
     def __init__(self, lag_s: float, every_s: float) -> None:
         self._lag_s = lag_s
         self._every_s = every_s
         self.log_due = self.snapshot_due = 0.0
-        #: No snapshot ends a gap before this, so that such snapshots take half of the time at most.
+        #: A snapshot that only closes a gap in the archive waits until this time, so that such
+        #: snapshots take at most half of the time.
         self.rest_until = 0.0
         self._snapshot_ended = 0.0
-        #: While the logs catch up: the seconds that their last upload took.
+        #: While the logs catch up after a slow snapshot: the seconds that the last log's upload
+        #: took. Otherwise 0.
         self._round_s = 0.0
 
     @property
@@ -29,7 +35,7 @@ class Schedule:
         return bool(self._round_s)
 
     def logged(self, started: float, now: float) -> None:
-        """Note that the changes up to `started` are archived."""
+        """Schedule the next log, now that the changes up to `started` are archived."""
         took = now - started
         interval = self._lag_s * LAG_SHARE
         self.log_due = started + max(interval - took, interval / 4)
@@ -37,11 +43,11 @@ class Schedule:
             self._round_s = took if self._lag_s < took < self._round_s else 0.0
 
     def found_snapshot(self, taken: float) -> None:
-        """Note when the newest snapshot was taken."""
+        """Schedule the next snapshot, given the time at which the newest was `taken`."""
         self.snapshot_due = taken + self._every_s
 
     def took_snapshot(self, started: float, now: float) -> None:
-        """Note that a snapshot is archived."""
+        """Schedule the next snapshot, after one was uploaded from `started` until `now`."""
         self.found_snapshot(started)
         self._snapshot_ended = now
         self.rest_until = now + (now - started)

@@ -16,7 +16,10 @@ CONFIRM_S = 1.0
 
 
 class SoleWriter:
-    """Compares each object of a timeline that this writer does not know with the store's past."""
+    """Uploads objects, and detects a clone that writes into the same timeline.
+
+    Each listed object that this writer does not know is compared with the store's past.
+    """
 
     def __init__(self, parts: Parts) -> None:
         self._parts = parts
@@ -25,18 +28,19 @@ class SoleWriter:
         self._removed = len(self._source.applier.membership.removed)
         #: The newest object of the last listing; another store would go on from there or later.
         self._listed: Name | None = None
-        #: The objects from there on that this writer has found, sent or compared.
+        #: The objects, from the last listing's newest on, that this writer has found, sent or
+        #: compared with the store.
         self._known: set[Name] = set()
-        #: An object of another store, once one is found.
+        #: An object that another store wrote into this timeline, once one is found.
         self.foreign: Name | None = None
 
     def begin_after(self, timeline: RestorableTimeline) -> None:
-        """Take the listed objects as this cluster's."""
+        """Accept the objects that a timeline has so far as this cluster's own."""
         self._listed = timeline.newest
         self._known = {name for name, _ in timeline.objects if not self._is_passed(name)}
 
     async def write(self, name: Name, content: Iterator[bytes], *, compress: bool) -> int:
-        """Write an object, and take it back if another store has written too; returns its size.
+        """Upload an object and return its size; delete it again if a clone has written too.
 
         Raises ArchiveError.
         """
@@ -52,7 +56,7 @@ class SoleWriter:
         return size
 
     async def confirm(self, listed: RestorableTimeline | None) -> bool:
-        """Whether all listed objects are this cluster's; False also if that cannot be told now."""
+        """Return whether this cluster wrote all listed objects; False if that is unknown."""
         for name, _ in reversed(listed.objects if listed else ()):
             if self.foreign or self._is_passed(name):
                 break
@@ -71,11 +75,14 @@ class SoleWriter:
         return not self.foreign
 
     def _is_passed(self, name: Name) -> bool:
-        """Whether it ends before a confirmed object. A clone that wrote it leaves by itself."""
+        """Return whether an object ends before the last confirmed one, and so needs no check.
+
+        A clone that wrote such an object leaves the timeline by itself.
+        """
         return self._listed is not None and name.order < self._listed.order
 
     def _has_own_term(self, name: Name) -> bool:
-        """Whether this is a single member, and an object has its term or a later one.
+        """Return whether an object has this lone member's Raft term, or a later term.
 
         Each start raises the term, so another process wrote it, such as an idle clone.
         """

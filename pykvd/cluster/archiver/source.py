@@ -13,7 +13,7 @@ from pykvd.store.datadir.sweeper import Sweeper
 
 
 class Source(NamedTuple):
-    """The member that is archived."""
+    """The parts of the local member from which the archiver reads changes and state."""
 
     local: LocalMember
     applier: Applier

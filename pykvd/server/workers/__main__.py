@@ -30,12 +30,13 @@ if TYPE_CHECKING:
 
 #: How often the counters are sent to the main process, in seconds.
 COUNT_S = 1.0
-#: Seldom a full collection, as in the main process: long-lived objects are created at the start.
+#: Thresholds that make full garbage collections rare, as in the main process: long-lived objects
+#: are created at the start.
 GC_THRESHOLDS = (50_000, 20, 1000)
 
 
 class Worker:
-    """One listener whose calls the main process answers."""
+    """A worker process's listener, which relays its clients' calls to the main process."""
 
     def __init__(self) -> None:
         self._loop = asyncio.get_running_loop()
@@ -53,7 +54,8 @@ class Worker:
             lambda: os._exit(0),
         )
         self._channel = self._front.channel
-        # Requests wait at their connections, where clients take turns, and not in the channel.
+        # When the channel is congested, let requests wait at their connections, where clients are
+        # scheduled fairly.
         self._channel.on_congestion = self._scheduler.pause
 
     async def run(self, descriptor: int) -> None:
@@ -90,7 +92,8 @@ class Worker:
         server.budget.reason = server.budget.reason.replace("--", "a worker's share of --")
         server.counters.copy_from(setup.counters)
         self._dropped_before = setup.counters.log_lines_dropped
-        server.counters.certificates.connections.clear()  # they ended with the last worker
+        # The counted connections ended with the previous worker.
+        server.counters.certificates.connections.clear()
         return server
 
     def _count(self, counters: Counters, sent: tuple[int, int] | None) -> None:
@@ -104,7 +107,7 @@ class Worker:
         self._loop.call_later(COUNT_S, self._count, counters, state)
 
     def _report_tls(self, tls: TlsServer, sent: list[LoadedFile]) -> None:
-        """Load changed TLS files, and tell the main process if other ones are in use now."""
+        """Reload changed TLS files, and tell the main process which files are in use now."""
         files = tls.loaded_files()
         if files != sent:
             self._channel.send(kind.TLS_FILES, 0, 0, pickle.dumps(files))
@@ -115,7 +118,8 @@ def _load_tls(setup: Setup) -> TlsServer | None:
     """Read the TLS files. If that fails, exit: the main process serves with what it has loaded."""
     if not setup.tls:
         return None
-    from pykvd.net.tls import TlsError, TlsServer  # noqa: PLC0415 - most servers do without
+    # Imported late, because most servers have no TLS.
+    from pykvd.net.tls import TlsError, TlsServer  # noqa: PLC0415
 
     try:
         return TlsServer(setup.tls, "client")

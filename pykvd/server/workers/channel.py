@@ -21,7 +21,8 @@ if TYPE_CHECKING:
     Handler = Callable[[int, int, bytes], None]
     """Called with a record's number, extra and payload."""
 
-# Records from a worker. The number identifies a call, a stream or a head.
+# The kinds of record that a worker sends. A record's number identifies a call, a stream or a set of
+# request headers.
 HEAD: Final = 1  # headers that calls refer to; payload: pickled `link.Head`
 FORGET_HEADS: Final = 2
 CALL: Final = 3  # extra: its head; payload: the request
@@ -39,7 +40,7 @@ COUNTERS: Final = 12  # payload: pickled `Counters`
 READY: Final = 13  # the worker is serving
 TLS_FILES: Final = 33  # payload: a pickled list of `LoadedFile`
 
-# Records from the main process.
+# The kinds of record that the main process sends.
 SETUP: Final = 14  # payload: pickled `setup.Setup`
 REPLY: Final = 15  # payload: the response
 FAILURE: Final = 16  # a call failed; extra: the status; payload: its text
@@ -64,19 +65,24 @@ END: Final = 32
 #: Unsent bytes above which a channel is congested.
 CONGESTED_BYTES: Final = 1 << 20
 
-#: Numbers are never used twice, and a busy worker would run through 32 bits in days.
+#: The table has 64-bit integers: call numbers are never used twice, and a busy worker would run
+#: through 32 bits in days.
 _TABLE = "Q"
 _COLUMNS: Final = 4
 _HEAD = Struct("=QI")
 
 
 class Channel(asyncio.Protocol):
-    """One end. `handlers` take the records by kind; `lost` is called when the other end is gone."""
+    """One end of the socket between the main process and a worker, which batches records.
+
+    `handlers` take the records by kind; `lost` is called when the other end is gone.
+    """
 
     def __init__(self, handlers: Mapping[int, Handler], lost: Callable[[], None]) -> None:
         self._handlers = handlers
         self._lost = lost
         #: Called with True when the other end falls behind, and with False when it has caught up.
+        #: `Worker` assigns it; the main process does not.
         self.on_congestion: Callable[[bool], None] = lambda _: None
         self._loop = asyncio.get_running_loop()
         self._transport: asyncio.Transport | None = None
@@ -100,7 +106,7 @@ class Channel(asyncio.Protocol):
             self._loop.call_soon(self.flush)
 
     def flush(self) -> None:
-        """Write the batch now."""
+        """Write the waiting batch of records to the socket now."""
         self._armed = False
         if self._table and self._transport:
             self._transport.write(encode(self._table, self._payloads))
@@ -187,6 +193,6 @@ class Channel(asyncio.Protocol):
 
 
 def encode(table: array[int], payloads: list[bytes | memoryview]) -> bytes:
-    """A batch of the records in `table`."""
+    """Encode the records in `table` and their payloads as one batch."""
     body = b"".join((table.tobytes(), *payloads))
     return _HEAD.pack(len(body), len(table) // _COLUMNS) + body

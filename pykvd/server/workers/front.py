@@ -28,8 +28,8 @@ if TYPE_CHECKING:
 
 #: Most request heads that the main process remembers for one worker.
 MAX_HEADS = 4096
-#: Report consumed bytes to the main process at this threshold. It stops sending at a far larger
-#: number of unread bytes.
+#: A worker reports the bytes that a client has consumed once there are this many. The main process
+#: stops sending at a far larger number of unread bytes.
 CONSUMED_BYTES = 32 << 10
 #: Seconds for which reads bypass the cache after the main process has denied reading it.
 REFUSED_S = 1.0
@@ -43,7 +43,7 @@ class Front:
     """Relays calls to the main process and responses to clients; serves cached reads itself."""
 
     def __init__(self, others: Mapping[int, kind.Handler], lost: Callable[[], None]) -> None:
-        """`others` handles control messages; `lost` runs when the main process is gone."""
+        """Create the channel; `others` handles control records, `lost` the main process's end."""
         self._loop = asyncio.get_running_loop()
         self._heads: dict[RequestHead, int] = {}
         self._number = 0
@@ -53,7 +53,8 @@ class Front:
         self._streams: dict[int, _Receiver] = {}
         self._message = b""
         self._cache = ReadCache()
-        #: Reads for the next ASK, and those that wait for the answer to the last ASK.
+        #: The cached reads for the next ASK record, and those that wait for the response to the
+        #: last.
         self._reads: list[_Read] = []
         self._asked: list[_Read] = []
         self._armed = False
@@ -81,11 +82,11 @@ class Front:
         self.tell = self.channel.send
 
     def unary(self, paths: Iterable[str]) -> dict[str, UnaryHandler]:
-        """Handlers of unary methods."""
+        """Return the listener's handlers for the unary methods at `paths`."""
         return {path: self._range if path == RANGE.path else self._relay for path in paths}
 
     def streams(self, paths: Iterable[str]) -> dict[str, StreamHandler]:
-        """Handlers of streaming methods."""
+        """Return the listener's handlers for the streaming methods at `paths`."""
         return dict.fromkeys(paths, self._open)
 
     def _next(self) -> int:
@@ -93,7 +94,7 @@ class Front:
         return self._number
 
     def _head(self, call: Call | Stream) -> int:
-        """The number by which the main process knows the call's headers."""
+        """Return the number by which the main process knows a call's headers; send new ones."""
         head = cast("GrpcStream", call).head
         number = self._heads.get(head)
         if number is None:
@@ -148,7 +149,7 @@ class Front:
         if call := self._take(number):
             call.end_reply()
 
-    # Ranges of one key
+    # Reads of single keys, which the worker may serve from its cache
 
     def _range(self, call: Call, request: bytes) -> None:
         key = key_to_copy(request) if self._loop.time() >= self._refused_until else None
@@ -161,7 +162,10 @@ class Front:
         self._ask_soon()
 
     def _ask_soon(self) -> None:
-        """Send one ASK for all reads of this loop iteration, once the last ASK is answered."""
+        """Ask the main process, once for all waiting reads, whether the cache may be read.
+
+        Only one such ASK is under way at a time.
+        """
         if self._reads and not self._armed and not self._asked:
             self._armed = True
             self._loop.call_soon(self._ask)

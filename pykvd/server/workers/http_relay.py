@@ -48,11 +48,11 @@ class HttpRelay:
         return len(self._clients)
 
     def make_protocol(self, peer: str) -> asyncio.Protocol:
-        """The protocol of a client's socket."""
+        """Create the protocol that splices a client's socket to the main process."""
         return SplicedSocket(lambda client: self._relay(client, peer), self._clients.discard)
 
     async def drain(self, seconds: float) -> None:
-        """Wait until the main process has ended the connections, and their answers are sent."""
+        """Wait until the main process has ended the connections, and their responses are sent."""
         with suppress(TimeoutError):
             async with asyncio.timeout(seconds):
                 while not all(each.has_delivered_all for each in self._clients):  # noqa: ASYNC110
@@ -79,7 +79,7 @@ class HttpRelay:
         exchange.on_gone = self._tasks.start(self._forward(exchange)).cancel
 
     async def _forward(self, exchange: Exchange) -> None:
-        """Have the main process answer a request on HTTP/2."""
+        """Forward a request on HTTP/2 to the main process, and pass its response back."""
         try:
             reader, writer = await asyncio.open_unix_connection(self._path)
             with closing(writer):
@@ -104,7 +104,7 @@ def _first_line(secure: bool, peer: str) -> bytes:
 async def _repeat(
     exchange: Exchange, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
 ) -> None:
-    """Send a request in HTTP/1.1, and pass its answer on as the client takes it."""
+    """Send a request in HTTP/1.1, and pass its response on as fast as the client reads."""
     head = exchange.head
     http = h11.Connection(h11.CLIENT)
     writable = asyncio.Event()
@@ -139,7 +139,7 @@ class RelayedConnection(asyncio.Protocol):
         self._transport: asyncio.Transport
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Wait for the first line."""
+        """Keep the transport, and wait for the line that identifies the client."""
         self._transport = cast("asyncio.Transport", transport)
 
     def data_received(self, data: bytes) -> None:

@@ -41,7 +41,7 @@ class Head(NamedTuple):
 
 
 class Link:
-    """One worker as the main process sees it.
+    """The main process's end of the channel to one worker, which runs that worker's calls.
 
     `counters` mirrors those of the worker's listener; `ready` is called once it is serving,
     and `loaded` whenever it uses other TLS files.
@@ -115,7 +115,7 @@ class Link:
             self.channel.send(kind.REPLY, number, 0, answer)
 
     def forget(self, number: int) -> RelayedCall | None:
-        """Drop a call, with what is left of its reply."""
+        """Forget a worker's call, and free the unsent part of its reply."""
         call = self.calls.pop(number, None)
         if call is not None and call.buffered:
             self.budget.forget(call)
@@ -158,7 +158,8 @@ class Link:
     def _pop_stream(self, number: int) -> RelayedStream | None:
         stream = self._streams.pop(number, None)
         if self._message and not self._streams:
-            self.message(0, b"", 0)  # to no stream: both sides forget the last message
+            # Send an empty message to no stream, so that both sides forget the last shared message.
+            self.message(0, b"", 0)
         return stream
 
     def finished(self, number: int, end: RpcError | None) -> None:
@@ -176,7 +177,8 @@ class Link:
 
     def _copy(self, _number: int, _extra: int, key: bytes) -> None:
         if not self._checks_callers:
-            with suppress(CorruptStoreError):  # no read of the cache is allowed after that
+            # After corruption is found, no read of the cache is allowed anyway.
+            with suppress(CorruptStoreError):
                 self._send_copy(key, self._copied.add(key, self._applier.store.get(key)))
 
     def changed(self, events: Events) -> None:

@@ -67,13 +67,13 @@ class Parts(NamedTuple):
     tls: TlsServer | None
     counters: list[Counters]
     pids: set[int]
-    """Those of the running workers, for the metrics."""
+    """The process ids of the running workers, for the metrics."""
     tls_files: dict[int, list[LoadedFile]]
-    """What each running worker has loaded, by its slot, for the metrics."""
+    """The TLS files that each running worker has loaded, by its slot, for the metrics."""
 
 
 class Workers:
-    """`config.workers` processes that listen at all TCP addresses for clients.
+    """Runs the --workers processes, which listen at all TCP addresses for clients.
 
     Each has sockets of its own, among which the kernel spreads new connections. The main process
     keeps them open too: if a worker dies its clients lose their connections, and the main process
@@ -88,14 +88,15 @@ class Workers:
             [] for _ in range(config.workers)
         ]
         self._links: dict[int, Link] = {}
-        #: The main process's listeners on the sockets of workers that do not serve.
+        #: The main process's listeners on the sockets of workers that have died, until their
+        #: replacements serve.
         self._standing_in: dict[int, list[asyncio.Server]] = {}
         self._tasks: list[asyncio.Task[None]] = []
         self._directory = ""
         self._relay_listener: asyncio.Server | None = None
         self._stopping = False
 
-    # Start
+    # Starting the workers
 
     def listen(self, urls: Sequence[URL]) -> tuple[str, int]:
         """Bind the one address of `urls` for every worker; returns it. Raises OSError."""
@@ -170,13 +171,14 @@ class Workers:
                 "a worker has ended, and its clients lose their connections; starting another",
                 reason=reason,
             )
-            with suppress(OSError):  # without descriptors, connections wait for the next attempt
+            # If descriptors have run out, new connections wait for the next attempt.
+            with suppress(OSError):
                 await self._stand_in(slot)
             if self._loop.time() - begun < RESTART_S:
                 await asyncio.sleep(RESTART_S)
 
     async def _stand_in(self, slot: int) -> None:
-        """Take a worker's connections in the main process."""
+        """Accept a dead worker's new connections in the main process, until it is replaced."""
         listeners = self._standing_in.setdefault(slot, [])
         parts = self._parts
         for sock, (_, secure, plain) in self._sockets[slot][len(listeners) :]:
@@ -208,7 +210,8 @@ class Workers:
                 link.channel.send(kind.SETUP, 0, 0, pickle.dumps(self._setup(slot, counters)))
                 inherited = [theirs.fileno(), *(one.fileno() for one, _ in self._sockets[slot])]
                 command = module_command("pykvd.server.workers", str(theirs.fileno()), VERSION)
-                # Not by the loop: uvloop 0.24 calls setgroups, for which hardened units kill.
+                # Start the process without the event loop: uvloop 0.24 calls setgroups, for which
+                # hardened systemd units kill the process.
                 process = Popen(command, pass_fds=inherited, stdin=DEVNULL)  # noqa: ASYNC220
             self._parts.pids.add(process.pid)
             try:
@@ -241,7 +244,7 @@ class Workers:
             counters=counters,
         )
 
-    # Stop
+    # Stopping the workers
 
     async def drain(self, seconds: float) -> None:
         """Have the workers drain their connections; calls get `seconds` to finish."""

@@ -1,4 +1,4 @@
-"""A worker's cache of single keys, from which it answers Ranges itself.
+"""A worker's cache of single keys, from which it serves Range calls itself.
 
 A worker asks for a copy when a client reads a key. From then on the main process sends every change
 of that key. Records arrive in the order in which they were sent. So once the main process has
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 
     from pykvd.store.mvcc.store import Event
 
-#: Larger records are not cached.
+#: A worker does not cache records of more bytes than this.
 RECORD_BYTES = 16 << 10
 #: The size limit of one worker's cache, including COPY_OVERHEAD for each key.
 TOTAL_BYTES = 64 << 20
@@ -31,7 +31,7 @@ COPY_OVERHEAD = 250
 
 
 def key_to_copy(payload: bytes) -> bytes | None:
-    """The key of a linearizable RangeRequest for one key's newest record; None for any other."""
+    """Return the key if a request is a linearizable read of one key's newest record."""
     if len(payload) > RECORD_BYTES:
         return None
     try:
@@ -75,7 +75,7 @@ class CachedKeys:
 
 
 class ReadCache:
-    """At a worker: RangeResponses without their headers, by key.
+    """A worker's cache of RangeResponses, without their headers, by key.
 
     None marks a response that is too large to cache: such reads go to the main process.
     """
@@ -96,7 +96,7 @@ class ReadCache:
         return self._held > self._total
 
     def put(self, key: bytes, copy: bytes | None, epoch: int) -> None:
-        """Store a copy, unless it is from another epoch."""
+        """Cache a key's response, unless it was sent before the cache was last dropped."""
         if epoch == self.epoch:
             before = self._copies.get(key)
             if before is None and key not in self._copies:

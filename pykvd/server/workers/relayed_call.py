@@ -24,7 +24,10 @@ WINDOW_BYTES = 2 * PARTS_BYTES
 
 
 class RelayedCall(LocalCall):
-    """A `PartedCall`, and a `Holder` of the link's budget until its last part is sent."""
+    """A worker's unary call in the main process, which sends a large reply in parts.
+
+    It is a `PartedCall`, and a `Holder` of the link's budget until its last part is sent.
+    """
 
     __slots__ = (
         "_consumed",
@@ -46,7 +49,7 @@ class RelayedCall(LocalCall):
         self.noted = False
 
     def reply(self, message: bytes) -> None:
-        """As `Call.reply`."""
+        """Send the whole reply to the worker, in parts if it is large."""
         if len(message) <= WINDOW_BYTES:
             super().reply(message)
         else:
@@ -55,7 +58,7 @@ class RelayedCall(LocalCall):
             self.end_reply()
 
     def begin_reply(self, size: int, writable: Callable[[], None]) -> None:
-        """As `PartedCall.begin_reply`."""
+        """Begin a reply of `size` bytes; `writable` is called when more parts may be sent."""
         if not self.done:
             self._size = size
             self._writable = writable
@@ -65,14 +68,14 @@ class RelayedCall(LocalCall):
             self._link.channel.send(kind.BEGIN, self._number, size)
 
     def send_parts(self, parts: list[bytes]) -> None:
-        """As `PartedCall.send_parts`."""
+        """Queue further parts of the reply, and send what the worker has room for."""
         if not self.done:
             self._parts.extend(filter(None, parts))
             self.buffered += sum(map(len, parts))
             self.consumed(0)
 
     def end_reply(self) -> None:
-        """As `PartedCall.end_reply`."""
+        """End the reply, once its queued parts are sent."""
         if not self.done:
             self._end(Code.OK, self._size)
             self.consumed(0)
@@ -98,15 +101,15 @@ class RelayedCall(LocalCall):
 
     @property
     def held(self) -> int:
-        """As `Holder.held`."""
+        """The bytes of the reply that wait in the main process and count against its budget."""
         return self.buffered if self._number in self._link.calls else 0
 
     @property
     def progress(self) -> int:
-        """As `Holder.progress`."""
+        """The bytes of the reply that the client's connection has taken so far."""
         return self._consumed
 
     def let_go(self, reason: str) -> None:
-        """As `Holder.let_go`."""
+        """Fail the call to free the memory of its unsent reply."""
         self.abandon(Code.RESOURCE_EXHAUSTED)
         self._link.answer(self._number, RpcError(Code.RESOURCE_EXHAUSTED, reason))

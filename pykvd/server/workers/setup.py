@@ -21,7 +21,7 @@ class Address(NamedTuple):
 
 
 class Setup(NamedTuple):
-    """Sent by the main process, pickled."""
+    """The settings of a worker, which the main process sends to it pickled."""
 
     log: tuple[str, str, Sequence[str]] | None
     """Level, format and outputs; None for readable lines on a terminal."""
@@ -34,10 +34,10 @@ class Setup(NamedTuple):
     timed: bool
     limits: Limits
     memory: int
-    """Bytes that its connections may hold."""
+    """The bytes of memory that the worker's connections may hold."""
     tls: TlsSettings | None
     http: str
     """Path of the unix socket for plain HTTP; empty if that is refused."""
     max_body_bytes: int
     counters: Counters
-    """The counters of the worker that it replaces, so that totals never fall."""
+    """The counters of the worker that this one replaces, so that totals never fall."""

@@ -13,11 +13,13 @@ from pykvd.common import formats
 FORMAT = formats.BACKUP
 #: In the table `meta` of a restored store: the number of the timeline that it follows, in hex.
 PARENT_KEY = b"backup_parent"
-#: There too, if its newest state was restored: the name of that timeline's last object then.
+#: In the table `meta` of a store that was restored to the newest state: the name of the parent
+#: timeline's last object at that time.
 PARENT_END_KEY = b"backup_parent_end"
-#: There too, if --if-missing restored that state.
+#: In the table `meta` of a restored store: present if --if-missing restored the newest state.
 DEPLOYED_KEY = b"backup_deployed"
-#: There too: the identity and the running checksum of the store that --replace has set aside.
+#: In the table `meta` of a restored store: the identity and the running checksum of the store that
+#: --replace has set aside.
 REPLACED_KEY = b"backup_replaced"
 
 
@@ -48,8 +50,8 @@ class StoreError(ArchiveError):
 
 
 class WrongKeyError(ArchiveError):
-    """None of the keys fits an object."""
+    """None of the given encryption keys can decrypt an archived object."""
 
 
 class MissingError(ArchiveError):
-    """An object that was listed is no longer there."""
+    """An object that the archive's listing showed is no longer there."""

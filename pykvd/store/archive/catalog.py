@@ -18,7 +18,7 @@ from pykvd.store.archive.timeline import Archived, Lineage, RestorableTimeline, 
 from pykvd.store.archive.timestamps import Period, periods_of
 
 Includes = Callable[[Stretch], bool]
-"""Tells whether a moment lies in a stretch."""
+"""Tells whether the moment to restore lies in a restorable range."""
 
 _HOW_TO_RETIRE = (
     "; if a store is permanently gone, and you need no write that only it has, end this question "
@@ -27,17 +27,17 @@ _HOW_TO_RETIRE = (
 
 
 class Catalog:
-    """All timelines of an archive, shown in the order of their last labels."""
+    """The listing of an archive, as timelines in the order of their last timestamps."""
 
     def __init__(self, listing: Iterable[tuple[str, int]], now_ns: int) -> None:
-        """`listing` has paths and sizes; other files than objects of an archive are ignored."""
+        """Parse a listing of paths and sizes, ignoring files that are no part of an archive."""
         objects: dict[Timeline, list[Archived]] = {}
         self.now_ns = now_ns
         #: The highest format of any object; objects of unknown formats are not in `timelines`.
         self.format = FORMAT
         #: Directories of timelines that this user may not read.
         self.unreadable: list[str] = []
-        #: Each link by its path; most have two.
+        #: The links by the paths of their files. Most links have two files, one in each timeline.
         self.link_files: dict[str, Link] = {}
         for path, size in listing:
             if name := Name.parse(path):
@@ -51,7 +51,7 @@ class Catalog:
         timelines = (_timeline(each) for each in objects.values())
         self.timelines = sorted(timelines, key=lambda each: (each.newest.until, each.id.number))
         self.succession = Succession(self.timelines, self.links, now_ns)
-        #: Also those that `only` has left out, for refusals.
+        #: All timelines, including those that `only` has left out, for error messages.
         self._all = self.timelines
 
     def _with(self, timelines: Iterable[RestorableTimeline]) -> "Catalog":
@@ -61,16 +61,16 @@ class Catalog:
         return chosen
 
     def without(self, bad: Container[Name]) -> "Catalog":
-        """A catalog of what can be restored if these objects cannot be read."""
+        """Return a catalog of what can be restored if the `bad` objects cannot be read."""
         return self._whole(_timeline(each.objects, bad) for each in self.timelines)
 
     def within(self, names: Container[Name]) -> "Catalog":
-        """A catalog of only these objects."""
+        """Return a catalog that has only the objects in `names`."""
         kept = ([e for e in each.objects if e.name in names] for each in self.timelines)
         return self._whole(map(_timeline, filter(None, kept)))
 
     def with_end(self, timeline_id: Timeline, revision: int, end: "Catalog") -> "Catalog":
-        """A copy that has a later listing of one timeline, from a revision on."""
+        """Return a copy in which one timeline, from `revision` on, is as `end` lists it."""
         old = self.timeline(timeline_id)
         new = end.timeline(timeline_id)
         objects = [each for each in old.objects if each.name.last < revision] if old else []
@@ -87,11 +87,14 @@ class Catalog:
         return catalog
 
     def timeline(self, timeline_id: Timeline) -> RestorableTimeline | None:
-        """The objects of a timeline, if it has any."""
+        """Return the timeline with this id, or None if it has no objects."""
         return next((each for each in self.timelines if each.id == timeline_id), None)
 
     def only(self, text: str) -> "Catalog":
-        """The timelines whose directory, number or identity is `text`. Raises ArchiveError."""
+        """Return a catalog of the timelines whose directory, number or identity is `text`.
+
+        Raises ArchiveError if there are none.
+        """
         chosen = self._with(
             each
             for each in self.timelines
@@ -103,15 +106,15 @@ class Catalog:
         return chosen
 
     def lineage(self, timeline: RestorableTimeline) -> list[RestorableTimeline]:
-        """A timeline and those that it follows, in order."""
+        """Return a timeline and all timelines that it descends from, the oldest first."""
         return self.succession.lineage(timeline)
 
     def lineages(self) -> list[list[RestorableTimeline]]:
-        """The lineage of each timeline that no other follows."""
+        """Return the lineage of each timeline that has no successor."""
         return [self.lineage(each) for each in self.succession.heads()]
 
     def stretches(self, *, past: bool = True) -> list[Stretch]:
-        """What can be restored, with the gaps: a lineage at a time, in order.
+        """Return the restorable ranges and the gaps between them, lineage by lineage.
 
         `past` includes the keys from before a store's oldest snapshot.
         """
@@ -128,9 +131,9 @@ class Catalog:
         return found
 
     def choose(self, cluster_id: int = 0, includes: Includes | None = None) -> Lineage:
-        """The only current lineage, or the only one of a cluster. Raises ArchiveError.
+        """Choose the lineage to restore: the only current one, or the only one of a cluster.
 
-        Without `includes` the newest state is wanted.
+        Without `includes` the newest state is wanted. Raises ArchiveError if the choice is unclear.
         """
         heads = self.succession.current()
         if not heads:
@@ -168,11 +171,11 @@ class Catalog:
         raise refusal(reason, lineage, newest)
 
     def restorable(self, lineage: Lineage) -> list[Stretch]:
-        """The stretches of a lineage that are no gaps."""
+        """Return the ranges of a lineage that can be restored, without the gaps."""
         return [e for e in stretches_of(lineage, periods_of(lineage, self.now_ns)) if not e.gap]
 
     def lacks(self, lineage: Lineage, what: str, near: int, includes: Includes) -> ArchiveError:
-        """The error for a moment that is not in a lineage; it is close to revision `near`."""
+        """Build the error for a moment, close to revision `near`, that a lineage lacks."""
         inside = set(lineage)
         others = [each for each in self._all if each not in inside]
         if choices := self._holders(includes, others):
@@ -189,10 +192,11 @@ class Catalog:
         return refusal(reason, lineage, near)
 
     def retired_with(self, lineage: Lineage, includes: Includes) -> str:
-        """Describe the timelines outside a lineage that it has retired, with all of a moment."""
+        """Describe the timelines that a lineage has retired and that fully restore a moment."""
         retired: dict[RestorableTimeline, None] = {}
         for timeline in reversed(lineage):
-            if timeline not in retired:  # else all that it has retired is there too
+            # If a timeline is already among the retired, so are all that it has retired.
+            if timeline not in retired:
                 retired |= dict.fromkeys(self.succession.prunable(timeline))
         inside = set(lineage)
         outside = (each for each in retired if each not in inside)
@@ -220,23 +224,23 @@ class Catalog:
         )
 
     def _alone(self, timeline: RestorableTimeline) -> list[Stretch]:
-        """The stretches of which --timeline restores at least the keys."""
+        """Return the ranges of which a restore with --timeline gets at least the keys."""
         stretches = stretches_of([timeline], periods_of([timeline], self.now_ns))
         return [e for e in stretches if e.keys_only or not e.gap]
 
 
 def has_revision(revision: int) -> Includes:
-    """The test for the stretches with a revision."""
+    """Return a test for whether a restorable range includes `revision`."""
     return lambda each: each.first <= revision <= each.last
 
 
 def has_time(time_ns: int) -> Includes:
-    """The test for the stretches that are known to have a time."""
+    """Return a test for whether a restorable range is known to include the time `time_ns`."""
     return lambda each: each.dated and each.since <= time_ns <= each.until
 
 
 def nearest(lineage: Lineage, revision: int) -> int | None:
-    """The revision closest to one that can be restored whole; None if there is none."""
+    """Return the fully restorable revision closest to `revision`; None if there is none."""
     close = {timeline.closest(run, revision) for timeline in lineage for run in timeline.runs}
     for each in sorted(close, key=lambda each: (abs(each - revision), each)):
         if (plan := _plan(lineage, each)) and not plan.keys_only:
@@ -245,7 +249,7 @@ def nearest(lineage: Lineage, revision: int) -> int | None:
 
 
 def refusal(reason: str, lineage: Lineage, near: int) -> RefusedError:
-    """The error for a moment that cannot be restored, which is close to revision `near`."""
+    """Build the error for an unrestorable moment, advising a revision close to `near`."""
     found = nearest(lineage, near)
     if found is None:
         return RefusedError(f"{reason}; the archive holds no snapshot that can be read", None)
@@ -275,7 +279,7 @@ def _span(stretch: Stretch) -> str:
 
 
 def stretches_of(timelines: Lineage, periods: dict[Name, Period]) -> Iterator[Stretch]:
-    """The spans of successive timelines, with the gaps between and after them."""
+    """Yield the restorable ranges of successive timelines, and the gaps between and after."""
     stretches: list[Stretch] = []
     for timeline in timelines:
         own = list(_of_timeline(timeline, periods))
@@ -315,12 +319,15 @@ def stretches_of(timelines: Lineage, periods: dict[Name, Period]) -> Iterator[St
 
 
 def _is_one_store(earlier: Timeline, later: Timeline) -> bool:
-    """Whether no restore lies between them: nothing was written in the jump of a restore."""
+    """Return whether one store wrote both timelines, with no restore between them.
+
+    The revisions that a restore skips are no gap, because nothing was written there.
+    """
     return earlier == later or (earlier.format == 1 and earlier.cluster_id == later.cluster_id)
 
 
 def _of_timeline(timeline: RestorableTimeline, periods: dict[Name, Period]) -> Iterator[Stretch]:
-    """What one timeline can restore, whole or keys only, in order."""
+    """Yield the ranges that one timeline can restore, fully or keys only, in order."""
     before: Stretch | None = None
     for run in timeline.runs:
         base = run[0].name

@@ -36,19 +36,22 @@ from pykvd.store.mvcc.timeline import TOLERANCE_NS
 
 #: The tables that a restored cluster keeps; it gets new members and a new log position.
 TABLES = (LEASE_TABLE, ALARM_TABLE, AUTH_TABLE, USER_TABLE, ROLE_TABLE, TIME_TABLE)
-#: The numbers in a step.
+#: A step consists of this many numbers: Raft index, time, and the revision before it.
 STEP = 3
 _STEPS = Struct(">I")
 _HEAD = Struct(">IB")
 _COUNT = Struct(">IB")
-#: An id needs more than eight bytes from revision 2**32 on.
+#: The bytes of a record id in a log object, up to revision 2**32. Later ids need more.
 _SHORT_ID = 8
 _CHANGE = Struct(">QBIi")
 _DELETED = -1
 
 
 class TableChange(NamedTuple):
-    """An entry that was written, or deleted (None), when the newest revision was `revision`."""
+    """A write to a small table, such as users or leases, while the store was at `revision`.
+
+    A `value` of None deletes the row.
+    """
 
     revision: int
     table: str
@@ -59,7 +62,10 @@ class TableChange(NamedTuple):
 
 
 class Step(NamedTuple):
-    """A change: its entry in the Raft log (0 in format 1), its label, the revision before it."""
+    """A Raft entry that changed something: its index, its time, and the revision before it.
+
+    The index is 0 in format 1.
+    """
 
     entry: int
     time_ns: int
@@ -67,7 +73,10 @@ class Step(NamedTuple):
 
 
 def first_after(steps: Sequence[Step], time_ns: int) -> Step | None:
-    """The first step after a time. Raises UncertainTimeError if a much earlier label follows it."""
+    """Return the first step after `time_ns`, or None.
+
+    Raises UncertainTimeError if a step with a much earlier timestamp follows it.
+    """
     rest = list(dropwhile(lambda each: each.time_ns <= time_ns, steps))
     if any(each.time_ns < time_ns - TOLERANCE_NS for each in rest):
         raise UncertainTimeError
@@ -75,7 +84,7 @@ def first_after(steps: Sequence[Step], time_ns: int) -> Step | None:
 
 
 class Changes(NamedTuple):
-    """The changes between two states; the ids of records ascend.
+    """The content of a log object: records in ascending order, table changes and steps.
 
     `complete` (format 1) means that `tables` begins with all entries as a new leader found them;
     they replace the entries of earlier objects. `steps` (format 2) has STEP numbers for each step.
@@ -88,7 +97,7 @@ class Changes(NamedTuple):
     steps: Sequence[int] = ()
 
     def encode(self, version: int) -> Iterator[bytes]:
-        """The bytes of a log object, in pieces; `records` may be joined for this."""
+        """Yield the bytes of a log object, in pieces; `records` may already be joined."""
         if version > 1:
             yield _STEPS.pack(len(self.steps) // STEP) + _packed(self.steps)
         yield _HEAD.pack(len(self.tables), self.complete)
@@ -107,7 +116,7 @@ class Changes(NamedTuple):
 
     @classmethod
     def decode(cls, data: bytes, version: int) -> "Changes":
-        """Read back what `encode` wrote. Raises ValueError."""
+        """Decode the content of a log object. Raises ValueError."""
         try:
             return cls._decode(data, version)
         except (StructError, IndexError, UnicodeDecodeError) as error:
@@ -146,13 +155,13 @@ def _packed(numbers: Iterable[int]) -> bytes:
 
 
 def _unpacked(data: bytes, offset: int, count: int) -> tuple[Sequence[int], int]:
-    """Numbers of eight bytes, and the offset after them."""
+    """Read `count` numbers of eight bytes; return them and the offset after them."""
     words = Struct(f">{count}Q")
     return words.unpack_from(data, offset), offset + words.size
 
 
 def _table_changes(data: bytes, offset: int, count: int) -> tuple[list[TableChange], int]:
-    """Table changes, and the offset after them."""
+    """Decode `count` table changes; return them and the offset after them."""
     tables = []
     for _ in range(count):
         revision, name_size, key_size, value_size = _CHANGE.unpack_from(data, offset)
@@ -176,17 +185,17 @@ def _split(data: bytes, offset: int, count: int) -> Iterator[bytes]:
 
 
 def is_kept(table: str, key: bytes) -> bool:
-    """Whether an entry of a small table is archived."""
+    """Return whether the archive keeps this row of a small table."""
     return table in TABLES or (
         table == META_TABLE and (key == COMPACT_KEY or key.startswith(QUOTA_KEY))
     )
 
 
 def revision_of(record_id: int) -> int:
-    """The revision that a record belongs to."""
+    """Return the revision that the record with this id belongs to."""
     return record_id >> MAIN_SHIFT
 
 
 def sampled_revision(value: bytes) -> int:
-    """The revision of an entry of the table `time`, whose key is the time of the next change."""
+    """Return the revision in a row of the table `time`, whose key dates the next change."""
     return int.from_bytes(value) & ((1 << 63) - 1)

@@ -43,12 +43,13 @@ DIGEST_BYTES = 32
 BLOCK_BYTES = 1 << 20
 #: The fastest zlib level: it halves a store's size in a tenth of the best level's time.
 LEVEL = 1
-#: A path that ends in a key, in hex or base64.
+#: Matches a "path" that ends in an encryption key, in hex or base64, which errors must not show.
 _KEY = re.compile(r"(?:[0-9a-fA-F]{64}|[\w+/-]{40}=)\s*$")
 _LENGTH = Struct(">I")
 _LAST = 1 << 31
 _PLAIN = 1 << 30
-#: Longer than any head or block: a corrupt length must not allocate memory.
+#: Limits above the size of any valid head or block, so that a corrupt length cannot allocate much
+#: memory.
 _HEAD_MAX = 1 << 16
 _BLOCK_MAX = 2 * BLOCK_BYTES
 
@@ -82,7 +83,7 @@ def read_keys(path: Path) -> tuple[bytes, ...]:
 
 
 def _parse_key(text: bytes) -> bytes:
-    """The key of a line. Raises ValueError."""
+    """Parse one encryption key of a key file, in hex or base64. Raises ValueError."""
     if text == b"none":
         return PLAIN
     for decode in (binascii.unhexlify, binascii.a2b_base64):
@@ -101,7 +102,7 @@ def pack(
     compress: bool = True,
     version: int = FORMAT,
 ) -> Iterator[Data]:
-    """Encode the object `name`; `blocks` are pieces of any size."""
+    """Yield the stored form of the object `name`; `blocks` are its data, in any sizes."""
     salt = os.urandom(KEY_BYTES) if key else b""
     content = json.dumps({"name": name, "salt": salt.hex()}).encode()
     head = b"%b%d\n%b%b" % (MAGIC, version, _LENGTH.pack(len(content)), content)
@@ -125,12 +126,15 @@ class _Digest(Protocol):
 
 
 def _digest(head: bytes, version: int) -> _Digest:
-    """CPUs have instructions for SHA-256, which make it three times as fast as BLAKE2b."""
+    """Start an object's checksum: SHA-256, or BLAKE2b in format 1.
+
+    CPUs have instructions for SHA-256, which make it three times as fast as BLAKE2b.
+    """
     return sha256(head) if version > 1 else blake2b(head, digest_size=DIGEST_BYTES)
 
 
 def _cut(pieces: Iterable[bytes]) -> Iterator[list[Data]]:
-    """Regroup the pieces into blocks, each a list of pieces.
+    """Regroup data of any sizes into blocks of BLOCK_BYTES, each a list of pieces.
 
     Nothing is copied: that would cost a Put more than all the rest of its archiving.
     """
@@ -191,12 +195,12 @@ def unpack(pieces: Iterable[bytes], name: str, keys: Sequence[bytes] = ()) -> It
 
 
 def damaged(name: str) -> ArchiveError:
-    """The error for an object that cannot be read."""
+    """Build the error for an archived object that was cut short or altered."""
     return ArchiveError(f"{name} is damaged: it was cut short or altered")
 
 
 def _check_head(content: bytes, name: str) -> bytes:
-    """The salt in a head; empty if the object is not encrypted."""
+    """Check the name in an object's head; return its salt, which is empty if unencrypted."""
     try:
         head = json.loads(content)
         salt = bytes.fromhex(head["salt"])
@@ -286,7 +290,7 @@ class _Reader:
         self._at = 0
 
     def take(self, count: int) -> bytes:
-        """The next `count` bytes. Raises ArchiveError if there are fewer."""
+        """Read the next `count` bytes. Raises ArchiveError if there are fewer."""
         if self._at + count > len(self._buffer):
             self._fill(count)
         taken = self._buffer[self._at : self._at + count]
@@ -306,7 +310,7 @@ class _Reader:
         self._at = 0
 
     def line(self) -> bytes:
-        """The next bytes up to the end of a short line."""
+        """Read a short line, and return it without its newline."""
         line = b""
         while (byte := self.take(1)) != b"\n":
             line += byte
@@ -315,5 +319,5 @@ class _Reader:
         return line
 
     def has_more(self) -> bool:
-        """Whether anything follows."""
+        """Return whether any bytes are left to read."""
         return self._at < len(self._buffer) or any(self._pieces)

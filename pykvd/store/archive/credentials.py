@@ -1,4 +1,4 @@
-"""Takes credentials out of the errors of an object store, which repeat what they could not use."""
+"""Removes credentials from an object store's errors, which quote the values they rejected."""
 
 import json
 import os
@@ -6,7 +6,7 @@ import re
 from collections.abc import Iterator
 from urllib.parse import quote
 
-#: The variables that hold a credential, and those that name a file with one.
+#: The environment variables that hold a credential, and those that name a file with one.
 _SECRET = re.compile(r"(AWS|GOOGLE|AZURE)_\w*(KEY|KEY_ID|KEY_BASE64|SECRET|TOKEN)")
 _FILE = re.compile(
     r"(GOOGLE_)?SERVICE_ACCOUNT(_PATH)?|GOOGLE_APPLICATION_CREDENTIALS"
@@ -14,8 +14,10 @@ _FILE = re.compile(
 )
 _IN_TEXT = re.compile(
     r"(?<=://)[^\s/@:]*:[^\s@]*(?=@)"  # the user and password of a URL
-    r"|(?:(?<=[?&]sig=)|(?<=WebIdentityToken=))[^\s&\"]+"  # tokens in its query
-    r'|(?<=: string )\\?".*"'  # what the JSON parser has found instead of an account
+    # Tokens in the query of a URL.
+    r"|(?:(?<=[?&]sig=)|(?<=WebIdentityToken=))[^\s&\"]+"
+    # The text that the JSON parser quotes when it finds no service account.
+    r'|(?<=: string )\\?".*"'
 )
 
 
@@ -34,5 +36,6 @@ def _secrets() -> Iterator[tuple[str, str]]:
             continue
         if _SECRET.fullmatch(name):
             yield shown, f"${name}"
-        elif _FILE.fullmatch(name) and not os.path.exists(value):  # it may be the file's content
+        # The variable may hold the content of the credentials file instead of its path.
+        elif _FILE.fullmatch(name) and not os.path.exists(value):
             yield shown, f"${name}, which must be the path of a file"

@@ -1,9 +1,9 @@
 """Reads the frozen format 1, whose names have revisions but no entries of the Raft log.
 
-Users, roles and leases change without a new revision. So a log may begin and end at the same one,
-and among the objects that end at one revision the labels have to serve as sequence numbers.
-`pykvd.cluster.archiver.archive_formats` keeps them so whatever the clock does; earlier releases
-did not.
+Users, roles and leases change without a new revision. So a log may begin and end at the same
+revision, and among the objects that end at one revision the timestamps have to serve as sequence
+numbers. `pykvd.cluster.archiver.archive_formats` keeps the timestamps in order whatever the clock
+does; earlier releases did not.
 """
 
 from collections.abc import Iterable, Iterator, Sequence
@@ -42,12 +42,12 @@ from pykvd.store.mvcc.timeline import RESOLUTION_NS, TOLERANCE_NS
 
 
 def is_keyless(name: Name) -> bool:
-    """Whether an object is a log without a new revision."""
+    """Return whether an object is a log that changes no key, and so has no new revision."""
     return name.kind is ObjectKind.LOG and name.first == name.last
 
 
 class TimelineOfFormat1(RestorableTimeline):
-    """A timeline in which a hole may lie within one revision."""
+    """A timeline of format 1, where an object may be missing without a gap in revisions."""
 
     def _ordered(self, objects: Iterable[Archived]) -> list[Archived]:
         by_label = super()._ordered(objects)
@@ -67,7 +67,10 @@ class TimelineOfFormat1(RestorableTimeline):
         return ordered
 
     def _connected(self) -> Iterator[list[Archived]]:
-        """Revisions do not show what an unusable object had, so the run ends before it."""
+        """Yield the groups of objects without a hole; an unusable object ends a group.
+
+        Revisions alone do not show which changes such an object had.
+        """
         part: list[Archived] = []
         for position, each in enumerate(self.objects):
             name = each.name
@@ -79,7 +82,7 @@ class TimelineOfFormat1(RestorableTimeline):
         yield from connected(part)
 
     def _is_repeated(self, name: Name, position: int) -> bool:
-        """Whether a later log has all changes that an object has."""
+        """Return whether a later log repeats all changes of the object `name`."""
         return any(
             later.kind is ObjectKind.LOG
             and later not in self._bad
@@ -89,12 +92,18 @@ class TimelineOfFormat1(RestorableTimeline):
         )
 
     def orphans(self) -> list[Name]:
-        """As for format 2, but the retention of 0.2.0 leaves the logs that end at a snapshot."""
+        """Return the first log after each hole, except those that 0.2.0's pruning left.
+
+        The retention of 0.2.0 leaves the logs that end at a snapshot.
+        """
         left = {each.name.last for each in self.snapshots}
         return [each for each in super().orphans() if each.last not in left]
 
     def closest(self, run: Run, revision: int) -> int:
-        """Where a replay ends an object: inside a new leader's first log, tables may be unknown."""
+        """Return the revision closest to `revision` at which an object of the run ends.
+
+        Inside a new leader's first log, the tables may be unknown.
+        """
         ends: list[int] = []
         for name, _ in run:
             if self.is_base(name) or self._leads_on(name, ends[-1]):
@@ -102,7 +111,10 @@ class TimelineOfFormat1(RestorableTimeline):
         return min(ends, key=lambda each: abs(each - revision))
 
     def plan_time(self, run: Run, count: int, point: Name, time_ns: int, read: Read) -> RestorePlan:
-        """Only a log's `since` says that nothing changed until then."""
+        """Plan the restore of a time in format 1. Raises UncertainTimeError.
+
+        Only a log's `since` says that nothing changed until then.
+        """
         base, logs = self.chain(run, count)
         before = run[count - 1].name
         later = {each.name for each in run[count:]}
@@ -114,11 +126,13 @@ class TimelineOfFormat1(RestorableTimeline):
             return RestorePlan(base, whole, before.last, keys_only=True)
         changes = read(log)
         if time_ns < log.since:
-            # A log with all tables that begins at a snapshot says nothing of the time before it.
+            # A log with the complete tables that begins at a snapshot does not show what the tables
+            # held before the log.
             unknown = changes.complete and point.kind is ObjectKind.SNAPSHOT
             return RestorePlan(base, whole, before.last, keys_only=unknown)
         steps = self.steps(log, changes)
-        # A change dated outside its log means a wrong clock; before 0.4.0 the name does not say so.
+        # A change dated outside its log's period means a wrong clock. Before 0.4.0, the log's name
+        # does not say so.
         low = log.since - TOLERANCE_NS
         high = log.until + TOLERANCE_NS + RESOLUTION_NS
         if any(not low <= each.time_ns <= high for each in steps):
@@ -128,7 +142,7 @@ class TimelineOfFormat1(RestorableTimeline):
         return RestorePlan(base, [*whole, log], revision, loose=True)
 
     def steps(self, log: Name, changes: Changes) -> list[Step]:
-        """Those that the log's samples imply, up to a second late."""
+        """Derive a log's steps from its time samples; their times are up to a second late."""
         samples = sorted(
             (sampled_revision(value), int.from_bytes(key))
             for _, table, key, value, _ in changes.tables
@@ -146,10 +160,14 @@ class TimelineOfFormat1(RestorableTimeline):
 
 
 def _in_order(names: Sequence[Name], leaving: Name | None) -> bool:
-    """Whether the labels at one revision fit each other, and those of the log that leaves it."""
+    """Return whether the timestamps of the objects that end at one revision are consistent.
+
+    They must also fit those of `leaving`, the log that leads to the next revisions.
+    """
     logs = [each for each in names if each.kind is ObjectKind.LOG]
     keyless = [each for each in logs if is_keyless(each)]
-    # Only a writer that keeps its labels in order leaves objects undated.
+    # An undated object proves the order: only a writer that keeps its timestamps in order leaves
+    # objects undated.
     if not keyless or not all(each.since for each in (*names, leaving) if each):
         return True
     if any(each.since > each.until for each in keyless):
@@ -161,7 +179,10 @@ def _in_order(names: Sequence[Name], leaving: Name | None) -> bool:
 
 
 def is_upgrade(child: RestorableTimeline, parent: RestorableTimeline) -> bool:
-    """Whether a parent of format 1 ends where its child begins, but for a deposed leader's log."""
+    """Return whether `child` continues `parent`, of format 1, after the cluster's upgrade.
+
+    The parent must end where the child begins, except for one log of a deposed leader.
+    """
     if parent.id.format > 1 or parent.id.cluster_id != child.id.cluster_id:
         return False
     beyond = [name.kind for name, _ in parent.objects if name.last > child.oldest.last]
@@ -169,13 +190,14 @@ def is_upgrade(child: RestorableTimeline, parent: RestorableTimeline) -> bool:
 
 
 def follows(later: RestorableTimeline, timeline: RestorableTimeline) -> bool:
-    """Whether `later` continued or raised the revisions of a timeline, which has no identity."""
+    """Return whether `later` continued or raised the revisions of a timeline of format 1."""
     ahead = later.oldest.last - timeline.newest.last
     is_old = later.id.format == 1
     if timeline.id.format > 1 or ahead < 0:
         return False
     if (is_old or not later.snapshots) and later.newest.last == timeline.newest.last:
-        return False  # only their time labels could order them
+        # Both timelines end at the same revision, so only their timestamps could order them.
+        return False
     return later.id.cluster_id == timeline.id.cluster_id or (is_old and ahead >= BUMP_REVISION // 2)
 
 
@@ -191,13 +213,13 @@ class ReplayOfFormat1(Replay):
         self._tables: Entries = {
             (table, key): value for table in TABLES for key, value in environment.table(table)
         }
-        #: The last log that had all tables.
+        #: The last log that had the complete tables, as a new leader's first log does.
         self._takeover: Name | None = None
         #: The previous log, whose table changes the next one may repeat.
         self._previous = Changes((), (), [])
 
     def take(self, name: Name, changes: Changes, at: int) -> Part:
-        """The part of the next log, when the store is at revision `at`."""
+        """Return the part of the next log to apply to a store that is at revision `at`."""
         loose = self._plan.loose and name == self._plan.logs[-1]
         if self._is_stale(name, changes, at):
             self.inexact |= loose
@@ -206,13 +228,15 @@ class ReplayOfFormat1(Replay):
         is_last = loose or revision < name.last
         tables, complete = self._news(name, changes)
         if not complete:
-            # The snapshot has earlier changes, and a deposed leader's log may lack what undid them.
+            # Skip table changes from before the snapshot: it has them, and a deposed leader's log
+            # may lack the changes that undid them.
             base = self._plan.snapshot.last
             tables = [each for each in tables if each.revision >= base or each.table == TIME_TABLE]
         cleared: Entries = {key: None for key in self._tables if complete and key[0] in TABLES}
         if complete and is_last and self._hides_changes(cleared, tables, at):
             if revision == at and not loose:
-                return Part(at, {}, is_last=True)  # the last state that is known to have it
+                # Stop before this log, at the last state that is known to have the revision.
+                return Part(at, {}, is_last=True)
             self.inexact = True
             self.known = min(at, name.last, key=lambda each: abs(each - revision))
         elif loose:
@@ -227,7 +251,7 @@ class ReplayOfFormat1(Replay):
         return Part(revision, entries, is_last)
 
     def _news(self, name: Name, changes: Changes) -> tuple[Sequence[TableChange], bool]:
-        """A log's table changes without what it repeats, and whether they replace all entries."""
+        """Return a log's new table changes, and whether they replace the complete tables."""
         before, self._previous = self._previous, changes
         if changes.complete:
             self._takeover = name
@@ -235,7 +259,8 @@ class ReplayOfFormat1(Replay):
         else:
             previous = [each for each in before.tables if each.revision >= name.first]
         rest = changes.tables[len(previous) :]
-        # Another leader's tables may begin alike, but they end with the times of later revisions.
+        # Another leader's tables may begin like the previous log's, but they end with the times of
+        # later revisions.
         is_other = any(each.table == TIME_TABLE and each.revision <= name.first for each in rest)
         if previous and changes.tables[: len(previous)] == previous and not is_other:
             return rest, False
@@ -251,7 +276,7 @@ class ReplayOfFormat1(Replay):
         )
 
     def _is_stale(self, name: Name, changes: Changes, at: int) -> bool:
-        """Whether a deposed leader wrote this log: its successor's logs have all that is in it."""
+        """Return whether a deposed leader wrote a log, which its successor's logs make obsolete."""
         if name.last > at:
             return False
         key = (AUTH_TABLE, b"revision")
@@ -266,7 +291,7 @@ class ReplayOfFormat1(Replay):
         return takeover.last == at and takeover.since <= name.since < takeover.until
 
     def _effect(self, key: tuple[str, bytes], changes: Entries) -> object:
-        """What a restore keeps of an entry of users, roles or leases after some changes."""
+        """Return what a restore keeps of a user, role or lease row after `changes`."""
         value = changes[key] if key in changes else self._tables.get(key)
         if key[0] == LEASE_TABLE and isinstance(value, bytes):
             return LeaseRow.decode(value).ttl

@@ -18,31 +18,31 @@ class LinkKind(StrEnum):
     """What a link says about the store of the later timeline."""
 
     RESTORED = "restored"
-    """It was restored from this archive."""
+    """The later store was restored from this archive."""
     FILE = "file"
-    """It was restored from a snapshot file."""
+    """The later store was restored from a snapshot file."""
     FORCED = "forced"
-    """It was started with --force-new-cluster."""
+    """The later store was started with --force-new-cluster."""
     LACKS_DATA = "empty"
-    """It was new and had the IDs of the earlier store, or took its place without all its data."""
+    """The later store was new with the earlier one's IDs, or replaced it without all its data."""
     BEHIND = "behind"
-    """It was started on an older copy of the earlier store."""
+    """The later store was started on an older copy of the earlier store."""
     SPLIT = "split"
-    """It left the earlier timeline, because another store wrote there too, or met its clone."""
+    """The later store left the earlier timeline: another store wrote there, or it met a clone."""
     RETIRED = "retired"
-    """The user has put it in the place of the earlier store."""
+    """The user has put the later store in the place of the earlier store."""
     CONTINUED = "continued"
-    """The earlier store still ran after their links of the same time."""
+    """The earlier store still ran after the other links with the same `time_ns` were written."""
     SAME_SERVER = "members"
-    """It is the same server as the earlier store: by its IDs, or beside RESTORED by --if-missing.
+    """Both stores are the same server: by their IDs, or beside RESTORED by --if-missing.
 
     Without an earlier timeline the link only records its `bootstrap_id`.
     """
     PRUNING_POSTPONED = "postponed"
-    """It has waited since `time_ns` to prune, and stopped. The next leader removes this link."""
+    """A leader waited to prune since `time_ns`, and stopped. The next leader removes the link."""
 
 
-#: The kinds after which two copies of one store may both run.
+#: The kinds of link after which two copies of one store may both be running.
 COPIES = (LinkKind.BEHIND, LinkKind.SPLIT)
 _LINK = re.compile(
     rf"link-{BACKUP_LINK}-({'|'.join(LinkKind)})-([0-9a-f]{{8}})-([0-9a-f]{{8}})"
@@ -51,19 +51,22 @@ _LINK = re.compile(
 
 
 class Link(NamedTuple):
-    """A fact about the timelines with the numbers `earlier`, which may be 0, and `later`."""
+    """A recorded fact about two timelines, such as that one was restored from the other.
+
+    `earlier` and `later` are their numbers; `earlier` may be 0.
+    """
 
     kind: LinkKind
     earlier: int
     later: int
     end: tuple[int, int]
-    """The `Name.order` with which the earlier timeline ended then."""
+    """The `Name.order` at which the earlier timeline ended when the link was written."""
     time_ns: int
     bootstrap_id: int = 0
     """The cluster ID that follows from the later store's members, as at a start without data."""
 
     def path_in(self, timeline: Timeline) -> str:
-        """Its path in the directory of a timeline."""
+        """Return the path of this link's file in the directory of `timeline`."""
         return (
             f"{timeline}/link-{BACKUP_LINK}-{self.kind}-{self.earlier:08x}-{self.later:08x}"
             f"-{self.end[0]}-{self.end[1]}-{self.time_ns}-{self.bootstrap_id:016x}"

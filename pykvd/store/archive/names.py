@@ -37,7 +37,7 @@ class ObjectKind(StrEnum):
 
 
 class Timeline(NamedTuple):
-    """The successive states of a cluster.
+    """The id of a timeline, which is one directory with the successive states of a cluster.
 
     `number` is the beginning of `identity`. It is random in format 1, which has no identity, and
     for a cluster that was started on an older copy of its data.
@@ -53,7 +53,7 @@ class Timeline(NamedTuple):
 
     @property
     def short(self) -> str:
-        """The name that users see."""
+        """The timeline's number in hex, by which users name it."""
         return f"{self.number:08x}"
 
     @classmethod
@@ -64,7 +64,9 @@ class Timeline(NamedTuple):
 
 
 class Name(NamedTuple):
-    """An object's content, from `since` to `until` in nanoseconds since the epoch.
+    """The parsed name of a snapshot or log object, which describes the object's content.
+
+    The object covers the time from `since` to `until`, in nanoseconds since the epoch.
 
     `crc` is the store's running checksum (`running_crc.py`) at revision `last`. A `since`
     of 0 says that a wrong clock has dated a log's changes, or that the writer's clock was set
@@ -82,15 +84,15 @@ class Name(NamedTuple):
     start: int = 0
     """The index at which the predecessor ends; for a snapshot, nothing has changed since then."""
     end: int = 0
-    """The index of the last entry."""
+    """The index of the object's last Raft entry."""
     term: int = 0
-    """Its term; 0 if the writer did not know it."""
+    """The term of the last entry; 0 if the writer did not know it."""
     parent: int = 0
     """The number of the timeline that this one follows, or 0."""
 
     @property
     def span(self) -> tuple[int, int]:
-        """Its start and end in the timeline: log indexes, or revisions in format 1."""
+        """The object's start and end in its timeline: Raft indexes, or revisions in format 1."""
         if self.timeline.format > 1:
             return self.start, self.end
         return self.first if self.kind is ObjectKind.LOG else self.last, self.last
@@ -140,12 +142,13 @@ class Name(NamedTuple):
             ),
             *(int(start or 0), int(end or 0), int(term or 0), int(parent or "0", 16)),
         )
-        # Objects are read and removed by `str`, so another spelling is another program's file.
+        # Objects are read and removed by `str(name)`, so a path that is spelled differently must be
+        # another program's file.
         return name if str(name) == text else None
 
 
 def show_time(time_ns: int) -> str:
-    """A time in UTC, to the second."""
+    """Format a time in nanoseconds as UTC, to the second."""
     return (_EPOCH + timedelta(seconds=time_ns // _NS)).strftime("%Y-%m-%dT%H:%M:%SZ")
 
 

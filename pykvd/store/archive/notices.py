@@ -7,7 +7,7 @@ from typing import NamedTuple
 from pykvd.store.archive.catalog import Catalog
 from pykvd.store.archive.timeline import RestorableTimeline
 
-#: A notice names at most this many unpruned timelines, the newest.
+#: A warning about unpruned timelines names at most this many of them, the newest.
 KEPT_MAX = 10
 _COPY = (
     "`--into ENDPOINT --prefix PREFIX --only-missing` copies the missing keys "
@@ -16,7 +16,7 @@ _COPY = (
 
 
 class Notice(NamedTuple):
-    """A finding, and the commands that end it."""
+    """A warning about an archive's timelines, with the commands that resolve it."""
 
     text: str
     advice: str
@@ -32,7 +32,7 @@ def of_loss(
     *,
     has_keys: bool,
 ) -> Notice | None:
-    """That the store of a timeline lacks what the `lost` ones hold; None if there are none."""
+    """Build the warning that a store lacks the data of the `lost` timelines, if any."""
     if not lost:
         return None
     restores = " or ".join(
@@ -61,7 +61,7 @@ def of_loss(
 
 
 def of_kept(catalog: Catalog, timeline: RestorableTimeline, place: str) -> Notice | None:
-    """That the store of a timeline leaves related ones unpruned; None if there are none."""
+    """Build the warning that a store leaves related timelines unpruned, if it does."""
     succession = catalog.succession
     kept = succession.kept(timeline)
     current = succession.current()

@@ -21,11 +21,13 @@ PART_BYTES = 8 << 20
 PARTS_AT_ONCE = 2
 #: Bytes of a download that are received at once; a dropped connection loses no more.
 RECEIVED_BYTES = 64 << 10
-#: A request fails after this long without an answer, or without further bytes of it.
+#: A request to the object store fails after this long without a response, or without further bytes
+#: of it.
 STALL_TIMEOUT = timedelta(seconds=60)
 #: The time for sending PART_BYTES. The library cannot see the progress of a request that it sends.
 UPLOAD_TIMEOUT = timedelta(minutes=10)
-#: Requests up to each of these sizes have a client, because a client has only one timeout.
+#: There is one upload client for requests up to each of these sizes, because a client has only one
+#: timeout.
 UPLOAD_SIZES = (64 << 10, 1 << 20, PART_BYTES)
 #: About the size of a request that deletes 1000 objects, the most that S3 allows.
 BATCH_BYTES = 256 << 10
@@ -45,7 +47,7 @@ _OPTIONS = (
     *("timeout", "read_timeout", "connect_timeout", "pool_idle_timeout", "allow_http"),
     *("proxy_url", "proxy_ca_certificate", "proxy_excludes", "allow_invalid_certificates"),
 )
-#: Those whose values go into the headers of requests.
+#: Environment variables whose values go into the headers of requests.
 _IN_HEADERS = (
     *("AWS_ACCESS_KEY_ID", "AWS_SESSION_TOKEN", "AWS_REGION", "AWS_DEFAULT_REGION"),
     "AZURE_STORAGE_ACCOUNT_NAME",
@@ -55,20 +57,22 @@ _LOCKED = re.compile(
     # Within a batch, Azure gives only a status: no permission, immutable, or leased.
     r"|\(code: (?:403|409|412)\)"
 )
-#: In the error for one object of a batch that the store has understood.
+#: This text in an error shows that the object store supports batch deletion, and that one object
+#: failed.
 _ERROR_OF_A_KEY = "request failed for key"
-#: A unit in one of the library's spellings, such as `millis` or `minutes`, and its beginning.
+#: Matches a unit of time as obstore spells it, such as `millis` or `minutes`, and captures its
+#: beginning.
 _UNIT = re.compile(r"(millis|micros|ms|us|[a-z])[a-z]*")
 _SHORT_UNITS = {"millis": "ms", "micros": "us", "n": "ns"}
 _NO_CHECKSUMS = re.compile(r"NotImplemented|not implemented|[Uu]nsupported.*checksum")
-#: The innermost cause in the library's dump of an error.
+#: Matches the innermost cause in obstore's dump of an error.
 _CAUSE = re.compile(
     r'InvalidCertificate\(\s*(?:Other\(\s*OtherError\(\s*)?(\w+)|(?:message|error): "(.+)"'
 )
 
 
 class ObjectStore:
-    """A bucket, or a path in one. The library finds the credentials by itself."""
+    """An archive's storage in a bucket, or in a path of one; obstore finds the credentials."""
 
     def __init__(self, url: str) -> None:
         """Raise ArchiveError if the library is missing or does not understand the URL."""
@@ -81,7 +85,7 @@ class ObjectStore:
         self._library: Any = obstore
         self._errors = (obstore.exceptions.BaseError, OSError)
         self._url = url
-        #: What is wrong with a variable, once the library has panicked.
+        #: Which environment variable is malformed, once obstore has panicked over it.
         self._mistake = ""
         scheme = url.partition(":")[0].lower()
         self._provider = {"s3": "AWS", "s3a": "AWS", "gs": "GOOGLE"}.get(scheme, "AZURE")
@@ -91,28 +95,32 @@ class ObjectStore:
     def _connect(self, *, checksums: bool) -> None:
         """Make the clients. A bucket with Object Lock takes only uploads with `checksums`."""
         self._checksums = checksums
-        #: For requests without a body, which include single deletions.
+        #: The client for requests without a body, which include single deletions.
         self._store = self._client(self._options(_NO_TIMEOUT), batches=False)
         self._uploaders = {size: self._client(self._upload_options(size)) for size in UPLOAD_SIZES}
 
     def _uploader(self, size: int) -> Any:
-        """The client for sending so many bytes, in parts if there are more than PART_BYTES."""
+        """Return the client for uploading `size` bytes, in parts above PART_BYTES."""
         fitting = (each for each in UPLOAD_SIZES if size <= each)
         return self._uploaders[next(fitting, PART_BYTES)]
 
     def _upload_options(self, size: int) -> dict[str, object]:
-        """The library's read timeout begins before a request is sent, so add the time for that."""
+        """Return client options whose read timeout allows for sending `size` bytes.
+
+        obstore's read timeout begins before a request is sent.
+        """
         options = self._options(UPLOAD_TIMEOUT)
         sending = max(_duration(options["timeout"]), UPLOAD_TIMEOUT) * size / PART_BYTES
         options["read_timeout"] = sending + _duration(options["read_timeout"])
         return options
 
     def _options(self, timeout: timedelta) -> dict[str, object]:
-        """The options of a client; variables such as AWS_TIMEOUT take priority."""
+        """Return the options for an obstore client; variables such as AWS_TIMEOUT win."""
         options: dict[str, object] = {"timeout": timeout, "read_timeout": STALL_TIMEOUT}
         if any(os.environ.get(name, "").lower().startswith("http://") for name in _ENDPOINTS):
             options["allow_http"] = True
-        # The library ignores these variables as soon as it is given any option.
+        # obstore ignores its environment variables for options as soon as it is given any option,
+        # so pass them on.
         for name in _OPTIONS:
             if value := os.environ.get(f"{self._provider}_{name.upper()}"):
                 options[name] = value
@@ -121,7 +129,7 @@ class ObjectStore:
         return options
 
     def _client(self, options: dict[str, object], *, batches: bool = True) -> Any:
-        """A client that deletes in `batches`, or else singly. For Azure there is no choice."""
+        """Create an obstore client that deletes in `batches` or singly; Azure has no choice."""
         config: dict[str, object] = {"checksum_algorithm": "SHA256"} if self._checksums else {}
         if self._provider == "AWS" and not batches:
             config["disable_bulk_delete"] = True
@@ -149,7 +157,8 @@ class ObjectStore:
                     yield from (item for item in self._list(each, "") if item[0] not in listed)
 
     def _list(self, directory: str, after: str) -> Iterator[tuple[str, int]]:
-        # Our names begin with a digit, and a second slash sorts before "0".
+        # Start the listing at "0" to skip keys such as `a//b`: archive names begin with a digit,
+        # and a second slash sorts before "0".
         offset = f"{directory}/{after or 0}" if directory else "0"
         # Chunks are smaller than any store's pages, so that each page shows as progress.
         chunks = self._library.list(self._store, directory or None, offset=offset, chunk_size=50)
@@ -197,7 +206,8 @@ class ObjectStore:
                 )
             except self._errors as error:
                 if self._checksums and _NO_CHECKSUMS.search(str(error)):
-                    self._connect(checksums=False)  # for the next attempt
+                    # The object store rejects checksums, so leave them out at the next attempt.
+                    self._connect(checksums=False)
                 raise
         return size
 
@@ -208,13 +218,16 @@ class ObjectStore:
             try:
                 self._library.delete(batches, [*paths])
             except self._errors as error:
-                # Stores that lack batches refuse them in many ways, also with 403 or 404.
+                # Object stores without batch deletion refuse it in many ways, also with 403 or 404.
                 knows_batches = _ERROR_OF_A_KEY in str(error)
                 return self._delete_each(batches if knows_batches else self._store, paths)
         return ()
 
     def _delete_each(self, store: Any, paths: Sequence[str]) -> Sequence[str]:
-        """The error of a batch does not say which of its objects are left."""
+        """Delete objects one by one after a failed batch, and return the locked ones.
+
+        The error of a batch does not say which of its objects are left.
+        """
         locked = []
         in_a_row = 0
         for number, path in enumerate(paths, 1):
@@ -235,7 +248,8 @@ class ObjectStore:
             if _LOCKED.search(text):
                 return False
             is_not_found = isinstance(error, FileNotFoundError) or "NoSuchKey" in text
-            # A proxy that does not pass deletions on may answer 404, too.
+            # A proxy that does not pass deletions on may respond with 404 too, so check that the
+            # object is gone.
             if not is_not_found or self._exists(path):
                 raise
         return True
@@ -249,7 +263,8 @@ class ObjectStore:
 
     @contextmanager
     def _failing(self, what: str) -> Iterator[None]:
-        # Each panic also writes to stderr, and the variables are read only once.
+        # After a panic, do not call obstore again: each panic writes to stderr, and the environment
+        # variables are read only once.
         if self._mistake:
             raise StoreError(f"{what} {self._url}: {self._mistake}")
         try:
@@ -266,7 +281,7 @@ class ObjectStore:
 
 
 def _mistakes(provider: str) -> Iterator[str]:
-    """Describe the variables that no request can be made of, without their values."""
+    """Describe the environment variables that are malformed, without showing their values."""
     for name in (*_ENDPOINTS, *_IN_HEADERS):
         value = os.environ.get(name)
         if value is None or not name.startswith(provider):
@@ -278,13 +293,14 @@ def _mistakes(provider: str) -> Iterator[str]:
 
 
 def _duration(option: object) -> timedelta:
-    """The value of a timeout that the library has accepted."""
+    """Convert a timeout option that obstore has accepted to a timedelta."""
     if isinstance(option, timedelta):
         return option
     text = _UNIT.sub(lambda unit: _SHORT_UNITS.get(unit[1], unit[1]), "".join(str(option).split()))
     try:
         return timedelta(seconds=parse_duration(text) / SECOND)
-    except ValueError:  # months or years
+    # The timeout is given in months or years.
+    except ValueError:
         return _NO_TIMEOUT
 
 
@@ -319,9 +335,9 @@ def _chain(head: list[Data], rest: Iterator[Data]) -> Iterator[Data]:
 
 
 def _explain(error: BaseException) -> str:
-    """An error in a line, with the code and message of the store's answer, or else its cause.
+    """Describe an error in one line: the object store's code and message, or else the cause.
 
-    The rest of the answer is left out: it may repeat the request with its token.
+    The rest of the response is left out: it may repeat the request with its token.
     """
     text, _, dump = hide_credentials(str(error)).partition("\n\nDebug source:")
     parts = [re.split(r"\n|:? <\?xml|:? <Error", text, maxsplit=1)[0].strip()]

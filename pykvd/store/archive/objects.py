@@ -31,7 +31,10 @@ class BadObjectError(ArchiveError):
 
 
 class Archive:
-    """A store and the keys of its objects, the first for new ones. All calls block."""
+    """Lists, reads, writes and removes backups in a directory or an object store.
+
+    The first of `keys` encrypts new objects. All calls block.
+    """
 
     def __init__(
         self, store: Store, keys: Sequence[bytes] = (), time_ns: Callable[[], int] | None = None
@@ -39,7 +42,7 @@ class Archive:
         self._store = store
         self._keys = keys
         self._time_ns = time_ns or time.time_ns
-        #: Changes whenever a listing, a download or an upload gets further.
+        #: A counter that rises whenever a listing, a download or an upload makes progress.
         self.progress = 0
         #: The bytes that each unfinished upload has taken so far.
         self._uploading: dict[str, int] = {}
@@ -52,7 +55,7 @@ class Archive:
 
     @property
     def has_keys(self) -> bool:
-        """Whether it was opened with a key file."""
+        """Whether the archive was opened with a file of encryption keys."""
         return bool(self._keys)
 
     @property
@@ -62,12 +65,12 @@ class Archive:
 
     @property
     def is_remote(self) -> bool:
-        """Whether it is in an object store, where downloads cost money."""
+        """Whether the archive is in an object store, where downloads cost money."""
         return isinstance(self._store, ObjectStore)
 
     @property
     def uploading_bytes(self) -> int:
-        """The bytes that may be on their way to the store."""
+        """The bytes of unfinished uploads, which may still be on their way."""
         return sum(self._uploading.copy().values())
 
     def _progressing(self, items: Iterable[T]) -> Iterator[T]:
@@ -90,7 +93,7 @@ class Archive:
 
     def _list(self, directory: str, after: str) -> Catalog:
         listing = list(self._progressing(self._store.list(directory, after)))
-        # Parsing a week of names takes seconds too.
+        # Count the parsing as progress too: for a week of object names it takes seconds.
         return Catalog(self._progressing(listing), self._time_ns())
 
     def check_parent(self) -> None:
@@ -112,7 +115,7 @@ class Archive:
             raise BadObjectError(name, str(error)) from None
 
     def lacks_key(self, name: Name) -> bool:
-        """Whether no key fits an object's first block. Raises StoreError."""
+        """Return whether no encryption key fits an object's first block. Raises StoreError."""
         try:
             next(unpack(self._store.read(str(name)), str(name), self._keys), None)
         except StoreError:
@@ -174,7 +177,7 @@ def read_log(archive: Archive, name: Name) -> Changes:
 
 
 def decode_log(name: Name, content: Iterable[bytes]) -> Changes:
-    """As `read_log`, from what `Archive.read` yields."""
+    """Decode a log object from the content that `Archive.read` yields."""
     try:
         return Changes.decode(b"".join(content), name.timeline.format)
     except ValueError:
@@ -182,7 +185,7 @@ def decode_log(name: Name, content: Iterable[bytes]) -> Changes:
 
 
 def open_store(location: str) -> Store:
-    """The store at a directory or URL; nothing is contacted yet. Raises ArchiveError."""
+    """Open the storage at a directory or URL, without contacting it. Raises ArchiveError."""
     try:
         check_place(location)
     except ValueError as error:

@@ -21,18 +21,19 @@ class Part(NamedTuple):
 
 
 class Replay:
-    """Replays format 2, in which every change has its position in the Raft log."""
+    """Cuts each log of format 2 at the restored position, by the Raft index of its changes."""
 
     def __init__(self, plan: RestorePlan) -> None:
         self._plan = plan
         self._entry = plan.snapshot.end
         #: Whether users, roles or leases may be those of another moment.
         self.inexact = plan.keys_only
-        #: Then a revision close by of which they are known, if the replay has met one.
+        #: If the result is `inexact`: a nearby revision whose users, roles and leases are known, if
+        #: the replay has met one.
         self.known: int | None = None
 
     def take(self, name: Name, changes: Changes, at: int) -> Part:
-        """The part of the next log, when the store is at revision `at`."""
+        """Return the part of the next log to apply to a store that is at revision `at`."""
         revision = max(at, min(self._plan.revision or name.last, name.last))
         first = self._entry
         last = min(self._plan.entry or name.end, name.end)
@@ -44,10 +45,11 @@ class Replay:
 
 
 def entries_upto(changes: Iterable[TableChange], limit: int) -> Entries:
-    """The result of the table changes up to a revision."""
+    """Return the table rows that result from the changes up to revision `limit`."""
     return {
         (table, key): value
         for revision, table, key, value, _ in changes
-        # A sample has the time of the change after its revision.
+        # A row of the table `time` dates the change after its revision, so the row for `limit`
+        # itself is left out.
         if (sampled_revision(value) < limit if table == TIME_TABLE and value else revision <= limit)
     }

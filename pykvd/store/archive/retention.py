@@ -19,7 +19,8 @@ _HOUR_NS = 3600 * _NS
 _DAY_NS = 24 * _HOUR_NS
 #: Weeks begin on Monday; the epoch was a Thursday.
 _MONDAY_NS = 3 * _DAY_NS
-#: The usual interval, where it is not given, is the median of this many recent ones.
+#: If the interval between snapshots is not given, it is taken as the median of this many recent
+#: intervals.
 _INTERVALS = 8
 
 
@@ -33,7 +34,7 @@ def to_remove_by_store(
     every_ns: int,
     waited_ns: int,
 ) -> list[Archived]:
-    """As `to_remove`, for the store of a timeline: nothing that a running store may have written.
+    """Return the expired objects that a leader may remove: none that a running copy needs.
 
     A retired store gets the kept time, and at least `answer_ns`, to show that it still runs.
     """
@@ -44,7 +45,8 @@ def to_remove_by_store(
     old = to_remove(
         timelines, keep, now_ns, every_ns=every_ns, waited_ns=waited_ns, absorbed=absorbed
     )
-    if shared:  # then the retired timelines are the copy's past too
+    # A copy shares this timeline, so the retired timelines are the copy's past too and must stay.
+    if shared:
         return [e for e in old if e.name.timeline == timeline.id and e.name.order > shared]
     spared = {each.id for each in succession.spared(timeline, retired_until)}
     return [each for each in old if each.name.timeline not in spared]
@@ -59,7 +61,7 @@ def to_remove(
     waited_ns: int = 0,
     absorbed: Container[RestorableTimeline] = (),
 ) -> list[Archived]:
-    """The objects of a lineage that `keep` does not keep, the oldest first.
+    """Return the objects of a lineage that the retention `keep` lets go, the oldest first.
 
     Everything needed to restore any moment of the kept time stays, and the last state of each
     identity that is not `absorbed`. `every_ns` is the interval of snapshots; `waited_ns` is the
@@ -90,7 +92,7 @@ def to_remove(
 
 
 def _before(timeline: RestorableTimeline, base: Name | None, kept: set[Name]) -> list[Archived]:
-    """The objects that a restore from `base` does not need; all of them if `base` is None."""
+    """Return a timeline's objects before the snapshot `base` (all if None), except `kept`."""
     old = takewhile(lambda each: each.name != base, timeline.objects)
     return [each for each in old if each.name not in kept]
 
@@ -98,7 +100,7 @@ def _before(timeline: RestorableTimeline, base: Name | None, kept: set[Name]) ->
 def _ages(
     snapshots: Sequence[Name], now_ns: int, usual: int, waited_ns: int
 ) -> Iterator[tuple[Name, int]]:
-    """Each snapshot with a lower bound on its age, newest first."""
+    """Yield each snapshot with a lower bound on its age, newest first."""
     labels = [each.until for each in snapshots]
     highest = [*accumulate(labels, max)]
     age = waited_ns
@@ -114,17 +116,20 @@ def _ages(
         is_planned = usual // 2 <= interval <= 2 * usual
         is_dated = name.since and snapshots[before].since
         if interval <= 0 or not (is_dated or is_planned):
-            continue  # the clock was set
+            # The clock was set between the two snapshots, so their interval adds no age.
+            continue
         if interval <= 2 * usual or (doubted and in_order):
             age += min(interval, usual)
         else:
-            doubted = True  # one long interval may be a jump; many are a cluster that is often down
+            # One long interval may be a jump of the clock; several mean a cluster that is often
+            # down.
+            doubted = True
 
 
 def _last_of_periods(
     snapshots: Sequence[Name], base: Name, now_ns: int, usual: int, length: int, count: int
 ) -> Iterator[Name]:
-    """The last snapshot of each of the latest `count` hours, days or weeks, newest first.
+    """Yield the last snapshot of each of the latest `count` hours, days or weeks, newest first.
 
     A period has passed if the next snapshot is of the next period. Before `base` only the last
     snapshots of periods are left, so the next one may be further away there.
@@ -138,7 +143,7 @@ def _last_of_periods(
     newest = today
     for name, later in reversed([*zip_longest(snapshots, snapshots[1:])]):
         period = (name.until + offset) // length
-        # A snapshot from the future is as old as the first one after it that is not.
+        # A snapshot dated in the future counts as old as the next snapshot that is not.
         newest = period if period <= today else newest
         if later is None or period != (later.until + offset) // length:
             if later and 0 < later.until - name.until <= longest:

@@ -12,8 +12,12 @@ from pykvd.store.archive.timeline import RestorableTimeline
 
 
 def remove_spent_links(archive: Archive, catalog: Catalog, own: RestorableTimeline) -> None:
-    """Do so for the past of one timeline; `catalog` is the whole archive's. Raises StoreError."""
-    if catalog.unreadable:  # such a timeline only seems to have no object
+    """Remove the links of the absorbed and fully pruned timelines that precede `own`.
+
+    `catalog` must list the whole archive. Raises StoreError.
+    """
+    # An unreadable timeline only seems to have no object left.
+    if catalog.unreadable:
         return
     succession = catalog.succession
     present = {each.id.number: each.id for each in catalog.timelines}
@@ -26,7 +30,7 @@ def remove_spent_links(archive: Archive, catalog: Catalog, own: RestorableTimeli
         for timeline in filter(None, map(present.get, (link.later, link.earlier))):
             if link.path_in(timeline) not in catalog.link_files:
                 archive.write_link(link, timeline)
-    # The oldest first: the newer links lead to them.
+    # Remove the oldest links first: they can only be found through the newer links.
     spent = sorted(
         (link.time_ns, path)
         for path, link in catalog.link_files.items()

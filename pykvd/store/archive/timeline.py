@@ -26,7 +26,7 @@ Read = Callable[[Name], Changes]
 
 
 class Stretch(NamedTuple):
-    """Revisions `first` to `last`, each of which can be restored; times are nanoseconds.
+    """A range of revisions, `first` to `last`, that an archive can restore, or a gap in it.
 
     With `gap` it is the span between two restorable ones: nothing in it can be restored, or only
     the keys if `keys_only`. If not `dated`, a clock was wrong: restore by revision, not by time.
@@ -70,14 +70,18 @@ class RestorePlan(NamedTuple):
 
 
 class RestorableTimeline:
-    """The objects of one timeline, in order; there is at least one. `bad` ones cannot be read."""
+    """The objects of one timeline, in order, with the plans for restoring from them.
+
+    There is at least one object. Those in `bad` cannot be read.
+    """
 
     def __init__(self, objects: Iterable[Archived], bad: Container[Name] = ()) -> None:
         self._bad = bad
         self.objects = self._ordered(objects)
         self.snapshots = [each for each in self.objects if each.name.kind is ObjectKind.SNAPSHOT]
         self.logs = [each for each in self.objects if each.name.kind is ObjectKind.LOG]
-        #: The objects that end first and last, whether they can be restored or not.
+        #: The timeline's first and last objects, by where they end, whether they can be restored or
+        #: not.
         self.oldest = self.objects[0].name
         self.newest = self.objects[-1].name
         self.id = self.newest.timeline
@@ -91,18 +95,18 @@ class RestorableTimeline:
         return self.oldest.parent
 
     def is_base(self, name: Name) -> bool:
-        """Whether a restore can begin with an object."""
+        """Return whether an object is a readable snapshot, with which a restore can begin."""
         return name.kind is ObjectKind.SNAPSHOT and name not in self._bad
 
     @cached_property
     def runs(self) -> list[Run]:
-        """The runs, in order."""
+        """The timeline's runs in order: each is a snapshot and what follows it without a hole."""
         groups = self._connected()
         runs = (list(dropwhile(lambda each: not self.is_base(each.name), g)) for g in groups)
         return [each for each in runs if each]
 
     def _connected(self) -> Iterator[list[Archived]]:
-        """The objects between two holes, in order."""
+        """Yield the groups of objects that follow each other without a hole, in order."""
         # An unreadable snapshot leaves no hole: nothing changed between the entries in its name.
         usable = [
             each
@@ -112,7 +116,7 @@ class RestorableTimeline:
         return connected(usable)
 
     def orphans(self) -> list[Name]:
-        """The first log after each hole: the object that it continues is missing."""
+        """Return the first log after each hole: the object that it continues is missing."""
         restorable = {each.name for run in self.runs for each in run}
         found: list[Name] = []
         reach = -1
@@ -133,7 +137,10 @@ class RestorableTimeline:
         return RestorePlan(found, (), revision, keys_only=True) if found else None
 
     def plan_time(self, run: Run, count: int, point: Name, time_ns: int, read: Read) -> RestorePlan:
-        """Plan for a time between a run's first objects and `point`. Raises UncertainTimeError."""
+        """Plan the restore of a time after a run's first `count` objects, up to `point`.
+
+        Raises UncertainTimeError.
+        """
         base, logs = self.chain(run, count)
         before, logs = run[count - 1].name, [each for each in logs if each.start < point.end]
         later = (each for each in logs if each.end > before.end and before != point)
@@ -143,15 +150,15 @@ class RestorableTimeline:
         return RestorePlan(base, logs, revision, min(step.entry - 1, point.end))
 
     def steps(self, _log: Name, changes: Changes, /) -> list[Step]:
-        """The steps of a log."""
+        """Return the Raft entries that changed something in a log object, with their times."""
         return [Step(*changes.steps[at : at + STEP]) for at in range(0, len(changes.steps), STEP)]
 
     def closest(self, run: Run, revision: int) -> int:
-        """The revision of a run that is closest to one, and sure to be restorable."""
+        """Return the revision of a run that is closest to `revision` and surely restorable."""
         return min(max(revision, run[0].name.last), run[-1].name.last)
 
     def plan_newest(self) -> RestorePlan | None:
-        """Plan the restore of the newest state; None if no run leads there."""
+        """Plan the restore of the newest state; None if an object that it needs is unusable."""
         if not self.runs or not self._is_newest(self.runs[-1][-1].name):
             return None
         return RestorePlan(*self.chain(self.runs[-1], len(self.runs[-1])))
@@ -160,7 +167,7 @@ class RestorableTimeline:
         return name.end == self.newest.end
 
     def chain(self, run: Run, count: int) -> tuple[Name, list[Name]]:
-        """The last snapshot among a run's first objects, and the logs from there to the end."""
+        """Return the last snapshot among a run's first `count` objects, and the logs after it."""
         position = max(each for each in range(count) if self.is_base(run[each].name))
         at = run[position].name.span[1]
         logs = []
@@ -179,7 +186,7 @@ Lineage = Sequence[RestorableTimeline]
 
 
 def connected(objects: Sequence[Archived]) -> Iterator[list[Archived]]:
-    """Split objects, which are in the order of their ends, wherever none spans the boundary."""
+    """Split objects, sorted by their ends, into groups at each hole that no object spans."""
     cuts = [len(objects)]
     start = None
     for position in reversed(range(len(objects))):

@@ -23,12 +23,16 @@ from pykvd.store.archive.names import Name, ObjectKind
 from pykvd.store.archive.timeline import Lineage, Run
 from pykvd.store.mvcc.timeline import RESOLUTION_NS, TOLERANCE_NS
 
-#: Successive labels that differ by at most this count as one clock's, even in different terms.
+#: Successive timestamps that differ by at most this much count as coming from one clock, even in
+#: different Raft terms.
 NEAR_NS = 60 * RESOLUTION_NS
 
 
 class Period(NamedTuple):
-    """The time from the object `before` in a run to the next; a run's first is its own `before`."""
+    """The time between an archived object and the object `before` it in its run.
+
+    The first object of a run is its own `before`.
+    """
 
     before: Name
     since: int
@@ -37,7 +41,11 @@ class Period(NamedTuple):
 
 
 def periods_of(lineage: Lineage, now_ns: int) -> dict[Name, Period]:
-    """The period up to each object: dated if trusted at both ends, unmarked and undisputed."""
+    """Return the period that ends with each object, and whether a time in it can be restored.
+
+    A period is dated if the timestamps at both ends are trusted, no writer has flagged a wrong
+    clock in it, and no wrong clock may have shown one of its times.
+    """
     labels = labels_of(lineage)
     times = trusted(lineage, now_ns)
     disputed = list(_disputed(times, labels))
@@ -45,7 +53,8 @@ def periods_of(lineage: Lineage, now_ns: int) -> dict[Name, Period]:
     for timeline in lineage:
         previous = {b.name: a.name for run in timeline.runs for a, b in pairwise(run)}
         starts = {run[0].name: _start_of(run, times) for run in timeline.runs}
-        marked_from = inf  # the first position of the marked logs that end here or later
+        # The earliest start of the logs, from here on, whose writer flagged a wrong clock.
+        marked_from = inf
         for name, _ in reversed(timeline.objects):
             if name.kind is ObjectKind.LOG and not 0 < name.since <= name.until + TOLERANCE_NS:
                 marked_from = min(marked_from, name.span[0])
@@ -62,7 +71,7 @@ def periods_of(lineage: Lineage, now_ns: int) -> dict[Name, Period]:
 
 
 def labels_of(lineage: Lineage) -> dict[Name, int]:
-    """The label of each object, in order; a lower bound gives way to the label before it."""
+    """Return each object's timestamp, in order; a mere lower bound gets its predecessor's."""
     labels = {}
     for timeline in lineage:
         labels[timeline.oldest] = timeline.oldest.until
@@ -73,16 +82,17 @@ def labels_of(lineage: Lineage) -> dict[Name, int]:
 
 
 def _is_lower_bound(name: Name, before: Name, label_before: int) -> bool:
-    """Whether right clocks explain that an object's label is earlier than its predecessor's.
+    """Return whether correct clocks explain that an object is dated before its predecessor.
 
-    A member without a majority cannot tell how long its state has lasted, so it labels an object
+    A member without a majority cannot tell how long its state has lasted, so it dates an object
     with the time of the last change. When all members stop, another member may have archived the
-    same keys with a majority, and so with a later label, but without the last entries of the log.
+    same keys with a majority, and so with a later timestamp, but without the last entries of the
+    log.
     """
     if name.last != before.last or not 0 < name.since <= name.until < label_before:
         return False
     if name.kind is ObjectKind.SNAPSHOT:
-        # The writer marks a snapshot whose last change is older.
+        # If a snapshot's last change is older than this tolerance, its writer leaves it undated.
         return label_before - name.until <= TOLERANCE_NS
     has_no_change = name.since == name.until
     is_concurrent = name.start < before.end
@@ -90,7 +100,11 @@ def _is_lower_bound(name: Name, before: Name, label_before: int) -> bool:
 
 
 def _start_of(run: Run, times: dict[Name, int | None]) -> int | None:
-    """The first label of a run, or that of a snapshot which was raised to it by up to a second."""
+    """Return the time from which a run can be restored; None if that is not trusted.
+
+    That is the run's first timestamp, or that of a snapshot which was raised to it by up to a
+    second.
+    """
     first = times[run[0].name]
     if first is None:
         return None
@@ -100,7 +114,7 @@ def _start_of(run: Run, times: dict[Name, int | None]) -> int | None:
 
 
 def _disputed(times: dict[Name, int | None], labels: dict[Name, int]) -> Iterator[tuple[int, int]]:
-    """The times that the clocks of untrusted and raised labels may have shown."""
+    """Yield the times that the clocks behind untrusted or raised timestamps may have shown."""
     for is_untrusted, group in groupby(times, lambda name: times[name] is None):
         if is_untrusted:
             untrusted = [labels[each] for each in group]
@@ -109,26 +123,31 @@ def _disputed(times: dict[Name, int | None], labels: dict[Name, int]) -> Iterato
         if (raised := times[name] or 0) - labels[name] > RESOLUTION_NS:
             yield labels[name], raised
         apart = labels[name] - labels[before]
-        # A leader marks the jumps of its own clock.
+        # A leader flags the jumps of its own clock, so two unflagged objects of one term were dated
+        # by a steady clock.
         is_one_clock = name.since and (0 < before.term == name.term or apart <= NEAR_NS)
         if is_one_clock and apart > 0 and (times[before] is None) != (times[name] is None):
             yield labels[before] + 1, labels[name] - 1
 
 
 def trusted(lineage: Lineage, now_ns: int) -> dict[Name, int | None]:
-    """The label of each object, in order; None unless it is among the most that ascend."""
+    """Return each object's timestamp, in order, or None where it cannot be trusted.
+
+    Trusted are the most timestamps that ascend.
+    """
     labels = labels_of(lineage)
     names = list(labels)
     times: list[int] = []
     for name, label in labels.items():
-        # Members' clocks differ, so a label slightly before the previous one is raised to it.
+        # Members' clocks differ, so a timestamp slightly before the previous one is raised to it.
         slight = TOLERANCE_NS if name.since else RESOLUTION_NS
         times.append(times[-1] if times and 0 < times[-1] - label <= slight else label)
     past = [at for at, time_ns in enumerate(times) if time_ns <= now_ns + TOLERANCE_NS]
     kept = _longest_ascent(times, past)
     found: dict[Name, int | None] = dict.fromkeys(names)
     if kept:
-        # A label that is dropped at either end may be right, and those that it contradicts wrong.
+        # A timestamp that is dropped at either end may be right, and those that it contradicts
+        # wrong. So trust neither.
         low = max((times[at] for at in past if at < kept[0]), default=-1)
         high = min((times[at] for at in past if at > kept[-1]), default=times[kept[-1]] + 1)
         for at in kept:
@@ -139,7 +158,7 @@ def trusted(lineage: Lineage, now_ns: int) -> dict[Name, int | None]:
 
 
 def _longest_ascent(times: Sequence[int], positions: Sequence[int]) -> list[int]:
-    """The most of the positions whose times do not descend, by patience sorting."""
+    """Return the longest sequence of positions whose times do not descend (patience sorting)."""
     ends: list[int] = []
     before: dict[int, int] = {}
     for position in positions:
