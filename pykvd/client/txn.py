@@ -153,8 +153,11 @@ def get(
     count_only: bool = False,
 ) -> Operation:
     """Read a key, a range or a prefix; its response is a RangeResult."""
-    is_plain = prefix is descending is keys_only is count_only is False and type(limit) is int
-    if is_plain and end is sort_by is None and not limit:
+    # Only the exact defaults take the fast path, so that `range_request` refuses wrong types.
+    is_one_key = end is None and prefix is False
+    is_unsorted = sort_by is None and descending is False
+    is_complete = keys_only is False and count_only is False and type(limit) is int and not limit
+    if is_one_key and is_unsorted and is_complete:
         one = requests.key_request(key, revision, serializable=serializable)
         return rpc.RequestOp(request_range=one)
     request = requests.range_request(

@@ -162,7 +162,8 @@ class AsyncClient:
     def __repr__(self) -> str:
         namespace = self._engine.namespace
         below = f", namespace {namespace.prefix!r}" if namespace else ""
-        return f"<{type(self).__name__} {self._place()}{below}{', closed' * self.closed}>"
+        state = ", closed" if self.closed else ""
+        return f"<{type(self).__name__} {self._place()}{below}{state}>"
 
     def _place(self) -> str:
         return str(self._engine.pool)

@@ -101,7 +101,9 @@ class _Contest(Generic[C]):
 
     async def _end_acquisition(self, use: Acquisition[C], release: Plan[bool]) -> None:
         plan = block_ends.ending(self, use.recipe.session.engine, release, use.failure)
-        use.checked &= await use.end(plan) is not False
+        was_checked = use.checked
+        was_lost = await use.end(plan) is False  # None means that the outcome is unknown
+        use.checked = was_checked and not was_lost
 
     async def __aenter__(self) -> Self:
         won, statement = await _begin_block(self, self._acquisitions, self._win_for_block)

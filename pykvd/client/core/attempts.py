@@ -81,7 +81,7 @@ class Attempts:
     def run(self, attempt: Callable[[str, Metadata], Plan[T]], *, logs_in: bool = True) -> Plan[T]:
         """Retry `attempt` with an endpoint and metadata until it succeeds; raises EtcdError."""
         engine = self._engine
-        logs_in &= engine.login is not None
+        logs_in = logs_in and engine.login is not None
         last = None
         try:
             while True:
@@ -150,9 +150,10 @@ class Attempts:
 
         in_doubt = self.in_doubt
         if isinstance(error, errors.EtcdError):
-            in_doubt &= error.message not in FINAL_REFUSALS
+            if error.message in FINAL_REFUSALS:
+                in_doubt = False
             error.maybe_applied = in_doubt
-            error.repeated &= in_doubt
+            error.repeated = error.repeated and in_doubt
         if in_doubt and self._on_doubt:
             self._on_doubt()
 

@@ -60,8 +60,10 @@ class Continuity:
 
     def confirmed(self, revision: int) -> None:
         """Record the revision at which a member has confirmed the watch."""
-        self.in_doubt |= revision < self.expected or self.epoch is not self._seen.epoch
-        self._is_established |= not self.in_doubt
+        if revision < self.expected or self.epoch is not self._seen.epoch:
+            self.in_doubt = True
+        if not self.in_doubt:
+            self._is_established = True
 
     def resolve(self, position: int, actual: int) -> StoreRolledBack | None:
         """Settle the doubt with the store's `actual` revision, from a linearizable read.

@@ -99,7 +99,8 @@ def write(engine: Engine, attempts: Attempts, extension: Extension | None) -> Pl
             if ticket.until <= engine.clock():
                 ticket = yield from _fetch_ticket(engine, endpoint, attempts.until)
         if ticket.epoch:
-            writer.doubted |= attempts.in_doubt
+            if attempts.in_doubt:
+                writer.doubted = True
             envelope = _envelope(ticket, writer, attempts.data, extension)
             try:
                 return (yield from attempts.send(endpoint, metadata, envelope))
@@ -115,7 +116,8 @@ def write(engine: Engine, attempts: Attempts, extension: Extension | None) -> Pl
     try:
         return (yield from attempts.run(attempt))
     finally:
-        writer.doubted |= attempts.identified and attempts.in_doubt
+        if attempts.identified and attempts.in_doubt:
+            writer.doubted = True
         if not given:
             writers.idle.append(writer)
 

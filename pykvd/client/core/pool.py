@@ -100,7 +100,8 @@ class Pool:
         for step in range(count):
             index = (first + step) % count
             endpoint, state = order[index]
-            if state.rests_until <= now >= state.probed_until and not (tried and endpoint in tried):
+            is_ready = state.rests_until <= now and state.probed_until <= now
+            if is_ready and not (tried and endpoint in tried):
                 self._next = index if self._stays else (index + 1) % count
                 return endpoint
 

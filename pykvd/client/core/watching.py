@@ -282,7 +282,9 @@ class Watcher(BaseWatcher[Event]):
     def __init__(
         self, engine: Engine, request: rpc.WatchCreateRequest, patience: Duration | None
     ) -> None:
-        self.keys = repr(request.key) + (f" up to {request.range_end!r}" * bool(request.range_end))
+        self.keys = repr(request.key)
+        if request.range_end:
+            self.keys += f" up to {request.range_end!r}"
         self._namespace = engine.namespace
         if self._namespace:
             self._namespace.enter_range(request)

@@ -115,7 +115,7 @@ def put_request(
     # Set only the fields that were given: setting one takes time even if it gets its default.
     if lease is not None:
         request.lease = arguments.lease(lease)
-    if not prev_kv is ignore_value is ignore_lease is False:
+    if prev_kv is not False or ignore_value is not False or ignore_lease is not False:
         request.prev_kv = arguments.flag("prev_kv", prev_kv)
         request.ignore_value = arguments.flag("ignore_value", ignore_value)
         request.ignore_lease = arguments.flag("ignore_lease", ignore_lease)

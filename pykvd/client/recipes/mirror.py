@@ -177,9 +177,9 @@ class Replica(Generic[V]):
         watcher, self._watcher = self._watcher, None
         if watcher:
             watcher.close()
-        passes = isinstance(error, errors.Unavailable | errors.Compacted)
-        passes &= not isinstance(error, errors.PermanentlyUnavailable)
-        seconds = retry.pause(failures, 1) if passes else REFUSED_PAUSE
+        may_pass = isinstance(error, errors.Unavailable | errors.Compacted)
+        is_permanent = isinstance(error, errors.PermanentlyUnavailable)
+        seconds = retry.pause(failures, 1) if may_pass and not is_permanent else REFUSED_PAUSE
         with contextlib.suppress(TimeoutError):
             yield Await(self._closing, self._engine.clock() + seconds)
 
@@ -411,7 +411,9 @@ class MirrorView(Mapping[str, V]):
         return self._replica.count
 
     def __repr__(self) -> str:
-        state = f"{len(self)} keys at revision {self.revision}{', stale' * self.stale}"
+        state = f"{len(self)} keys at revision {self.revision}"
+        if self.stale:
+            state += ", stale"
         return f"<Mirror of {self._replica.prefix!r}, {state}>"
 
     # Type checkers use the overloads of `Mapping.get` instead.

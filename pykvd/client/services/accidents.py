@@ -92,7 +92,10 @@ class Deletions:
         self.newest = events[0].revision
         self.last = None
         for event in events:
-            self._count += event.created - event.deleted
+            if event.created:
+                self._count += 1
+            elif event.deleted:
+                self._count -= 1
             self._follow_lease(event)
             if not event.deleted:
                 self._written(event.kv)
@@ -118,7 +121,8 @@ class Deletions:
                 self.repaired = self.newest
         for each in filter(None, (self.expiry, *self.doubtful)):
             each.missing.discard(pair.key)
-        self._series += _is_data(pair)
+        if _is_data(pair):
+            self._series += 1
 
     def _deleted(self, all_pairs: list[KeyValue]) -> None:
         pairs = [pair for pair in all_pairs if not (is_held(pair) or is_mark(pair.key))]

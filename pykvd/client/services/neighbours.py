@@ -30,8 +30,10 @@ class Neighbours:
         `option` is the flag or argument with which the user allows that.
         """
         names = ", ".join(map(quote, sorted(self._names)[:NAMED]))
+        if len(self._names) > NAMED:
+            names += " and more"
         return (
             f"the revert includes keys that only begin like {quote(self._prefix)}: {self.count}, "
-            f"in {names}{' and more' * (len(self._names) > NAMED)}; "
+            f"in {names}; "
             f"{quote(self._prefix + b'/')} leaves them out, and {option} allows them"
         )

@@ -25,7 +25,7 @@ REPEAT_DISCARDS: Final = (
 
 def counted(number: int, noun: str = "key") -> str:
     """Return a number with its noun in the singular or plural: `1 key`, `2 keys`."""
-    return f"{number} {noun}{'s' * (number != 1)}"
+    return f"{number} {noun}" if number == 1 else f"{number} {noun}s"
 
 
 def _word(key: bytes) -> str:
@@ -48,13 +48,18 @@ def revert_command(prefix: bytes, revision: int | str, *flags: str, prune: bool 
     if b"\0" in prefix:
         return f"Client.{revert_call(prefix, revision, prune=prune)}"
     is_wide = not prefix or (prune and ends_within_name(prefix))
-    options = f"--rev {revision}" + " --prune" * prune + " --any-prefix" * is_wide
+    options = f"--rev {revision}"
+    if prune:
+        options += " --prune"
+    if is_wide:
+        options += " --any-prefix"
     return command_line("revert", prefix, options, *flags)
 
 
 def revert_call(prefix: bytes, revision: int | str, *, prune: bool = False) -> str:
     """Return the Python call that takes a prefix back to a revision."""
-    return f"revert({prefix!r}, revision={revision}{', prune=True' * prune})"
+    pruning = ", prune=True" if prune else ""
+    return f"revert({prefix!r}, revision={revision}{pruning})"
 
 
 def after_compaction(oldest: int) -> str:

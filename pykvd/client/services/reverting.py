@@ -167,7 +167,7 @@ class Revert:
         """How many keys the target revision has, and how many of them are compared so far."""
         self.neighbours = Neighbours(prefix)
         """The neighbouring keys among those that `step` has returned."""
-        self.written_prefix = prefix + b"/" * ends_within_name(prefix)
+        self.written_prefix = prefix + b"/" if ends_within_name(prefix) else prefix
         """A prefix of all keys that the revert may have written, without the neighbours if
         possible.
         """
@@ -184,7 +184,8 @@ class Revert:
         found = yield from self._reading(calls.range_(self._engine, count, self._timeout))
         self.total = found.count
         # When pruning, free space in a first pass: the damage may have used up the prefix's quota.
-        for selects in [_frees_space] * self._prune + [self._must_restore]:
+        selectors = [_frees_space, self._must_restore] if self._prune else [self._must_restore]
+        for selects in selectors:
             self._passes.append((_Comparison(self._prefix, self._start, self._revision), selects))
 
     @property
@@ -234,7 +235,8 @@ class Revert:
     def _must_restore(self, difference: Difference) -> bool:
         """Whether a key needs its old value written; if not, count it under its reason."""
         now, then = difference
-        self.compared += bool(then)
+        if then:
+            self.compared += 1
         if _has_lease(difference):
             self._count_leased(now, then)
         elif not then:

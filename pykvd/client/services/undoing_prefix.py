@@ -239,7 +239,8 @@ class PrefixUndo:
                     work.already_restored.append(was.key)
                 work.overwritten.pop(was.key, None)
             else:
-                deleted_again |= not now
+                if not now:
+                    deleted_again = True
                 work.differing.add(was.key)
         stay_missing = work.lease_ended or deleted_again or work.held
         if stay_missing and not (work.pairs or work.already_restored):

@@ -103,7 +103,9 @@ class _Contest(Generic[C]):
 
     def _end_acquisition(self, use: Acquisition[C], release: Plan[bool]) -> None:
         plan = block_ends.ending(self, use.recipe.session.engine, release, use.failure)
-        use.checked &= use.end(plan) is not False
+        was_checked = use.checked
+        was_lost = use.end(plan) is False  # None means that the outcome is unknown
+        use.checked = was_checked and not was_lost
 
     def __enter__(self) -> Self:
         won, statement = _begin_block(self, self._acquisitions, self._win_for_block)

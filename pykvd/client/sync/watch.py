@@ -45,7 +45,8 @@ class Watch:
         self._closer = Closer(runner, watcher, self)
 
     def __repr__(self) -> str:
-        return f"<Watch {self._watcher.keys}{', closed' * self._watcher.over}>"
+        state = ", closed" if self._watcher.over else ""
+        return f"<Watch {self._watcher.keys}{state}>"
 
     @classmethod
     def start(cls, runner: Runner, watcher: ProgramWatcher, deadline: float) -> Self:
