@@ -20,7 +20,7 @@ from pykvd.backup.operations import reading
 from pykvd.backup.restore_point import Moment
 from pykvd.backup.selection import Selection
 from pykvd.client.services.differences import Difference, differences
-from pykvd.client.services.recipe_keys import delayed_item, is_mark, queue_of
+from pykvd.client.services.recipe_keys import delayed_item, is_bookkeeping, queue_of
 from pykvd.common.etcd.methods import RANGE
 from pykvd.common.gotext.quoting import quote
 from pykvd.pb import rpc_pb2 as rpc
@@ -35,7 +35,7 @@ class _WithMarks(Selection):
         self._selection = selection
 
     def __contains__(self, key: bytes) -> bool:
-        return key in self._selection or is_mark(key)
+        return key in self._selection or is_bookkeeping(key)
 
 
 class WriteBack:

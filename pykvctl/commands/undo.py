@@ -17,7 +17,7 @@ from pykvd.client.core.steps import Plan
 from pykvd.client.services.rescue_advice import command_line, counted
 from pykvd.client.services.undo_choice import listing
 from pykvd.client.services.undoing import Undo, WouldNotExpireError, is_touch
-from pykvd.client.services.undoing_prefix import GO_BACK, Shortfall, Stop, going_back
+from pykvd.client.services.undoing_prefix import GO_BACK, PartialUndo, Shortfall, going_back
 from pykvd.client.values import UndoResult
 from pykvd.common.etcd.keyrange import FROM_KEY
 from pykvd.common.flags.values import BOOL, INT
@@ -95,7 +95,7 @@ def _run(session: Session, undoing: Undo, key: bytes, revision: int, *, prefix: 
     """Carry out the undo; if it stops while it writes, say how to go on."""
     hints: list[str] = []
 
-    def on_stop(_error: BaseException, stop: Stop) -> None:
+    def on_stop(_error: BaseException, stop: PartialUndo) -> None:
         command = _command(key, stop.revision, *["--without-lease"] * undoing.without_lease)
         hints.append(f"{stop}; `{command}` does the rest")
 

@@ -10,7 +10,7 @@ from pykvctl.errors import RequestError
 from pykvd.client.core.failures import kind_of
 from pykvd.client.core.watch_creations import FIRST_WATCH_ID
 from pykvd.client.core.watch_multiplexer import ALL
-from pykvd.client.core.watching import BaseWatcher, Progress
+from pykvd.client.core.watching import BaseWatcher, WatchPosition
 from pykvd.client.errors import Compacted, EtcdError, FutureRevision, NoLeader, StoreRolledBack
 from pykvd.client.transport import CallError
 from pykvd.pb import rpc_pb2 as rpc
@@ -39,7 +39,7 @@ class Watch(BaseWatcher[WatchUpdate]):
     """
 
     def __init__(self, client: Client, request: rpc.WatchCreateRequest) -> None:
-        super().__init__(client.engine, Progress(request, fragments=False), None)
+        super().__init__(client.engine, WatchPosition(request, fragments=False), None)
         self._client = client
         client.engine.watches.add(self)
         self._end: WatchUpdate | None = None

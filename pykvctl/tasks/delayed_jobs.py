@@ -33,7 +33,7 @@ def delayed_at(
 
 def deleted_while_delayed(client: Client, items: Collection[bytes], timeout_s: float) -> set[bytes]:
     """Those of the absent items whose delay was deleted together with them; only pykvd can tell."""
-    places = [prefix for prefix in delays.places_of_marks(items) if DELAYS in prefix]
+    places = [prefix for prefix in delays.bookkeeping_prefixes_of(items) if DELAYS in prefix]
     marks = chain.from_iterable(_deleted(client, prefix, timeout_s) for prefix in places)
     ends = {mark.key.replace(DELAYS, b"", 1): mark.revision for mark in marks}
     queues = {queue_of(key) for key in items if key in ends}

@@ -12,7 +12,7 @@ from pykvctl.tasks.guarded_writer import GuardedWriter, is_too_large
 from pykvctl.tasks.within_quotas import Compare, write_within_quotas
 from pykvd.client.services.differences import Difference
 from pykvd.client.services.guarded_writes import request_bytes
-from pykvd.client.services.recipe_keys import delayed_item, is_mark, queue_of
+from pykvd.client.services.recipe_keys import delayed_item, is_bookkeeping, queue_of
 from pykvd.common.etcd.methods import TXN
 from pykvd.common.gotext.quoting import quote
 from pykvd.pb import rpc_pb2 as rpc
@@ -126,7 +126,7 @@ class Import:
         for key in self._wanted.sorted_keys():
             if queue_of(key):
                 items.append(Difference(None, KeyValue(key=key)))
-            elif is_mark(key) and (item := delayed_item(self._wanted.pair_of(key))):
+            elif is_bookkeeping(key) and (item := delayed_item(self._wanted.pair_of(key))):
                 marked.add(item)
         added = {
             each.key

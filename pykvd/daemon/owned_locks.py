@@ -16,7 +16,7 @@ from collections import deque
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
-from pykvd.client.runtime.forking import Owner, PerProcess
+from pykvd.client.runtime.forking import OwningProcess, PerProcess
 from pykvd.client.runtime.log import logger
 from pykvd.common import platforms
 from pykvd.common.forks import close_in_forks
@@ -87,7 +87,7 @@ class _File:
 
     def __init__(self, home: Path) -> None:
         self._path = home / f"{PREFIX}{platforms.urandom(8).hex()}"
-        self._owner = Owner()
+        self._owner = OwningProcess()
         self._records: deque[tuple[int, Callable[[], bool]]] = deque()
         self._fd = os.open(self._path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o644)
         close_in_forks(self)

@@ -179,7 +179,7 @@ class Upstream:
             if _finds_no_member(error):
                 self._report_failure(endpoint, error)
             return _copy(error)
-        self._pool.answered(endpoint, recovered=False)
+        self._pool.responded(endpoint, recovered=False)
         # A lone endpoint is never probed, so only a successful call can show that it is back.
         if len(self._pool) == 1:
             self._report_return(endpoint)

@@ -221,8 +221,8 @@ class AsyncClient:
 
         """
         cache = None if self._runner.closed else self._read_cache
-        if cache and (answer := cache.find(self._engine, key, revision, serializable, timeout)):
-            return answer[0]
+        if cache and (entry := cache.find(self._engine, key, revision, serializable, timeout)):
+            return entry[0]
         request = requests.key_request(key, revision, serializable=serializable)
         read = cache.get if cache else calls.get
         return await self._runner.run(read(self._engine, request, timeout))

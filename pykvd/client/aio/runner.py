@@ -19,7 +19,7 @@ from pykvd.client.core.steps import (
 )
 from pykvd.client.errors import ClientClosed, EtcdError
 from pykvd.client.runtime.finalizers import Finalizers
-from pykvd.client.runtime.forking import Owner, PerProcess
+from pykvd.client.runtime.forking import OwningProcess, PerProcess
 from pykvd.client.services.cancellation import CLOSE_TIMEOUT
 from pykvd.client.transport import AsyncStream, CallError
 from pykvd.client.wire.reconnecting import reconnect
@@ -52,7 +52,7 @@ class Runner(PerProcess):
         self.dial = dial
         self._redials = redials
         self._tracing = tracing
-        self._maker = Owner()
+        self._maker = OwningProcess()
         self.finalizers = Finalizers()
         self.closed = False
         """Whether the runner refuses new plans."""

@@ -94,7 +94,7 @@ class Attempts:
                     if last:
                         raise last from None
                 else:
-                    engine.pool.answered(endpoint, recovered=self._needs_leader)
+                    engine.pool.responded(endpoint, recovered=self._needs_leader)
                     return result
         except BaseException as error:
             # Break reference cycles: the traceback refers to this frame, and a timeout's context to
@@ -204,7 +204,7 @@ class Attempts:
             return None
         refusals = self._refusals = self._refusals or Refusals(engine.login, self._only)
         if token is not None and refusals.should_retry(failure, token, self.deadline):
-            engine.pool.answered(endpoint, recovered=False)
+            engine.pool.responded(endpoint, recovered=False)
             return None
         retries = retry.should_retry(
             failure,
@@ -222,7 +222,7 @@ class Attempts:
         if retries or (failure.sent and retry.blames_member(failure)):
             engine.pool.failed(endpoint, now, absent=failure.absent, cause=failure)
         elif failure.sent:
-            engine.pool.answered(endpoint, recovered=False)
+            engine.pool.responded(endpoint, recovered=False)
         if not retries:
             # A permanent failure says nothing about whether earlier attempts were applied.
             if failure.permanent:

@@ -106,12 +106,12 @@ class Engine(PerProcess):
         self._are_watches_shut = False
         self._logging_in: set[str | None] = set()
         """The `issuer` of each login that is under way."""
-        self._writers = identity.Writers()
+        self._writers = identity.WriteIdentities()
         self.claimed: dict[bytes, OwnWrites] = {}
         """The queue items that this process has claimed, with its own writes to each."""
 
     @property
-    def writers(self) -> identity.Writers:
+    def writers(self) -> identity.WriteIdentities:
         """The write identities and tickets of this process."""
         self._check_process()
         return self._writers

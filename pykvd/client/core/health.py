@@ -69,4 +69,4 @@ def probe(pool: Pool, endpoint: str, clock: Callable[[], float], token: Metadata
     # calls.
     except Exception:  # noqa: BLE001
         return
-    pool.answered(endpoint)
+    pool.responded(endpoint)

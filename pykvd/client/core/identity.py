@@ -44,7 +44,7 @@ class Ticket(NamedTuple):
 _NO_TICKET: Final = Ticket(0, 0, -math.inf)
 
 
-class Writer:
+class WriteIdentity:
     """The identity of a series of writes, each of which ends before the next begins."""
 
     def __init__(self) -> None:
@@ -54,19 +54,19 @@ class Writer:
         """Whether one of this writer's writes has been in doubt, and so may still arrive."""
 
 
-class Writers:
+class WriteIdentities:
     """The idle writers of a client in one process, and its tickets by endpoint."""
 
     def __init__(self) -> None:
         self.tickets: dict[str, Ticket] = {}
-        self.idle: deque[Writer] = deque(maxlen=IDLE_WRITERS)
+        self.idle: deque[WriteIdentity] = deque(maxlen=IDLE_WRITERS)
 
-    def take(self) -> Writer:
+    def take(self) -> WriteIdentity:
         """Take the last used idle writer, which members most likely remember, or make a new one."""
         try:
             return self.idle.pop()
         except IndexError:
-            return Writer()
+            return WriteIdentity()
 
 
 class Extension(NamedTuple):
@@ -77,7 +77,7 @@ class Extension(NamedTuple):
 
     fields: pb.WriteRequest
     """Further fields of the write's envelope."""
-    writer: Writer | None = None
+    writer: WriteIdentity | None = None
     """A writer that the caller has taken, to order a later write after this one."""
 
 
@@ -106,7 +106,7 @@ def write(engine: Engine, attempts: Attempts, extension: Extension | None) -> Pl
                 return (yield from attempts.send(endpoint, metadata, envelope))
             except CallError as failure:
                 if failure.code != Code.UNIMPLEMENTED or attempts.in_doubt:
-                    raise _for_repeat(failure, writers, writer, attempts) from None
+                    raise _for_retry(failure, writers, writer, attempts) from None
             ticket = writers.tickets[endpoint] = Ticket(0, 0, engine.clock() + RISING_S)
         if extension is not None:
             raise errors.Unimplemented(ONLY_ETCD)
@@ -122,7 +122,9 @@ def write(engine: Engine, attempts: Attempts, extension: Extension | None) -> Pl
             writers.idle.append(writer)
 
 
-def _envelope(ticket: Ticket, writer: Writer, data: bytes, extension: Extension | None) -> bytes:
+def _envelope(
+    ticket: Ticket, writer: WriteIdentity, data: bytes, extension: Extension | None
+) -> bytes:
     # Protobuf merges concatenated messages, so the fields that seldom change can be cached.
     parts = _steady_fields(ticket, writer.id, writer.doubted)
     parts += pb.WriteRequest(sequence=writer.sequence, request=data).SerializeToString()
@@ -153,8 +155,8 @@ def _fetch_ticket(engine: Engine, endpoint: str, deadline: float) -> Plan[Ticket
     return ticket
 
 
-def _for_repeat(
-    failure: CallError, writers: Writers, writer: Writer, attempts: Attempts
+def _for_retry(
+    failure: CallError, writers: WriteIdentities, writer: WriteIdentity, attempts: Attempts
 ) -> CallError:
     """Return a failed identified write's error, as "not sent" if a fresh retry is safe."""
     if failure.message == FORGOTTEN and not attempts.in_doubt:

@@ -83,13 +83,13 @@ class Namespace:
 
     def leave_txn(self, response: rpc.TxnResponse) -> None:
         """Remove the namespace's prefix from all responses of a transaction."""
-        for answer in response.responses:
-            match answer.WhichOneof("response"):
+        for result in response.responses:
+            match result.WhichOneof("response"):
                 case "response_range":
-                    self.leave(answer.response_range.kvs)
+                    self.leave(result.response_range.kvs)
                 case "response_delete_range":
-                    self.leave(answer.response_delete_range.prev_kvs)
-                case "response_put" if answer.response_put.HasField("prev_kv"):
-                    self.leave([answer.response_put.prev_kv])
+                    self.leave(result.response_delete_range.prev_kvs)
+                case "response_put" if result.response_put.HasField("prev_kv"):
+                    self.leave([result.response_put.prev_kv])
                 case "response_txn":
-                    self.leave_txn(answer.response_txn)
+                    self.leave_txn(result.response_txn)

@@ -64,11 +64,11 @@ def resolved(request: TxnRequest) -> TxnRequest:
     return copy
 
 
-def _complete_guards(marked: TxnRequest, copy: TxnRequest) -> None:
-    for at, condition in enumerate(marked.compare[:]):
+def _complete_guards(tagged: TxnRequest, copy: TxnRequest) -> None:
+    for at, condition in enumerate(tagged.compare[:]):
         if key := guarded_key(condition):
             copy.compare[at].key = key
     for branch in ("success", "failure"):
-        for at, operation in enumerate(getattr(marked, branch)[:]):
+        for at, operation in enumerate(getattr(tagged, branch)[:]):
             if operation.HasField("request_txn"):
                 _complete_guards(operation.request_txn, getattr(copy, branch)[at].request_txn)

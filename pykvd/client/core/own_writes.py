@@ -17,7 +17,7 @@ class OwnWrites:
     def __init__(self) -> None:
         self.revisions: set[int] = set()
         """The revisions of this client's puts of the key."""
-        self.unanswered: list[bytes] = []
+        self.unconfirmed: list[bytes] = []
         """The values of this client's puts that are in flight, or whose outcome is unknown."""
 
 
@@ -27,20 +27,20 @@ def recorded(claimed: dict[bytes, OwnWrites], request: object, call: Plan[Any]) 
     if not puts:
         return (yield from call)
     for put, own in puts:
-        own.unanswered.append(put.value)
+        own.unconfirmed.append(put.value)
     is_settled = False
     try:
-        answer = yield from call
-        written = {put.key for put in applied_puts(request, answer)}
+        response = yield from call
+        written = {put.key for put in applied_puts(request, response)}
         for put, own in puts:
             if put.key in written:
-                own.revisions.add(answer.header.revision)
+                own.revisions.add(response.header.revision)
         is_settled = True
-        return answer
+        return response
     except errors.EtcdError as error:
         is_settled = not error.maybe_applied
         raise
     finally:
         if is_settled:
             for put, own in puts:
-                own.unanswered.remove(put.value)
+                own.unconfirmed.remove(put.value)

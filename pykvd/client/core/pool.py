@@ -174,7 +174,7 @@ class Pool:
         """Record that there is a server, which is worth waiting for from now on."""
         self._waits = True
 
-    def answered(self, endpoint: str, *, recovered: bool = True) -> None:
+    def responded(self, endpoint: str, *, recovered: bool = True) -> None:
         """Record a response; `recovered` is false if a cut-off member could have sent it too."""
         self._waits = True
         state = self._states.get(endpoint)

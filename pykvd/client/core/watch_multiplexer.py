@@ -481,7 +481,7 @@ class Watches:
 
     def _confirmed(self, response: rpc.WatchResponse) -> AnyWatcher | None:
         watcher = self._creations.match(response)
-        self._engine.pool.answered(self._endpoint)
+        self._engine.pool.responded(self._endpoint)
         self._pause = PAUSE_MIN
         self._longest_silence = OPEN_TIMEOUT
         self._lost_at = None

@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
 from pykvd.client import errors
 from pykvd.client.core.continuity import Continuity
 from pykvd.client.inputs import arguments
-from pykvd.client.runtime.forking import Owner
+from pykvd.client.runtime.forking import OwningProcess
 from pykvd.client.values import Event
 from pykvd.pb import rpc_pb2 as rpc
 
@@ -37,7 +37,7 @@ DOUBT_WAIT_S: Final = 1.0
 _STATUS_TEXT: Final = re.compile(r"rpc error: code = \w+ desc = (.*)", re.DOTALL)
 
 
-class Progress:
+class WatchPosition:
     """The position of a watch, which messages of the server advance. Pure.
 
     Invariant: all events below `next_revision` that the watch is to see were handed out, none at or
@@ -142,9 +142,9 @@ class BaseWatcher(Generic[T]):
     One caller at a time uses `start` and `fill`; `close` may come from any thread.
     """
 
-    def __init__(self, engine: Engine, progress: Progress, patience: Duration | None) -> None:
+    def __init__(self, engine: Engine, progress: WatchPosition, patience: Duration | None) -> None:
         self._watches = engine.watches
-        self._owner = Owner()
+        self._owner = OwningProcess()
         self._progress = progress
         self._events: list[T] = []
         self._next_revision = progress.next_revision
@@ -249,7 +249,7 @@ class BaseWatcher(Generic[T]):
             self.continuity.confirmed(revision)
 
     def read(self, response: rpc.WatchResponse) -> list[T]:
-        """Convert a message to items for the consumer; raises like `Progress.receive`."""
+        """Convert a message to items for the consumer; raises like `WatchPosition.receive`."""
         raise NotImplementedError
 
     def gives_up(self, failure: CallError, seconds: float) -> bool:  # noqa: ARG002 - for others
@@ -288,7 +288,7 @@ class Watcher(BaseWatcher[Event]):
         self._namespace = engine.namespace
         if self._namespace:
             self._namespace.enter_range(request)
-        super().__init__(engine, Progress(request), patience)
+        super().__init__(engine, WatchPosition(request), patience)
 
     def read(self, response: rpc.WatchResponse) -> list[Event]:
         """Return the new events of a message, without the namespace's prefix."""

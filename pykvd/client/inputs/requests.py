@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     from pykvd.client.inputs.arguments import Data, HasId
     from pykvd.common.clocks import Duration
 
-_TTL_MARK: Final = -(1 << 62)
+_TTL_OFFSET: Final = -(1 << 62)
 
 SortBy = Literal["key", "version", "create_revision", "mod_revision", "value"]
 Skip = Literal["put", "delete"]
@@ -135,14 +135,14 @@ def set_ttl(request: rpc.PutRequest, ttl: Duration) -> None:
     """
     if request.lease or request.ignore_lease:
         raise ValueError("ttl: must not be given with lease or ignore_lease")
-    request.lease = _TTL_MARK + arguments.ttl(ttl)
+    request.lease = _TTL_OFFSET + arguments.ttl(ttl)
     request.ignore_lease = True
 
 
 def ttl_of(request: rpc.PutRequest) -> int:
     """The seconds that `set_ttl` has given a put, or 0."""
-    if request.ignore_lease and 0 < request.lease - _TTL_MARK <= arguments.MAX_TTL:
-        return request.lease - _TTL_MARK
+    if request.ignore_lease and 0 < request.lease - _TTL_OFFSET <= arguments.MAX_TTL:
+        return request.lease - _TTL_OFFSET
     return 0
 
 
@@ -159,15 +159,15 @@ def puts_of(request: object) -> Iterator[rpc.PutRequest]:
                 yield from puts_of(op.request_txn)
 
 
-def applied_puts(request: object, answer: object) -> Iterator[rpc.PutRequest]:
+def applied_puts(request: object, response: object) -> Iterator[rpc.PutRequest]:
     """Yield the puts of a request that have run, according to the server's response."""
     if isinstance(request, rpc.PutRequest):
         yield request
-    elif isinstance(request, rpc.TxnRequest) and isinstance(answer, rpc.TxnResponse):
-        branch = request.success if answer.succeeded else request.failure
-        for op, response in zip(branch, answer.responses, strict=False):
+    elif isinstance(request, rpc.TxnRequest) and isinstance(response, rpc.TxnResponse):
+        branch = request.success if response.succeeded else request.failure
+        for op, result in zip(branch, response.responses, strict=False):
             if kind := op.WhichOneof("request"):
-                yield from applied_puts(getattr(op, kind), response.response_txn)
+                yield from applied_puts(getattr(op, kind), result.response_txn)
 
 
 def delete_request(

@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Any, Final, Generic, Literal, Protocol, TypeVa
 
 from pykvd.client import errors
 from pykvd.client.inputs import arguments
-from pykvd.client.runtime.forking import Owner
+from pykvd.client.runtime.forking import OwningProcess
 from pykvd.client.runtime.statements import Statement
 from pykvd.common.caller_warnings import warn_caller
 from pykvd.common.weak import WeakKeys
@@ -52,7 +52,7 @@ R = TypeVar("R", bound=Recipe)
 T = TypeVar("T")
 
 
-class BaseAcquisition(Owner, Generic[R]):
+class BaseAcquisition(OwningProcess, Generic[R]):
     """One use of a lock, election, claim or double barrier; the base for both clients."""
 
     def __init__(self, recipe: R) -> None:

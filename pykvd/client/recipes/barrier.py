@@ -19,8 +19,8 @@ from pykvd.client.recipes.waiting import (
     first_event,
     only,
     pair_of,
-    patiently,
     read,
+    through_outages,
     until_deleted,
 )
 from pykvd.client.services.cancellation import bounded, finished, undo
@@ -174,7 +174,7 @@ class DoubleBarrier(Generic[L]):
         self, entry: ContenderKey, lease_id: int, deadline: float | None
     ) -> Plan[int]:
         """Wait until `count` clients have entered; return the revision that opens the barrier."""
-        entered = _entered((yield from self._read_patiently(deadline)))
+        entered = _entered((yield from self._read_through_outages(deadline)))
         if len(entered) >= self._count:
             last = entered[self._count - 1].create_revision
             if entry.revision > last:
@@ -182,7 +182,7 @@ class DoubleBarrier(Generic[L]):
             if entry.revision == last:
                 self._opens = True
                 opening = partial(self._open, entry, lease_id, deadline)
-                return (yield from patiently(self._engine, opening, deadline))
+                return (yield from through_outages(self._engine, opening, deadline))
         return (yield from self._until_ready(entry, deadline))
 
     def _open(self, entry: ContenderKey, lease_id: int, deadline: float | None) -> Plan[int]:
@@ -219,8 +219,8 @@ class DoubleBarrier(Generic[L]):
                 event = yield from first_event(self._engine, request, deadline, missed, decides)
                 seen = [event.kv]
             except errors.Compacted:
-                look = partial(read, self._engine, range_request(*both), deadline)
-                found = yield from patiently(self._engine, look, deadline)
+                reading = partial(read, self._engine, range_request(*both), deadline)
+                found = yield from through_outages(self._engine, reading, deadline)
                 seen = found.kvs
                 revision = found.revision
             if seen and opens(seen[0]):
@@ -242,7 +242,7 @@ class DoubleBarrier(Generic[L]):
             if entry and not (is_first and others):
                 also = [delete(self._ready)] if is_first else []
                 leaving = partial(self._delete, entry, also, deadline)
-                yield from patiently(self._engine, leaving, deadline)
+                yield from through_outages(self._engine, leaving, deadline)
             if not others:
                 return
             key = others[-1 if is_first else 0].key
@@ -250,7 +250,7 @@ class DoubleBarrier(Generic[L]):
             missed = f"not all others left in time: {blocks(key)}"
             with contextlib.suppress(errors.Compacted):
                 yield from first_event(self._engine, request, deadline, missed)
-            found = yield from self._read_patiently(deadline)
+            found = yield from self._read_through_outages(deadline)
 
     def abandon(
         self, failure: BaseException | None = None, deadline: float | None = None
@@ -272,8 +272,8 @@ class DoubleBarrier(Generic[L]):
         request = range_request(self._waiters, prefix=True, sort_by="create_revision")
         return read(self._engine, request, deadline)
 
-    def _read_patiently(self, deadline: float | None) -> Plan[RangeResult]:
-        return patiently(self._engine, partial(self._read, deadline), deadline)
+    def _read_through_outages(self, deadline: float | None) -> Plan[RangeResult]:
+        return through_outages(self._engine, partial(self._read, deadline), deadline)
 
 
 def _entered(found: RangeResult) -> list[KeyValue]:

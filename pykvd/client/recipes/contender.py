@@ -20,9 +20,9 @@ from typing import TYPE_CHECKING
 
 from pykvd.client import errors
 from pykvd.client.inputs.requests import range_request
-from pykvd.client.recipes.line import LOOK_S
+from pykvd.client.recipes.line import POLL_S
 from pykvd.client.recipes.session import is_kept
-from pykvd.client.recipes.waiting import commit, only, patiently, read
+from pykvd.client.recipes.waiting import commit, only, read, through_outages
 from pykvd.client.services import leases
 from pykvd.client.services.cancellation import bounded, finished, undo, was_refused
 from pykvd.client.txn import Draft, create_revision, delete, get, mod_revision, put, value
@@ -124,16 +124,20 @@ class ContenderKey:
         """
         entering = partial(self.enter, deadline, *reads)
         while True:
-            done = yield from patiently(self._engine, entering, deadline, lambda: line.has_waited)
+            done = yield from through_outages(
+                self._engine, entering, deadline, lambda: line.has_waited
+            )
             if done is not None:
                 return done
-            look = None
+            poll_at = None
             # A key without a lease outlives the lease, so no event reports the lease's end: poll
             # for it.
             if self._is_unleased:
-                yield from patiently(self._engine, partial(self._check_lease, deadline), deadline)
-                look = self._engine.clock() + LOOK_S
-            yield from line.behind({self.key}, self._changed, deadline, look)
+                yield from through_outages(
+                    self._engine, partial(self._check_lease, deadline), deadline
+                )
+                poll_at = self._engine.clock() + POLL_S
+            yield from line.behind({self.key}, self._changed, deadline, poll_at)
 
     def _check_lease(self, deadline: float | None) -> Plan[None]:
         timeout = bounded(self._engine, deadline)
@@ -296,6 +300,6 @@ class ContenderKey:
 
 
 def _first(done: TxnResult, at: int = 0) -> KeyValue | None:
-    answer = done.responses[at]
-    assert isinstance(answer, RangeResult)
-    return only(answer)
+    response = done.responses[at]
+    assert isinstance(response, RangeResult)
+    return only(response)

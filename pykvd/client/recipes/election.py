@@ -14,7 +14,7 @@ from pykvd.client.recipes.contender import ContenderKey
 from pykvd.client.recipes.key_watch import KeyWatch
 from pykvd.client.recipes.line import Line, find
 from pykvd.client.recipes.session import L
-from pykvd.client.recipes.waiting import only, patiently
+from pykvd.client.recipes.waiting import only, through_outages
 from pykvd.client.txn import never
 
 if TYPE_CHECKING:
@@ -149,7 +149,7 @@ class Candidacy(Generic[L]):
         self._entry = entry
         self.revision = entry.revision
         yield from self.line.wait(entry.revision, deadline)
-        yield from patiently(self._engine, partial(entry.check, deadline), deadline)
+        yield from through_outages(self._engine, partial(entry.check, deadline), deadline)
         return entry
 
 
@@ -194,8 +194,8 @@ class Observation:
         return None if self.closed else self._pending.pop(0)
 
     def _find(self) -> Plan[RangeResult]:
-        look = partial(find, self._engine, self.name)
-        return patiently(self._engine, look, None, lambda: self._waits and not self.closed)
+        finding = partial(find, self._engine, self.name)
+        return through_outages(self._engine, finding, None, lambda: self._waits and not self.closed)
 
     def _find_leader(self) -> Plan[None]:
         found = yield from self._find()
@@ -222,9 +222,9 @@ class Observation:
         self._watcher = Watcher(self._engine, request, None)
 
     def _follow(self, watcher: Watcher) -> Plan[None]:
-        look = None if self._leased else self._engine.clock() + line.LOOK_S
+        poll_at = None if self._leased else self._engine.clock() + line.POLL_S
         try:
-            events = yield from watcher.fill(look)
+            events = yield from watcher.fill(poll_at)
         except errors.Compacted:  # only the present leader matters
             self._watcher = None
             return

@@ -15,7 +15,7 @@ from pykvd.client.recipes.items import may_read
 from pykvd.client.recipes.queue import BaseQueue, PriorityQueue, Queue
 from pykvd.client.recipes.waiting import only, read
 from pykvd.client.services.paging import FIRST_PAGE, advance_page
-from pykvd.client.services.recipe_keys import CLAIMS, mark_prefixes
+from pykvd.client.services.recipe_keys import CLAIMS, bookkeeping_prefixes
 
 if TYPE_CHECKING:
     from pykvd.client.core.engine import Engine
@@ -88,7 +88,7 @@ def retry_key(queue: BaseQueue, key: bytes) -> Plan[bool]:
 def namespaces_in_use(engine: Engine, prefix: bytes) -> Plan[list[bytes]]:
     """The namespaces, b"" too, that hold claims or failed items for the items below `prefix`."""
     found = []
-    for place in mark_prefixes(prefix):
+    for place in bookkeeping_prefixes(prefix):
         namespace, _, name = place.partition(CLAIMS)
         if name:
             aside = namespace + Queue(engine, name).aside

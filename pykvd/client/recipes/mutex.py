@@ -17,7 +17,7 @@ from pykvd.client.recipes.contender import ContenderKey, new_token
 from pykvd.client.recipes.key_watch import KeyWatch
 from pykvd.client.recipes.line import Line
 from pykvd.client.recipes.session import L
-from pykvd.client.recipes.waiting import only, patiently
+from pykvd.client.recipes.waiting import only, through_outages
 from pykvd.client.services import leases
 from pykvd.client.txn import get, never
 from pykvd.client.values import RangeResult
@@ -184,7 +184,7 @@ class Mutex(Generic[L]):
         elif (yield from self.line.ahead(entry.revision, deadline)) is not None:
             return False
         check = partial(entry.check, deadline)
-        yield from patiently(self._engine, check, deadline, lambda: blocking)
+        yield from through_outages(self._engine, check, deadline, lambda: blocking)
         return True
 
     def _give_up(

@@ -201,9 +201,9 @@ class BaseQueue:
             *(get(each, prefix=True, count_only=True) for each in (self.prefix, self.aside))
         )
         draft.then(get(self.claims, prefix=True))
-        revision, (items, failed, marks) = yield from self.checks.read(draft, None)
+        revision, (items, failed, bookkeeping) = yield from self.checks.read(draft, None)
         # A claim may outlive its item.
-        claims = [each for each in marks if each.lease]
+        claims = [each for each in bookkeeping if each.lease]
         keys = [self.prefix + each.key.removeprefix(self.claims) for each in claims]
         created = yield from batches.create_revisions(self.engine, keys, revision)
         states = [

@@ -73,7 +73,7 @@ class ClaimedItem:
         if self.on_rewrite != "auto":
             return now if self.on_rewrite == "deliver" else None
         # Copy the unanswered writes before the revisions, since a response may arrive meanwhile.
-        unanswered = set(self.own.unanswered)
+        unconfirmed = set(self.own.unconfirmed)
         revisions = sorted(
             each for each in self.own.revisions.copy() if each >= now.create_revision
         )
@@ -81,7 +81,7 @@ class ClaimedItem:
         pair: KeyValue | None = now
         while pair and (
             pair.mod_revision in self.own.revisions
-            or pair.value in unanswered
+            or pair.value in unconfirmed
             or (yield from self._is_touched_progress(pair, deadline))
         ):
             earlier_puts = pair.version - 1 - claimed_version

@@ -133,8 +133,8 @@ class Session(Generic[L]):
         if engine.on_owned:
             engine.on_owned(lease_id, 0, lease.lost.is_set)
         try:
-            answer = yield from expiring.write_with_leases(engine, request, fields, deadline)
-            if not answer.responses:
+            response = yield from expiring.write_with_leases(engine, request, fields, deadline)
+            if not response.responses:
                 return None
             self.lease = lease
             self.ends_with_key = True
@@ -148,7 +148,7 @@ class Session(Generic[L]):
             if self.lease is not lease:
                 lease.lost.set()
         lease.keep_alive()
-        return answer
+        return response
 
     def share_lease(self) -> L | None:
         """Hand out the lease. The caller may attach more keys, so it must be revoked at the end."""

@@ -42,7 +42,7 @@ Isolation = Literal["serializable_snapshot", "serializable", "repeatable_reads",
 
 Within a run a key that was read stays the same at every level.
 """
-PATIENCE: Final = 3
+PAUSES_PER_EXTRA_RUN: Final = 3
 """After every so many pauses, a caller gets one more immediate run before its next pause."""
 
 
@@ -128,7 +128,7 @@ class Memory:
             self._runs_at_once -= 1
             return
         self._pauses += 1
-        self._runs_at_once = self._pauses // PATIENCE
+        self._runs_at_once = self._pauses // PAUSES_PER_EXTRA_RUN
         self._known = {}
         yield Pause(retry.after_conflict(2 * self._pauses, self.engine.clock() - self._began))
 

@@ -1,7 +1,7 @@
 """What the recipes share: reading, committing, and waiting for events.
 
 A call that has begun to wait outlasts any outage, until its deadline: its watches resume, and it
-makes its further requests `patiently`.
+retries its further requests with `through_outages`.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 
-def patiently(
+def through_outages(
     engine: Engine,
     request: Callable[[], Plan[T]],
     deadline: float | None,
@@ -78,15 +78,15 @@ def commit(
     `in_doubt` see `Engine.call`.
     """
     method = methods.GUARDED_TXN if guarded else methods.TXN
-    answer = yield from engine.call(method, draft.request, timeout, in_doubt=in_doubt)
-    return txn_result(draft.request, answer)
+    response = yield from engine.call(method, draft.request, timeout, in_doubt=in_doubt)
+    return txn_result(draft.request, response)
 
 
 def commit_spare(engine: Engine, draft: Draft, timeout: float | None) -> Plan[TxnResult]:
     """Commit a write that workers need even when a quota is full; its puts may have a `ttl`."""
     request = draft.request
-    answer = yield from expiring.write(engine, methods.TXN, request, timeout, spare_room=True)
-    return txn_result(request, answer)
+    response = yield from expiring.write(engine, methods.TXN, request, timeout, spare_room=True)
+    return txn_result(request, response)
 
 
 def until_put(
@@ -111,8 +111,10 @@ def until_put(
         except errors.Compacted as gone:
             # The key may have been put in the compacted history; after a rollback, at any revision.
             revision = 0 if isinstance(gone, errors.StoreRolledBack) else revision
-            look = requests.range_request(key, prefix=prefix, min_mod_revision=revision, limit=1)
-            found = yield from patiently(engine, partial(read, engine, look, deadline), deadline)
+            newer = requests.range_request(key, prefix=prefix, min_mod_revision=revision, limit=1)
+            found = yield from through_outages(
+                engine, partial(read, engine, newer, deadline), deadline
+            )
             if found.kvs:
                 return found.kvs[0]
             revision = found.revision + 1
@@ -158,8 +160,8 @@ def until_deleted(
             yield from first_event(engine, request, deadline, missed)
         except errors.Compacted:
             # The key may have been deleted in the compacted part of the history.
-            look = partial(read, engine, requests.range_request(key), deadline)
-            found = yield from patiently(engine, look, deadline)
+            reading = partial(read, engine, requests.range_request(key), deadline)
+            found = yield from through_outages(engine, reading, deadline)
             pair = only(found)
             if pair is not None and pair.create_revision < revision:
                 revision = found.revision + 1

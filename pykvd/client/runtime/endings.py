@@ -53,7 +53,7 @@ def is_reentrant() -> bool:
     return in_hub()
 
 
-class Source(Protocol):
+class Closable(Protocol):
     """The state behind a watch, an observer, a mirror or a download."""
 
     closed: bool
@@ -68,13 +68,13 @@ class Canceller(Protocol):
     finalizers: Finalizers
 
     def cancel(self, close: Callable[[], None], *, defer: bool) -> None:
-        """Call a `Source.close`: now if that is safe and not deferred, else soon."""
+        """Call a `Closable.close`: now if that is safe and not deferred, else soon."""
 
 
 class Closer:
     """Closes a source on request, or when the program can no longer reach its `owner`."""
 
-    def __init__(self, runner: Canceller, source: Source, owner: object | None) -> None:
+    def __init__(self, runner: Canceller, source: Closable, owner: object | None) -> None:
         self._runner = runner
         self._source = source
         if owner is not None:

@@ -21,7 +21,7 @@ def _renew_lock() -> None:
 after_fork(_renew_lock)
 
 
-class Owner:
+class OwningProcess:
     """Remembers the process that created an object, to detect its use after a fork."""
 
     def __init__(self) -> None:

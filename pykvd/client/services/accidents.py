@@ -19,7 +19,13 @@ from collections import Counter, deque
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final
 
-from pykvd.client.services.recipe_keys import ends_work, is_held, is_mark, may_be_held, queue_of
+from pykvd.client.services.recipe_keys import (
+    ends_work,
+    is_bookkeeping,
+    is_held,
+    may_be_held,
+    queue_of,
+)
 
 if TYPE_CHECKING:
     from pykvd.client.values import Event, KeyValue
@@ -33,7 +39,7 @@ DOUBTS: Final = 10
 
 
 @dataclass(eq=False)
-class Candidate:
+class UndoCandidate:
     """A revision that deleted keys which an undo could put back."""
 
     revision: int
@@ -68,17 +74,17 @@ class Deletions:
         self._series = 0
         self.newest = 0
         """The revision of the last change."""
-        self.last: Candidate | None = None
+        self.last: UndoCandidate | None = None
         """The last change, if it is a deletion."""
         self.repaired = 0
         """The last revision that wrote a missing key of `emptying`."""
-        self.doubtful: deque[Candidate] = deque(maxlen=DOUBTS)
+        self.doubtful: deque[UndoCandidate] = deque(maxlen=DOUBTS)
         """The last doubtful deletions since `emptying`, the oldest first."""
-        self._by_key: dict[bytes, Candidate] = {}
+        self._by_key: dict[bytes, UndoCandidate] = {}
         """For each missing key the deletion that took it, unless that was everyday work."""
-        self.emptying: Candidate | None = None
+        self.emptying: UndoCandidate | None = None
         """The last deletion that emptied the prefix, and was no everyday work."""
-        self.expiry: Candidate | None = None
+        self.expiry: UndoCandidate | None = None
         """A deletion after `emptying` that emptied the prefix of one lease's keys, as an expiry
         does.
         """
@@ -125,13 +131,13 @@ class Deletions:
             self._series += 1
 
     def _deleted(self, all_pairs: list[KeyValue]) -> None:
-        pairs = [pair for pair in all_pairs if not (is_held(pair) or is_mark(pair.key))]
+        pairs = [pair for pair in all_pairs if not (is_held(pair) or is_bookkeeping(pair.key))]
         if not pairs:
             return
         if plain := [pair for pair in pairs if not may_be_held(pair)]:
             pairs = plain
         keys = [pair.key for pair in pairs]
-        found = Candidate(
+        found = UndoCandidate(
             self.newest,
             len(all_pairs),
             keys,
@@ -156,18 +162,18 @@ class Deletions:
         elif found.emptied and not ends_work(all_pairs):
             self.doubtful.append(found)
 
-    def _outweighs_expiry(self, found: Candidate) -> bool:
+    def _outweighs_expiry(self, found: UndoCandidate) -> bool:
         """Whether a new expiry replaces the remembered one as a candidate for an undo.
 
         A single key that expires must not hide the many keys to which `put_many` gave one lease.
         """
         return len(found.keys) > 1 or not self.expiry or len(self.expiry.missing) <= 1
 
-    def unrestored(self) -> list[Candidate]:
+    def unrestored(self) -> list[UndoCandidate]:
         """The deletions with missing keys, except everyday work; the oldest first."""
         return sorted(set(self._by_key.values()), key=lambda each: each.revision)
 
-    def others(self, revision: int) -> list[Candidate]:
+    def others(self, revision: int) -> list[UndoCandidate]:
         """Return the other deletions that a user may mean, leaving out old ones of single keys."""
         unrestored = self.unrestored()
         known = (*unrestored, *self.doubtful, self.emptying, self.expiry, self.last)
@@ -179,7 +185,7 @@ class Deletions:
             and (each.emptied or len(each.missing) > 1 or each.series in series)
         ]
 
-    def rivals(self, chosen: Candidate) -> list[Candidate]:
+    def rivals(self, chosen: UndoCandidate) -> list[UndoCandidate]:
         """Return the deletions that a user could mean as well as `chosen`, however recent it is."""
         rest = [each for each in self.unrestored() if each is not chosen]
         rivals = _earlier_parts(chosen, rest) if len(chosen.keys) == 1 else []
@@ -192,7 +198,7 @@ class Deletions:
         return rivals
 
 
-def _earlier_parts(last: Candidate, rest: list[Candidate]) -> list[Candidate]:
+def _earlier_parts(last: UndoCandidate, rest: list[UndoCandidate]) -> list[UndoCandidate]:
     """Return the deletions just before `last`, if the prefix was emptied key by key."""
     parts = [
         each
@@ -205,7 +211,7 @@ def _earlier_parts(last: Candidate, rest: list[Candidate]) -> list[Candidate]:
     return parts if sum(len(each.missing) for each in parts) > 1 else []
 
 
-def moments_before(deletions: list[Candidate]) -> Counter[int]:
+def moments_before(deletions: list[UndoCandidate]) -> Counter[int]:
     """Return revisions to revert to, each with the number of missing keys that it restores.
 
     They are the revisions before the last series of deletions, and before all deletions.
@@ -215,7 +221,7 @@ def moments_before(deletions: list[Candidate]) -> Counter[int]:
     return _covering([each for each in deletions if each.series == last]) | _covering(deletions)
 
 
-def _covering(deletions: list[Candidate]) -> Counter[int]:
+def _covering(deletions: list[UndoCandidate]) -> Counter[int]:
     """Return the fewest revisions that together have all missing permanent keys, with counts."""
     moments = Counter[int]()
     moment = 0
@@ -229,4 +235,4 @@ def _covering(deletions: list[Candidate]) -> Counter[int]:
 def _is_data(pair: KeyValue) -> bool:
     """Whether neither a recipe nor an expiry would delete the key."""
     is_barrier = pair.version == 1 and not pair.value
-    return not (pair.lease or is_barrier or is_mark(pair.key) or queue_of(pair.key))
+    return not (pair.lease or is_barrier or is_bookkeeping(pair.key) or queue_of(pair.key))

@@ -154,10 +154,10 @@ def described(member: rpc.Member) -> str:
     return f"{member.ID:x} ({visible(','.join(member.peerURLs))})"
 
 
-def after_adding(answer: rpc.MemberAddResponse, name: str = "") -> Iterator[str]:
+def after_adding(response: rpc.MemberAddResponse, name: str = "") -> Iterator[str]:
     """Yield warnings about a member that was added, and is to be started as `name`."""
-    added = answer.member
-    voters = [each for each in answer.members if not each.isLearner]
+    added = response.member
+    voters = [each for each in response.members if not each.isLearner]
     # A member has no name until its first start.
     if not added.isLearner and 2 * sum(bool(each.name) for each in voters) <= len(voters):
         yield (
@@ -166,7 +166,7 @@ def after_adding(answer: rpc.MemberAddResponse, name: str = "") -> Iterator[str]
             f"remove` will not work: choose a running member, {FORCE_ADVICE} (etcd: "
             "--force-new-cluster)"
         )
-    for each in answer.members:
+    for each in response.members:
         if name and each.name == name:
             yield (
                 f"member {each.ID:x} has the name {visible(name)} too, so the new one cannot start "

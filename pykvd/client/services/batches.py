@@ -199,9 +199,9 @@ def read(
             one.revision = revision
             if keys_only:
                 one.keys_only = True
-        answer = yield from engine.call(methods.REPEATABLE_TXN, request, timeout)
-        found.extend(_pairs_of(request, answer))
-        revision = revision or answer.header.revision
+        response = yield from engine.call(methods.REPEATABLE_TXN, request, timeout)
+        found.extend(_pairs_of(request, response))
+        revision = revision or response.header.revision
 
     yield from in_batches(engine, [len(key) for key in keys], send, lambda max_ops: max_ops)
     return found
@@ -238,15 +238,15 @@ def read_versions(
             one = request.success.add().request_range
             one.key = key
             one.revision = revision
-        answer = yield from engine.call(methods.REPEATABLE_TXN, request, timeout)
-        found.extend(_pairs_of(request, answer))
+        response = yield from engine.call(methods.REPEATABLE_TXN, request, timeout)
+        found.extend(_pairs_of(request, response))
 
     yield from in_batches(engine, [len(key)] * len(revisions), send, lambda max_ops: max_ops)
     return found
 
 
-def _pairs_of(request: rpc.TxnRequest, answer: rpc.TxnResponse) -> list[KeyValue | None]:
-    if len(answer.responses) != len(request.success):
+def _pairs_of(request: rpc.TxnRequest, response: rpc.TxnResponse) -> list[KeyValue | None]:
+    if len(response.responses) != len(request.success):
         raise errors.DataLoss("the server's answer does not belong to the transaction")
-    ranges = (response.response_range.kvs for response in answer.responses)
+    ranges = (each.response_range.kvs for each in response.responses)
     return [KeyValue.of(kvs[0]) if kvs else None for kvs in ranges]

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 from pykvd.client import errors
 from pykvd.client.inputs import requests
 from pykvd.client.services import calls, paging
-from pykvd.client.services.recipe_keys import delayed_item, mark_prefixes, queue_of
+from pykvd.client.services.recipe_keys import bookkeeping_prefixes, delayed_item, queue_of
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterable
@@ -17,13 +17,13 @@ if TYPE_CHECKING:
     from pykvd.client.core.steps import Plan
     from pykvd.common.clocks import Duration
 
-MARKS_AT_ONCE = 1000
+KEYS_AT_ONCE = 1000
 
 
-def places_of_marks(keys: Iterable[bytes]) -> list[bytes]:
+def bookkeeping_prefixes_of(keys: Iterable[bytes]) -> list[bytes]:
     """Return the prefixes below which the claims and delays of these queue items can lie."""
     queues = set(map(queue_of, keys)) - {b""}
-    return [prefix for queue in queues for prefix in mark_prefixes(queue)]
+    return [prefix for queue in queues for prefix in bookkeeping_prefixes(queue)]
 
 
 def delayed(
@@ -38,17 +38,15 @@ def delayed_in_queues_of(
 ) -> Plan[set[bytes]]:
     """Return all delayed items, at a revision, of the queues to which these keys belong."""
     items: set[bytes] = set()
-    for prefix in places_of_marks(keys):
-        request = requests.range_request(
-            prefix, prefix=True, revision=revision, limit=MARKS_AT_ONCE
-        )
+    for prefix in bookkeeping_prefixes_of(keys):
+        request = requests.range_request(prefix, prefix=True, revision=revision, limit=KEYS_AT_ONCE)
         with contextlib.suppress(errors.PermissionDenied):
             while True:
                 page = yield from calls.range_(engine, request, timeout)
-                items.update(delayed_item(mark) for mark in page if mark.lease)
+                items.update(delayed_item(pair) for pair in page if pair.lease)
                 if not page.more:
                     break
-                paging.advance_page(request, page.kvs, MARKS_AT_ONCE)
+                paging.advance_page(request, page.kvs, KEYS_AT_ONCE)
     return items
 
 

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
     from pykvd.client.core.engine import Engine
-    from pykvd.client.core.identity import Writer
+    from pykvd.client.core.identity import WriteIdentity
     from pykvd.client.core.methods import Method, Req, Resp
     from pykvd.client.core.steps import Plan
     from pykvd.common.clocks import Duration
@@ -59,18 +59,18 @@ def write(
             granted.append(lease_id)
             _attach(puts, lease_id)
         is_sent = True
-        answer = yield from engine.call(method, request, engine.left(deadline))
+        response = yield from engine.call(method, request, engine.left(deadline))
     except errors.EtcdError as error:
         # If the write may have been applied, keep the leases: revoking would delete the key, whose
         # earlier value is gone.
         if not (is_sent and error.maybe_applied):
             yield from _revoke(engine, granted, error)
         raise
-    used = {put.lease for put in applied_puts(request, answer)}
+    used = {put.lease for put in applied_puts(request, response)}
     for lease_id in used.intersection(granted):
         on_granted(lease_id)
     yield from _revoke(engine, set(granted) - used, None)
-    return answer
+    return response
 
 
 def _attach(puts: list[rpc.PutRequest], lease_id: int) -> None:
@@ -111,7 +111,9 @@ def write_with_leases(
             engine.writers.idle.append(writer)
 
 
-def _revoke_as(engine: Engine, writer: Writer, fields: WriteRequest, timeout: float) -> Plan[None]:
+def _revoke_as(
+    engine: Engine, writer: WriteIdentity, fields: WriteRequest, timeout: float
+) -> Plan[None]:
     for lease in fields.leases:
         request = rpc.LeaseRevokeRequest(ID=lease.ID)
         extension = Extension(WriteRequest(), writer)

@@ -85,13 +85,13 @@ def _listed(
     newest_first = list[int]()
     while True:
         request.limit = limit and limit - len(newest_first)
-        answer = yield from engine.call(HISTORY, request, timeout)
-        newest_first += [change.revision for change in answer.changes]
-        if not (answer.more and answer.changes) or len(newest_first) == limit:
+        response = yield from engine.call(HISTORY, request, timeout)
+        newest_first += [change.revision for change in response.changes]
+        if not (response.more and response.changes) or len(newest_first) == limit:
             break
         request.before_revision = newest_first[-1]
     # Revision 1 is the empty store.
-    compacted = answer.compact_revision if answer.compact_revision > 1 else 0
+    compacted = response.compact_revision if response.compact_revision > 1 else 0
     return compacted, [revision for revision in reversed(newest_first) if revision > compacted]
 
 
@@ -195,8 +195,8 @@ def times(
     with contextlib.suppress(errors.Unimplemented):
         for start in range(0, len(revisions), TIMES_AT_ONCE):
             batch = revisions[start : start + TIMES_AT_ONCE]
-            answer = yield from engine.call(TIMES, pb.TimesRequest(revisions=batch), timeout)
-            known = zip(batch, answer.times_ns, strict=True)
+            response = yield from engine.call(TIMES, pb.TimesRequest(revisions=batch), timeout)
+            known = zip(batch, response.times_ns, strict=True)
             found |= {revision: _moment(time_ns) for revision, time_ns in known if time_ns}
     return found
 
@@ -229,17 +229,19 @@ def revision_at(engine: Engine, time_ns: int, timeout: Duration | None) -> Plan[
     """Return the newest revision at a time; raises Compacted if it can no longer be read."""
     when = f"{_moment(time_ns):%Y-%m-%dT%H:%M:%SZ}"
     try:
-        answer = yield from engine.call(REVISION_AT, pb.RevisionAtRequest(time_ns=time_ns), timeout)
+        response = yield from engine.call(
+            REVISION_AT, pb.RevisionAtRequest(time_ns=time_ns), timeout
+        )
     except errors.Compacted:
         raise errors.Compacted((yield from _why_unknown(engine, when, timeout))) from None
-    if answer.revision < answer.compact_revision:
+    if response.revision < response.compact_revision:
         error = errors.Compacted(
-            f"the state at {when} (revision {answer.revision}) is compacted; "
-            f"the oldest that can be read is revision {answer.compact_revision}"
+            f"the state at {when} (revision {response.revision}) is compacted; "
+            f"the oldest that can be read is revision {response.compact_revision}"
         )
-        error.compact_revision = answer.compact_revision
+        error.compact_revision = response.compact_revision
         raise error
-    return answer.revision
+    return response.revision
 
 
 def _why_unknown(engine: Engine, when: str, timeout: Duration | None) -> Plan[str]:

@@ -365,7 +365,7 @@ class Keeper:
         engine = self._engine
         endpoint = yield from engine.pick()
         waiting = {renewal.lease_id: renewal for renewal in due}
-        on_response = partial(self._answered, waiting)
+        on_response = partial(self._on_response, waiting)
         metadata += REQUIRE_LEADER
         try:
             yield from self._attempts.attempt(endpoint, metadata, [*waiting], on_response, deadline)
@@ -380,9 +380,9 @@ class Keeper:
                 raise
             for renewal in waiting.values():
                 renewal.refused(len(waiting), now)
-        engine.pool.answered(endpoint)
+        engine.pool.responded(endpoint)
 
-    def _answered(
+    def _on_response(
         self, waiting: dict[int, Renewal], response: rpc.LeaseKeepAliveResponse, sent: float
     ) -> None:
         renewal = waiting.pop(response.ID)

@@ -1,7 +1,7 @@
 """Recognizes the keys that recipes write, ours and etcd's. No I/O.
 
-A queue's *marks* are its keys for claims, delays and counters. A queue that was made in a namespace
-has them below that namespace, so `__claims/` and `__delays/` may stand anywhere in a key.
+A queue's *bookkeeping* is its keys for claims, delays and counters. A queue that was made in a
+namespace has them below that namespace, so `__claims/` and `__delays/` may stand anywhere in a key.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ _HELPER: Final = re.compile(rb"(\x00[0-9a-f]{1,16}|/waiters/\d+)\Z")
 _HOLDER: Final = re.compile(rb"\A\Z|(\A| pid \d+ )[0-9a-f]{16}\Z")
 
 
-def is_mark(key: bytes) -> bool:
+def is_bookkeeping(key: bytes) -> bool:
     """Whether a queue keeps a claim, a delay or a count of attempts in the key."""
     return CLAIMS in key or DELAYS in key
 
@@ -41,7 +41,7 @@ def is_held(pair: KeyValue | kv_pb2.KeyValue) -> bool:
     """Whether a key surely represents a client in a lock, semaphore, double barrier or claim."""
     if is_named_after(pair.key, pair.lease) and _HOLDER.search(pair.value):
         return True
-    return bool(pair.lease) and (is_mark(pair.key) or _HELPER.search(pair.key) is not None)
+    return bool(pair.lease) and (is_bookkeeping(pair.key) or _HELPER.search(pair.key) is not None)
 
 
 def may_be_held(pair: KeyValue) -> bool:
@@ -62,11 +62,11 @@ def ends_work(deleted: list[KeyValue]) -> bool:
 
 def queue_of(key: bytes) -> bytes:
     """Return the prefix of the queue of which the key is an item; empty if it is no item."""
-    found = None if is_mark(key) else _ITEM.search(key)
+    found = None if is_bookkeeping(key) else _ITEM.search(key)
     return key[: found.start() + 1] if found else b""
 
 
-def mark_prefixes(queue: bytes) -> list[bytes]:
+def bookkeeping_prefixes(queue: bytes) -> list[bytes]:
     """Return the prefixes that can hold a queue's claims and delays, in any namespace.
 
     A namespace that ends within a word is not considered.
@@ -75,10 +75,10 @@ def mark_prefixes(queue: bytes) -> list[bytes]:
     return [queue[:end] + kind + queue[end:] for end in ends for kind in (CLAIMS, DELAYS)]
 
 
-def delayed_item(mark: KeyValue | kv_pb2.KeyValue) -> bytes:
+def delayed_item(pair: KeyValue | kv_pb2.KeyValue) -> bytes:
     """The key of the item that this key delays; empty if it delays none."""
-    if DELAYS in mark.key:
-        return mark.key.replace(DELAYS, b"", 1)
-    if CLAIMS in mark.key and mark.value == DELAYED:
-        return mark.key.replace(CLAIMS, b"", 1)
+    if DELAYS in pair.key:
+        return pair.key.replace(DELAYS, b"", 1)
+    if CLAIMS in pair.key and pair.value == DELAYED:
+        return pair.key.replace(CLAIMS, b"", 1)
     return b""

@@ -11,7 +11,7 @@ from pykvd.client.core.retry import translate
 from pykvd.client.core.steps import REQUIRE_LEADER, Send
 from pykvd.client.errors import DataLoss, EtcdError
 from pykvd.client.inputs.arguments import MAX_SECONDS
-from pykvd.client.runtime.forking import Owner
+from pykvd.client.runtime.forking import OwningProcess
 from pykvd.client.runtime.log import logger
 from pykvd.client.transport import CallError, decode
 from pykvd.common.caller_warnings import warn_caller
@@ -120,7 +120,7 @@ class Snapshot:
         self._stream: Stream | AsyncStream | None = None
         self.checksum = Checksum()
         self.closed = False
-        self._owner = Owner()
+        self._owner = OwningProcess()
         self._failure: EtcdError | None = None
 
     def next(self) -> Plan[bytes | None]:

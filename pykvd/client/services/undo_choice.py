@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
     from pykvd.client.core.engine import Engine
     from pykvd.client.core.steps import Plan
-    from pykvd.client.services.accidents import Candidate
+    from pykvd.client.services.accidents import UndoCandidate
     from pykvd.client.services.replaying import Progress
     from pykvd.common.clocks import Duration
 
@@ -47,8 +47,8 @@ class Choice:
         self._deletions = Deletions(0)
         # The next three attributes leave out deletions that are final because their lease has
         # ended.
-        self._doubtful: list[Candidate] = []
-        self._expiries: list[Candidate] = []
+        self._doubtful: list[UndoCandidate] = []
+        self._expiries: list[UndoCandidate] = []
         self.last = 0
         """The revision of the last change, if it deleted several keys."""
 
@@ -114,7 +114,7 @@ class Choice:
         yield from self._check_rivals(chosen)
         return chosen.revision
 
-    def _check_rivals(self, chosen: Candidate) -> Plan[None]:
+    def _check_rivals(self, chosen: UndoCandidate) -> Plan[None]:
         doubtful = [each for each in self._doubtful if each.missing]
         rivals = self._deletions.rivals(chosen)
         rivals += [each for each in self._expiries if each is not chosen]
@@ -147,12 +147,12 @@ class Choice:
         )
         raise _offering(errors.NothingToUndo, text, (yield from self.described([*others, last])))
 
-    def others(self, revision: int) -> list[Candidate]:
+    def others(self, revision: int) -> list[UndoCandidate]:
         """Return the deletions other than that of `revision` which a user may mean."""
         found = *self._deletions.others(revision), *self._doubtful, *self._expiries
         return [each for each in found if each.missing and each.revision != revision]
 
-    def unrestored(self) -> list[Candidate]:
+    def unrestored(self) -> list[UndoCandidate]:
         """All deletions with missing keys that could be an accident."""
         return list({*self._deletions.unrestored(), *self.others(0)})
 
@@ -161,13 +161,13 @@ class Choice:
         """The missing keys that were once permanent, each with its last permanent revision."""
         return self._deletions.expired
 
-    def _is_recent(self, deletion: Candidate) -> Plan[bool]:
+    def _is_recent(self, deletion: UndoCandidate) -> Plan[bool]:
         """Whether a deletion happened within `AT_ONCE`, or the server does not know its time."""
         times = yield from history.times(self._engine, [deletion.revision], self._timeout)
         oldest = clocks.wall() - AT_ONCE.total_seconds()
         return all(time.timestamp() >= oldest for time in times.values())
 
-    def described(self, found: list[Candidate]) -> Plan[list[Deletion]]:
+    def described(self, found: list[UndoCandidate]) -> Plan[list[Deletion]]:
         """Describe deletions for the user, with their times, the oldest first."""
         by_revision = {each.revision: each for each in found}
         times = yield from history.times(self._engine, sorted(by_revision), self._timeout)

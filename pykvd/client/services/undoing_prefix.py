@@ -13,7 +13,7 @@ from pykvd.client.core.engine import prefix_of
 from pykvd.client.services import batches, delays
 from pykvd.client.services.accidents import moments_before
 from pykvd.client.services.cancellation import was_refused
-from pykvd.client.services.recipe_keys import is_held, is_mark, may_be_held
+from pykvd.client.services.recipe_keys import is_bookkeeping, is_held, may_be_held
 from pykvd.client.services.replaying import replay_of_prefix
 from pykvd.client.services.rescue_advice import counted, keeping_history, revert_command
 from pykvd.client.services.reverting import restores_any
@@ -41,7 +41,7 @@ MOMENTS: Final = 3
 """The most `revert` commands that the advice suggests."""
 
 
-class Stop(NamedTuple):
+class PartialUndo(NamedTuple):
     """How far an undo had come when a write failed or was interrupted."""
 
     revision: int
@@ -55,7 +55,7 @@ class Stop(NamedTuple):
         )
 
 
-def note_stop(error: BaseException, stop: Stop) -> None:
+def note_stop(error: BaseException, stop: PartialUndo) -> None:
     """Add a note to an undo's error that says how to restore the remaining keys."""
     error.add_note(f"{stop}; undo with revision={stop.revision} does the rest")
 
@@ -99,7 +99,7 @@ class PrefixUndo:
         prefix: bytes,
         timeout: Duration | None,
         progress: Progress,
-        on_stop: Callable[[BaseException, Stop], None],
+        on_stop: Callable[[BaseException, PartialUndo], None],
         on_shortfall: Callable[[Shortfall], None],
         *,
         without_lease: bool,
@@ -190,7 +190,7 @@ class PrefixUndo:
                     work.skipped.add(event.key)
                 elif event.deleted and event.revision == work.revision:
                     deleted.add(event.key)
-                if event.kv.version > 1 and not (event.kv.lease or is_mark(event.key)):
+                if event.kv.version > 1 and not (event.kv.lease or is_bookkeeping(event.key)):
                     work.overwritten[event.key] = event.revision
 
         replay = yield from replay_of_prefix(
@@ -317,7 +317,7 @@ class PrefixUndo:
             yield from batches.in_batches(self._engine, sizes, send, lambda max_ops: max_ops - 1)
         except (errors.EtcdError, KeyboardInterrupt) as error:
             if restored or not was_refused(error):
-                self._on_stop(error, Stop(revision, len(restored), len(pairs)))
+                self._on_stop(error, PartialUndo(revision, len(restored), len(pairs)))
             raise
         return restored
 

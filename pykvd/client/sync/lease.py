@@ -8,7 +8,7 @@ import contextlib
 from typing import TYPE_CHECKING, Self
 
 from pykvd.client.errors import LeaseNotFound
-from pykvd.client.runtime.forking import Owner
+from pykvd.client.runtime.forking import OwningProcess
 from pykvd.client.runtime.statements import Statement, with_statement
 from pykvd.client.services import block_ends, leases
 from pykvd.client.sync.acquisition import Acquisition
@@ -46,7 +46,7 @@ class Lease:
         """The time to live after each renewal, in seconds."""
         #: The lease lives at least `ttl` from this time, which is before the grant was sent.
         self._since = engine.clock() if since is None else since
-        self._owner = Owner()
+        self._owner = OwningProcess()
         self._block: Acquisition[_Block] | None = None
         self.lost = renewer.lost_event(lease_id)
         """Set once the lease has ended: revoked, missing on the server, or not renewed in time."""

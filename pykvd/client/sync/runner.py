@@ -23,7 +23,7 @@ from pykvd.client.core.steps import (
 from pykvd.client.errors import ClientClosed, EtcdError
 from pykvd.client.runtime.endings import is_reentrant
 from pykvd.client.runtime.finalizers import Finalizers
-from pykvd.client.runtime.forking import Owner, PerProcess
+from pykvd.client.runtime.forking import OwningProcess, PerProcess
 from pykvd.client.runtime.threads import Job, in_greenlet
 from pykvd.client.services.cancellation import CLOSE_TIMEOUT
 from pykvd.client.sync.deferring import DeferredEndings
@@ -56,7 +56,7 @@ class Runner(PerProcess):
         self.dial = dial
         self._redials = redials
         self._tracing = tracing
-        self._maker = Owner()
+        self._maker = OwningProcess()
         self.finalizers = Finalizers()
         self._closed = False
         super().__init__()

@@ -14,7 +14,7 @@ from pykvd.common.etcd.methods import HEALTH_CHECK
 from pykvd.common.platforms import TIMER_SLACK_S
 from pykvd.common.status import DEADLINE, Code
 
-_NO_ANSWER = (Code.UNAVAILABLE, Code.DEADLINE_EXCEEDED, Code.CANCELLED)
+_NO_RESPONSE = (Code.UNAVAILABLE, Code.DEADLINE_EXCEEDED, Code.CANCELLED)
 
 
 class FallbackTransport:
@@ -50,7 +50,7 @@ class FallbackTransport:
         try:
             return route.unary(path, request, deadline, metadata)
         except CallError as failure:
-            if failure.code in _NO_ANSWER:
+            if failure.code in _NO_RESPONSE:
                 self._chosen = None
             raise
 
@@ -147,5 +147,5 @@ def _probe(route: Transport, deadline: float) -> None:
     try:
         route.unary(HEALTH_CHECK, b"", deadline, ())
     except CallError as failure:
-        if failure.code in _NO_ANSWER:
+        if failure.code in _NO_RESPONSE:
             raise

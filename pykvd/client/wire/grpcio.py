@@ -27,7 +27,7 @@ CLOSE_TIMEOUT_S = 2.0
 #: its last call ends.
 DRAIN_S = 30.0
 #: A signal that comes just before a thread blocks does not wake it, so waits are this short.
-LOOK_UP_S = 0.5
+LONGEST_WAIT_S = 0.5
 #: Beginnings of the descriptions of calls that never left this process.
 _NEVER_SENT = (
     "failed to connect to all addresses",
@@ -80,14 +80,14 @@ class GrpcioTransport:
         try:
             call: grpc.UnaryUnaryMultiCallable[bytes, bytes | None]
             call = self._channel.unary_unary(path)
-            answer = call(request, timeout=left, metadata=metadata)
+            response = call(request, timeout=left, metadata=metadata)
         except grpc.RpcError as error:
             raise self._failure(error) from None
         except ValueError:
             raise CallError(Code.CANCELLED, CLOSED, sent=False) from None
-        if answer is None:
+        if response is None:
             raise CallError(Code.INTERNAL, "no reply")
-        return answer
+        return response
 
     def stream(self, path: str, deadline: float, metadata: Metadata) -> "GrpcioStream":  # noqa: ARG002
         """Open a stream; a server that cannot be reached fails the first `receive`."""
@@ -227,7 +227,7 @@ class GrpcioStream:
         while True:
             left = math.inf if deadline is None else deadline - clocks.monotonic()
             try:
-                message = self._inbox.get(timeout=max(0.0, min(left, LOOK_UP_S)))
+                message = self._inbox.get(timeout=max(0.0, min(left, LONGEST_WAIT_S)))
             except Empty:
                 if left > 0:
                     continue

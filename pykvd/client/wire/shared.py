@@ -363,8 +363,8 @@ class Connection:
     def _tick(self) -> None:
         if not self._core.calls:
             return
-        heard = max(self._last_received, self._expecting_since)
-        action = self._keepalive.tick(clocks.monotonic(), heard)
+        silent_since = max(self._last_received, self._expecting_since)
+        action = self._keepalive.tick(clocks.monotonic(), silent_since)
         if action is Action.SEND_PING:
             self._core.ping()
         elif action is Action.CUT:

@@ -63,7 +63,7 @@ def test_a_key_blocks_until_it_has_no_lease(client, name, caplog, monkeypatch):
 
 
 def test_a_holder_that_rewrites_its_key_holds_while_its_lease_lives(client, name, monkeypatch):
-    monkeypatch.setattr(line, "LOOK_S", 0.02)
+    monkeypatch.setattr(line, "POLL_S", 0.02)
     other = client.lock(name)
     with ThreadPoolExecutor(1) as pool:
         with client.lock(name) as lock:
@@ -75,7 +75,7 @@ def test_a_holder_that_rewrites_its_key_holds_while_its_lease_lives(client, name
 
 
 def test_an_observer_leaves_a_leader_whose_key_stays(client, name, monkeypatch):
-    monkeypatch.setattr(line, "LOOK_S", 0.02)
+    monkeypatch.setattr(line, "POLL_S", 0.02)
     election = client.election(name, value="me", timeout=20)
     with ThreadPoolExecutor(1) as pool, election.observe() as observer:
         with election:

@@ -175,7 +175,7 @@ def test_only_the_request_that_fails_a_call_has_a_failed_span(client, spans):
 
 
 def test_a_long_wait_adds_no_more_spans_until_it_writes(client, spans, requests, monkeypatch):
-    monkeypatch.setattr(items, "LOOK_PAUSE", 0.005)
+    monkeypatch.setattr(items, "POLL_PAUSE", 0.005)
     queue = client.queue("queues/idle")
     with ThreadPoolExecutor(1) as pool:
         claimed = pool.submit(queue.claim().__enter__)

@@ -228,7 +228,7 @@ def test_a_small_cache_keeps_no_larger_answer(shared, other, cache_bytes):
 def test_the_memory_is_bounded(shared, other, monkeypatch, request):
     db = pykvd.open(shared[0], timeout=60, cache_bytes=(limit := 100_000))
     request.addfinalizer(db.close)
-    monkeypatch.setattr(read_cache, "ANSWER_BYTES", 20_000)
+    monkeypatch.setattr(read_cache, "ENTRY_BYTES", 20_000)
     other.txn().then(*(put(f"large/{n}", bytes(10_000)) for n in range(40))).commit()
     other.put("too large", bytes(20_000))
     assert requests_for(db, "too large") == 3

@@ -4,7 +4,7 @@ import pytest
 
 from pykvd.client import errors
 from pykvd.client.aio import acquisition
-from pykvd.client.core.watching import Progress
+from pykvd.client.core.watching import WatchPosition
 from pykvd.client.recipes import acquisitions, barrier, claim, election, items, line, queue
 from pykvd.client.recipes.contender import ContenderKey
 from pykvd.client.recipes.waiting import commit
@@ -112,8 +112,8 @@ def test_a_claim_without_a_lease_hides_its_item(monkeypatch):
         seen = yield from sound(self, read, deadline)
         return seen._replace(free=[]) if seen.has_copies else seen
 
-    sound = items.Items._look
-    monkeypatch.setattr(items.Items, "_look", look)
+    sound = items.Items._poll
+    monkeypatch.setattr(items.Items, "_poll", look)
     finds("does not finish", recipe="queue claim", level=ETCD, workers=1, faults=("meddling",))
 
 
@@ -129,7 +129,7 @@ def test_a_write_is_discarded_in_silence(monkeypatch):
 
 
 def test_a_wait_ends_with_its_first_unanswered_read(monkeypatch):
-    monkeypatch.setattr(items, "patiently", lambda _, request, *__: request())
+    monkeypatch.setattr(items, "through_outages", lambda _, request, *__: request())
     plan = {"faults": ("long outage",), "workers": 3}
     finds("the wait of .* ends with", recipe="queue claim", **plan)
 
@@ -149,6 +149,6 @@ def test_a_watch_resumes_after_its_last_event(monkeypatch):
         self._after_progress = 0
         return sound(self)
 
-    sound = Progress.create
-    monkeypatch.setattr(Progress, "create", create)
+    sound = WatchPosition.create
+    monkeypatch.setattr(WatchPosition, "create", create)
     finds("has missed nothing", recipe="watch", faults=("restart", "compaction"))

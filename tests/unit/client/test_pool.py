@@ -30,7 +30,7 @@ def test_what_failed_rests_longer_each_time() -> None:
 def test_an_answer_ends_the_rest() -> None:
     pool = Pool("ab")
     pool.failed("a", 0.0)
-    pool.answered("a")
+    pool.responded("a")
     assert {pool.pick(0.0) for _ in range(4)} == {"a", "b"}
 
 
@@ -66,7 +66,7 @@ def test_there_is_always_one_and_nobody_rests_for_ever(
         if what == "fail":
             pool.failed(endpoint, now)
         elif what == "answer":
-            pool.answered(endpoint)
+            pool.responded(endpoint)
         else:
             assert pool.pick(now) in "abc"
     later = now + REST_MAX

@@ -10,7 +10,7 @@ from pykvd.client import errors
 from pykvd.client.core.engine import Engine
 from pykvd.client.core.pool import Pool
 from pykvd.client.core.steps import Open, Receive, Send, Step
-from pykvd.client.core.watching import ProgramWatcher, Progress, Watcher
+from pykvd.client.core.watching import ProgramWatcher, Watcher, WatchPosition
 from pykvd.client.inputs.requests import watch_request
 from pykvd.client.transport import CallError
 from pykvd.common.status import Code
@@ -194,14 +194,14 @@ def test_without_patience_it_goes_on() -> None:
     ],
 )
 def test_reasons_are_typed(reason: str, kind: type[errors.EtcdError]) -> None:
-    progress = Progress(watch_request("k"))
+    progress = WatchPosition(watch_request("k"))
     response = rpc.WatchResponse(created=True, canceled=True, cancel_reason=reason, watch_id=-1)
     with pytest.raises(kind):
         progress.receive(response)
 
 
 def test_progress_moves_the_point_to_resume_from() -> None:
-    progress = Progress(watch_request("k"))
+    progress = WatchPosition(watch_request("k"))
     header = rpc.ResponseHeader(revision=7)
     progress.receive(rpc.WatchResponse(header=header, created=True))
     assert progress.next_revision == 8
@@ -222,7 +222,7 @@ def revisions(events: list[kv_pb2.Event]) -> list[int]:
 
 
 def test_a_revision_that_is_cut_is_handed_out_whole() -> None:
-    progress = Progress(watch_request("k", start_revision=5))
+    progress = WatchPosition(watch_request("k", start_revision=5))
     assert progress.create().fragment
     assert revisions(progress.receive(response(5, 6, 7, fragment=True))) == [5, 6]
     assert progress.next_revision == 7
@@ -234,7 +234,7 @@ def test_a_revision_that_is_cut_is_handed_out_whole() -> None:
 
 
 def test_fragments_of_a_lost_stream_come_again() -> None:
-    progress = Progress(watch_request("k", start_revision=5))
+    progress = WatchPosition(watch_request("k", start_revision=5))
     assert revisions(progress.receive(response(5, 6, fragment=True))) == [5]
     progress.detached()
     assert progress.create().start_revision == 6

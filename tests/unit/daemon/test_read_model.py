@@ -284,12 +284,12 @@ FAULTS = {
     "another member is ignored": ("self._local.alone and ", ""),
     "a lost lead is ignored": (" and self._local.is_leader", ""),
     "a table serves two histories": ("self._table.is_retired = True", "pass"),
-    "the short cut ignores the slot": (" or kept.slots[answer[1]] > answer[2]", ""),
+    "the short cut ignores the slot": (" or cached.slots[entry[1]] > entry[2]", ""),
     "the plan ignores the slot": ("self.slots[slot] <= revision and self.check", "self.check"),
     "a death is ignored": (" and self._table.has_writer()", ""),
     "a death is noticed late": ("now + ALIVE_S", "now + 0.5"),
     "a suspension is ignored": (" < self._trusted_until and ", " and "),
-    "a stopped clock shows a live server": ("kept.read_at < now", "now"),
+    "a stopped clock shows a live server": ("cached.read_at < now", "now"),
     "a stopped clock shows a waking server": ("self.read_at < now", "now"),
     "trust counts from the answer": ("now + TRUST_S", "engine.clock() + TRUST_S"),
     "a namespace has the wrong slot": ("slot_of(whole)", "slot_of(key)"),
@@ -299,8 +299,8 @@ FAULTS = {
         "self.slots[self._table.slot_of(whole)], size",
     ),
     "an old table gets the new lock": (
-        "= _Kept(table, self.limit) if table and self.limit else None",
-        "= self._kept or table and _Kept(table, 9999)\n        if table: kept._table = table",
+        "= _Entries(table, self.limit) if table and self.limit else None",
+        "= self._cached or table and _Entries(table, 9999)\n        if table: cached._table = table",
     ),
 }
 IN_CI = (
