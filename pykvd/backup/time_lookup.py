@@ -15,7 +15,7 @@ from pykvd.store.archive.changes import Step
 from pykvd.store.archive.names import Name, ObjectKind, show_time
 from pykvd.store.archive.objects import Archive, read_log
 from pykvd.store.archive.timeline import Lineage, RestorableTimeline, RestorePlan
-from pykvd.store.archive.timestamps import labels_of, periods_of, trusted
+from pykvd.store.archive.timestamps import periods_of, timestamps_of, trusted
 from pykvd.store.mvcc.errors import UncertainTimeError
 from pykvd.store.mvcc.timeline import TOLERANCE_NS, RevisionTimes
 
@@ -106,10 +106,10 @@ class Locator:
 
     def _crossings(self) -> Iterator[tuple[RestorableTimeline, Name, Name]]:
         """Yield the successive objects whose timestamps lie on both sides of the time."""
-        labels = labels_of(self._lineage)
+        stamps = timestamps_of(self._lineage)
         for timeline, run in self._runs:
             for (before, _), (name, _) in pairwise([run[0], *run]):
-                low, high = sorted((labels[before], labels[name]))
+                low, high = sorted((stamps[before], stamps[name]))
                 if low <= self._time_ns <= high:
                     yield timeline, before, name
 
@@ -117,8 +117,8 @@ class Locator:
         """Yield each revision that may have been current at the time, with its start and end."""
         for timeline, before, name in islice(self._crossings(), 2 * CANDIDATES_MAX):
             steps = timeline.steps(name, self._read(name)) if name.kind is ObjectKind.LOG else []
-            labelled = [Step(0, before.until, 0), *steps, Step(0, name.until, name.last)]
-            for one, following in pairwise(labelled):
+            dated_steps = [Step(0, before.until, 0), *steps, Step(0, name.until, name.last)]
+            for one, following in pairwise(dated_steps):
                 if one.time_ns <= self._time_ns <= following.time_ns:
                     yield max(following.before, before.last), one.time_ns, following.time_ns
 

@@ -29,7 +29,6 @@ from pykvd.daemon.owned_locks import OwnedLocks
 from pykvd.daemon.protocol import (
     LEGACY_RELEASE,
     LINGER_S,
-    Answer,
     Failed,
     Files,
     Hello,
@@ -37,9 +36,10 @@ from pykvd.daemon.protocol import (
     OpenError,
     Ready,
     Refused,
+    Response,
     Restart,
     Waiting,
-    parse_answer,
+    parse_response,
     send,
     stored_settings,
 )
@@ -137,7 +137,7 @@ class Attachment:
         """Create the directory if need be, and attach; raises OpenError or TimeoutError.
 
         `prepare` may set `cache`. It is called once: while a new daemon starts, or else when a
-        running one has answered.
+        running one has responded.
         """
         deadline = clocks.monotonic() + timeout
         self._prepare = prepare
@@ -279,8 +279,8 @@ class Attachment:
     def _attach(self, hello: Hello, deadline: float) -> None:
         # Retry a refusal for a while: an application server's reload starts the new workers just
         # before the old ones end.
-        patience = 0 if hello.step == "return" else LINGER_S
-        refused_from = min(clocks.monotonic() + patience, deadline - CHECK_S)
+        retry_s = 0 if hello.step == "return" else LINGER_S
+        refused_from = min(clocks.monotonic() + retry_s, deadline - CHECK_S)
         deaths = 0
         while deaths < STARTS:
             outcome = self._attempt(hello, deadline)
@@ -342,8 +342,8 @@ class Attachment:
             return None
         with ExitStack() as stack:
             stack.enter_context(connection)
-            for answer in self._ask(connection, hello, deadline):
-                match answer:
+            for response in self._ask(connection, hello, deadline):
+                match response:
                     case Restart(optional):
                         return self._restart(connection, deadline, optional=optional)
                     case Ready():
@@ -351,13 +351,13 @@ class Attachment:
                         self._connections.append(connection)
                         if not self._closed:
                             stack.pop_all()
-                        return answer
-                    case Failed() if not _concerns(hello, answer):
+                        return response
+                    case Failed() if not _concerns(hello, response):
                         # Another release's daemon has failed; this caller's own can start once that
                         # one has ended.
                         pass
                     case Refused() | Failed():
-                        return answer
+                        return response
         return Retry()
 
     def _restart(
@@ -381,8 +381,8 @@ class Attachment:
         child = launcher
         output = ""
         try:
-            for answer in self._ask(connection, hello, deadline):
-                match answer:
+            for response in self._ask(connection, hello, deadline):
+                match response:
                     case Launched(pid):
                         spawning.reap(child, exiting=True)
                         # If this is a container's first process, it has to reap the daemon.
@@ -395,9 +395,9 @@ class Attachment:
                         # connection, so that it would not close when the daemon dies.
                         return self._connect(self._hello, deadline) or Retry()
                     case Refused() | Failed():
-                        return answer
+                        return response
                     case str():
-                        output = answer
+                        output = response
         finally:
             connection.close()
             if child:
@@ -408,7 +408,7 @@ class Attachment:
 
     def _ask(
         self, connection: socket.socket, hello: Hello, deadline: float
-    ) -> Iterator[Answer | str]:
+    ) -> Iterator[Response | str]:
         """Send the daemon a `Hello`, and yield its responses until the connection ends."""
         send(connection, hello._replace(process=_this_process()))
         unread = b""
@@ -424,10 +424,10 @@ class Attachment:
             if not data:
                 return
             *lines, unread = (unread + data).split(b"\n")
-            for answer in [each for line in lines if (each := _parse(line))]:
-                if isinstance(answer, Waiting):
-                    self._waiting_for = answer.reason
-                yield answer._replace(table=table) if isinstance(answer, Ready) else answer
+            for response in [each for line in lines if (each := _parse(line))]:
+                if isinstance(response, Waiting):
+                    self._waiting_for = response.reason
+                yield response._replace(table=table) if isinstance(response, Ready) else response
         raise OpenError(_CLOSED)
 
     def _supervise(self) -> None:
@@ -461,10 +461,10 @@ def _this_process() -> str:
     return f"process {os.getpid()} ({name}) on {socket.gethostname()}"
 
 
-def _parse(line: bytes) -> Answer | str | None:
+def _parse(line: bytes) -> Response | str | None:
     """Parse a line from the daemon: a response, or else text that Python itself printed."""
     try:
-        return parse_answer(line)
+        return parse_response(line)
     except ValueError:
         return line.decode(errors="replace").strip()
 

@@ -11,7 +11,7 @@ import socket
 from contextlib import suppress
 from typing import TYPE_CHECKING, NamedTuple
 
-from pykvd.daemon.protocol import Hello, OpenError, Refused, encode, parse_answer, send
+from pykvd.daemon.protocol import Hello, OpenError, Refused, encode, parse_response, send
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -62,8 +62,8 @@ def take(control: str, hello: Hello) -> Seat | None:
             lines += received[0]
             descriptors += received[1]
             if not descriptors and lines.endswith(b"\n"):
-                if isinstance(answer := parse_answer(lines.splitlines()[0]), Refused):
-                    raise OpenError(answer.reason)
+                if isinstance(response := parse_response(lines.splitlines()[0]), Refused):
+                    raise OpenError(response.reason)
                 break
     if len(descriptors) < 2:
         return None

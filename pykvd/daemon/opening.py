@@ -40,7 +40,7 @@ def open(  # noqa: A001 - as in shelve and dbm
         config: The server's options; by default those that the directory was last opened with.
             Other options, or a newer release, restart the server for all its users.
         start_timeout: Seconds to wait until the server is ready.
-        cache_bytes: The most memory for answers that `get` uses again; 0 for none.
+        cache_bytes: The most memory for responses that `get` uses again; 0 for none.
         **options: `user`, `password`, `timeout`, `max_request_bytes` and `tracing`, as for
             `Client`.
 

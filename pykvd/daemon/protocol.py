@@ -1,8 +1,8 @@
 """The daemon's files, and the messages on its control socket: one JSON object a line.
 
-A caller sends one `Hello`, gets `Answer`s, and keeps the connection open while it uses the server.
-All releases must understand each other's messages; unknown keys are ignored. Those of 0.5 lack
-some keys, which only this module knows.
+A caller sends one `Hello`, gets `Response`s, and keeps the connection open while it uses the
+server. All releases must understand each other's messages; unknown keys are ignored. Those of 0.5
+lack some keys, which only this module knows.
 """
 
 from __future__ import annotations
@@ -138,10 +138,10 @@ class Failed(NamedTuple):
     release: str = VERSION
 
 
-Answer: TypeAlias = Launched | Waiting | Ready | Restart | Refused | Failed
+Response: TypeAlias = Launched | Waiting | Ready | Restart | Refused | Failed
 
 
-def encode(message: Hello | Answer) -> bytes:
+def encode(message: Hello | Response) -> bytes:
     """Encode a message of the control socket as one line of JSON."""
     fields: dict[str, object]
     match message:
@@ -162,27 +162,27 @@ def encode(message: Hello | Answer) -> bytes:
     return json.dumps(fields).encode() + b"\n"
 
 
-def parse_answer(line: bytes) -> Answer | None:
+def parse_response(line: bytes) -> Response | None:
     """Parse a daemon's response; None if only later releases know it. Raises ValueError."""
-    answer: Answer | None
+    response: Response | None
     match fields := json.loads(line):
         case {"restart": _}:
-            answer = Restart(fields.get("optional", False))
+            response = Restart(fields.get("optional", False))
         case {"ready": has_port}:
-            answer = Ready(has_port, warning=fields.get("warning", ""))
+            response = Ready(has_port, warning=fields.get("warning", ""))
         case {"failed": reason}:
-            answer = Failed(reason, fields.get("release", ""))
+            response = Failed(reason, fields.get("release", ""))
         case {"refused": reason}:
-            answer = Refused(reason, fields.get("release", LEGACY_RELEASE))
+            response = Refused(reason, fields.get("release", LEGACY_RELEASE))
         case {"launched": pid}:
-            answer = Launched(pid)
+            response = Launched(pid)
         case {"waiting": reason}:
-            answer = Waiting(reason)
+            response = Waiting(reason)
         case dict():
-            answer = None
+            response = None
         case _:
             raise ValueError("malformed answer")
-    return answer
+    return response
 
 
 def stored_settings(files: Files) -> Settings:
@@ -197,7 +197,7 @@ def compatible(one: str, other: str) -> bool:
     return one.split(".")[:2] == other.split(".")[:2]
 
 
-def send(connection: socket.socket, message: Hello | Answer) -> None:
+def send(connection: socket.socket, message: Hello | Response) -> None:
     """Send a message; the next read notices a closed connection."""
     line = encode(message)
     if isinstance(message, Ready) and message.table:

@@ -28,20 +28,20 @@ if TYPE_CHECKING:
     from pykvd.store.apply.applier import Applier
 
 #: Seconds between two polls of the files in which processes list their locks.
-LOOK_S = 0.25
+POLL_S = 0.25
 #: While there are no leases, no lock is held. Then the files are only polled every nth time, to
 #: remove those of ended processes.
-IDLE_LOOKS = 20
+IDLE_POLLS = 20
 
 _log = get_logger("daemon")
 
 
 async def keep_reaping(server: Server, home: Path) -> None:
     """Keep freeing the locks of processes that have ended, until this task is cancelled."""
-    for look in itertools.count(1):
-        await sleep_on_beat(LOOK_S)
+    for poll in itertools.count(1):
+        await sleep_on_beat(POLL_S)
         node = server._running and server._running.node
-        if (node and node.applier.lessor.leases) or look % IDLE_LOOKS == 0:
+        if (node and node.applier.lessor.leases) or poll % IDLE_POLLS == 0:
             await reap(server, home)
 
 

@@ -15,7 +15,7 @@ from pykvd.config.urls import URL
 from pykvd.config.values import quote
 from pykvd.server.etcd_directory import conversion_advice
 from pykvd.server.peer_urls import missing_from, resolve, same_listeners, spelled
-from pykvd.server.rejoining import removal_marks, was_set_aside
+from pykvd.server.rejoining import removal_files, was_set_aside
 from pykvd.store.datadir.directory import Directory, State, record_leaving
 from pykvd.store.datadir.known_cluster import KnownCluster
 from pykvd.store.datadir.storage import Bootstrap, Identity
@@ -115,7 +115,7 @@ async def bootstrap_member(
 
     `answering` is a context that serves calls on the peer port, which --join needs; `on_wait` is
     called with what the join is waiting for; `member` is the held path of that directory. Raises
-    BootstrapError, or RpcError if the cluster to join does not answer.
+    BootstrapError, or RpcError if the cluster to join does not respond.
     """
     member = member or directory_of(config).member
     if advice := conversion_advice(config):
@@ -166,8 +166,8 @@ async def _join_or_bootstrap(
     acceptor = BootstrapAcceptor(own, config.initial_cluster_token, member / PROMISES, config.join)
     if was_set_aside(config):
         acceptor.known_cluster.note("it was a member, and has set its data aside")
-    for mark in removal_marks(member.parent):
-        acceptor.removed_from = mark.read_text(errors="replace")
+    for removal_file in removal_files(member.parent):
+        acceptor.removed_from = removal_file.read_text(errors="replace")
     unary: dict[str, UnaryHandler] = {
         wire.MEET: acceptor.serve,
         wire.MEMBERS: acceptor.refuse_members,
@@ -197,14 +197,14 @@ async def ask_others(
     """
     number, identity = bootstrap.identity
     own = MemberState(identity, tuple(bootstrap.members), member_id=number)
-    heard = PeerReports({})
+    reports = PeerReports({})
     if urls := [url for each in own.members if each.id != number for url in each.peer_urls]:
         # Imported late, so that a member without peers starts sooner.
         from pykvd.cluster.discovery.survey import Survey  # noqa: PLC0415
 
-        heard = PeerReports(await Survey(None, tls, timeout=ASKING_TIMEOUT).ask_all(None, urls))
+        reports = PeerReports(await Survey(None, tls, timeout=ASKING_TIMEOUT).ask_all(None, urls))
     return startup_policy.decide(
-        startup_policy.Data(own, is_blank=True, remembered=remembered), heard
+        startup_policy.Data(own, is_blank=True, remembered=remembered), reports
     )
 
 

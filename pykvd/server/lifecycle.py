@@ -21,7 +21,13 @@ from pykvd.common.timer_coalescing import sleep_on_beat
 from pykvd.config.paths import check_data_dir
 from pykvd.raft import InvariantError
 from pykvd.server.bootstrap import ForgottenError, MismatchError, directory_of
-from pykvd.server.rejoining import mark_removed, may_rejoin, removal_marks, set_aside, stay_out
+from pykvd.server.rejoining import (
+    may_rejoin,
+    removal_files,
+    set_aside,
+    stay_out,
+    write_removal_file,
+)
 from pykvd.server.running import (
     OthersLostError,
     RemovedError,
@@ -169,8 +175,8 @@ class Lifecycle:
         self._record_forcing()
         # The member is still in its cluster, so an earlier request to leave has failed.
         (member / LEFT).unlink(missing_ok=True)
-        for mark in removal_marks(member.parent):
-            mark.unlink()
+        for removal_file in removal_files(member.parent):
+            removal_file.unlink()
         self.serving = True
         if not self.up.done():
             self.up.set_result(None)
@@ -204,7 +210,7 @@ class Lifecycle:
         if isinstance(error, RemovedError):
             self.member.waiting_for = f"it has left its cluster; delete {directory.member / LEFT}"
             await stay_out(directory)
-            mark_removed(directory, removed_by)
+            write_removal_file(directory, removed_by)
         if isinstance(error, OthersLostError):
             self._config = replace(self._config, force_new_cluster=True)
         else:

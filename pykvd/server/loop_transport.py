@@ -83,25 +83,25 @@ class LoopTransport(InProcessTransport):
     async def unary(self, path: str, request: bytes, deadline: float, metadata: Metadata) -> bytes:
         """Call a unary method of the in-process server, and return its response."""
         services = self._enter(deadline)
-        answer: asyncio.Future[bytes] = services.loop.create_future()
+        response: asyncio.Future[bytes] = services.loop.create_future()
         left = deadline - clocks.monotonic()
         call = services.call(
             path,
             request,
             dict(metadata),
             services.loop.time() + left,
-            lambda it: _settle(answer, it),
+            lambda it: _settle(response, it),
             self._peer,
         )
-        if answer.done():
-            return await cycles.outcome(answer)
-        self._calls[answer] = None
-        timer = services.loop.call_later(left, _expire, answer, call)
+        if response.done():
+            return await cycles.outcome(response)
+        self._calls[response] = None
+        timer = services.loop.call_later(left, _expire, response, call)
         try:
-            return await cycles.outcome(answer)
+            return await cycles.outcome(response)
         finally:
             timer.cancel()
-            self._calls.pop(answer, None)
+            self._calls.pop(response, None)
             call.abandon()
 
     async def stream(self, path: str, deadline: float, metadata: Metadata) -> LoopStream:
@@ -113,8 +113,8 @@ class LoopTransport(InProcessTransport):
     async def close(self) -> None:
         """Close the transport, and cancel its calls and streams."""
         self._closed = True
-        for answer in list(self._calls):
-            _settle(answer, RpcError(Code.CANCELLED, CLOSED))
+        for response in list(self._calls):
+            _settle(response, RpcError(Code.CANCELLED, CLOSED))
         for stream in list(self._streams):
             stream.close()
 
@@ -136,12 +136,12 @@ class LoopStream:
     ) -> None:
         self._services = services
         self._siblings = siblings
-        self._heard: deque[ClientEvent] = deque()
+        self._received: deque[ClientEvent] = deque()
         self._waiter: asyncio.Future[None] | None = None
         self._stream: LocalStream = services.stream(path, dict(metadata), self._deliver, peer)
 
     def _deliver(self, item: ClientEvent) -> None:
-        self._heard.append(item)
+        self._received.append(item)
         if self._waiter is not None and not self._waiter.done():
             self._waiter.set_result(None)
 
@@ -151,19 +151,19 @@ class LoopStream:
 
     async def receive(self, deadline: float | None = None) -> bytes | None:
         """Wait for the server's next message; return None when the stream has ended."""
-        while not self._heard:
+        while not self._received:
             self._waiter = self._services.loop.create_future()
             left = None if deadline is None else deadline - clocks.monotonic()
             async with asyncio.timeout(left):
                 await self._waiter
-        item = self._heard.popleft()
+        item = self._received.popleft()
         if isinstance(item, bytes):
             self._stream.consumed(len(item))
             return item
         if item is _INTERRUPTED:
             raise TimeoutError
         # Put the end of the stream back, so that every later receive gets it too.
-        self._heard.appendleft(item)
+        self._received.appendleft(item)
         self._siblings.pop(self, None)
         if item is None:
             return None
@@ -176,20 +176,20 @@ class LoopStream:
     def close(self) -> None:
         """Cancel the streaming call, and drop its unread messages."""
         self._siblings.pop(self, None)
-        self._heard.clear()
+        self._received.clear()
         self._stream.cancel()
         self._deliver(RpcError(Code.CANCELLED, CLOSED))
 
 
-def _settle(answer: asyncio.Future[bytes], outcome: bytes | RpcError) -> None:
-    if answer.done():
+def _settle(response: asyncio.Future[bytes], outcome: bytes | RpcError) -> None:
+    if response.done():
         return
     if isinstance(outcome, bytes):
-        answer.set_result(outcome)
+        response.set_result(outcome)
     else:
-        answer.set_exception(CallError(outcome.code, outcome.message))
+        response.set_exception(CallError(outcome.code, outcome.message))
 
 
-def _expire(answer: asyncio.Future[bytes], call: LocalCall) -> None:
+def _expire(response: asyncio.Future[bytes], call: LocalCall) -> None:
     call.abandon()
-    _settle(answer, RpcError(Code.DEADLINE_EXCEEDED, DEADLINE))
+    _settle(response, RpcError(Code.DEADLINE_EXCEEDED, DEADLINE))

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 from pykvd.api.metrics import Metrics
 from pykvd.api.v3.services import Services
-from pykvd.cluster.archiver.marks import MarkKeeper
+from pykvd.cluster.archiver.archive_position import PositionKeeper
 from pykvd.cluster.maintenance.autocompaction import AutoCompactor
 from pykvd.cluster.maintenance.key_comparison import KeyComparison
 from pykvd.cluster.maintenance.prober import Prober
@@ -97,7 +97,9 @@ class MaintenanceTasks:
         self.autopilot = make_autopilot(node, config, tls.dialler if tls else None)
         self._addresses = Addresses(node.local, node.peers, node.reconfigurer, config)
         self.archiver = _make_archiver(node, config, archive) if archive else None
-        self._marks = self.archiver.marks if self.archiver else MarkKeeper(source_of(node))
+        self._positions = (
+            self.archiver.positions if self.archiver else PositionKeeper(source_of(node))
+        )
         self._exchange: asyncio.Task[bool] | None = None
         state = self.archiver.state if self.archiver else None
         self.metrics = Metrics(
@@ -180,7 +182,7 @@ class MaintenanceTasks:
         # Even without backups, a new member must learn the archive position, in case backups are
         # turned on again.
         else:
-            self._exchange = asyncio.create_task(self._marks.exchange())
+            self._exchange = asyncio.create_task(self._positions.exchange())
         self.metrics.start()
 
     async def resume(self) -> None:

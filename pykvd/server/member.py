@@ -211,7 +211,7 @@ class Server:
 
         Raises ConfigError, DataDirLockedError, DamagedError (the log, the store or both cannot be
         trusted), NewerFormatError, BootstrapError, RemovedError, RpcError (no member to join
-        answers), TlsError, OSError, TimeoutError, and RuntimeError if it is stopped meanwhile.
+        responds), TlsError, OSError, TimeoutError, and RuntimeError if it is stopped meanwhile.
         """
         if self._life or self.closed:
             raise RuntimeError(f"the server {'is closed' if self.closed else 'runs already'}")

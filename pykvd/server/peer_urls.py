@@ -79,11 +79,11 @@ def look_up(urls: Iterable[URL]) -> dict[str, frozenset[str]]:
     found = {}
     for name in sorted(_names(urls)):
         try:
-            answers = socket.getaddrinfo(name, None, type=socket.SOCK_STREAM)
+            results = socket.getaddrinfo(name, None, type=socket.SOCK_STREAM)
         except (OSError, UnicodeError) as error:
             _log.warn("failed to resolve URL Host", host=name, error=str(error))
             continue
-        found[name] = frozenset(str(address[0]) for *_, address in answers)
+        found[name] = frozenset(str(address[0]) for *_, address in results)
     return found
 
 
@@ -93,11 +93,11 @@ def _names(urls: Iterable[URL]) -> set[str]:
 
 
 async def resolve(
-    urls: Sequence[URL], patience: float = RESOLVE_TIMEOUT_S
+    urls: Sequence[URL], timeout_s: float = RESOLVE_TIMEOUT_S
 ) -> dict[str, frozenset[str]]:
     """Resolve the host names in `urls`, retrying until the timeout for those that fail."""
     loop = asyncio.get_running_loop()
-    deadline = loop.time() + patience
+    deadline = loop.time() + timeout_s
     found: dict[str, frozenset[str]] = {}
     while True:
         rest = [url for url in urls if _host(url) not in found]

@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from pykvd.config import Config
 
 #: Seconds between checks of whether a member that has left may return.
-LOOK_INTERVAL = 0.5
+POLL_INTERVAL = 0.5
 
 _log = get_logger("server")
 
@@ -46,7 +46,7 @@ async def stay_out(directory: Directory) -> None:
         )
     while path.exists():
         pinned_paths.verify(directory.member)
-        await asyncio.sleep(LOOK_INTERVAL)
+        await asyncio.sleep(POLL_INTERVAL)
 
 
 def move_aside(directory: Directory, owner: owners.Owner | None = None) -> tuple[Path, Path]:
@@ -80,12 +80,12 @@ def set_aside(directory: Directory, reason: BaseException) -> None:
     )
 
 
-def mark_removed(directory: Directory, identity: str) -> None:
+def write_removal_file(directory: Directory, identity: str) -> None:
     """Record which cluster has removed the member, before its data are set aside."""
     durable.write_file(directory.member / WAS_REMOVED, identity.encode())
 
 
-def removal_marks(data_dir: Path) -> list[Path]:
+def removal_files(data_dir: Path) -> list[Path]:
     """Return the files that say that this member was removed and has joined no cluster since."""
     return sorted(data_dir.glob(f"member*/{WAS_REMOVED}"))
 

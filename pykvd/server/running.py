@@ -407,9 +407,9 @@ class RunningMember:
     def _make_workers(self, node: Node, maintenance: MaintenanceTasks) -> Workers | None:
         if not self._workers_type:
             return None
-        from pykvd.server.workers.processes import Parts  # noqa: PLC0415
+        from pykvd.server.workers.processes import MemberParts  # noqa: PLC0415
 
-        parts = Parts(
+        parts = MemberParts(
             local=node.local,
             applier=node.applier,
             reads=node.reads,

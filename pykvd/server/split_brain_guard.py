@@ -140,16 +140,16 @@ class SplitBrainGuard:
         if not (logged_urls or self._recorded_urls()):
             return False
         # Wait a while: members that restart together do not listen at the same moment.
-        patience = self._local.config.request_timeout
-        _log.warn("forcing a new cluster unless another member answers", within=f"{patience:g}s")
-        deadline = self._now() + patience
-        own = self._standing()
+        timeout = self._local.config.request_timeout
+        _log.warn("forcing a new cluster unless another member answers", within=f"{timeout:g}s")
+        deadline = self._now() + timeout
+        own = self._own_state()
         while True:
             await self._ask(logged_urls)
             # Reset the flag, so that `start` still waits for a round of polling of its own.
             self._has_asked = False
-            heard = self._contacts.reports().states
-            if any(relations.would_expel(own, each) for _, each in heard):
+            reports = self._contacts.reports().states
+            if any(relations.would_expel(own, each) for _, each in reports):
                 return False
             if self._now() >= deadline:
                 return True
@@ -158,7 +158,7 @@ class SplitBrainGuard:
     async def confirm(self) -> None:
         """Wait until the member may vote. Raises ForgottenError, BootstrapError, RpcError."""
         if self._config.force_new_cluster and self._recorded_urls():
-            await self._look_for_majority()
+            await self._poll_for_majority()
         self._begun = self._now()
         silence = 1.0
         while self._is_blank or self._remembered:
@@ -181,7 +181,7 @@ class SplitBrainGuard:
                 silence = waited + min(waited, SILENCE_MAX)
             await asyncio.sleep(min(max(BLANK_INTERVAL, waited / 10), INTERVAL))
 
-    async def _look_for_majority(self) -> None:
+    async def _poll_for_majority(self) -> None:
         """Learn whether the operator forces this member on purpose beside a running majority."""
         from pykvd.cluster.discovery.survey import Survey  # noqa: PLC0415 - as in `_ask`
 
@@ -189,8 +189,8 @@ class SplitBrainGuard:
         # member that has moved; the others would connect to it, and then be told that it has
         # removed them.
         survey = Survey(None, self._tls, timeout=ASKING_TIMEOUT)
-        heard = PeerReports(await survey.ask_all(None, self._recorded_urls()))
-        if relations.has_majority_responded(self._standing(), heard):
+        reports = PeerReports(await survey.ask_all(None, self._recorded_urls()))
+        if relations.has_majority_responded(self._own_state(), reports):
             self._expels_until = self._now() + EXPELLING_SECONDS
 
     def _tell_wait(self, wait: startup_policy.Wait) -> None:
@@ -198,7 +198,7 @@ class SplitBrainGuard:
         if wait.with_other_data:
             from pykvd.server.advice import beside_other_data  # noqa: PLC0415
 
-            way_out = beside_other_data(self._config, self._standing(), wait.with_other_data)
+            way_out = beside_other_data(self._config, self._own_state(), wait.with_other_data)
             _log.error(wait.reason, way_out=way_out)
         elif self._survey:
             silent = [f"{url}: {text}" for url, text in self._survey.reasons.items()]
@@ -263,12 +263,12 @@ class SplitBrainGuard:
             return False
         members = self._local.membership.members.keys()
         connected = map(self._peers.connected_since, members - {self._local.member_id})
-        answers = (self._contacts.responses[url] for url in self._survey.listed)
+        responses = (self._contacts.responses[url] for url in self._survey.listed)
         return (
             self._now() - asked >= CALM_INTERVAL
             or any(since is None or since > asked for since in connected)
             or not all(
-                isinstance(each, MemberState) and each.member_id in members for each in answers
+                isinstance(each, MemberState) and each.member_id in members for each in responses
             )
         )
 
@@ -308,7 +308,7 @@ class SplitBrainGuard:
             return [*self._missing_urls(), *self._unmet_urls()]
         urls = [*self._recorded_urls(), *more_urls, *self._unmet_urls()]
         if (urls or self._config.join) and self._local.identity:
-            urls += self._contacts.twin_urls(self._standing())
+            urls += self._contacts.twin_urls(self._own_state())
         return urls
 
     async def _ask(self, more_urls: Sequence[str] = ()) -> None:
@@ -320,12 +320,12 @@ class SplitBrainGuard:
         from pykvd.cluster.discovery.survey import TIMEOUT, Survey  # noqa: PLC0415
 
         timeout = TIMEOUT if self._config.join else ASKING_TIMEOUT
-        self._survey = self._survey or Survey(self._config, self._tls, self._answer, timeout)
-        self._contacts.responses = await self._survey.ask_all(self._standing(), further)
+        self._survey = self._survey or Survey(self._config, self._tls, self._respond, timeout)
+        self._contacts.responses = await self._survey.ask_all(self._own_state(), further)
         self._has_asked = True
-        own = self._standing()
-        heard = PeerReports(self._contacts.responses)
-        for other in heard.responding:
+        own = self._own_state()
+        reports = PeerReports(self._contacts.responses)
+        for other in reports.responding:
             self._note(own, other)
         # Look for copies only in fresh responses: in older ones, a survivor that has forced a new
         # cluster would still appear as a member, beside itself.
@@ -333,11 +333,11 @@ class SplitBrainGuard:
             self._copies.note(relations.copies(own, self._contacts.reports()))
         self._report(self._survey)
         if not self._config.join and (self._unmet_urls() or not own.has_data):
-            self._advise(relations.cluster_in_place(own, heard))
+            self._advise(relations.cluster_in_place(own, reports))
 
     def _report(self, survey: Survey) -> None:
         """Tell the log, /health and the metrics of other clusters."""
-        own = self._standing()
+        own = self._own_state()
         log = self._event_log
         listed = self._contacts.other_clusters(own, [*survey.listed, *self._unmet_urls()])
         calling = (e for e in self._contacts.calling_copies(own) if e not in listed.values())
@@ -376,17 +376,17 @@ class SplitBrainGuard:
         except (ValueError, TypeError, KeyError, AttributeError) as error:
             raise RpcError(Code.INVALID_ARGUMENT, f"peer: malformed request: {error}") from None
         if caller:
-            self._note(self._standing(), caller.state)
+            self._note(self._own_state(), caller.state)
             if self._task:
                 self._follow_rule()
-        return self._answer(request)
+        return self._respond(request)
 
-    def _answer(self, _request: bytes) -> bytes:
+    def _respond(self, _request: bytes) -> bytes:
         from pykvd.cluster.discovery.survey import as_json  # noqa: PLC0415
 
-        return json.dumps(as_json(self._standing())).encode()
+        return json.dumps(as_json(self._own_state())).encode()
 
-    def _standing(self) -> MemberState:
+    def _own_state(self) -> MemberState:
         # While the log is replayed, report the state at the start: a half-applied
         # --force-new-cluster would pass for a change that the old cluster has committed.
         is_replaying = self._committer.index < self._first_commit
@@ -421,7 +421,7 @@ class SplitBrainGuard:
     def _decide(self) -> startup_policy.Decision:
         log = self._raft.log_state()
         disk = startup_policy.Data(
-            self._standing(),
+            self._own_state(),
             last=log.last,
             is_blank=self._is_blank,
             is_changing=log.is_changing,
@@ -482,7 +482,7 @@ class SplitBrainGuard:
         """Leave if the member was removed; otherwise record the stop and return its error."""
         if stop.cause is not startup_policy.StopCause.REMOVED:
             return refusal_of(stop, self._memory)
-        if relations.descends_from(stop.witness, self._standing()):
+        if relations.descends_from(stop.witness, self._own_state()):
             from pykvd.server.advice import beside_successor  # noqa: PLC0415
 
             self._event_log.replaced = beside_successor(self._config, stop.witness)

@@ -275,7 +275,7 @@ class Lessor:
     def checkpoint(self, lease_id: int, remaining: int, now: float) -> None:
         """Apply a remaining TTL that the leader recorded; 0 restores the whole TTL.
 
-        A 0 comes from a renewal, perhaps one that the last leader has answered, so the clock
+        A 0 comes from a renewal, perhaps one that the last leader has accepted, so the clock
         restarts.
         """
         lease = self.leases.get(lease_id)

@@ -146,7 +146,7 @@ class Format1(Format2):
         self._keyless = (0, 0)
         self._quiet_ns = 0
         #: The revision, Raft index and timestamp of each recent object.
-        self._labelled: list[tuple[int, int, int]] = []
+        self._dated: list[tuple[int, int, int]] = []
         #: Whether the timeline has objects, whose table changes a snapshot may skip.
         self._has_past = False
 
@@ -159,7 +159,7 @@ class Format1(Format2):
         """Return only the end of the last run: names would not show a hole that a log spans."""
         last = self.listed_revision = timeline.newest.last
         names = [each.name for each in timeline.objects if each.name.last == last]
-        self._labelled = [(last, -1, each.until) for each in names]
+        self._dated = [(last, -1, each.until) for each in names]
         self._has_past = True
         if keyless := [each.since for each in names if is_keyless(each)]:
             # If the order of these logs is in doubt, an undated log with the complete tables
@@ -170,7 +170,9 @@ class Format1(Format2):
     def seen(self, timeline: RestorableTimeline) -> None:
         """Ask for a new writer if a deposed leader has written an object that may sort last."""
         last = timeline.newest.last
-        known = {label // _TICK_NS for revision, _, label in self._labelled if revision == last}
+        known = {
+            timestamp // _TICK_NS for revision, _, timestamp in self._dated if revision == last
+        }
         listed = {name.until // _TICK_NS for name, _ in timeline.objects if name.last == last}
         self.is_spent |= bool(known and listed - known)
 
@@ -252,16 +254,18 @@ class Format1(Format2):
         is_deposed = not local.is_leader or self._source.raft.term != self._term
         if is_deposed and timeline_of(local).format > 1:
             raise ArchiveError("the next leader has begun a history of format 2")
-        same = [(at, label) for revision, at, label in self._labelled if revision == end.revision]
-        earlier = [label + _TICK_NS for at, label in same if at <= end.entry]
-        later = [label - _TICK_NS for at, label in same if at > end.entry]
-        label = min([max([end.time_ns, *earlier]), *later])
+        same = [
+            (at, timestamp) for revision, at, timestamp in self._dated if revision == end.revision
+        ]
+        earlier = [timestamp + _TICK_NS for at, timestamp in same if at <= end.entry]
+        later = [timestamp - _TICK_NS for at, timestamp in same if at > end.entry]
+        timestamp = min([max([end.time_ns, *earlier]), *later])
         # Remember several revisions: a snapshot may get its name only after logs of later revisions
         # got theirs.
-        kept = sorted({end.revision, *(each[0] for each in self._labelled)})[-REVISIONS_KEPT:]
-        self._labelled = [each for each in self._labelled if each[0] in kept]
-        self._labelled.append((end.revision, end.entry, label))
-        return label
+        kept = sorted({end.revision, *(each[0] for each in self._dated)})[-REVISIONS_KEPT:]
+        self._dated = [each for each in self._dated if each[0] in kept]
+        self._dated.append((end.revision, end.entry, timestamp))
+        return timestamp
 
 
 def format_of(timeline: Timeline, source: Source, journal: Journal) -> Format2:

@@ -19,7 +19,7 @@ UNSHARED = "this member does not see the leader's backups: do all members share 
 ARCHIVED = "archived-revision"
 #: A follower warns if the leader's last uploaded revision is still missing from its listing after
 #: this many checks.
-LOOKS = 3
+UNSEEN_CHECKS = 3
 
 _log = get_logger("backup")
 
@@ -55,14 +55,14 @@ class TipFinder:
                 return end, False
         return await self._list(None), True
 
-    async def look(self, base: Name | None) -> Name | None:
+    async def check_visible(self, base: Name | None) -> Name | None:
         """On a follower: warn if the leader's backups are not visible from this member.
 
         Returns the newest snapshot, as the next `base`. Raises StoreError.
         """
         local = self._source.local
         revision = await self._archived_revision()
-        self._revisions = [*self._revisions, revision][-LOOKS:] if revision else []
+        self._revisions = [*self._revisions, revision][-UNSEEN_CHECKS:] if revision else []
         # With a long --backup-lag, or without logs, recent revisions need not be archived yet: any
         # object of this cluster will do.
         is_due = self._revisions and self._state.allowed_age < self._interval_s
@@ -73,7 +73,7 @@ class TipFinder:
                 if timeline.snapshots and timeline.newest.last >= wanted:
                     self._unseen.end()
                     return timeline.snapshots[-1].name
-        if len(self._revisions) == LOOKS and self._unseen.begin(UNSHARED):
+        if len(self._revisions) == UNSEEN_CHECKS and self._unseen.begin(UNSHARED):
             _log.warn(UNSHARED)
         return base
 

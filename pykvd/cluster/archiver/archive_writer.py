@@ -14,10 +14,10 @@ from itertools import accumulate
 import google_crc32c
 
 from pykvd.cluster.archiver.archive_formats import Tip, format_of, timeline_of
+from pykvd.cluster.archiver.archive_position import NO_MAJORITY
 from pykvd.cluster.archiver.backlog import Backlog, Log
 from pykvd.cluster.archiver.change_feed import ChangeFeed
 from pykvd.cluster.archiver.losses import find_continuable
-from pykvd.cluster.archiver.marks import NO_MAJORITY
 from pykvd.cluster.archiver.origin import Origin
 from pykvd.cluster.archiver.own_timeline import own_timelines
 from pykvd.cluster.archiver.parts import Parts
@@ -46,14 +46,14 @@ TIMELINES_TRIED = 3
 _FORGOTTEN = "the changes since the last backup are no longer known"
 
 
-class Writer:
+class ArchiveWriter:
     """Encodes and uploads the snapshots and logs of one timeline, for one leadership.
 
     Call `join` first, and `drop` in the end. `feed` is None if only snapshots are archived.
     """
 
     def __init__(self, parts: Parts, feed: ChangeFeed | None, quota: int) -> None:
-        self._source, self._archive, self._journal, self._state, self._run, self._marks = parts
+        self._source, self._archive, self._journal, self._state, self._run, self._positions = parts
         self._parts = parts
         self._store = self._source.applier.store
         self._machine = self._source.local.machine
@@ -123,7 +123,7 @@ class Writer:
         if leads:
             await write_links(self._parts, self.timeline, origin.links, is_new=not found)
         if self.format.has_entries and (found or leads):
-            has_majority = await self._marks.open(self.timeline, leads=leads)
+            has_majority = await self._positions.open(self.timeline, leads=leads)
             if not has_majority:
                 raise ArchiveError(NO_MAJORITY)
         if found:
@@ -147,7 +147,7 @@ class Writer:
             had_keys = await feed.leads_on_from(name.last, name.crc)
             if not had_keys:
                 return False
-            feed.hold(name.last)
+            feed.pin(name.last)
         self.tip = self.head = Tip(entry, name.last, name.crc, name.until)
         return True
 
@@ -169,7 +169,7 @@ class Writer:
             return None
         return began
 
-    def _label(self, confirmed: int | None, at_least_ns: int, steps: Sequence[int]) -> int:
+    def _timestamp(self, confirmed: int | None, at_least_ns: int, steps: Sequence[int]) -> int:
         """Return the timestamp for the state after `steps`, by the wall clock's present setting."""
         now_ns = self._journal.now_ns()
         if confirmed is not None:
@@ -244,8 +244,8 @@ class Writer:
 
     def _release(self, end: Tip) -> None:
         """Let compaction remove the records up to `end`, which the archive no longer needs."""
-        if self.feed and end.revision >= (self.feed.held or 0):
-            self.feed.hold(end.revision)
+        if self.feed and end.revision >= (self.feed.pinned or 0):
+            self.feed.pin(end.revision)
 
     async def _encode_changes(
         self, pass_on: Callable[[], Awaitable[None]], *, is_slow: bool = False
@@ -328,7 +328,7 @@ class Writer:
         for each in content[1]:
             crc = google_crc32c.extend(crc, each)
         steps = self._journal.steps(head.entry, entry)
-        end = Tip(entry, revision, crc, self._label(confirmed, head.time_ns, steps))
+        end = Tip(entry, revision, crc, self._timestamp(confirmed, head.time_ns, steps))
         times = [*steps[1::STEP], end.time_ns]
         dated = self._journal.doubted < head.entry and _ascend([head.time_ns, *times])
         if self.format.owes_log and confirmed is None and not steps:
@@ -360,7 +360,7 @@ class Writer:
         """
         feed = self.feed
         if feed and self.tip is None:
-            feed.hold(self._store.revision)
+            feed.pin(self._store.revision)
         try:
             begun = self._journal.index
             confirmed = await self._confirmed()
@@ -392,7 +392,7 @@ class Writer:
         # whatever their timestamps say.
         steps = self._journal.steps(0 if confirmed is None else begun, entry)
         now_ns = self._journal.now_ns()
-        since = until = self._label(confirmed, 0, steps)
+        since = until = self._timestamp(confirmed, 0, steps)
         oldest = first + 1 if first == EMPTY else first
         # Just after a restore with a raised revision, there is no record to take a time from.
         if oldest <= newest:
@@ -423,7 +423,7 @@ class Writer:
         name = self._name(ObjectKind.SNAPSHOT, first, end)
         if head is None and self.feed:
             self.format.snapshot_is_head(end, export)
-            if self.feed.held is not None:
+            if self.feed.pinned is not None:
                 self.head = end
                 self._release(end)
         size = await self._write(name, iter(partial(export.open().read, PIPE_BYTES), b""))

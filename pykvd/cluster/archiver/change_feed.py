@@ -35,7 +35,7 @@ class Piece(NamedTuple):
 class ChangeFeed:
     """Reads the unarchived records of the store, and pins them against compaction.
 
-    `hold` moves the pin forward as records are archived. Call `release` in the end.
+    Call `pin` again as records are archived. Call `release` in the end.
     """
 
     def __init__(self, source: Source, quota: int) -> None:
@@ -44,25 +44,25 @@ class ChangeFeed:
         self._store = source.applier.store
         self._backend = source.applier.store.backend
         self._quota = quota
-        self._holding = ExitStack()
+        self._pinning = ExitStack()
         self._written = 0
         self._written_at_first = self._all_written
         #: The pinned revision: compaction keeps the records after it.
-        self.held: int | None = None
+        self.pinned: int | None = None
 
-    def hold(self, revision: int) -> None:
+    def pin(self, revision: int) -> None:
         """Stop compaction from removing records newer than `revision`."""
-        holding = ExitStack()
-        holding.enter_context(self._store.holding(revision))
-        self._holding.close()
-        self._holding = holding
-        self.held = revision
+        pinning = ExitStack()
+        pinning.enter_context(self._store.holding(revision))
+        self._pinning.close()
+        self._pinning = pinning
+        self.pinned = revision
         self._written = self._all_written
 
     def release(self) -> None:
         """Remove the revision pin, so that compaction may remove unarchived records."""
-        self._holding.close()
-        self.held = None
+        self._pinning.close()
+        self.pinned = None
 
     @property
     def _all_written(self) -> int:
@@ -75,7 +75,7 @@ class ChangeFeed:
 
     @property
     def _delays_sweep(self) -> bool:
-        return self.held is not None and self.held < self._store.compact_revision
+        return self.pinned is not None and self.pinned < self._store.compact_revision
 
     @property
     def pressure(self) -> float:

@@ -59,7 +59,7 @@ class Journal:
         self._keep_s = keep_s
         self._steps = array("Q")
         self._tables: list[TableChange] = []
-        self._marks: deque[tuple[float, int]] = deque()
+        self._index_samples: deque[tuple[float, int]] = deque()
         #: The Raft entry that is being applied, or was applied last. `_before` is the revision
         #: before it.
         self._entry = self._committer.reached
@@ -211,12 +211,12 @@ class Journal:
         if self._fullness > 1 or self._store.index is not self._keys:
             # The applied index follows a replaced store only some loop iterations later.
             self._start_over(raft.commit)
-        if self._marks and now < self._marks[-1][0] + TRIM_S:
+        if self._index_samples and now < self._index_samples[-1][0] + TRIM_S:
             return
-        self._marks.append((now, self.index))
+        self._index_samples.append((now, self.index))
         old = 0
-        while self._marks[0][0] < now - self._keep_s:
-            old = self._marks.popleft()[1]
+        while self._index_samples[0][0] < now - self._keep_s:
+            old = self._index_samples.popleft()[1]
         self._drop(old if needed is None else min(old, needed))
 
     def _drop(self, last: int) -> None:

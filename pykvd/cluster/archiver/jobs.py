@@ -15,7 +15,7 @@ class Job(Enum):
     RESUME_PRUNING = auto()
     PRUNE = auto()
     LEAVE = auto()
-    LOOK = auto()
+    CHECK_AS_FOLLOWER = auto()
 
 
 class Jobs(dict[Job, asyncio.Task[None]]):

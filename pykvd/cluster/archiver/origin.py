@@ -2,8 +2,8 @@
 
 from itertools import pairwise
 
+from pykvd.cluster.archiver.archive_position import OPEN
 from pykvd.cluster.archiver.losses import find_continuable, has_all_of, is_unchanged_since
-from pykvd.cluster.archiver.marks import OPEN
 from pykvd.cluster.archiver.own_timeline import find_own, own_timelines, timelines_like
 from pykvd.cluster.archiver.parts import Parts
 from pykvd.common.logs import get_logger
@@ -77,8 +77,8 @@ class Origin:
                     has_all = await has_all_of(self._parts, each)
                 self._link(LinkKind.SPLIT if has_all else LinkKind.BEHIND, each)
             return
-        mark = self._parts.marks.mark
-        if mark.identity == self._timeline.identity and mark.until != OPEN:
+        position = self._parts.positions.own
+        if position.identity == self._timeline.identity and position.until != OPEN:
             _log.warn(
                 "the archive lacks this store's earlier backups, and cannot show a rollback",
                 advice="unless --backup-to is a new place, stop the server and mount the archive",

@@ -3,9 +3,9 @@
 from collections.abc import Awaitable, Callable
 from typing import Any, NamedTuple
 
+from pykvd.cluster.archiver.archive_position import PositionKeeper
 from pykvd.cluster.archiver.archive_state import ArchiveState
 from pykvd.cluster.archiver.change_journal import Journal
-from pykvd.cluster.archiver.marks import MarkKeeper
 from pykvd.cluster.archiver.source import Source
 from pykvd.store.archive.objects import Archive
 
@@ -21,4 +21,4 @@ class Parts(NamedTuple):
     journal: Journal
     state: ArchiveState
     run: Run
-    marks: MarkKeeper
+    positions: PositionKeeper

@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from pykvd.config import Config
 
 #: A store that still runs reacts to another store's object or link within this many of its checks.
-ANSWER_CHECKS = 2
+RESPONSE_CHECKS = 2
 _NS = 10**9
 
 _log = get_logger("backup")
@@ -46,7 +46,7 @@ def _longest_silence_s(timeline: RestorableTimeline) -> float:
     """
     pairs = pairwise(each.name.until for each in timeline.snapshots)
     every_s = max((abs(later - each) / _NS for each, later in pairs), default=inf)
-    return ANSWER_CHECKS * min(every_s, CHECK_MAX_S)
+    return RESPONSE_CHECKS * min(every_s, CHECK_MAX_S)
 
 
 class Pruner:
@@ -58,14 +58,14 @@ class Pruner:
     def __init__(self, parts: Parts, config: "Config", check_s: float) -> None:
         _, self._archive, _, self._state, self._run, _ = parts
         self._config = config
-        self._answer_s = ANSWER_CHECKS * check_s
+        self._response_s = RESPONSE_CHECKS * check_s
         self.start_over(is_new_timeline=False)
 
     def start_over(
         self, *, is_new_timeline: bool, absorbed: RestorableTimeline | None = None
     ) -> None:
         """Reset the wait before pruning, when a writer has joined a timeline or begun one."""
-        self._wait_s = max(self._answer_s, _longest_silence_s(absorbed) if absorbed else 0)
+        self._wait_s = max(self._response_s, _longest_silence_s(absorbed) if absorbed else 0)
         #: Whether this leader has written a snapshot by which a clone can notice it. True for a new
         #: timeline, which has no clone.
         self._is_announced = is_new_timeline
@@ -130,7 +130,7 @@ class Pruner:
     def _has_waited_since(self, time_ns: int) -> None:
         now_ns = self._state.time_ns()
         self._waiting_since_ns = min(time_ns, self._waiting_since_ns or now_ns)
-        if now_ns - time_ns >= self._answer_s * _NS:
+        if now_ns - time_ns >= self._response_s * _NS:
             self._due = self._state.clock()
 
     async def prune(
@@ -175,7 +175,7 @@ class Pruner:
             timeline,
             Keep.parse(self._config.backup_keep),
             now_ns,
-            answer_ns=int((self._answer_s + catalog_age_s) * _NS),
+            response_ns=int((self._response_s + catalog_age_s) * _NS),
             every_ns=int(self._config.backup_every * _NS),
             waited_ns=age_ns if timeline.snapshots[-1].name == base else 0,
         )

@@ -32,12 +32,12 @@ async def write_links(
                 _log.warn("failed to link two timelines", timeline=timeline.short, error=str(error))
 
 
-async def answer_links(parts: Parts, catalog: Catalog, own: Timeline) -> None:
+async def respond_to_links(parts: Parts, catalog: Catalog, own: Timeline) -> None:
     """Record that this store still runs, wherever a link says that it was replaced or lost."""
     if timeline := catalog.timeline(own):
         ids = {each.id.number: each.id for each in catalog.timelines}
-        answers = catalog.succession.answers(timeline)
-        await write_links(parts, own, {each: ids.get(each.later) for each in answers})
+        responses = catalog.succession.responses(timeline)
+        await write_links(parts, own, {each: ids.get(each.later) for each in responses})
 
 
 def report(parts: Parts, catalog: Catalog, own: Timeline, place: str) -> None:

@@ -9,10 +9,10 @@ from collections import deque
 from functools import partial
 from typing import TYPE_CHECKING, NamedTuple
 
-from pykvd.cluster.archiver.archive_writer import Writer
+from pykvd.cluster.archiver.archive_writer import ArchiveWriter
 from pykvd.cluster.archiver.parts import Parts
 from pykvd.cluster.archiver.pruner import is_postponement
-from pykvd.cluster.archiver.relations import answer_links, report
+from pykvd.cluster.archiver.relations import report, respond_to_links
 from pykvd.store.archive.catalog import Catalog
 from pykvd.store.archive.links import Link
 from pykvd.store.archive.names import Name
@@ -49,7 +49,7 @@ class Reviewer:
         #: The snapshots of this store, and of the stores that it was restored from.
         self.snapshots: list[Archived] = []
 
-    async def check(self, writer: Writer, end: Catalog) -> None:
+    async def check(self, writer: ArchiveWriter, end: Catalog) -> None:
         """Review the archive if it has a new link, or a watched timeline has changed.
 
         `end` lists the end of the writer's timeline.
@@ -66,7 +66,7 @@ class Reviewer:
             self._links = self._of_start = None
         await self._review(writer, self._of_start)
 
-    async def before_pruning(self, writer: Writer) -> tuple[Catalog | None, float]:
+    async def before_pruning(self, writer: ArchiveWriter) -> tuple[Catalog | None, float]:
         """Review the archive; returns the catalog to prune, if any, and its age in seconds."""
         self._drop_old_listing()
         listing = self._of_start
@@ -79,7 +79,7 @@ class Reviewer:
         if self._of_start and self._parts.state.clock() - self._of_start.ended_at > self._check_s:
             self._of_start = None
 
-    async def _review(self, writer: Writer, listing: _Listing | None) -> Catalog | None:
+    async def _review(self, writer: ArchiveWriter, listing: _Listing | None) -> Catalog | None:
         """Update the warnings about other timelines, and respond to their links.
 
         Returns the catalog, or None unless this store is the only writer of its timeline.
@@ -96,7 +96,7 @@ class Reviewer:
         if not is_alone:
             return None
         report(parts, catalog, writer.timeline, self._place)
-        await answer_links(parts, catalog, writer.timeline)
+        await respond_to_links(parts, catalog, writer.timeline)
         self._links = catalog.links
         self._watched = deque()
         if own:
@@ -108,7 +108,7 @@ class Reviewer:
             self.snapshots = [e for each in catalog.lineage(own) for e in each.snapshots]
         return catalog
 
-    async def _update(self, old: Catalog, writer: Writer) -> Catalog | None:
+    async def _update(self, old: Catalog, writer: ArchiveWriter) -> Catalog | None:
         """Add the writer's new objects to an old listing; None if another store has written."""
         parts = self._parts
         catalog: Catalog = await parts.run(partial(parts.archive.relist, old, writer.timeline))

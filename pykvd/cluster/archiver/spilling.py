@@ -6,7 +6,7 @@ first, and the archive gets a gap. A snapshot spills by itself (`ExportSpill`).
 
 import math
 
-from pykvd.cluster.archiver.archive_writer import Writer
+from pykvd.cluster.archiver.archive_writer import ArchiveWriter
 from pykvd.cluster.archiver.parts import Parts
 from pykvd.common.logs import get_logger
 
@@ -25,7 +25,7 @@ class Spiller:
         self._clock = parts.state.clock
         self._in_the_way_since = math.inf
 
-    def check_changes(self, writer: Writer, *, is_failing: bool) -> bool:
+    def check_changes(self, writer: ArchiveWriter, *, is_failing: bool) -> bool:
         """Return whether the unarchived changes must be spilled to disk now."""
         if not (feed := writer.feed):
             return False
@@ -42,7 +42,7 @@ class Spiller:
         """Restart the grace period, since the changes so far are archived or spilled."""
         self._in_the_way_since = math.inf
 
-    async def spill_changes(self, writer: Writer) -> None:
+    async def spill_changes(self, writer: ArchiveWriter) -> None:
         """Spill the unarchived changes to disk; if that fails, leave a gap in the archive."""
         try:
             await writer.spill_changes()

@@ -6,7 +6,7 @@ the calls, with the same handlers as for its own connections.
 - `channel` carries records between the two, one batch per loop iteration.
 - `link` is the main process's end of a channel, `front` the worker's.
 - `relayed_call` passes a large reply through it in parts.
-- `read_cache` lets a worker answer Ranges of single keys without the main process.
+- `read_cache` lets a worker serve Ranges of single keys without the main process.
 - `http_relay` forwards plain HTTP to the main process.
 - `processes` starts, replaces and stops the workers; `__main__` runs one, `setup` has its settings.
 """

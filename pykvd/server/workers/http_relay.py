@@ -87,7 +87,7 @@ class HttpRelay:
                     exchange.respond(refusal(503, "too many open files", None))
                     return
                 writer.write(_first_line(exchange.secure, exchange.peer))
-                await _repeat(exchange, reader, writer)
+                await _resend(exchange, reader, writer)
         except h11.LocalProtocolError:
             exchange.respond(refusal(400, "malformed HTTP request", None))
         except (OSError, h11.RemoteProtocolError) as error:
@@ -101,7 +101,7 @@ def _first_line(secure: bool, peer: str) -> bytes:
     return f"{int(secure)} {peer}\n".encode()
 
 
-async def _repeat(
+async def _resend(
     exchange: Exchange, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
 ) -> None:
     """Send a request in HTTP/1.1, and pass its response on as fast as the client reads."""

@@ -237,11 +237,11 @@ class Link:
         self._copied.clear(0)
 
 
-def _relay(link: Link, number: int, heard: ClientEvent) -> None:
-    if isinstance(heard, bytes):
-        link.channel.send(kind.OWN_MESSAGE, number, 0, heard)
+def _relay(link: Link, number: int, event: ClientEvent) -> None:
+    if isinstance(event, bytes):
+        link.channel.send(kind.OWN_MESSAGE, number, 0, event)
     else:
-        link.finished(number, heard)
+        link.finished(number, event)
 
 
 class RelayedStream(LocalStream):

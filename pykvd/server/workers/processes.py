@@ -55,7 +55,7 @@ LEAVE_S = 2.0
 _log = get_logger("workers")
 
 
-class Parts(NamedTuple):
+class MemberParts(NamedTuple):
     """The parts of the member that the workers serve, and its listener's settings."""
 
     local: LocalMember
@@ -80,7 +80,7 @@ class Workers:
     takes new ones until a replacement serves.
     """
 
-    def __init__(self, config: Config, parts: Parts) -> None:
+    def __init__(self, config: Config, parts: MemberParts) -> None:
         self._config = config
         self._parts = parts
         self._loop = asyncio.get_running_loop()

@@ -8,7 +8,7 @@
 A block is up to a mebibyte of the object's data, compressed by zlib unless the writer was busy. The
 last one is the digest, 32 bytes, of the head and all data: SHA-256, or BLAKE2b in format 1. With a
 key, each block is encrypted by AES-256-GCM: the key of an object is derived from the given one and
-a random salt in the head, the nonce is the block's number, and head, position and marks are
+a random salt in the head, the nonce is the block's number, and head, position and flags are
 authenticated, so that blocks can be neither changed nor moved nor left out. Objects of several keys
 can be read at once.
 """
@@ -155,10 +155,10 @@ def _cut(pieces: Iterable[bytes]) -> Iterator[list[Data]]:
         yield waiting
 
 
-def _framed(block: list[Data], number: int, cipher: "_Cipher | None", marks: int) -> Iterator[Data]:
+def _framed(block: list[Data], number: int, cipher: "_Cipher | None", flags: int) -> Iterator[Data]:
     if cipher:
-        block = [cipher.encrypt(b"".join(block), number, marks)]
-    yield _LENGTH.pack(sum(map(len, block)) | marks)
+        block = [cipher.encrypt(b"".join(block), number, flags)]
+    yield _LENGTH.pack(sum(map(len, block)) | flags)
     yield from block
 
 
@@ -217,31 +217,31 @@ def _blocks(
 ) -> Iterator[bytes]:
     number = 0
     while True:
-        (marked,) = _LENGTH.unpack(reader.take(_LENGTH.size))
-        length = marked & (_PLAIN - 1)
-        marks = marked & (_LAST | _PLAIN)
+        (length_and_flags,) = _LENGTH.unpack(reader.take(_LENGTH.size))
+        length = length_and_flags & (_PLAIN - 1)
+        flags = length_and_flags & (_LAST | _PLAIN)
         if length > _BLOCK_MAX:
             raise damaged(name)
         content = reader.take(length)
         if ciphers:
-            content = _decrypted(ciphers, content, number, name, marks)
-        if marks & _LAST:
+            content = _decrypted(ciphers, content, number, name, flags)
+        if flags & _LAST:
             if content != digest.digest() or reader.has_more():
                 raise damaged(name)
             return
-        block = content if marks & _PLAIN else _decompressed(content, name)
+        block = content if flags & _PLAIN else _decompressed(content, name)
         digest.update(block)
         yield block
         number += 1
 
 
 def _decrypted(
-    ciphers: list["_Cipher"], content: bytes, number: int, name: str, marks: int
+    ciphers: list["_Cipher"], content: bytes, number: int, name: str, flags: int
 ) -> bytes:
     """Decrypt a block, and keep only the matching cipher in `ciphers`. Raises ArchiveError."""
     for cipher in ciphers:
         with suppress(InvalidTag):
-            decrypted = cipher.decrypt(content, number, marks)
+            decrypted = cipher.decrypt(content, number, flags)
             ciphers[:] = [cipher]
             return decrypted
     raise WrongKeyError(
@@ -268,16 +268,16 @@ class _Cipher:
         self._cipher = AESGCM(derived)
         self._head = sha256(head).digest()
 
-    def encrypt(self, content: bytes, number: int, marks: int) -> bytes:
+    def encrypt(self, content: bytes, number: int, flags: int) -> bytes:
         """Encrypt a block."""
-        return self._cipher.encrypt(number.to_bytes(12, "big"), content, self._around(marks))
+        return self._cipher.encrypt(number.to_bytes(12, "big"), content, self._around(flags))
 
-    def decrypt(self, content: bytes, number: int, marks: int) -> bytes:
+    def decrypt(self, content: bytes, number: int, flags: int) -> bytes:
         """Decrypt a block. Raises InvalidTag."""
-        return self._cipher.decrypt(number.to_bytes(12, "big"), content, self._around(marks))
+        return self._cipher.decrypt(number.to_bytes(12, "big"), content, self._around(flags))
 
-    def _around(self, marks: int) -> bytes:
-        return self._head + _LENGTH.pack(marks)
+    def _around(self, flags: int) -> bytes:
+        return self._head + _LENGTH.pack(flags)
 
 
 class _Reader:

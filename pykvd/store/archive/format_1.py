@@ -50,13 +50,13 @@ class TimelineOfFormat1(RestorableTimeline):
     """A timeline of format 1, where an object may be missing without a gap in revisions."""
 
     def _ordered(self, objects: Iterable[Archived]) -> list[Archived]:
-        by_label = super()._ordered(objects)
-        logs = (each.name for each in reversed(by_label) if each.name.kind is ObjectKind.LOG)
+        by_time = super()._ordered(objects)
+        logs = (each.name for each in reversed(by_time) if each.name.kind is ObjectKind.LOG)
         leaving = {each.first: each for each in logs if not is_keyless(each)}
         #: Logs whose place among the objects of their revision is unknown.
         self._unplaced: set[Name] = set()
         ordered: list[Archived] = []
-        for revision, members in groupby(by_label, lambda each: each.name.last):
+        for revision, members in groupby(by_time, lambda each: each.name.last):
             group = list(members)
             names = [each.name for each in group]
             if not _in_order(names, leaving.get(revision)):

@@ -79,5 +79,5 @@ class Link(NamedTuple):
         if not (Timeline.parse(directory) and (found := _LINK.fullmatch(rest))):
             return None
         earlier, later, bootstrap_id = (int(each, 16) for each in found.group(2, 3, 7))
-        position, label, time_ns = map(int, found.group(4, 5, 6))
-        return cls(LinkKind(found[1]), earlier, later, (position, label), time_ns, bootstrap_id)
+        position, timestamp, time_ns = map(int, found.group(4, 5, 6))
+        return cls(LinkKind(found[1]), earlier, later, (position, timestamp), time_ns, bootstrap_id)

@@ -173,9 +173,9 @@ class ObjectStore:
             while size is None or done < size:
                 try:
                     options = {"range": {"offset": done}} if done else None
-                    answer = self._library.get(self._store, path, options=options)
-                    size = answer.meta["size"]
-                    for piece in answer.stream(min_chunk_size=RECEIVED_BYTES):
+                    response = self._library.get(self._store, path, options=options)
+                    size = response.meta["size"]
+                    for piece in response.stream(min_chunk_size=RECEIVED_BYTES):
                         done, pauses = done + len(piece), iter(RESUME_PAUSES_S)
                         yield bytes(piece)
                     break

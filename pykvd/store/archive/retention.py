@@ -30,16 +30,16 @@ def to_remove_by_store(
     keep: Keep,
     now_ns: int,
     *,
-    answer_ns: int,
+    response_ns: int,
     every_ns: int,
     waited_ns: int,
 ) -> list[Archived]:
     """Return the expired objects that a leader may remove: none that a running copy needs.
 
-    A retired store gets the kept time, and at least `answer_ns`, to show that it still runs.
+    A retired store gets the kept time, and at least `response_ns`, to show that it still runs.
     """
     shared = succession.shared_until(timeline)
-    retired_until = now_ns - max(keep.seconds * _NS, answer_ns)
+    retired_until = now_ns - max(keep.seconds * _NS, response_ns)
     timelines = succession.prunable(timeline, retired_until)
     absorbed = succession.absorbed()
     old = to_remove(
@@ -101,8 +101,8 @@ def _ages(
     snapshots: Sequence[Name], now_ns: int, usual: int, waited_ns: int
 ) -> Iterator[tuple[Name, int]]:
     """Yield each snapshot with a lower bound on its age, newest first."""
-    labels = [each.until for each in snapshots]
-    highest = [*accumulate(labels, max)]
+    timestamps = [each.until for each in snapshots]
+    highest = [*accumulate(timestamps, max)]
     age = waited_ns
     doubted = False
     lowest = now_ns
@@ -110,8 +110,8 @@ def _ages(
         name = snapshots[position]
         before = max(position - 1, 0)
         yield name, min(age, now_ns - name.until)
-        interval = name.until - labels[before]
-        in_order = labels[before] == highest[before] and name.until <= lowest
+        interval = name.until - timestamps[before]
+        in_order = timestamps[before] == highest[before] and name.until <= lowest
         lowest = min(lowest, name.until)
         is_planned = usual // 2 <= interval <= 2 * usual
         is_dated = name.since and snapshots[before].since

@@ -2,7 +2,7 @@
 
 An example, in seconds. The time is 1000, and the clock of the second leader was far ahead:
 
-    object    term  label  trusted  the period up to it
+    object    term  time   trusted  the period up to it
     snapshot  1     100    yes      dated: the instant 100
     log       1     200    yes      dated: 100 to 200
     log       2     9000   no       not dated: its end is in the future
@@ -46,42 +46,42 @@ def periods_of(lineage: Lineage, now_ns: int) -> dict[Name, Period]:
     A period is dated if the timestamps at both ends are trusted, no writer has flagged a wrong
     clock in it, and no wrong clock may have shown one of its times.
     """
-    labels = labels_of(lineage)
+    stamps = timestamps_of(lineage)
     times = trusted(lineage, now_ns)
-    disputed = list(_disputed(times, labels))
+    disputed = list(_disputed(times, stamps))
     periods = {}
     for timeline in lineage:
         previous = {b.name: a.name for run in timeline.runs for a, b in pairwise(run)}
         starts = {run[0].name: _start_of(run, times) for run in timeline.runs}
         # The earliest start of the logs, from here on, whose writer flagged a wrong clock.
-        marked_from = inf
+        flagged_from = inf
         for name, _ in reversed(timeline.objects):
             if name.kind is ObjectKind.LOG and not 0 < name.since <= name.until + TOLERANCE_NS:
-                marked_from = min(marked_from, name.span[0])
+                flagged_from = min(flagged_from, name.span[0])
             before = previous.get(name, name)
-            since = starts.get(name) or times[before] or labels[before]
-            until = times[name] or labels[name]
+            since = starts.get(name) or times[before] or stamps[before]
+            until = times[name] or stamps[name]
             is_trusted = None not in (times[before], times[name])
-            is_marked = marked_from < name.span[1] or marked_from <= before.span[1]
-            is_marked |= any(e.kind is ObjectKind.SNAPSHOT and not e.since for e in (before, name))
+            is_flagged = flagged_from < name.span[1] or flagged_from <= before.span[1]
+            is_flagged |= any(e.kind is ObjectKind.SNAPSHOT and not e.since for e in (before, name))
             is_disputed = any(low <= until and since <= high for low, high in disputed)
-            dated = is_trusted and not is_marked and not is_disputed
+            dated = is_trusted and not is_flagged and not is_disputed
             periods[name] = Period(before, since, until, dated)
     return periods
 
 
-def labels_of(lineage: Lineage) -> dict[Name, int]:
+def timestamps_of(lineage: Lineage) -> dict[Name, int]:
     """Return each object's timestamp, in order; a mere lower bound gets its predecessor's."""
-    labels = {}
+    stamps = {}
     for timeline in lineage:
-        labels[timeline.oldest] = timeline.oldest.until
+        stamps[timeline.oldest] = timeline.oldest.until
         for (before, _), (name, _) in pairwise(timeline.objects):
-            is_bound = _is_lower_bound(name, before, labels[before])
-            labels[name] = labels[before] if is_bound else name.until
-    return labels
+            is_bound = _is_lower_bound(name, before, stamps[before])
+            stamps[name] = stamps[before] if is_bound else name.until
+    return stamps
 
 
-def _is_lower_bound(name: Name, before: Name, label_before: int) -> bool:
+def _is_lower_bound(name: Name, before: Name, stamp_before: int) -> bool:
     """Return whether correct clocks explain that an object is dated before its predecessor.
 
     A member without a majority cannot tell how long its state has lasted, so it dates an object
@@ -89,11 +89,11 @@ def _is_lower_bound(name: Name, before: Name, label_before: int) -> bool:
     same keys with a majority, and so with a later timestamp, but without the last entries of the
     log.
     """
-    if name.last != before.last or not 0 < name.since <= name.until < label_before:
+    if name.last != before.last or not 0 < name.since <= name.until < stamp_before:
         return False
     if name.kind is ObjectKind.SNAPSHOT:
         # If a snapshot's last change is older than this tolerance, its writer leaves it undated.
-        return label_before - name.until <= TOLERANCE_NS
+        return stamp_before - name.until <= TOLERANCE_NS
     has_no_change = name.since == name.until
     is_concurrent = name.start < before.end
     return has_no_change or is_concurrent
@@ -109,25 +109,25 @@ def _start_of(run: Run, times: dict[Name, int | None]) -> int | None:
     if first is None:
         return None
     tied = (name for name, _ in run if name.kind is ObjectKind.SNAPSHOT and times[name] == first)
-    labels = (each.until for each in tied if each.since and first - each.until <= RESOLUTION_NS)
-    return min(labels, default=first)
+    stamps = (each.until for each in tied if each.since and first - each.until <= RESOLUTION_NS)
+    return min(stamps, default=first)
 
 
-def _disputed(times: dict[Name, int | None], labels: dict[Name, int]) -> Iterator[tuple[int, int]]:
+def _disputed(times: dict[Name, int | None], stamps: dict[Name, int]) -> Iterator[tuple[int, int]]:
     """Yield the times that the clocks behind untrusted or raised timestamps may have shown."""
     for is_untrusted, group in groupby(times, lambda name: times[name] is None):
         if is_untrusted:
-            untrusted = [labels[each] for each in group]
+            untrusted = [stamps[each] for each in group]
             yield min(untrusted), max(untrusted)
     for before, name in pairwise(times):
-        if (raised := times[name] or 0) - labels[name] > RESOLUTION_NS:
-            yield labels[name], raised
-        apart = labels[name] - labels[before]
+        if (raised := times[name] or 0) - stamps[name] > RESOLUTION_NS:
+            yield stamps[name], raised
+        apart = stamps[name] - stamps[before]
         # A leader flags the jumps of its own clock, so two unflagged objects of one term were dated
         # by a steady clock.
         is_one_clock = name.since and (0 < before.term == name.term or apart <= NEAR_NS)
         if is_one_clock and apart > 0 and (times[before] is None) != (times[name] is None):
-            yield labels[before] + 1, labels[name] - 1
+            yield stamps[before] + 1, stamps[name] - 1
 
 
 def trusted(lineage: Lineage, now_ns: int) -> dict[Name, int | None]:
@@ -135,13 +135,13 @@ def trusted(lineage: Lineage, now_ns: int) -> dict[Name, int | None]:
 
     Trusted are the most timestamps that ascend.
     """
-    labels = labels_of(lineage)
-    names = list(labels)
+    stamps = timestamps_of(lineage)
+    names = list(stamps)
     times: list[int] = []
-    for name, label in labels.items():
+    for name, stamp in stamps.items():
         # Members' clocks differ, so a timestamp slightly before the previous one is raised to it.
         slight = TOLERANCE_NS if name.since else RESOLUTION_NS
-        times.append(times[-1] if times and 0 < times[-1] - label <= slight else label)
+        times.append(times[-1] if times and 0 < times[-1] - stamp <= slight else stamp)
     past = [at for at, time_ns in enumerate(times) if time_ns <= now_ns + TOLERANCE_NS]
     kept = _longest_ascent(times, past)
     found: dict[Name, int | None] = dict.fromkeys(names)

@@ -5,7 +5,7 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 
-from pykvd.cluster.archiver.marks import MarkKeeper
+from pykvd.cluster.archiver.archive_position import PositionKeeper
 from pykvd.common.etcd.errors import Failure
 from pykvd.store.archive.names import Timeline
 
@@ -26,7 +26,7 @@ def keeper_of(directory, reachable, voters, learners=0):
     source.local.membership.in_order.return_value = members
     source.raft.status().last_index = source.committer.index = 9
     source.peers.call, source.applier.store.backend.read = call, AsyncMock()
-    return MarkKeeper(source)
+    return PositionKeeper(source)
 
 
 @pytest.mark.parametrize(

@@ -19,12 +19,12 @@ LINES = {
 def test_both_directions(line):
     assert protocol.encode(LINES[line]) == line + b"\n"
     for each in (line, line[:-1] + b', "later": 1}'):
-        assert repr(protocol.parse_answer(each)) == repr(LINES[line])
+        assert repr(protocol.parse_response(each)) == repr(LINES[line])
 
 
 def test_other_releases_and_other_programs():
-    assert protocol.parse_answer(b'{"refused": "why"}').release == protocol.LEGACY_RELEASE
-    assert protocol.parse_answer(b'{"failed": "why"}') == protocol.Failed("why", "")
-    assert protocol.parse_answer(b'{"later": 1}') is None
+    assert protocol.parse_response(b'{"refused": "why"}').release == protocol.LEGACY_RELEASE
+    assert protocol.parse_response(b'{"failed": "why"}') == protocol.Failed("why", "")
+    assert protocol.parse_response(b'{"later": 1}') is None
     with pytest.raises(ValueError, match="malformed"):
-        protocol.parse_answer(b"3.11")
+        protocol.parse_response(b"3.11")

@@ -15,7 +15,7 @@ import pykvd.backup
 from pykvd.backup.restore_point import Moment
 from pykvd.cluster.archiver import archive_state
 from pykvd.cluster.archiver.archive_formats import Format1, Tip
-from pykvd.cluster.archiver.archive_writer import Writer
+from pykvd.cluster.archiver.archive_writer import ArchiveWriter
 from pykvd.cluster.archiver.archiver import Archiver
 from pykvd.cluster.node.local_member import LocalMember
 from pykvd.common.levels import Level
@@ -266,7 +266,7 @@ async def test_a_follower_notes_a_slow_write_for_when_it_leads(
         await eventually(lambda: member.archiver._writer is None and not member.archiver._tasks)
         member.skip(7200)
         await eventually(
-            lambda: member.archiver._journal._marks[-1][0] > member.archiver._clock() - 60
+            lambda: member.archiver._journal._index_samples[-1][0] > member.archiver._clock() - 60
         )
         before = member.time_ns() - HOUR // 2
         patch.setattr(member.node.writes.proposals, "_time_ns", lambda: member.time_ns() + error)
@@ -397,7 +397,7 @@ async def test_a_new_leader_does_not_take_its_uptime_for_a_snapshot_s_age(
         await eventually(lambda: len(store.paths("snapshot")) == 2)
         member.error_ns = 0
         monkeypatch.setattr(LocalMember, "keeps_leases", False)
-        monkeypatch.setattr(Writer, "join", None)
+        monkeypatch.setattr(ArchiveWriter, "join", None)
         member.hand_over()
         listed, before = store.attempts, set(store.objects)
         await eventually(lambda: store.attempts > listed + 1)

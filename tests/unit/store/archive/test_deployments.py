@@ -40,7 +40,7 @@ class Series:
     def prune(self, keep):
         """As the newest store does; returns the numbers that are left."""
         catalog = self.archive.catalog()
-        own, times = catalog.timelines[-1], {"answer_ns": S, "every_ns": HOUR * S, "waited_ns": 0}
+        own, times = catalog.timelines[-1], {"response_ns": S, "every_ns": HOUR * S, "waited_ns": 0}
         old = to_remove_by_store(
             catalog.succession, own, Keep.parse(keep), own.newest.until, **times
         )

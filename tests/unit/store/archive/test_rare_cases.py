@@ -8,9 +8,9 @@ import pytest
 from pykvd.backup.restore_point import Moment
 from pykvd.backup.verifying import survey
 from pykvd.cluster.archiver import archive_state, own_timeline
-from pykvd.cluster.archiver.archive_writer import Writer
+from pykvd.cluster.archiver.archive_position import NO_MAJORITY, PositionKeeper
+from pykvd.cluster.archiver.archive_writer import ArchiveWriter
 from pykvd.cluster.archiver.change_feed import ChangeFeed
-from pykvd.cluster.archiver.marks import NO_MAJORITY, MarkKeeper
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.store.archive import ArchiveError
 from pykvd.store.archive.names import Name
@@ -162,7 +162,7 @@ async def test_a_write_from_the_future_does_not_date_a_snapshot_after_it_was_pin
     """The store may change while its export is opened (seed 8110340)."""
     store = MemoryStore()
     async with Member(tmp_path / "member", store, backup_log=False, backup_every=600.0) as member:
-        node, describe, pinned = member.node, Writer._describe, []
+        node, describe, pinned = member.node, ArchiveWriter._describe, []
 
         def describe_late(*arguments):
             pinned.append(member.time_ns())
@@ -174,7 +174,7 @@ async def test_a_write_from_the_future_does_not_date_a_snapshot_after_it_was_pin
             await member.do(put())
         if not is_confirmed:
             node.reads.read_barrier = no_majority
-        monkeypatch.setattr(Writer, "_describe", describe_late)
+        monkeypatch.setattr(ArchiveWriter, "_describe", describe_late)
         member.skip(600)
         await eventually(lambda: len(store.paths("snapshot")) == 2)
     name = Name.parse(store.paths("snapshot")[-1])
@@ -224,7 +224,7 @@ async def test_the_next_leader_replaces_a_lost_log_before_those_without_keys(tmp
         for lease in leases:
             await archive(member, grant(lease))
         logs = len(store.paths("log"))
-        with mock.patch.object(Writer, "has_news", new=False):
+        with mock.patch.object(ArchiveWriter, "has_news", new=False):
             await member.do(rpc.LeaseRevokeRequest(ID=1))
         store.delete([lost])
         # A new writer whose journal knows the lost changes, as a former follower's does.
@@ -248,7 +248,7 @@ async def test_labels_do_not_go_back_when_the_majority_is_lost(tmp_path, kind):
                 await write()
 
         first, second = (snapshot, writer.write_log)[:: 1 if kind == "log" else -1]
-        with mock.patch.multiple(Writer, has_news=False, is_behind=False):
+        with mock.patch.multiple(ArchiveWriter, has_news=False, is_behind=False):
             proposed = member.time_ns()
             member.skip(3)
             await first()
@@ -268,7 +268,7 @@ async def test_labels_do_not_go_back_when_a_new_leader_has_no_majority(tmp_path)
             earlier, _ = await write()
         member.archiver.stop()
         member.node.reads.read_barrier = no_majority
-        writer = Writer(
+        writer = ArchiveWriter(
             member.archiver._parts, ChangeFeed(member.archiver._source, 1 << 30), 1 << 30
         )
         async with writer.exporting() as write:
@@ -285,7 +285,7 @@ async def test_a_late_log_does_not_repeat_what_preceded_the_snapshot(tmp_path):
     async with Member(tmp_path / "member", store, hold_level=True) as member:
         await archive(member, grant(1))
         await archive(member, put())
-        with mock.patch.object(Writer, "has_news", new=False):
+        with mock.patch.object(ArchiveWriter, "has_news", new=False):
             await member.do(rpc.LeaseRevokeRequest(ID=1))
             await member.do(grant(2))
             async with member.archiver._writer.exporting() as write:
@@ -302,7 +302,7 @@ async def test_a_leader_archives_nothing_until_a_majority_has_its_mark(tmp_path,
     """Else its successor would take its objects for a copy's (seed 8210348)."""
     monkeypatch.setattr(archive_state, "PAUSE_S", LAG_S)
     async with Member(tmp_path, MemoryStore()) as member:
-        with mock.patch.object(MarkKeeper, "exchange", return_value=False):
+        with mock.patch.object(PositionKeeper, "exchange", return_value=False):
             member.archive_to(store := MemoryStore())
             state = member.archiver.state
             await eventually(lambda: state.error or store.paths("snapshot"))

@@ -4,7 +4,7 @@ import json
 from pathlib import Path
 
 import pykvd.backup
-from pykvd.cluster.archiver.marks import Mark
+from pykvd.cluster.archiver.archive_position import ArchivePosition
 from pykvd.store.archive.links import Link
 from pykvd.store.archive.objects import Archive
 
@@ -31,7 +31,7 @@ def test_the_links_decide_what_is_restored_and_retired() -> None:
 
 
 def test_the_mark_covers_its_timeline_and_nothing_later() -> None:
-    mark = Mark.decode((FILES / "archive-mark").read_bytes())
+    mark = ArchivePosition.decode((FILES / "archive-mark").read_bytes())
     assert mark._asdict() == EXPECTED["mark"]
     (own,) = Archive.open(PLACE).catalog().succession.current()
     assert (mark.identity, mark.number) == (own.id.identity, own.id.number)

@@ -11,7 +11,7 @@ import pytest
 from pykvd.backup.restore_point import Moment
 from pykvd.cluster.archiver import archive_state, backlog, change_journal, spilling
 from pykvd.cluster.archiver.archive_check import Inspector, Verdict
-from pykvd.cluster.archiver.archive_tip import LOOKS, UNSHARED, TipFinder
+from pykvd.cluster.archiver.archive_tip import UNSEEN_CHECKS, UNSHARED, TipFinder
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.store.archive import ArchiveError, StoreError
 from pykvd.store.archive.links import Link
@@ -61,11 +61,11 @@ async def uploading(directory, **options):
 
 
 async def pass_minutes(member, count):
-    marks = member.archiver._journal._marks
+    samples = member.archiver._journal._index_samples
     for _ in range(count):
-        last = marks[-1]
+        last = samples[-1]
         member.skip(61)
-        await eventually(lambda last=last: marks[-1] != last)
+        await eventually(lambda last=last: samples[-1] != last)
 
 
 async def compact(member):
@@ -232,8 +232,8 @@ async def followers_error(member, store):
     """What a member with this store reports, if `member` is its leader."""
     state = archive_state.ArchiveState(lambda: 0, member.time_ns, LAG_S)
     finder = TipFinder(member.archiver._parts._replace(archive=Archive(store), state=state), 1)
-    for _ in range(LOOKS):
-        await finder.look(None)
+    for _ in range(UNSEEN_CHECKS):
+        await finder.check_visible(None)
     return state.error
 
 

@@ -6,8 +6,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from pykvd.cluster.archiver import patience
-from pykvd.cluster.archiver.patience import SLOWEST_UPLOAD, STALL_S, STOP_S, Patience
+from pykvd.cluster.archiver import upload_deadline
+from pykvd.cluster.archiver.upload_deadline import SLOWEST_UPLOAD, STALL_S, STOP_S, UploadDeadline
 from pykvd.store.archive import StoreError
 from pykvd.store.archive.links import Link, LinkKind
 from pykvd.store.archive.names import Name
@@ -33,7 +33,7 @@ def test_two_waits_last_while_there_is_progress_and_share_their_bound(progress_s
         scheduler.at(second, lambda: setattr(archive, "progress", scheduler.now))
 
     async def wait_twice():
-        limit = Patience(archive)
+        limit = UploadDeadline(archive)
         for _ in ends:
             with pytest.raises(TimeoutError):
                 async with limit.while_progressing():
@@ -68,7 +68,7 @@ class Hanging(MemoryStore):
 
 @pytest.fixture
 async def member(tmp_path, monkeypatch):
-    monkeypatch.setattr(patience, "STALL_S", 60)
+    monkeypatch.setattr(upload_deadline, "STALL_S", 60)
     async with Member(tmp_path / "member", Hanging()) as member:
         yield member
         member.store.answers.set()
@@ -93,7 +93,7 @@ async def test_the_last_log_waits_for_no_other_work(member, hangs, monkeypatch):
     assert whole(store) == (1, 2)
     if hangs == "snapshot":
         await eventually(lambda: member.archive.uploading_bytes)
-    monkeypatch.setattr(patience, "STALL_S", 0)
+    monkeypatch.setattr(upload_deadline, "STALL_S", 0)
     assert await stop == ""
 
 

@@ -23,7 +23,7 @@ def link_path(kind, earlier, later, end, time_ns=3 * HOUR * S):
 
 
 def pruned(found, by=B, answer_s=60):
-    times = {"answer_ns": answer_s * S, "every_ns": HOUR * S, "waited_ns": 0}
+    times = {"response_ns": answer_s * S, "every_ns": HOUR * S, "waited_ns": 0}
     old = to_remove_by_store(
         found.succession, found.timeline(by), Keep(HOUR), 6 * HOUR * S, **times
     )

@@ -13,10 +13,10 @@ STOP_S = 45.0
 STALL_S = 5.0
 #: An upload shows no progress within a part. It counts as stalled below this many bytes a second.
 SLOWEST_UPLOAD = 50_000
-_LOOK_S = 0.25
+_POLL_S = 0.25
 
 
-class Patience:
+class UploadDeadline:
     """A deadline for the last uploads, which also gives up early if the archive stalls.
 
     All waits together take at most `seconds` from now, by default STOP_S.
@@ -49,5 +49,5 @@ class Patience:
                 progressed_at = clock()
             elif clock() >= progressed_at + allowed_s:
                 break
-            await asyncio.sleep(_LOOK_S)
+            await asyncio.sleep(_POLL_S)
         limit.reschedule(clock())

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from pykvd.store.archive.names import Name, Timeline
 
 #: The name of the file with the archive position, and of the peer call that exchanges positions.
-MARK = "archive-mark"
+POSITION_NAME = "archive-mark"
 #: The timeout, in seconds, for exchanging archive positions with a peer, which may wait for two
 #: disk syncs.
 EXCHANGE_S = 2.0
@@ -32,7 +32,7 @@ OPEN = 2**64 - 1
 _log = get_logger("backup")
 
 
-class Mark(NamedTuple):
+class ArchivePosition(NamedTuple):
     """An archive position: how far a store can have archived, and into which timeline.
 
     The store has archived no Raft entry after `until`. From entry `since` on, it has written into
@@ -53,7 +53,7 @@ class Mark(NamedTuple):
         """Return whether this store can have written the archived object `name`."""
         return self.admits(name.timeline) and name.end <= self.until
 
-    def merged(self, other: "Mark") -> "Mark":
+    def merged(self, other: "ArchivePosition") -> "ArchivePosition":
         """Combine two members' archive positions: the later timeline, and the higher `until`."""
         later = max(self, other, key=lambda each: (each.since, each.number))
         return later._replace(until=max(self.until, other.until))
@@ -63,7 +63,7 @@ class Mark(NamedTuple):
         return json.dumps({"format": BACKUP_MARK, **self._asdict()}).encode()
 
     @classmethod
-    def decode(cls, data: bytes) -> "Mark":
+    def decode(cls, data: bytes) -> "ArchivePosition":
         """Decode an archive position; invalid data give a position that covers every object."""
         with suppress(ValueError, RecursionError):
             match json.loads(data):
@@ -78,7 +78,7 @@ class Mark(NamedTuple):
         return cls(OPEN)
 
 
-class MarkKeeper:
+class PositionKeeper:
     """Stores a member's archive position on disk, and exchanges it with the other members.
 
     It also runs in a process without backups. Create it before the node starts.
@@ -86,40 +86,40 @@ class MarkKeeper:
 
     def __init__(self, source: Source) -> None:
         self._source = source
-        self._path = source.local.directory / MARK
+        self._path = source.local.directory / POSITION_NAME
         try:
-            self.mark = Mark.decode(self._path.read_bytes())
+            self.own = ArchivePosition.decode(self._path.read_bytes())
         except OSError:
             # Without the file, assume the most: an older release may have archived.
-            self.mark = Mark(OPEN)
-        if self.mark.until == OPEN:
-            self.mark = self.mark._replace(until=source.raft.status().last_index)
-            self._write(self.mark)
-        source.peers.serve(MARK, self._answer)
+            self.own = ArchivePosition(OPEN)
+        if self.own.until == OPEN:
+            self.own = self.own._replace(until=source.raft.status().last_index)
+            self._write(self.own)
+        source.peers.serve(POSITION_NAME, self._serve)
 
     async def open(self, timeline: "Timeline", *, leads: bool = True) -> bool:
         """Record that the store archives into `timeline`; False unless a majority records it.
 
         A follower that has this position from its leader asks nobody: it may be the last to stop.
         """
-        mark = self.mark._replace(until=OPEN)
-        if (mark.identity, mark.number) != (timeline.identity, timeline.number):
-            since = max(mark.since + 1, self._source.committer.index)
-            mark = Mark(OPEN, since, timeline.identity, timeline.number)
-        if leads or mark != self.mark:
-            has_majority = await self.exchange(mark)
+        position = self.own._replace(until=OPEN)
+        if (position.identity, position.number) != (timeline.identity, timeline.number):
+            since = max(position.since + 1, self._source.committer.index)
+            position = ArchivePosition(OPEN, since, timeline.identity, timeline.number)
+        if leads or position != self.own:
+            has_majority = await self.exchange(position)
             if not has_majority:
                 return False
-        await self._merge(mark)
+        await self._merge(position)
         return True
 
-    async def exchange(self, mark: Mark | None = None) -> bool:
+    async def exchange(self, position: ArchivePosition | None = None) -> bool:
         """Exchange archive positions with all members; return whether a majority responded.
 
-        Sends `mark`, by default this member's position, and merges the responses.
+        Sends `position`, by default this member's own, and merges the responses.
         """
         members = self._source.local.membership.in_order()
-        request = (mark or self.mark).encode()
+        request = (position or self.own).encode()
         reached = await asyncio.gather(*(self._exchange_with(e.id, request) for e in members))
         votes = [vote for each, vote in zip(members, reached, strict=True) if not each.is_learner]
         return 2 * sum(votes) > len(votes)
@@ -128,29 +128,31 @@ class MarkKeeper:
         if member == self._source.local.member_id:
             return True
         try:
-            mark = Mark.decode(await self._source.peers.call(member, MARK, request, EXCHANGE_S))
+            position = ArchivePosition.decode(
+                await self._source.peers.call(member, POSITION_NAME, request, EXCHANGE_S)
+            )
         except RpcError as error:
             if error.code != Code.UNIMPLEMENTED:
                 return False
             # Releases up to 0.9 archive without recording a position.
-            mark = Mark(OPEN)
-        await self._merge(mark)
+            position = ArchivePosition(OPEN)
+        await self._merge(position)
         return True
 
-    async def _answer(self, request: bytes) -> bytes:
-        await self._merge(Mark.decode(request))
-        return self.mark.encode()
+    async def _serve(self, request: bytes) -> bytes:
+        await self._merge(ArchivePosition.decode(request))
+        return self.own.encode()
 
-    async def _merge(self, other: Mark) -> None:
-        if (mark := self.mark.merged(other)) != self.mark:
-            self.mark = mark
+    async def _merge(self, other: ArchivePosition) -> None:
+        if (position := self.own.merged(other)) != self.own:
+            self.own = position
             # Write in the store's thread, which keeps the writes in order and ends before the data
             # directory is unlocked.
-            await self._source.applier.store.backend.read(lambda _: self._write(mark))
+            await self._source.applier.store.backend.read(lambda _: self._write(position))
 
-    def _write(self, mark: Mark) -> None:
+    def _write(self, position: ArchivePosition) -> None:
         try:
-            durable.write_file(self._path, mark.encode(), 0o600)
+            durable.write_file(self._path, position.encode(), 0o600)
         except OSError as error:
             _log.warn("failed to record how far the archive reaches", error=str(error))
             with suppress(OSError):
