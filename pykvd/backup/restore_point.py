@@ -130,7 +130,10 @@ def rebuild_moment(
             raise ArchiveError(f"{next(iter(bad.values()))}; without it, {error}") from None
         else:
             warnings = [f"{text}; other objects were used instead" for text in bad.values()]
-            warnings += [INEXACT] * found.inexact + [WAS_CORRUPT] * found.corrupt
+            if found.inexact:
+                warnings.append(INEXACT)
+            if found.corrupt:
+                warnings.append(WAS_CORRUPT)
             revision = found.revision
             timeline = plan.snapshot.timeline
             return Restored(

@@ -30,7 +30,8 @@ class Selection:
         #: Prefixes that cover all selected keys, in order, none within another.
         self.prefixes: tuple[bytes, ...] = ()
         for each in sorted(wanted):
-            self.prefixes += () if each.startswith(self.prefixes) else (each,)
+            if not each.startswith(self.prefixes):
+                self.prefixes += (each,)
         translated = (fnmatch.translate(each.decode("latin-1")) for each in patterns)
         self._pattern = re.compile("|".join(translated).encode("latin-1"))
 

@@ -67,8 +67,10 @@ class Locator:
                 if dated and since <= time_ns <= until:
                     # Prefer an object dated at this time to one whose timestamp was raised to it.
                     is_raised = min(before.until, name.until) < since == time_ns
-                    is_raised |= position == 0 and min(name.until, time_ns) < until
-                    count = max(1, position + (time_ns == until))
+                    if position == 0 and min(name.until, time_ns) < until:
+                        is_raised = True
+                    # Count the objects of the run that end at or before the time.
+                    count = position + 1 if time_ns == until else max(1, position)
                     places.append((is_raised, timeline, run, count, name))
         if not places:
             return None

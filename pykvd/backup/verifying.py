@@ -49,7 +49,8 @@ def verify_archive(archive: Archive, catalog: Catalog, place: str, progress: Pro
     for timeline in dict.fromkeys(each for lineage in catalog.lineages() for each in lineage):
         done, found = _try_newest(archive, timeline)
         revision = done.revision if done else 0
-        restored += [done] if done else []
+        if done:
+            restored.append(done)
         problems += [f"history {timeline.id.short}: {each}" for each in found]
     problems += [*key_advice, *_losses(archive, catalog, place)]
     sizes = [each.size for timeline in catalog.timelines for each in timeline.objects]

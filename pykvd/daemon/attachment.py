@@ -301,7 +301,8 @@ class Attachment:
                 case Refused(reason) | Failed(reason):
                     raise OpenError(reason)
                 case Retry(has_died):
-                    deaths += has_died
+                    if has_died:
+                        deaths += 1
                     sleep(RETRY_S)
         raise OpenError(f"the server died {STARTS} times at its start: see {self.files.home}")
 

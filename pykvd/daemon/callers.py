@@ -148,7 +148,8 @@ class Callers(Generic[T]):
     def tick(self, now: float) -> None:
         """End a daemon without callers: after a while, or at once if someone waits for its end."""
         if not self.admitted:
-            self.ending |= bool(self.hellos) or now >= self._idle_since + LINGER_S
+            if self.hellos or now >= self._idle_since + LINGER_S:
+                self.ending = True
         elif self.proposers is not None and self.proposers.isdisjoint(self.admitted):
             self.ending = True  # whoever proposed the new settings has left; the old ones return
 

@@ -283,7 +283,8 @@ def _entering(config: Config, members: Sequence[Member], own: Member | None, *fi
         listed = ",".join(f"{name}={url}" for each, name in names.items() for url in each.peer_urls)
         then = f"`{_typed(f'--initial-cluster={listed}')}`"
     else:
-        calls += [f"pykvctl member remove {own.id:x}"] if own else []
+        if own:
+            calls.append(f"pykvctl member remove {own.id:x}")
         add = ["pykvctl", "member", "add", config.name, f"--peer-urls={_own_urls(config)}"]
         then = "the `--initial-cluster` that the addition printed"
         if sum(not each.is_learner for each in others) == 1:

@@ -174,7 +174,8 @@ class Format1(Format2):
             timestamp // _TICK_NS for revision, _, timestamp in self._dated if revision == last
         }
         listed = {name.until // _TICK_NS for name, _ in timeline.objects if name.last == last}
-        self.is_spent |= bool(known and listed - known)
+        if known and listed - known:
+            self.is_spent = True
 
     async def resume(self, name: Name) -> int | None:
         """Read the complete tables for the next log; return the Raft index to resume from.
@@ -246,7 +247,8 @@ class Format1(Format2):
         self._quiet_ns = 0
         if is_keyless(name):
             self._keyless = name.last, name.since
-            self.is_spent |= len(tables.changes) > self._read_count + REPEATED_MAX
+            if len(tables.changes) > self._read_count + REPEATED_MAX:
+                self.is_spent = True
 
     def _in_order(self, end: Tip) -> int:
         """Return a timestamp that sorts an object by Raft index among those of its revision."""

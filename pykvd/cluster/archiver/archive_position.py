@@ -122,7 +122,7 @@ class PositionKeeper:
         request = (position or self.own).encode()
         reached = await asyncio.gather(*(self._exchange_with(e.id, request) for e in members))
         votes = [vote for each, vote in zip(members, reached, strict=True) if not each.is_learner]
-        return 2 * sum(votes) > len(votes)
+        return 2 * votes.count(True) > len(votes)
 
     async def _exchange_with(self, member: int, request: bytes) -> bool:
         if member == self._source.local.member_id:

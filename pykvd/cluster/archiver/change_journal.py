@@ -280,6 +280,7 @@ class Journal:
                     # sample's second.
                     time_ns = latest
                 steps.extend((self._start, time_ns, max(before, first)))
-                tables += [TableChange(before, TIME_TABLE, key, value, self._start)] if key else []
+                if key:
+                    tables.append(TableChange(before, TIME_TABLE, key, value, self._start))
         self._steps[:0] = steps
         self._tables[:0] = tables

@@ -114,7 +114,8 @@ class Origin:
         has_split = False
         for later, earlier in pairwise((self._timeline.identity, *former)):
             found = [e for e in self._catalog.timelines[::-1] if e.id.identity == earlier]
-            has_split |= is_split_from(later, earlier)
+            if is_split_from(later, earlier):
+                has_split = True
             if has_split and found:
                 return forced, found
             forced += found

@@ -83,8 +83,10 @@ class Pruner:
         """Ask for pruning, after a snapshot or after a failed write: the archive may be full."""
         if self._allowed_from == inf or (has_written and not self._is_announced):
             self._allowed_from = self._state.clock() + self._wait_s
-        self._is_announced |= has_written
-        self._due = self._due if self.is_due else self._allowed_from
+        if has_written:
+            self._is_announced = True
+        if not self.is_due:
+            self._due = self._allowed_from
         self._waiting_since_ns = self._waiting_since_ns or self._state.time_ns()
 
     @property

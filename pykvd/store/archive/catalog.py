@@ -46,7 +46,8 @@ class Catalog:
                 self.link_files[path] = link
             elif timeline_id := Timeline.parse(path.rpartition("/")[0]):
                 self.format = max(self.format, timeline_id.format)
-                self.unreadable += [str(timeline_id)] if size == UNREADABLE else []
+                if size == UNREADABLE:
+                    self.unreadable.append(str(timeline_id))
         self.links = set(self.link_files.values())
         timelines = (_timeline(each) for each in objects.values())
         self.timelines = sorted(timelines, key=lambda each: (each.newest.until, each.id.number))
@@ -265,7 +266,8 @@ def _plan(lineage: Lineage, revision: int) -> RestorePlan | None:
     plans: list[RestorePlan] = []
     for timeline in reversed(lineage):
         plan = timeline.plan_revision(revision)
-        plans += [plan] if plan else []
+        if plan:
+            plans.append(plan)
         # This timeline covers the moment, so earlier ones, which diverged from it, do not count.
         if timeline.oldest.last < revision <= timeline.newest.last:
             break
@@ -345,7 +347,7 @@ def _of_timeline(timeline: RestorableTimeline, periods: dict[Name, Period]) -> I
             names, sizes = zip(*group, strict=True)
             start = periods[names[0]]
             end = names[-1]
-            snapshots = sum(map(timeline.is_base, names))
+            snapshots = sum(1 for name in names if timeline.is_base(name))
             before = Stretch(
                 timeline.id,
                 start.before.last,

@@ -222,7 +222,8 @@ class ReplayOfFormat1(Replay):
         """Return the part of the next log to apply to a store that is at revision `at`."""
         loose = self._plan.loose and name == self._plan.logs[-1]
         if self._is_stale(name, changes, at):
-            self.inexact |= loose
+            if loose:
+                self.inexact = True
             return Part(at, {})
         revision = max(at, min(self._plan.revision or name.last, name.last))
         is_last = loose or revision < name.last
@@ -245,7 +246,8 @@ class ReplayOfFormat1(Replay):
                 if made_at == revision or made_at <= revision == at:
                     entry = table, key
                     after = self._effect(entry, {entry: value})
-                    self.inexact |= after != self._effect(entry, before)
+                    if after != self._effect(entry, before):
+                        self.inexact = True
         entries = cleared | entries_upto(tables, revision)
         self._tables |= entries
         return Part(revision, entries, is_last)

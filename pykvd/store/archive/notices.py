@@ -35,9 +35,10 @@ def of_loss(
     """Build the warning that a store lacks the data of the `lost` timelines, if any."""
     if not lost:
         return None
+    key_flag = " --key-file FILE" if has_keys else ""
     restores = " or ".join(
         f"`pykvctl backup restore {shlex.quote(place)} --latest --timeline {each.id.short} "
-        f"--replace --data-dir DIR{' --key-file FILE' * has_keys}`"
+        f"--replace --data-dir DIR{key_flag}`"
         for each in lost
     )
     # A store that was restored from a lost timeline may be a rehearsal, or have taken over.

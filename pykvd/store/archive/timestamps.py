@@ -63,7 +63,8 @@ def periods_of(lineage: Lineage, now_ns: int) -> dict[Name, Period]:
             until = times[name] or stamps[name]
             is_trusted = None not in (times[before], times[name])
             is_flagged = flagged_from < name.span[1] or flagged_from <= before.span[1]
-            is_flagged |= any(e.kind is ObjectKind.SNAPSHOT and not e.since for e in (before, name))
+            if any(e.kind is ObjectKind.SNAPSHOT and not e.since for e in (before, name)):
+                is_flagged = True
             is_disputed = any(low <= until and since <= high for low, high in disputed)
             dated = is_trusted and not is_flagged and not is_disputed
             periods[name] = Period(before, since, until, dated)
