@@ -64,6 +64,8 @@ def discovery(**given: object) -> int:
 
 
 class _Program(Group):
+    """The command `pykvd`, which runs the server unless its first word names a subcommand."""
+
     def find(self, line: Line, words: list[str]) -> tuple[click.Command, list[str]]:
         """Only the first word can name a command; without one the line is the server's."""
         if words and words[0] in self.names():

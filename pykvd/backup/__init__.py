@@ -16,7 +16,8 @@ and `verifying` reads everything back. `read_ahead` hides the round trips to an 
 """
 
 from pykvd.backup.operations import (
-    list,  # noqa: A004 - the verb
+    # `list` is the verb of `pykvctl backup list`, so it may hide the built-in.
+    list,  # noqa: A004
     prune,
     read,
     restore,

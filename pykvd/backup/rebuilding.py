@@ -195,7 +195,7 @@ class _Builder:
         return max((each for each in samples if each[0] < revision), default=(0, 0))[1]
 
     def _cut(self, revision: int) -> None:
-        """Remove everything newer than `revision`."""
+        """Remove the rebuilt store's records and time samples that are newer than `revision`."""
         environment = self._environment
         first = (revision + 1) << MAIN_SHIFT
         while ids := [each for each, _ in islice(environment.scan(first, _END), REMOVED_AT_ONCE)]:

@@ -313,7 +313,8 @@ class Attachment:
         """
         if hello.step == "return":
             return self._connect(hello._replace(role="tool", settings=None), deadline) or Retry()
-        from pykvd.daemon.legacy import callers_at  # noqa: PLC0415 - seldom needed
+        # Imported late, because daemons of 0.5 are rare.
+        from pykvd.daemon.legacy import callers_at  # noqa: PLC0415
 
         callers = ", ".join(callers_at(self.files.control)) or "other processes"
         reason = f"its server stays at pykvd 0.5 while it is open, now in {callers}"

@@ -180,7 +180,8 @@ class _Daemon:
             if self._served and not code:
                 self._record_unarchived(self._served._unarchived)
             if self._term and self._control.was_idle and not code:
-                with suppress(OSError):  # a full disk
+                # On a full disk the time of the stop is not recorded.
+                with suppress(OSError):
                     durable.write_file(self._stopped, f"{self._term} {time.time()}\n".encode())
         except Exception:
             _log.exception("the daemon has failed")
@@ -195,7 +196,8 @@ class _Daemon:
         `wait_stopped` may be called after this process has ended.
         """
         file = self._pins.path(self._files.unarchived)
-        with suppress(OSError):  # a full disk
+        # On a full disk the file cannot be written, which must not fail the daemon.
+        with suppress(OSError):
             if reason and self._config.backup_to:
                 durable.write_file(file, reason.encode(errors="replace"))
             else:

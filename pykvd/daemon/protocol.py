@@ -201,7 +201,9 @@ def send(connection: socket.socket, message: Hello | Response) -> None:
     """Send a message; the next read notices a closed connection."""
     line = encode(message)
     if isinstance(message, Ready) and message.table:
-        with suppress(OSError):  # too many descriptors are under way: the caller does without
+        # If too many descriptors are in transit, send the line alone: the caller then works without
+        # the change table.
+        with suppress(OSError):
             line = line[socket.send_fds(connection, [line], [message.table.descriptor]) :]
     with suppress(OSError):
         connection.sendall(line)

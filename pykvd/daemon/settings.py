@@ -171,7 +171,8 @@ def _peer_defaults(config: Config, settings: Settings) -> Settings:
     # A single name may stand for many hosts, which must not each start a cluster.
     members = listed if len(listed) > 1 else set()
     own = _own_url(config, settings, members)
-    host = _local_address(own.host) or "0.0.0.0"  # noqa: S104 - behind NAT
+    # Behind NAT the member's own address is not local, so listen on all addresses.
+    host = _local_address(own.host) or "0.0.0.0"  # noqa: S104
     return {
         "name": own.address,
         "initial_advertise_peer_urls": (own,),

@@ -10,7 +10,9 @@ from pykvd.client.services.read_cache import ReadCache
 from pykvd.client.wire.blocking import BlockingTransport
 from pykvd.client.wire.endpoint import Endpoint
 from pykvd.daemon.attachment import START_TIMEOUT_S, Attachment
-from pykvd.daemon.opening import open as open  # noqa: A004, PLC0414 - a released name
+
+# Releases have exported `open` from this module, so it stays importable here.
+from pykvd.daemon.opening import open as open  # noqa: A004, PLC0414
 from pykvd.daemon.protocol import stored_settings
 
 if TYPE_CHECKING:

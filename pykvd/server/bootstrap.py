@@ -159,7 +159,7 @@ async def _join_or_bootstrap(
 ) -> Bootstrap:
     """Join the cluster that --join leads to, or bootstrap one with others."""
     from pykvd.cluster.discovery.acceptor import BootstrapAcceptor  # noqa: PLC0415
-    from pykvd.cluster.discovery.join_loop import JoinLoop  # noqa: PLC0415 - as below
+    from pykvd.cluster.discovery.join_loop import JoinLoop  # noqa: PLC0415
     from pykvd.cluster.peer import wire  # noqa: PLC0415
 
     own = BootstrapMember(config.name, _texts(config.initial_advertise_peer_urls))

@@ -259,7 +259,8 @@ def _make_archiver(node: Node, config: Config, archive: "Archive") -> "Archiver"
 
 def _make_tracer(config: Config) -> "CallTracer":
     """Make the tracer, if tracing is on. Raises ConfigError if its packages are missing."""
-    from pykvd.api.v3.tracing import CallTracer, make_provider  # noqa: PLC0415 - heavy, and rarely used
+    # Imported late, because the tracing packages are heavy and rarely used.
+    from pykvd.api.v3.tracing import CallTracer, make_provider  # noqa: PLC0415
 
     rate = config.distributed_tracing_sampling_rate
     return CallTracer(make_provider(config), rate, random.Random())

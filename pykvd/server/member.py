@@ -199,8 +199,9 @@ class Server:
 
     def client(self) -> AsyncClient:
         """A client in this process and on this loop: no socket, the same checks."""
-        from pykvd.client import AsyncClient  # noqa: PLC0415 - servers run without it
-        from pykvd.client.inputs import arguments  # noqa: PLC0415 - servers run without it
+        # Imported late, because a server runs without the client package.
+        from pykvd.client import AsyncClient  # noqa: PLC0415
+        from pykvd.client.inputs import arguments  # noqa: PLC0415
         from pykvd.server.loop_transport import LoopTransport  # noqa: PLC0415
 
         limit = arguments.request_limit(self.config.max_request_bytes)

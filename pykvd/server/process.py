@@ -61,6 +61,8 @@ _log = get_logger()
 
 
 class _ProcessServer(Server):
+    """The server of the command `pykvd` and of the daemon, which has a process to itself."""
+
     _embedded = False
 
     def __init__(self, config: Config, pins: Pins | None, unattended: Unattended | None) -> None:

@@ -183,7 +183,8 @@ class SplitBrainGuard:
 
     async def _poll_for_majority(self) -> None:
         """Learn whether the operator forces this member on purpose beside a running majority."""
-        from pykvd.cluster.discovery.survey import Survey  # noqa: PLC0415 - as in `_ask`
+        # Imported late, so that a lone member starts without it.
+        from pykvd.cluster.discovery.survey import Survey  # noqa: PLC0415
 
         # Ask without sending this member's state. With its old identity, a clone would pass for a
         # member that has moved; the others would connect to it, and then be told that it has

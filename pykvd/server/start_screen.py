@@ -42,7 +42,7 @@ def show_learner(config: Config, member_id: int) -> None:
 
 
 def show_ready() -> None:
-    """Show the last line of a start."""
+    """Show that the server is ready, and how to stop it."""
     show(f"{styled('ready to serve client requests', GREEN, os.environ)} ({_how_to_stop()})")
 
 

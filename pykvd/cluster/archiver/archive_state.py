@@ -141,6 +141,6 @@ class Attempts(Trouble):
         self._next = 0.0
 
     def succeeded(self) -> None:
-        """Forget earlier failures."""
+        """Record that the work has succeeded, and log the recovery if it was failing."""
         if self.end():
             _log.info(f"{self._doing} works again")

@@ -78,7 +78,7 @@ class Journal:
         self._store.backend.listeners.append(self._observe)
 
     def close(self) -> None:
-        """Stop observing the member."""
+        """Stop recording the member's changes."""
         if self in self._batches.listeners:
             self._batches.listeners.remove(self)
             self._store.backend.listeners.remove(self._observe)

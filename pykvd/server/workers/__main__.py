@@ -46,7 +46,8 @@ class Worker:
         self._dropped_before = 0
         self._front = Front(
             {
-                kind.SETUP: lambda _, __, payload: self._begun.set_result(pickle.loads(payload)),  # noqa: S301 - of our parent
+                # Unpickling is safe: the payload comes from the main process.
+                kind.SETUP: lambda _, __, payload: self._begun.set_result(pickle.loads(payload)),  # noqa: S301
                 kind.DRAIN: lambda _, extra, __: self._draining.set_result(extra / 1000),
                 kind.HOLD: lambda _, held, peer: self._scheduler.hold(peer.decode(), bool(held)),
             },

@@ -86,16 +86,19 @@ class Link:
                 kind.DROP_COPIES: lambda _, epoch, __: self._copied.clear(epoch),
                 kind.COUNTERS: self._count,
                 kind.READY: lambda *_: ready(),
-                kind.TLS_FILES: lambda _, __, payload: loaded(pickle.loads(payload)),  # noqa: S301 - of a process of our own
+                # Unpickling is safe: the payload comes from this server's own worker.
+                kind.TLS_FILES: lambda _, __, payload: loaded(pickle.loads(payload)),  # noqa: S301
             },
             self._ended,
         )
 
     def _head(self, number: int, _extra: int, payload: bytes) -> None:
-        self._heads[number] = pickle.loads(payload)  # noqa: S301 - of a process of our own
+        # Unpickling is safe: the payload comes from this server's own worker.
+        self._heads[number] = pickle.loads(payload)  # noqa: S301
 
     def _count(self, _number: int, _extra: int, payload: bytes) -> None:
-        self.counters.copy_from(pickle.loads(payload))  # noqa: S301 - of a process of our own
+        # Unpickling is safe: the payload comes from this server's own worker.
+        self.counters.copy_from(pickle.loads(payload))  # noqa: S301
 
     # Calls
 

@@ -15,7 +15,7 @@ from array import array
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import dropwhile
 from struct import Struct
-from struct import error as StructError  # noqa: N812 - it is one
+from struct import error as StructError  # noqa: N812 - `struct.error` is a class
 from typing import NamedTuple
 
 from pykvd.common.etcd.protowire import read_varint

@@ -77,7 +77,8 @@ class ObjectStore:
     def __init__(self, url: str) -> None:
         """Raise ArchiveError if the library is missing or does not understand the URL."""
         try:
-            import obstore.exceptions  # noqa: PLC0415 - an extra
+            # Imported late, because obstore is an optional dependency.
+            import obstore.exceptions  # noqa: PLC0415
             import obstore.store  # noqa: PLC0415
         except ImportError as error:
             text = f"{url} needs the package obstore ({error}): pip install obstore"
