@@ -15,6 +15,7 @@ from pykvctl.terminal.interrupts import LOOK_UP_S, interruptible, uninterrupted
 from pykvd.client.core.steps import Plan
 from pykvd.client.errors import PermissionDenied, SessionExpired
 from pykvd.client.recipes.election import Candidacy, Observation
+from pykvd.client.recipes.line import LineReports
 from pykvd.client.recipes.session import Session
 from pykvd.client.recipes.waiting import first_created, until_deleted
 from pykvd.client.services.leases import Keeper
@@ -106,7 +107,7 @@ def _win(
     tell: Callable[[str], None],
 ) -> Held:
     candidacy = Candidacy(name, session)
-    candidacy.line.tell = candidacy.line.warn = tell
+    candidacy.line.reports = LineReports(long_wait=tell, stranger=tell)
 
     def campaign() -> Plan[bool]:
         try:

@@ -57,12 +57,13 @@ class Engine(PerProcess):
 
     #: The namespace that this engine's keys are in; set only in the engines of `core.view`.
     namespace: Namespace | None = None
-    #: Set by `pykvd.open`, and called for each lease or key that must end when this process does.
-    #: Its arguments: the lease's id; the key's create revision, or 0 for the whole lease; and a
-    #: function that says whether the key or lease has ended already.
+    #: Called for each lease or key that must end when this process does; assigned by `pykvd.open`,
+    #: `pykvctl lock` and `pykvctl elect`. Its arguments: the lease's id; the key's create revision,
+    #: or 0 for the whole lease; and a function that says whether the key or lease has ended
+    #: already.
     on_owned: Callable[[int, int, Callable[[], bool]], None] | None = None
     #: Returns the user's name, from the login or the certificate; empty if it is not known.
-    #: Assigned by `settings.make_engine`.
+    #: Assigned by `settings.make_engine`, and by `pykvctl queue`.
     user: Callable[[], str] = str
 
     def __init__(

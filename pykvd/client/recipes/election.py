@@ -121,7 +121,7 @@ class Candidacy(Generic[L]):
         found = only((yield from find(self._engine, self.name)))
         if found is None:
             raise errors.ElectionNoLeader
-        _check_leader(self.line.warn, self.name, found)
+        _check_leader(self.line.reports.stranger, self.name, found)
         return found
 
     def _step_down(self) -> None:
@@ -169,7 +169,7 @@ class Observation:
         self.name = name
         self._prefix = name + b"/"
         self.warn: Callable[[str], None] = partial(warn_once, engine, "stranger", name)
-        """Reports a leader that is no contender. `pykvctl` may assign its own function."""
+        """Reports a leader that is no contender. `pykvctl elect` assigns its own function."""
         self._watcher: Watcher | None = None
         self._leader = b""
         """The key that is watched; empty while the watch is for the first candidate."""
