@@ -300,7 +300,7 @@ FAULTS = {
     ),
     "an old table gets the new lock": (
         "= _Entries(table, self.limit) if table and self.limit else None",
-        "= self._cached or table and _Entries(table, 9999)\n        if table: cached._table = table",
+        "= self._cached or table and _Entries(table, 9999)\n        if table:cached._table = table",
     ),
 }
 IN_CI = (
