@@ -24,12 +24,12 @@ from tests.harness import free_port, wait_until
 from tests.harness.certificates import CertificateAuthority
 from tests.harness.releases import released
 from tests.integration.client import under_eventlet
+from tests.integration.daemon.counted_reads import ranges, remember, requests_for
 from tests.integration.daemon.disks import on_disk
 from tests.integration.daemon.pairs import named_pair
 from tests.integration.daemon.processes import (
     HOLDER,
     daemon,
-    http_get,
     kill,
     log_of,
     output,
@@ -68,29 +68,6 @@ def db(shared):
 @pytest.fixture
 def other(shared):
     return shared[1]
-
-
-def ranges(path):
-    """How many reads the server has got."""
-    metrics = http_get(path, "/metrics")
-    found = re.search(r'(?m)^grpc_server_started_total\{.*"Range".* (\d+)$', metrics)
-    return int(found[1]) if found else 0
-
-
-def requests_for(db, key, **options):
-    """How many of three further reads of a key reach the server."""
-    path = Path(db.endpoints[0].removeprefix("unix://")).parents[1]
-    first = db.get(key, **options)
-    before = ranges(path)
-    assert [db.get(key, **options) for _ in range(3)] == [first] * 3
-    return ranges(path) - before
-
-
-def remember(db, key):
-    """Read a key until its answer comes from memory; the first read may find a new server."""
-    db.get(key)
-    assert requests_for(db, key) == 0
-    return db.get(key)
 
 
 def test_what_comes_from_memory(shared, db, other):
@@ -376,6 +353,7 @@ def test_where_auth_is_required_there_is_no_table(path):
 def test_a_full_disk_does_not_affect_the_table(path):
     code = """
 from pykvd.client.services import read_cache
+from tests.integration.daemon.counted_reads import remember
 read_cache.TRUST_S = 3600
 with pykvd.open(path, timeout=60) as db:
     db.put("k", "v")

@@ -231,7 +231,8 @@ def test_reads_from_memory_keys_from_pipes_and_pykvctl_work_under_that_filter(pa
     code = f"""
 import ssl, subprocess
 from pykvd.common.certificates.pem import load_key_pair
-from tests.integration.daemon.test_reads import read_cache, requests_for
+from pykvd.client.services import read_cache
+from tests.integration.daemon.counted_reads import requests_for
 read_cache.TRUST_S = 3600
 assert requests_for(db, "k") == 0
 db.put("k", "v")

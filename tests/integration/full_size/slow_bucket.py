@@ -7,7 +7,7 @@ import time
 from urllib.parse import parse_qsl, urlsplit
 from uuid import uuid4
 
-from tests.unit.store.archive.test_stores import Bucket, Handler
+from tests.unit.store.archive.bucket import Bucket, Handler
 
 
 class SlowBucket(Bucket):
