@@ -37,6 +37,11 @@ class Mark:
         """The value of a bookmark."""
         return f"{self.revision} {self.made}".encode()
 
+    @classmethod
+    def decode(cls, value: bytes) -> "Mark":
+        """Read back what `encode` wrote. Raises TypeError or ValueError."""
+        return cls(*map(int, value.split()))
+
 
 @dataclass(frozen=True)
 class Origin:
@@ -89,7 +94,7 @@ class Bookmark:
         answer = self._destination.unary(RANGE, rpc.RangeRequest(key=self.key), None)
         position = self._values[self.key] = _value(answer)
         with suppress(TypeError, ValueError):
-            self.mark = Mark(*map(int, (position or b"").split()))
+            self.mark = Mark.decode(position or b"")
         if position is not None and not self.mark.revision:
             raise self._foreign()
         self._read_origin()
@@ -137,7 +142,7 @@ class Bookmark:
         if mark != self.mark:
             values[self.key] = mark.encode()
         elif self.origin and ops:
-            values[self.origin_key] = self.origin.encode()  # for `has_written`
+            values[self.origin_key] = self.origin.encode()  # for `source_revision_at`
         self._commit(ops, values)
         self.mark = mark
 
@@ -157,17 +162,27 @@ class Bookmark:
                 raise CommandError(f"the bookmark {quote(self.key)} was moved by another writer")
         self._values = wanted
 
-    def has_written(self, revision: int) -> bool:
-        """Whether the origin's mirror made a revision of the destination, if not compacted."""
+    def source_revision_at(self, revision: int) -> int:
+        """The source's revision that the mirror copied in a revision of the destination.
+
+        Returns 0 if another program made that revision, which must not be compacted.
+        """
         if self.origin is None or revision <= self.origin.dest_revision:
-            return False
+            return 0
         request = rpc.TxnRequest(success=[_get(key, revision) for key in self._values])
         answer = self._destination.unary(REPEATABLE_TXN, request, None, may_refuse=True)
         pairs: list[kvpb.KeyValue] = [
             pair for each in answer.responses for pair in each.response_range.kvs
         ]
-        # An import or an undo may have created these keys together with those of other programs.
-        return any(pair.mod_revision == revision and pair.version > 1 for pair in pairs)
+        for pair in pairs:
+            # An import or an undo may have created this key together with those of other programs.
+            if pair.mod_revision == revision and pair.version > 1:
+                with suppress(TypeError, ValueError):
+                    if pair.key == self.origin_key:
+                        return Origin.decode(pair.value).copy_revision
+                    mark = Mark.decode(pair.value)
+                    return mark.revision if mark.made else mark.revision - 1
+        return 0
 
 
 def _value(answer: rpc.RangeResponse) -> bytes | None:

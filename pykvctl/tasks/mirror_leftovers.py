@@ -37,33 +37,45 @@ def deletions(
         return
 
     @cache
-    def is_own(dest_revision: int) -> bool | None:
+    def copied_from(dest_revision: int) -> int | None:
         try:
-            return bookmark.has_written(dest_revision)
+            return bookmark.source_revision_at(dest_revision)
         except RequestError as error:
             if not error.is_a(Compacted):
                 raise
             return None
 
-    deleted = 0
-    kept: list[bytes] = []
+    own: list[kvpb.KeyValue] = []
+    in_doubt: list[kvpb.KeyValue] = []
+    newest_copied = 0
     for pair in _surplus(copies, (route.new_key(each.key) for each in source)):
         if pair.key in (bookmark.key, bookmark.origin_key):
             continue
-        verdict = is_own(pair.mod_revision)
-        # An empty source is more likely an accident than a wish to empty the last copy too.
-        if verdict and source.count:
-            deleted += 1
-            yield _delete_if_unchanged(pair)
-        elif verdict is not False:
-            kept.append(pair.key)
-    if deleted:
-        warn(f"deleting keys of an earlier run that the source no longer has ({deleted})")
+        copied = copied_from(pair.mod_revision)
+        if copied is None:
+            in_doubt.append(pair)
+        elif copied:
+            own.append(pair)
+            newest_copied = max(newest_copied, copied)
+
+    # A source that has lost its data must not take the last copy of that data with it.
+    if not source.count:
+        _warn_of_kept(own + in_doubt, "the source has no keys at all", warn)
+    elif newest_copied > revision:
+        reason = f"the source has gone back from revision {newest_copied} to {revision}"
+        _warn_of_kept(own + in_doubt, reason, warn)
+    else:
+        yield from map(_delete_if_unchanged, own)
+        if own:
+            warn(f"deleting keys of an earlier run that the source no longer has ({len(own)})")
+        _warn_of_kept(in_doubt, "the destination has compacted the record of who wrote them", warn)
+
+
+def _warn_of_kept(kept: list[kvpb.KeyValue], reason: str, warn: Callable[[str], None]) -> None:
     if kept:
-        reason = "the destination has compacted the record of who wrote them"
         warn(
             f"keys that the source lacks stay in the destination ({len(kept)}, such as "
-            f"{quote(kept[0])}): {reason if source.count else 'the source has no keys at all'}"
+            f"{quote(kept[0].key)}): {reason}"
         )
 
 

@@ -166,6 +166,25 @@ def test_a_source_that_was_emptied_under_its_old_id_leaves_the_copy(destination)
     assert destination.pairs("/app/") == copy
 
 
+@pytest.mark.parametrize("is_followed", [False, True], ids=["copied", "followed"])
+def test_a_source_that_lost_its_data_deletes_no_key_when_the_bookmark_is_deleted(
+    destination, is_followed
+):
+    with side(GOLDEN_IDS) as source:
+        if is_followed:
+            catch_up(source, destination)
+        for number in range(5):
+            source.put(f"/app/{number}")
+        catch_up(source, destination)
+    copied = destination.pairs("/app/").keys()
+    destination.client.delete(BOOKMARK)
+    with side(GOLDEN_IDS) as restarted:
+        restarted.put("/app/new")
+        (warning,) = catch_up(restarted, destination)
+    assert '(5, such as "/app/0"): the source has gone back from revision 7 to 3' in warning
+    assert destination.pairs("/app/").keys() == {*copied, "/app/new"}
+
+
 def test_an_origin_of_format_1_resumes_at_its_bookmark(source, destination):
     source.put("/app/1", "/app/2")
     cluster_id = source.client.maintenance.status().cluster_id
