@@ -16,6 +16,7 @@ from pykvctl.session import Session
 from pykvctl.tasks.delayed_jobs import warn_of_freed
 from pykvctl.tasks.guarded_writer import GuardedWriter, how_to_finish
 from pykvctl.tasks.within_quotas import write_within_quotas
+from pykvctl.terminal.prompt import can_ask, confirm
 from pykvd.backup.operations import reading
 from pykvd.backup.restore_point import Moment
 from pykvd.backup.selection import Selection
@@ -93,6 +94,8 @@ class WriteBack:
                     f"cluster {cluster_id:x}"
                 )
             self._survey(archived)
+            if not (self._archived or dry_run):
+                self._confirm_emptying(restored.revision)
             shown = self._wanted(archived) if dry_run else self._write_all(archived)
             heads = {"from": self._start.revision, "to": restored.revision, "dry_run": dry_run}
             try:
@@ -101,6 +104,13 @@ class WriteBack:
                 # Also after a failure: the next run finds these jobs in place.
                 warn_of_freed(session, self._added_jobs & self._delayed, dry_run=dry_run)
         self._sum_up(restored.revision, dry_run=dry_run)
+
+    def _confirm_emptying(self, revision: int) -> None:
+        """Ask a person before a moment without keys, probably a wrong one, deletes all keys."""
+        streams = self._session.streams
+        if can_ask(streams) and next(self._wanted([]), None):
+            self._warn(f"the archive has no such keys at revision {revision}")
+            confirm(streams, "Delete the selected keys from the cluster?")
 
     def _sum_up(self, revision: int, *, dry_run: bool) -> None:
         if not self._archived:

@@ -14,6 +14,8 @@ import pykvd.backup
 from pykvctl.tasks.guarded_writer import GuardedWriter
 from tests.harness import PYKVD, running
 from tests.integration.backup.commands import Backups
+from tests.integration.pykvctl.conftest import environment
+from tests.integration.pykvctl.terminals import on_pty
 
 FLAGS = ("--backup-lag=100ms",)
 
@@ -287,3 +289,17 @@ def test_an_age_beyond_the_calendar_is_refused(backups: Backups, tmp_path: Path)
     assert (status, "outside the years" in said) == (1, True), said
     with pytest.raises(pykvd.backup.ArchiveError, match="outside the years"):
         pykvd.backup.read(backups.place, b"age", at=timedelta.min)
+
+
+@pytest.mark.parametrize(("typed", "status", "left"), [(b"no\n", 1, "1\n"), (b"yes\n", 0, "")])
+def test_a_terminal_asks_before_a_moment_without_keys_empties_a_prefix(
+    backups, typed, status, left
+):
+    backups("del", "late/", "--prefix")
+    revision = backups.archived()
+    backups("put", "late/key", "1")
+    into = ["--into", backups.server.endpoint, "--prefix=late/", f"--revision={revision}"]
+    words = ["backup", "restore", backups.place, *into]
+    shown = on_pty(words, environment(backups.server), status=status, typed=typed)
+    assert b"Delete the selected keys from the cluster? Type yes: " in shown
+    assert backups("get", "late/key", "--print-value-only") == left
