@@ -1,5 +1,6 @@
 """Where `export` writes. A failed or an empty export must not cost the user a good one."""
 
+import errno
 import filecmp
 import os
 import re
@@ -56,6 +57,9 @@ def _to_name(session: Session, name: str) -> Iterator[Output]:
         mode: Literal["ab", "wb"] = "ab" if os.path.isfile(name) else "wb"
         with open(name, mode) as file, _to_stream(file) as output:
             yield output
+    elif not os.path.basename(name):
+        # `realpath` drops a final slash, so swapped arguments would make the prefix a file's name.
+        raise OSError(errno.EISDIR, os.strerror(errno.EISDIR))
     else:
         path = Path(os.path.realpath(name))
         with durable.atomic_write(path, 0o600) as new:

@@ -199,3 +199,9 @@ def test_on_a_terminal_an_empty_export_asks_before_it_replaces_a_file(
     shown = on_pty(["export", "/ap/", str(good)], environment(server), typed=typed, status=status)
     assert b"with an empty export? Type yes: " in shown
     assert contents(good.parent) == {"app.yaml": left}
+
+
+def test_an_export_to_a_name_that_ends_in_a_slash_creates_no_file(cli, tmp_path):
+    _, error, status = cli("export", "app.yaml", f"{tmp_path}/app/")
+    assert (status, error.decode()) == (1, f"Error: {tmp_path}/app/: is a directory\n")
+    assert contents(tmp_path) == {}
