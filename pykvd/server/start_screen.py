@@ -47,7 +47,7 @@ def show_ready() -> None:
 
 
 def _rows(config: Config, urls: Sequence[URL], *, has_auth: bool) -> list[tuple[str, str]]:
-    rows = [("" if index else "Address", str(url)) for index, url in enumerate(urls)]
+    rows = [("" if index else "Address", _described(url)) for index, url in enumerate(urls)]
     rows.append(("Data", os.path.abspath(config.data_dir)))
     # Plain URLs come first, because they need no certificates.
     grpc_urls = sorted(_dialable(config, urls), key=lambda url: url.is_secure)
@@ -63,6 +63,12 @@ def _rows(config: Config, urls: Sequence[URL], *, has_auth: bool) -> list[tuple[
     if grpc_urls:
         rows.append(("Try", _command_to_try(config, grpc_urls[0], has_auth=has_auth)))
     return rows
+
+
+def _described(url: URL) -> str:
+    if url.is_secure or url.is_unix or is_loopback(url.host):
+        return str(url)
+    return f"{url} (open to other hosts, without TLS)"
 
 
 def _table(rows: Sequence[tuple[str, str]]) -> str:

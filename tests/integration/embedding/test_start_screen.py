@@ -153,3 +153,10 @@ def test_make_says_that_it_installs(stamp, tmp_path):
     for name in (".venv/.python", "pyproject.toml", "constraints.txt"):
         (tmp_path / name).touch()
     assert "Installing pykvd" in shown([*MAKE, f".venv/{stamp}", "INSTALL=true"], cwd=tmp_path)
+
+
+@pytest.mark.parametrize(("host", "is_exposed"), [("0.0.0.0", True), ("127.0.0.1", False)])
+def test_the_start_says_if_other_hosts_can_connect_without_tls(tmp_path, host, is_exposed):
+    with on_screen(server(f"http://{host}:0"), cwd=tmp_path) as screen:
+        address = row("Address", screen.until(READY))
+        assert address.endswith("(open to other hosts, without TLS)") == is_exposed
