@@ -98,6 +98,9 @@ def pytest_configure(config: pytest.Config) -> None:
         "names of pykvd.Config",
     )
     _yield_to_other_plugins(config.pluginmanager)
+    place = _place_for_kept_data(config)
+    if place and place.exists() and not place.is_dir():
+        raise pytest.UsageError(f"--pykvd-keep-data: {place} is not a directory")
 
 
 def pytest_collection_finish(session: pytest.Session) -> None:
@@ -157,25 +160,30 @@ def _require_unix() -> None:
 @contextmanager
 def _home(request: pytest.FixtureRequest, given: str | Path | None) -> Iterator[Path]:
     """The directory for one test's data: the marker's, which stays, or else a temporary one."""
-    from pykvd.common.files.directories import path_meant  # noqa: PLC0415
-
-    if given is not None:
-        yield Path(given)
-        return
-    keep = request.config.getoption("--pykvd-keep-data")
-    home = Path(tempfile.mkdtemp(prefix="pykvd-test-"))
+    home = Path(tempfile.mkdtemp(prefix="pykvd-test-") if given is None else given)
     try:
         yield home
     finally:
-        if keep and getattr(request.node, _FAILED, False):
-            # Resolve the option from where pytest was started, because the test may have changed
-            # the current directory.
-            parent = Path(request.config.invocation_params.dir, path_meant(keep))
-            name = _UNSAFE.sub("-", request.node.nodeid)[:_MAX_NAME]
-            kept = _new_directory(parent, name)
-            shutil.copytree(home, kept, dirs_exist_ok=True)
+        parent = _place_for_kept_data(request.config)
+        if parent and getattr(request.node, _FAILED, False):
+            kept = home
+            if given is None:
+                kept = _new_directory(parent, _UNSAFE.sub("-", request.node.nodeid)[:_MAX_NAME])
+                shutil.copytree(home, kept, dirs_exist_ok=True)
             request.node.add_report_section("teardown", "pykvd", f"data kept in {kept}")
-        shutil.rmtree(home, ignore_errors=True)
+        if given is None:
+            shutil.rmtree(home, ignore_errors=True)
+
+
+def _place_for_kept_data(config: pytest.Config) -> Path | None:
+    """The directory of `--pykvd-keep-data`, or None without that option."""
+    option = config.getoption("--pykvd-keep-data")
+    if not option:
+        return None
+    from pykvd.common.files.directories import path_meant  # noqa: PLC0415
+
+    # Resolve the option from where pytest was started, because a test may change the directory.
+    return Path(config.invocation_params.dir, path_meant(option))
 
 
 def _new_directory(parent: Path, name: str) -> Path:

@@ -315,3 +315,22 @@ def test_pytest_loads_the_package_from_its_bytecode_instead_of_rewriting_it(pyte
         ),
     )
     result.assert_outcomes(passed=1)
+
+
+def test_a_file_as_the_place_for_kept_data_is_refused_before_any_test(pytester):
+    pytester.makefile("", kept="")
+    result = run(pytester, FAILING, "--pykvd-keep-data=kept")
+    assert result.ret == pytest.ExitCode.USAGE_ERROR
+    result.stderr.fnmatch_lines(["ERROR: --pykvd-keep-data: *kept is not a directory"])
+
+
+def test_a_failed_test_with_its_own_data_dir_names_that_directory(pytester):
+    source = """
+        import pytest
+
+        @pytest.mark.pykvd(data_dir="own")
+        def test_fails(pykvd_server):
+            assert False
+        """
+    result = run(pytester, source, "--pykvd-keep-data=kept")
+    result.stdout.fnmatch_lines(["data kept in own"])
