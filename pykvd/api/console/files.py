@@ -1,4 +1,4 @@
-"""The files of the console, as HTTP answers."""
+"""Serves the static files of the browser console over HTTP."""
 
 from __future__ import annotations
 
@@ -69,7 +69,10 @@ def missing_flags(config: Config) -> list[str]:
 
 
 def console_routes(*, local: bool) -> dict[str, Handler]:
-    """The console below `/ui/`; with `local` only under a loopback address or `localhost`."""
+    """Return the routes of the console below `/ui/`.
+
+    With `local`, they serve only requests for a loopback address or `localhost`.
+    """
     return {ROOT: partial(_serve, local=local)}
 
 
@@ -102,7 +105,7 @@ def _answer(file: _File, exchange: Exchange) -> Response:
 
 @cache
 def all_files() -> dict[str, _File]:
-    """All files by their path below the root; they are few and small."""
+    """Load all of the console's files, which are few and small, by their relative paths."""
     return {
         path.relative_to(_FILES).as_posix(): _load(path)
         for path in _FILES.rglob("*")

@@ -51,8 +51,8 @@ _TYPE_NAMES: Final = {
     FieldDescriptor.TYPE_MESSAGE: "message",
 }
 _LONG: Final = frozenset({FieldDescriptor.TYPE_INT64, FieldDescriptor.TYPE_UINT64})
-#: Most objects and lists in one body, many times more than a transaction needs. Each takes a
-#: microsecond or more, and the garbage collector visits all of them at once.
+#: The most objects and lists in one JSON body, many times more than a transaction needs. Each takes
+#: a microsecond or more, and the garbage collector visits all of them at once.
 MAX_CONTAINERS: Final = 100_000
 _TOO_DEEP: Final = f"proto: exceeded max recursion depth of {MAX_MESSAGE_DEPTH} messages"
 _BLANKS: Final = re.compile(r"[ \t\r\n]*")
@@ -64,7 +64,7 @@ class JsonError(ValueError):
 
 
 class Codec:
-    """Converts messages of one type."""
+    """Converts protobuf messages of one type to JSON and back."""
 
     def __init__(self, descriptor: Descriptor) -> None:
         self.message_type: type[Message] = message_factory.GetMessageClass(descriptor)
@@ -78,16 +78,17 @@ class Codec:
             self._writers[field.number] = f'"{field.name}":', _writer(field)
 
     def parse(self, value: object) -> Message:
-        """The message in a JSON value.
+        """Convert a decoded JSON value to a protobuf message.
 
         Raises:
-            JsonError: something in it cannot be read.
+            JsonError: the value is not valid for this message type.
 
         """
         fields = self.fields(value, "request", 1)
         try:
             return self.message_type(**fields)
-        except ValueError as error:  # the text is not valid Unicode
+        # protobuf refuses a string field that is not valid Unicode.
+        except ValueError as error:
             raise JsonError(f"proto: {error}") from None
 
     def fields(self, value: object, name: str, depth: int) -> dict[str, Any]:
@@ -110,7 +111,8 @@ class Codec:
             if field in fields:
                 raise JsonError(f'proto: duplicate field "{key}"')
             if item is None:
-                fields[field] = None  # the constructor skips it
+                # JSON null means the default: the message's constructor skips a field that is None.
+                fields[field] = None
                 continue
             if union:
                 unions = unions or set()
@@ -200,13 +202,15 @@ def _no_constant(name: str) -> NoReturn:
 def _decimal(text: str) -> Decimal:
     try:
         return Decimal(text)
-    except InvalidOperation:  # the exponent alone has twenty digits
+    # Decimal refuses a number whose exponent alone has twenty digits.
+    except InvalidOperation:
         raise JsonError(f"proto: number out of range: {text[:100]}") from None
 
 
 def _integer(digits: str) -> int:
     if len(digits) > 20:
-        return 1 << 64  # larger than any field; Python is slow with many digits
+        # Return a number too large for any field, without parsing: Python is slow with many digits.
+        return 1 << 64
     return int(digits)
 
 
@@ -236,7 +240,7 @@ def _refuse(kind: str, name: str, value: object) -> NoReturn:
 
 
 def _parser(field: FieldDescriptor) -> Callable[..., Any]:
-    """Reads a value of the field; for a message field it also gets the depth."""
+    """Return the function that parses a field's JSON value; for messages it takes a depth too."""
     if field.type == FieldDescriptor.TYPE_MESSAGE:
         return partial(_parse_messages if is_repeated(field) else _parse_message, field)
     parse = _single_parser(field)
@@ -327,7 +331,7 @@ def _parse_bytes(name: str, value: object) -> bytes:
 
 
 def _parse_unusual_bytes(name: str, value: str) -> bytes:
-    """Base64 without padding, in the alphabet for URLs, or with line breaks, as Go reads it."""
+    """Decode base64 as Go does, also without padding, URL-safe, or with line breaks."""
     text = value.replace("\r", "").replace("\n", "")
     if "-" in text or "_" in text:
         if "+" in text or "/" in text:

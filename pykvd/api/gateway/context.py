@@ -33,7 +33,7 @@ class CallContext:
     #: Browsers send client certificates for any page, so they log no user in. etcd's gateway also
     #: authenticates by token only.
     common_name = ""
-    #: `follow` gives the call its deadline.
+    #: The deadline stays None here; `follow` sets it on the call from the Grpc-Timeout header.
     deadline = None
 
     def __init__(self, exchange: Exchange, counts: MethodCounters, *, timed: bool) -> None:
@@ -47,13 +47,16 @@ class CallContext:
 
     @property
     def metadata(self) -> Mapping[str, str | bytes]:
-        """As `transport.Call.metadata`: `Grpc-Metadata-*` headers, and `Authorization`."""
+        """The call's gRPC metadata, from the `Grpc-Metadata-*` and `Authorization` headers."""
         if self._metadata is None:
             self._metadata = request_metadata(self.exchange.head)
         return self._metadata
 
     def follow(self, call: BaseCall) -> None:
-        """Count the call's end, and end it at its `Grpc-Timeout`; at once if that is invalid."""
+        """Arrange to count the call's end, and to fail it when its `Grpc-Timeout` expires.
+
+        An invalid timeout fails the call at once.
+        """
         call.release = self._ended
         timeout = self.exchange.head.headers.get("grpc-timeout")
         if timeout is None:
@@ -63,7 +66,8 @@ class CallContext:
         except ValueError:
             call.refuse(RpcError(Code.INVALID_ARGUMENT, f"invalid grpc-timeout: {timeout}"))
             return
-        # Not `loop.time`: uvloop updates it once per loop iteration, and rounds timers to 1 ms.
+        # Use `monotonic`, not `loop.time`: uvloop updates its time only once per loop iteration,
+        # and rounds timers to 1 ms.
         call.deadline = monotonic() + seconds
         late = RpcError(Code.DEADLINE_EXCEEDED, DEADLINE)
         self._timer = asyncio.get_running_loop().call_at(call.deadline + 0.001, call.refuse, late)

@@ -34,9 +34,10 @@ def http_status(code: int) -> int:
 
 
 def error_response(code: int, message: str, *, status: int = 0, extra: Headers = ()) -> Response:
-    """A failed unary call. `status` overrides the HTTP status that belongs to the code.
+    """Build the HTTP response for a failed unary call.
 
-    The text is under both names that releases of etcd have used, for clients of either.
+    `status` overrides the HTTP status that belongs to the code. The text is under both names that
+    releases of etcd have used, for clients of either.
     """
     body = _dump({"error": message, "code": code, "message": message})
     headers: Headers = (("Content-Type", JSON), *extra)
@@ -47,7 +48,7 @@ def error_response(code: int, message: str, *, status: int = 0, extra: Headers =
 
 
 def refusal(status: int, message: str, head: Head | None) -> Response:
-    """The JSON answer to an invalid request or one that cannot be served.
+    """Build the JSON response to an HTTP request that is invalid or cannot be served.
 
     A body that is too large gets the error of the gateway for a message that is too large.
     """

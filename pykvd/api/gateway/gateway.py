@@ -30,7 +30,8 @@ if TYPE_CHECKING:
 
     Parser = Callable[[bytes, Callable[[list[bytes] | RpcError], None]], None]
 
-#: Bodies above this are read in a thread: JSON takes twenty times as long as the same protobuf.
+#: A body above this size is parsed in a thread: JSON takes twenty times as long as the same
+#: protobuf.
 LARGE_BODY_BYTES: Final = 32 << 10
 
 _Parsed = list[bytes] | RpcError
@@ -39,7 +40,10 @@ _Starter = Callable[["Exchange", list[bytes]], object]
 
 
 class _Route(NamedTuple):
-    """How to call a method; `open` starts one that takes many requests, before the first."""
+    """The functions that parse the requests of one gRPC method and start its calls.
+
+    `open` exists for methods with many requests, and starts a call before the first.
+    """
 
     read: _Reader
     start: _Starter
@@ -47,7 +51,7 @@ class _Route(NamedTuple):
 
 
 class _Kind(NamedTuple):
-    """The common part of all calls of a method."""
+    """What all gateway calls of one method share: response codec, counters and flags."""
 
     replies: Codec
     counts: MethodCounters
@@ -56,7 +60,7 @@ class _Kind(NamedTuple):
 
 
 class Gateway:
-    """Answers `POST` and WebSockets below `/v3/` with the handlers of gRPC, and all their checks.
+    """Serves `POST` and WebSockets below `/v3/` with the gRPC handlers and all their checks.
 
     `max_message_bytes` bounds a request as it does for gRPC. Calls are counted in `counters` like
     those of a listener; with `timed`, their latency is recorded too.
@@ -124,13 +128,17 @@ class Gateway:
         SocketCall(socket, partial(self._parse, route.read), partial(_start, route.start), stream)
 
     def _parse(self, read: _Reader, text: bytes, then: Callable[[_Parsed], None]) -> None:
-        """Call back with the requests in a text, or its error: at once, unless it is large."""
+        """Parse a JSON body and pass its requests, or the error, to `then`.
+
+        A small body is parsed at once, a large one in a thread.
+        """
         if len(text) <= LARGE_BODY_BYTES:
             then(read(text))
             return
 
         def parsed(reading: asyncio.Future[_Parsed]) -> None:
-            if not reading.cancelled():  # by `close`
+            # `close` cancels the parsing of bodies that still wait for the thread.
+            if not reading.cancelled():
                 is_short = memory.note(reading.exception(), "a large request was not read")
                 then(RpcError(Code.UNKNOWN, memory.TEXT) if is_short else reading.result())
 
@@ -147,7 +155,9 @@ class Gateway:
                     return message_too_large(len(message), self._max_message_bytes)
                 messages.append(message)
                 if not many:
-                    return messages  # further objects are ignored, as by grpc-gateway
+                    # Further JSON objects in the body of a single request are ignored, as by
+                    # grpc-gateway.
+                    return messages
         except JsonError as error:
             return RpcError(Code.INVALID_ARGUMENT, str(error))
         return messages if many else [b""]
@@ -158,7 +168,8 @@ def _start(start: _Starter, exchange: Exchange, requests: _Parsed) -> None:
     if isinstance(requests, RpcError):
         exchange.respond(error_response(requests.code, requests.message))
     elif not exchange.done:
-        exchange.body = b""  # a stream may last long
+        # Free the request body, because a stream may last long.
+        exchange.body = b""
         start(exchange, requests)
 
 
@@ -202,7 +213,10 @@ _METHOD_NOT_ALLOWED = error_response(
 
 
 class SocketCall:
-    """Passes the messages of a socket to `stream`, or begins a call with the first by `start`."""
+    """Connects a WebSocket to a gateway call.
+
+    Its messages go to `stream`; without a stream, the first message begins a call through `start`.
+    """
 
     def __init__(
         self,
@@ -225,7 +239,8 @@ class SocketCall:
         return self._parsing or (self._stream is not None and not self._stream.hungry)
 
     def _received(self, message: bytes) -> None:
-        # Like further objects in a body, further messages of a single request are ignored.
+        # A method that takes a single request ignores further WebSocket messages, like further
+        # objects in a body.
         if self._stream or self._start:
             self._parsing = True
             self._parse(message, self._parsed)

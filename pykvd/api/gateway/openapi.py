@@ -53,12 +53,12 @@ _STREAM_ERROR: Final[Schema] = {
 
 
 def document() -> str:
-    """The description as JSON text."""
+    """Return the gateway's OpenAPI description as JSON text."""
     return json.dumps(describe(), indent=1) + "\n"
 
 
 def describe() -> Schema:
-    """The description as a JSON value."""
+    """Return the gateway's OpenAPI description as a JSON value."""
     methods = {path: find_method(*names) for path, names in ROUTES.items()}
     schemas: dict[str, Schema] = {"Error": _ERROR, "StreamError": _STREAM_ERROR}
     outputs = _reachable(method.output_type for method in methods.values())

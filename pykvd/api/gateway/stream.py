@@ -23,11 +23,12 @@ if TYPE_CHECKING:
 
 
 class GatewayStream(BaseStream):
-    """A streaming call of any kind that is answered on HTTP.
+    """A streaming call of any kind whose responses are sent over HTTP.
 
     All requests are in the body, so the client's side is closed once they are read. On a WebSocket
-    they come by `add` instead, and `on_hungry` is called when the stream can take more. The head of
-    the answer is sent with the first message, so that an earlier failure can still set the status.
+    they come by `add` instead, and `on_hungry` is called when the stream can take more. The
+    response head is sent with the first message, so that an earlier failure can still set the
+    status.
     """
 
     def __init__(
@@ -45,16 +46,16 @@ class GatewayStream(BaseStream):
 
     @property
     def buffered(self) -> int:
-        """As `Stream.buffered`."""
+        """The number of written bytes that the client has not read yet."""
         return self._exchange.buffered
 
     @property
     def congested(self) -> bool:
-        """As `Stream.congested`."""
+        """Whether the client reads too slowly to be sent more now."""
         return self._exchange.congested
 
     def send(self, message: bytes) -> None:
-        """As `Stream.send`."""
+        """Send one message to the client as a line of JSON."""
         if not self.done:
             self._context.counts.sent += 1
             self._exchange.begin(200, SUCCESS_HEADERS)
@@ -72,17 +73,17 @@ class GatewayStream(BaseStream):
             exchange.respond(Response(200, SUCCESS_HEADERS, line))
 
     def resume_reading(self) -> None:
-        """As `Stream.resume_reading`."""
+        """Pass the client's queued requests to the service again."""
         self._paused = False
         self._feed()
 
     @property
     def hungry(self) -> bool:
-        """Whether the service has got all requests, and takes more."""
+        """Whether the service has received all queued requests and is ready for more."""
         return not (self._requests or self._waits)
 
     def add(self, requests: Iterable[bytes]) -> None:
-        """Pass requests on."""
+        """Queue the client's requests and pass them to the service as it accepts them."""
         self._requests += requests
         self._feed()
 

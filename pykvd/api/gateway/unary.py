@@ -20,14 +20,15 @@ if TYPE_CHECKING:
     from pykvd.api.gateway.codec import Codec
     from pykvd.net.http import Exchange
 
-#: Larger replies are converted in pieces of about a millisecond, so that other calls need not wait.
+#: A reply above this size is converted to JSON in pieces of about a millisecond, so that other
+#: calls need not wait.
 PIECE_BYTES: Final = 32 << 10
 
 _tasks = Tasks()
 
 
 class GatewayCall(LocalCall):
-    """A unary call that is answered on HTTP."""
+    """A unary gRPC call whose response is sent as JSON over HTTP."""
 
     def __init__(self, context: CallContext, codec: Codec) -> None:
         super().__init__(context, partial(_respond, context.exchange, codec))
@@ -37,11 +38,12 @@ class GatewayCall(LocalCall):
         context.follow(self)
 
     def reply(self, message: bytes) -> None:
-        """As `Call.reply`."""
+        """End the call successfully and send the response as JSON."""
         if len(message) > PIECE_BYTES or self.done:
             super().reply(message)
             return
-        # Convert first, so that a failure can still be answered with an error.
+        # Convert to JSON before ending the call, so that a failure can still be reported as an
+        # error.
         body = self._codec.convert(message)
         self._end(Code.OK, len(message))
         self._exchange.respond(Response(200, SUCCESS_HEADERS, body))
@@ -72,7 +74,7 @@ async def _reply_in_pieces(exchange: Exchange, codec: Codec, message: bytes) -> 
 
 
 class Pieces:
-    """Iterates over parts of the text that belongs to `serialized`.
+    """Converts a large serialized message to JSON text piece by piece, as an iterator.
 
     Each part comes from about `size` bytes of the message, or one field if that is larger. The
     elements of a repeated field must be adjacent, as all serializers and this server write them.
@@ -120,7 +122,7 @@ class Pieces:
 
 
 def _runs(data: bytes, size: int) -> Iterator[tuple[int, int]]:
-    """Cut between fields, into parts of at least `size` bytes."""
+    """Yield the offsets that cut a message between fields, into parts of `size` bytes or more."""
     start = at = 0
     while at < len(data):
         at = skip_field(data, at)

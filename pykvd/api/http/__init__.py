@@ -35,8 +35,9 @@ if TYPE_CHECKING:
 
     Listen = Callable[[Listener, list[URL]], Awaitable[object]]
 
-#: Election timeouts after which a member that has not started answers probes on its client ports.
-#: Not at once: scripts assume that a member with an open port is serving.
+#: A member that is still starting opens its client ports for probes after this many election
+#: timeouts. It does not do so at once, because scripts assume that a member with an open port is
+#: serving.
 PROBE_DELAY_ELECTION_TIMEOUTS = 3
 
 _log = get_logger("http")
@@ -75,7 +76,8 @@ class Endpoints:
 
     def _made(self) -> HttpServers:
         if self._servers is None:
-            from pykvd.api.http.servers import HttpServers  # noqa: PLC0415 - heavy
+            # The HTTP servers are slow to import, so they are loaded at the first use.
+            from pykvd.api.http.servers import HttpServers  # noqa: PLC0415
 
             self._servers = HttpServers(*self._parts, self._v2, lambda: self._serving)
             if self._closed:
@@ -89,14 +91,20 @@ class Endpoints:
         self._standing_in = asyncio.create_task(self._stand_in(listen))
 
     async def _stand_in(self, listen: Listen) -> None:
-        """Serve probes, metrics and a survivor's methods on the client ports, until cancelled."""
+        """Serve the client ports while the member is starting, until this task is cancelled.
+
+        They offer probes and metrics, and for a restarted member without a majority also local
+        reads.
+        """
         node, _, config, _, _ = self._parts
         local = node.local
         urls = config.listen_client_urls
         http_urls = config.listen_client_http_urls
         await asyncio.sleep(PROBE_DELAY_ELECTION_TIMEOUTS * local.config.election_timeout)
         try:
-            while self._standing_in:  # in Python 3.11 a drain may swallow the cancellation
+            # Check the attribute too: in Python 3.11 draining a listener may swallow the
+            # cancellation.
+            while self._standing_in:
                 survives = is_survivor(local)
                 async with (
                     self._stand_in_listener(listen, http_urls, grpc=False),
@@ -113,7 +121,10 @@ class Endpoints:
     async def _stand_in_listener(
         self, listen: Listen, urls: tuple[URL, ...], *, grpc: bool
     ) -> AsyncIterator[None]:
-        """Without `grpc` there is no HTTP/2, so that clients keep to the members that serve."""
+        """Keep a temporary listener open on the client URLs while the member is starting.
+
+        Without `grpc` it has no HTTP/2, so that clients keep to the members that serve.
+        """
         node, services, config, _, budget = self._parts
         listener = Listener(
             unary=survivor_methods(services),
@@ -125,10 +136,13 @@ class Endpoints:
         )
         async with AsyncExitStack() as stack:
             stack.push_async_callback(listener.close)
-            # GOAWAY tells clients that their last writes were not processed; a cut would not.
+            # Drain before closing: GOAWAY tells clients that their last writes were not processed,
+            # which a cut connection would not.
             stack.push_async_callback(listener.drain, node.local.config.heartbeat_interval)
             for group in by_address(urls):
-                with suppress(OSError):  # the start reports it when it needs the port
+                # Ignore a port that cannot be opened: the member's start reports that when it needs
+                # the port.
+                with suppress(OSError):
                     await listen(listener, group)
             yield
 
@@ -139,7 +153,7 @@ class Endpoints:
             await asyncio.wait([task])
 
     async def start(self) -> None:
-        """Release the client ports, and begin the work that needs a running node."""
+        """Close the temporary listeners of the start, and begin work that needs a running node."""
         await self._stop_standing_in()
         self._serving = True
         if self._v2:
@@ -170,7 +184,7 @@ class Endpoints:
                 _log.info("serving HTTP only", address=url)
 
     async def drain(self, timeout: float) -> None:  # noqa: ASYNC109 - the contract's name
-        """Refuse new requests, and cut the others after `timeout` seconds."""
+        """Refuse new requests, and cut off those still running after `timeout` seconds."""
         draining = [listener.drain(timeout) for listener in self._listeners]
         if self._servers:
             draining.append(self._servers.clients.drain(timeout))
@@ -189,8 +203,9 @@ class Endpoints:
 
 
 def make_v2_store(node: Node, space: Space) -> V2Store:
-    """The v2 data of `node`."""
-    from pykvd.api.v2.store import V2Store  # noqa: PLC0415 - few ask for it
+    """Build the store that serves the v2 API on `node`."""
+    # The v2 API is imported only when needed, because few servers enable it.
+    from pykvd.api.v2.store import V2Store  # noqa: PLC0415
 
     return V2Store(
         node.local,
@@ -215,15 +230,15 @@ class LazyHttp:
 
     @property
     def connections(self) -> int:
-        """Open connections."""
+        """The number of open HTTP connections."""
         return self._server.connections if self._server else 0
 
     def make_protocol(self, peer: str) -> asyncio.Protocol:
-        """As `HttpServer.make_protocol`."""
+        """Return the protocol for a new HTTP/1.1 connection, building the server if necessary."""
         return self._made().make_protocol(peer)
 
     def open_stream(self, head: RequestHead) -> None:
-        """As `HttpServer.open_stream`."""
+        """Serve an HTTP/2 request that is not gRPC, building the server if necessary."""
         self._made().open_stream(head)
 
     def _made(self) -> HttpServer:

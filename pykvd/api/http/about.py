@@ -56,7 +56,10 @@ def version(_exchange: Exchange) -> Response:
 
 
 def metrics(render: Callable[[], bytes]) -> Handler:
-    """All metrics, compressed if the client accepts it; any method is allowed, as in etcd."""
+    """Return the handler of `/metrics`, which compresses if the client accepts that.
+
+    Any HTTP method is allowed, as in etcd.
+    """
 
     def handle(exchange: Exchange) -> None:
         body = render()

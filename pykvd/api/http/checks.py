@@ -24,7 +24,8 @@ if TYPE_CHECKING:
 _ONE_KEY: Final = rpc.RangeRequest(key=b"\x00", limit=1, keys_only=True)
 _NAMES: Final = {number: name for name, number in rpc.AlarmType.items()}
 
-#: The check of outstanding writes. etcd has none, so it is listed only if it fails or is asked for.
+#: The name of the health check for stalled disk writes. etcd has no such check, so it is listed
+#: only if it fails or is asked for.
 DISK: Final = "disk"
 #: Advice to the operator about each alarm.
 ADVICE: Final = {
@@ -43,11 +44,11 @@ ADVICE: Final = {
 
 
 class CheckError(Exception):
-    """A check has failed; the text says why."""
+    """A health check has failed; the text says why."""
 
 
 class HealthChecks:
-    """The checks of one member. A check returns, or raises CheckError."""
+    """The health checks of one member. Each check returns, or raises CheckError."""
 
     def __init__(
         self,
@@ -125,12 +126,14 @@ class HealthChecks:
             raise CheckError(memory.TEXT)
         try:
             self._applier.store.range(_ONE_KEY)
-        except Exception as error:  # noqa: BLE001 - whatever keeps us from reading
+        # Any exception from the store's read means that the health check has failed.
+        except Exception as error:  # noqa: BLE001
             raise CheckError(str(error) or type(error).__name__) from None
 
     async def read_through_the_leader(self) -> None:
         """Read at most one key, linearizably."""
-        # In these two states the read would only end with its timeout, later than most probes.
+        # While the member is starting or its disk is stalled, fail at once: the read would only end
+        # with its timeout, later than most probes.
         if not self._serving():
             raise CheckError("; ".join(filter(None, ("the member is starting", self.leaderless()))))
         if trouble := self._disks.log.trouble(self._local.config.election_timeout):

@@ -44,7 +44,7 @@ REUSE_S = 2.0
 
 
 class _Caller(NamedTuple):
-    """A request as `Access` sees it."""
+    """The caller of an HTTP request, in the form that `Access` needs to check permissions."""
 
     metadata: Mapping[str, str]
     peer: str
@@ -52,7 +52,7 @@ class _Caller(NamedTuple):
 
 
 class Doctor:
-    """Answers `/doctor`, `/metrics/history`, and the peers that collect facts for theirs."""
+    """Serves `/doctor` and `/metrics/history`, and reports this member's facts to peers."""
 
     def __init__(
         self,
@@ -88,7 +88,7 @@ class Doctor:
         return json.dumps(report).encode()
 
     def history(self, exchange: Exchange) -> Response:
-        """Return the snapshots for judging the last `?window=` seconds."""
+        """Return the snapshots of metrics that cover the last `?window=` seconds."""
         try:
             window_s = float(exchange.head.parameters.get("window", [WINDOW_S])[0])
         except ValueError:
@@ -98,7 +98,7 @@ class Doctor:
         return _json(self._metrics.history.snapshots(window_s))
 
     async def answer(self, exchange: Exchange) -> Response:
-        """Return the verdict; without a login it is based only on `/health` and `/metrics`."""
+        """Serve `/doctor`; without a login the verdict rests only on `/health` and `/metrics`."""
         if exchange.head.method != "GET":
             return method_not_allowed("GET")
         if self._passes(exchange, self._access.require_user):
@@ -166,7 +166,8 @@ class Doctor:
 
     async def _without_status(self, member: Member, error: RpcError) -> MemberFacts:
         if error.code == Code.UNIMPLEMENTED:
-            # Release 0.1.0 lacks this call. The peer is connected to us, so assume our leader.
+            # Release 0.1.0 lacks this call. The peer is connected to this member, so assume that it
+            # has the same leader.
             status = rpc.StatusResponse(leader=self._local.leader)
             return MemberFacts(message_of(member), status, _release("0.1.0"))
         reason = self._peers.failure(member.id) or error.message
@@ -175,7 +176,7 @@ class Doctor:
         return MemberFacts(message_of(member), error=reason, frozen=frozen)
 
     async def _ask(self, member: Member, name: str) -> bytes | RpcError:
-        """Return a member's answer, or the reason why there is none."""
+        """Call a member and return its response, or the error if there is none."""
         try:
             return await self._peers.call(member.id, name, b"", MEMBER_TIMEOUT_S)
         except RpcError as error:
@@ -194,20 +195,21 @@ def _accepts_connections(member: Member) -> bool:
 
 
 def _release(version: str) -> Samples:
-    """The metrics of a member that is too old to send them."""
+    """Return a version metric that stands in for the metrics of a member too old to send any."""
     return Samples(f'pykvd_version{{version="{version}"}} 1')
 
 
 def _read(
     member: rpc.Member, status: rpc.StatusResponse | None, report: bytes, asked: float
 ) -> MemberFacts:
-    """The facts in a report that has just come, and was asked for at the time `asked`."""
+    """Parse a member's report, which has just arrived and was requested at the time `asked`."""
     said = json.loads(report)
     return MemberFacts(
         member,
         status,
         Samples(said["metrics"]),
         said["health"],
-        windows=windows_of(said.get("history", ())),  # 0.3.0 has none
+        # A report of release 0.3.0 has no history of metrics.
+        windows=windows_of(said.get("history", ())),
         scraped=(asked, time.time()),
     )

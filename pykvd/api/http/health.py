@@ -25,7 +25,10 @@ _Checks = dict[str, "Callable[[], Awaitable[None]]"]
 def health_routes(
     checks: HealthChecks, counts: HealthCounts, warning: Callable[[], str] = str
 ) -> dict[str, Handler]:
-    """The health endpoints by path; `counts` counts their answers, `/health` shows `warning`."""
+    """Return the health endpoints by path. `counts` counts their responses.
+
+    `/health` shows the text that `warning` returns.
+    """
     routes = {"/health": async_handler(partial(_health, checks, counts, warning))}
     for root, group in (("livez", checks.live), ("readyz", checks.ready)):
         probe = async_handler(partial(_probe, root, group, counts))
@@ -37,7 +40,7 @@ def health_routes(
 async def _health(
     checks: HealthChecks, counts: HealthCounts, warning: Callable[[], str], exchange: Exchange
 ) -> Response:
-    """The older endpoint: answers JSON, whatever the content type says, with 503 for a problem.
+    """Serve `/health`: JSON, whatever the content type says, with status 503 for a problem.
 
     `verbose` adds advice about active alarms, and the state of backups.
     """
@@ -55,7 +58,7 @@ async def _health(
 async def health_report(
     checks: HealthChecks, parameters: Mapping[str, list[str]], warning: str = ""
 ) -> dict[str, object]:
-    """The answer of `/health` to a query with these parameters."""
+    """Return the JSON value of `/health` for a query with these parameters."""
     reason = await _reason(checks, parameters)
     answer: dict[str, object] = {"health": "false" if reason else "true", "reason": reason}
     if reason == NO_LEADER:
@@ -72,7 +75,7 @@ async def health_report(
 
 
 async def _reason(checks: HealthChecks, parameters: Mapping[str, list[str]]) -> str:
-    """The first problem, in etcd's order of checks, or an empty text."""
+    """Return the first health problem, in etcd's order of checks, or an empty text."""
     alarms = checks.alarms(exclude=parameters.get("exclude", ()))
     if alarms:
         return f"ALARM {alarms[0][1]}"
@@ -89,7 +92,7 @@ async def _reason(checks: HealthChecks, parameters: Mapping[str, list[str]]) -> 
 
 
 async def _probe(root: str, group: _Checks, counts: HealthCounts, exchange: Exchange) -> Response:
-    """`/livez` and `/readyz`, with all checks or a single one."""
+    """Serve `/livez` or `/readyz`, with all checks or the one that the path names."""
     head = exchange.head
     if head.method != "GET":
         return method_not_allowed("GET")

@@ -31,7 +31,8 @@ _PERIOD_S: Final = 0.01
 _DEFAULT_SECONDS: Final = 30.0
 _MAX_SECONDS: Final = 300.0
 _TOP: Final = 100
-#: Profiles at a time; each keeps a thread of the loop's pool, which has five or more.
+#: The most profiles that run at once; each occupies a thread of the loop's pool, which has five or
+#: more.
 _AT_ONCE: Final = 2
 
 _INDEX: Final = """pykvd profiles
@@ -119,7 +120,10 @@ async def _profile(slots: asyncio.Semaphore, exchange: Exchange) -> Response:
 
 
 def _sample(seconds: float, stop: threading.Event) -> str:
-    """Count the stacks of the other threads; in a thread, so that the loop is seen at work."""
+    """Sample the stacks of all other threads for `seconds`, and return their counts.
+
+    This runs in a thread, so that it sees the event loop at work.
+    """
     own = threading.get_ident()
     counts: Counter[str] = Counter()
     end = clocks.monotonic() + seconds

@@ -44,9 +44,9 @@ if TYPE_CHECKING:
 
 
 class HttpServers:
-    """One server for clients, one for metrics-only ports, one for the peer port.
+    """Builds a member's HTTP servers: for clients, metrics-only ports and the peer port.
 
-    `starting` stands in for the first while the member waits for its cluster.
+    `starting` replaces the clients' server while the member waits for its cluster.
     """
 
     def __init__(
@@ -138,7 +138,10 @@ class HttpServers:
 
 
 def _hosts(config: Config) -> tuple[Hosts, Hosts]:
-    """The names of the client ports, and of the others, where the whitelist binds no program."""
+    """Return the allowed host names for the client ports, and those for all other ports.
+
+    On the other ports, --host-whitelist does not restrict programs other than browsers.
+    """
     own = [url.host for url in (*config.advertise_client_urls, *config.initial_advertise_peer_urls)]
     return Hosts(config.host_whitelist, own), Hosts(own=(*config.host_whitelist, *own))
 
@@ -161,7 +164,7 @@ def peer_routes(
     committer: Committer,
     hashes: CompactionHashes,
 ) -> dict[str, Handler]:
-    """The peer port's own paths."""
+    """Return the HTTP handlers that only the peer port has, by path."""
     cluster = (("X-Etcd-Cluster-Id", f"{local.cluster_id:x}"),)
 
     def members(_exchange: Exchange) -> Response:

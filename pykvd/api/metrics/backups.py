@@ -7,7 +7,7 @@ from pykvd.cluster.archiver.archive_state import ArchiveState
 
 
 def families(state: ArchiveState, interval: float) -> Iterator[Family]:
-    """The samples of one member; only the member that archives has the ages."""
+    """Yield this member's backup metrics; only the member that archives reports the ages."""
     if state.archives:
         yield gauge(
             "pykvd_backup_restorable_age_seconds",

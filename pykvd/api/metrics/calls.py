@@ -1,4 +1,4 @@
-"""gRPC calls by method and outcome, with the names of go-grpc-prometheus."""
+"""Metrics of gRPC calls by method and outcome, with the names of go-grpc-prometheus."""
 
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -23,7 +23,7 @@ STREAMS = {
     methods.REFLECTION_V1ALPHA: "bidi_stream",
     methods.ELECTION_OBSERVE: "server_stream",
 }
-#: Go's names of the codes.
+#: The names of the gRPC status codes as Go spells them, for the `grpc_code` label.
 CODE_NAMES = {
     **{code: "".join(part.capitalize() for part in code.name.split("_")) for code in Code},
     Code.OK: "OK",
@@ -34,7 +34,10 @@ _ByPath = Mapping[str, Sequence[MethodCounters]]
 
 
 def families(sources: Sequence[Counters], *, timed: bool) -> Iterator[Family]:
-    """The calls of all listeners together; every method has every code from the start."""
+    """Yield the call metrics of all listeners together.
+
+    Every method has a sample for every status code from the start.
+    """
     by_path = _by_path(sources)
     yield _per_method("grpc_server_started_total", "Calls begun.", by_path, _started)
     yield _per_method("grpc_server_msg_received_total", "Messages received.", by_path, _received)
@@ -72,7 +75,7 @@ def families(sources: Sequence[Counters], *, timed: bool) -> Iterator[Family]:
 
 
 def stream_count(sources: Sequence[Counters], path: str) -> int:
-    """Open calls of a method."""
+    """Return the number of open calls of a streaming method."""
     return sum(
         method.started - method.ok - sum(method.failed.values())
         for source in sources
@@ -84,7 +87,7 @@ def _by_path(sources: Sequence[Counters]) -> _ByPath:
     found: defaultdict[str, list[MethodCounters]] = defaultdict(list)
     for source in sources:
         for path, versions in source.methods.items():
-            # Dashboards know writes by the names of etcd's methods.
+            # Count calls of the Writes service under etcd's method names, which dashboards use.
             found[PLAIN.get(path, path)] += versions.values()
     return found
 
@@ -115,7 +118,10 @@ def _sent(path: str, method: MethodCounters) -> int:
 
 
 def _handled(by_path: _ByPath) -> list[tuple[Labels, float]]:
-    """Count handled calls by code: half of all samples, mostly 0 and the same at every scrape."""
+    """Return the number of finished calls for each method and status code.
+
+    These are half of all samples; most are 0 and the same at every scrape, so they are cached.
+    """
     samples: list[tuple[Labels, float]] = []
     for path, found in by_path.items():
         zeros = _zeros(path)
@@ -145,7 +151,7 @@ def _seconds(found: Sequence[MethodCounters]) -> Histogram:
 
 
 def _by_version(sources: Sequence[Counters]) -> Family:
-    """Calls by the client's kind and API version, from its metadata."""
+    """Count the calls by type (unary or stream) and by the API version in their metadata."""
     found: defaultdict[tuple[str, str], int] = defaultdict(int)
     found["unary", "unknown"] = found["stream", "unknown"] = 0
     for source in sources:

@@ -11,7 +11,7 @@ from pykvd.net.tls.loaded import LoadedFile
 from pykvd.net.transport.client_certificates import anchors, expiries
 from pykvd.net.transport.statistics import Counters
 
-#: Most clients that get a series.
+#: The most clients whose certificate expiry gets a metric series.
 CLIENTS_MAX = 20
 #: The flag of each CA file, and those of the certificates that are used on the same connections.
 _USED_WITH = {
@@ -22,7 +22,7 @@ _USED_WITH = {
 
 
 def families(files: Sequence[LoadedFile], listeners: Sequence[Counters]) -> Iterator[Family]:
-    """Yield the metrics of what is loaded; `listeners` are those for clients.
+    """Yield the metrics of the loaded TLS files; `listeners` are the counters of client ports.
 
     A flag may occur several times: each context and each worker loads its files for itself.
     """

@@ -13,13 +13,16 @@ from pykvd.common.histogram import Histogram
 
 CONTENT_TYPE = "text/plain; version=0.0.4; charset=utf-8"
 
-#: A label set, rendered: `{name="value"}`, or nothing.
+#: A rendered set of Prometheus labels, such as `{name="value"}`; empty for no labels.
 Labels = str
 NO_LABELS: Labels = ""
 
 
 class Family(NamedTuple):
-    """One metric with all its samples, each a name's suffix with labels, and the value."""
+    """One Prometheus metric with all its samples.
+
+    A sample is a pair: the name's suffix together with the labels, and the value.
+    """
 
     name: str
     kind: str
@@ -66,7 +69,7 @@ def histograms(name: str, text: str, values: Iterable[tuple[Labels, Histogram]])
 
 def _buckets(label_set: Labels, value: Histogram) -> list[tuple[str, float]]:
     """The cumulative counts, the sum and the count of one histogram."""
-    # The last count may be newer than the sum: the observer may be another thread.
+    # The counts may be newer than the sum, because another thread may be recording values.
     totals = list(accumulate(value.counts))
     out: list[tuple[str, float]] = list(
         zip(_bucket_names(label_set, tuple(value.bounds)), totals, strict=True)
@@ -82,10 +85,10 @@ def _bucket_names(label_set: Labels, bounds: tuple[float, ...]) -> list[str]:
 
 
 def _bound(value: float) -> str:
-    """A bucket's upper bound as Go prints it: the text identifies the series."""
+    """Format a bucket's upper bound as Go does, because the text identifies the series."""
     if value >= 1e6:
         return f"{value:e}"
-    # Twelve digits are exact for powers of two times a decimal, without binary rounding.
+    # Twelve digits print a bound such as 0.001 * 2**n exactly, and hide binary rounding errors.
     return f"{value:.12g}"
 
 

@@ -11,11 +11,11 @@ class HealthCounts:
     def __init__(self) -> None:
         self.successes = 0
         self.failures = 0
-        #: By (endpoint, check): the last result, and the numbers of passes and failures.
+        #: For each (endpoint, check): the last result, and the numbers of passes and failures.
         self._checks: dict[tuple[str, str], tuple[bool, int, int]] = {}
 
     def answered(self, *, healthy: bool) -> None:
-        """Count an answer of `/health`."""
+        """Count a response of `/health` as a success or a failure."""
         if healthy:
             self.successes += 1
         else:

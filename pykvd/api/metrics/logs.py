@@ -7,7 +7,7 @@ from pykvd.common.logs import background
 
 
 def families(dropped_by_workers: int = 0) -> Iterator[Family]:
-    """The lines that were dropped, and the wait of the others."""
+    """Yield the number of dropped log lines, and the age of the oldest unwritten line."""
     dropped = background.dropped_lines() + dropped_by_workers
     yield counter(
         "pykvd_log_dropped_lines_total", "Log lines that an output did not take.", dropped

@@ -30,7 +30,7 @@ if TYPE_CHECKING:
     from pykvd.net.tls.loaded import LoadedFile
     from pykvd.net.transport.statistics import Counters
 
-#: Seconds between two snapshots.
+#: Seconds between two snapshots of the counters in the metrics history.
 STEP_S = 5.0
 
 
@@ -59,7 +59,7 @@ class Metrics:
         self._key_comparison = key_comparison
         self.clients: list[Counters] = []
         self.worker_pids: set[int] = set()
-        #: What each running worker has loaded, by its slot.
+        #: The TLS files that each running worker process has loaded, by the worker's slot.
         self.worker_tls_files: dict[int, list[LoadedFile]] = {}
         self.health = HealthCounts()
         #: The archiver's state, if there is one.
@@ -87,8 +87,8 @@ class Metrics:
         return render(self._families())
 
     def _counts(self) -> Iterator[Family]:
-        """Yield the metrics that are cheap to read, with all that the history keeps."""
-        # Import only when needed: a member starts sooner without them.
+        """Yield the metrics that are cheap to read, which include all that the history keeps."""
+        # Import the metric modules only when needed: a member starts sooner without them.
         from pykvd.api.metrics import calls, logs, network, server, storage  # noqa: PLC0415
 
         timed = self._config.metrics == "extensive"
@@ -189,7 +189,7 @@ class MetricsHistory:
         self._families = families
         self._loop = asyncio.get_running_loop()
         self._timer: asyncio.TimerHandle | None = None
-        # At the start all counts are 0.
+        # The first snapshot is empty, because all counts are 0 at the start.
         first = self._loop.time(), zlib.compress(b"")
         self._kept = deque([first], maxlen=int(ELECTION_WINDOWS * WINDOW_S / STEP_S) + 1)
 
@@ -204,11 +204,13 @@ class MetricsHistory:
 
     def _keep(self) -> None:
         self.start()
-        with suppress(OSError):  # a lazy import may lack a descriptor; the next try will do
+        # A lazy import may fail for lack of a file descriptor; the next snapshot tries again.
+        with suppress(OSError):
             self._kept.append((self._loop.time(), zlib.compress(self._take(), 1)))
 
     def _take(self) -> bytes:
-        # Most counters stay 0. An empty bucket is kept, since its bound tells a quantile.
+        # Leave out counters that are 0, as most are. Keep empty histogram buckets, because
+        # quantiles are computed from their bounds.
         return render(
             each._replace(help="", samples=[s for s in each.samples if s[1] or "le=" in s[0]])
             for each in self._families()
@@ -216,7 +218,10 @@ class MetricsHistory:
         )
 
     def snapshots(self, window_s: float) -> Snapshots:
-        """One of now, and for each length of window the newest that is as old, or the oldest."""
+        """Return a current snapshot of the counters, and an earlier one for each window length.
+
+        The earlier one is the newest snapshot that is at least that old, or else the oldest.
+        """
         now = self._loop.time()
         chosen = dict(
             next((each for each in reversed(self._kept) if now - each[0] >= age), self._kept[0])

@@ -15,7 +15,7 @@ from pykvd.common.open_files import client_budget
 from pykvd.common.timer_coalescing import on_beat
 from pykvd.config import Config
 
-#: Seconds between two measurements of the loop.
+#: Seconds between two measurements of the event loop's lag.
 LOOK_INTERVAL = 0.25
 
 _PROC = Path("/proc/self")
@@ -70,7 +70,8 @@ class LoopLag:
 def _thread_cpu() -> tuple[float, float]:
     """Seconds that this thread has run, and has waited on a run queue (0 without /proc)."""
     try:
-        # Linux, Documentation/scheduler/sched-stats.rst
+        # The second field is the time spent waiting for a CPU; see Linux's
+        # Documentation/scheduler/sched-stats.rst.
         waited_ns = int(Path("/proc/thread-self/schedstat").read_text().split()[1])
     except OSError:
         waited_ns = 0
@@ -97,7 +98,8 @@ def families(worker_pids: Iterable[int] = ()) -> Iterator[Family]:
     yield counter("process_cpu_seconds_total", "CPU time in seconds.", (user + system) / tick)
     yield gauge("process_open_fds", "Open file descriptors.", descriptors)
     yield gauge("process_max_fds", "Limit on open file descriptors.", limit)
-    # Each worker inherits the limit, and has a budget of its own.
+    # Each worker process inherits the descriptor limit and has its own budget, so report the
+    # process that uses the most.
     most = max([descriptors, *map(_descriptors_of, worker_pids)])
     yield gauge("pykvd_descriptors_used", "Open descriptors of the process with the most.", most)
     text = "Open descriptors at which a process refuses clients."
@@ -121,7 +123,8 @@ def families(worker_pids: Iterable[int] = ()) -> Iterator[Family]:
 def _descriptors_of(pid: int) -> int:
     try:
         return len(os.listdir(_PROC.with_name(str(pid)) / "fd"))
-    except OSError:  # it has just ended
+    # The worker process has just ended.
+    except OSError:
         return 0
 
 
@@ -150,17 +153,22 @@ def _traffic() -> Iterator[Family]:
 @cache
 def _boot_time() -> float:
     """When the machine was started, in seconds since the epoch."""
-    # Not from /proc/stat, which systemd's ProcSubset=pid hides.
+    # Compute the boot time from clocks, because systemd's ProcSubset=pid hides /proc/stat.
     return time.clock_gettime(time.CLOCK_REALTIME) - time.clock_gettime(time.CLOCK_BOOTTIME)
 
 
 def resources(config: Config, memory: tuple[int, int] | None) -> Iterator[Family]:
-    """Yield what is known; `memory` has the bytes that are used, and those that are left."""
+    """Yield the metrics of free disk space and of memory, as far as they are known.
+
+    `memory` has the bytes that are used, and those that are left.
+    """
     samples = []
     for flag, path in (("data-dir", config.data_dir), ("wal-dir", config.wal_dir)):
-        with suppress(OSError):  # also if there is no --wal-dir
+        # Skip a directory that cannot be examined, such as an unset --wal-dir.
+        with suppress(OSError):
             disk = os.statvfs(path)
-            if disk.f_blocks:  # some file systems tell no size
+            # Some file systems report no size, and so get no sample.
+            if disk.f_blocks:
                 samples.append((labels(flag=flag), disk.f_bavail * disk.f_frsize))
     yield gauges("pykvd_disk_available_bytes", "Free space for the directory of a flag.", samples)
     if memory:

@@ -41,7 +41,7 @@ _ALARM_NAMES = {number: name for name, number in rpc.AlarmType.items()}
 def families(
     local: LocalMember, applier: Applier, clock: ClusterClock, config: Config
 ) -> Iterator[Family]:
-    """The member's identity, release, settings and alarms."""
+    """Yield the metrics of the member's identity, release, settings and alarms."""
     yield from _identity(local, config)
     yield from _cluster(local)
     yield from _release(local)
@@ -106,7 +106,7 @@ def consensus(
     read_queue: ReadQueue,
     membership_follower: MembershipFollower,
 ) -> Iterator[Family]:
-    """The member's role and Raft's state."""
+    """Yield the metrics of the member's role and of Raft's state."""
     status = driver.raft.status()
     yield gauge("etcd_server_has_leader", "Whether a leader is known.", int(bool(local.leader)))
     yield gauge("etcd_server_is_leader", "Whether this member leads.", int(local.is_leader))
@@ -155,7 +155,7 @@ def consensus(
 def requests(
     proposals: Proposals, committer: Committer, scheduler: Scheduler, timings: RequestTimings
 ) -> Iterator[Family]:
-    """Proposals, applies, and the steps of the loop."""
+    """Yield the metrics of proposals, of applied entries, and of the event loop's steps."""
     yield gauge(
         "etcd_server_proposals_applied_total",
         "Index of the last entry applied.",

@@ -8,8 +8,8 @@ from pykvd.config.catalog import OPTIONS
 from pykvd.net.tls.loaded import LoadedFile
 from pykvd.store.auth.tokens import Tokens
 
-#: Where these differ, the cluster behaves differently from one member or leader to the next.
-#: Metrics need no login, so no path, URL or secret belongs here.
+#: The flags that all members should share; otherwise the cluster behaves differently from one
+#: member or leader to the next. Metrics need no login, so no path, URL or secret belongs here.
 SHARED = (
     *("heartbeat-interval", "election-timeout", "pre-vote"),
     *("quota-backend-bytes", "max-request-bytes", "max-txn-ops"),
@@ -17,7 +17,8 @@ SHARED = (
     *("max-learners", "min-members", "remove-dead-after"),
     *("client-cert-auth", "peer-client-cert-auth", "auth-token-ttl", "enable-v2"),
 )
-#: Where the loaded contents of these files differ, only some members let a certificate in.
+#: The flags of files that all members should share; otherwise only some members accept a
+#: certificate.
 SHARED_FILES = ("trusted-ca-file", "client-crl-file", "peer-crl-file")
 #: The --peer-cert-allowed-cn of a cluster that `pykvctl init` has set up.
 INIT_PEER_NAME = "pykvd-member"
@@ -37,7 +38,8 @@ def families(
         "The value of a flag that all members should share.",
         ((labels(flag=flag, value=value), 1) for flag, value in values.items()),
     )
-    # Other clusters, such as that of Kubernetes, rely on client certificates alone by design.
+    # Only clusters set up by `pykvctl init` are expected to enable auth. Others, such as that of
+    # Kubernetes, rely on client certificates alone by design.
     is_of_init = config.client_cert_auth and INIT_PEER_NAME in config.peer_cert_allowed_cn
     yield gauge(
         "pykvd_setup_unfinished",
@@ -47,7 +49,7 @@ def families(
 
 
 def differing_keys(differs: Mapping[tuple[int, str], bool]) -> Family:
-    """The outcome of comparing keys, which is given by member and flag."""
+    """Return the metric that shows, by peer and flag, whether the peer has loaded another key."""
     return gauges(
         "pykvd_peer_key_differs",
         "Whether a peer has loaded another key for a flag than this member.",

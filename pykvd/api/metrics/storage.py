@@ -50,7 +50,7 @@ def families(
     lease_keeper: LeaseKeeper,
     clients: Sequence[Counters],
 ) -> Iterator[Family]:
-    """The samples of one member."""
+    """Yield a member's metrics of disk writes, keys, compactions, watches and leases."""
     yield from _disk(log, applier.store.backend)
     yield from _stalls(disks)
     yield from _keys(applier, timings)
@@ -254,7 +254,7 @@ def _leases(lessor: Lessor, lease_keeper: LeaseKeeper) -> Iterator[Family]:
 
 
 def quota_use(applier: Applier) -> Iterator[Family]:
-    """The limits and the use of each quota."""
+    """Yield the metrics of each prefix quota's limits and use."""
     quotas = applier.quotas.by_prefix.values()
     revision = applier.store.revision
     if not quotas:
@@ -289,7 +289,7 @@ def quota_use(applier: Applier) -> Iterator[Family]:
 
 
 def quota_counts(applier: Applier) -> Iterator[Family]:
-    """The writes beyond each quota."""
+    """Yield the number of writes that exceeded each prefix quota."""
     if quotas := applier.quotas.by_prefix.values():
         yield counters(
             "pykvd_prefix_quota_exceeded_total",

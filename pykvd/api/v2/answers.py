@@ -1,4 +1,4 @@
-"""Encodes the answers of the v2 API: JSON as Go writes it, and the common headers."""
+"""Encodes the responses of the v2 API: JSON as Go writes it, and the common headers."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ def _escape(text: str) -> bytes:
 
 
 def encode_listing(top: Node, now: float, *, recursive: bool, ordered: bool) -> Work[bytes]:
-    """The answer to a get: JSON of a node with its visible children, and theirs if `recursive`.
+    """Encode the response to a get: a node with its visible children, deeper if `recursive`.
 
     It is encoded in steps, from the tree as it is at this call.
     """
@@ -62,7 +62,10 @@ def _encode_listing(
     *,
     ordered: bool,
 ) -> Work[bytes]:
-    """Directories are opened and closed here because the `json` module recurses into values."""
+    """Encode a node and the copied `directories` below it as JSON, in bounded steps.
+
+    Directories are opened and closed here, because the `json` module would recurse into them.
+    """
     budget = Budget(STEP)
     pieces = [b'{"action":"get","node":']
     parts = []
@@ -110,19 +113,19 @@ def _visible(children: dict[str, Node], budget: Budget, *, ordered: bool) -> Wor
 
 
 def cluster_header(cluster_id: int) -> Headers:
-    """Return the header that every answer has."""
+    """Return the cluster id header that every v2 response has."""
     return (("X-Etcd-Cluster-Id", f"{cluster_id:x}"),)
 
 
 def json_response(
     value: object, status: int = 200, extra: Headers = (), end: str = "\n"
 ) -> Response:
-    """Answer with JSON."""
+    """Build an HTTP response with a JSON body."""
     return Response(status, (("Content-Type", JSON), *extra), encode(value) + end.encode())
 
 
 def refusal(error: PageError, extra: Headers = ()) -> Response:
-    """Answer a refused request."""
+    """Build the JSON response to a refused request."""
     return json_response({"message": error.message}, error.status, extra, end="")
 
 

@@ -39,13 +39,16 @@ class KeyRequest:
     refresh: bool = False
     previous_value: str = ""
     previous_index: int = 0
-    #: For an expiry: the lease of the node, given instead of its path.
+    #: The lease of the expired node; an `expire` request gives it instead of a path.
     lease: int = 0
 
 
 @dataclass(slots=True)
 class Event:
-    """One change, as watchers get it. Each uses one index; a refresh notifies no watcher."""
+    """One change of a v2 node, as watchers get it.
+
+    Each event uses one index. A refresh notifies no watcher.
+    """
 
     action: str
     node: Fields
@@ -75,12 +78,12 @@ class Change:
     event: Event
     puts: list[Node] = field(default_factory=list)
     removed: str = ""
-    #: Leases that no node uses afterwards.
+    #: The leases that no node uses after this change, and that can be revoked.
     released: list[int] = field(default_factory=list)
 
     @property
     def grows(self) -> bool:
-        """Whether it adds a node or lengthens a value."""
+        """Whether the change adds a node or lengthens a value."""
         if self.removed:
             return False
         previous = self.event.previous
@@ -160,7 +163,7 @@ class Planner:
         return self._event(request, node, old, [*directories, node])
 
     def _update(self, request: KeyRequest) -> Change:
-        """`update` and `compareAndSwap`, which keep the created index."""
+        """Plan an `update` or a `compareAndSwap`; both keep the node's created index."""
         self._refuse_root(request.path)
         if request.action == "compareAndSwap":
             old = self._compared(request)
@@ -169,7 +172,8 @@ class Planner:
             if old.is_dir and request.value:
                 raise V2Error(NOT_A_FILE, request.path, self._tree.index)
         value = old.value if request.refresh or old.is_dir else request.value
-        # etcd keeps the index of a directory, but shows the new one in the event.
+        # When a directory is updated, etcd keeps its modified index, but shows the new index in the
+        # event.
         modified = old.modified if old.is_dir else self._next
         node = Node(old.path, value, old.created, modified, {} if old.is_dir else None)
         return self._event(request, node, old, [node])
@@ -204,7 +208,7 @@ class Planner:
         return Change(event, removed=node.path, released=released)
 
     def _compared(self, request: KeyRequest) -> Node:
-        """Return the file of a request whose conditions hold."""
+        """Return the file that a conditional request names; raise V2Error if a condition fails."""
         index = self._tree.index
         node = self._tree.find(request.path)
         if node.is_dir:
@@ -215,7 +219,7 @@ class Planner:
         if request.previous_index not in (0, node.modified):
             differences.append(f"[{request.previous_index} != {node.modified}]")
         if differences:
-            # With both conditions given and both wrong, etcd names both.
+            # If both prevValue and prevIndex are wrong, etcd's error names both.
             raise V2Error(COMPARE_FAILED, " ".join(differences), index)
         return node
 

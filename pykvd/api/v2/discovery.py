@@ -24,12 +24,13 @@ if TYPE_CHECKING:
 FOLDER: Final = "/_etcd/registry"
 DEFAULT_SIZE: Final = 3
 MAX_SIZE: Final = 1000
-#: A token, and below it a member's name or the token's own keys.
+#: Matches the path of a discovery token, optionally followed by a member's name or one of the
+#: token's own keys.
 _PATH: Final = re.compile(r"/([0-9a-f]{32})(?:/([^_/][^/]*)|/_[^/]*(?:/[^/]+)?)?/?")
 
 
 class DiscoveryService:
-    """Answers the discovery requests of members, for whom the token is the only credential."""
+    """Serves the discovery requests of members, for whom the token is the only credential."""
 
     def __init__(self, store: V2Store) -> None:
         self._store = store

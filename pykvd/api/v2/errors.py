@@ -42,7 +42,7 @@ MESSAGES: Final = {
     EVENT_INDEX_CLEARED: "The event in requested index is outdated and cleared",
 }
 
-#: Every other code is a 400.
+#: The HTTP status of each v2 error code; codes that are not listed get 400.
 _STATUSES: Final = {
     KEY_NOT_FOUND: 404,
     COMPARE_FAILED: 412,
@@ -69,7 +69,7 @@ class V2Error(Exception):
         return _STATUSES.get(self.code, 400)
 
     def describe(self) -> dict[str, object]:
-        """The answer's body."""
+        """Return the error as the JSON body of a v2 response."""
         body: dict[str, object] = {"errorCode": self.code, "message": MESSAGES[self.code]}
         if self.cause:
             body["cause"] = self.cause

@@ -24,8 +24,8 @@ if TYPE_CHECKING:
     from pykvd.net.http import Exchange, Head
 
 KEYS: Final = "/v2/keys"
-#: Limits of a new key: its levels, and its levels times its length. Each directory above it is
-#: stored with its whole path.
+#: Limits for a new key: the number of its levels, and that number times its length. They bound the
+#: storage, because each directory above a key is stored with its whole path.
 MAX_DEPTH: Final = 256
 MAX_DEPTH_TIMES_LENGTH: Final = 1 << 20
 
@@ -50,7 +50,7 @@ class Form:
         for text in texts:
             if broken := _BROKEN_ESCAPE.search(text):
                 raise V2Error(INVALID_FORM, f'invalid URL escape "{broken.group()}"')
-            # Latin-1 keeps the bytes, whether they are escaped or not.
+            # Decoding as Latin-1 preserves the raw bytes, whether they are percent-escaped or not.
             for name, value in parse_qsl(text, keep_blank_values=True, encoding="latin-1"):
                 self._values.setdefault(name, to_text(value.encode("latin-1")))
 
@@ -77,7 +77,7 @@ class Form:
 
 
 class Query(NamedTuple):
-    """A request for keys: a change, or a read with its switches."""
+    """A parsed `/v2/keys` request: a change, or a read with its options."""
 
     request: KeyRequest
     wait: bool
@@ -146,7 +146,7 @@ def _check_depth(request: KeyRequest) -> None:
 
 
 def _action(method: str, exists: bool | None, *, conditional: bool) -> str:
-    """The action of a request, which is that of its event."""
+    """Return the v2 action name of a request, which its event will carry too."""
     if method == "POST":
         return "create"
     if method == "DELETE":

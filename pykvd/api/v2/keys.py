@@ -36,10 +36,10 @@ _METHODS: Final = ("HEAD", "GET", "PUT", "POST", "DELETE")
 
 
 class Keys:
-    """Answers requests for keys."""
+    """The HTTP handler of `/v2/keys`, which reads, changes and watches v2 keys."""
 
     def __init__(self, store: V2Store, users: Users | None, directory: str = "") -> None:
-        """Without `users` no permission is checked; with `directory` a request's path is in it."""
+        """Without `users`, check no permissions; with `directory`, resolve paths inside it."""
         self._store = store
         self._users = users
         self._directory = directory
@@ -48,7 +48,7 @@ class Keys:
         self._answer: Handler = async_handler(self._respond)
 
     def __call__(self, exchange: Exchange) -> None:
-        """Answer, or begin a watch."""
+        """Respond to a request for keys, or begin a watch."""
         if exchange.head.method not in _METHODS:
             exchange.respond(wrong_method(*_METHODS))
             return
@@ -125,7 +125,8 @@ class Keys:
         if query.quorum:
             await self._store.settle()
         await self._store.whole()
-        self._permit(login, query)  # the wait may have brought a revocation
+        # Check the permission again: it may have been revoked during the wait.
+        self._permit(login, query)
         try:
             node = state.tree.find(request.path)
         except V2Error:
@@ -153,7 +154,10 @@ class Keys:
 
 
 class Watch:
-    """An answer that waits for one event, or a stream of all events, until `permit` raises."""
+    """The HTTP response to a v2 watch: one event, or a stream of all events.
+
+    The watch ends when `permit` raises.
+    """
 
     def __init__(
         self,
@@ -176,7 +180,7 @@ class Watch:
         )
 
     def begin(self) -> None:
-        """Send the head at once, and then past events from the history.
+        """Send the response head at once, and then past events from the history.
 
         etcd sends a stream one past event and then nothing more. Raises V2Error, before anything is
         sent, if the history does not go back far enough.
@@ -202,7 +206,9 @@ class Watch:
         try:
             self._permit()
         except V2Error:
-            self._end()  # the status is sent already; the client's next request gets the refusal
+            # The HTTP status is already sent, so just end the watch; the client's next request gets
+            # the refusal.
+            self._end()
 
     def _end(self) -> None:
         self._watches.remove(self._watcher)

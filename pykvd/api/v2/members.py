@@ -34,7 +34,7 @@ _CLUSTER: Final = "/etcdserverpb.Cluster/Member"
 
 
 class Members:
-    """Answers requests for members; changes go through the v3 service and its checks."""
+    """Serves `/v2/members`; changes go through the v3 Cluster service and its checks."""
 
     def __init__(self, local: LocalMember, unary: Mapping[str, UnaryHandler], users: Users) -> None:
         self._local = local
@@ -130,7 +130,7 @@ class Members:
                 raise PageError(409, "membership: peerURL exists") from None
             if Failure.of(error) is Failure.MEMBER_NOT_FOUND:
                 raise PageError(404, f"No such member: {name}") from None
-            # etcd hides the reason behind "Internal Server Error".
+            # Pass the reason on, although etcd hides it behind "Internal Server Error".
             raise PageError(500, error.message) from None
 
 

@@ -39,7 +39,7 @@ class Node:
 
     @property
     def is_dir(self) -> bool:
-        """Whether it is a directory."""
+        """Whether this node is a directory."""
         return self.children is not None
 
     def below(self) -> Iterator[Node]:
@@ -73,7 +73,7 @@ def is_hidden(name: str) -> bool:
 
 
 class Tree:
-    """All nodes, and the index of the last change. `now` is the loop's clock, for TTLs."""
+    """The tree of all v2 nodes, and the index of the last change."""
 
     def __init__(self) -> None:
         self.root = Node(ROOT, "", 0, 0, {})
@@ -114,7 +114,8 @@ class Tree:
             self._nodes[node.path] = node
             directory, name = posixpath.split(node.path)
             known = self.get(directory)
-            # Directories are missing if the record of a child came first.
+            # Create a missing parent directory: the record of a child may be loaded before its
+            # parent's.
             parent = known or Node(directory, "", 0, 0)
             if parent.children is None:
                 parent.children = {}
@@ -141,7 +142,7 @@ class Tree:
 
 
 def describe(node: Node, now: float) -> Fields:
-    """A node without its children, in the order in which etcd writes the fields."""
+    """Return a node's JSON fields, without its children, in etcd's order."""
     fields: Fields = {} if node.path == ROOT else {"key": node.path}
     if node.is_dir:
         fields["dir"] = True
@@ -160,5 +161,5 @@ def describe_expiry(expiry: Expiry | None, now: float) -> Fields:
 
 
 def describe_indexes(modified: int, created: int) -> Fields:
-    """The two indexes; the root has none."""
+    """Return a node's modified and created indexes as JSON fields; the root has none."""
     return {"modifiedIndex": modified, "createdIndex": created} if modified else {}

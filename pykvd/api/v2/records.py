@@ -58,7 +58,8 @@ def lease_key(lease: int) -> bytes:
 def encode(fields: object) -> bytes:
     """Encode JSON for the store."""
     text = json.dumps(fields, separators=(",", ":"), ensure_ascii=False)
-    return text.encode(errors="backslashreplace")  # which is JSON's escape of a surrogate
+    # For a surrogate, `backslashreplace` writes exactly JSON's escape sequence.
+    return text.encode(errors="backslashreplace")
 
 
 def encode_node(node: Node, now: float) -> bytes:

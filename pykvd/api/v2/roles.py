@@ -1,4 +1,4 @@
-"""Users and roles of the v2 API: checks their permissions and plans changes. Pure.
+"""Users and roles of the v2 API: pure functions that check permissions and plan changes.
 
 A user is `{"user", "password", "roles"}`, its password a bcrypt hash; a role is `{"role",
 "permissions": {"kv": {"read": [...], "write": [...]}}}` with paths that may end in `*`.

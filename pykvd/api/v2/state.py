@@ -16,10 +16,10 @@ if TYPE_CHECKING:
 
     from pykvd.api.v2.changes import Event
 
-#: Index of an empty store: a new etcd has used three for its own data.
+#: The v2 index of an empty store: a new etcd has already used three for its own data.
 FIRST_INDEX = 3
 
-#: What a record costs, in items of a budget.
+#: The cost of applying one record, in the units of a step's `Budget`.
 _RECORD = 4
 _UNREADABLE = (ValueError, KeyError, TypeError, AttributeError)
 
@@ -33,7 +33,7 @@ class Record(NamedTuple):
 
 
 class State:
-    """The tree, the watches and the users.
+    """A member's in-memory copy of the v2 data: the tree, the watches and the users.
 
     `clock` is the loop's clock; `stamp(seconds)` formats the wall-clock time `seconds` from now. A
     TTL counts from when this member received it, so it does not depend on other members' clocks.
@@ -46,9 +46,9 @@ class State:
         self.watches = Watches()
         #: The v3 revision of each key with an event, a user or a role.
         self.revisions: dict[bytes, int] = {}
-        #: Users, roles and `enabled` by the rest of their key.
+        #: The v2 users, roles and the `enabled` switch, by their key without the `auth/` prefix.
         self.auth: dict[str, Any] = {}
-        #: Changes by action.
+        #: The number of requests of each v2 action, for `/v2/stats/store`.
         self.counts: Counter[str] = Counter()
 
     @property
@@ -89,7 +89,7 @@ class State:
         return finish(self.apply_in_steps(changed, Budget(STEP)))
 
     def apply_in_steps(self, changed: Iterable[Record], budget: Budget) -> Work[list[int]]:
-        """As `apply`; between its steps the tree has a part of a change."""
+        """Apply one revision's records in steps; between steps a change may be half applied."""
         ended: list[int] = []
         waiting: list[Record] = []
         for record in changed:
@@ -111,7 +111,8 @@ class State:
         if event and event.previous:
             self._localise(event.previous, event.key)
         if all(record.value is None for record in changed):
-            # Children first: their directory would remove them all in one step.
+            # Delete the children first: deleting their directory would remove them all in one long
+            # step.
             changed.reverse()
         removed = []
         for record in changed:

@@ -20,10 +20,11 @@ if TYPE_CHECKING:
     from pykvd.api.v2.store import V2Store
     from pykvd.net.http import Exchange, Handler, Response
 
-#: Seconds that a member may take to answer before it counts as failed.
+#: Seconds that a member may take to respond to a ping before the ping counts as failed.
 MEMBER_TIMEOUT_S: Final = 1.0
 _ROLES: Final = {"LEADER": "StateLeader", "FOLLOWER": "StateFollower"}
-#: Names in the answer by the action of events; each has a `Success` and a `Fail`.
+#: Maps the counter names of `/v2/stats/store` to v2 actions; each name gets a `Success` and a
+#: `Fail` counter.
 _COUNTED: Final = {
     "gets": "get",
     "sets": "set",
@@ -57,7 +58,7 @@ class Latency:
         self.minimum, self.maximum = min(self.minimum, value), max(self.maximum, value)
 
     def describe(self) -> dict[str, object]:
-        """Return the member's part of the answer."""
+        """Return this follower's latencies and counts as JSON for `/v2/stats/leader`."""
         deviation = math.sqrt(self.squares / self.success) if self.success else 0.0
         return {
             "latency": {
@@ -72,7 +73,7 @@ class Latency:
 
 
 class Statistics:
-    """Answers requests for statistics."""
+    """Serves the `/v2/stats` pages of this member, its store and its followers."""
 
     def __init__(self, store: V2Store) -> None:
         self._store = store

@@ -57,9 +57,9 @@ _log = get_logger("v2")
 
 
 class V2Store:
-    """The v2 data of one member. Reads are answered from `state`; it runs from `start` to `stop`.
+    """Keeps one member's v2 data, from `start` to `stop`; reads are served from `state`.
 
-    It follows its v3 keys with a watcher.
+    It follows the v3 keys that hold the v2 data with a watcher.
     """
 
     def __init__(
@@ -91,7 +91,8 @@ class V2Store:
         self._writing = asyncio.Lock()
         self._seen = 0
         self._waiting: list[tuple[int, asyncio.Future[None]]] = []
-        #: Watch responses that `state` lacks, and the rest of applying them if that has paused.
+        #: Watch responses that are not yet applied to `state`, and the paused work of applying
+        #: them.
         self._received: deque[bytes] = deque()
         self._applying: Work[None] | None = None
         self._watcher: Watcher | None = None
@@ -109,7 +110,7 @@ class V2Store:
         return OPEN if self.is_open else ""
 
     def log_warning(self) -> None:
-        """Log the warning, once."""
+        """Log once that v2 keys need no login although v3 auth is on."""
         if self.is_open and not self._warned:
             self._warned = True
             _log.warn(OPEN)
@@ -200,7 +201,8 @@ class V2Store:
 
         def restart() -> None:
             self._hub.remove(watcher)
-            if self._watcher is watcher:  # not stopped in the meantime
+            # Reload only if the store was not stopped in the meantime.
+            if self._watcher is watcher:
                 self.start()
 
         self._loop.call_soon(restart)
@@ -222,7 +224,7 @@ class V2Store:
     # Reads and writes
 
     async def whole(self) -> None:
-        """Wait until `state` has no part of a change; that holds until the caller's next await."""
+        """Wait until no change is half applied to `state`; this holds until the next await."""
         while self._applying is not None:  # noqa: ASYNC110 - each pass applies a step
             await asyncio.sleep(0)
 
@@ -281,7 +283,10 @@ class V2Store:
         return False
 
     async def save_auth(self, name: str, value: object) -> bool:
-        """Write a user, a role or `enabled`, or delete it (None); False if it has changed since."""
+        """Write or (with None) delete a user, a role or `enabled`.
+
+        Returns False if another request has changed that record in the meantime.
+        """
         key = records.AUTH + name.encode()
         operation = delete(key) if value is None else put(key, records.encode(value))
         async with self._writing:
@@ -298,7 +303,8 @@ class V2Store:
         if not self.local.is_leader:
             await asyncio.sleep(EXPIRY_WAIT)
         while lease in self.state.tree.leased:
-            if self._applier.migration.active:  # the source writes the expiry
+            # During a migration the source cluster writes the expiry, so only wait for it.
+            if self._applier.migration.active:
                 await asyncio.sleep(EXPIRY_WAIT)
                 continue
             try:

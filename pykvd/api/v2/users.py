@@ -37,7 +37,8 @@ if TYPE_CHECKING:
     from pykvd.api.v3.services import Services
     from pykvd.net.http import Exchange, Handler
 
-    #: Handles a method for a name, as in the request; returns a status and JSON.
+    #: The handler of one `/v2/auth` page. It gets the user or role name from the path, and returns
+    #: a status and JSON.
     Page = Callable[[Exchange, str], Awaitable[tuple[int, object]]]
 
 REFUSED = PageError(401, "Insufficient credentials")
@@ -56,14 +57,14 @@ class V3Caller(NamedTuple):
 
 
 class Login(NamedTuple):
-    """A user, and the hash that its password has matched; both empty if it has matched none."""
+    """A v2 user and the hash that its password matched; both are empty after a failed login."""
 
     name: str = ""
     password: str = ""
 
 
 class Users:
-    """Checks requests by HTTP basic authentication, and answers `/v2/auth/...`."""
+    """Checks v2 requests by HTTP basic authentication, and serves `/v2/auth/...`."""
 
     def __init__(self, store: V2Store, services: Services) -> None:
         self._store = store
@@ -145,11 +146,12 @@ class Users:
         user = self._user(name)
         stored = user["password"].encode() if user else None
         revision = self._store.state.revisions.get(AUTH + f"users/{name}".encode(), 0)
-        # Negative, so that remembered passwords of v3 users with the same name are not used.
+        # Pass a negative revision, so that the cached password of a v3 user with the same name
+        # cannot match.
         right = await self._passwords.check(name, password, stored, -1 - revision)
         return Login(name, user["password"]) if user and right else Login()
 
-    # Pages
+    # The `/v2/auth` pages
 
     def _handler(self, page: Page) -> Handler:
         async def answer(exchange: Exchange) -> Response:
@@ -162,7 +164,8 @@ class Users:
             open_to_all = page == self._enable and head.method == "GET"
             if not (open_to_all or await self.is_root(exchange)):
                 return refusal(REFUSED)
-            # Otherwise any client could become v2's root in a cluster that has users.
+            # While only v3 auth is on, require a v3 root login. Otherwise any client could make
+            # itself v2's root.
             if not open_to_all and self._store.is_open and not await self._is_v3_root(exchange):
                 return refusal(NOT_V3_ROOT)
             if "/" in name:
@@ -241,7 +244,7 @@ class Users:
         if not user and not password:
             raise PageError(400, f"auth: Cannot create user {name} with an empty password")
         try:
-            # Stored in bcrypt's own format.
+            # `Passwords.hash` returns base64, but v2 stores a hash in bcrypt's own format.
             hashed = password and base64.b64decode(await self._passwords.hash(password)).decode()
         except RpcError as error:
             raise PageError(500, error.message) from None

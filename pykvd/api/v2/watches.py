@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
     from pykvd.api.v2.changes import Event
 
-#: Events in the history, as in etcd.
+#: The number of past events that are kept for v2 watches, as in etcd.
 CAPACITY = 1000
 
 

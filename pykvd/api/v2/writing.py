@@ -35,10 +35,10 @@ if TYPE_CHECKING:
     from pykvd.common.tasks import Tasks
     from pykvd.store.apply.applier import Applier
 
-#: Most changes in one transaction; a single larger change is written alone.
+#: The most changes and bytes in one transaction; a single larger change is written alone.
 CHANGES_AT_ONCE: Final = 64
 BYTES_AT_ONCE: Final = 256 << 10
-#: Waiting changes that are looked at for one transaction.
+#: The number of waiting changes that are considered for one transaction.
 LOOKED_AT: Final = 2 * CHANGES_AT_ONCE
 
 
@@ -49,7 +49,7 @@ class Store(Protocol):
     tasks: Tasks
 
     async def whole(self) -> None:
-        """Wait until `state` has no part of a change."""
+        """Wait until no change is half applied to `state`."""
 
     async def settle(self) -> None:
         """Wait until `state` has caught up with the cluster. Raises V2Error."""
@@ -60,7 +60,7 @@ class Store(Protocol):
 
 @dataclass(slots=True, eq=False)
 class _Asked:
-    """A change that a caller waits for. `lease` is 0 without a TTL."""
+    """A requested v2 change whose caller waits for the outcome. `lease` is 0 without a TTL."""
 
     request: KeyRequest
     lease: int
@@ -68,12 +68,12 @@ class _Asked:
     granted: bool = False
     #: Whether `state` has everything that was committed when the change was requested.
     settled: bool = False
-    #: Whether a quota has refused it together with others, so that it needs its own verdict.
+    #: Whether a quota has refused this change in a batch, so that it must be retried alone.
     alone: bool = False
 
 
 class Writer:
-    """Makes the changes of one member, in their order for each client; clients take turns."""
+    """Writes a member's v2 changes in batches, in order per client and fairly among clients."""
 
     def __init__(
         self, store: Store, local: LocalMember, applier: Applier, proposals: Proposals
@@ -145,7 +145,8 @@ class Writer:
             refusal = None
             try:
                 change = self._planner(asked, len(chosen)).plan(asked.request)
-                # The topmost node that changes; the others are below it.
+                # Take the path of the topmost node that changes; all other changed nodes are below
+                # it.
                 path = change.puts[0].path if change.puts else change.removed
             except V2Error as error:
                 drop_traceback(error)
@@ -175,14 +176,15 @@ class Writer:
         return not (first.alone or asked.alone) and self._account(its) == self._account(change)
 
     def _account(self, change: Change) -> tuple[bool, object]:
-        """Whether a change is unmetered, and else the innermost quota over its node."""
+        """Return how quotas count a change: whether it is unmetered, else its innermost quota."""
         if self._is_unmetered(change):
             return True, None
         covering = self._applier.quotas.covering(records.node_key(change.event.key))
         return False, next(covering, None)
 
     def _is_unmetered(self, change: Change) -> bool:
-        # Under NOSPACE even a write of the same size is too much: the store keeps the old one.
+        # Under the NOSPACE alarm only deletions are free: even a write of the same size grows the
+        # store, which keeps the old value.
         return bool(change.removed) if self._applier.alarms else not change.grows
 
     def _planner(self, asked: _Asked, ahead: int) -> Planner:
@@ -202,7 +204,7 @@ class Writer:
             asked.settled = True
 
     async def _write(self, chosen: list[tuple[_Asked, Change]]) -> None:
-        """Write changes; they stay in the queue if another member was faster."""
+        """Write a batch of changes; they stay queued if another member has written first."""
         operations: list[rpc.RequestOp] = []
         try:
             for asked, change in chosen:
@@ -259,21 +261,22 @@ class Writer:
             yield delete(key)
 
     def _finish(self, asked: _Asked, change: Change) -> None:
-        """Answer with the event as this member has received it."""
+        """Resolve a written change with its event, as this member has received it."""
         ttl = asked.request.ttl
         index = change.event.index
         if ttl is not None and ttl < self._local.config.min_lease_ttl:
-            # A lease lasts at least an election timeout; v2 clients may want less.
+            # A lease lasts at least an election timeout, so revoke it early for a shorter v2 TTL.
             self._loop.call_later(ttl, self._release, [asked.lease])
         self._release(change.released)
-        # The newest first: it is among the last, and there may be a thousand.
+        # Search the history from its end: the event is among the newest, and there may be a
+        # thousand.
         history = reversed(self._state.watches.history)
         event = next((each for each in history if each.index == index), change.event)
         if not asked.answer.done():
             asked.answer.set_result(event)
 
     def _refuse(self, asked: _Asked, error: V2Error) -> None:
-        """Answer with an error, unless the change was made or its caller has left."""
+        """Fail a change with an error, unless it was already made or its caller has left."""
         if asked.answer.done():
             return
         asked.answer.set_exception(error)
@@ -290,7 +293,8 @@ class Writer:
                     Command.LEASE_REVOKE, payload, request, IGNORED, caller=ITSELF
                 )
             except RpcError:
-                return  # the member stops, and the leases end by themselves
+                # The member is stopping; the leases will expire by themselves.
+                return
 
 
 def _size_of(change: Change) -> int:
@@ -302,7 +306,8 @@ def _size_of(change: Change) -> int:
 
 def _must_wait(request: KeyRequest, touched: list[str]) -> bool:
     """Whether a request clearly depends on changes to these paths; spares planning it."""
-    if request.in_order or not request.path:  # its path is not yet known
+    # The path of an in-order key or of an expiry is known only after planning.
+    if request.in_order or not request.path:
         return False
     return any(_is_related(request.path, other) for other in touched)
 

@@ -18,7 +18,8 @@ from pykvd.store.auth.identity import Identity, name_of
 from pykvd.store.auth.store import Grants
 from pykvd.store.datadir.committer import Committer
 
-#: Metadata by which the JSON gateway marks its requests: their certificate is the gateway's own.
+#: The metadata key that the JSON gateway adds to its requests. Their certificate is the gateway's
+#: own, so it must not identify the caller.
 GATEWAY = "grpcgateway-accept"
 
 Caller = Identity | None
@@ -29,24 +30,24 @@ class Login(NamedTuple):
 
     user: str
     fingerprint: bytes
-    #: The hash of its password at that time; None for a certificate.
+    #: The hash of the user's password at the login; None if a certificate identified the user.
     password: bytes | None
 
 
 class Asking(Protocol):
-    """A Call, a Stream or an AsyncStream."""
+    """What a Call, a Stream and an AsyncStream have in common to identify their caller."""
 
     @property
     def metadata(self) -> Mapping[str, str | bytes]:
-        """As `Call.metadata`."""
+        """The request's gRPC metadata, which may contain a token."""
 
     @property
     def peer(self) -> str:
-        """As `Call.peer`."""
+        """The client's network address."""
 
     @property
     def common_name(self) -> str:
-        """As `Call.common_name`."""
+        """The common name of the client's certificate, or an empty string."""
 
 
 class Access:
@@ -88,7 +89,7 @@ class Access:
         return caller
 
     def login(self, call: Asking) -> Login | None:
-        """The caller for `permit_watch`; None while auth is off, and without valid credentials."""
+        """Return the caller's login for `permit_watch`; None without auth or valid credentials."""
         with suppress(RpcError):
             caller = self._identify(call) if self._auth.enabled else None
             if caller is not None and caller.revision >= self._auth.revision:
@@ -104,10 +105,10 @@ class Access:
         return self._auth.grants_of(Identity(user, self._auth.revision))
 
     def present_grants(self, call: Asking, login: Login | None) -> Grants:
-        """What a call that began with `login` may do now; auth must be on. Raises RpcError.
+        """Return the current permissions of a running call that began with `login`.
 
-        A login outlives its token, but not its user or password. Hashes are salted, so a new user
-        of the same name has another one.
+        Auth must be on. A login outlives its token, but not its user or password. Hashes are
+        salted, so a new user of the same name has a different hash. Raises RpcError.
         """
         if login is None:
             return self._auth.grants_of(self._identify(call))
@@ -127,7 +128,8 @@ class Access:
         A stream cannot get a new token, so its `login` counts until the user changes.
         """
         if login is not None:
-            with suppress(RpcError):  # the user is deleted
+            # RpcError here means that the user was deleted; `permit` below then refuses the watch.
+            with suppress(RpcError):
                 grants = self._grants(login.user)
                 if grants.fingerprint == login.fingerprint and grants.read.covers(key, end):
                     return
@@ -142,7 +144,7 @@ class Access:
         return name_of(caller)
 
     def client(self, call: Asking) -> Client:
-        """The client of a call, for taking turns in a `FairQueue`."""
+        """Return the client identity under which a `FairQueue` schedules this call."""
         return client_of(call.peer, self.user(call))
 
     def _identify(self, call: Asking) -> Caller:
@@ -153,7 +155,9 @@ class Access:
         if identity is None:
             raise Failure.INVALID_TOKEN.error()
         if identity.revision < self._auth.password_revision(identity.user):
-            raise Failure.AUTH_OLD_REVISION.error()  # a JWT of an earlier password or user
+            # The token is a JWT from before the user's password changed, or the user was created
+            # anew.
+            raise Failure.AUTH_OLD_REVISION.error()
         return identity
 
     def _certified(self, call: Asking) -> Caller:
@@ -176,7 +180,7 @@ class Access:
         return self.permit(call, action, self._auth.check_admin)
 
     def require_lasting_admin(self, call: Asking, action: str) -> Callable[[], None]:
-        """As `require_admin`, for a long call; returns a check to repeat while it runs."""
+        """Require the root role for a long call; return a function that checks the role again."""
         caller = self.require_admin(call, action)
         login = None if caller is None else self._login_of(call, caller.user)
         return partial(self._check_still_admin, call, login)

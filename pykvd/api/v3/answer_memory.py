@@ -1,16 +1,16 @@
-"""Lets large answers wait until they fit into `--connection-memory-bytes`, fairly.
+"""Makes large responses wait, fairly, until they fit into `--connection-memory-bytes`.
 
-The memory in use is what running answers have reserved, and what the connections' buffers hold
-(`MemoryBudget`). A built answer gives up its reservation when it enters those buffers.
+The memory in use is what running responses have reserved, plus what the connections' buffers hold
+(`MemoryBudget`). A built response gives up its reservation when it enters those buffers.
 
 Invariants:
 
 - `_reserved`, `_ahead` and `_kept` are the sums over all reservations. Only `count` changes them.
-- The waiting answers of a connection begin in order. While any waits, `_look` is scheduled.
-- A connection that uses more than its share keeps only its own answers waiting.
-- If no memory is in use, an answer begins whatever its size.
-- No answer waits for a stalled connection: if the buffers then overflow, the budget ends the calls
-  that hold the most.
+- A connection's waiting responses begin in order. While any waits, `_poll` is scheduled.
+- A connection that uses more than its share keeps only its own responses waiting.
+- If no memory is in use, a response begins whatever its size.
+- No response waits for a stalled connection: if the buffers then overflow, the budget ends the
+  calls that hold the most.
 """
 
 from __future__ import annotations
@@ -22,56 +22,59 @@ from typing import TYPE_CHECKING, Protocol, Self
 if TYPE_CHECKING:
     from pykvd.net.transport.budget import MemoryBudget
 
-#: An answer of up to so many bytes reserves nothing, so everyday reads never wait for lists.
+#: A response up to this size reserves no memory, so everyday reads never wait behind large lists.
 UNRESERVED_ANSWER_BYTES = 256 << 10
-#: Bytes that all Ranges together may read ahead; one that fits need not measure its length first.
+#: The bytes that all Range requests together may read before they reserve memory. A Range that fits
+#: into this allowance need not measure its length first.
 AHEAD_BYTES = 32 << 20
-#: Bytes of unread answers that stay in memory after a compaction, if temporary files have room.
+#: The bytes of unread responses that stay in memory after a compaction; the rest goes to temporary
+#: files, if those have room.
 KEPT_BYTES = 32 << 20
-#: A list that is written as it is read takes no more, unless its records are very large.
+#: The most memory for a list that is sent while it is being read, unless its records are very
+#: large.
 LIST_BYTES = 1 << 20
-#: A client that has taken nothing for so many seconds is stalled. Others wait that long for its
-#: memory; a shorter time would take a client that only pauses for a stalled one.
+#: A client that has read nothing for this many seconds is stalled. Other clients wait that long for
+#: its memory; a shorter time would mistake a pause for a stall.
 STALL_S = 5.0
-#: Seconds between two checks while answers wait; connections do not report a decrease. It is the
-#: most that an answer waits after its memory is free. Nothing is checked while none waits.
+#: Seconds between two polls of the memory in use while responses wait: connections do not report
+#: freed memory. So a response waits at most this long after its memory is free.
 LOOK_S = 0.01
 
-# Parts of `--connection-memory-bytes`.
-#: One connection's share: two that use theirs up leave half for the others' requests.
+# One connection's share of `--connection-memory-bytes`. Two connections that use up their shares
+# leave half of the memory for the requests of all others.
 SHARE = 1 / 4
-#: The most for reading ahead, and the same for keeping: half a share each, so that both together
-#: take no more than one connection may.
+#: The fraction of the connection memory for reading ahead, and again for keeping unread bytes. Each
+#: is half a share, so both together take no more than one connection may.
 AHEAD_OR_KEPT_PART = 1 / 8
-#: An answer of up to a quarter of a share is modest: it may pass a large one that waits, because
-#: it delays that one little.
+#: A response up to this fraction of the connection memory (a quarter of a share) is "modest": it
+#: may overtake a large waiting response, which it delays only a little.
 MODEST_PART = 1 / 16
-#: Modest answers and kept bytes fill the memory up to this. A budget that overflows ends calls
-#: until nine tenths are in use, so this must be less.
+#: Modest responses and kept bytes may fill this fraction of the connection memory. An overflowing
+#: budget ends calls until nine tenths are in use, so the fraction must be lower than that.
 FULL_PART = 7 / 8
 
 
 class Outgoing(Protocol):
-    """An answer that is being written as its client reads it."""
+    """A response that is being written as its client reads it."""
 
     @property
     def size(self) -> int:
-        """The bytes that were written."""
+        """The number of bytes of the response that were written so far."""
 
     @property
     def buffered(self) -> int:
-        """Those of them that wait for the client."""
+        """The number of written bytes that the client has not read yet."""
 
 
 class Reservation:
-    """The memory of one answer, until the end of a `with` block."""
+    """The memory that is reserved for one response, until the end of a `with` block."""
 
     def __init__(self, memory: AnswerMemory, peer: str) -> None:
         self._memory = memory
         self.peer = peer
-        #: Bytes to build or write the answer, bytes read ahead, and bytes kept for a slow client.
+        #: Bytes to build or write the response, bytes read ahead, and bytes kept for a slow client.
         self.size = self.ahead = self.kept = 0
-        #: Shows the client's progress.
+        #: The response while it is being sent, which shows whether the client still reads.
         self.outgoing: Outgoing | None = None
 
     def __enter__(self) -> Self:
@@ -83,17 +86,17 @@ class Reservation:
 
 
 class AnswerMemory:
-    """The reservations of all answers of a member."""
+    """Tracks the memory of all responses of a member, and decides which may begin."""
 
     def __init__(self, budget: MemoryBudget) -> None:
         self._budget = budget
         self._reservations: dict[Reservation, None] = {}
         self._reserved = self._ahead = self._kept = 0
-        #: By connection, in the order of their turns: the sizes that are waited for.
+        #: For each connection, in round-robin order: its waiting responses and the sizes they need.
         self._waiting: dict[str, dict[Reservation, tuple[int, asyncio.Future[None]]]] = {}
-        #: By connection with unread bytes: its progress, and since when that has not changed.
+        #: For each connection with unread bytes: how much it has read, and when that last changed.
         self._progress: dict[str, tuple[int, float]] = {}
-        #: When a stalled connection last began an answer beyond its share.
+        #: When each stalled connection last began a response beyond its share of the memory.
         self._exceeded_at: dict[str, float] = {}
         self._next_look: asyncio.Handle | None = None
 
@@ -103,15 +106,15 @@ class AnswerMemory:
 
     @property
     def is_crowded(self) -> bool:
-        """Whether even an answer that is read in one step has to `reserve` its memory."""
+        """Whether memory is so scarce that even a response read in one step must `reserve`."""
         return self._used > SHARE * self._budget.limit
 
     def reservation(self, peer: str) -> Reservation:
-        """An empty reservation for an answer on the connection of `peer`."""
+        """Return an empty reservation for a response on the connection of `peer`."""
         return Reservation(self, peer)
 
     def count(self, answer: Reservation, *, size: int = 0, ahead: int = 0, kept: int = 0) -> None:
-        """Add to a reservation without a check, or take from it."""
+        """Add bytes to a reservation, or subtract them, without checking any limit."""
         answer.size += size
         answer.ahead += ahead
         answer.kept += kept
@@ -139,7 +142,10 @@ class AnswerMemory:
         return True
 
     def try_reserve(self, answer: Reservation, size: int) -> bool:
-        """As `reserve`, if that need not wait. A read that begins again does not wait twice."""
+        """Reserve `size` bytes if that needs no waiting, and return whether the read may go on.
+
+        A read that starts over already has a reservation, and does not wait a second time.
+        """
         is_free = not (self._waiting or self.is_crowded) and self._used <= self._most_beside(size)
         if not (size <= UNRESERVED_ANSWER_BYTES or answer.size or is_free):
             return False
@@ -166,14 +172,15 @@ class AnswerMemory:
             del self._waiting[answer.peer]
 
     def _most_beside(self, size: int) -> int:
-        """What others may use when an answer begins. It is at least 0, so a lone one always does.
+        """Return how much memory others may be using when a response of `size` bytes begins.
 
-        Half of what it leaves: an answer takes its size again while it is joined.
+        The result is half of what the response leaves, because joining its pieces takes its size
+        again. It is at least 0, so a lone response always begins.
         """
         return max(0, self._budget.limit - size) // 2
 
     def _look(self) -> None:
-        """Let the answers begin that fit now, one of each connection in turn."""
+        """Start the waiting responses that fit now, round robin over the connections."""
         loop = asyncio.get_running_loop()
         now = loop.time()
         use = self._measure(now)
@@ -201,7 +208,7 @@ class AnswerMemory:
         return _Use(by_peer, stalled, SHARE * self._budget.limit)
 
     def _admit_some(self, use: _Use, now: float) -> bool:
-        """Look at the first answer of each connection; returns whether any has begun."""
+        """Start each connection's first waiting response if it fits; return whether any did."""
         has_admitted = is_behind_another = False
         for peer, queue in list(self._waiting.items()):
             answer, (size, admitted) = next(iter(queue.items()))
@@ -222,7 +229,10 @@ class AnswerMemory:
         return has_admitted
 
     def _may_exceed(self, peer: str, use: _Use, now: float) -> bool:
-        """A stalled client may be waiting for this answer before it reads its other streams."""
+        """Whether a connection may begin one more response although it has used up its share.
+
+        A stalled client may be waiting for this response before it reads its other streams.
+        """
         exceeded_at = self._exceeded_at.get(peer)
         return peer in use.stalled and (exceeded_at is None or now - exceeded_at > STALL_S)
 
@@ -230,7 +240,8 @@ class AnswerMemory:
         if not is_behind_another and use.total <= self._most_beside(size):
             return True
         limit = self._budget.limit
-        # One at a time passes for each connection, or a large answer might never begin.
+        # Only one response per connection may overtake at a time; otherwise a large response might
+        # never begin.
         may_pass = not is_behind_another or use.by_peer[peer] <= UNRESERVED_ANSWER_BYTES
         if size > MODEST_PART * limit or not may_pass or use.total + size > FULL_PART * limit:
             return False
@@ -245,7 +256,7 @@ class _Use:
         self.stalled = stalled
         self.share = share
         self.total = 0
-        #: The total, if no connection counts for more than its share.
+        #: The total memory in use, with each connection counted only up to its share.
         self.within_shares = 0.0
         for peer, size in by_peer.items():
             self.add(peer, size)

@@ -30,7 +30,7 @@ from pykvd.store.auth.store import NO_PASSWORD, ROOT
 from pykvd.store.auth.tokens import make_prefix
 
 R = TypeVar("R", bound=Message)
-#: Makes the response that has some names.
+#: A function that builds a list response from user or role names.
 Encode = Callable[[list[str]], Message]
 
 _PATH = "/etcdserverpb.Auth/"
@@ -39,7 +39,7 @@ _CERTIFICATE_ONLY = (
     "add another user with the same role: `pykvctl user add NAME`, "
     "`pykvctl user grant-role NAME ROLE`; then log in as NAME in `pykvctl ui`"
 )
-#: The methods that change something; all need the root role.
+#: The Auth methods that change users, roles or settings; all need the root role.
 CHANGES = {
     "AuthEnable": Command.AUTH_ENABLE,
     "AuthDisable": Command.AUTH_DISABLE,
@@ -215,7 +215,7 @@ class AuthService:
     def _read(
         self, call: Call, action: str, check: Callable[[Caller], None], answer: Callable[[], R]
     ) -> bytes | None:
-        """Answer from local state once it is recent enough; refuse an invalid token at once."""
+        """Respond from local state once it is recent enough; refuse an invalid token at once."""
         self._access.permit(call, action)
 
         def read() -> bytes:
@@ -263,7 +263,7 @@ class AuthService:
     def _list(
         self, call: Call, action: str, names: Callable[[], Collection[str]], encode: Encode
     ) -> bytes | None:
-        """Return sorted names; root only. Long lists are sorted in slices."""
+        """Respond with sorted user or role names, to root only. Long lists are sorted in slices."""
         if len(names()) <= STEP:
             return self._read(call, action, self._auth.check_admin, lambda: encode(sorted(names())))
         self._access.permit(call, action)
@@ -307,7 +307,7 @@ class AuthService:
 
 
 def _listed(header: bytes, names: list[str], encode: Encode) -> Work[bytes]:
-    """The response with these names; in UTF-8 they have the same order."""
+    """Build a list response in steps. Names are sorted as UTF-8, which keeps their order."""
     encoded: list[bytes] = []
     for start in range(0, len(names), STEP):
         encoded += map(str.encode, names[start : start + STEP])
@@ -320,7 +320,7 @@ def _listed(header: bytes, names: list[str], encode: Encode) -> Work[bytes]:
 
 
 class _Change:
-    """Answers a change and writes it to the audit log."""
+    """Receives the outcome of an auth change, writes it to the audit log, and responds."""
 
     def __init__(
         self, audit: Audit, call: Call, action: str, caller: Caller, request: Message
@@ -334,17 +334,17 @@ class _Change:
 
     @property
     def done(self) -> bool:
-        """As `Call.done`."""
+        """Whether the client's call has ended."""
         return self._call.done
 
     def reply(self, message: bytes) -> None:
-        """Log the change and answer the call."""
+        """Write the change to the audit log, then respond to the call."""
         fields = _audited(self._request)
         self._audit.changed(self._action, self._caller, self.peer, **fields)
         when_logged(lambda: self._call.reply(message))
 
     def fail(self, code: int, message: str) -> None:
-        """Log the refusal and fail the call."""
+        """Fail the client's call with this status."""
         self._call.fail(code, message)
 
 
@@ -358,6 +358,7 @@ def _audited(request: Message) -> dict[str, object]:
         if field.name == "perm":
             fields |= _audited(value) | {"permission": value.permType}
         elif field.name in _AUDITED:
-            # The field `user` is the caller.
+            # The audit log uses the field `user` for the caller, so the affected user goes into
+            # `name`.
             fields["name" if field.name == "user" else field.name] = value
     return fields

@@ -25,8 +25,8 @@ if TYPE_CHECKING:
 
 ClientEvent: TypeAlias = bytes | RpcError | None
 
-#: Unread bytes of a stream above which it counts as slow, and at which it is writable again; the
-#: same values as on the network (`pykvd.net.transport.Limits`).
+#: A stream counts as slow above HIGH_WATER unread bytes, and is writable again at LOW_WATER. The
+#: network uses the same values (`pykvd.net.transport.Limits`).
 HIGH_WATER = 1 << 20
 LOW_WATER = 256 << 10
 
@@ -55,12 +55,13 @@ class BaseCall:
         self.done = False
         self.failure: str | None = None
         self.on_end: EndListener | None = None
-        #: Tells the owner of the call that it has ended, and with which status code.
+        #: Assigned by whoever started the call, to learn that it has ended and with which status
+        #: code.
         self.release: Callable[[Any, int], None] | None = None
 
     @property
     def metadata(self) -> Mapping[str, str | bytes]:
-        """As `Caller.metadata`; not copied, because the gateway decodes it on demand."""
+        """The caller's metadata. It is not copied, because the gateway decodes it on demand."""
         return self._caller.metadata
 
     def refuse(self, error: RpcError) -> None:
@@ -105,27 +106,27 @@ class LocalCall(BaseCall):
                 self.reply(reply)
 
     def reply(self, message: bytes) -> None:
-        """As `Call.reply`."""
+        """End the call successfully and pass the response to the client."""
         if not self.done:
             self._end(Code.OK, len(message))
             self.answered(message)
 
     def fail(self, code: int, message: str) -> None:
-        """As `Call.fail`."""
+        """End the call with an error status and pass the error to the client."""
         if not self.done:
             self.failure = message
             self._end(code)
             self.answered(RpcError(code, message))
 
     def abandon(self, code: int = Code.CANCELLED) -> None:
-        """End the call without an answer, and notify the service."""
+        """End the call without a response, and notify the service."""
         if not self.done:
             self._end(code)
             if self.on_done is not None:
                 self._guarded(self.on_done)
 
     def refuse(self, error: RpcError) -> None:
-        """As `BaseCall.refuse`."""
+        """End the call with an error that the client gets, and notify the service."""
         if not self.done:
             self.abandon(error.code)
             self.answered(error)
@@ -149,20 +150,21 @@ class BaseStream(BaseCall):
         """Nothing to do: calls within a process have no headers."""
 
     def send(self, message: bytes) -> None:
-        """As `Stream.send`."""
+        """Send one message to the client."""
         raise NotImplementedError
 
     def send_shared(self, framed: bytes, count: int = 1) -> None:
-        """As `Stream.send_shared`."""
+        """Send `count` messages that already have their gRPC frames to the client."""
         for message in unframed(framed, count):
             self.send(message)
 
     def finish(self, code: int = 0, message: str = "") -> None:
-        """As `Stream.finish`."""
+        """End the stream from the service's side, with this status."""
         if not self.done:
             self._requests.clear()
             self.failure = message
-            self._receiver = None  # the receiver refers to this stream, which would be a cycle
+            # Drop the receiver: it refers back to this stream, which would leave a reference cycle.
+            self._receiver = None
             self._end(code)
             self._send_end(RpcError(code, message) if code else None)
 
@@ -170,7 +172,7 @@ class BaseStream(BaseCall):
         raise NotImplementedError
 
     def pause_reading(self) -> None:
-        """As `Stream.pause_reading`: requests wait here."""
+        """Stop passing the client's requests to the service; they queue up in this object."""
         self._paused = True
 
     def start(self, handler: StreamHandler) -> None:
@@ -182,7 +184,7 @@ class BaseStream(BaseCall):
         self._receiver = None if self.done else receiver
 
     def cancel(self, code: int = Code.CANCELLED) -> None:
-        """End the call without an answer, and notify the service."""
+        """End the stream without a status for the client, and notify the service."""
         if not self.done:
             self._requests.clear()
             self._end(code)
@@ -191,14 +193,17 @@ class BaseStream(BaseCall):
                 self._guarded(receiver.closed)
 
     def refuse(self, error: RpcError) -> None:
-        """As `BaseCall.refuse`."""
+        """End the stream with an error that the client gets, and notify the service."""
         if not self.done:
             self.cancel(error.code)
             self._send_end(error)
 
 
 class LocalStream(BaseStream):
-    """A stream whose `deliver` gets everything for the client, which reports what it has read."""
+    """An in-process stream that passes every message to the `deliver` callback.
+
+    For flow control, the client reports through `consumed` what it has read.
+    """
 
     __slots__ = ("_half_closed", "buffered", "congested", "deliver")
 
@@ -209,7 +214,7 @@ class LocalStream(BaseStream):
         self.congested = self._half_closed = False
 
     def send(self, message: bytes) -> None:
-        """As `Stream.send`."""
+        """Deliver one message to the client, and count it as unread."""
         if not self.done:
             self.count(len(message))
             self.deliver(message)
@@ -223,10 +228,11 @@ class LocalStream(BaseStream):
         self.deliver(error)
 
     def resume_reading(self) -> None:
-        """As `Stream.resume_reading`."""
+        """Pass the client's queued requests to the service again."""
         if self._paused:
             self._paused = False
-            # In a later loop iteration: the service may be in the middle of handling a message.
+            # Deliver the queued requests in a later loop iteration: the service may be in the
+            # middle of handling a message.
             asyncio.get_running_loop().call_soon(self._hand_over)
 
     def request(self, message: bytes, *, last: bool) -> None:

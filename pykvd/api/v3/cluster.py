@@ -29,14 +29,14 @@ from pykvd.store.membership import Action, Member, member_id
 
 #: A learner may vote when it has this share of the leader's log (etcd's figure).
 READY_SHARE = 0.9
-#: Most bytes of one member's peer URLs: half of the headers that a peer accepts.
+#: The size limit of one member's peer URLs: half of the header bytes that a peer accepts.
 URLS_BYTES = 32 << 10
 #: The peer call that asks the leader to promote a learner.
 PROMOTE = "promote"
 
 
 class ClusterService:
-    """MemberAdd, MemberRemove, MemberUpdate, MemberPromote, MemberList."""
+    """The gRPC Cluster service: adds, removes, updates, promotes and lists members."""
 
     def __init__(
         self,
@@ -75,12 +75,12 @@ class ClusterService:
 
     def _admit(self, call: Call, what: str) -> None:
         self._access.require_admin(call, what)
-        # It would never apply the change, and so could not answer.
+        # A member with a stalled disk would never apply the change, and so could not respond.
         if self._log.is_stalled and not self._local.alone:
             raise RpcError(Code.UNAVAILABLE, DISK_STALLED)
 
     def member_add(self, call: Call, payload: bytes) -> None:
-        """Add a voter or a learner, if a majority can write with it."""
+        """Add a voter or a learner, if the enlarged cluster still has a working majority."""
         request = decode(rpc.MemberAddRequest, payload)
         urls = _fitting(_checked_urls(request.peerURLs))
         self._admit(call, "member_add")
@@ -110,7 +110,10 @@ class ClusterService:
 
     @asynccontextmanager
     async def _leaving(self) -> AsyncIterator[None]:
-        """Record the removal on disk so that it outlasts a restart; first, as removal stops us."""
+        """Record on disk that this member is leaving, so that the fact outlasts a restart.
+
+        The file is written before the removal is proposed, because the removal stops this member.
+        """
         try:
             async with asyncio.timeout(max(PROBE_S, self._local.config.election_timeout)):
                 await asyncio.to_thread(record_leaving, self._local.directory)
@@ -156,7 +159,8 @@ class ClusterService:
         try:
             await self._peers.retry_at_leader(PROMOTE, payload)
         except RpcError as error:
-            # A repeated call is refused if an earlier leader has carried it out.
+            # A retried promotion is refused if an earlier leader has already carried it out. That
+            # counts as success.
             if error.code == Code.UNAVAILABLE or was_voter or not await self._is_voter(identity):
                 raise
         # Wait until this member has applied the change too.
@@ -175,7 +179,8 @@ class ClusterService:
         if member is not None and member.is_learner:
             progress = status.progress.get(identity)
             if progress is None or progress.match < READY_SHARE * status.last_index:
-                # A new leader has not heard from the learner yet: have the call repeated.
+                # A new leader may not know the learner's progress yet; NO_LEADER makes the caller
+                # retry.
                 led = asyncio.get_running_loop().time() - self._local.term_began
                 is_new = led < self._local.config.election_timeout
                 is_early = is_new and self._peers.connected_since(identity) is not None
@@ -199,7 +204,7 @@ class ClusterService:
 
 
 def _checked_urls(urls: Iterable[str]) -> tuple[str, ...]:
-    """Peer URLs, sorted; raises RpcError if there is none or one is invalid."""
+    """Return the peer URLs sorted; raise RpcError if there is none or one is invalid."""
     try:
         parsed = parse_urls(",".join(urls))
     except ValueError:

@@ -9,7 +9,7 @@ from pykvd.common.cycles import drop_cancellation
 from pykvd.common.logs import get_logger
 from pykvd.net.transport import Stream, StreamHandler, StreamReceiver
 
-#: Messages kept before reading from the client pauses.
+#: Reading from the client pauses when this many messages wait for the handler to start.
 MAX_HELD = 16
 
 _log = get_logger("api")

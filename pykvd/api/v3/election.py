@@ -26,7 +26,7 @@ LEADER_MISSING = '"leader" field must be provided'
 
 
 class ElectionService:
-    """Campaign, Proclaim, Leader, Observe, Resign.
+    """The gRPC Election service: Campaign, Proclaim, Leader, Observe and Resign.
 
     `calls` and `streams` hold the handlers of the services that it is built on.
     """
@@ -52,7 +52,7 @@ class ElectionService:
         return {methods.ELECTION_OBSERVE: async_stream(self.observe)}
 
     def campaign(self, call: Call, payload: bytes) -> None:
-        """Answer once elected; if the client gives up, its candidate's key is deleted."""
+        """Respond once the candidate is elected; if the client gives up, delete its key."""
         request = decode(electionpb.CampaignRequest, payload)
         self._tasks.run_while_wanted(call, self._campaign(call, request))
 

@@ -46,7 +46,7 @@ async def etcd_database(
 
 async def _copy_store(backend: Backend, write: Callable[[bytes], object], scratch: Path) -> None:
     async with backend.export() as export:
-        # Two files, and as much again for the member's own writes.
+        # Require disk space for the two temporary files, and once more for the member's own writes.
         needed = 3 * export.size
         if shutil.disk_usage(scratch).free < needed:
             raise OSError(errno.ENOSPC, f"etcd's format needs {needed} free bytes in {scratch}")

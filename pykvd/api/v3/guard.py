@@ -27,8 +27,8 @@ from pykvd.store.mvcc.errors import CORRUPT_TEXT
 
 #: Metadata by which a client requires that the member knows a leader.
 REQUIRE_LEADER = "hasleader"
-#: Consecutive checks without a leader, an election timeout apart, after which such streams end
-#: (etcd's figure).
+#: Streams that require a leader are ended after this many consecutive checks without one, an
+#: election timeout apart (etcd's figure).
 CHECKS = 3
 #: Methods that a learner serves, besides serializable Ranges.
 LEARNER_UNARY = frozenset(
@@ -54,9 +54,10 @@ KEY_SERVICES = (
 
 
 class Guard:
-    """Wraps handlers; usually adds only a few attribute reads and the timing to a call.
+    """Wraps every gRPC handler in the checks that all calls must pass, and times the calls.
 
-    The usual case: this member votes, knows a leader, and auth is off.
+    In the usual case (this member votes, knows a leader, and auth is off), that costs only a few
+    attribute reads.
     """
 
     def __init__(
@@ -132,7 +133,7 @@ class Guard:
         return guarded
 
     def _check_intact(self, path: str, is_read: bool) -> None:
-        """Refuse keys if this member is corrupt; clients repeat a read at another member."""
+        """Refuse to serve keys if this member is corrupt; clients retry reads at another member."""
         if self._local.corruption and path.startswith(KEY_SERVICES):
             raise RpcError(Code.UNAVAILABLE, CORRUPT_TEXT) if is_read else Failure.CORRUPT.error()
 
@@ -198,7 +199,7 @@ def _wants_leader(call: Call | Stream) -> bool:
 
 
 def _check_root(call: Call | Stream) -> None:
-    # Unavailable, so that applications keep their state and try again.
+    # The code is Unavailable, so that applications keep their state and retry.
     if call.common_name != "root":
         raise RpcError(
             Code.UNAVAILABLE,

@@ -17,16 +17,16 @@ from pykvd.pb import health_pb2 as health
 
 _Status = health.HealthCheckResponse.ServingStatus
 
-#: The server as a whole.
+#: The service name under which clients ask for the health of the server as a whole.
 WHOLE = ""
 #: Services that work without a leader.
 LEADERLESS = frozenset({WHOLE, "etcdserverpb.Maintenance", "grpc.health.v1.Health"})
-#: Seconds between two checks for clients that watch.
+#: Seconds between two health checks on a Health.Watch stream.
 PERIOD = 0.5
 
 
 class HealthService:
-    """Check, List and Watch. `paths` are the paths of all methods that the server has."""
+    """The gRPC Health service. `paths` are the paths of all methods that the server has."""
 
     def __init__(self, local: LocalMember, disks: DiskWatch, paths: Iterable[str]) -> None:
         self._local = local

@@ -29,7 +29,7 @@ def new_peer() -> str:
 
 
 class ForkedError(RuntimeError):
-    """The server was started by another process, of which this one is a fork."""
+    """Raised when a forked child process uses an embedded server that its parent started."""
 
     def __init__(self, owner: int) -> None:
         super().__init__(
@@ -52,7 +52,7 @@ class Host(Protocol):
 
     @property
     def in_process(self) -> InProcessServices | None:
-        """Its services, while the server runs."""
+        """The embedded server's services, or None while the server is not running."""
 
     @property
     def failure(self) -> BaseException | None:

@@ -24,10 +24,10 @@ _log = get_logger("lease")
 
 
 class KeepAliveStream:
-    """One keep-alive stream. Answers leave in the order of the requests.
+    """Serves one LeaseKeepAlive stream, and sends its responses in the order of the requests.
 
     At a follower at most CALLS_AT_ONCE renewals wait for the leader; then the client has to wait.
-    So a renewal of another stream is never behind more than that many of this one.
+    So this stream never delays a renewal of another stream by more than that many calls.
     """
 
     def __init__(
@@ -48,18 +48,19 @@ class KeepAliveStream:
         self._from_memory = renewals
         self._stream = stream
         self._renewals: deque[_Renewal] = deque()
-        #: The renewals that have no task yet, each with its lease id and caller.
+        #: The renewals that are not yet forwarded to the leader, each with its lease id and caller.
         self._unasked: deque[tuple[int, Caller, _Renewal]] = deque()
         self._half_closed = False
         self._tasks: set[asyncio.Task[None]] = set()
         self._now = asyncio.get_running_loop().time
-        # The last request, its lease id, and the id encoded for an answer: clients repeat requests.
+        # Clients send the same request again and again, so cache the last request, its lease id,
+        # and the id as it is encoded in a response.
         self._request: bytes | None = None
         self._lease_id = 0
         self._identity = b""
 
     def message_received(self, message: bytes) -> None:
-        """Renew here if this member leads, else call the leader."""
+        """Renew the requested lease here if this member leads, else forward it to the leader."""
         if message != self._request:
             self._lease_id = lease_id = decode(rpc.LeaseKeepAliveRequest, message).ID
             self._identity = LEASE_ID_FIELD + varint(lease_id) if lease_id else b""
@@ -80,7 +81,7 @@ class KeepAliveStream:
             return
         renewal = _Renewal(start, is_whole=False)
         self._renewals.append(renewal)
-        # A leader queues no renewal: it must keep its lease alive even while the disk stalls.
+        # A leader queues no renewal: the client's lease must stay alive even while the disk stalls.
         if len(self._tasks) < CALLS_AT_ONCE or self._local.is_leader:
             self._ask(lease_id, caller, renewal)
             return
@@ -127,14 +128,15 @@ class KeepAliveStream:
         seconds = self._peers.time_left(deadline)
         auth = self._applier.auth
         if auth.enabled and not auth.is_admin(self._user()):
-            # This request does not name the caller, so this member must know the lease's keys.
+            # The plain peer call does not tell the leader who the caller is. So this member catches
+            # up on the lease's keys and checks the permission itself.
             await self._reads.read_barrier()
             self._permit(lease_id)
         request = rpc.LeaseKeepAliveRequest(ID=lease_id).SerializeToString()
         return int(await self._peers.retry_at_leader(KEEP_ALIVE, request, seconds))
 
     def _send_answers(self) -> None:
-        """Send the answers that no earlier request is still waiting for."""
+        """Send the finished responses that no earlier request is still holding up."""
         while self._renewals and self._renewals[0].is_whole:
             self._stream.send(self._renewals.popleft().answer)
         if self._half_closed and not self._renewals:
@@ -152,16 +154,16 @@ class KeepAliveStream:
             task.cancel()
 
     def writable(self) -> None:
-        """Nothing to do: there is only one answer per request, so none are held back."""
+        """Do nothing: each request has only one response, so flow control holds none back."""
 
 
 def _lasting(ttl: int) -> bytes:
-    """The TTL in a LeaseKeepAliveResponse; 0, which is left out, says that the lease is gone."""
+    """Encode the TTL field of a LeaseKeepAliveResponse; omitting it says the lease is gone."""
     return LEASE_TTL_FIELD + varint(ttl) if ttl else b""
 
 
 class _Renewal:
-    """The answer to a keep-alive request; until it `is_whole`, it lacks the TTL."""
+    """The response to a keep-alive request, which lacks the TTL until `is_whole` is set."""
 
     def __init__(self, answer: bytes, *, is_whole: bool) -> None:
         self.answer = answer

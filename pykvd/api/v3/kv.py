@@ -47,25 +47,25 @@ from pykvd.store.mvcc.decoding import decode_delete, decode_put, decode_range, d
 from pykvd.store.mvcc.operations import Op, RangeOp, TxnOp, range_of
 from pykvd.store.mvcc.reads import check_range, check_revision, encode_range
 
-#: Looking up a member of an enumeration is slow in Python 3.11.
+#: These enum members are cached as constants, because looking them up is slow in Python 3.11.
 _PUT: Final = Command.PUT
 _TXN: Final = Command.TXN
 _V0_3: Final = Level.V0_3
-#: Most bytes of long transactions that wait for their validation. Others are validated at once,
-#: which stops reading from clients, so memory stays bounded.
+#: The most bytes of long transactions that may wait for validation. Beyond that, a transaction is
+#: validated at once, which stops reading from clients, so memory stays bounded.
 _UNCHECKED_BYTES: Final = 64 << 20
 #: etcd's bookkeeping cost of a key-value pair against the quota, in bytes.
 PUT_OVERHEAD: Final = 256
-#: An upper bound for the cost of a transaction's puts, as a multiple of its size; each takes 7
-#: bytes.
+#: A transaction's puts cost at most this multiple of its size against the quota, because each put
+#: takes at least 7 bytes.
 COST_FACTOR: Final = 1 + PUT_OVERHEAD // 7 + 1
 
-#: What a request came in, if it came through the Writes service.
+#: The WriteRequest that wrapped a request, or None if it did not come through the Writes service.
 Envelope = WriteRequest | None
 
 
 class KVService:
-    """Range, Put, DeleteRange, Txn, Compact, RangeStream."""
+    """The gRPC KV service: Range, Put, DeleteRange, Txn, Compact and RangeStream."""
 
     def __init__(
         self,
@@ -101,7 +101,8 @@ class KVService:
         self._long_reads = long_reads
         self._memory = long_reads.memory
         self._scheduler = ReadScheduler(stopwatch)
-        #: One long transaction is decoded at a time: that takes many times its size.
+        #: Only one long transaction is decoded at a time, because decoding takes many times its
+        #: size in memory.
         self._decoding = asyncio.Lock()
         self._unchecked_bytes = 0
 
@@ -151,7 +152,7 @@ class KVService:
     def put(
         self, call: Call, payload: bytes, write: Envelope = None, *, fits: bool = False
     ) -> None:
-        """Propose a Put; it `fits` if it has waited for room."""
+        """Propose a Put. `fits` is true if the request has already waited for room in the quota."""
         try:
             request = decode_put(payload)
         except DecodeError as error:
@@ -186,7 +187,9 @@ class KVService:
             try:
                 self._permissions.check_delete(caller, request)
             except RpcError:
-                lists = []  # it will be refused when applied, so it reserves no memory
+                # The delete will be refused when it is applied, so reserve no memory for its
+                # response.
+                lists = []
         propose = partial(
             self._proposals.propose,
             Command.DELETE_RANGE,
@@ -207,7 +210,7 @@ class KVService:
             self._tasks.run_while_wanted(call, self._long_reads.write(call, lists, propose))
 
     def txn(self, call: Call, payload: bytes, write: Envelope = None) -> bytes | None:
-        """Run a read-only transaction here, and propose any other."""
+        """Run a read-only transaction on this member; propose a writing one through Raft."""
         try:
             request = decode_small_txn(payload)
         except DecodeError as error:
@@ -226,7 +229,7 @@ class KVService:
     def small_txn(
         self, call: Call, request: TxnOp, payload: bytes, write: Envelope
     ) -> bytes | None:
-        """As `txn`, with the result of `decode_small_txn`."""
+        """Handle a transaction that `decode_small_txn` has already decoded, as `txn` would."""
         if self._auth.enabled:
             return self._permit_txn(call, request, payload, write, valid=False)
         return self._run_txn(call, request, payload, write, None, valid=False)
@@ -236,7 +239,7 @@ class KVService:
         return checked_in_steps(message, self._max_txn_ops, Budget(self._store.step))
 
     async def _long_txn(self, call: Call, payload: bytes, write: Envelope) -> None:
-        """Decode and validate a transaction of many operations in turns, then run it."""
+        """Decode and validate a transaction of many operations in time slices, then run it."""
         try:
             async with self._decoding:
                 wanted = partial(check_connected, call)
@@ -251,7 +254,7 @@ class KVService:
     def _permit_txn(
         self, call: Call, request: TxnOp, payload: bytes, write: Envelope, *, valid: bool
     ) -> bytes | None:
-        """Check permissions and run a transaction; `valid` if `check_txn` is not needed."""
+        """Check permissions and run a transaction. `valid` says that `check_txn` has passed."""
         caller = None
         if self._auth.enabled:
             caller = self._access.permit(call, "txn")
@@ -287,7 +290,9 @@ class KVService:
         if write is not None and write.refuse_holders:
             write.refuse_holders = False
             check = self._refuse_holders(request, write)
-            for _ in check:  # it has several steps, as at the first pick of a long queue
+            # If the check yields, it needs several steps, as at the first pick from a long queue.
+            # Then finish it in a task.
+            for _ in check:
                 rest = partial(self._run_txn, call, request, payload, write, caller, valid=valid)
                 self._tasks.run(call, self._propose_after(call, check, rest))
                 return None
@@ -295,7 +300,8 @@ class KVService:
             cost = max(_put_cost(request.success), _put_cost(request.failure))
             spare = write is not None and write.spare_room
             if not self._space.admit(cost, spare=spare):
-                # It writes, so its permissions are checked again when it is applied.
+                # The transaction writes, so its permissions are checked again when it is applied,
+                # after the wait for room.
                 again = partial(
                     self._run_txn, call, request, payload, write, caller, valid=valid, fits=True
                 )
@@ -328,7 +334,10 @@ class KVService:
         return None
 
     def _copied(self, request: TxnOp) -> int:
-        """The bytes that a transaction may copy with `ignore_value`, up to those of an entry."""
+        """Return the bytes that a transaction may copy with `ignore_value`.
+
+        Counting stops at the largest cost of a log entry.
+        """
         size = 0
         for put in puts_of(request.success + request.failure):
             if put.ignore_value and size < ENTRY_COST_MAX:
@@ -361,7 +370,7 @@ class KVService:
 
     def _refuse_holders(self, template: TxnOp, write: WriteRequest) -> Work[None]:
         sees_holder = yield from self._applier.picker.sees_holder(template, write.pick)
-        # A repeat must get the item that its first attempt has taken.
+        # A retry must get the queue item that its first attempt has taken, so it is not refused.
         if sees_holder and not self._applier.receipts.has(write):
             raise RpcError(Code.FAILED_PRECONDITION, HOLDER_IN_QUEUE)
 
@@ -372,7 +381,7 @@ class KVService:
         propose()
 
     def look(self, call: Call, template: TxnOp, order: int) -> None:
-        """Answer a pick that only reads, outside the log."""
+        """Respond to a queue pick that only reads, without going through the Raft log."""
         self._tasks.run(call, self._look(call, template, order))
 
     async def _look(self, call: Call, template: TxnOp, order: int) -> None:
@@ -407,7 +416,7 @@ def _put_cost(ops: Iterable[Op]) -> int:
 
 
 class _PhysicalCompaction:
-    """Answers a compaction once its records are removed."""
+    """Delays the response to a physical compaction until its records are removed."""
 
     def __init__(self, sweeper: Sweeper, call: Call, tasks: CallTasks) -> None:
         self._sweeper = sweeper
@@ -416,7 +425,7 @@ class _PhysicalCompaction:
 
     @property
     def done(self) -> bool:
-        """As `Call.done`."""
+        """Whether the client's call has ended."""
         return self._call.done
 
     def reply(self, message: bytes) -> None:

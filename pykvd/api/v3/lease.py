@@ -39,19 +39,19 @@ LEASE_COST = 64
 
 
 class LeaseIds:
-    """Generates lease ids for clients that give none: member, and a counter from `first`."""
+    """Generates ids for leases whose clients give none, from the member id and a counter."""
 
     def __init__(self, member_id: int, first: int) -> None:
         self._next = (member_id & 0xFFFF) << 48 | first & (1 << 47) - 1
 
     def __call__(self) -> int:
-        """A new positive id."""
+        """Return a new positive lease id."""
         self._next += 1
         return self._next & (1 << 63) - 1 or self()
 
 
 class LeaseService:
-    """LeaseGrant, LeaseRevoke, LeaseKeepAlive, LeaseTimeToLive, LeaseLeases."""
+    """The gRPC Lease service: grants, revokes, renews, inspects and lists leases."""
 
     def __init__(
         self,
@@ -96,7 +96,10 @@ class LeaseService:
     def grant(
         self, call: Call, payload: bytes, write: WriteRequest | None = None, *, fits: bool = False
     ) -> None:
-        """Propose a lease; id 0 is replaced with a new one. It `fits` if it has waited."""
+        """Propose a lease, with a new id if the request has id 0.
+
+        `fits` is true if the request has already waited for room in the quota.
+        """
         request = decode(rpc.LeaseGrantRequest, payload)
         if not (fits or self._space.has_room(LEASE_COST) or self._space.admit(LEASE_COST)):
             again = partial(self.grant, call, payload, write, fits=True)
@@ -131,7 +134,8 @@ class LeaseService:
     async def _ask_time_to_live(self, call: Call, payload: bytes) -> None:
         answer = await self._peers.retry_at_leader(TIME_TO_LIVE, payload)
         if self._applier.auth.enabled:
-            # The keys of the answer are checked: this member's lease may have others.
+            # Check read permission on the keys in the leader's response: this member's copy of the
+            # lease may have different keys.
             keys = rpc.LeaseTimeToLiveResponse.FromString(answer).keys
             caller = self._access.require_user(call, "lease_time_to_live")
             await self._read_scheduler.run(
@@ -147,7 +151,8 @@ class LeaseService:
         self._check_leads()
         request = decode(rpc.LeaseTimeToLiveRequest, payload)
         await self._look_again(request.ID)
-        self._check_leads()  # only the leader's clocks count
+        # Check leadership again after the wait: only the leader's lease clocks are valid.
+        self._check_leads()
         if not request.keys:
             return self._time_to_live(request.ID)
         keys: list[bytes] = []
@@ -173,11 +178,12 @@ class LeaseService:
             await self._reads.read_barrier()
 
     async def _answer_keep_alive(self, payload: bytes) -> bytes:
-        """Renew for a member: a LeaseKeepAliveRequest in, the new TTL in decimal out."""
+        """Renew a lease for a peer's LeaseKeepAliveRequest; return the new TTL in decimal."""
         self._check_leads()
         lease_id = decode(rpc.LeaseKeepAliveRequest, payload).ID
         await self._look_again(lease_id)
-        self._check_leads()  # only the leader's clocks count
+        # Check leadership again after the wait: only the leader's lease clocks are valid.
+        self._check_leads()
         return b"%d" % await self._renew(lease_id)
 
     async def _renew(self, lease_id: int) -> int:
@@ -189,7 +195,8 @@ class LeaseService:
         """
         ttl = self._lessor.renew(lease_id, self._now())
         while ttl and (covers := self._local.covers_renewal) and not await covers(lease_id):
-            ttl = self._lessor.renew(lease_id, self._now())  # the holder waits for a stalled disk
+            # The lease's holder is waiting for a stalled disk, so keep its lease alive meanwhile.
+            ttl = self._lessor.renew(lease_id, self._now())
         lease = self._lessor.leases.get(lease_id)
         if not ttl or lease is None or not (lease.recorded or self._lessor.frozen):
             return ttl
@@ -197,7 +204,8 @@ class LeaseService:
         command = rpc.LeaseCheckpointRequest(checkpoints=[checkpoint])
         recorded = FutureResponder()
         payload = command.SerializeToString()
-        # As leader only: after a change of leader our remaining time is stale.
+        # Propose the checkpoint only as leader: after a change of leader, this member's remaining
+        # time is stale.
         self._proposals.propose(
             Command.LEASE_CHECKPOINT, payload, command, recorded, as_leader=True
         )
@@ -214,7 +222,7 @@ class LeaseService:
             raise Failure.NO_LEADER.error()
 
     def _time_to_live(self, lease_id: int) -> bytes:
-        """A LeaseTimeToLiveResponse without header and keys."""
+        """Encode a LeaseTimeToLiveResponse without its header and keys."""
         response = rpc.LeaseTimeToLiveResponse(ID=lease_id, TTL=-1)
         if lease := self._lessor.leases.get(lease_id):
             response.TTL = self._lessor.remaining(lease_id, self._now())
@@ -269,7 +277,7 @@ class LeaseService:
         answer.reply()
 
     def keep_alive(self, stream: Stream) -> StreamReceiver:
-        """Renew leases on a stream; each request gets one answer."""
+        """Serve a keep-alive stream, which renews a lease and responds once for each request."""
         return KeepAliveStream(
             self._local,
             self._applier,
@@ -291,5 +299,5 @@ def _with_keys(fields: bytes, keys: list[bytes]) -> Work[bytes]:
 
 
 def _status(lease_id: int) -> bytes:
-    """A LeaseStatus in its response."""
+    """Encode a lease id as one LeaseStatus field of a LeaseLeasesResponse."""
     return delimited(LEASES_LEASE, LEASE_STATUS_ID + varint(lease_id))

@@ -35,16 +35,16 @@ TOP: Final = "top"
 SLOW: Final = "slow"
 MAX_MILLISECONDS: Final = 60_000
 MAX_DEPTH: Final = 16
-#: Most rows from one member, and in the response.
+#: The most rows that one member reports, and that the merged response contains.
 MAX_LIMIT: Final = 1000
-#: Samples in progress on one member; each adds to the cost of every request.
+#: The most load samples that may run at once on a member; each adds to the cost of every request.
 MAX_SAMPLES: Final = 8
-#: Watches counted in one iteration of the loop.
+#: The number of watches that a load sample counts in one iteration of the event loop.
 COUNTED_TOGETHER: Final = 1000
 
 
 class LoadService:
-    """Top and Slow; the member that is called asks the others."""
+    """Serves Overview.Top and Overview.Slow; the called member collects from all members."""
 
     def __init__(
         self,
@@ -157,12 +157,16 @@ class LoadService:
         reply: type[R],
         silent: MutableSequence[str],
     ) -> list[tuple[str, R]]:
-        """Return the members' names and answers, which take `seconds`; failures go to `silent`."""
+        """Call every member and return their names and responses, which take `seconds`.
+
+        The names of members whose call failed are added to `silent`.
+        """
 
         async def ask(member_id: int) -> bytes | None:
             try:
                 return await self._peers.call(member_id, kind, payload, seconds + MEMBER_TIMEOUT_S)
-            except RpcError:  # perhaps an older member, which does not know this call
+            # The peer may be down, or run an older release that does not know this call.
+            except RpcError:
                 if member_id == self._member_id:
                     raise
                 return None

@@ -24,7 +24,8 @@ R = TypeVar("R", bound=Message)
 
 
 WATCH_ENDED = "the watch has ended"
-#: Codes that say how the outer call ended; all others come from an inner call.
+#: The status codes that describe the end of the client's own call, and so are passed on unchanged.
+#: All other codes come from an inner call.
 CONTEXT_CODES = frozenset({Code.CANCELLED, Code.DEADLINE_EXCEEDED})
 
 

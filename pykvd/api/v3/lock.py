@@ -16,7 +16,7 @@ SESSION_EXPIRED = "mutex: session is expired"
 
 
 class LockService:
-    """Lock, Unlock. `calls` and `streams` hold the handlers that it is built on."""
+    """The gRPC Lock service. `calls` and `streams` hold the handlers that it is built on."""
 
     def __init__(
         self, calls: Mapping[str, UnaryHandler], streams: Mapping[str, StreamHandler]
@@ -30,7 +30,7 @@ class LockService:
         return {methods.LOCK: self.lock, methods.LOCK_UNLOCK: self.unlock}
 
     def lock(self, call: Call, payload: bytes) -> None:
-        """Answer once the lock is held; if the client gives up, its key is deleted."""
+        """Respond once the client holds the lock; if the client gives up, delete its key."""
         request = decode(lockpb.LockRequest, payload)
         self._tasks.run_while_wanted(call, self._lock(call, request))
 
@@ -45,7 +45,7 @@ class LockService:
         call.reply(answer.SerializeToString())
 
     def unlock(self, call: Call, payload: bytes) -> None:
-        """Delete the key, even if another client made it."""
+        """Release a lock by deleting its key, even if another client made that key."""
         request = decode(lockpb.UnlockRequest, payload)
 
         async def unlock() -> None:

@@ -29,7 +29,7 @@ LEASE_TTL_S = 60
 
 @dataclass(frozen=True)
 class Contender:
-    """A contender's key; `revision` is its create revision."""
+    """The key with which a client competes for a lock; `revision` is its create revision."""
 
     key: bytes
     revision: int
@@ -48,7 +48,8 @@ class LockRecipe:
     def __init__(self, client: LocalClient, name: bytes) -> None:
         self._client = client
         self._prefix = name + b"/"
-        self._end = name + b"0"  # "0" is the byte after "/".
+        # The byte "0" follows "/", so this range end covers all keys below the name.
+        self._end = name + b"0"
 
     async def own_lease(self, lease: int) -> int:
         """Return `lease`, or grant a new one if it is 0; the client has to keep it alive."""
@@ -103,11 +104,12 @@ class LockRecipe:
         try:
             await self.leave(contender.key, contender.revision)
         except RpcError:
-            # The lease will end the key; report the first failure to the caller.
+            # The key will vanish with its lease. Let the caller see the earlier failure instead of
+            # this one.
             return
 
     async def _confirm(self, contender: Contender) -> rpc.ResponseHeader | None:
-        """Whether the contender's key still exists and its lease has time left.
+        """Return a header if the contender's key still exists and its lease has time left.
 
         An expired lease and its keys stay until its revocation is committed.
         """
@@ -136,7 +138,8 @@ class LockRecipe:
             key=key, start_revision=revision + 1, filters=[rpc.WatchCreateRequest.NOPUT]
         )
         async with self._client.watch(request) as responses:
-            # No events means that a compaction removed them: the caller reads again.
+            # A response without events means that a compaction removed them; the caller then reads
+            # the contenders again.
             await anext(responses)
 
     async def holder(self) -> rpc.RangeResponse:

@@ -1,11 +1,12 @@
 """Reads that span several loop iterations: long Ranges, transactions of them, RangeStream.
 
-Each read sees one revision, which its `Hold` keeps from compactions and snapshots from the leader.
-Only while it waits for memory does it give the revision up to them, and then it begins again.
+Each read sees one revision, which it pins (`Hold`) against compactions and snapshots from the
+leader. Only while a read waits for memory does it give the revision up to them, and then it starts
+over.
 
-A large Range is measured first, because gRPC sends a message's length before it, and is then
-written as its client takes it (`paced_answers`). Other large answers are built whole, once their
-memory is reserved.
+A large Range is measured first, because gRPC sends a message's length before the message, and is
+then written as its client reads it (`paced_answers`). Other large responses are built whole, once
+their memory is reserved.
 """
 
 import asyncio
@@ -46,12 +47,12 @@ from pykvd.store.mvcc.reads import (
 from pykvd.store.mvcc.slow_readers import Hold
 from pykvd.store.mvcc.store import SMALL_STEPS
 
-#: What a Range that is written as it is read has in its queue at most, besides one record.
+#: The most bytes, besides one record, that are queued for a Range that is sent while it is read.
 WINDOW_BYTES = SLICE_BYTES + STEP_BYTES
 
 
 class LongReads:
-    """Answers long reads in time slices, alternating between them."""
+    """Serves long reads in time slices, alternating between them."""
 
     def __init__(
         self,
@@ -78,7 +79,10 @@ class LongReads:
         await self._run(call.peer, partial(self._range, call, request))
 
     async def _run(self, peer: str, read: Callable[[Reservation], Awaitable[None]]) -> None:
-        """Run a read until it keeps its revision; it refuses a named revision that is gone."""
+        """Run a read, and start it over whenever maintenance has taken its revision away.
+
+        If the request names a revision that is gone by then, the read itself refuses it.
+        """
         with self.memory.reservation(peer) as reservation:
             while True:
                 await self._store.slow_readers.settled()
@@ -87,7 +91,11 @@ class LongReads:
                 self.memory.count(reservation, ahead=-reservation.ahead)
 
     async def _reserve(self, reservation: Reservation, size: int, hold: Hold) -> None:
-        """Waiting for memory is waiting for other clients, so maintenance may take the hold."""
+        """Reserve memory for a read; raise _OvertakenError if it lost its revision meanwhile.
+
+        Waiting for memory is waiting for other clients, which maintenance must not do. So a
+        compaction or snapshot may release the revision pin during the wait.
+        """
         if not self.memory.try_reserve(reservation, size):
             hold.when_wanted(hold.release)
             await self.memory.reserve(reservation, size)
@@ -98,7 +106,8 @@ class LongReads:
     async def _range(self, call: Call, request: rpc.RangeRequest, reservation: Reservation) -> None:
         caller = self._access.permit(call, "range", self._permissions.check_range, request)
         check = partial(check_still_wanted, self._access, call, caller)
-        # Few clients retry a partial answer, so only a revoked permission may cut it short.
+        # Few clients retry a partial response, so once sending has begun only a revoked permission
+        # may cut it short.
         recheck = partial(self._check_still_readable, call, self._access.login(call), request)
         started = perf_counter()
         store = self._store
@@ -128,10 +137,11 @@ class LongReads:
                 else:
                     await self._scheduler.run(steps, answer.add, check)
         self._timings.ranged(call, request, perf_counter() - started, answer.reply())
-        await asyncio.sleep(0)  # until the connection has counted the answer
+        # Keep the memory reservation until the connection's buffers have counted the response.
+        await asyncio.sleep(0)
 
     def _read_ahead(self, steps: Pieces[None], reservation: Reservation) -> Pieces[bool]:
-        """The first steps, while little memory is in use; returns whether they were all."""
+        """Yield a read's first steps while little memory is in use; return whether it finished."""
         while self.memory.may_read_ahead():
             if (pieces := next(steps, None)) is None:
                 return True
@@ -148,15 +158,15 @@ class LongReads:
                 raise Failure.PERMISSION_DENIED.error()
 
     def _pin(self, request: rpc.RangeRequest) -> int:
-        """The revision that a Range is answered at."""
-        # Negative means the newest too, except in transactions.
+        """Return the revision at which a Range reads; raise RpcError if it is not available."""
+        # A negative revision means the newest, like 0 (but not inside transactions).
         if request.revision <= 0:
             return self._store.revision
         check_revision(self._store, request.revision)
         return request.revision
 
     async def txn(self, call: Call, request: TxnOp) -> None:
-        """Run a transaction that has only Ranges; comparisons and answers see one revision."""
+        """Run a transaction that has only Ranges; its comparisons and reads see one revision."""
         await self._run(call.peer, partial(self._txn, call, request))
 
     async def _txn(self, call: Call, request: TxnOp, reservation: Reservation) -> None:
@@ -177,10 +187,14 @@ class LongReads:
             check()
             await self._scheduler.run(steps, answer.add, check)
         self._timings.transaction_read(call, request, perf_counter() - started, answer.reply())
-        await asyncio.sleep(0)  # until the connection has counted the answer
+        # Keep the memory reservation until the connection's buffers have counted the response.
+        await asyncio.sleep(0)
 
     def are_small(self, ranges: list[rpc.RangeRequest]) -> bool:
-        """Whether a few steps show that a write that answers with these ranges need not wait."""
+        """Whether a quick measurement shows that these ranges are too small to reserve memory.
+
+        A write whose response contains them then need not wait.
+        """
         steps = measure_ranges(self._store, ranges, self._store.revision)
         try:
             for _ in range(SMALL_STEPS):
@@ -192,7 +206,7 @@ class LongReads:
     async def write(
         self, call: Call, ranges: list[rpc.RangeRequest], propose: Callable[[], None]
     ) -> None:
-        """Reserve memory for the present size of these ranges, and then propose their write."""
+        """Reserve memory for the ranges in a write's response, then propose the write."""
         size = 0
         store = self._store
         with store.holding(store.revision), suppress(CompactedError):
@@ -200,13 +214,14 @@ class LongReads:
                 measure_ranges(store, ranges, store.revision), _ignore, _ignore
             )
         with self.memory.reservation(call.peer) as reservation:
-            await self.memory.reserve(reservation, 2 * size)  # joining takes its size again
+            # Reserve twice the size, because joining the response's pieces copies them.
+            await self.memory.reserve(reservation, 2 * size)
             propose()
             while not call.done:  # noqa: ASYNC110 - calls have no event
                 await asyncio.sleep(LOOK_S)
 
     async def stream(self, stream: AsyncStream, request: rpc.RangeRequest) -> None:
-        """Answer a Range in several messages, which together equal the unary answer."""
+        """Send a Range as several messages, which together equal the unary response."""
         _check_streamable(request)
         if not request.serializable:
             await self._reads.read_barrier()
@@ -217,7 +232,8 @@ class LongReads:
     ) -> None:
         try:
             self._check_still_readable(stream, login, request)
-        except RpcError:  # etcd ends a stream so, whatever has changed
+        # etcd ends a stream with this error, whichever part of auth has changed.
+        except RpcError:
             raise Failure.AUTH_OLD_REVISION.error() from None
 
     async def _stream(
@@ -227,7 +243,8 @@ class LongReads:
         recheck = partial(self._check_stream, stream, self._access.login(stream), request)
         revision = self._pin(request)
         header = self._applier.present_header()
-        largest = self._local.config.max_request_bytes  # it is not measured
+        # A stream's records are not measured, so assume the largest that a request can write.
+        largest = self._local.config.max_request_bytes
         with self._store.slow_readers.hold(revision) as hold:
             await self._reserve(reservation, HIGH_WATER + largest, hold)
             self._access.recheck(caller)
@@ -236,11 +253,11 @@ class LongReads:
 
 
 class _OvertakenError(Exception):
-    """A read has given up its revision before its answer began."""
+    """A read has given up its revision before its response began, and must start over."""
 
 
 def _ignore(*_: object) -> None:
-    """Do nothing."""
+    """Accept any arguments and do nothing; stands in for an unneeded callback."""
 
 
 class _StreamOutlet:
@@ -253,16 +270,16 @@ class _StreamOutlet:
 
     @property
     def buffered(self) -> int:
-        """As `Outgoing.buffered`."""
+        """The number of written bytes that the client has not read yet."""
         return self._stream.buffered
 
     @property
     def is_full(self) -> bool:
-        """As `Outlet.is_full`."""
+        """Whether further messages should wait for the client to read."""
         return self._stream.congested
 
     def add(self, pieces: list[bytes]) -> bool:
-        """As `Outlet.add`."""
+        """Send the pieces as one message; return whether further messages should wait."""
         if message := b"".join(pieces):
             self.size += len(message)
             self._stream.send_nowait(message)
@@ -270,7 +287,10 @@ class _StreamOutlet:
 
 
 def _messages(steps: Steps, header: bytes, size: int) -> Pieces[None]:
-    """The messages of a RangeStream, one or none a step; the last records come with the totals."""
+    """Yield the messages of a RangeStream, at most one per step.
+
+    The last records are held back, to be sent in one message with the totals.
+    """
     last: list[bytes] = []
     while True:
         try:
@@ -299,12 +319,15 @@ def _split(kvs: list[bytes], size: int) -> Iterator[list[bytes]]:
 
 
 def _message(pieces: Iterable[bytes]) -> bytes:
-    """A RangeStreamResponse around a RangeResponse."""
+    """Wrap the pieces of an encoded RangeResponse in a RangeStreamResponse."""
     return delimited(RANGE_STREAM_RESPONSE, b"".join(pieces))
 
 
 def _check_streamable(request: rpc.RangeRequest) -> None:
-    """Refuse what etcd refuses; a sort target without an order is sorted as by Range."""
+    """Refuse the sort orders and filters that etcd does not support in a RangeStream.
+
+    A sort target without an order is accepted, and sorted as by Range.
+    """
     ascending = request.sort_order == rpc.RangeRequest.ASCEND
     by_key = request.sort_target == rpc.RangeRequest.KEY
     if request.sort_order != rpc.RangeRequest.NONE and not (ascending and by_key):

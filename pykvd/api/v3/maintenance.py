@@ -42,7 +42,8 @@ from pykvd.store.mvcc.errors import CORRUPT_TEXT
 SNAPSHOT_CHUNK = 32 * 1024
 #: Bytes of a snapshot read from the store in one step.
 SNAPSHOT_READ = 1 << 20
-#: Timeout in seconds for a snapshot client that reads nothing while no further download may begin.
+#: Seconds after which a snapshot client that reads nothing is cut off, but only while all download
+#: slots are taken.
 SNAPSHOT_IDLE_TIMEOUT_S = 60.0
 _SNAPSHOT_VERSION = rpc.SnapshotResponse(version=STORAGE_VERSION).SerializeToString()
 #: Seconds that a defragmentation waits for a running compaction, or half of its caller's time if
@@ -55,7 +56,10 @@ _log = get_logger("maintenance")
 
 
 class MaintenanceService:
-    """Alarm, Status, Defragment, Hash, HashKV, Snapshot, MoveLeader, Downgrade."""
+    """The gRPC Maintenance service: status, alarms, snapshots, hashes and defragmentation.
+
+    It also moves the leadership, and handles downgrade requests.
+    """
 
     def __init__(
         self,
@@ -109,7 +113,8 @@ class MaintenanceService:
         """Get, activate or deactivate alarms, through the log."""
         request = decode(rpc.AlarmRequest, payload)
         if request.action == rpc.AlarmRequest.GET:
-            # Probes run `endpoint health` with the server's certificate; /health shows alarms too.
+            # A certificate is enough to list alarms: probes run `endpoint health` with the server's
+            # certificate, and /health shows the alarms anyway.
             caller = self._access.require_user_or_certificate(call, "alarm")
         else:
             caller = self._access.require_admin(call, "alarm")
@@ -155,7 +160,7 @@ class MaintenanceService:
         return errors
 
     def defragment(self, call: Call, _payload: bytes) -> None:
-        """Rewrite the file without its free pages; reads and writes continue."""
+        """Rewrite the store's file without its free pages; reads and writes continue."""
         self._access.require_admin(call, "defragment")
 
         async def work() -> None:
@@ -187,7 +192,7 @@ class MaintenanceService:
             )
 
     def hash(self, call: Call, _payload: bytes) -> None:
-        """Hash this member's whole file."""
+        """Hash this member's whole store file."""
         self._access.require_admin(call, "hash")
 
         async def work() -> None:
@@ -213,7 +218,10 @@ class MaintenanceService:
         self._tasks.run_while_wanted(call, work())
 
     async def snapshot(self, stream: AsyncStream) -> None:
-        """Stream the committed state as a data file, then its SHA-256; it may have to wait."""
+        """Stream the committed state as a data file, then its SHA-256.
+
+        The call waits while all download slots are taken.
+        """
         await stream.recv()
         check = self._access.require_lasting_admin(stream, "snapshot")
         async with self._downloads:
@@ -237,7 +245,7 @@ class MaintenanceService:
 
     @contextmanager
     def _telling(self, purpose: str) -> Iterator[None]:
-        """Log why the store could not be copied, and return the error for the caller."""
+        """Turn a failure to copy the store into a log line and an RpcError for the caller."""
         try:
             yield
         except (OSError, lmdb.Error) as error:
@@ -247,7 +255,7 @@ class MaintenanceService:
             raise RpcError(code, f"failed to {purpose}: {cause}") from error
 
     def move_leader(self, call: Call, payload: bytes) -> None:
-        """Transfer leadership; answers when the other member leads."""
+        """Transfer leadership, and respond once the target member leads."""
         request = decode(rpc.MoveLeaderRequest, payload)
         self._access.require_admin(call, "move_leader")
 
@@ -302,9 +310,10 @@ async def _send_file(
     *,
     is_in_the_way: Callable[[], bool],
 ) -> None:
-    """Send the file, with a `check` before each block.
+    """Send a snapshot file on the stream, calling `check` before each block.
 
-    Raises OSError if that fails, or the client reads nothing for long while it `is_in_the_way`.
+    Raises OSError if reading fails, or if the client reads nothing for a long time while
+    `is_in_the_way` says that it blocks other downloads.
     """
     loop = asyncio.get_running_loop()
     digest = sha256()
@@ -347,6 +356,6 @@ async def _wait_for_client(stream: AsyncStream, is_in_the_way: Callable[[], bool
 
 
 def _snapshot_message(remaining: int, blob: memoryview) -> bytes:
-    """A SnapshotResponse, for which protobuf would copy the blob three times."""
+    """Encode a SnapshotResponse by hand, because protobuf would copy the blob three times."""
     head = b"\x10" + varint(remaining) if remaining else b""
     return b"".join((head, b"\x1a", varint(len(blob)), blob, _SNAPSHOT_VERSION))

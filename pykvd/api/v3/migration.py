@@ -52,7 +52,7 @@ class MigrationService:
         return {methods.MIGRATION_FILL: self.fill}
 
     def fill(self, call: Call, payload: bytes) -> None:
-        """Propose a FILL."""
+        """Propose a FILL command, which begins, continues or finishes a migration."""
         request = decode(FillRequest, payload)
         caller = self._access.require_admin(call, "fill")
         self._feature_level.require(Level.V0_3)
@@ -85,9 +85,11 @@ class MigrationService:
         endings = self._endings
         header = await self._proposals.execute(Command.FILL, request, caller, call)
         if self._endings != endings or (had_ended and self._applier.lessor.leases):
-            # A client's request came just before this one in the log, so take the BEGIN back.
+            # A client's request ended the migration just before this BEGIN in the log, so undo the
+            # BEGIN with a FINISH.
             request.action = FillRequest.FINISH
-            with suppress(RpcError):  # the client's next request has ended the migration again
+            # The FINISH fails if the client's next request has already ended the migration again.
+            with suppress(RpcError):
                 await self._proposals.execute(Command.FILL, request, caller, call)
             raise _ended()
         return header
@@ -102,8 +104,8 @@ class MigrationService:
 
 
 def _ended() -> RpcError:
-    # Every release of migrate-from stops at this code. At FAILED_PRECONDITION, which means feature
-    # level 1, or at ABORTED, it would go on.
+    # Every release of migrate-from stops at ALREADY_EXISTS. It would go on after ABORTED, and after
+    # FAILED_PRECONDITION, which it takes to mean feature level 1.
     return RpcError(
         Code.ALREADY_EXISTS,
         "pykvd: the migration to this cluster has ended, by --finish or because a client has "

@@ -19,9 +19,10 @@ from pykvd.net.transport import Call, UnaryHandler
 from pykvd.pb import pykvd_pb2 as pb
 from pykvd.pb.writes_pb2 import WriteRequest
 
-#: Methods that wait on purpose.
+#: Methods that block by design, and so are never logged as slow requests.
 _WAITING: Final = frozenset({methods.LOCK, methods.ELECTION_CAMPAIGN, methods.OVERVIEW_TOP})
-#: The methods whose requests are shown, by path; no other is parsed, so no password can be.
+#: The methods whose requests may appear in logs, by path. No other request is parsed, so no
+#: password can be shown.
 _SHOWN: Final[dict[str, type[Message]]] = {
     method.path: method.request
     for method in (
@@ -43,7 +44,7 @@ _log = get_logger("api")
 
 
 class Observer:
-    """Receives the calls of every transport from the `Guard`."""
+    """Records unary calls for the slow-request log and load samples; the `Guard` calls it."""
 
     def __init__(self, timings: RequestTimings, access: Access) -> None:
         self._user = access.user
@@ -73,12 +74,16 @@ class Observer:
     def ended(
         self, path: str, payload: bytes, started: float, call: Call, code: int, size: int
     ) -> None:
-        """Note the end of a call with a status and `size` bytes; `started` is by `perf_counter`."""
+        """Record a finished call if it was slow or the load is being sampled.
+
+        `size` is that of the response, and `started` is a time of `perf_counter`.
+        """
         seconds = perf_counter() - started
         if seconds > self._limit or self._usage.samples:
             try:
                 self._record(path, payload, seconds, call, code, size)
-            except Exception:  # noqa: BLE001 - the call must still get its answer
+            # A failure to record a call must not keep the client from getting its response.
+            except Exception:  # noqa: BLE001
                 memory.explain(_log, "could not record a call")
 
     def _record(

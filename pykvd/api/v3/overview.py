@@ -31,14 +31,14 @@ EVENT_LOG: Final = "story"
 LEAD: Final = "lead"
 #: The peer call that asks a member for its metrics and health.
 EXAMINE: Final = "examine"
-#: Seconds that a member may take to answer.
+#: Seconds that a member may take to respond to a peer call.
 MEMBER_TIMEOUT_S: Final = 2.0
-#: Seconds that a leader may take to hand over.
+#: Seconds that a leader may take to hand over its leadership.
 TRANSFER_TIMEOUT_S: Final = 15.0
 
 
 class OverviewService:
-    """Members, Recent, Log, MoveLeader.
+    """The gRPC Overview service: the members' status, statistics and logs; leader transfer.
 
     `status` describes this member as Maintenance.Status does.
     """
@@ -135,13 +135,14 @@ class OverviewService:
         self._tasks.run_while_wanted(call, work())
 
     async def _listen(self, member: Member, response: pb.LogResponse) -> None:
-        """Add a member's lines to the response."""
+        """Fetch a member's event log and add its lines to the response."""
         name = self._peers.name_of(member.id)
         try:
             said = pb.LogResponse.FromString(
                 await self._peers.call(member.id, EVENT_LOG, b"", MEMBER_TIMEOUT_S)
             )
-        except RpcError:  # perhaps an older member, which does not know this call
+        # The peer may be down, or run an older release that does not know this call.
+        except RpcError:
             response.silent.append(name)
             return
         for line in said.lines:

@@ -1,8 +1,8 @@
-"""Writes answers as their clients take them, without making maintenance wait for a client.
+"""Writes responses as their clients read them, without making maintenance wait for a client.
 
-An answer is read from the store at its client's pace. When a compaction or a snapshot from the
+A response is read from the store at its client's pace. When a compaction or a snapshot from the
 leader wants its revision, the rest is read at once: into memory while there is room, else into
-temporary files. The client then gets it from there. Only if neither has room is the answer cut.
+temporary files. The client then gets it from there. Only if neither has room is the response cut.
 """
 
 import asyncio
@@ -27,31 +27,33 @@ _log = get_logger("api")
 
 
 class Outlet(Outgoing, Protocol):
-    """The way of an answer to its client. The pieces of one `add` may be joined."""
+    """The destination of a response that is sent in parts. One `add` may join its pieces."""
 
     @property
     def drained(self) -> asyncio.Event:
-        """Set when it may no longer be full."""
+        """An event that is set when the client has read enough that the outlet may have room."""
 
     @property
     def is_full(self) -> bool:
-        """Whether further pieces should wait."""
+        """Whether further pieces should wait for the client to read."""
 
     def add(self, pieces: list[bytes]) -> bool:
         """Write pieces; returns whether to end the time slice."""
 
 
 class PacedAnswers:
-    """The answers of a member that are written as they are read, and what keeps their rests."""
+    """Sends a member's long responses at their clients' pace, and stores their unsent rests."""
 
     def __init__(self, memory: AnswerMemory, spool: Spool, stopwatch: Callable[[], float]) -> None:
         self.memory = memory
         self.spool = spool
-        #: For all long reads.
+        #: The scheduler that all long reads share.
         self.scheduler = ReadScheduler(stopwatch)
-        #: For those that maintenance waits for, which must not take turns with all others.
+        #: A separate scheduler for reads that maintenance waits for, so that they need not share
+        #: time slices with all other long reads.
         self._urgent = ReadScheduler(stopwatch)
-        #: One thread writes the rest of an answer, while the other reads for clients.
+        #: Two threads: one can write the rest of a response to disk while the other reads files
+        #: back for clients.
         self.threads = ThreadPool(2, "pykvd-spool")
 
     async def send(
@@ -62,9 +64,10 @@ class PacedAnswers:
         reservation: Reservation,
         check: Callable[[], None],
     ) -> None:
-        """Write all steps, and release the hold. `check` may raise before each part.
+        """Send all steps of a response to the outlet, and release its revision pin.
 
-        Raises RpcError with UNAVAILABLE if the rest cannot be kept.
+        `check` may raise before each part. Raises RpcError with UNAVAILABLE if the rest cannot be
+        kept.
         """
         reservation.outgoing = outlet
         hold.when_wanted(outlet.drained.set)
@@ -92,12 +95,12 @@ class PacedAnswers:
 
 
 def report_cut(peer: str, error: SpoolError) -> None:
-    """Log that an answer ends early."""
+    """Log that a response was cut short, because its rest could not be kept for the client."""
     _log.warn("cannot keep the rest of an answer for a slow client", remote=peer, error=str(error))
 
 
 def _until_wanted(steps: Pieces[None], hold: Hold) -> Pieces[bool]:
-    """The steps until maintenance wants the hold; returns whether they were all."""
+    """Yield steps until maintenance wants the pinned revision; return whether all were read."""
     while not hold.is_wanted:
         if (pieces := next(steps, None)) is None:
             return True
@@ -112,7 +115,7 @@ async def _writable(outlet: Outlet, is_interrupted: Callable[[], bool]) -> None:
 
 
 class Rest:
-    """A queue of the parts of an answer that its client has not taken."""
+    """A queue, in memory or in files, of the response parts that a client has not read."""
 
     def __init__(self, answers: PacedAnswers, reservation: Reservation) -> None:
         self._memory = answers.memory
@@ -120,7 +123,7 @@ class Rest:
         self._threads = answers.threads
         self._reservation = reservation
         self._chunks: deque[Chunk] = deque()
-        #: Added, and neither counted as memory nor in a file yet.
+        #: Parts that were added, but are neither counted as memory nor written to a file yet.
         self._new: list[Chunk] = []
         self._new_bytes = 0
         self._has_written = False
@@ -130,12 +133,12 @@ class Rest:
 
     @property
     def has_new(self) -> bool:
-        """Whether any parts wait for `settle`."""
+        """Whether any added parts still wait for `settle` to store them."""
         return bool(self._new)
 
     @property
     def must_settle(self) -> bool:
-        """Whether so many bytes do that no more should be added."""
+        """Whether so many bytes wait for `settle` that no more should be added."""
         return self._new_bytes >= PIPE_BYTES
 
     def add(self, pieces: list[bytes]) -> bool:
@@ -146,7 +149,7 @@ class Rest:
         return self.must_settle
 
     async def settle(self) -> None:
-        """Find a place for the new parts; only then can they be taken. Raises SpoolError."""
+        """Store the new parts in memory or files, so that they can be taken. Raises SpoolError."""
         new, self._new = self._new, []
         size, self._new_bytes = self._new_bytes, 0
         if new and not self._memory.try_keep(self._reservation, size, is_last_resort=False):
@@ -169,9 +172,10 @@ class Rest:
         if not chunk.in_memory:
             return await asyncio.wrap_future(self._threads.submit(chunk.read))
         self._memory.count(self._reservation, kept=-chunk.size)
-        await asyncio.sleep(0)  # a fast client must not keep the loop
+        # Yield to the event loop, so that a fast client cannot monopolize it.
+        await asyncio.sleep(0)
         return chunk.read()
 
     def clear(self) -> None:
-        """Free the files now: the traceback of an error may keep this object."""
+        """Free the temporary files now: the traceback of an error may keep this object alive."""
         self._chunks.clear()

@@ -25,13 +25,15 @@ T = TypeVar("T")
 MIN_COST = 4
 MAX_COST = 31
 DEFAULT_COST = 10
-#: Most bytes of a password that bcrypt uses; the text is that of Go's library for longer ones.
+#: bcrypt uses at most this many bytes of a password. Longer passwords get the error text of Go's
+#: library.
 MAX_PASSWORD_BYTES = 72
 TOO_LONG = Code.UNKNOWN, "bcrypt: password length exceeds 72 bytes"
-#: The memory of all requests that wait for a thread or run in one, and the least that one takes.
+#: The memory limit for all requests that wait for a hashing thread or run in one, and the least
+#: that each request counts for.
 QUEUE_BYTES = 64 << 20
 REQUEST_BYTES = 4 << 10
-#: How many passwords are remembered, and for how many seconds.
+#: How many verified passwords are cached, and for how many seconds.
 REMEMBERED = 1024
 REMEMBERED_FOR = 60.0
 #: A valid hash that no password matches; checked for users that do not exist.
@@ -41,7 +43,7 @@ _log = get_logger("auth")
 
 
 class _Right(NamedTuple):
-    """A digest by which a correct password is recognised."""
+    """A cached digest of a verified password, which lets a repeated login skip bcrypt."""
 
     salt: bytes
     digest: bytes
@@ -50,9 +52,10 @@ class _Right(NamedTuple):
 
 
 class Passwords:
-    """Hashes with `cost`; an invalid cost is replaced with the default, as in etcd.
+    """Hashes and checks passwords with bcrypt, in a small pool of threads.
 
-    `clock` gives monotonic seconds. All methods are for the loop's thread.
+    An invalid `cost` is replaced with the default, as in etcd. `clock` gives monotonic seconds. All
+    methods are for the loop's thread.
     """
 
     def __init__(self, cost: int, *, clock: Callable[[], float]) -> None:
@@ -113,7 +116,7 @@ class Passwords:
         return right
 
     async def run(self, work: Callable[[], T]) -> T:
-        """Run slow work in these threads. Raises RpcError if too many requests wait."""
+        """Run slow work in the hashing threads. Raises RpcError if too many requests wait."""
         async with self._thread_slot(REQUEST_BYTES):
             return await self._work(work)
 
@@ -161,7 +164,7 @@ class Passwords:
 
 
 def check_length(password: str) -> None:
-    """Raise for a password that bcrypt would cut."""
+    """Raise RpcError for a password so long that bcrypt would truncate it."""
     if len(password.encode()) > MAX_PASSWORD_BYTES:
         raise RpcError(*TOO_LONG)
 
@@ -173,7 +176,8 @@ def unknown_user_hash(cost: int) -> bytes:
 
 def _hashed(password: str, cost: int) -> bytes:
     """Hash a password; slow."""
-    import bcrypt  # noqa: PLC0415 - here and below: most servers have no users
+    # bcrypt is imported only when needed, because most servers have no users.
+    import bcrypt  # noqa: PLC0415
 
     return bcrypt.hashpw(password.encode(), bcrypt.gensalt(cost))
 
@@ -182,7 +186,8 @@ def _matches(password: str, stored: bytes | None, cost: int) -> bool:
     """Check a password; slow, and equally so if `stored` is invalid."""
     import bcrypt  # noqa: PLC0415
 
-    # Too long for any password, so wrong: bcrypt would cut it before comparing.
+    # A password beyond bcrypt's length limit must not match, although bcrypt compares only its
+    # first 72 bytes.
     typed = password.encode()
     fits = len(typed) <= MAX_PASSWORD_BYTES
     try:

@@ -22,7 +22,7 @@ _log = get_logger("quota")
 
 
 class QuotaService:
-    """Set, Delete, List."""
+    """The gRPC Quotas service: sets, deletes and lists the limits of key prefixes."""
 
     def __init__(
         self,
@@ -98,7 +98,10 @@ class QuotaService:
         return self._reads.read(call, read)
 
     def _visible(self, caller: Caller) -> Iterator[pb.Quota]:
-        """List the quotas that cover a key the caller may access; usage only if it may read all."""
+        """Yield the quotas that cover a key which the caller may access.
+
+        A quota's usage is shown only if the caller may read its whole prefix.
+        """
         grants = self._applier.auth.grants_of(caller) if caller else None
         for quota in self._applier.quotas.by_prefix.values():
             shown = quota.message(self._applier.store.revision)

@@ -30,7 +30,7 @@ _SERVICES = [
 
 
 class ReflectionService:
-    """ServerReflectionInfo, in both versions.
+    """The gRPC reflection service, v1 and v1alpha, which describes the API to tools.
 
     `paths` are the paths of all methods of the server, whose services are listed.
     """
@@ -45,7 +45,7 @@ class ReflectionService:
         return {f"/{name}/ServerReflectionInfo": handler for name in _SERVICES}
 
     async def info(self, stream: AsyncStream) -> None:
-        """Answer each request of the stream."""
+        """Respond to each reflection request on the stream."""
         async for payload in stream:
             request = decode(reflection_pb2.ServerReflectionRequest, payload)
             response = self._answer(request)
@@ -81,7 +81,7 @@ class ReflectionService:
 
 
 def _with_imports(file: FileDescriptor) -> reflection_pb2.ServerReflectionResponse:
-    """A file and all that it imports, the file first."""
+    """Return a response with the descriptors of a proto file and all its imports, itself first."""
     found: dict[str, bytes] = {}
     waiting = [file]
     while waiting:
@@ -99,7 +99,7 @@ def _with_imports(file: FileDescriptor) -> reflection_pb2.ServerReflectionRespon
 
 
 def _no_extensions(name: str) -> reflection_pb2.ServerReflectionResponse:
-    """Raises KeyError for an unknown message type."""
+    """Report that a message type has no extensions; raise KeyError if the type is unknown."""
     POOL.FindMessageTypeByName(name)
     return reflection_pb2.ServerReflectionResponse(
         all_extension_numbers_response=reflection_pb2.ExtensionNumberResponse(base_type_name=name)

@@ -1,4 +1,4 @@
-"""Renewals that the leader can answer from memory, for its own clients and those of followers."""
+"""Lease renewals that the leader serves from memory, for its own clients and its followers'."""
 
 import asyncio
 from collections import deque
@@ -16,10 +16,12 @@ from pykvd.common.tasks import Tasks
 from pykvd.store.apply.applier import Applier
 from pykvd.store.auth.identity import Identity
 
-#: The peer call: lease ids, each followed by its caller. The response has a TTL for each.
+#: The peer call that renews a batch of leases. The request has lease ids, each followed by its
+#: caller; the response has a TTL for each.
 RENEW_BATCH: Final = "lease-renew-batch"
 _INT64: Final = Struct(">q")
-#: The caller while auth is off, and the TTL of a renewal that needs a request of its own.
+#: _NOBODY stands for the caller while auth is off. _DECLINED replaces the TTL of a renewal that the
+#: leader could not serve in a batch.
 _NOBODY: Final = Identity("", 0)
 _DECLINED: Final = -1
 
@@ -30,10 +32,11 @@ class _Queued(NamedTuple):
 
 
 class Renewals:
-    """A result is the new TTL, or None for a renewal that needs a request of its own.
+    """Renews leases from the leader's memory, and batches the renewals of a follower.
 
-    That request may wait for the log or for a leader, and it reports errors. A batch never waits at
-    the leader, so no renewal delays another.
+    A result is the new TTL, or None for a renewal that needs a request of its own. That request may
+    wait for the log or for a leader, and it reports errors. A batch never waits at the leader, so
+    no renewal delays another.
     """
 
     def __init__(
@@ -60,7 +63,10 @@ class Renewals:
         return lessor.renew(lease_id, now)
 
     async def forward(self, lease_id: int, caller: Caller) -> int | None:
-        """Have another member that leads do the same. Renewals during a request share the next."""
+        """Ask the leader, if it is another member, to renew a lease from its memory.
+
+        Renewals that arrive while a batch is in flight share the next batch.
+        """
         if self._stopped or not self._local.leader or self._local.is_leader:
             return None
         ttl: asyncio.Future[int | None] = self._loop.create_future()
@@ -88,7 +94,9 @@ class Renewals:
         ttls: list[int | None] = [None] * len(batch)
         try:
             request = b"".join([each.request for each in batch])
-            with suppress(RpcError):  # also from releases before 0.10.0, which lack this call
+            # Releases before 0.10.0 lack this call. After any error each renewal is sent on its
+            # own.
+            with suppress(RpcError):
                 if response := await self._peers.try_at_leader(RENEW_BATCH, request):
                     ttls = [None if n == _DECLINED else n for (n,) in _INT64.iter_unpack(response)]
         finally:

@@ -51,7 +51,7 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True, slots=True)
 class Services:
-    """The handlers, including the checks in front of them."""
+    """All gRPC handlers of a member, wrapped in their checks, and the objects behind them."""
 
     unary: Mapping[str, UnaryHandler]
     streams: Mapping[str, StreamHandler]
@@ -128,7 +128,7 @@ def make_services(
 
 
 def make_answers(node: Node, scratch: Path, budget: MemoryBudget) -> PacedAnswers:
-    """The memory and the temporary files that the long answers of `node` share."""
+    """Build the memory accounting and the temporary files that long responses share."""
     spool = client_spool(scratch, node.applier.store.backend, node.local.config.quota_bytes)
     return PacedAnswers(AnswerMemory(budget), spool, node.local.machine.stopwatch)
 

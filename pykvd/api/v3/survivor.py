@@ -1,4 +1,4 @@
-"""What a member serves that has restarted and finds no majority: its status, and its own data."""
+"""What a restarted member serves while it finds no majority: its status and its own data."""
 
 from typing import NoReturn
 
@@ -12,7 +12,8 @@ from pykvd.net.transport.calls import UnaryCall
 from pykvd.net.transport.stream_calls import StreamCall
 from pykvd.pb import rpc_pb2 as rpc
 
-#: etcd's Go client repeats a refused stream only once, but any call that fails with this text.
+#: etcd's Go client retries a refused stream only once, but always retries a call that fails with
+#: this text.
 GO_REPEATS = "there is no connection available"
 
 
@@ -23,7 +24,7 @@ def is_survivor(local: LocalMember) -> bool:
 
 
 def survivor_methods(services: Services) -> dict[str, UnaryHandler]:
-    """The unary handlers, for a listener of HTTP/2; they refuse whatever needs a leader."""
+    """Wrap the unary handlers, for an HTTP/2 listener, to refuse whatever needs a leader."""
 
     def restricted(path: str, handler: UnaryHandler) -> UnaryHandler:
         def handle(call: Call, payload: bytes) -> bytes | None:
@@ -41,12 +42,13 @@ def survivor_methods(services: Services) -> dict[str, UnaryHandler]:
 
 
 def survivor_streams(services: Services) -> dict[str, StreamHandler]:
-    """The streaming handlers, which all refuse."""
+    """Return streaming handlers that refuse every stream, for a member without a majority."""
 
     def refuse(stream: Stream) -> NoReturn:
         assert isinstance(stream, StreamCall)
         stream.refuse()
-        raise Failure.NO_LEADER.error()  # there is no receiver to return
+        # The stream is already refused; raise only because there is no receiver to return.
+        raise Failure.NO_LEADER.error()
 
     return dict.fromkeys(services.streams, refuse)
 

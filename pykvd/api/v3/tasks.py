@@ -14,17 +14,17 @@ _log = get_logger("api")
 
 
 class CallTasks:
-    """Runs coroutines for calls; errors are answered, and logged if unexpected."""
+    """Runs coroutines for calls. An error fails the call, and is logged if unexpected."""
 
     def __init__(self) -> None:
         self._tasks: set[asyncio.Task[None]] = set()
 
     def run(self, call: Call, work: Coroutine[None, None, None]) -> None:
-        """Start work that will answer the call."""
+        """Start a coroutine that will respond to the call."""
         self._start(call, work)
 
     def run_while_wanted(self, call: Call, work: Coroutine[None, None, None]) -> None:
-        """Start work that will answer the call; it is cancelled when the client gives up."""
+        """Start a coroutine that will respond to the call; cancel it if the client gives up."""
         task = self._start(call, work)
 
         def give_up() -> None:

@@ -24,7 +24,7 @@ from pykvd.store.mvcc.errors import UncertainTimeError
 from pykvd.store.mvcc.index import PAGE_BYTES
 from pykvd.store.mvcc.record import MAIN_SHIFT, TOMBSTONE
 
-#: Most changes, or keys, in one response.
+#: The most changes or keys in one History or Deleted response.
 MOST: Final = 1000
 #: Most revisions in one Times request.
 MOST_TIMES: Final = 10_000
@@ -33,7 +33,7 @@ UNCERTAIN = "pykvd: the members' clocks disagreed about that time; name a revisi
 
 
 class TimelineService:
-    """RevisionAt, Times, History, Deleted."""
+    """The gRPC Timeline service: the times of revisions, key histories and deleted keys."""
 
     def __init__(
         self, applier: Applier, reads: LocalReads, machine: Machine, access: Access
@@ -162,7 +162,10 @@ class TimelineService:
         return self._applier.present_header() + response.SerializeToString()
 
     def _read(self, call: Call, read: Read) -> bytes | None:
-        """Run a linearizable read. An entry's revisions have their time only once it is whole."""
+        """Run a linearizable read between two log entries.
+
+        The revisions of an entry have their time only once the entry is fully applied.
+        """
         return self._reads.read(call, lambda: self._reads.between_writes(call, read))
 
     def _permit(self, call: Call, action: str, key: bytes, end: bytes) -> None:

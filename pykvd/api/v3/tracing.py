@@ -29,14 +29,16 @@ if TYPE_CHECKING:
     from pykvd.net.transport import Call, Stream, StreamHandler, StreamReceiver, UnaryHandler
     from pykvd.net.transport.service import AnyCall, EndListener
 
-#: The client's `traceparent`; the last bit of the flags says whether the call is sampled.
+#: The metadata key of a client's trace context; the last bit of its flags says whether the call is
+#: sampled.
 TRACE_PARENT = "traceparent"
 MILLION = 1_000_000
 #: Timeout in seconds for a collector to accept spans, retries included.
 EXPORT_TIMEOUT_S = 1.0
 #: Seconds that a stopping server waits for its last spans to be sent.
 LAST_SPANS_S = 0.5
-#: Statuses that are a fault of the server; others are answers (OpenTelemetry's rules for gRPC).
+#: Status codes that mark a span as a server error; all others are normal outcomes (OpenTelemetry's
+#: rules for gRPC).
 FAULTS = frozenset(
     {
         *(Code.UNKNOWN, Code.DEADLINE_EXCEEDED, Code.UNIMPLEMENTED),
@@ -77,7 +79,7 @@ class CallTracer:
     """Wraps handlers so that each sampled call makes a span; a whole stream is one span."""
 
     def __init__(self, provider: TracerProvider, rate: int, rng: random.Random) -> None:
-        """`rate` in a million calls are traced in addition to those whose clients ask for it."""
+        """Trace `rate` in a million calls, in addition to those whose clients ask for it."""
         from opentelemetry.trace import SpanKind  # noqa: PLC0415
         from opentelemetry.trace.propagation.tracecontext import (  # noqa: PLC0415
             TraceContextTextMapPropagator,
@@ -104,7 +106,8 @@ class CallTracer:
                 return handler(call, payload)
             call.on_end = ours = self._start(path, call)
             reply = handler(call, payload)
-            if call.on_end is not ours:  # the guard has set its own listener
+            # The guard has replaced the tracing listener with its own, so notify both.
+            if call.on_end is not ours:
                 call.on_end = partial(_tell_both, ours, call.on_end)
             return reply
 

@@ -18,9 +18,10 @@ from pykvd.store.mvcc.index import PAGE_BYTES, Resume
 from pykvd.store.mvcc.ranges import PAGE_GROWTH
 from pykvd.store.mvcc.record import LEASED, MAIN_SHIFT
 
-#: Most names in one response.
+#: The most names in one Tree.Names response.
 MOST: Final = 1000
-#: Most keys scanned for one response at a past revision, at which some may not have existed.
+#: The most keys that one listing at a past revision scans; many keys of the index may not have
+#: existed at that revision.
 LOOKS: Final = 5000
 
 
@@ -58,7 +59,7 @@ class TreeService:
         size = 0
         limit = min(request.limit, MOST) if request.limit > 0 else MOST
         response = pb.NamesResponse()
-        # The prefix itself is a name one level up.
+        # Skip the key that equals the prefix: it belongs to the listing one level up.
         start = max(request.start, prefix + b"\0")
         while True:
             key, looks = self._first((start, end), revision, looks)
@@ -78,14 +79,15 @@ class TreeService:
             else:
                 start = prefix_end(path)
                 response.names.add(path=path, keys=0 if revision else index.count(path, start))
-                if start == b"\0":  # no key can follow
+                # This range end means that no key can follow the folder.
+                if start == b"\0":
                     break
         return self._applier.present_header() + response.SerializeToString()
 
     def _first(self, bounds: Resume, revision: int, looks: int) -> tuple[bytes, int]:
-        """The first key of a range, or b"", and the looks that are left.
+        """Return the first key of a range (b"" if none), and how many keys may still be scanned.
 
-        If none are left, the key is only where to go on.
+        If that allowance is used up, the key is only the position at which to continue.
         """
         index = self._applier.store.index
         size = 1

@@ -1,4 +1,4 @@
-"""Takes the history of a slow watch from the past out of the store, when a compaction wants it.
+"""Buffers the history that a slow watch still needs, when a compaction wants to remove it.
 
 While a stream has a backlog, all its responses go through it, so they keep their order.
 """
@@ -16,18 +16,18 @@ from pykvd.store.mvcc.slow_readers import Hold
 
 
 class Owner(Protocol):
-    """The session of the stream."""
+    """What a backlog needs from the watch stream that it belongs to."""
 
     @property
     def is_client_slow(self) -> bool:
-        """Whether the stream itself has enough unsent bytes."""
+        """Whether the stream has so many unsent bytes that the backlog should wait."""
 
     def backlog_ended(self, *, is_sent: bool) -> None:
-        """Go on without the backlog; if it is not sent, responses are missing."""
+        """Go on without the backlog. If `is_sent` is false, some responses were lost."""
 
 
 class WatchBacklog:
-    """The responses that wait for one stream's client; `wake` has the hub send more."""
+    """Queues the watch responses for one slow client; `wake` makes the hub send more."""
 
     def __init__(
         self, answers: PacedAnswers, stream: Stream, owner: Owner, wake: Callable[[], None]
@@ -39,27 +39,29 @@ class WatchBacklog:
         self._rest = Rest(answers, self._reservation)
         #: The number of responses in each part of `_rest`.
         self._counts: deque[int] = deque()
-        #: The number of holds that maintenance waits for.
+        #: The number of this stream's revision pins that maintenance is waiting for.
         self._wanted = 0
         self._changed = asyncio.Event()
-        #: Set while no responses wait for their place, or those of all watches would pile up.
+        #: This event is set while all responses are stored in memory or files. Maintenance waits
+        #: for it before it asks the next watch, or the unstored responses of all watches would pile
+        #: up.
         self._settled = asyncio.Event()
-        #: As `Outgoing.size`.
+        #: The number of bytes that this backlog has written to the stream.
         self.size = 0
         self._task = memory.vital(asyncio.create_task(self._run()))
 
     @property
     def buffered(self) -> int:
-        """As `Outgoing.buffered`."""
+        """The number of bytes written to the stream that the client has not read yet."""
         return self._stream.buffered
 
     @property
     def congested(self) -> bool:
-        """As `Session.congested`: it takes events only until the holds are released."""
+        """Whether the hub should pause: the backlog takes events only while a pin is wanted."""
         return not self._wanted or self._rest.must_settle
 
     def take_history(self, hold: Hold) -> None:
-        """Take responses whatever the client's pace, until the hub releases this hold."""
+        """Accept responses whatever the client's pace, until the hub releases this revision pin."""
         self._wanted += 1
         hold.when_released(self._released)
         hold.put_away = self._settled
@@ -70,11 +72,11 @@ class WatchBacklog:
         self._changed.set()
 
     def send(self, message: bytes) -> None:
-        """As `Stream.send`."""
+        """Queue one watch response behind the earlier ones."""
         self.send_shared(frame_message(message))
 
     def send_shared(self, framed: bytes, count: int = 1) -> None:
-        """As `Stream.send_shared`."""
+        """Queue `count` watch responses that already have their gRPC frames."""
         self._rest.add([framed])
         self._counts.append(count)
         self._settled.clear()
