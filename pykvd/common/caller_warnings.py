@@ -1,4 +1,4 @@
-"""Warnings for a program, which may show no log."""
+"""Issues Python warnings to a program that uses pykvd, because it may show no log."""
 
 import sys
 import warnings
@@ -6,11 +6,11 @@ from contextvars import ContextVar
 from types import FrameType
 from typing import Any
 
-#: Modules between a program's call and our code.
+#: The modules whose stack frames are skipped to find the program's own call of pykvd.
 _PASSING = ("pykvd.", "contextlib", "asyncio.", "weakref")
 
 waiting_caller: ContextVar[list[FrameType]] = ContextVar("pykvd_waiting_caller")
-"""In a thread that runs another thread's call: the frame that waits for it, until that leaves."""
+"""While one thread runs a call for another, this holds the frame of the waiting caller."""
 
 
 def warn_caller(

@@ -8,7 +8,8 @@ from collections.abc import Callable
 from datetime import timedelta
 from importlib.util import module_from_spec
 
-# A second instance of the module: freezegun also replaces references to the first one's functions.
+# Load a second instance of `time`, because freezegun also replaces references to the functions of
+# the first.
 assert time.__spec__
 _time = module_from_spec(time.__spec__)
 

@@ -9,11 +9,12 @@ ANY_WAY_OUT = (
 )
 #: A file of this name in --data-dir stands for --force-new-cluster at the next start only.
 FORCE_ONCE = "force-new-cluster"
-#: How to make a member a cluster of its own. Unlike the flag, the file cannot reach other members.
+#: Advice on making a member a cluster of its own. Unlike the flag, the file cannot accidentally
+#: reach other members.
 FORCE_ADVICE = "make an empty file force-new-cluster in its --data-dir and restart it"
 #: The failure reason for a peer whose address answers, but whose data directory is empty.
 NO_DATA = "it has no data, and waits to join"
-#: How the reason begins for which an initial member does not vote.
+#: The start of the reason why an initial member does not vote.
 OTHER_DATA = "the initial members began with different data"
 #: The advice for a member whose --join reaches another cluster.
 TWO_CLUSTERS = (

@@ -14,19 +14,20 @@ T = TypeVar("T")
 
 
 def no_callback() -> None:
-    """Replaces a callback that refers back to the owner of something that has ended."""
+    """Do nothing; replaces the callback of a finished object to break a reference cycle."""
 
 
 async def outcome(future: asyncio.Future[T]) -> T:
-    """As `await future`, but raises a copy of its error, which the future does not hold."""
+    """Await a future, but raise a copy of its error, so that no reference cycle forms."""
     try:
         return await future
-    except Exception as error:  # noqa: BLE001 - raised again
+    except Exception as error:  # noqa: BLE001
         raise _copy(error.with_traceback(None)) from None
 
 
 def _copy(error: Exception) -> Exception:
-    copy = type(error).__new__(type(error), *error.args)  # `__init__` may take other arguments
+    # Create the copy with `__new__`, because the error's `__init__` may take other arguments.
+    copy = type(error).__new__(type(error), *error.args)
     vars(copy).update(vars(error))
     return copy
 

@@ -1,4 +1,4 @@
-"""A queue in which clients take turns by cost. Pure.
+"""A queue that serves clients fairly by the cost of their items; it does no I/O.
 
 This is start-time fair queueing (Goyal, Vin and Cheng, 1996) on two levels: tenants share the
 service equally, and the connections of a tenant share its part. Cost is charged after the service,
@@ -12,7 +12,7 @@ from typing import Final, Generic, NamedTuple, TypeVar
 
 T = TypeVar("T")
 
-#: Where cost is counted in bytes, that of a second of work.
+#: The cost of one second of work, for queues that count cost in bytes.
 SECOND_COST: Final = 32 << 20
 
 
@@ -20,9 +20,9 @@ class Client(NamedTuple):
     """The sender of a request."""
 
     tenant: str
-    """The user, or the address without its port if there is no user."""
+    """The client's user, or its address without the port if there is no user."""
     connection: str
-    """The address with its port."""
+    """The client's address with its port, which identifies one connection."""
 
 
 def client_of(peer: str, user: str = "") -> Client:
@@ -31,16 +31,20 @@ def client_of(peer: str, user: str = "") -> Client:
 
 
 class _Shares:
-    """One level: orders the waiting keys by the service that they have had, in virtual time."""
+    """One level of the fair queue: orders waiting keys by the service they have received.
+
+    A key is a tenant or a connection, and its service is counted in virtual time.
+    """
 
     def __init__(self) -> None:
         #: The service of the key last returned by `first`; a key that re-enters starts no lower.
         self._floor = 0.0
-        #: Where unknown keys start. It rises with every charge, or a stream of new keys would
-        #: always be ahead of an old one.
+        #: The service with which a new key starts. It rises with every charge, or a stream of new
+        #: keys would always be ahead of an old one.
         self._start = 0.0
         self._served: dict[str, float] = {}
-        #: Service, order of arrival and key; `first` updates the service after a charge.
+        #: A heap of (service, order of arrival, key); `first` updates an entry's service after a
+        #: charge.
         self._waiting: list[tuple[float, int, str]] = []
         self._arrivals = 0
 
@@ -87,21 +91,26 @@ class _Shares:
             self._start += cost / (len(self._waiting) + 1)
 
     def surcharge(self, key: str, cost: float, most: float) -> None:
-        """As `charge`, but only so far that the key waits for `most` of the others."""
+        """Charge a key, but delay it by no more than `most` of the other keys' service."""
         if self._waiting:
             debt = max(0.0, self._served.get(key, self._start) - self._floor)
             self.charge(key, max(0.0, min(cost, most / len(self._waiting) - debt)))
 
 
 class _Tenant(Generic[T]):
+    """The queued items of one user or host, and the fair shares of its connections."""
+
     def __init__(self) -> None:
         self.shares = _Shares()
-        #: By connection; none is empty.
+        #: The queued items of each connection; a connection without items has no entry.
         self.items: dict[str, deque[T]] = {}
 
 
 class FairQueue(Generic[T]):
-    """Items of clients, first in, first out for each connection. `charge` follows each `pop`."""
+    """A queue that is fair among clients, and first in, first out within a connection.
+
+    The caller must `charge` the client after each `pop`.
+    """
 
     def __init__(self) -> None:
         self._shares = _Shares()

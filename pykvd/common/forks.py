@@ -13,7 +13,10 @@ _holders: WeakValues[int, Any] = WeakValues()
 
 
 def close_in_forks(holder: object) -> None:
-    """Register a loop's listener or transport, or an object whose `fileno` is -1 once closed."""
+    """Arrange that a forked child closes its copies of this object's descriptors.
+
+    `holder` is a loop's listener or transport, or an object whose `fileno` is -1 once closed.
+    """
     _holders[id(holder)] = holder
 
 
@@ -28,7 +31,8 @@ def _close_inherited() -> None:
     numbers = {file.fileno() for holder in holders for file in _files(holder) if file} - {-1}
     _holders.clear()
     if numbers:
-        # The numbers stay taken, because their owners may still close them.
+        # Point the descriptors at /dev/null instead of closing them: their owners may still close
+        # them, so the numbers must stay taken.
         with open(os.devnull, "rb", buffering=0) as null:
             for number in numbers:
                 os.dup2(null.fileno(), number, inheritable=False)

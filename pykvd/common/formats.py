@@ -8,35 +8,35 @@ format that has the number of the cluster's feature level (`pykvd.common.levels`
 """
 
 LOG = 5
-"""In the head of every segment."""
+"""The format number of the write-ahead log, stored in the head of every segment."""
 STORE = 5
-"""In the store's table `meta`."""
+"""The format number of the store, kept in its table `meta`."""
 SNAPSHOT = 5
-"""Also in `meta`, because a snapshot file is a copy of the store followed by a digest."""
+"""The format number of a snapshot, kept in `meta`: the file is a store followed by a digest."""
 BACKUP = 2
-"""In the name and the head of every object of an archive."""
+"""The format number in the name and the head of every object of an archive."""
 BACKUP_LINK = 1
-"""In the names `link-*` of an archive, which are ignored if they have another number."""
+"""The format number in an archive's names `link-*`; those with another number are ignored."""
 BACKUP_MARK = 1
-"""In `member/archive-mark`, which is replaced if it has another number."""
+"""The format number in `member/archive-mark`, which is replaced if it has another number."""
 BUMP_REVISION = 1_000_000_000
 """A restored cluster starts at the restored revision plus a multiple of this."""
 DAEMON_HOLDINGS = 1
-"""In the names `daemon/holdings-*`; a daemon leaves those with another number alone."""
+"""The format number in the names `daemon/holdings-*`; a daemon leaves other numbers alone."""
 DAEMON_LEASES = 1
-"""In `daemon/leases`, which is ignored if it has another number."""
+"""The format number in `daemon/leases`, which is ignored if it has another number."""
 DAEMON_SETTINGS = 1
-"""In `daemon/settings.json` of a directory of `pykvd.open`; it does not depend on the level."""
+"""The format number in `daemon/settings.json` of `pykvd.open`; it is independent of the level."""
 DAEMON_TABLE = 1
-"""At the start of a daemon's change table, which a client ignores if it has another number."""
+"""The format number that begins a daemon's change table; a client ignores one with another."""
 INITIAL_DATA = 1
-"""In `member/initial-data`, which is ignored if it has another number."""
+"""The format number in `member/initial-data`, which is ignored if it has another number."""
 OLD_TIMES = 1
-"""In `member/old-times`, which is replaced if it has another number."""
+"""The format number in `member/old-times`, which is replaced if it has another number."""
 #: Most bytes to unpack of a snapshot: twice the largest database that etcd recommends.
 UNPACKED_BYTES = 16 << 30
 
-#: Other releases look for these words in the failure of a daemon, so they must stay.
+#: Other releases look for this text in a daemon's failure message, so it must not change.
 WRITTEN_BY_NEWER = "written by a newer pykvd"
 
 
@@ -44,7 +44,7 @@ class NewerFormatError(Exception):
     """A file needs a newer pykvd. It is intact, and nothing was changed."""
 
     def __init__(self, source: object, version: int, known: int, what: str = "") -> None:
-        """`what` is an unknown part; if it is given, `version` is a lower bound."""
+        """`what` names an unknown part of the file; with it, `version` is a lower bound."""
         number = f"{version} or later" if what else str(version)
         super().__init__(
             f"{source} was {WRITTEN_BY_NEWER}, version {number} of its format"

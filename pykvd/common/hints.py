@@ -5,7 +5,7 @@ Errors keep etcd's texts, which scripts compare. So a hint is found by that text
 
 import re
 
-#: Words that are no commands of pykvctl, and the command that is meant.
+#: Words that users mistake for pykvctl commands, each with the command that they mean.
 _COMMANDS = {
     "delete|remove": "del KEY",
     "list|keys": "get '' --prefix --keys-only",
@@ -28,22 +28,24 @@ _V2_FLAGS = {
     "-r|--recursive": "--prefix",
     "--quorum": "no flag: reads always use a quorum, unless --consistency=s",
 }
-#: Names and revocations are checked after the handshake, when Python can send no TLS alert.
+#: The text for a connection that closes after its handshake: names and revocations are checked only
+#: then, when Python can send no TLS alert.
 AFTER_HANDSHAKE = (
     "right after the TLS handshake: the other end refuses our certificate, or is stopping"
 )
 TOO_SHORT = "this file is too short to be a snapshot: check its name, and how it was saved"
 _UNITS = "a duration has a unit (ns, us, ms, s, m, h, d or w), as in 300ms, 1h30m or 7d"
-#: What follows the name of an option whose value is refused.
+#: Matches the error text that follows an option's name when its value is not a number.
 _NO_NUMBER = r'(" flag: strconv|( is .*)?: parse error)'
-#: What other servers call the flags for where they listen.
+#: Matches the names that other servers give to the flags for their listening address.
 _PLACE = "(p|port|host|bind|listen|addr|address|bind-addr|listen-addr)"
 _ADDRESS = r"([\w.:\[\]-]*:\d+)"
 _SCHEME = r"a URL begins with http:// or https://, as in http://\1"
 
-#: A pattern in a message, and its hint, in which \1 is the pattern's group. The first match counts.
+#: Maps patterns of error messages to hints, in which \1 is the pattern's group. The first match
+#: counts.
 HINTS = {
-    # pykvctl's command line
+    # Mistakes on pykvctl's command line
     **{
         f'unknown command "({words})" for "pykvctl"': f"type `pykvctl {meant}`"
         for words, meant in _COMMANDS.items()
@@ -66,7 +68,7 @@ HINTS = {
     ),
     "bad number of arguments$": "type `pykvctl watch KEY`, or `pykvctl watch PREFIX --prefix`",
     "unsupported output format": "the formats are simple, json, table, fields and protobuf",
-    # Durations, in flags, variables and a Config
+    # Invalid durations in flags, environment variables or a Config
     rf"bad TTL \(|(?i:[-_]ttl){_NO_NUMBER}": (
         "give whole seconds, bare or with a unit: 90, 10m or 2d"
     ),
@@ -83,7 +85,7 @@ HINTS = {
     ),
     f"(?i)[-_](time|timeout|interval|duration|after|every|lag){_NO_NUMBER}": _UNITS,
     "time: (invalid duration|missing unit|unknown unit)": _UNITS,
-    # Connections; the words about TLS are pykvctl's, as a server has other flags
+    # Failed connections. The TLS hints name pykvctl's flags; a server has other ones.
     r"unknown service etcdserverpb\.(KV|Watch|Lease|Cluster|Maintenance|Auth)\b": (
         "this looks like a peer port (usually 2380): use the client port (usually 2379)"
     ),
@@ -110,7 +112,7 @@ HINTS = {
     ),
     f'parse "{_ADDRESS}": first path segment': _SCHEME,
     f"URL scheme must be .* unixs: {_ADDRESS}$": _SCHEME,
-    # A store that refuses
+    # Requests that the store refuses because of an alarm or its quota
     r"(alarm:|Alarm\(s\): .*)CORRUPT": (
         "CORRUPT: members hold different data and refuse to work; find out which with `pykvctl "
         "endpoint hashkv --cluster`, and replace it; if the alarm stays, `pykvctl alarm disarm`"
@@ -125,7 +127,7 @@ HINTS = {
         "`pykvctl doctor` says what is full, and how to free space; if it is history, start the "
         "servers with --auto-compaction-retention"
     ),
-    # Starting a server
+    # Errors at the start of a server
     f"flag provided but not defined: -(client-)?{_PLACE}$": (
         "host and port are given as two URLs, as in --listen-client-urls=http://127.0.0.1:3000 "
         "--advertise-client-urls=http://127.0.0.1:3000"
@@ -147,7 +149,7 @@ HINTS = {
         "`pykvctl snapshot restore FILE --data-dir DIR`"
     ),
     "^out of memory": "raise its limit (LimitDATA, LimitAS, ulimit -d, ulimit -v), or add memory",
-    # Adding a member
+    # Errors while adding a member
     "error validating peerURLs": (
         "pykvctl member add was left out or got another URL, or has printed other settings"
     ),
@@ -172,7 +174,7 @@ HINTS = {
         "a quorum of members must be running and able to reach this one: check that its "
         "--listen-peer-urls has the address and port of its --initial-advertise-peer-urls"
     ),
-    # Restoring
+    # Errors while restoring a snapshot
     "not empty or could not be read$": (
         "name a new directory with --data-dir, or stop the server and add --replace, which sets "
         "its data aside"
@@ -185,11 +187,11 @@ HINTS = {
         r"correct --name, or list all members with their peer URLs, for example "
         r"--initial-cluster \1=http://localhost:2380"
     ),
-    # In a program
+    # Mistakes in a program that embeds the server
     "embedded server is not running$": "call its start(), or use it in a `with` block",
 }
 
-# For mistakes that no message tells apart.
+# The hints below are added by their callers, because no error text identifies these mistakes.
 WAIT_FOR_SERVER = (
     "hint: to wait for a server that is starting, give the client wait_for_server=True"
 )
@@ -214,7 +216,7 @@ def hint_for(message: str) -> str:
 
 
 def with_hint(message: str, hint: str = "") -> str:
-    """A message of our own followed by `hint`, by default by that of the table."""
+    """Append `hint` to one of pykvd's own messages; by default, the hint from `HINTS`."""
     hint = hint or hint_for(message)
     return f"{message}; hint: {hint}" if hint and hint not in message else message
 

@@ -27,7 +27,7 @@ class Histogram:
     __slots__ = ("_lowest", "bounds", "counts", "sum")
 
     def __init__(self, bounds: Sequence[float] = ()) -> None:
-        """`bounds` ascend; larger values go to one more bucket.
+        """Create buckets with the ascending upper `bounds`, and one more for larger values.
 
         Unpickling a compiled histogram calls this without arguments.
         """
@@ -38,7 +38,8 @@ class Histogram:
 
     def observe(self, value: float) -> None:
         """Count one value; a bound belongs to the bucket below it."""
-        # Most values are in the first bucket, and the search is half the cost of the call.
+        # Skip the binary search for the first bucket: most values fall there, and the search is
+        # half the cost of the call.
         self.counts[bisect_left(self.bounds, value) if value > self._lowest else 0] += 1
         self.sum += value
 

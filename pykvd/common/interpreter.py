@@ -4,8 +4,9 @@ import os
 import sys
 from pathlib import Path
 
-#: The store has millions of long-lived objects without cycles; a full collection would visit them
-#: all in the middle of a request. One of the middle generation visits 200 000 at most.
+#: The garbage collector's thresholds, which make full collections rare. The store has millions of
+#: long-lived objects without cycles, and a full collection would visit them all in the middle of a
+#: request. A collection of the middle generation visits 200 000 at most.
 GC_THRESHOLDS = (50_000, 2, 5000)
 
 
@@ -26,11 +27,13 @@ def python_executable() -> str:
 
 
 def module_command(module: str, *arguments: str) -> list[str]:
-    """Return `python -m`, without imports from the current directory unless pykvd is there.
+    """Return the command line that runs a module with `python -m`. Raises NoPythonError.
 
-    Raises NoPythonError.
+    The child imports nothing from the current directory, unless pykvd itself is there.
     """
     here = Path(__file__).absolute().parents[2]
     safe = () if here.is_dir() and here.samefile(".") else ("-P",)
-    quiet = "-Wignore::RuntimeWarning:google_crc32c"  # the parent has warned of its fallback
+    # Silence google_crc32c's warning about its pure-Python fallback, which the parent process has
+    # already shown.
+    quiet = "-Wignore::RuntimeWarning:google_crc32c"
     return [python_executable(), *safe, quiet, "-m", module, *arguments]

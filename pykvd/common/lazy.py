@@ -4,9 +4,11 @@ from importlib import import_module
 
 
 def load(module: str, name: str = "") -> object:
-    """A module, or a name in it."""
+    """Import a module, and return it or its attribute `name`."""
     try:
         found = import_module(module)
-    except AttributeError as error:  # Python would take it for a missing name, and drop its text
+    # In a package's `__getattr__`, Python would take an AttributeError for a missing name and drop
+    # its text.
+    except AttributeError as error:
         raise ImportError(f"cannot import {module}: {error}") from error
     return getattr(found, name) if name else found

@@ -15,13 +15,13 @@ class Level(IntEnum):
     BASE = 1
     """The features common to 0.1.0 and 0.2.0, which publish no level."""
     V0_3 = 2
-    """What 0.3.0 adds."""
+    """The level of the features that arrived in release 0.3.0."""
     V0_4 = 3
-    """What 0.4.0 adds."""
+    """The level of the features that arrived in release 0.4.0."""
     V0_6 = 4
-    """What 0.6.0 adds."""
+    """The level of the features that arrived in release 0.6.0."""
     V0_7 = 5
-    """What 0.7.0 adds."""
+    """The level of the features that arrived in release 0.7.0."""
 
 
 #: The highest level that this release can apply.

@@ -23,17 +23,18 @@ from pykvd.common.cycles import drop_cancellation, drop_traceback
 from pykvd.common.etcd.errors import Code, Failure, RpcError
 from pykvd.common.logs import Logger, get_logger
 
-#: What a caller is told of a shortage and of a bug, and the `failure` of a member.
+#: TEXT tells a caller of a memory shortage, and INTERNAL_TEXT of a bug. ENDED is the `failure` of a
+#: member that stops for lack of memory.
 TEXT = Failure.OUT_OF_MEMORY.text
 INTERNAL_TEXT = "internal error"
 ENDED = "out of memory: the system refuses this process more"
-#: A member that cannot get so many more bytes is out of memory.
+#: A member that cannot allocate this many more bytes is out of memory.
 LEAST_BYTES = 4 << 20
 #: Free memory counts even if it lies in pieces of this size.
 PIECE_BYTES = 128 << 10
 #: If not even a thread's stack fits, an error without a stated cause counts as out of memory.
 STACK_BYTES = 16 << 20
-#: Seconds between two log lines.
+#: Seconds between two "out of memory" log lines.
 SILENCE_S = 60.0
 
 #: Whether an allocation has failed since memory was last available.
@@ -45,7 +46,7 @@ _VITAL = ("pykvd.cluster.", "pykvd.store.", "pykvd.net.transport.", __name__)
 
 
 def can_map(size: int = STACK_BYTES) -> bool:
-    """Whether the system gives the process so many more bytes."""
+    """Whether the system would give the process `size` more bytes."""
     with suppress(OSError, MemoryError):
         mmap.mmap(-1, size, access=mmap.ACCESS_COPY).close()
         return True
@@ -53,14 +54,17 @@ def can_map(size: int = STACK_BYTES) -> bool:
 
 
 def can_allocate(size: int) -> bool:
-    """As `can_map`, but what the C library has kept for reuse counts too."""
+    """Whether `size` bytes can be allocated, from the system or the C library's free lists."""
     with suppress(MemoryError):
         return can_map(size) or bool([bytes(PIECE_BYTES) for _ in range(size // PIECE_BYTES)])
     return False
 
 
 def require_spare() -> None:
-    """Raise MemoryError in a growing answer before the member's own work runs out."""
+    """Raise MemoryError if memory is nearly used up; called while a response grows.
+
+    The request then fails before the member's own work runs out of memory.
+    """
     if not can_allocate(2 * LEAST_BYTES):
         raise MemoryError
 
@@ -72,32 +76,38 @@ def is_shortage(error: BaseException | None) -> bool:
     # LMDB has a class of that name too.
     if type(error).__name__ == "MemoryError" or getattr(error, "errno", 0) == errno.ENOMEM:
         return True
-    # From parsing and encoding, starting a thread, and loading a library.
+    # These errors can hide a shortage: from protobuf's parsing and encoding, from starting a
+    # thread, and from loading a library.
     if isinstance(error, ProtobufError | RuntimeError | ImportError | SystemError):
         return "alloc failed" in str(error) or not can_map()
     return is_shortage(error.__cause__)
 
 
 def reason_to_stop(error: BaseException | None) -> Failure:
-    """What the callers get who wait at a member that stops with this error."""
+    """Return the Failure for the calls that still wait when a member stops with `error`."""
     return Failure.OUT_OF_MEMORY if is_shortage(error) else Failure.STOPPED
 
 
 def is_used_up() -> bool:
     """Whether an allocation has failed, and memory is still short."""
-    global _suspect  # noqa: PLW0603 - the memory is the process's
+    # The flag is global, because the whole process shares its memory.
+    global _suspect  # noqa: PLW0603
     _suspect = _suspect and not can_allocate(LEAST_BYTES)
     return _suspect
 
 
 def note(error: BaseException | None, what: str) -> bool:
-    """Return `is_shortage`; if so, log it now and then. `what` says what has failed."""
+    """Return whether `error` is a memory shortage; if so, record it and log it now and then.
+
+    `what` says what has failed.
+    """
     global _suspect, _silent_until  # noqa: PLW0603
     if not (error and is_shortage(error)):
         return False
     _suspect = True
     is_in_raft = any(each.startswith("pykvd.raft.") for each in modules_of(error))
-    error.__traceback__ = None  # its frames hold the memory
+    # Drop the traceback, because its frames keep the request's memory allocated.
+    error.__traceback__ = None
     if is_in_raft:  # Raft's state may be half changed, so the member must stop
         context = {"message": ENDED, "exception": error}
         asyncio.get_running_loop().call_exception_handler(context)
@@ -117,12 +127,15 @@ def explain(log: Logger | logging.Logger, what: str, usual: str = INTERNAL_TEXT)
     """Log the unexpected error that is being handled; returns the text for the caller."""
     if note(sys.exception(), what):
         return TEXT
-    log.exception(what)  # noqa: LOG004 - the caller's
+    log.exception(what)  # noqa: LOG004
     return usual
 
 
 def status(log: Logger | logging.Logger, what: str) -> tuple[int, str]:
-    """The guard of all gRPC handlers: the code and text for the error that is being handled."""
+    """Return the gRPC code and text for the exception that is being handled.
+
+    All gRPC handlers end their errors here; an unexpected one is logged.
+    """
     if isinstance(error := sys.exception(), RpcError):
         drop_traceback(error)
         return error.code, error.message
@@ -130,7 +143,7 @@ def status(log: Logger | logging.Logger, what: str) -> tuple[int, str]:
 
 
 def vital(task: asyncio.Task[None]) -> asyncio.Task[None]:
-    """Have the loop see the error of a task that nobody awaits, and at once."""
+    """Make the error of a task that nobody awaits reach the loop's handler at once."""
     task.add_done_callback(_raise_error)
     task.add_done_callback(drop_cancellation)
     return task
@@ -138,13 +151,17 @@ def vital(task: asyncio.Task[None]) -> asyncio.Task[None]:
 
 def _raise_error(task: asyncio.Task[None]) -> None:
     error = None if task.cancelled() else task.exception()
-    # A member that has failed refuses its tasks' calls before it cancels them.
+    # Ignore STOPPED: a member that has failed refuses its tasks' calls before it cancels the tasks.
     if error and Failure.of(error) is not Failure.STOPPED:
         raise error
 
 
 class MemoryWatch:
-    """Sees the errors that reach the loop, until `stop`; `patience` is in seconds."""
+    """Calls `failed` if the member's own work runs out of memory, or a shortage lasts.
+
+    It handles the errors that reach the loop, until `stop`. `timeout` is how many seconds a
+    shortage may last.
+    """
 
     def __init__(self, failed: Callable[[BaseException], None], patience: float) -> None:
         self._failed: Callable[[BaseException], None] | None = failed
@@ -155,7 +172,10 @@ class MemoryWatch:
         self._loop.set_exception_handler(self._handle)
 
     def tick(self, now: float) -> None:
-        """Check the memory; the end of a request may still free some."""
+        """Report a failure if memory has been used up for longer than the timeout.
+
+        Until then, the end of a request may still free some.
+        """
         if not is_used_up():
             self._had_memory = now
         elif self._failed and now > self._had_memory + self._patience:
@@ -164,7 +184,8 @@ class MemoryWatch:
     def _handle(self, loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
         error = context.get("exception")
         if self._failed and error and is_shortage(error):
-            outermost = next(iter(modules_of(error)), "")  # none in a program's own code
+            # The name is empty if the error arose in the host program's own code.
+            outermost = next(iter(modules_of(error)), "")
             if outermost.startswith(_VITAL) or context["message"] == ENDED:
                 self._failed(error)
         if self._next_handler:
@@ -173,7 +194,7 @@ class MemoryWatch:
             loop.default_exception_handler(context)
 
     def stop(self) -> None:
-        """Give the loop its handler back, unless it has got another meanwhile."""
+        """Restore the loop's earlier exception handler, unless another was set meanwhile."""
         self._failed = None
         if self._loop.get_exception_handler() == self._handle:
             self._loop.set_exception_handler(self._next_handler)

@@ -1,4 +1,4 @@
-"""The budget of file descriptors: it keeps the last ones from those who connect to the process.
+"""The budget of file descriptors: it keeps connections from using up those for files.
 
 The system always gives out the lowest free number. So if no connection may keep a high one, those
 stay free for files, whatever the listeners and the rest of the program have open.
@@ -16,13 +16,13 @@ if TYPE_CHECKING:
 
 #: Descriptors that no connection gets: for log, store, archive and the snapshots of peers.
 FOR_FILES = 64
-#: Further ones that only the connections of peers get.
+#: Further descriptors that are reserved for the connections of peers.
 FOR_PEERS = 32
-#: Connections that each listener gets in any case, as for probes.
+#: The connections that each listener may keep in any case, so that probes get through.
 FEW = 8
 #: Most snapshot downloads at a time. Each takes a descriptor and one of LMDB's readers.
 DOWNLOADS_MAX = 128
-#: A member does not start with so few, as in etcd.
+#: A member does not start if its descriptor limit is this low, as in etcd.
 TOO_FEW = 150
 CLIENTS_MAX = 20_000
 PEERS_MAX = 1024
@@ -43,25 +43,25 @@ def _for_connections(*, is_peer: bool) -> int:
 
 
 def connections(*, is_peer: bool = False) -> int:
-    """The most connections of a listener; peers leave most to clients. Raises OSError."""
+    """Return the connection limit of a listener; peers get a small part. Raises OSError."""
     if _limit() <= TOO_FEW:
         raise OSError("file descriptor limit of the process is too low; please set higher")
     return min(PEERS_MAX, _for_connections(is_peer=True) // 8) if is_peer else client_budget()
 
 
 def client_budget() -> int:
-    """A process that has so many descriptors open may refuse clients."""
+    """Return the number of open descriptors from which a process may refuse clients."""
     return max(FEW, min(CLIENTS_MAX, _for_connections(is_peer=False)))
 
 
 def may_keep(transport: "BaseTransport", others: int, *, is_peer: bool = False) -> bool:
-    """Whether a listener that has `others` may keep a new connection."""
+    """Whether a listener that has `others` connections may keep a new one."""
     sock = transport.get_extra_info("socket")
     return others < FEW or sock is None or sock.fileno() < _for_connections(is_peer=is_peer)
 
 
 def can_open(count: int) -> bool:
-    """Whether the process can open so many files now."""
+    """Whether the process can open `count` more files now."""
     with ExitStack() as opened:
         try:
             for _ in range(count):

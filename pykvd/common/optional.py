@@ -11,7 +11,8 @@ from types import ModuleType
 
 from pykvd.common.logs import get_logger
 
-#: Modules that a build of Python leaves out without a library, with Debian's name for that.
+#: The modules that a build of Python omits if a C library is missing, each with that library's
+#: Debian package.
 _LIBRARIES = {
     "bz2": "libbz2-dev",
     "ctypes": "libffi-dev",

@@ -1,4 +1,4 @@
-"""Writes a large file in synced slices: a log on the same disk waits for all that is queued."""
+"""Writes a large file in synced slices, so that log writes on the same disk wait only briefly."""
 
 import os
 from collections.abc import Callable
@@ -8,24 +8,27 @@ from pykvd.common.clocks import perf_counter
 from pykvd.common.slices import Slices
 from pykvd.common.system import start_writeback, sync_data
 
-#: The bounds of a slice, and the seconds that its sync should take.
+#: The smallest and largest size of a slice of a paced write, and the seconds that its sync should
+#: take.
 SLICE_BYTES_MIN = 256 << 10
 SLICE_BYTES_MAX = 16 << 20
 SLICE_S = 0.01
-#: Bytes of a slice that the disk begins on while the next ones are made.
+#: Writeback starts after this many bytes of a slice, so that the disk works while the next ones are
+#: made.
 WRITEBACK_BYTES = 1 << 20
-#: As in proc_pid_mountinfo(5).
+#: Linux's list of mounts, in the format of proc_pid_mountinfo(5).
 MOUNTS = Path("/proc/self/mountinfo")
 _REMOTE_TYPES = (b"fuse", b"nfs", b"cifs", b"smb", b"9p", b"virtiofs", b"ceph")
 
 
 class Pacer:
-    """Appends to a file of `size` bytes by its descriptor, or with its object's `write`.
+    """Appends to a file in slices and syncs each, so that other writers are not held up.
 
-    Its owner syncs the last slice. Without `syncs` the disk only begins early.
+    The file has `size` bytes already, and is written by its descriptor, or with its object's
+    `write`. The owner syncs the last slice. Without `syncs`, writeback is only started early.
     """
 
-    #: Slices that this process has synced.
+    #: The number of slices that all pacers of this process have synced.
     synced = 0
 
     def __init__(
@@ -70,7 +73,7 @@ class Pacer:
 
 
 def is_local(descriptor: int) -> bool:
-    """Whether Linux has a file on its own disks. On a mounted bucket, each sync is an upload."""
+    """Whether Linux keeps a file on a local disk; on a mounted bucket each sync is an upload."""
     try:
         mounts = MOUNTS.read_bytes().splitlines()
     except OSError:

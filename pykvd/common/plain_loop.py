@@ -10,14 +10,15 @@ from typing import Any
 _SocketTransport: Any = vars(selector_events)["_SelectorSocketTransport"]
 
 
-class _Transport(_SocketTransport):  # type: ignore[misc]  # the class is private
+# The base class is private to asyncio, so mypy knows it only as Any.
+class _Transport(_SocketTransport):  # type: ignore[misc]
     def _call_connection_lost(self, exc: Exception | None) -> None:
         super()._call_connection_lost(exc)
         self._read_ready_cb = self._write_ready = None
 
 
 class PlainLoop(asyncio.SelectorEventLoop):
-    """Frees a connection's transport as soon as it is closed."""
+    """An asyncio loop that frees a connection's transport as soon as it is closed."""
 
     def _make_socket_transport(self, *arguments: Any, **options: Any) -> _Transport:
         return _Transport(self, *arguments, **options)

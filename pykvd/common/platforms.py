@@ -26,14 +26,16 @@ WINDOWS: Final = sys.platform == "win32"
 if not WINDOWS:
     import fcntl
 
-#: `os.urandom` from its home. Under a test's mock of that name, all writes would have one identity.
+#: `os.urandom`, taken from the C module. If a program's test mocked `os.urandom`, all writes would
+#: get the same identity.
 urandom: Callable[[int], bytes] = sys.modules[os.name].urandom
 
 POLLIN: Final = 1
 POLLOUT: Final = 4
-#: On Windows Ctrl-C does not wake a thread that waits for a lock, so it must wake by itself.
+#: The longest single wait for a lock. On Windows Ctrl-C does not wake a waiting thread, so it must
+#: wake by itself.
 LONGEST_WAIT_S: Final = 0.5 if WINDOWS else 86400.0
-#: How early a timer may ring: by two ticks of Windows' clock, or of uvloop's.
+#: How many seconds early a timer may fire: two ticks of Windows' clock, or of uvloop's.
 TIMER_SLACK_S: Final = 0.032 if WINDOWS else 0.002
 
 _NEEDS_UNIX: Final = "needs Linux or macOS: on Windows, run it in WSL or in pykvd's container image"
@@ -41,7 +43,8 @@ _NEEDS_UNIX: Final = "needs Linux or macOS: on Windows, run it in WSL or in pykv
 _CONNECT_POLL_S: Final = 0.005
 #: Errors of file systems that have no F_FULLFSYNC, such as SMB.
 _NO_FULL_SYNC: Final = {errno.ENOTSUP, errno.EINVAL, errno.ENOTTY}
-#: The words of Linux, which hints and scripts know; `strerror` has none for Windows' sockets.
+#: Linux's texts for socket errors, which hints and scripts know; `strerror` has none for Windows'
+#: sockets.
 _SOCKET_ERRORS: Final = {
     errno.ECONNREFUSED: "Connection refused",
     errno.EHOSTUNREACH: "No route to host",
@@ -56,13 +59,13 @@ def server_refusal(what: str) -> str:
 
 
 def require_unix(what: str) -> None:
-    """Raise ImportError on Windows."""
+    """Raise ImportError on Windows, saying that `what` needs Linux or macOS."""
     if refusal := server_refusal(what):
         raise ImportError(refusal)
 
 
 def require_unix_sockets() -> None:
-    """Raise OSError on Windows."""
+    """Raise OSError on Windows, where Python has no unix sockets."""
     if WINDOWS:
         text = "Python has no unix sockets on Windows: give a host and a port"
         raise OSError(errno.ENOENT, text)
@@ -96,7 +99,7 @@ class _Select:
         wanted = self._wanted.copy()
         reading = [number for number in wanted if wanted[number] & POLLIN]
         writing = [number for number in wanted if wanted[number] & POLLOUT]
-        # A failed connect counts as an exception, and not as writable.
+        # On Windows, `select` reports a failed connect as an exception, not as writable.
         readable, writable, failed = select.select(reading, writing, writing, milliseconds / 1000)
         found = dict.fromkeys(writable + failed, POLLOUT) | dict.fromkeys(readable, POLLIN)
         return list(found.items())
@@ -112,7 +115,8 @@ def watching_writable(
     loop: AbstractEventLoop, numbers: Collection[int], writable: Callable[[], None]
 ) -> Iterator[float]:
     """Have the loop call `writable` when a socket can be written; yields the longest wait."""
-    if WINDOWS:  # its default loop cannot watch a socket
+    # Windows' default event loop cannot watch a socket, so the caller must poll.
+    if WINDOWS:
         yield _CONNECT_POLL_S
         return
     try:
@@ -146,7 +150,8 @@ def is_root() -> bool:
 
 def has_ended(pid: int) -> bool:
     """Whether a process is known to have ended."""
-    if WINDOWS:  # signal 0 is Ctrl-C there
+    # On Windows, signal 0 would send Ctrl-C to the process instead of testing it.
+    if WINDOWS:
         return False
     try:
         os.kill(pid, 0)
@@ -168,7 +173,8 @@ def open_descriptor(path: os.PathLike[str] | str, flags: int, mode: int = 0o777)
 
 def open_for_sync(path: os.PathLike[str] | str) -> int | None:
     """A descriptor by which a file or a directory can be synced; None if there is no such way."""
-    if WINDOWS:  # it opens no directory, and syncs only what is open for writing
+    # Windows cannot open a directory, and syncs only files that are open for writing.
+    if WINDOWS:
         return None if os.path.isdir(path) else open_descriptor(path, os.O_RDWR)
     return open_descriptor(path, os.O_RDONLY)
 

@@ -9,9 +9,10 @@ from typing import BinaryIO
 
 from pykvd.common.interpreter import NoPythonError, python_executable
 
-#: `MFD_CLOEXEC | MFD_ALLOW_SEALING`
+#: The flags `MFD_CLOEXEC | MFD_ALLOW_SEALING` of memfd_create(2).
 _CLOEXEC_AND_SEALABLE = 3
-#: `prctl(PR_SET_DUMPABLE, 0)`, so that no core is dumped, and `io_uring_setup`.
+#: A script that tests whether `io_uring_setup` kills the process. It first calls
+#: `prctl(PR_SET_DUMPABLE, 0)`, so that no core is dumped.
 _TRY_IO_URING = "import ctypes; c = ctypes.CDLL(None); c.prctl(4, 0); c.syscall(425, 0, 0)"
 
 
@@ -24,7 +25,10 @@ def is_unfiltered() -> bool:
 
 @cache
 def is_io_uring_fatal() -> bool:
-    """Whether the filter of a systemd unit kills for io_uring; those of containers only refuse."""
+    """Whether a systemd unit's seccomp filter would kill this process for using io_uring.
+
+    The filters of containers only refuse the call.
+    """
     if "INVOCATION_ID" not in os.environ or is_unfiltered():
         return False
     import subprocess  # noqa: PLC0415 - slow to import
@@ -33,7 +37,9 @@ def is_io_uring_fatal() -> bool:
         command = python_executable(), "-I", "-S", "-c", _TRY_IO_URING
         done = subprocess.run(command, capture_output=True, check=False, timeout=10)
     except NoPythonError:
-        return True  # it cannot be tried, and a slower event loop is better than being killed
+        # Without a Python to test io_uring in, assume the worst: a slower event loop is better than
+        # being killed.
+        return True
     except (OSError, subprocess.SubprocessError):
         return False
     return done.returncode == -signal.SIGSYS

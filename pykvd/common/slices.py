@@ -2,17 +2,21 @@
 
 from collections import deque
 
-#: Slices of the least size measure the disk's latency: so many first, and then one in so many.
+#: Slices of the smallest size probe the disk's latency: the first FIRST_PROBES, and then one in
+#: every PROBE_EVERY.
 FIRST_PROBES = 3
 PROBE_EVERY = 16
-#: Only the newest of those count.
+#: Only this many of the newest latency probes count.
 PROBES_KEPT = 5
 #: The most seconds that a varying latency adds to a slice.
 JITTER_MAX_S = 0.03
 
 
 class Slices:
-    """`size` goes from `least` to `most` units, and aims at slices that take `seconds`."""
+    """Adapts the `size` of slices of disk work, so that each takes about `seconds`.
+
+    The size stays between `least` and `most` units.
+    """
 
     def __init__(self, least: int, most: int, seconds: float) -> None:
         self.size = self._full_size = self._least = min(least, most)
@@ -33,9 +37,13 @@ class Slices:
         self.size = self._full_size if self._count % PROBE_EVERY else self._least
 
     def _aim(self) -> float:
-        """Where syncs are slow or vary, smaller slices would cost throughput and spare no wait."""
+        """Return the seconds that a slice should take: longer on a slow or erratic disk.
+
+        There, smaller slices would cost throughput and spare no wait.
+        """
         latencies = sorted(self._latencies)
         usual = latencies[(len(latencies) - 1) // 2]
-        # Taken from the quick side, because a slow sync may have waited for another file.
+        # Estimate the jitter from the faster samples, because a slow sync may have waited for
+        # another file.
         jitter = min(3 * (usual - latencies[0]), JITTER_MAX_S)
         return max(self._seconds, 2 * usual + jitter)

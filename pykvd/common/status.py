@@ -5,21 +5,24 @@ from enum import IntEnum
 #: The text of DEADLINE_EXCEEDED, as Go has it.
 DEADLINE = "context deadline exceeded"
 
-#: Begins the text of a call that found no connection; the endpoint and the reason follow.
+#: The start of the error text of a call that found no connection; the endpoint and the reason
+#: follow.
 CANNOT_CONNECT = "cannot connect to"
 
-#: Ends the reason why a peer is unreachable, if connecting has timed out.
+#: The end of the reason why a peer is unreachable, if connecting has timed out.
 NO_ANSWER = "no answer"
 
 #: Text of a refusal with UNAVAILABLE that has changed nothing; another member may take the call.
 AUDIT_STALLED = "pykvd: the audit log of this member cannot be written"
-#: A member refuses a change of members, before any effect.
+#: The text with which a member whose disk is stalled refuses a membership change, before any
+#: effect.
 DISK_STALLED = "pykvd: the disk of this member hangs: ask another member"
 
-#: Begins the text of RESOURCE_EXHAUSTED for a call that was cut, perhaps after its write.
+#: The start of the RESOURCE_EXHAUSTED text for a call that was cut off, perhaps after its write
+#: took effect.
 BUFFERS_FULL = "too many unfinished requests and unread replies"
 
-# Texts of the Writes service (ADR 20).
+# Error texts of the Writes service (ADR 20).
 FORGOTTEN = "pykvd: the cluster no longer knows whether it has applied this write"
 ANSWER_DROPPED = "pykvd: this write was carried out before, and its answer is not available"
 HOLDER_IN_QUEUE = "pykvd: a lock or a similar recipe has a key among the items of the queue"

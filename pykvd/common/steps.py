@@ -14,10 +14,10 @@ from typing import Final, TypeVar
 
 T = TypeVar("T")
 
-#: Work that yields after each step, and returns its result.
+#: A generator that yields after each step of long work, and returns its result.
 Work = Generator[None, None, T]
 
-#: Items, such as keys, in a step: one or two milliseconds.
+#: The number of items, such as keys, in one step, which then takes one or two milliseconds.
 STEP: Final = 1000
 #: Copying this many bytes costs about as much as handling one item.
 ITEM_BYTES: Final = 1024
@@ -26,22 +26,24 @@ _SORTED_STEPS: Final = 4
 
 # The seconds that each kind of work may take in one loop iteration; a step that has begun is
 # finished. They add up to 34 ms, for which Raft waits when all kinds are busy.
-#: Requests of all clients.
+#: Seconds per loop iteration for the requests of all clients.
 REQUESTS_SLICE_S: Final = 0.005
-#: Applying committed entries.
+#: Seconds per loop iteration for applying committed entries.
 APPLY_SLICE_S: Final = 0.005
-#: Long reads.
+#: Seconds per loop iteration for long reads.
 READ_SLICE_S: Final = 0.005
-#: Sending watch events.
+#: Seconds per loop iteration for sending watch events.
 WATCH_SLICE_S: Final = 0.004
-#: The requests in the body of one streaming call of the gateway.
+#: Seconds per loop iteration for the requests in the body of one streaming call of the gateway.
 GATEWAY_SLICE_S: Final = 0.005
-#: The messages of one process of --workers.
+#: Seconds per loop iteration for the messages of one --workers process.
 WORKER_SLICE_S: Final = 0.01
 
-#: The shortest slice of a long read or of history; shorter work is not worth a `Pause`.
+#: The shortest time slice for a long read or for sending watch history; shorter work is not worth a
+#: `Pause`.
 SHORTEST_SLICE_S: Final = 0.0005
-#: Loop iterations in which a write is received, applied and answered, and one for a task.
+#: The loop iterations that a pause lasts: enough to receive, apply and respond to a write, plus one
+#: for a task.
 PAUSE_ITERATIONS: Final = 4
 
 
@@ -62,12 +64,12 @@ class Pause:
         self.slice_s = READ_SLICE_S
 
     def begin(self, now: float) -> None:
-        """Note the end of a slice."""
+        """Start the pause, at the end of a reader's time slice."""
         self._begun = now
         self._left = PAUSE_ITERATIONS
 
     def lasts(self, now: float) -> bool:
-        """Whether the reader leaves out this loop iteration; ask once in each."""
+        """Whether the reader should skip this loop iteration; call it once in each."""
         if self._left:
             seconds = now - self._begun
             self._left = self._left - 1 if seconds < READ_SLICE_S else 0
@@ -76,7 +78,7 @@ class Pause:
 
 
 class Budget:
-    """Counts the work of a step, in items, and the bytes of the answer, which `fits` may limit."""
+    """Counts the items handled in a step, and the bytes of a response that `fits` may limit."""
 
     __slots__ = ("_answer", "_fits", "is_dropped", "left", "step")
 
@@ -84,11 +86,11 @@ class Budget:
         self.step = self.left = step
         self._fits = fits
         self._answer = 0
-        #: Whether the answer has outgrown its limit, so that no more of it is worth reading.
+        #: Whether the response has outgrown its limit, so that no more of it is worth reading.
         self.is_dropped = False
 
     def keep(self, pieces: list[bytes], piece: bytes) -> None:
-        """Append a piece of the answer to `pieces`, unless the answer is dropped."""
+        """Append a piece of the response to `pieces`, unless the response is dropped."""
         self._answer += len(piece)
         if self._fits is not None and not self.is_dropped:
             self.is_dropped = not self._fits(self._answer)

@@ -25,11 +25,12 @@ def check_machine() -> None:
 def sync_file(descriptor: int) -> None:
     """Make a file or a directory durable. Raises OSError."""
     if not sync_drive(descriptor):
-        os.fsync(descriptor)  # noqa: TID251 - the one place
+        # This is the only place that may call os.fsync; the linter forbids it elsewhere.
+        os.fsync(descriptor)  # noqa: TID251
 
 
 def sync_path(path: os.PathLike[str] | str) -> None:
-    """As `sync_file`, by name."""
+    """Make a file or a directory durable, given its path. Raises OSError."""
     descriptor = open_for_sync(path)
     if descriptor is None:
         return
@@ -42,14 +43,15 @@ def sync_path(path: os.PathLike[str] | str) -> None:
 def sync_data(descriptor: int) -> None:
     """Make the content and the size of a file durable. Raises OSError."""
     if hasattr(os, "fdatasync"):
-        os.fdatasync(descriptor)  # noqa: TID251 - the one place
+        # This is the only place that may call os.fdatasync; the linter forbids it elsewhere.
+        os.fdatasync(descriptor)  # noqa: TID251
     else:
         sync_file(descriptor)
 
 
 def start_writeback(descriptor: int, offset: int) -> None:
-    """Have the disk begin on what was just written from `offset` on, to shorten the next sync."""
-    # Linux starts writing dirty pages at this advice, and leaves them in the cache.
+    """Start writing a file's data from `offset` on to disk, to shorten the next sync."""
+    # At POSIX_FADV_DONTNEED, Linux starts writing dirty pages, and leaves them in the cache.
     if hasattr(os, "posix_fadvise"):
         with suppress(OSError):
             os.posix_fadvise(descriptor, offset, 0, os.POSIX_FADV_DONTNEED)

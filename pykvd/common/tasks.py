@@ -10,7 +10,7 @@ T = TypeVar("T")
 
 
 class Tasks(set[asyncio.Task[None]]):
-    """Running tasks. The loop itself keeps only weak references to them."""
+    """A set that keeps running tasks alive; the loop has only weak references to them."""
 
     def start(self, work: Coroutine[object, object, None]) -> asyncio.Task[None]:
         """Run `work` as a task, which stays in the set until it ends."""
@@ -24,7 +24,7 @@ class Tasks(set[asyncio.Task[None]]):
         drop_cancellation(task)
 
     def cancel(self) -> None:
-        """Cancel all of them."""
+        """Cancel all running tasks in this set."""
         for task in self:
             task.cancel()
 
@@ -43,7 +43,8 @@ async def shield(future: asyncio.Future[T]) -> T:
     try:
         return future.result()
     finally:
-        del future  # its error's traceback has this frame
+        # Break a reference cycle: the traceback of the future's error contains this frame.
+        del future
 
 
 def _retrieve(future: asyncio.Future[T]) -> None:

@@ -17,7 +17,7 @@ CYAN = "36"
 
 
 def is_fancy(stream: IO[Any], environ: Mapping[str, str]) -> bool:
-    """Whether the stream is a terminal that supports more than lines.
+    """Whether the stream is a terminal that understands escape sequences.
 
     A terminal of unknown type counts as one that does not, as for curses.
     """
@@ -26,7 +26,7 @@ def is_fancy(stream: IO[Any], environ: Mapping[str, str]) -> bool:
 
 
 def styled(text: str, style: str, environ: Mapping[str, str]) -> str:
-    """The text in one of the styles above, if the terminal and NO_COLOR allow that."""
+    """Return the text in a style such as BOLD or RED, if the terminal and NO_COLOR allow that."""
     is_refused_colour = style not in {BOLD, DIM} and environ.get("NO_COLOR")
     if not text or is_refused_colour or environ.get("TERM", "") in {"", "dumb"}:
         return text
@@ -54,8 +54,12 @@ def wrapped(text: str, whole: Iterable[str] = ()) -> str:
 
 
 def typed_name(program: str) -> str:
-    """What starts `pykvd` or `pykvctl` in a shell, also if no virtual environment is activated."""
-    import shutil  # noqa: PLC0415 - few runs name a program
+    """Return the command that starts `pykvd` or `pykvctl` in the user's shell.
+
+    It also works if no virtual environment is activated.
+    """
+    # `shutil` is imported late, because few runs print a command.
+    import shutil  # noqa: PLC0415
 
     if shutil.which(program):
         return program

@@ -30,17 +30,20 @@ def _start(work: Callable[[], T]) -> asyncio.Future[T]:
     loop = asyncio.get_running_loop()
     future: asyncio.Future[T] = loop.create_future()
 
-    # An error's traceback has the frame of `run`, which must keep neither it nor the future.
+    # Keep the future in a list that `post` empties: an error's traceback contains the frame of
+    # `run`, which would otherwise form a cycle with the future.
     waiting = [future]
 
     def post(result: T | None, error: BaseException | None) -> None:
-        with suppress(RuntimeError):  # the loop was closed meanwhile
+        # RuntimeError means that the event loop was closed meanwhile.
+        with suppress(RuntimeError):
             loop.call_soon_threadsafe(_finish, waiting.pop(), result, error)
 
     def run() -> None:
         try:
             result = work()
-        except BaseException as error:  # noqa: BLE001  # raised where it is awaited
+        # Pass every error on; it is raised where the result is awaited.
+        except BaseException as error:  # noqa: BLE001
             post(None, error)
         else:
             post(result, None)
@@ -59,10 +62,13 @@ def _finish(future: asyncio.Future[Any], result: object, error: BaseException | 
 
 
 class ThreadPool(ThreadPoolExecutor):
-    """Python closes all pools when the main thread ends; this one then starts a thread per job."""
+    """A thread pool that keeps working while the interpreter shuts down.
+
+    Python closes all pools when the main thread ends; this one then starts a thread per job.
+    """
 
     def submit(self, work: Callable[..., T], /, *arguments: Any, **options: Any) -> Future[T]:
-        """As `Executor.submit`."""
+        """Run `work` in the pool, or in a new thread if Python has closed the pool."""
         try:
             return super().submit(work, *arguments, **options)
         except RuntimeError as error:
@@ -74,7 +80,8 @@ class ThreadPool(ThreadPoolExecutor):
         def run() -> None:
             try:
                 future.set_result(work(*arguments, **options))
-            except Exception as error:  # noqa: BLE001 - raised where it is awaited
+            # Pass every error on; it is raised where the result is awaited.
+            except Exception as error:  # noqa: BLE001
                 future.set_exception(error)
 
         Thread(target=run, name="pykvd-job", daemon=True).start()
@@ -96,4 +103,5 @@ async def off_loop(work: Callable[..., T], *arguments: object) -> T:
                 await asyncio.wait([future])
         raise
     finally:
-        del future  # its error's traceback has this frame
+        # Break a reference cycle: the traceback of the future's error contains this frame.
+        del future

@@ -5,10 +5,11 @@ On an idle machine a wake-up costs more than the work of most timers, because th
 
 import asyncio
 
-#: Seconds between two beats. Just under a quarter, so that the beats do not keep one phase of a
-#: CPU limit's period, of which the measurement of the loop's lag would then see only a part.
+#: Seconds between two beats, the moments at which periodic timers fire together. It is just under a
+#: quarter, so that the beats drift against a CPU limit's period; otherwise the measured loop lag
+#: would see only one phase of it.
 BEAT_S = 0.249
-#: The shortest delay, as a part of the one that is asked for.
+#: A timer is shortened to no less than this fraction of the requested delay.
 LEAST = 0.9
 
 

@@ -9,7 +9,9 @@ STORAGE_VERSION = "3.6.0"
 
 def build() -> str:
     """Which build runs: "compiled" (docs/adr/0012-compiled-core.md) or "pure"."""
-    from importlib.util import find_spec  # noqa: PLC0415 - clients start without
+    # `importlib.util` is imported late, so that clients start without loading it.
+    from importlib.util import find_spec  # noqa: PLC0415
 
-    found = find_spec("pykvd.common.histogram")  # one of the compiled modules
+    # `histogram` is one of the compiled modules, so its file tells which build is installed.
+    found = find_spec("pykvd.common.histogram")
     return "pure" if found and str(found.origin).endswith((".py", ".pyc")) else "compiled"

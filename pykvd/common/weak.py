@@ -14,7 +14,7 @@ V = TypeVar("V")
 
 
 class WeakValues(Generic[K, V]):
-    """An entry ends with its value."""
+    """A mapping with weak values: an entry disappears when its value is freed."""
 
     def __init__(self) -> None:
         self._entries: dict[K, ref[V]] = {}
@@ -24,7 +24,7 @@ class WeakValues(Generic[K, V]):
         self._entries[key] = ref(value, partial(self._entries.pop, key))
 
     def get(self, key: K) -> V | None:
-        """The value, if there is one."""
+        """Return the value for `key`, or None if there is none or it was freed."""
         found = self._entries.get(key)
         return found() if found else None
 
@@ -34,11 +34,12 @@ class WeakValues(Generic[K, V]):
 
 
 class WeakKeys(Generic[K, V]):
-    """An entry ends with its key, and the next write frees its value."""
+    """A mapping with weak keys: after a key is freed, the next write frees its value."""
 
     def __init__(self) -> None:
         self._entries: dict[ref[K], V] = {}
-        # A callback that deleted the entry would make a cycle, and keep the values alive.
+        # The references of freed keys, to be removed at the next write. A callback that deleted the
+        # entry itself would make a cycle, and keep the values alive.
         self._dead: set[ref[K]] = set()
 
     def __setitem__(self, key: K, value: V) -> None:
@@ -48,5 +49,5 @@ class WeakKeys(Generic[K, V]):
         self._entries[ref(key, self._dead.add)] = value
 
     def get(self, key: K) -> V | None:
-        """The value, if there is one."""
+        """Return the value for `key`, or None if there is none."""
         return self._entries.get(ref(key))

@@ -8,7 +8,7 @@ from pykvd.pb import pykvd_pb2, quota_pb2, rpc_pb2, v3election_pb2, v3lock_pb2
 
 PREFIX: Final = "/v3/"
 OLD_PREFIXES: Final = ("/v3beta/", "/v3alpha/")
-"""Prefixes of etcd 3.3 and before, for the same paths."""
+"""The path prefixes that etcd 3.3 and earlier used for the same gateway methods."""
 
 _SERVICES: Final = {
     "etcdserverpb.KV": {
@@ -96,7 +96,7 @@ ROUTES: Final = {
     for service, paths in _SERVICES.items()
     for path, method in paths.items()
 }
-"""The service and the method of each path."""
+"""The gRPC service and method behind each path of the gateway."""
 
 _DESCRIPTORS: Final[dict[str, ServiceDescriptor]] = {
     service.full_name: service

@@ -86,7 +86,7 @@ class Query(NamedTuple):
     quorum: bool
     in_order: bool
     silent: bool
-    """Whether the answer to a change has no nodes."""
+    """Whether the response to a change leaves out the nodes (`noValueOnSuccess`)."""
 
 
 def path_of(head: Head) -> str:

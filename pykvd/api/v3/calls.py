@@ -79,7 +79,7 @@ class BaseCall:
         """Run the service's code; an exception ends the call, and the service is notified."""
         try:
             step()
-        except Exception:  # noqa: BLE001 - `status` logs it
+        except Exception:  # noqa: BLE001 - `memory.status` logs unexpected errors
             error = RpcError(*memory.status(_log, "a handler failed"))
             self.failure = error.message
             self.refuse(error)
@@ -99,7 +99,7 @@ class LocalCall(BaseCall):
         """Run the service's handler; unexpected errors are handled as on the network."""
         try:
             reply = handler(self, request)
-        except Exception:  # noqa: BLE001 - `status` logs it
+        except Exception:  # noqa: BLE001 - `memory.status` logs unexpected errors
             self.fail(*memory.status(_log, "a handler failed"))
         else:
             if reply is not None:

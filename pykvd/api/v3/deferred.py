@@ -41,7 +41,7 @@ class DeferredStream:
                 receiver.message_received(self._held.popleft())
             if self._half_closed and not self._stream.done:
                 receiver.half_closed()
-        except Exception:  # noqa: BLE001 - `status` logs it
+        except Exception:  # noqa: BLE001 - `memory.status` logs unexpected errors
             self._stream.finish(*memory.status(_log, "a stream could not be started"))
             if self._receiver:
                 self._receiver.closed()

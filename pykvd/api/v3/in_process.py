@@ -97,7 +97,7 @@ class InProcessServices:
         answered: Callable[[bytes | RpcError], None],
         peer: str = "in-process",
     ) -> LocalCall:
-        """Start a unary call, which may be answered at once. `deadline` is on the loop's clock."""
+        """Start a unary call, which may finish at once. `deadline` is on the loop's clock."""
         call = LocalCall(_Program(metadata, deadline, peer), answered)
         handler = self._services.unary.get(path)
         if refusal := self._refusal(known=handler is not None, path=path, request=request):
@@ -156,7 +156,7 @@ class InProcessServices:
         self._streams.pop(stream, None)
 
     def close(self) -> None:
-        """Refuse new calls and end the streams; the node answers calls in progress."""
+        """Refuse new calls and end the streams; the node finishes calls in progress."""
         self._closed = True
         for stream in list(self._streams):
             stream.refuse(Failure.STOPPED.error())

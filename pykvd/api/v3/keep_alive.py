@@ -121,7 +121,7 @@ class KeepAliveStream:
             renewal.answer += _lasting(ttl)
             renewal.is_whole = True
             self._send_answers()
-        except Exception:  # noqa: BLE001 - `status` logs it
+        except Exception:  # noqa: BLE001 - `memory.status` logs unexpected errors
             self._stream.finish(*memory.status(_log, "could not renew a lease"))
 
     async def _renew_singly(self, lease_id: int, deadline: float) -> int:

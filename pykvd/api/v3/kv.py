@@ -121,7 +121,7 @@ class KVService:
         return {methods.RANGE_STREAM.path: async_stream(self.range_stream)}
 
     def range(self, call: Call, payload: bytes) -> bytes | None:
-        """Answer a Range from the store."""
+        """Serve a Range request from the store."""
         try:
             request = decode_range(payload)
         except DecodeError as error:
@@ -395,7 +395,7 @@ class KVService:
             call.reply(reply)
 
     def compact(self, call: Call, payload: bytes) -> None:
-        """Propose a compaction; a physical one is answered when the records are gone."""
+        """Propose a compaction; respond to a physical one when the records are gone."""
         request = decode(rpc.CompactionRequest, payload)
         caller = self._access.require_admin(call, "compact")
         self._admission.check_size(payload, caller)
@@ -405,7 +405,7 @@ class KVService:
         self._proposals.propose(Command.COMPACT, payload, request, responder, caller)
 
     async def range_stream(self, stream: AsyncStream) -> None:
-        """Answer a Range in several messages."""
+        """Serve a Range request as a stream of several messages."""
         request = decode(rpc.RangeRequest, await stream.recv() or b"")
         check_range(range_of(request))
         await self._long_reads.stream(stream, request)
@@ -429,7 +429,7 @@ class _PhysicalCompaction:
         return self._call.done
 
     def reply(self, message: bytes) -> None:
-        """Wait until the records of the applied compaction are removed, then answer."""
+        """Wait until the records of the applied compaction are removed, then respond."""
         self._tasks.run(self._call, self._reply_when_swept(message))
 
     async def _reply_when_swept(self, message: bytes) -> None:

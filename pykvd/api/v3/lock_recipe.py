@@ -39,7 +39,7 @@ class Contender:
     is_new: bool
     """Whether this call made the key; the lease may have had one before."""
     holds: bool
-    """Whether it held the name at that moment."""
+    """Whether the contender already held the lock when it entered."""
 
 
 class LockRecipe:

@@ -75,7 +75,7 @@ class LongReads:
         self._scheduler = answers.scheduler
 
     async def range(self, call: Call, request: rpc.RangeRequest) -> None:
-        """Answer a Range from local state, which must be recent enough."""
+        """Serve a long Range from local state, which must be recent enough."""
         await self._run(call.peer, partial(self._range, call, request))
 
     async def _run(self, peer: str, read: Callable[[Reservation], Awaitable[None]]) -> None:

@@ -45,5 +45,5 @@ class CallTasks:
             return
         try:
             task.result()
-        except Exception:  # noqa: BLE001 - `status` logs it
+        except Exception:  # noqa: BLE001 - `memory.status` logs unexpected errors
             refuse(call, *memory.status(_log, "background work of a call failed"))

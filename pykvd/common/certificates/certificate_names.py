@@ -10,14 +10,17 @@ from typing import Any, Final
 
 from pykvd.common.certificates.tls_checks import Connection, refusal
 
-#: From OpenSSL's x509_vfy.h.
+#: The verification error codes for a wrong name or address, from OpenSSL's x509_vfy.h.
 _HOSTNAME_MISMATCH = 62
 _IP_ADDRESS_MISMATCH = 64
 _HOST: Final = re.compile(rb"\w[\w-]*(\.\w[\w-]*)*\.?")
 
 
 def is_valid_for(host: str, dns_names: Iterable[str], ip_addresses: Iterable[str]) -> bool:
-    """Whether one of these alternative names matches; `*` is one whole label, the leftmost."""
+    """Whether a certificate's alternative names match `host`.
+
+    A `*` stands for one whole label, which must be the leftmost.
+    """
     if "%" not in host and (address := parse_address(host)):
         return address in map(parse_address, ip_addresses)
     wanted = _lower(host)
@@ -43,7 +46,7 @@ def parse_address(text: str) -> str:
 
 
 def _lower(name: str) -> bytes:
-    """Only ASCII letters change: `str.lower` would turn the Kelvin sign into a k."""
+    """Lower-case only a name's ASCII letters: `str.lower` would turn the Kelvin sign into a k."""
     return name.encode(errors="surrogatepass").lower()
 
 

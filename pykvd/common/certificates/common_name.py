@@ -9,13 +9,16 @@ from typing import Final, NamedTuple
 
 _BLOCK: Final = re.compile(rb"-----BEGIN (?:X509 |TRUSTED )?CERTIFICATE-----([^-]*)-----END")
 _VERSION_TAG: Final = 0xA0
-#: The subject follows the serial number, the algorithm, the issuer and the validity.
+#: The position of a certificate's subject, after the serial number, the algorithm, the issuer and
+#: the validity.
 _SUBJECT_INDEX: Final = 4
-#: 2.5.4.3
+#: The object identifier of the Common Name, 2.5.4.3, in DER.
 _COMMON_NAME_OID: Final = b"\x55\x04\x03"
-#: By tag: TeletexString, UniversalString and BMPString. The other strings are UTF-8 or ASCII.
+#: The text encodings of TeletexString, UniversalString and BMPString, by DER tag. All other string
+#: types are UTF-8 or ASCII.
 _ENCODINGS: Final = {0x14: "latin-1", 0x1C: "utf-32-be", 0x1E: "utf-16-be"}
-#: Set in the first byte of a length if its other bits count the bytes that follow.
+#: This bit in the first byte of a DER length means that the other bits count the length's further
+#: bytes.
 _LONG_LENGTH: Final = 0x80
 
 
@@ -25,7 +28,10 @@ class _Element(NamedTuple):
 
 
 def common_name(pem: bytes) -> str:
-    """That of the first certificate; of several the last, as in Go. Empty if none can be read."""
+    """Return the Common Name of the first certificate in `pem`, or "" if none can be read.
+
+    If the subject has several Common Names, the last one counts, as in Go.
+    """
     try:
         certificate = _elements(base64.b64decode(_BLOCK.findall(pem)[0]))[0]
         signed = _elements(certificate.content)[0]

@@ -16,7 +16,10 @@ from pykvd.common.certificates.tls_checks import add_check
 
 
 def _is_original(kind: type) -> bool:
-    """The subclass of gevent counts too: it adds no trust, and gevent's sockets need it."""
+    """Whether a class is Python's own SSLContext, and not a replacement that adds trust.
+
+    The subclass of gevent counts too: it adds no trust, and gevent's sockets need it.
+    """
     return all(
         each.__module__ in {"builtins", "_ssl", "ssl", "gevent.ssl"} for each in kind.__mro__
     )
@@ -29,25 +32,35 @@ else:
 
 
 def _setting(name: str) -> Any:
-    """A property of `ssl`, whose own setter calls itself for ever once the class is replaced."""
+    """Return an SSLContext property whose setter goes straight to the C implementation.
+
+    The setter in `ssl` calls itself for ever once another package has replaced the class.
+    """
     return getattr(_Original, name).setter(getattr(_ssl._SSLContext, name).__set__)
 
 
 class _Context(_Original):
+    """An SSLContext that is unaffected by packages that replace `ssl.SSLContext`."""
+
     maximum_version = _setting("maximum_version")
     minimum_version = _setting("minimum_version")
     options = _setting("options")
     verify_flags = _setting("verify_flags")
     verify_mode = _setting("verify_mode")
 
-    @property  # type: ignore[misc] # it is never assigned
+    # The `__class__` property is read-only, which is safe because nothing assigns it.
+    @property  # type: ignore[misc]
     def __class__(self) -> type[Any]:
-        # The loops' `start_tls` demands an instance of whatever has this name now.
+        # The event loops' `start_tls` demands an instance of the current `ssl.SSLContext`, which
+        # another package may have replaced.
         return ssl.SSLContext
 
 
 class _ClientContext(_Context):
-    #: Hides OpenSSL's switch, which stays off.
+    """A client's SSLContext whose host name is checked by `check_name`, not by OpenSSL."""
+
+    #: This attribute hides OpenSSL's own host name check, which stays off; `check_name` reads it
+    #: instead.
     check_hostname = True
 
     def wrap_bio(
@@ -58,7 +71,7 @@ class _ClientContext(_Context):
         server_hostname: Any = None,
         session: ssl.SSLSession | None = None,
     ) -> ssl.SSLObject:
-        """As in `ssl`; a final dot of the name is checked, but not sent."""
+        """Start a TLS connection as `ssl` does; a name's final dot is checked, but not sent."""
         # Go's servers refuse a handshake that names them with a final dot (RFC 6066, section 3).
         has_dot = isinstance(server_hostname, str) and server_hostname.endswith(".")
         name = server_hostname[:-1] if has_dot else server_hostname

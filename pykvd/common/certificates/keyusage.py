@@ -24,13 +24,14 @@ except ImportError:
 else:
     _HAS_CTYPES = True
 
-#: From OpenSSL's x509_vfy.h and x509v3.h.
+#: These constants come from OpenSSL's headers x509_vfy.h and x509v3.h.
 _INVALID_PURPOSE: Final = 26
 _PURPOSE_ANY: Final = 7
 _XKU_SERVER = 0x1
 _XKU_CLIENT = 0x2
 _XKU_ANY = 0x100
-_DER: Final = 2  # `_ssl.ENCODING_DER`
+# This is the value of the private constant `_ssl.ENCODING_DER`.
+_DER: Final = 2
 
 
 def is_supported() -> bool:
@@ -51,8 +52,11 @@ def accept_usage_like_go(context: ssl.SSLContext) -> None:
 
 
 def verified_chain(connection: Connection) -> tuple[bytes, ...]:
-    """DER of the other end's certificate and its issuers; a resumed session has only the first."""
-    # The public method is new in Python 3.13.
+    """Return the DER of the other end's certificate and of its issuers.
+
+    A resumed session has only the first.
+    """
+    # Use the private object: the public `get_verified_chain` is new in Python 3.13.
     chain = connection._sslobj.get_verified_chain()  # type: ignore[union-attr]
     if chain:
         return tuple(each.public_bytes(_DER) for each in chain)
@@ -68,9 +72,13 @@ def _check_usage(connection: Connection) -> None:
         raise refusal(_INVALID_PURPOSE, "unsuitable certificate purpose")
 
 
-@lru_cache(maxsize=64)  # parsing a certificate costs a good part of a handshake
+# Cache the result, because parsing a certificate costs a good part of a handshake.
+@lru_cache(maxsize=64)
 def _extended_usage(der: bytes) -> int:
-    """OpenSSL's bits: all without the extension, none for an unreadable certificate."""
+    """Return a certificate's extended key usage as OpenSSL's bit mask.
+
+    All bits are set if it lacks the extension, and none if it is unreadable.
+    """
     openssl = _openssl()
     certificate = openssl and openssl.d2i_X509(None, byref(c_char_p(der)), len(der))
     if not (openssl and certificate):
@@ -89,7 +97,7 @@ def _openssl() -> "CDLL | None":
         return None
     if not _HAS_CTYPES:
         return None
-    # Types of result and arguments.
+    # The C signature of each OpenSSL function: the result type, then the argument types.
     functions: dict[str, tuple[Any, ...]] = {
         "OpenSSL_version_num": (c_ulong,),
         "SSL_CTX_get_options": (c_ulong, c_void_p),

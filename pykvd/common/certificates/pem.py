@@ -10,7 +10,7 @@ from typing import Final
 
 from pykvd.common.seccomp import memory_file
 
-#: Above the revocation lists of public CAs.
+#: The size limit of a PEM file; it is above the size of public CAs' revocation lists.
 FILE_BYTES_MAX: Final = 128 << 20
 DER: Final = "it is DER, not PEM"
 ENCRYPTED: Final = "it is encrypted"
@@ -18,22 +18,22 @@ MISMATCH: Final = "tls: private key does not match public key"
 
 
 class PemError(ValueError):
-    """A file cannot be used; the fields let a program say so in the words of etcd's."""
+    """A certificate or key file cannot be used; the fields allow for etcd's wording of that."""
 
     def __init__(self, role: str, path: str | Path, fault: str, text: str = "") -> None:
         super().__init__(text or f"tls: {role} {path}: {fault}")
-        #: "ca", "cert" or "key".
+        #: What the file was given as: "ca", "cert" or "key".
         self.role = role
         self.path = path
         self.fault = fault
 
 
 class NoBlockError(PemError):
-    """The file holds something else than it should."""
+    """A file lacks the PEM block of the expected kind, a certificate or a private key."""
 
 
 def read_file(path: str | Path) -> bytes:
-    """The content of a file, or of a pipe however often it is asked for; raises OSError."""
+    """Return the content of a file; a pipe can be read repeatedly too. Raises OSError."""
     return _read(_rereadable(path))
 
 
@@ -50,7 +50,8 @@ def load_ca(context: ssl.SSLContext, path: str | Path) -> None:
     """Trust the CAs in a file. Raises OSError if it cannot be read, and PemError."""
     data = _checked("ca", path)
     try:
-        if b"TRUSTED CERTIFICATE" in data:  # OpenSSL takes its own kind of block only from a file
+        # OpenSSL accepts a TRUSTED CERTIFICATE block only from a file, not from `cadata`.
+        if b"TRUSTED CERTIFICATE" in data:
             context.load_verify_locations(_rereadable(path))
         else:
             context.load_verify_locations(cadata=data.decode("ascii", "ignore"))
@@ -111,18 +112,25 @@ def _read(path: str | Path) -> bytes:
 
 
 def _rereadable(path: str | Path) -> str | Path:
-    """The path, or for a pipe that of a copy: OpenSSL reads keys only from files."""
+    """Return the path itself, or for a pipe the path of a copy that can be read again.
+
+    OpenSSL reads keys only from files.
+    """
     found = os.stat(path)
     if not stat.S_ISFIFO(found.st_mode):
         return path
     copy = _copy_of_pipe(str(path), found.st_ino)
-    os.lseek(copy, 0, os.SEEK_SET)  # on macOS all who open it share the position
+    # Rewind the copy: on macOS everyone who opens /dev/fd/N shares its position.
+    os.lseek(copy, 0, os.SEEK_SET)
     return f"/dev/fd/{copy}"
 
 
 @cache
 def _copy_of_pipe(path: str, _inode: int) -> int:
-    """A file without a name, kept until the process ends; in memory if possible."""
+    """Copy a pipe to an unnamed file, in memory if possible, and return its descriptor.
+
+    The file is kept until the process ends.
+    """
     from tempfile import TemporaryFile  # noqa: PLC0415 - seldom used
 
     try:

@@ -8,16 +8,17 @@ Connection = ssl.SSLObject | ssl.SSLSocket
 
 
 def add_check(context: ssl.SSLContext, check: Callable[[Connection], None]) -> None:
-    """Call `check` for every connection of the context; it raises a `refusal`."""
+    """Run `check` after each handshake of the context; to reject, it raises a `refusal`."""
     vars(context).setdefault("checks", []).append(check)
     context.sslobject_class = _CheckedObject
     context.sslsocket_class = _CheckedSocket
-    # A second handshake could bring another certificate, which we would not see.
+    # Forbid renegotiation: a second handshake could bring another certificate, which the checks
+    # would not see.
     context.options |= ssl.OP_NO_RENEGOTIATION
 
 
 def refusal(code: int, text: str) -> ssl.SSLCertVerificationError:
-    """OpenSSL's own error for one of its codes X509_V_ERR_..."""
+    """Build the error that `ssl` raises for one of OpenSSL's X509_V_ERR_... codes."""
     error = ssl.SSLCertVerificationError(
         ssl.SSL_ERROR_SSL, f"[SSL: CERTIFICATE_VERIFY_FAILED] certificate verify failed: {text}"
     )
@@ -38,7 +39,8 @@ class _Checked:
     _usable = False
 
     def do_handshake(self: Any, *arguments: Any, **options: Any) -> None:
-        super().do_handshake(*arguments, **options)  # type: ignore[misc] # of the other base
+        # `super()` is the `ssl` class that this mixin is combined with, which mypy cannot see.
+        super().do_handshake(*arguments, **options)  # type: ignore[misc]
         for check in self.context.checks:
             check(self)
         self._usable = True
@@ -46,12 +48,12 @@ class _Checked:
     def read(self: Any, len: int = 1024, buffer: Any = None) -> Any:  # noqa: A002 - as in `ssl`
         if not self._usable:
             self.do_handshake()
-        return super().read(len, buffer)  # type: ignore[misc] # of the other base
+        return super().read(len, buffer)  # type: ignore[misc]
 
     def write(self: Any, data: Any) -> Any:
         if not self._usable:
             self.do_handshake()
-        return super().write(data)  # type: ignore[misc] # of the other base
+        return super().write(data)  # type: ignore[misc]
 
 
 class _CheckedObject(_Checked, ssl.SSLObject):
@@ -60,7 +62,8 @@ class _CheckedObject(_Checked, ssl.SSLObject):
 
 class _CheckedSocket(_Checked, ssl.SSLSocket):
     def send(self, data: Any, flags: int = 0) -> int:
-        # Unlike `recv`, it does not call the method that `_Checked` guards.
+        # Unlike `recv`, `SSLSocket.send` does not go through a method that `_Checked` guards, so
+        # check here.
         if not self._usable:
             self.do_handshake()
         return super().send(data, flags)

@@ -1,1 +1,1 @@
-"""What both ends know of etcd's API. Read `errors` and `methods` first."""
+"""What both server and client know of etcd's API. Read `errors` and `methods` first."""

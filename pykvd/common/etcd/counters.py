@@ -10,7 +10,7 @@ _INT64: Final = range(-(2**63), 2**63)
 
 
 def added(value: bytes, amount: bytes) -> int:
-    """The sum of two such values; raises RpcError."""
+    """Return the sum of two counter values that are given as decimal text; raises RpcError."""
     total = _number(value) + _number(amount)
     if total not in _INT64:
         raise RpcError(Code.OUT_OF_RANGE, OVERFLOW)

@@ -9,7 +9,8 @@ from pykvd.common.status import NOT_A_NUMBER, OVERFLOW, Code, RpcError
 
 __all__ = ["FINAL_REFUSALS", "MIGRATION_NOTICE", "Code", "Failure", "RpcError"]
 
-#: Among the errors of a status, and in the log, while `migrate-from` fills the cluster.
+#: This notice appears among the errors of a Status response, and in the log, while `migrate-from`
+#: fills the cluster.
 MIGRATION_NOTICE = (
     "being filled by migrate-from: no lease expiry and no automatic compaction "
     "until a client writes or renews a lease"
@@ -33,12 +34,12 @@ class Failure(Enum):
     LEASE_NOT_FOUND = Code.NOT_FOUND, "requested lease not found"
     LEASE_EXISTS = Code.FAILED_PRECONDITION, "lease already exists"
     LEASE_TTL_TOO_LARGE = Code.OUT_OF_RANGE, "too large lease TTL"
-    # Declared as ResourceExhausted in etcd, but its server sends this code.
+    # etcd declares "too many requests" as ResourceExhausted, but its server sends Unknown.
     TOO_MANY_REQUESTS = Code.UNKNOWN, "too many requests"
     NO_LEADER = Code.UNAVAILABLE, "no leader"
     NOT_LEADER = Code.FAILED_PRECONDITION, "not leader"
     STOPPED = Code.UNAVAILABLE, "server stopped"
-    # etcd has no such error.
+    # The out-of-memory error is pykvd's own; etcd has no equivalent.
     OUT_OF_MEMORY = Code.UNAVAILABLE, "the member is out of memory"
     TIMEOUT = Code.UNAVAILABLE, "request timed out"
     CORRUPT = Code.DATA_LOSS, "corrupt cluster"
@@ -52,7 +53,7 @@ class Failure(Enum):
         "can only promote a learner member which is in sync with leader",
     )
     TOO_MANY_LEARNERS = Code.FAILED_PRECONDITION, "too many learner members in cluster"
-    # Declared as FailedPrecondition in etcd, but its server sends this code.
+    # etcd declares this error as FailedPrecondition, but its server sends Unknown.
     NOT_ENOUGH_STARTED = (
         Code.UNKNOWN,
         "re-configuration failed due to not enough started members",
@@ -111,14 +112,15 @@ class Failure(Enum):
 
     @staticmethod
     def of(error: BaseException) -> "Failure | None":
-        """The kind of an error, also of one that another member has sent; None if it has none."""
+        """Return the Failure that an error's text names, or None; works for peers' errors too."""
         return _BY_TEXT.get(str(getattr(error, "message", "")))
 
 
 _BY_TEXT = {failure.text: failure for failure in Failure}
 
-#: Refusals that hold for every attempt at a write: only applying causes them, and receipts keep
-#: them. Others, such as a missing permission, may meet one attempt and not another.
+#: The error texts that every retry of a write would get again: only applying the write causes them,
+#: and its receipt records them. Other errors, such as a missing permission, may hit one attempt and
+#: not another.
 FINAL_REFUSALS = frozenset(
     {
         NOT_A_NUMBER,

@@ -3,21 +3,22 @@
 import re
 from typing import Final
 
-# The marker and signature of a contender, and the keys of a double barrier.
+# Matches the helper keys of recipes: a lock contender's marker and signature, and the keys of a
+# double barrier.
 _HELPER: Final = re.compile(rb"(\x00-?[0-9a-f]{1,16}|/waiters/\d+|/ready)\Z")
 _LEASE: Final = re.compile(rb"/-?[1-9a-f][0-9a-f]{0,15}\Z")
 
 
 def is_named_after(key: bytes, lease: int) -> bool:
-    """Whether a key ends with this lease, which some clients print without a sign."""
+    """Whether a key ends with this lease's id in hexadecimal, with or without a sign."""
     return bool(lease) and key.endswith((f"/{lease:x}".encode(), f"/{lease % 2**64:x}".encode()))
 
 
 def is_holder(key: bytes, lease: int) -> bool:
-    """Whether a key with this lease belongs to one of these recipes."""
+    """Whether a key with this lease belongs to a lock, semaphore, election or double barrier."""
     return bool(lease) and (is_named_after(key, lease) or _HELPER.search(key) is not None)
 
 
 def may_be_holder(key: bytes) -> bool:
-    """Whether `is_holder` is true with some lease."""
+    """Whether a key's name could be that of a lock's or similar recipe's key, with any lease."""
     return bool(_LEASE.search(key) or _HELPER.search(key))

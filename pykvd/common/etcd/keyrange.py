@@ -13,7 +13,7 @@ def prefix_end(prefix: bytes) -> bytes:
 
 
 def ends_within_name(prefix: bytes) -> bool:
-    """Whether a prefix ends with a letter or digit, and so may have keys beside it."""
+    """Whether a prefix ends with a letter or digit, as `/app`, which also matches `/app-prod`."""
     return prefix.decode(errors="replace")[-1:].isalnum()
 
 

@@ -7,7 +7,7 @@ from pykvd.pb import rpc_pb2 as rpc
 
 
 def entering(key: bytes, lease: int, value: bytes, oldest: rpc.RangeRequest) -> rpc.TxnRequest:
-    """Create a contender's key, or read it if it exists; `oldest` reads the holder's key."""
+    """Build the Txn that creates or reads a contender's key; `oldest` reads the holder's key."""
     put = rpc.PutRequest(key=key, value=value, lease=lease)
     holder = rpc.RequestOp(request_range=oldest)
     return rpc.TxnRequest(

@@ -1,8 +1,8 @@
-"""The methods of the etcd v3 API: path, messages, and whether a call may be repeated.
+"""The methods of the etcd v3 API: path, messages, and whether a call may be retried.
 
-A *repeatable* one may be called again if it is unknown whether it was carried out: it changes
-nothing, and gives the same answer the second time. Clients may repeat other calls if they know that
-it is safe (`Method.repeated`).
+A *repeatable* method may be retried if it is unknown whether the call was carried out: it changes
+nothing, and gives the same response the second time. Clients may retry other calls if they know
+that it is safe (`Method.repeated`).
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ Resp = TypeVar("Resp", bound=Message)
 
 
 class Method(NamedTuple, Generic[Req, Resp]):
-    """One method."""
+    """A gRPC method: its path, its message types, and whether it is safe to retry."""
 
     path: str
     request: type[Req]
@@ -33,7 +33,7 @@ class Method(NamedTuple, Generic[Req, Resp]):
     """Whether a repeatable call may still change something."""
 
     def repeated(self, *, changes: bool = True) -> Method[Req, Resp]:
-        """Return the same method for a call that may be repeated."""
+        """Return a copy of this method that is marked as safe to retry."""
         return self._replace(repeatable=True, changes=changes)
 
 
@@ -154,7 +154,7 @@ ROLE_REVOKE_PERMISSION = Method(
 
 
 def _quotas(name: str) -> str:
-    """A method of pykvd's own service."""
+    """Return the path of a method of pykvd's own Quotas service."""
     return f"/pykvdpb.Quotas/{name}"
 
 
@@ -166,7 +166,8 @@ QUOTA_LIST = Method(
     _quotas("List"), quota_pb2.QuotaListRequest, quota_pb2.QuotaListResponse, repeatable=True
 )
 
-# Only the paths of the other services: their messages are imported when they are first called.
+# The remaining services are listed by path only, because their messages are imported at their first
+# call.
 ELECTION_CAMPAIGN = "/v3electionpb.Election/Campaign"
 ELECTION_LEADER = "/v3electionpb.Election/Leader"
 ELECTION_OBSERVE = "/v3electionpb.Election/Observe"
@@ -193,14 +194,15 @@ TIMELINE_TIMES = "/pykvdpb.Timeline/Times"
 TREE_NAMES = "/pykvdpb.Tree/Names"
 WRITES_BEGIN = "/pykvdpb.Writes/Begin"
 
-#: By the path of a write, that of the method which takes it in an envelope (ADR 20); and back.
+#: IDENTIFIED maps the path of an etcd write to that of the Writes method that takes it in an
+#: envelope (ADR 20); PLAIN maps it back.
 IDENTIFIED = {
     each.path: f"/pykvdpb.Writes/{each.path.rpartition('/')[2]}"
     for each in (PUT, DELETE_RANGE, TXN, LEASE_GRANT, LEASE_REVOKE)
 }
 PLAIN = {identified: plain for plain, identified in IDENTIFIED.items()}
 
-#: Paths of the streams that are one answer, and so end by themselves.
+#: The paths of the streams that deliver one response in parts, and so end by themselves.
 FINITE_STREAMS = frozenset({RANGE_STREAM.path, SNAPSHOT.path})
 
 #: Paths of the methods that change nothing.

@@ -3,13 +3,13 @@
 from typing import Final
 
 MAX_MESSAGE_DEPTH: Final = 100
-"""Messages inside each other, the outermost included.
+"""The deepest nesting of protobuf messages, the outermost included.
 
 The limit of protobuf for Python, Java and Rust: they cannot read a deeper request or reply.
 """
 
 MAX_NESTED_TRANSACTIONS: Final = 48
-"""Transactions inside each other, the outermost not counted.
+"""The deepest nesting of transactions, the outermost not counted.
 
 The most whose reply stays within `MAX_MESSAGE_DEPTH`: each costs it two messages (`ResponseOp`,
 `TxnResponse`), and the innermost Range three more below the outermost `TxnResponse`.

@@ -7,9 +7,9 @@ ints, to compare with a byte; those of responses are bytes, to join.
 
 from typing import Final
 
-# Requests
+# Field tags of requests, as ints
 
-#: Field 1 of RangeRequest, PutRequest and DeleteRangeRequest.
+#: The tag of `key`, which is field 1 of RangeRequest, PutRequest and DeleteRangeRequest.
 REQUEST_KEY: Final = 0x0A
 RANGE_LIMIT: Final = 0x18
 RANGE_REVISION: Final = 0x20
@@ -35,15 +35,15 @@ OP_RANGE: Final = 0x0A
 OP_PUT: Final = 0x12
 OP_DELETE: Final = 0x1A
 
-# Responses
+# Field tags of responses, as bytes
 
-#: Field 1 of every response.
+#: The tag of `header`, which is field 1 of every response.
 RESPONSE_HEADER: Final = b"\x0a"
 HEADER_CLUSTER_ID: Final = b"\x08"
 HEADER_MEMBER_ID: Final = b"\x10"
 HEADER_REVISION: Final = b"\x18"
 HEADER_RAFT_TERM: Final = b"\x20"
-#: `RangeResponse.kvs`, `PutResponse.prev_kv` and `Event.kv`.
+#: The tag that `RangeResponse.kvs`, `PutResponse.prev_kv` and `Event.kv` share.
 KEY_VALUE: Final = b"\x12"
 RANGE_COUNT: Final = b"\x20"
 RANGE_STREAM_RESPONSE: Final = b"\x0a"
@@ -54,7 +54,7 @@ RESPONSE_RANGE: Final = b"\x0a"
 RESPONSE_PUT: Final = b"\x12"
 RESPONSE_DELETE: Final = b"\x1a"
 RESPONSE_TXN: Final = b"\x22"
-#: Of LeaseGrantResponse and LeaseKeepAliveResponse.
+#: The tags of `ID` and `TTL` in both LeaseGrantResponse and LeaseKeepAliveResponse.
 LEASE_ID_FIELD: Final = b"\x10"
 LEASE_TTL_FIELD: Final = b"\x18"
 LEASES_LEASE: Final = b"\x12"
@@ -63,7 +63,7 @@ WATCH_ID: Final = b"\x10"
 WATCH_EVENTS: Final = b"\x5a"
 EVENT_PREV_KV: Final = b"\x1a"
 
-# Whole fields: a tag and the value true, or 1.
+# Complete encoded fields: a tag followed by the value true, or 1.
 
 RANGE_MORE: Final = b"\x18\x01"
 RANGE_COUNT_ONE: Final = b"\x20\x01"
@@ -71,7 +71,7 @@ TXN_SUCCEEDED: Final = b"\x10\x01"
 WATCH_FRAGMENT: Final = b"\x38\x01"
 
 _BYTES: Final = tuple(bytes((n,)) for n in range(256))
-#: The varints of one byte and of two, by value.
+#: The encodings of all varints that take one or two bytes, indexed by value.
 SMALL_VARINTS: Final = _BYTES[:128] + tuple(
     low + high for high in _BYTES[1:128] for low in _BYTES[128:]
 )

@@ -1,14 +1,16 @@
 """The figures of the space quota that members and pykvctl share."""
 
-#: etcd's default.
+#: The default size limit of the store, the same as etcd's.
 DEFAULT_BYTES = 2 << 30
-#: Space is short above this part of the quota; an alarm ends below it.
+#: Space counts as short above this fraction of the quota; a NOSPACE alarm ends below it.
 SHORT = 0.8
-#: A file counts as full above this part of its quota, unless `ROOM` is left.
+#: The store's file counts as full above this fraction of its quota, unless `ROOM` bytes are left.
 FULL = 0.95
-#: Bytes below a quota that let writes go on: ten requests of the largest usual size.
+#: Writes go on while this many bytes are left below the quota: ten requests of the largest usual
+#: size.
 ROOM = 16 << 20
-#: Bytes by which a write that adds no key may exceed the quota of a prefix; part of level 3.
+#: The bytes by which a write that adds no key may exceed the quota of a prefix. The value is part
+#: of feature level 3.
 HEADROOM_STEP = 8 << 10
 
 

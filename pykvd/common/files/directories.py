@@ -1,16 +1,18 @@
-"""Which file or data directory a name means, and names that cannot be meant."""
+"""Resolves the file or data directory that a user's path means, and detects mistaken ones."""
 
 import os
 import re
 from contextlib import suppress
 
-#: A URL, also after `Path` has dropped a slash, or a host and port. `tenant:42` is a name.
+#: Matches a server's address given in place of a directory: a URL, even after `Path` has dropped a
+#: slash, or a host and port. `tenant:42` still counts as a directory name.
 _ADDRESS = (
     r"[a-z][a-z0-9+]*://|(https?|unixs?):"
     r"|((localhost|[\w-]+(\.[\w-]+)+|\[[\w:.%]+\]):\d+|[\w-]*:\d?2379)(,|$)"
 )
 MEMBER_FOLDER = "it is the folder `member` of a data directory: name its parent"
-#: Each folder of ours that is not empty has one of these. `snap` is etcd's.
+#: The names by which pykvd recognizes its own folders: each non-empty one contains at least one of
+#: them. `snap` is etcd's.
 _MARKS = {
     "member": {
         *("LOCK", "cluster-seen", "db", "founders.json", "incoming", "lost+found", "snap", "wal")
@@ -22,9 +24,10 @@ _MARKS = {
 def directory_meant(argument: str, name: str) -> str:
     """Expand `~` in a program's `argument`; raises ValueError for the address of a server."""
     if _has(name, "member", "daemon"):
-        return name  # 0.5 took any text as it was
+        # Keep an existing store's name as it is, because release 0.5 accepted any text.
+        return name
     if re.match(_ADDRESS, name, re.IGNORECASE):
-        # Without the text: a URL may have a password.
+        # The error does not quote the name, because a URL may contain a password.
         raise ValueError(
             f"{argument} is the address of a server: use pykvd.Client for that, or put ./ before "
             "the name of a directory"
@@ -45,7 +48,7 @@ def path_meant(path: str | os.PathLike[str]) -> str:
 
 
 def data_dir_meant(path: str | os.PathLike[str]) -> str:
-    """Expand `~`, unless a store has that very name."""
+    """Expand `~` in a data directory's path, unless a store exists under the literal name."""
     name = os.fsdecode(path)
     if name.startswith("~") and _has(name, "member", "daemon"):
         return os.path.abspath(name)
@@ -53,19 +56,24 @@ def data_dir_meant(path: str | os.PathLike[str]) -> str:
 
 
 def _expanded(name: str) -> str:
-    # `Path` would drop the `./` that keeps a name from being expanded.
+    # Make `./~name` absolute, because `Path` would drop the `./` that keeps the `~` from being
+    # expanded.
     return os.path.abspath(name) if name.startswith("./~") else os.path.expanduser(name)
 
 
 def is_member_folder(path: str) -> bool:
-    """Whether a start here would make an empty store inside one of pykvd or etcd."""
+    """Whether `path` is the `member` folder of a pykvd or etcd data directory.
+
+    A server started there would make an empty store inside the existing one.
+    """
     is_named_so = os.path.basename(os.path.abspath(path)) == "member"
     return is_named_so and _has(path, "db", "snap") and not _has(path, "member")
 
 
 def foreign_folder(data_dir: os.PathLike[str] | str, name: str) -> str:
     """Why the folder `member` or `daemon` must be left alone; empty if it may be ours."""
-    from pykvd.common.files.durable import is_part  # noqa: PLC0415 - pykvctl starts without
+    # `durable` is imported late, so that pykvctl starts without loading it.
+    from pykvd.common.files.durable import is_part  # noqa: PLC0415
 
     with suppress(OSError):
         found = {each for each in os.listdir(os.path.join(data_dir, name)) if each[0] != "."}
@@ -76,7 +84,7 @@ def foreign_folder(data_dir: os.PathLike[str] | str, name: str) -> str:
 
 
 def is_ours(directory: os.PathLike[str] | str) -> bool:
-    """Whether this process decides who may use a directory, unlike with a volume of root's."""
+    """Whether this process owns a directory or is root, and so decides who may use it."""
     return os.geteuid() in {0, os.stat(directory).st_uid}
 
 

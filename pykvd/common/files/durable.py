@@ -33,7 +33,8 @@ def sync(path: Path | str) -> None:
     try:
         sync_path(path)
     except OSError as error:
-        # What may be written but not read cannot be opened for a sync.
+        # A directory or file that is writable but not readable cannot be opened for a sync, so sync
+        # all file systems instead.
         if error.errno == errno.EACCES and error.filename and sync_everything():
             return
         if error.errno not in _UNSUPPORTED or not os.path.isdir(path):
@@ -50,7 +51,7 @@ def publish(part: Path | str, target: Path | str) -> None:
 
 
 def rename(source: Path | str, target: Path | str) -> None:
-    """Rename what needs no sync itself, replacing `target`, and sync both directories."""
+    """Rename an already synced file or directory over `target`, and sync both parents."""
     os.replace(source, target)
     sync(_parent(target))
     if _parent(source) != _parent(target):
@@ -58,7 +59,8 @@ def rename(source: Path | str, target: Path | str) -> None:
 
 
 def _parent(path: Path | str) -> Path:
-    return (Path(path) if isinstance(path, str) else path).parent  # a held path stays one
+    # Convert only strings, so that a PinnedPath keeps its class.
+    return (Path(path) if isinstance(path, str) else path).parent
 
 
 @contextmanager
@@ -97,7 +99,10 @@ def sweep(directory: Path) -> None:
 
 
 def _machine() -> str:
-    """Equal for processes that see the same process IDs, unlike two hosts or containers."""
+    """Return an id that is equal for processes that see the same process IDs.
+
+    Two hosts or containers get different ids.
+    """
     name = host_name()
     with suppress(OSError), open("/proc/sys/kernel/random/boot_id") as boot:
         name += boot.read()
@@ -123,7 +128,10 @@ def scratch(target: Path) -> Iterator[Path]:
 
 @contextmanager
 def atomic_write(target: Path, mode: int = 0o666, part: Path | None = None) -> Iterator[BinaryIO]:
-    """Yield the new file `part`, by default `part_for(target)`, within `publishing`."""
+    """Yield a temporary file that durably replaces `target` if the block succeeds.
+
+    The file is `part`, by default `part_for(target)`.
+    """
     part = part or part_for(target)
     descriptor = open_descriptor(part, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode)
     with publishing(part, target), open(descriptor, "wb") as file:

@@ -12,13 +12,13 @@ if TYPE_CHECKING:
 
 
 def reason(error: OSError) -> str:
-    """The system's text in lower case; other texts unchanged."""
+    """Return an OSError's system message in lower case, or else the error's own text."""
     return error.strerror.lower() if error.strerror else str(error)
 
 
 @contextmanager
 def naming(path: PathLike[str]) -> Iterator[None]:
-    """Let the error of a failed write, which names no file, say which disk is full."""
+    """Add `path` to a "no space" error that names no file, to show which disk is full."""
     try:
         yield
     except OSError as error:

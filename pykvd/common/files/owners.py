@@ -1,8 +1,8 @@
-"""Gives a user what root's tools write in that user's directory. A server changes no owner.
+"""Hands the files that root's tools write in a user's directory over to that user.
 
-That user decides what the names in the directory lead to. So owners are changed only through
-descriptors of what this process has made, and links are checked before they are followed. For
-other users than root nothing here has an effect.
+A server changes no owner. The directory's user decides what the names in it lead to. So owners are
+changed only through descriptors of what this process has made, and links are checked before they
+are followed. For other users than root nothing here has an effect.
 """
 
 import errno
@@ -16,12 +16,12 @@ from typing import NamedTuple
 
 from pykvd.common.platforms import is_root, open_descriptor
 
-#: The user as whom a user namespace shows those that it lacks.
+#: The user id that a user namespace shows for users who are not mapped into it.
 UNMAPPED = 65534
 
 
 class LinkError(OSError):
-    """Root does not follow a user's link."""
+    """Root refuses to follow a user's symbolic link to something that the user does not own."""
 
 
 class Owner(NamedTuple):
@@ -38,7 +38,8 @@ def owner_for(path: Path) -> Owner | None:
     present = nearest_present(path)
     status = present.stat()
     folder = present if present.is_dir() else present.parent
-    # In a directory such as /tmp, anyone could have put a file there to get its successor.
+    # In a sticky directory such as /tmp, anyone could have planted a file in order to be given its
+    # replacement.
     if folder.stat().st_mode & stat.S_ISVTX or not status.st_uid:
         return None
     return Owner(status.st_uid, status.st_gid)
@@ -55,7 +56,7 @@ def user_of(path: Path) -> int:
 
 
 def give_file(descriptor: int, owner: Owner | None) -> None:
-    """Give away a new file if root may; NFS or a container may forbid it."""
+    """Change a new file's owner, if there is one to set; NFS or a container may forbid it."""
     if owner:
         with suppress(OSError):
             os.fchown(descriptor, *owner)
@@ -64,21 +65,25 @@ def give_file(descriptor: int, owner: Owner | None) -> None:
 def keep_owner(descriptor: int, name: Path) -> None:
     """Give a copy of a store to the owner of the file that it replaces. Raises LinkError."""
     if os.path.exists(name) and (owner := owner_for(name)):
-        if owner.user != os.fstat(descriptor).st_uid:  # a share may set owners itself
+        # A network share may already have set the owner itself; then no link needs checking.
+        if owner.user != os.fstat(descriptor).st_uid:
             check_links([name], name, owner)
         give_file(descriptor, owner_for(name.resolve()))
 
 
 def give_directory(path: Path, owner: Owner | None) -> None:
-    """Give away a directory that root has just made, and all in it, if root may."""
+    """Change the owner of a directory that root has just made, and of all in it, if allowed."""
     if not owner:
         return
     top = open_descriptor(path, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW)
     try:
         if os.fstat(top).st_uid:
-            return  # the file system sets owners itself, or this is not what root has made
+            # The directory is not root's: the file system sets owners itself, or it is not the one
+            # that root has made.
+            return
         with suppress(OSError):
-            # From the bottom up: nobody else can change a directory before it has been given away.
+            # Change owners from the bottom up: nobody else can alter a directory before it has been
+            # given away.
             for _, _, files, directory in os.fwalk(topdown=False, dir_fd=top):
                 for name in files:
                     os.chown(name, *owner, dir_fd=directory, follow_symlinks=False)
@@ -125,7 +130,7 @@ def check_links(paths: Iterable[Path], named: Path, owner: Owner | None) -> None
 
 
 def _check_link(link: Path, *targets: Path) -> None:
-    # Whoever has called sudo has root's rights anyway.
+    # Trust the links of the user who called sudo, who has root's rights anyway.
     trusted = {"0", os.environ.get("SUDO_UID"), *(str(user_of(each)) for each in targets)}
     if str(user := link.lstat().st_uid) not in trusted:
         raise LinkError(

@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 #: Seconds between two checks of `Pins.watching`.
 CHECK_S = 0.25
 DESCRIPTORS = "/proc/self/fd"
-#: Other errors, such as a missing permission, do not show that a file is gone.
+#: The error numbers that show that a file is gone; others, such as a missing permission, do not.
 _GONE = {errno.ENOENT, errno.ENOTDIR, errno.ELOOP, errno.ESTALE}
 
 
@@ -36,15 +36,18 @@ class LostError(OSError):
     """A name no longer leads to the file or directory that is pinned."""
 
     def __str__(self) -> str:
-        return str(self.args[0])  # also after `shutil` has set a `filename`
+        # Show only the message, even after `shutil` has set a `filename` on this error.
+        return str(self.args[0])
 
 
 class _Pin(NamedTuple):
+    """An open descriptor of a pinned file or directory, with its status at that time."""
+
     status: os.stat_result
     descriptor: int
-    """Keeps the inode's number from being used again; -1 if the file cannot be opened."""
+    """The open descriptor, which keeps the inode's number from reuse; -1 if opening failed."""
     alias: str
-    """Its path by descriptor; empty without /proc."""
+    """The file's path below /proc/self/fd; empty without /proc."""
 
     @classmethod
     def open(cls, path: str) -> Self:
@@ -59,9 +62,10 @@ class _Pin(NamedTuple):
         return cls(status, descriptor, alias)
 
     def loss(self, name: Path) -> LostError | None:
-        """What has happened to it; None if it still has this name."""
+        """Return an error if the pinned file was moved, removed or replaced; else None."""
         try:
-            found = posix.stat(name)  # tests of a host program patch `os`
+            # Call `posix` directly, because the tests of a host program may patch `os.stat`.
+            found = posix.stat(name)
         except OSError as error:
             if error.errno not in _GONE:
                 return None
@@ -83,33 +87,43 @@ class Pins:
     """Pins files and directories until `close`. Any thread may use its paths."""
 
     def __init__(self) -> None:
-        #: None for what does not exist yet.
+        #: The pin of each name; None if the file does not exist yet.
         self._pinned: dict[Path, _Pin | None] = {}
         self._closed = False
-        #: Makes pinned paths. A class, as derived paths keep nothing else in Python 3.11.
+        #: The class of this object's pinned paths. It is a subclass, because in Python 3.11 a
+        #: derived path keeps nothing but its class.
         self.path: type[Path] = type("PinnedPath", (PinnedPath,), {"pins": self})
 
     def pin(self, path: Path | str) -> Path:
-        """Pin what has this name, now or at its first use; returns a path that stays with it."""
+        """Pin the file at `path`, now or once it exists; return a path that follows that file."""
         self._pinned.setdefault(name := Path(path), None)
         self._locate(name)
         return self.path(name)
 
     def loss(self, top: Path | None = None) -> LostError | None:
-        """The error for the outermost thing that has lost its name, of all or from `top` down."""
+        """Return the error for the outermost pinned file that has lost its name, if any.
+
+        With `top`, only that path and those below it are checked.
+        """
         for name, pinned in self._below(top):
-            # Another thread may release and delete it meanwhile.
+            # Check that the pin is still current: another thread may have released and deleted the
+            # file meanwhile.
             if pinned and (error := pinned.loss(name)) and self._pinned.get(name) is pinned:
                 return error
         return None
 
     @contextmanager
     def watching(self, on_loss: Callable[[LostError], object]) -> Iterator[None]:
-        """Report the first loss within the block, from a thread, because a disk may hang."""
-        # An Event makes a lock at each wait, and one of gevent would crash the exit.
+        """Call `on_loss` once if a pinned file loses its name while the block runs.
+
+        The checks run in a thread, because a disk may hang.
+        """
+        # Wait on a plain Lock: an Event makes a new lock at each wait, and one made by gevent would
+        # crash the exit.
         running = Lock()
         running.acquire()
-        # The exit removes the temporary directory of a server that was not closed.
+        # Report no loss during the interpreter's exit, which removes the temporary directory of a
+        # server that was not closed.
         exiting = Event()
         atexit.register(exiting.set)
 
@@ -143,7 +157,7 @@ class Pins:
                 os.close(pinned.descriptor)
 
     def _locate(self, name: Path) -> str:
-        """The path for the system. Raises LostError."""
+        """Return the path that system calls must use for `name`. Raises LostError."""
         if not (pinned := self._pinned.get(name)):
             if self._closed:
                 raise LostError(f"{name} is no longer in use")
@@ -160,7 +174,7 @@ class Pins:
 
 
 class _SystemPath(str):  # noqa: SLOT000
-    """What the system gets. It becomes the `filename` of an OSError, where it shows the name."""
+    """A path for system calls that prints as the original name, as in an OSError's text."""
 
     name: str
 
@@ -182,11 +196,11 @@ class PinnedPath(PosixPath):
         return path
 
     def iterdir(self) -> Generator[Self]:
-        """As in `Path`, which from Python 3.13 on would list by `str`."""
+        """List the directory as pinned paths; from Python 3.13 on, `Path` would list by name."""
         return (self / name for name in os.listdir(self))
 
     def glob(self, pattern: str, **options: Any) -> Generator[Self]:
-        """As in `Path`; see `iterdir`."""
+        """Match a pattern below the pinned directory, and yield pinned paths."""
         top = Path(os.fspath(self))
         return (self / each.relative_to(top) for each in top.glob(pattern, **options))
 
@@ -205,7 +219,7 @@ def verify(top: Path) -> None:
 
 
 def release(top: Path) -> None:
-    """`verify`, and unpin from `top` down; needed before it is renamed or deleted."""
+    """Check the pins from `top` down and release them; needed before a rename or deletion."""
     verify(top)
     if isinstance(top, PinnedPath):
         top.pins._release(top)

@@ -18,7 +18,7 @@ _ADVICE = {
 
 
 def advice_for(error: BaseException | None, *, is_server: bool) -> str:
-    """What helps against the error, or the one that it replaced; empty if neither is a shortage.
+    """Return advice for an error that a shortage caused, directly or as its cause; else "".
 
     A server must own its files, but a tool must leave them to the server's user.
     """
@@ -46,13 +46,17 @@ def _for_rights(path: Path, *, is_server: bool) -> str:
             f"{found}: chown -R {user}:{group} the directory or volume, on Kubernetes by "
             f"fsGroup: {group}"
         )
-    if owner == 0 and place.parent.stat().st_uid == user:  # left there by an earlier sudo
+    # A file of root's in the user's own directory was left there by an earlier sudo.
+    if owner == 0 and place.parent.stat().st_uid == user:
         return f"{found}: sudo chown -R {user}:{group} {place}"
     return f"{found}: use sudo -u '#{owner}'"
 
 
 def _for_mode(path: Path, place: Path) -> str:
-    """Advice if a mode shuts out the owner; a folder above `path` may hold anything else."""
+    """Return a chmod command if a file's mode shuts out its own owner; else "".
+
+    Only `path` itself is changed recursively, because a folder above it may hold anything else.
+    """
     for each in (path, path.parent) if place == path else (place,):
         status = each.stat()
         needed = 0o700 if each.is_dir() else 0o600

@@ -27,7 +27,7 @@ class Line(click.Context):
     """A command line that was read: flags are in `params`, the other words in `args`."""
 
     command: "Command"
-    #: How many of `args` came before `--`, if that is there.
+    #: How many of `args` came before `--`; None if the command line has no `--`.
     dash: int | None = None
     #: The last flag if its value is missing, as it is while a shell completes it.
     open_flag: Option | None = None
@@ -45,7 +45,7 @@ class Line(click.Context):
 
     @property
     def given(self) -> dict[str, Any]:
-        """The values of `params` that are no defaults."""
+        """The values of the flags that were typed on the command line, without defaults."""
         typed = click.ParameterSource.COMMANDLINE
         return {k: v for k, v in self.params.items() if self.get_parameter_source(k) is typed}
 
@@ -58,7 +58,8 @@ class Command(click.Command):
     """
 
     context_class = Line
-    #: Error texts. `letters` is what is left of a word of short flags, and `letter` its first.
+    #: Templates of the error texts. `letters` is the unread rest of a group of short flags, such as
+    #: `-abc`, and `letter` is its first.
     unknown = "unknown flag: --{name}"
     unknown_short = "unknown shorthand flag: '{letter}' in -{letters}"
     missing = "flag needs an argument: --{name}"
@@ -71,11 +72,11 @@ class Command(click.Command):
         return cast("Line", self.make_context(self.name, words, **settings))
 
     def get_params(self, ctx: click.Context) -> list[click.Parameter]:
-        """Its own options and those that it inherits."""
+        """Return this command's own options and those that it inherits from its groups."""
         return [*cast("Line", ctx).options]
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
-        """Spell the flags out, and let click read them."""
+        """Rewrite each flag as a separate name and value, and let click parse the result."""
         line = cast("Line", ctx)
         rest = deque(args)
         flags: list[str] = []
@@ -92,7 +93,8 @@ class Command(click.Command):
                 flags += self.spell_out(line, word, rest)
             except FlagError:
                 if not ctx.resilient_parsing:
-                    self._convert(ctx, flags)  # of two mistakes Go names the first
+                    # Convert the earlier flags first: of two mistakes, Go reports the first.
+                    self._convert(ctx, flags)
                     raise
         return self._convert(ctx, [*flags, "--", *arguments, *rest])
 
@@ -127,13 +129,14 @@ class Command(click.Command):
             yield from (option.long, value)
 
     def long_flag(self, line: Line, word: str, body: str, rest: deque[str]) -> tuple[str, str]:
-        """Spell out a flag whose `word` is `body` behind its dashes."""
+        """Return the name and value of a long flag; `body` is `word` without its dashes."""
         name, equals, value = body.partition("=")
         if not name or name.startswith("-"):
             raise FlagError(f"bad flag syntax: {word}", line)
         option = line.flags.get(f"--{name}")
         if option is None:
-            import difflib  # noqa: PLC0415 - for mistakes alone
+            # difflib is needed only to suggest a flag after a mistake.
+            import difflib  # noqa: PLC0415
 
             error = FlagError(self.unknown.format(name=name), line)
             known = [each.long[2:] for each in line.options]
@@ -188,11 +191,11 @@ class Group(Command, click.Group):
         return getattr(import_module(module), attribute)
 
     def list_commands(self, ctx: click.Context) -> list[str]:  # noqa: ARG002
-        """As `names`."""
+        """Return the names of all commands of this group, for click."""
         return self.names()
 
     def get_command(self, ctx: click.Context | None, cmd_name: str) -> click.Command | None:  # noqa: ARG002
-        """The command with this name, or the only one that begins so."""
+        """Return the command with this name, or the only one whose name begins with it."""
         cmd_name = self._aliases.get(cmd_name, cmd_name)
         if cmd_name in self.names():
             found = [cmd_name]
@@ -211,14 +214,15 @@ class Group(Command, click.Group):
                 if line.resilient_parsing:
                     break
                 raise self.unknown_command(line, word)
-            # A flag that is unknown here may be one of the command, with a value.
+            # A flag that this group does not know may belong to the subcommand and take a value, so
+            # skip the next word too.
             option = line.flags.get(word)
             is_open = "=" not in word and (word.startswith("--") or len(word) == 2)
             position += 2 if is_open and not (option and option.type.switch) else 1
         return None, words
 
     def similar(self, word: str) -> list[str]:
-        """The nearest names, if they are within two letters of `word`, and those that begin so."""
+        """Suggest command names: the nearest within two edits of `word`, and its completions."""
         typed = word.lower().encode("utf-8", "surrogateescape")
         distances = {name: _distance(typed, name.encode()) for name in self.names() if word}
         least = min([2, *distances.values()])
@@ -242,7 +246,7 @@ class Group(Command, click.Group):
         parent: click.Context | None = None,
         **extra: Any,
     ) -> click.Context:
-        """The line of the command that `args` name, or the group's own if they name none."""
+        """Parse `args` for the subcommand that they name, or for the group if they name none."""
         line = Line(self, parent, info_name, **extra)
         command, words = self.find(line, args)
         if command is None:

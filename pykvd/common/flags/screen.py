@@ -8,12 +8,13 @@ from collections.abc import Iterable, Mapping, Sequence
 from pykvd.common.flags.values import Option
 from pykvd.common.terminals import BOLD, CYAN, GREEN, styled
 
-#: Longer lines are hard to read, also on a wide terminal.
+#: The greatest width of help text: longer lines are hard to read, even on a wide terminal.
 WIDTH_MAX = 100
-#: With fewer columns left for the right cells of a table, each goes below its left cell.
+#: If fewer columns than this are left for a table's descriptions, each goes below its name.
 CELL_WIDTH_MIN = 30
 _INDENT = "  "
-#: What stays on one line of an example: a word or a quoted text, with the flag before it.
+#: Matches the parts of an example that are never broken across lines: a word or a quoted text, with
+#: the flag before it.
 _EXAMPLE_PART = re.compile(r"(?:--[\w-]+ (?!-))?(?:'[^']*'|\S+)")
 
 

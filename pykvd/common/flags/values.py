@@ -27,7 +27,7 @@ class FlagType(click.ParamType[Any]):
         return text
 
     def convert(self, value: str, param: click.Parameter | None, ctx: click.Context | None) -> Any:
-        """`parse` for click."""
+        """Parse a flag's text for click, and report an invalid value in pflag's words."""
         try:
             return self.parse(value)
         except ValueError as error:
@@ -43,11 +43,11 @@ class FlagType(click.ParamType[Any]):
         return values[-1]
 
     def text(self, value: Any) -> str:
-        """`value` as the environment would hold it."""
+        """Format a value without quotes, as an environment variable would hold it."""
         return str(value)
 
     def show(self, value: Any) -> str:
-        """`value` as usage texts show a default."""
+        """Format a value the way a usage text shows a default."""
         return quote(value or "")
 
 
@@ -65,15 +65,15 @@ class Option(click.Option):
             self.metavar = ""
 
     def get_default(self, ctx: click.Context, call: bool = True) -> Any:  # noqa: ARG002
-        """No texts to convert: `process_value` fills the default in."""
+        """Give click no default to convert, because `process_value` fills the default in."""
         return ()
 
     def process_value(self, ctx: click.Context, value: Any) -> Any:
-        """Convert each occurrence, and combine them."""
+        """Convert each occurrence of the flag, and combine the values."""
         return self.type.combine(super().process_value(ctx, value)) if value else self.default
 
     def get_help_extra(self, ctx: click.Context) -> "click.types.OptionHelpExtra":  # noqa: ARG002
-        """The default as it would be typed."""
+        """Return the flag's default for click's help, as it would be typed."""
         return {"default": self.type.text(self.default)} if self.default else {}
 
 
@@ -89,17 +89,17 @@ class PathType(FlagType):
 
 
 class BoolType(FlagType):
-    """`--flag` or `--flag=true|false`; never takes the next word."""
+    """A boolean flag, `--flag` or `--flag=true|false`; it never takes the next word."""
 
     name = "bool"
     switch = True
 
     def parse(self, text: str) -> bool:
-        """One of strconv's spellings."""
+        """Parse a boolean in one of the spellings that Go's strconv accepts."""
         return parse_bool(text)
 
     def text(self, value: bool) -> str:
-        """`true` or `false`."""
+        """Format a boolean as `true` or `false`."""
         return "true" if value else "false"
 
     show = text
@@ -111,7 +111,7 @@ class IntType(FlagType):
     name = "int"
 
     def parse(self, text: str) -> int:
-        """A number with strconv's base prefixes."""
+        """Parse a signed number, with the base prefixes of Go's strconv."""
         return parse_int(text, 0)
 
     show = FlagType.text
@@ -123,7 +123,7 @@ class UintType(FlagType):
     name = "uint"
 
     def parse(self, text: str) -> int:
-        """A number with strconv's base prefixes."""
+        """Parse an unsigned number, with the base prefixes of Go's strconv."""
         return parse_uint(text, 0)
 
     show = FlagType.text
@@ -154,7 +154,7 @@ class Counted(FlagType):
         self._unit = unit
 
     def parse(self, text: str) -> int:
-        """The number of units."""
+        """Parse a duration or a bare number to a count of this flag's unit."""
         return self._number.parse(as_count(text, self._unit))
 
     show = FlagType.text
@@ -166,31 +166,31 @@ class DurationType(FlagType):
     name = "duration"
 
     def parse(self, text: str) -> int:
-        """Nanoseconds."""
+        """Parse a duration such as `1m30s` to nanoseconds."""
         return parse_duration(text)
 
     def text(self, value: int) -> str:
-        """The shortest exact form."""
+        """Format nanoseconds as a Go duration, in its shortest exact form."""
         return format_duration(value)
 
     show = text
 
 
 class ListType(FlagType):
-    """Words between commas; a flag given twice appends."""
+    """A flag whose value is a comma-separated list; giving it twice appends."""
 
     name = "strings"
 
     def parse(self, text: str) -> list[str]:
-        """The words, blanks kept; an empty text is an empty list."""
+        """Split a text at commas, keeping blanks; an empty text is an empty list."""
         return text.split(",") if text else []
 
     def combine(self, values: Sequence[Any]) -> Any:
-        """The words of all occurrences."""
+        """Concatenate the lists of all occurrences of the flag."""
         return [word for words in values for word in words]
 
     def text(self, value: list[str]) -> str:
-        """`[a,b]`."""
+        """Format a list as Go does: `[a,b]`."""
         return f"[{','.join(value)}]"
 
     show = text

@@ -21,8 +21,9 @@ YEAR = 365 * DAY
 _UNITS = {
     "ns": NANOSECOND,
     "us": MICROSECOND,
-    "µs": MICROSECOND,  # the micro sign
-    "μs": MICROSECOND,  # the Greek letter
+    # Go accepts two look-alike letters in "µs": the micro sign (U+00B5) and Greek mu (U+03BC).
+    "µs": MICROSECOND,
+    "μs": MICROSECOND,
     "ms": MILLISECOND,
     "s": SECOND,
     "m": MINUTE,
@@ -30,7 +31,8 @@ _UNITS = {
     "d": DAY,
     "w": WEEK,
 }
-_MAX_CHARS = 1000  # Python reads no integers of several thousand digits
+# The length limit of a duration's text; Python refuses integers of several thousand digits.
+_MAX_CHARS = 1000
 _ITEM = r"([0-9]*)(?:\.([0-9]*))?([^0-9.]*)"
 _WHOLE_DAYS = r"(\d{1,18})([dw])"
 
@@ -85,17 +87,17 @@ def as_count(text: str, unit: int) -> str:
 
 
 def from_timedelta(duration: timedelta) -> int:
-    """Its exact nanoseconds."""
+    """Return the exact number of nanoseconds in a timedelta."""
     return duration // timedelta(microseconds=1) * MICROSECOND
 
 
 def format_as_typed(nanoseconds: int) -> str:
-    """As `format_duration`, without the parts that are zero: `24h`, `1h30m`."""
+    """Format a duration without the parts that are zero: `24h`, `1h30m`."""
     return re.sub("(?<=[hm])0[ms]", "", format_duration(nanoseconds))
 
 
 def format_duration(nanoseconds: int) -> str:
-    """The shortest exact form: `0s`, `1.5ms`, `2m0s`, `1h0m0.5s`."""
+    """Format a duration as Go does, in its shortest exact form: `0s`, `1.5ms`, `1h0m0.5s`."""
     if nanoseconds == 0:
         return "0s"
     sign = "-" if nanoseconds < 0 else ""

@@ -26,7 +26,7 @@ class NumberError(ValueError):
 
 
 class NumberSyntaxError(NumberError):
-    """The text has the wrong form."""
+    """A text does not have the syntax of the number or boolean that was expected."""
 
     def __init__(self, function: str, text: str) -> None:
         super().__init__(function, text, "invalid syntax")
@@ -55,7 +55,7 @@ def _magnitude(function: str, text: str, digits: str, base: int) -> int:
 
 
 def parse_int(text: str, base: int = 10) -> int:
-    """A signed 64-bit number; ValueError has strconv's text."""
+    """Parse a signed 64-bit number; a ValueError has the text of Go's strconv."""
     digits = text[1:] if text[:1] in {"+", "-"} else text
     value = _magnitude("ParseInt", text, digits, base)
     if text.startswith("-"):
@@ -66,7 +66,7 @@ def parse_int(text: str, base: int = 10) -> int:
 
 
 def parse_uint(text: str, base: int = 10) -> int:
-    """An unsigned 64-bit number; ValueError has strconv's text."""
+    """Parse an unsigned 64-bit number; a ValueError has the text of Go's strconv."""
     value = _magnitude("ParseUint", text, text, base)
     if value >= 1 << 64:
         raise NumberError("ParseUint", text, "value out of range")
@@ -74,7 +74,7 @@ def parse_uint(text: str, base: int = 10) -> int:
 
 
 def parse_bool(text: str) -> bool:
-    """One of the twelve spellings strconv knows; ValueError has its text."""
+    """Parse a boolean in one of Go's twelve spellings; a ValueError has strconv's text."""
     if text in _TRUE:
         return True
     if text in _FALSE:

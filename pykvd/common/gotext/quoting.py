@@ -15,14 +15,14 @@ _SHORT = {
 }
 _ESCAPES = {short[1]: char.encode() for char, short in _SHORT.items()}
 _ESCAPE = rb"(?s)\\(?:x([0-9a-fA-F]{2})|u([0-9a-fA-F]{4})|U([0-9a-fA-F]{8})|([0-7]{3})|(.))"
-#: Changes exactly the bytes that are not plain.
+#: A translation table that changes exactly those bytes that would need an escape in quotes.
 _KEEP_PLAIN = bytes(
     byte if 0x20 <= byte < 0x7F and byte not in b'"\\' else 0x20 for byte in range(256)
 )
 
 
 def is_plain(data: bytes) -> bool:
-    """Whether it is printable ASCII that needs no escape between double quotes."""
+    """Whether `data` is printable ASCII that needs no escape between double quotes."""
     return data.translate(_KEEP_PLAIN) == data
 
 
@@ -51,7 +51,8 @@ def _escape(char: str) -> str:
     if char.isprintable():
         return char
     code = ord(char)
-    if 0xDC80 <= code <= 0xDCFF:  # a byte that surrogateescape could not decode
+    # This surrogate stands for a byte that was not valid UTF-8 (`surrogateescape`).
+    if 0xDC80 <= code <= 0xDCFF:
         return f"\\x{code - 0xDC00:02x}"
     if code < 0x80:
         return f"\\x{code:02x}"
@@ -59,7 +60,10 @@ def _escape(char: str) -> str:
 
 
 class _EscapeTable(dict[int, str]):
-    """For `str.translate`. It keeps only ASCII and undecodable bytes, so that it stays small."""
+    """A table for `str.translate` that computes Go's escapes on demand.
+
+    It caches only ASCII and undecodable bytes, so that it stays small.
+    """
 
     def __missing__(self, code: int) -> str:
         escaped = _escape(chr(code))

@@ -29,7 +29,7 @@ ROOT = "pykvd"
 # Without a handler Python prints a library's warnings to stderr if a program has no log.
 logging.getLogger(ROOT).addHandler(logging.NullHandler())
 
-#: Names of levels, as in zap; the three highest are the same level here.
+#: The log levels by their names in Go's zap library; its three highest are all CRITICAL here.
 LEVELS: Mapping[str, int] = {
     "debug": logging.DEBUG,
     "info": logging.INFO,
@@ -40,7 +40,7 @@ LEVELS: Mapping[str, int] = {
     "fatal": logging.CRITICAL,
 }
 FORMATS = ("json", "console")
-#: Outputs that are not files.
+#: The log outputs that are standard streams, not files.
 STREAMS = frozenset({"default", "stderr", "stdout", "systemd/journal"})
 
 _NAMES = {
@@ -106,7 +106,7 @@ class Logger:
     def exception(self, text: str, /, **fields: object) -> None:
         """Log an unexpected failure with the traceback of the current exception."""
         event = Event(text, fields)
-        self._logger.error(event, stacklevel=2, exc_info=True)  # noqa: LOG014 - the caller's
+        self._logger.error(event, stacklevel=2, exc_info=True)  # noqa: LOG014
 
     def fatal(self, text: str, /, **fields: object) -> None:
         """Log the reason why the process ends; the caller has to end it."""
@@ -133,7 +133,7 @@ class JsonFormatter(logging.Formatter):
 
 
 class ConsoleFormatter(logging.Formatter):
-    """For people: the same parts separated by tabs, with the fields as a JSON object last."""
+    """Formats log lines for people: tab-separated parts, then the fields as a JSON object."""
 
     def format(self, record: logging.LogRecord) -> str:
         """The line for `record`, followed by its traceback."""
@@ -228,16 +228,19 @@ def open_handler(
     output: str | Path, rotation: RotationConfig | None, *, background: bool
 ) -> logging.Handler:
     """A handler without a formatter, for one of the outputs of `open_log`."""
-    from pykvd.common.logs.background import BackgroundHandler, Stream  # noqa: PLC0415 - a cycle
+    # `background` imports this module, so it is imported here to avoid a cycle.
+    from pykvd.common.logs.background import BackgroundHandler, Stream  # noqa: PLC0415
 
     if output in STREAMS:
-        # Under systemd stderr is the journal.
+        # "systemd/journal" also means stderr, which systemd connects to the journal.
         stream = sys.stdout if output == "stdout" else sys.stderr
         if background:
-            with suppress(AttributeError, ValueError):  # it is closed, or in memory
+            # A stream that is closed or in memory has no descriptor; write to it directly then.
+            with suppress(AttributeError, ValueError):
                 return BackgroundHandler(Stream(stream.fileno()))
         return _StreamHandler(stream)
-    from pykvd.common.logs.file import FileHandler, LogFile  # noqa: PLC0415 - few ask for it
+    # The file handlers are imported only when needed, because few servers log to files.
+    from pykvd.common.logs.file import FileHandler, LogFile  # noqa: PLC0415
 
     handler = BackgroundHandler if background else FileHandler
     if rotation:
@@ -259,7 +262,7 @@ def _level(record: logging.LogRecord) -> str:
 
 
 def _timestamp(created: float) -> str:
-    """UTC with microseconds: `2026-01-31T23:59:59.000001Z`."""
+    """Format a log time in UTC with microseconds: `2026-01-31T23:59:59.000001Z`."""
     seconds, micros = divmod(round(created * 1_000_000), 1_000_000)
     return f"{time.strftime('%Y-%m-%dT%H:%M:%S', time.gmtime(seconds))}.{micros:06d}Z"
 
@@ -269,7 +272,7 @@ def _logger_name(record: logging.LogRecord) -> str:
 
 
 def _caller(record: logging.LogRecord) -> str:
-    """`package/file.py:line`."""
+    """Return the place that logged a record, as `package/file.py:line`."""
     return f"{'/'.join(record.pathname.split('/')[-2:])}:{record.lineno}"
 
 

@@ -22,13 +22,16 @@ if TYPE_CHECKING:
 
     from pykvd.common.logs.file import LogFile
 
-#: Bytes of ordinary lines that may wait. The oldest are dropped: the last say why a process ends.
+#: The most bytes of ordinary log lines that may wait. Beyond that the oldest are dropped, because
+#: the last ones say why a process ends.
 ORDINARY_BYTES = 1 << 20
-#: Bytes of audit lines that may wait. Those of changes that a client asked for here always do.
+#: The most bytes of audit lines that may wait. Lines about changes that a client requested at this
+#: member are never dropped for this limit.
 AUDIT_BYTES = 32 << 20
-#: Seconds of each second that callers wait for their lines, so that a crash does not lose them.
+#: In each second, callers wait at most this long for their lines to be written, so that a crash
+#: does not lose them.
 WAIT_S = 0.05
-#: Closing gives up when nothing was written for the first of these times, or after the second.
+#: Closing a log gives up after CLOSE_IDLE_S without progress, or after CLOSE_S in total.
 CLOSE_IDLE_S = 2.0
 CLOSE_S = 20.0
 DROPPED = "log lines were dropped: the output did not take them"
@@ -54,9 +57,13 @@ def behind() -> list[BackgroundHandler]:
 
 
 class Stream:
-    """A standard stream, without the buffer whose lock Python needs at the exit."""
+    """Writes to a standard stream's descriptor, bypassing Python's buffer.
 
-    #: A pipe may mix a longer write with those of other processes.
+    A stalled write would hold that buffer's lock, which Python needs at the exit.
+    """
+
+    #: The most bytes in one write: a pipe may interleave a longer one with writes of other
+    #: processes.
     chunk_bytes = select.PIPE_BUF
 
     def __init__(self, descriptor: int) -> None:
@@ -67,11 +74,13 @@ class Stream:
         while data:
             try:
                 data = data[os.write(self._descriptor, data) :]
-            except BlockingIOError:  # any process that shares it can make it non-blocking
+            # Any process that shares the stream can make it non-blocking; then wait until it is
+            # writable.
+            except BlockingIOError:
                 select.select([], [self._descriptor], [])
 
     def close(self) -> None:
-        """Leave it open."""
+        """Do nothing: a standard stream stays open."""
 
 
 class _Line(NamedTuple):
@@ -97,7 +106,10 @@ class _Queue:
 
 
 class BackgroundHandler(logging.Handler):
-    """One output and its thread. `_changed` guards the state, and is never held during I/O."""
+    """A logging handler that queues lines, and writes them to one output in a thread.
+
+    `_changed` guards the state, and is never held during I/O.
+    """
 
     def __init__(self, output: Stream | LogFile) -> None:
         super().__init__()
@@ -105,7 +117,8 @@ class BackgroundHandler(logging.Handler):
         self._changed = threading.Condition()
         self._ordinary = _Queue()
         self._audit = _Queue()
-        #: Numbers of the last line that was queued, and of the last that no longer waits.
+        #: The sequence numbers of the last line that was queued, and of the last that was written
+        #: or dropped.
         self._queued = self._written = 0
         #: When the oldest line that is not written was queued.
         self._since: float | None = None
@@ -121,7 +134,7 @@ class BackgroundHandler(logging.Handler):
 
     @property
     def delay(self) -> float:
-        """Seconds for which the oldest line has waited; 0 only if none does."""
+        """Seconds for which the oldest unwritten line has waited; 0 only if there is none."""
         since = self._since
         return 0.0 if since is None else max(clocks.monotonic() - since, 1e-9)
 
@@ -129,7 +142,8 @@ class BackgroundHandler(logging.Handler):
         """Queue the line, and wait a moment for it unless the output is behind."""
         try:
             data = self._encode(record)
-        except Exception:  # noqa: BLE001 - logging never raises
+        # A logging handler must never raise into its caller.
+        except Exception:  # noqa: BLE001
             self.handleError(record)
             return
         is_audit = record.name == _AUDIT
@@ -140,7 +154,9 @@ class BackgroundHandler(logging.Handler):
                 return
             was_idle = self._since is None
             self._queue(data, is_audit=is_audit)
-            if not is_change:  # its client waits instead (`when_written`)
+            # For the audit line of a change, the client's response waits instead of this thread
+            # (`when_written`).
+            if not is_change:
                 self._wake()
                 self._wait_briefly()
             elif was_idle:
@@ -149,19 +165,19 @@ class BackgroundHandler(logging.Handler):
                 self._wake()
 
     def when_written(self, callback: Callable[[], object]) -> None:
-        """Call back, in any thread, when none of the lines so far waits any more."""
+        """Call `callback`, in any thread, once all lines so far are written or dropped."""
         with self._changed:
             self._callbacks.append((self._queued, callback))
             self._call_back()
 
     def reopen(self) -> None:
-        """Make a file again if it was renamed."""
+        """Create the log file again if it was renamed."""
         with self._changed:
             self._queue(b"", is_audit=False)
             self._wake()
 
     def close(self) -> None:
-        """Write the remaining lines, for as long as the output takes some."""
+        """Write the remaining lines, but give up if the output stops accepting them."""
         if self in _open:
             _open.remove(self)
             with self._changed:
@@ -192,8 +208,12 @@ class BackgroundHandler(logging.Handler):
             self._changed.notify_all()
 
     def _wake_soon(self) -> None:
-        """Let the lines of a batch gather: each write takes the interpreter from the loop."""
-        import asyncio  # noqa: PLC0415 - only a running member gets here
+        """Wake the writer after this loop iteration, so that a batch's lines share one write.
+
+        Each write takes the interpreter away from the event loop.
+        """
+        # asyncio is imported late, because only a running member writes audit lines.
+        import asyncio  # noqa: PLC0415
 
         try:
             asyncio.get_running_loop().call_soon(self._wake)
@@ -215,7 +235,8 @@ class BackgroundHandler(logging.Handler):
 
     def _call_back(self) -> None:
         while self._callbacks and self._callbacks[0][0] <= self._written:
-            with suppress(RuntimeError):  # its loop is closed
+            # A callback raises RuntimeError if its event loop is already closed.
+            with suppress(RuntimeError):
                 self._callbacks.popleft()[1]()
 
     def _run(self) -> None:
@@ -223,7 +244,8 @@ class BackgroundHandler(logging.Handler):
             try:
                 self._report_drops()
                 self._output.write(b"".join(each.data for each in lines))
-            except OSError:  # the reader is gone, or the disk is full
+            # The output's reader is gone or the disk is full, so count these lines as dropped.
+            except OSError:
                 with self._changed:
                     for each in lines:
                         self._drop(is_audit=each.is_audit)
@@ -239,7 +261,7 @@ class BackgroundHandler(logging.Handler):
         return ordinary if ordinary.lines else audit if audit.lines else None
 
     def _take(self) -> list[_Line]:
-        """Wait for the lines of one write; there are none at the end."""
+        """Wait for queued lines and take those for one write; return none once closed and empty."""
         lines: list[_Line] = []
         bytes_left = self._output.chunk_bytes
         with self._changed:

@@ -10,9 +10,12 @@ from pykvd.common.files.pinned_paths import PinnedPath
 
 
 class LogFile:
-    """Such a file. It has no buffer, whose lock a stalled disk would keep at the exit."""
+    """A log file that is reopened by name when another program has rotated it.
 
-    #: Bytes of lines that are written together.
+    It has no buffer, whose lock a stalled disk would keep at the exit.
+    """
+
+    #: The most bytes of log lines that are written in one call.
     chunk_bytes = 1 << 16
 
     def __init__(self, path: str | Path) -> None:
@@ -22,18 +25,22 @@ class LogFile:
 
     def _open(self) -> None:
         if isinstance(self._path, PinnedPath) and is_ours(self._path.parent):
-            self._path.touch(0o600)  # it is in the data directory, which others may share
+            # Create the log as private: it lies in the data directory, which other users may share.
+            self._path.touch(0o600)
         self._file = self._path.open("ab", buffering=0)
         self._opened = os.fstat(self._file.fileno())
 
     def write(self, data: bytes) -> None:
-        """Append to the file that has the name now. Raises OSError."""
+        """Append to the file that currently has the log's name. Raises OSError."""
         self._reopen()
         while data:
             data = data[self._file.write(data) :]
 
     def _reopen(self) -> None:
-        """Go on in the old file if no new one can be made, as when its directory is gone."""
+        """Reopen the log if it was renamed; keep the old file if no new one can be made.
+
+        That happens, for example, when its directory is gone.
+        """
         with suppress(OSError):
             if os.path.samestat(self._path.stat(), self._opened):
                 return
@@ -48,7 +55,7 @@ class LogFile:
 
 
 class FileHandler(logging.Handler):
-    """Writes each line to a file before it returns."""
+    """A logging handler that writes each line to a file before it returns."""
 
     def __init__(self, file: LogFile) -> None:
         super().__init__()
@@ -58,11 +65,12 @@ class FileHandler(logging.Handler):
         """Write the line."""
         try:
             self._file.write(f"{self.format(record)}\n".encode())
-        except Exception:  # noqa: BLE001 - logging never raises
+        # A logging handler must never raise into its caller.
+        except Exception:  # noqa: BLE001
             self.handleError(record)
 
     def reopen(self) -> None:
-        """Make the file again if it was renamed."""
+        """Create the log file again if it was renamed."""
         assert self.lock
         with self.lock:
             self._file.write(b"")

@@ -3,9 +3,10 @@
 from pykvd.common import clocks
 from pykvd.common.logs import get_logger
 
-#: Seconds between two lines.
+#: Seconds between two progress lines in the log.
 INTERVAL_S = 5.0
-#: The first line comes after this share of them: with a program's start, within two seconds.
+#: The first progress line comes after this fraction of the interval, so that it appears within two
+#: seconds of a program's start.
 _FIRST_SHARE = 0.25
 
 _log = get_logger("server")
@@ -20,7 +21,7 @@ class Progress:
         self._due = clocks.monotonic() + _FIRST_SHARE * INTERVAL_S
 
     def __call__(self, done: int, total: int) -> None:
-        """Note that `done` of `total` are done."""
+        """Report that `done` of `total` units are finished; log that if a line is due."""
         if (now := clocks.monotonic()) >= self._due:
             self._due = now + INTERVAL_S
             _log.info(f"{self._text}: {done} of {total} {self._unit}")

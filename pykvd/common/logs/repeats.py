@@ -1,6 +1,6 @@
 """Limits log lines that repeat while a state lasts."""
 
-#: Most texts that are remembered.
+#: The most distinct log texts whose repetitions are counted.
 TEXTS_MAX = 256
 
 

@@ -22,7 +22,7 @@ from pykvd.common.logs.file import LogFile
 if TYPE_CHECKING:
     from pathlib import Path
 
-#: Mebibytes of a file, unless the settings say otherwise.
+#: The size in mebibytes at which a log file is rotated, unless the settings say otherwise.
 DEFAULT_SIZE = 100
 _MEBIBYTE = 1 << 20
 _DAY_S = 86_400
@@ -32,16 +32,16 @@ _TIME = "%Y-%m-%dT%H-%M-%S"
 
 @dataclass(frozen=True, slots=True)
 class RotationConfig:
-    """When to rotate and what to keep; 0 means no limit."""
+    """When to rotate a log file and which old ones to keep; 0 means no limit."""
 
     max_size: int = DEFAULT_SIZE
-    """Mebibytes of a file."""
+    """The size in mebibytes at which the log file is rotated."""
     max_age: int = 0
-    """Days that old files are kept."""
+    """The number of days that rotated log files are kept."""
     max_backups: int = 0
-    """Old files that are kept."""
+    """The number of rotated log files that are kept."""
     local_time: bool = False
-    """Whether their names have local time rather than UTC."""
+    """Whether the names of rotated files have local time rather than UTC."""
     compress: bool = False
 
     @classmethod
@@ -52,7 +52,8 @@ class RotationConfig:
         """
         found = json.loads(text)
         if not isinstance(found, dict):
-            raise ValueError("it must be a JSON object")  # noqa: TRY004 - wrong text, not a type
+            # Raise ValueError, not TypeError: the flag's text is wrong, not an argument's type.
+            raise ValueError("it must be a JSON object")  # noqa: TRY004
         values = {name.lower(): value for name, value in found.items()}
         return cls(
             max_size=int(values.get("maxsize", 0)) or DEFAULT_SIZE,
@@ -64,7 +65,7 @@ class RotationConfig:
 
 
 class RotatingFile(LogFile):
-    """Such a file."""
+    """A log file that renames itself when it is full, and tidies up its old files."""
 
     def __init__(self, path: str | Path, config: RotationConfig) -> None:
         """Open the file. Raises OSError."""
@@ -74,7 +75,8 @@ class RotatingFile(LogFile):
 
     def write(self, data: bytes) -> None:
         """Append, to a new file when the old one is full. Raises OSError."""
-        with suppress(OSError):  # a file that is too long is better than lost lines
+        # If the rotation fails, keep writing: a file that is too long is better than lost lines.
+        with suppress(OSError):
             if self._file.tell() >= self._config.max_size * _MEBIBYTE:
                 self._rotate()
         super().write(data)
@@ -98,7 +100,7 @@ class RotatingFile(LogFile):
             self._tidying.start()
 
     def close(self) -> None:
-        """Close the file and wait for the work on old ones."""
+        """Close the file, and wait until old files are compressed or deleted."""
         super().close()
         if self._tidying:
             self._tidying.join()
@@ -109,7 +111,7 @@ class RotatingFile(LogFile):
         kept = 0
         oldest = time.time() - config.max_age * _DAY_S if config.max_age else 0.0
         for path in sorted(self._backups(), reverse=True):
-            # Another program may have removed it since.
+            # Another program may have removed the old log file since it was listed.
             with suppress(FileNotFoundError):
                 kept += 1
                 too_many = config.max_backups and kept > config.max_backups
@@ -119,7 +121,7 @@ class RotatingFile(LogFile):
                     _pack(path)
 
     def _backups(self) -> list[Path]:
-        """The files that `_backup` named; other programs' logs may lie beside them."""
+        """List this log's rotated files; other programs' logs may lie beside them."""
         stem = re.escape(self._path.stem)
         suffix = re.escape(self._path.suffix)
         name = re.compile(rf"{stem}-([\dT-]{{19}})\.\d{{3}}{suffix}({re.escape(_PACKED)})?")

@@ -10,7 +10,8 @@ import time
 from pykvd.common.logs import ROOT, Log, fields_of, open_handler, printable, text_of, to_json
 from pykvd.common.terminals import CYAN, DIM, RED, YELLOW, styled, wrapped
 
-#: The beginnings of the informative lines that a member shows: they say why it is not serving.
+#: Info lines that begin with these texts are shown on a terminal, because they say why the member
+#: is not serving.
 PROGRESS = (
     "reading the store",
     "defragmenting before the start",

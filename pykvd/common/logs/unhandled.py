@@ -16,22 +16,26 @@ _log = get_logger("loop")
 
 
 class _Loop(uvloop.Loop):
+    """A uvloop event loop that can still shut down when the process is out of memory."""
+
     async def shutdown_default_executor(self, *timeout: Any) -> None:
-        # It starts a thread, and Python waits for ever for one that begins without memory.
+        # Shutting the executor down starts a thread, and Python waits for ever for a thread that
+        # starts without memory.
         if memory.can_map():
             await super().shutdown_default_executor(*timeout)
 
 
 def new_event_loop() -> asyncio.AbstractEventLoop:
     """An event loop that logs what its callbacks and forgotten tasks raise."""
-    # libuv always tries io_uring.
+    # uvloop's libuv always tries io_uring, so use asyncio's loop where that would kill the process.
     loop = PlainLoop() if is_io_uring_fatal() else _Loop()
     loop.set_exception_handler(_report)
     return loop
 
 
 def _report(_loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
-    # A callback's arguments, and the rest of the context, may hold a request with a password.
+    # Log only the start of asyncio's message: a callback's arguments, and the rest of the context,
+    # may hold a request with a password.
     where = context["message"].partition("(")[0]
     error = context.get("exception")
     if error is None:
@@ -40,6 +44,7 @@ def _report(_loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
     if memory.note(error, "work in the background"):
         return
     try:
-        raise error  # noqa: TRY301 - `exception` logs the one that is being handled
+        # Raise the error again, because `_log.exception` logs the exception that is being handled.
+        raise error  # noqa: TRY301
     except BaseException:  # noqa: BLE001
         _log.exception(UNHANDLED, where=where)

@@ -59,7 +59,9 @@ async def dial(
         except asyncio.CancelledError:
             protocol.connection_lost(None)
             raise
-        if not tls.get("ssl"):  # only clients use the loop's TLS, which has no weak references
+        # Skip TLS transports, which do not support weak references; only clients use the loop's
+        # TLS.
+        if not tls.get("ssl"):
             close_in_forks(transport)
         yield transport
 
@@ -98,8 +100,8 @@ async def _adopt(
         return (await loop.create_connection(lambda: protocol, sock=sock, **tls))[0]
     finally:
         if not isinstance(loop, asyncio.BaseEventLoop):
-            # If this call or the first write fails, uvloop closes the descriptor without telling
-            # `sock`, which would close its next user.
+            # Detach the socket object: if this call or the first write fails, uvloop closes the
+            # descriptor without telling `sock`, which would later close whatever reuses the number.
             sock.detach()
 
 

@@ -1,4 +1,4 @@
-"""`host:port` and `[IPv6]:port`, split and joined. Callers word errors as etcd's program does."""
+"""Splits and joins `host:port` and `[IPv6]:port`; callers word the errors as etcd does."""
 
 MAX_PORT = 65535
 
@@ -37,13 +37,14 @@ def split_host_port(
 
 
 def join_host_port(host: str, port: int) -> str:
-    """The text that `split_host_port` reads."""
+    """Join a host and a port to `host:port`, with brackets around an IPv6 address."""
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
 
 def is_ip(host: str) -> bool:
     """Whether a host is an IP address, and not a name."""
-    from ipaddress import ip_address  # noqa: PLC0415 - clients start without
+    # `ipaddress` is imported late, so that clients start without loading it.
+    from ipaddress import ip_address  # noqa: PLC0415
 
     try:
         ip_address(host)

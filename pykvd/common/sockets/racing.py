@@ -18,7 +18,8 @@ from pykvd.common.sockets.tcp import set_tcp_options
 
 #: Seconds that an address has to itself before the next one is tried too (RFC 8305, section 5).
 HEAD_START_S = 0.25
-_LONGEST_WAIT_S = 3600.0  # `poll` takes no infinite time
+# The longest single wait for a connection attempt, because `poll` accepts no infinite timeout.
+_LONGEST_WAIT_S = 3600.0
 
 
 class PartlyRefusedError(ConnectionRefusedError):
@@ -26,7 +27,7 @@ class PartlyRefusedError(ConnectionRefusedError):
 
 
 class Race:
-    """The attempts at one connection.
+    """Tries a host's addresses with staggered starts, until one accepts a connection.
 
     Call `step` until it gives a socket. It may block for `pause`, or else the caller waits that
     long for one of `pending` to become writable.
@@ -50,7 +51,10 @@ class Race:
         return max(0.0, min(min(due, self._deadline) - clocks.monotonic(), _LONGEST_WAIT_S))
 
     def step(self, wait_s: float = 0.0) -> socket.socket | None:
-        """The connected, non-blocking socket if there is one. Raises OSError with all reasons."""
+        """Advance the attempts; return the connected, non-blocking socket once there is one.
+
+        Raises OSError with the reasons of all addresses.
+        """
         poll = new_poll()
         for number in self.pending:
             poll.register(number, POLLOUT)
@@ -79,7 +83,8 @@ class Race:
 
     def close(self) -> None:
         """End the attempts that have not won."""
-        self._errors.clear()  # the traceback of one that was raised refers to this race
+        # Drop the errors to break a cycle: the traceback of a raised one refers to this race.
+        self._errors.clear()
         while self.pending:
             self.pending.popitem()[1][0].close()
 
@@ -99,7 +104,8 @@ class Race:
         self._next_at = 0.0
         accepted = self._name.accepted
         if isinstance(error, ConnectionRefusedError) and accepted.get(self._port) == address:
-            # A fast election waits for this news, so this once silent addresses get no more time.
+            # The address that last accepted now refuses, so the server is gone. A fast election
+            # waits for that news, so this race gives silent addresses no more time.
             accepted.pop(self._port, None)
             self._has_gone = True
 
@@ -118,7 +124,10 @@ class Race:
 
 
 def _interleaved(addresses: list[str]) -> list[str]:
-    """IPv6 and IPv4 in turns, so that a broken family costs one head start (section 4)."""
+    """Alternate IPv6 and IPv4 addresses, so that a broken family costs one head start.
+
+    See RFC 8305, section 4.
+    """
     preferred = [each for each in addresses if (":" in each) == (":" in addresses[0])]
     others = [each for each in addresses if each not in preferred]
     return [each for each in chain(*zip_longest(preferred, others)) if each]

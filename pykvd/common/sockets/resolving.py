@@ -19,7 +19,7 @@ from pykvd.common.platforms import after_fork
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
-#: Seconds after which the last good answer is used instead of a new one.
+#: Seconds that a caller waits for a fresh DNS answer before it uses the last good one.
 FRESH_WAIT_S = 0.25
 #: Seconds after which a look-up counts as lost; the system's resolver usually gives up sooner.
 LOOKUP_S = 60.0
@@ -42,7 +42,10 @@ def blames_dns(text: str) -> bool:
 
 
 class Name:
-    """What is known of a host. Threads share it without a lock; at worst two look it up."""
+    """The DNS look-ups of one host, and their last good answer.
+
+    Threads share this object without a lock; at worst two look the host up.
+    """
 
     def __init__(self, host: str, ask: Callable[[str], list[str]]) -> None:
         self._host = host
@@ -52,16 +55,16 @@ class Name:
         self._asked_at: float | None = None
         self._waiting: set[Callable[[], object]] = set()
         self.accepted: dict[int, str] = {}
-        """By port, the address that accepted the last connection."""
+        """For each port, the host's address that accepted the last connection."""
 
     @property
     def error(self) -> DnsError | None:
-        """Why the latest look-up has brought no answer, or none yet."""
+        """The error of the latest look-up if it has failed or is still running; else None."""
         why = self._failure if self._asked_at is None else NO_ANSWER
         return DnsError(f"lookup {self._host}: {why}") if why else None
 
     def answer(self) -> list[str]:
-        """The last good answer. Raises DnsError if there is none."""
+        """Return the last good DNS answer. Raises DnsError if there is none."""
         if found := self._found:
             return found
         raise self.error or DnsError(f"lookup {self._host}: {NO_ANSWER}")
@@ -85,7 +88,7 @@ class Name:
             self._waiting.discard(wake)
 
     def resolve(self, limit_s: float = LOOKUP_S) -> list[str]:
-        """Look it up, and block for at most `limit_s`. Raises DnsError."""
+        """Look the name up, and block for at most `limit_s`. Raises DnsError."""
         answered = _thread.allocate_lock()
         answered.acquire()
         with self.asking(answered.release, limit_s) as seconds:
@@ -94,16 +97,20 @@ class Name:
 
     def _start(self) -> None:
         try:
-            # A `Thread` would fail at its end if gevent patched the process meanwhile.
+            # Use the low-level `_thread`: a `Thread` would fail at its end if gevent patched the
+            # process meanwhile.
             _thread.start_new_thread(self._look_up, ())
-        except RuntimeError:  # the interpreter is exiting, or has no threads left
+        # No thread can start, because the interpreter is exiting or has none left; look up in this
+        # one.
+        except RuntimeError:
             self._look_up()
 
     def _look_up(self) -> None:
         try:
             self._found = self._ask(self._host)
             self._failure = ""
-        except ValueError:  # a malformed name
+        # The resolver raises ValueError for a malformed host name.
+        except ValueError:
             self._failure = NO_SUCH_HOST
         except OSError as error:
             if error.errno in _DENIALS.get(type(error), ()):
@@ -115,19 +122,21 @@ class Name:
         finally:
             self._asked_at = None
             for wake in self._waiting.copy():
-                with suppress(RuntimeError):  # woken already, or its loop is closed
+                # RuntimeError means that the waiter is already woken, or that its event loop is
+                # closed.
+                with suppress(RuntimeError):
                     wake()
 
 
 @lru_cache(maxsize=1024)
 def forward(host: str) -> Name:
-    """The name whose answers are the IP addresses of `host`, in the system's order."""
+    """Return the shared `Name` that resolves `host` to IP addresses, in the system's order."""
     return Name(host, _addresses)
 
 
 @lru_cache(maxsize=1024)
 def reverse(address: str) -> Name:
-    """The name whose answers are the host names of an IP address."""
+    """Return the shared `Name` that resolves an IP address to host names."""
     return Name(address, _host_names)
 
 
@@ -140,7 +149,8 @@ def _is_address(host: str) -> bool:
 
 
 def _addresses(host: str) -> list[str]:
-    # As bytes, since a text makes Python import its codec for international names.
+    # Pass an ASCII name as bytes, since a str makes Python import its codec for international
+    # names.
     name = host.encode() if host.isascii() else host
     found = socket.getaddrinfo(name or None, 0, type=socket.SOCK_STREAM)
     return [*dict.fromkeys(_with_zone(*each[4]) for each in found)]
@@ -155,6 +165,6 @@ def _host_names(address: str) -> list[str]:
     return [name, *aliases]
 
 
-# A child has none of the threads that it would wait for.
+# Forget all look-ups in a forked child, which has none of the threads that it would wait for.
 after_fork(forward.cache_clear)
 after_fork(reverse.cache_clear)

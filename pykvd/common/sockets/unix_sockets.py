@@ -7,13 +7,13 @@ from contextlib import contextmanager
 
 from pykvd.common.platforms import open_descriptor, require_unix_sockets
 
-#: The longest address on macOS; Linux takes four bytes more.
+#: The longest path of a unix socket address on macOS; Linux takes four bytes more.
 MAX_ADDRESS_BYTES = 103
 
 
 @contextmanager
 def short_path(path: str) -> Iterator[str]:
-    """Another name of `path` to bind or connect to within the block. Raises OSError."""
+    """Yield a name for `path` that is short enough for a socket address. Raises OSError."""
     require_unix_sockets()
     directory, name = os.path.split(path)
     if len(os.fsencode(path)) <= MAX_ADDRESS_BYTES or not os.path.isdir(directory):
@@ -33,7 +33,7 @@ def short_path(path: str) -> Iterator[str]:
 
 
 def connect_unix(path: str, timeout_s: float) -> socket.socket:
-    """A connected socket with that timeout. Raises OSError."""
+    """Connect to a unix socket; the returned socket keeps the timeout. Raises OSError."""
     with short_path(path) as address:
         sock = socket.socket(socket.AF_UNIX)
         try:
