@@ -42,19 +42,22 @@ from pykvd.store.mvcc.store import Events, Store
 from pykvd.store.mvcc.tables import ALARM, ALARM_TABLE, META_TABLE, TIME_TABLE
 from pykvd.store.mvcc.timeline import Entry, RevisionTimes
 
-#: The serialized response, or the remaining steps of the command, which return it.
+#: The result of starting a command: its serialized response, or a generator that runs the command's
+#: remaining steps and then returns the response.
 Outcome = bytes | Work[bytes]
 Handler = Callable[..., Outcome]
 
-#: A write with more changes is large. All members must agree on this: it is part of level 2.
+#: A write that changes more keys than this counts as a large write. All members must use the same
+#: number, so it is part of feature level 2.
 LARGE_CHANGES = 10_000
-#: Replaces an answer that was dropped. It is too large for a receipt, as that answer was.
+#: Stands in for a write's response that was too large to keep. Like the dropped response, the
+#: stand-in is too large to be stored in a receipt.
 DROPPED = bytes(2 + LARGE_BYTES)
 _DOWNGRADE_KEY = b"downgrade"
 
 
 class Applier:
-    """The state machine.
+    """The replicated state machine: applies commands to keys, leases, alarms, users and members.
 
     `clock` gives monotonic seconds, for leases. After every change of keys each of `listeners` is
     called with the revision and its events. All other events go to the hooks that `attach` sets.
@@ -106,7 +109,7 @@ class Applier:
             check_quotas=self.quota_check.events,
         )
         self._alarmed = self.space_exceeded = self._corrupt = False
-        #: The version of an announced downgrade, or empty.
+        #: The target version of an announced downgrade; empty if no downgrade is announced.
         self.downgrade_target = ""
         self._handlers: dict[Command, Handler] = {
             Command.PUT: self._put,
@@ -144,7 +147,7 @@ class Applier:
         self.hooks = hooks
 
     def present_header(self) -> bytes:
-        """The framed response header with the store's revision."""
+        """Return the encoded response header that carries the store's current revision."""
         return self.header.at(self.store.revision)
 
     def load(self) -> None:
@@ -159,7 +162,7 @@ class Applier:
         meta = dict(backend.table(META_TABLE))
         self.downgrade_target = meta.get(_DOWNGRADE_KEY, b"").decode()
         self.auth.load(backend.table)
-        # A snapshot does not say which passwords changed, so drop every token.
+        # A snapshot does not say which passwords have changed, so drop every login token.
         self.tokens.forget_all()
         self.revision_times.load(backend.table(TIME_TABLE))
         self.membership.load(backend.table)
@@ -185,7 +188,7 @@ class Applier:
         return outcome if isinstance(outcome, bytes) else finish(outcome)
 
     def start(self, command: Command, request: Request, caller: Identity | None = None) -> Outcome:
-        """Like `apply`, but run only the first step of a long command and return the rest.
+        """Run a command's first step; return its response, or its remaining steps if it is long.
 
         The remaining steps may raise RpcError too, and must all run before the next command starts.
         """
@@ -246,7 +249,9 @@ class Applier:
         if not self.space_exceeded or self._is_unmetered(caller):
             return
         if self.quota_check.spare is not None:
-            return  # the proposing member has checked that its store has the spare room
+            # The member that proposed this write has checked that its store has the spare room for
+            # it.
+            return
         grows = command in (Command.PUT, Command.LEASE_GRANT)
         if isinstance(request, TxnOp):
             grows = bool(puts_of(request.success + request.failure))
@@ -263,7 +268,10 @@ class Applier:
             self.lessor.emptied.clear()
 
     def changed(self, time_ns: int, before: int) -> None:
-        """Sample the timeline if due: the revision was `before` until a batch made at `time_ns`."""
+        """Record that the store was at revision `before` until `time_ns`, if a sample is due.
+
+        `time_ns` is the time at which the batch that changed the revision was made.
+        """
         if self.revision_times.is_due(time_ns):
             self._save_times(self.revision_times.note(time_ns, before))
             self._save_times(self.revision_times.forget(0))
@@ -272,7 +280,7 @@ class Applier:
         for key, value in entries:
             self.store.backend.set(TIME_TABLE, key, value)
 
-    # Keys
+    # Commands that change keys
 
     def _put(self, request: PutOp) -> bytes:
         store = self.store
@@ -295,11 +303,14 @@ class Applier:
         return self.header.at(self.store.revision) + body
 
     def _fits(self, size: int) -> bool:
-        """An answer that a receipt may hold is replicated state, so all members keep it."""
+        """Return whether this member keeps a write's response of `size` bytes.
+
+        A response that is small enough for a receipt is replicated state, so all members keep it.
+        """
         return size <= LARGE_BYTES or self.hooks.may_keep_response(size)
 
     def _written(self, changes: Work[list[bytes]], budget: Budget) -> Work[bytes]:
-        """Make changes in one revision; they return the response after its header."""
+        """Run `changes` as one revision, and return the whole response with its header."""
         self.store.begin()
         pieces = yield from changes
         pieces.insert(0, self.header.at(self.store.newest))
@@ -351,9 +362,9 @@ class Applier:
         return (yield from txn.run_in_steps(self.store, branch, self._writer, budget))
 
     def read_txn(self, request: TxnOp) -> bytes | None:
-        """Run a transaction that only reads, outside the log.
+        """Run a read-only transaction without the Raft log, and return its response.
 
-        Returns None if it takes more than a step: `read_in_steps` is for those.
+        Returns None if the transaction takes more than a step; use `read_in_steps` then.
         """
         store = self.store
         if store.suspended:
@@ -380,7 +391,7 @@ class Applier:
         self.hooks.compacted()
         return self.header.at(self.store.revision)
 
-    # Leases
+    # Commands that change leases
 
     def _lease_grant(self, request: rpc.LeaseGrantRequest) -> bytes:
         ttl = self.grant(request, bound=False)
@@ -388,7 +399,10 @@ class Applier:
         return self.header.at(self.store.revision) + identity
 
     def grant(self, request: rpc.LeaseGrantRequest, *, bound: bool) -> int:
-        """Add a lease and return its TTL; a `bound` one ends with its last key. Raises RpcError."""
+        """Add a lease and return its TTL. Raises RpcError.
+
+        A `bound` lease ends with its last key.
+        """
         if request.TTL > MAX_TTL:
             raise Failure.LEASE_TTL_TOO_LARGE.error()
         if request.ID in self.lessor.leases:
@@ -432,7 +446,7 @@ class Applier:
                 yield
         return b""
 
-    # Alarms and members
+    # Commands that change alarms and members
 
     def _alarm(self, request: rpc.AlarmRequest) -> bytes:
         alarm = (request.memberID, request.alarm)

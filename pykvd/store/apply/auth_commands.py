@@ -43,7 +43,7 @@ class AuthCommands:
     def apply(
         self, command: Command, request: Request, caller: Identity | None
     ) -> bytes | Work[bytes]:
-        """Run one command; returns the fields of the response after its header, or its steps."""
+        """Apply an auth command; return its response without the header, or its remaining steps."""
         if self._auth.enabled and command is not Command.AUTHENTICATE:
             self._auth.check_admin(caller)
         return self._handlers[command](request) or b""

@@ -10,45 +10,48 @@ from pykvd.pb import pykvd_pb2 as pb
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.store.mvcc.tables import FORMAT_KEY, IDENTITY_KEY, META_TABLE, SNAPSHOT_KEY, Save
 
-#: The member id of a PUBLISH that carries an identity. 0.1.0 and 0.2.0 ignore unknown members, so
-#: a new cluster can have an identity before it knows the releases of all its members.
+#: The member id of a PUBLISH command that carries the cluster's identity instead of a member's
+#: name. Releases 0.1.0 and 0.2.0 ignore a PUBLISH for an unknown member, so a new cluster can get
+#: an identity before it knows the releases of all its members.
 NO_MEMBER: Final = 0
 
 
 def identity_request(identity: str, *, replaces: bool = False) -> rpc.Member:
-    """The PUBLISH that offers a new cluster an identity, or `replaces` the one it has."""
+    """Build the PUBLISH command that offers a new cluster an identity, or replaces its identity."""
     return rpc.Member(ID=NO_MEMBER, name=identity, isLearner=replaces)
 
 
 def split_identity(former: str, fresh: str) -> str:
-    """The identity of a lone member that has met its clone: it keeps the second half of `former`.
+    """Make the new cluster identity for a lone member that has met its own clone.
 
-    That records the reason, because --force-new-cluster replaces both halves.
+    The new identity keeps the second half of `former`. That records the reason for the change,
+    because --force-new-cluster replaces both halves.
     """
     return fresh[:16] + (former or fresh)[16:]
 
 
 def is_split_from(identity: str, former: str) -> bool:
-    """Whether `split_identity` has made an identity from the one before it."""
+    """Return whether `identity` was made from the identity `former` by `split_identity`."""
     return identity[16:] == former[16:]
 
 
 class ClusterState:
-    """`changed` is called after every change."""
+    """The cluster's feature level and identity. The callback `changed` runs after every change."""
 
     def __init__(self, save: Save) -> None:
         self._save = save
         self.level = Level.BASE
-        #: 32 hex digits, or empty.
+        #: The cluster's identity as 32 hex digits; empty while the cluster has none.
         self.identity = ""
         #: The identities that --force-new-cluster or a split has replaced, the latest first.
         self.former: tuple[str, ...] = ()
-        #: A part of the identity, for tickets (ADR 20); 0 below level 4.
+        #: The first half of the cluster's identity as a number; 0 below feature level 4. Identified
+        #: writes carry it in their ticket, so that another cluster refuses them (ADR 20).
         self.epoch = 0
         self.changed: Callable[[], None] = lambda: None
 
     def load(self, meta: Mapping[bytes, bytes]) -> None:
-        """Read the table `meta`."""
+        """Load the feature level and the identities from the store's table `meta`."""
         self.level = Level(int(meta.get(FORMAT_KEY, b"1")))
         self.identity, *former = meta.get(IDENTITY_KEY, b"").decode().split(" ")
         self.former = tuple(former)

@@ -64,7 +64,8 @@ class Command(IntEnum):
     ROLE_GRANT_PERMISSION = 20
     ROLE_REVOKE_PERMISSION = 21
     DOWNGRADE = 22
-    # From feature level 2 on; LEVEL is the first of them in every log.
+    # The following commands exist from feature level 2 on. In every log a LEVEL command comes
+    # before any of the others.
     LEVEL = 23
     FILL = 30
     QUOTA_SET = 31
@@ -72,9 +73,9 @@ class Command(IntEnum):
     QUOTA_COUNT = 33
 
 
-#: Added to the kind of a command that has the caller's identity.
+#: A flag bit in a command's kind byte: the caller's identity precedes the request.
 _SIGNED: Final = 0x80
-#: Added to the kind of a command whose request is inside a `WriteRequest`.
+#: A flag bit in a command's kind byte: the request is wrapped in a `WriteRequest`.
 ENVELOPED: Final = 0x40
 
 
@@ -110,20 +111,21 @@ REQUEST_TYPES: dict[Command, type[Message]] = {
 
 
 class BatchId(NamedTuple):
-    """Which batch an entry carries."""
+    """Identifies a batch of commands by the member that made it and its number at that member."""
 
     origin: int
     sequence: int
 
 
 def sign(command: int, payload: bytes, caller: Identity | None) -> tuple[int, bytes]:
-    """Kind and content of a command in the log, with the caller's identity if it is known."""
+    """Return a command's kind byte and payload for the log, with the caller's identity if known."""
     if caller is None:
         return command, payload
     return command | _SIGNED, caller.encode() + payload
 
 
-#: Keyed by number: calling the enum would take a third of the time to decode a Put.
+#: The command and the request parser for each kind byte. The keys are plain integers, because
+#: calling the enum would take a third of the time to decode a Put.
 _PARSERS: dict[int, tuple[Command, Callable[[bytes], Request]]] = {
     int(command): (command, kind.FromString) for command, kind in REQUEST_TYPES.items()
 }
@@ -147,7 +149,7 @@ def _unknown(kind: int) -> NoReturn:
 
 
 def encode_batch(batch: BatchId, time_ns: int, commands: Iterable[tuple[int, bytes]]) -> bytes:
-    """The data of an entry."""
+    """Encode a batch of commands as the data of a Raft entry."""
     parts = [_BATCH.pack(*batch, time_ns)]
     pack = _COMMAND.pack
     for kind, payload in commands:
@@ -176,7 +178,10 @@ def has_one_command(data: bytes) -> bool:
 def decode_commands(
     data: bytes,
 ) -> Iterator[tuple[Command, Request, Identity | None, WriteRequest | None]]:
-    """The commands of an entry, parsed, with caller and envelope. Raises NewerFormatError."""
+    """Yield each command of an entry with its parsed request, its caller and its envelope.
+
+    Raises NewerFormatError for a command of a later release.
+    """
     offset = _BATCH.size
     while offset < len(data):
         kind, length = _COMMAND.unpack_from(data, offset)

@@ -11,7 +11,7 @@ from pykvd.common.etcd.protowire import (
 
 
 class HeaderEncoder:
-    """Makes `ResponseHeader` as field 1 of a response; remembers the last one."""
+    """Encodes the `ResponseHeader` field that begins every response, and caches the last result."""
 
     def __init__(self, cluster_id: int, member_id: int) -> None:
         self._identity = (
@@ -20,7 +20,8 @@ class HeaderEncoder:
         self._term = b""
         self._revision = -1
         self._last = b""
-        # The bytes before the revision; they depend on the length of its varint.
+        # The encoded header up to the revision. These bytes include the header's length, so they
+        # change when the revision's varint gets longer.
         self._head = b""
         self._width = -1
         self.term = 0
@@ -32,7 +33,7 @@ class HeaderEncoder:
         self._revision = self._width = -1
 
     def at(self, revision: int) -> bytes:
-        """The framed header with this store revision (0 leaves it out)."""
+        """Return the encoded response header for a store revision; revision 0 is left out."""
         if revision != self._revision:
             self._revision = revision
             text = varint(revision) if revision else b""

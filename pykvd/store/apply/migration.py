@@ -31,22 +31,25 @@ from pykvd.store.lessor import MAX_TTL, Lessor
 from pykvd.store.mvcc.store import Store
 from pykvd.store.mvcc.tables import META_TABLE
 
-#: Table `meta`: the session, and the revision up to which the store is a copy. A release that does
-#: not know the entry leaves it in place, so it only counts at that revision.
+#: The entry of the table `meta` that holds the id of the migrate-from session, and the revision up
+#: to which the store is a copy of the source. An older release leaves the entry in place while it
+#: accepts writes, so the entry only counts while the store is at exactly that revision.
 MIGRATION_KEY: Final = b"filling"
 MIGRATION_FORMAT: Final = Struct(">Qq")
-#: That entry once the migration has ended. No store has this revision.
+#: The value of MIGRATION_KEY once the migration has ended; no store is ever at its revision, -1.
 MIGRATION_ENDED: Final = MIGRATION_FORMAT.pack(0, -1)
-#: Table `meta`: followed by a number, a part of the next changes.
+#: The prefix of the numbered `meta` entries that buffer the parts of a change set until its last
+#: part arrives.
 _PART_KEY: Final = b"filling_part/"
-#: protobuf's limit for a message.
+#: The largest change set that can be parsed: protobuf's size limit for one message.
 CHANGES_BYTES_MAX: Final = (1 << 31) - 1
 
 
 class MigrationState:
-    """Applies FILL commands; `changed` is called whenever `active` changes.
+    """Applies the FILL commands with which `migrate-from` copies another cluster into this one.
 
-    `end_write` ends a write of the store, and `compact` compacts it.
+    `end_write` ends a write of the store, and `compact` compacts the store. The callback `changed`
+    runs whenever `active` changes.
     """
 
     def __init__(
@@ -73,17 +76,17 @@ class MigrationState:
         self._check_quotas = check_quotas
         self._session = self._marked = 0
         self._parts: list[bytes] = []
-        #: Whether the cluster is being filled.
+        #: Whether a migration into this cluster is in progress.
         self.active = False
         self.changed: Callable[[], None] = lambda: None
 
     @property
     def has_ended(self) -> bool:
-        """Whether the cluster was filled, and belongs to its clients by now."""
+        """Whether a migration into this cluster has ended, so that clients own its data now."""
         return MIGRATION_FORMAT.pack(self._session, self._marked) == MIGRATION_ENDED
 
     def load(self, meta: Mapping[bytes, bytes]) -> None:
-        """Read the table `meta` of a store that is loaded."""
+        """Load the migration's state from the table `meta`, after the store itself is loaded."""
         self._session, self._marked = MIGRATION_FORMAT.unpack(
             meta.get(MIGRATION_KEY, bytes(MIGRATION_FORMAT.size))
         )
@@ -91,7 +94,10 @@ class MigrationState:
         self.follow_level()
 
     def follow_level(self) -> None:
-        """Recompute `active`: a restored store is marked before its cluster reaches level 2."""
+        """Recompute whether a migration is active, which needs feature level 2.
+
+        A restored store has its migration entry before its cluster reaches that level.
+        """
         is_marked = self._marked == self._store.revision
         self._activate(active=is_marked and self._cluster.level >= Level.V0_3)
 
@@ -102,9 +108,9 @@ class MigrationState:
         caller: Identity | None,
         run: Callable[..., bytes | Work[bytes]],
     ) -> bytes | Work[bytes]:
-        """Apply any other command while `active`; a client's write ends the migration."""
+        """Apply a command other than FILL during a migration, which a client's write ends."""
         if command is Command.LEASE_REVOKE and caller == ITSELF:
-            # The leader proposed this expiry before BEGIN was applied.
+            # The leader proposed this lease expiry before the migration began and froze the leases.
             raise RpcError(Code.FAILED_PRECONDITION, "pykvd: leases are frozen for migrate-from")
         before = self._store.revision
         outcome = run(request)
@@ -163,7 +169,9 @@ class MigrationState:
             changes = Changes.FromString(b"".join((*self._parts, request.data)))
         except DecodeError as error:
             if memory.is_shortage(error):
-                raise  # not a refusal: the other members carry the command out
+                # Running out of memory must not become a refusal, because the other members carry
+                # the command out.
+                raise
             raise _invalid("changes cannot be parsed") from None
         budget = Budget(self._store.step)
         yield from self._check(changes, budget)
@@ -173,7 +181,7 @@ class MigrationState:
         self._save()
 
     def _check(self, changes: Changes, budget: Budget) -> Work[None]:
-        """Raise unless each event can be repeated at its own revision."""
+        """Raise unless each of the source's events can be replayed at its original revision."""
         if not all(grant.ID and 0 < grant.TTL <= MAX_TTL for grant in changes.grants):
             raise _invalid("a lease has no id or an impossible TTL")
         granted = {0, *(grant.ID for grant in changes.grants)}
@@ -216,7 +224,8 @@ class MigrationState:
                     self._writer.write(kv.key, kv.value, kv.lease)
                 if budget.spend(4, kv.ByteSize()):
                     yield
-            # `_check` has allowed the later revisions to use these leases.
+            # Keep leases that have lost their last key until all revisions are replayed: `_check`
+            # has allowed the later revisions to use them.
             unused += self._lessor.emptied
             self._lessor.emptied.clear()
             self._end_write()
@@ -225,7 +234,8 @@ class MigrationState:
             self._compact(rpc.CompactionRequest(revision=changes.compact_revision))
 
     def _finish(self) -> None:
-        # The source may have renewed a lease since its snapshot recorded the remaining time.
+        # Give every lease its full TTL: the source cluster may have renewed a lease since its
+        # snapshot recorded the remaining time.
         for lease in self._lessor.leases.values():
             if lease.remaining:
                 self._lessor.reset(lease.id, lease.ttl)

@@ -15,7 +15,8 @@ from pykvd.common.etcd.errors import Failure
 from pykvd.common.steps import STEP, Budget, Work, finish
 from pykvd.store.mvcc.operations import DeleteOp, Op, PutOp, RangeOp, TxnOp
 
-#: What a branch costs apart from its operations, in items of a budget.
+#: The fixed cost of checking one transaction branch, which is charged to the step's `Budget` in
+#: addition to the branch's operations.
 _BRANCH: Final = 16
 
 
@@ -35,7 +36,7 @@ def check_overlaps(ops: list[Op], single_keys: bool) -> None:
 
 
 def overlaps_in_steps(ops: list[Op], budget: Budget) -> Work[None]:
-    """As `check_overlaps`, in steps."""
+    """Refuse a key that a transaction branch puts twice, or puts and deletes; works in steps."""
     yield from _touched_by(ops, budget)
 
 
@@ -66,7 +67,8 @@ class _Ranges:
         bounds = self.bounds
         first = bisect_left(bounds, start)
         last = bisect_right(bounds, end)
-        # An odd position is inside a range, whose bound on that side stays.
+        # Replace the bounds that the new range covers. An odd position lies inside an existing
+        # range, whose own bound stays on that side.
         bounds[first:last] = [start][first & 1 :] + [end][last & 1 :]
 
     def hold(self, key: bytes) -> bool:
@@ -130,7 +132,8 @@ def _touched_by(ops: list[Op], budget: Budget) -> Work[_Touched]:
         success = yield from _touched_by(request.success, budget)
         failure = yield from _touched_by(request.failure, budget)
         branches = success, failure
-        # Only one of the branches will run: they may touch the same keys.
+        # Only one branch of a nested transaction will run, so its two branches may touch the same
+        # keys. Check both before merging either.
         for branch in branches:
             touched.check(branch)
         for branch in branches:

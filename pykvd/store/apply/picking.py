@@ -28,26 +28,33 @@ from pykvd.store.mvcc.record import MAIN_SHIFT
 from pykvd.store.mvcc.store import Store
 
 OPERATIONS_MAX: Final = 4
-#: Keys that a pick scans directly; a queue is followed only if they do not show the next item.
+#: A pick scans this many keys of a queue directly. Only if the scan does not find the next item
+#: does the member follow the queue, which means keeping its free items sorted.
 SHORT = 16
-#: The first keys of a priority queue in which a lock is looked for: picks in flight may take many.
+#: How many leading keys of a priority queue are searched for a lock's key. Picks that are still in
+#: flight may take many of them, so the first key alone is not enough.
 LOOKAHEAD: Final = 128
-#: The fixed memory cost of a followed queue; each item and each byte of its prefixes adds one.
+#: The fixed weight, an estimate of memory, of a queue whose free items are kept sorted. Each item
+#: and each byte of the queue's prefixes adds one.
 QUEUE_WEIGHT = 64
-#: All followed queues weigh at most this many times the store's keys, and WEIGHT_MIN.
+#: The sorted queues together may weigh at most WEIGHT_MIN plus this factor times the number of keys
+#: in the store.
 WEIGHT_FACTOR = 4
 WEIGHT_MIN = 1 << 16
-#: Queues that are followed with the same prefix; each makes a write below it slower.
+#: At most this many sorted queues may share a prefix, because each of them slows down every write
+#: under that prefix.
 SHARING_MAX: Final = 8
-#: The item, and one more to tell the worker whether to come again.
+#: A pick finds two free items: the one to take, and another that tells the worker whether more work
+#: is waiting.
 _WANTED: Final = 2
 
-#: A mod_revision, or 0 in the order of keys, and the key.
+#: A queue item as (sort position, key). The position is the key's mod_revision, or 0 in a queue
+#: that is ordered by key.
 _Item = tuple[int, bytes]
 
 
 def is_template(request: TxnOp) -> bool:
-    """Whether a Txn has the form that `pick` needs; one without a write only looks."""
+    """Return whether a Txn can serve as the template of a pick; one without a write only peeks."""
     absent = (rpc.Compare.CREATE, rpc.Compare.EQUAL, 0)
     reads = [op for op in request.success if isinstance(op, RangeOp)]
     return (
@@ -61,7 +68,10 @@ def is_template(request: TxnOp) -> bool:
 
 
 def check_permissions(auth: AuthStore, caller: Identity | None, template: TxnOp) -> None:
-    """Require the rights to whole prefixes, so that a refusal tells nothing about their keys."""
+    """Raise unless the caller has permission for the whole prefixes that a pick may touch.
+
+    Checking whole prefixes ensures that a refusal reveals nothing about their keys.
+    """
     for prefix in [_prefix(template.success[0]), *(each.key for each in template.compare)]:
         auth.check_read(caller, prefix, prefix_end(prefix))
     for op in template.success:
@@ -70,12 +80,13 @@ def check_permissions(auth: AuthStore, caller: Identity | None, template: TxnOp)
 
 
 class _Queue(NamedTuple):
-    """What decides the item of a pick."""
+    """Describes a queue: the prefixes of its items and of their claims, and the items' order."""
 
     prefix: bytes
     claims: bytes
     by_key: bool
-    #: Whether only a claim with a lease hides its item. An imported claim has none, and never ends.
+    #: Whether an item counts as taken only if its claim has a lease. An imported claim has no
+    #: lease, and would otherwise hide its item for ever.
     needs_lease: bool
 
     def item(self, store: Store, key: bytes) -> _Item | None:
@@ -87,7 +98,7 @@ class _Queue(NamedTuple):
         return 0 if self.by_key else revision, key
 
     def lower_bound(self, store: Store, keys: list[bytes]) -> _Item:
-        """No item with one of these live, ascending keys sorts before this."""
+        """Return a lower bound for the queue items of `keys`, which must be live and ascending."""
         if self.by_key:
             return 0, keys[0]
         return min(ids_of(map(store.index.live.__getitem__, keys))) >> MAIN_SHIFT, keys[0]
@@ -104,14 +115,16 @@ class _FreeItems:
         self._store = store
         self.queue = queue
         self._sorted: SortedList[_Item] = SortedList()
-        #: A heap of pages of keys, each with its lower bound.
+        #: Pages of keys that are not sorted into the queue yet, as a heap ordered by each page's
+        #: lower bound.
         self._unsorted: list[tuple[_Item, list[bytes]]] = []
         self._by_key: dict[bytes, _Item] = {}
-        #: The keys of locks and similar recipes among the free items; complete after `read`.
+        #: The free items that are really keys of locks or similar recipes. The set is complete once
+        #: `read` has finished.
         self.holders: set[bytes] = set()
         self._unread: tuple[bytes, bytes] | None = queue.prefix, prefix_end(queue.prefix)
         self.weight = 0
-        #: Changes since the last pick.
+        #: How many items and claims of this queue have changed since the last pick.
         self.changes = 0
 
     def update(self, key: bytes) -> None:
@@ -155,28 +168,32 @@ class _FreeItems:
 
 
 class Picker:
-    """Finds free items. If anything writes between the steps of `pick`, its item is only a hint."""
+    """Finds the first free item of a queue, and builds the transaction that takes the item.
+
+    If anything writes between the steps of `pick`, the item is only a hint.
+    """
 
     def __init__(self, store: Store, cluster: ClusterState) -> None:
         self._store = store
         self._cluster = cluster
-        #: The one that was used last is at the end.
+        #: The queues whose free items are kept sorted, with the most recently used queue last.
         self._followed: OrderedDict[_Queue, _FreeItems] = OrderedDict()
         self._weight = 0
-        #: The followed queues by the prefixes of items and claims, and those prefixes' lengths.
+        #: The sorted queues, indexed by the prefixes of their items and claims; `_lengths` has the
+        #: lengths of those prefixes.
         self._by_prefix: dict[bytes, tuple[_FreeItems, ...]] = {}
         self._lengths: set[int] = set()
         self._changing: Sequence[bytes] = ()
 
     def forget(self) -> None:
-        """Follow no queue, because the store was replaced."""
+        """Drop the sorted items of all queues, because the store was replaced."""
         self._followed.clear()
         self._by_prefix.clear()
         self._weight = 0
         self._listen()
 
     def pick(self, template: TxnOp, order: int) -> Work[TxnOp]:
-        """The Txn for the first free item; an empty one if there is none."""
+        """Return the Txn that takes a queue's first free item; an empty Txn if none is free."""
         queue = self._queue(template, order)
         prefix = queue.prefix
         free = [key for _, key in (yield from self._first(queue))]
@@ -264,7 +281,8 @@ class Picker:
                 for items in self._by_prefix.get(key[:length], ()):
                     items.update(items.queue.prefix + key[length:])
                     items.changes += 1
-                    # No worker picks from this queue, and a later scan is cheaper than updates.
+                    # The queue changes often but no worker picks from it. Stop keeping it sorted: a
+                    # later scan is cheaper than these updates.
                     if items.changes > 2 * items.weight:
                         self._drop(items.queue)
 

@@ -20,23 +20,24 @@ from pykvd.store.apply.quotas import LOOKUP_ITEMS, PrefixQuota, Quotas
 from pykvd.store.mvcc.operations import DeleteOp, Op, PutOp
 from pykvd.store.mvcc.store import Store
 
-#: A start and an exclusive end, which may be FROM_KEY.
+#: A key range as (start, exclusive end); the end FROM_KEY means all keys from the start on.
 _Range = tuple[bytes, bytes]
 
 
 class QuotaCheck:
-    """Each check raises NO_SPACE for a write beyond a quota that does not only warn."""
+    """Checks writes against prefix quotas, and raises NO_SPACE unless the quota only warns."""
 
     def __init__(self, store: Store, quotas: Quotas) -> None:
         self._store = store
         self._quotas = quotas
-        #: Whether the command in progress passes all quotas.
+        #: Whether the command in progress is exempt from all quotas.
         self.unmetered = False
-        #: If it may use the spare room: the argument of `PrefixQuota.spare_room`.
+        #: None unless the command in progress may use a full quota's spare room. Then the number of
+        #: further keys that it may add, as the argument of `PrefixQuota.spare_room`.
         self.spare: int | None = None
 
     def put(self, request: PutOp) -> None:
-        """Check a Put."""
+        """Raise NO_SPACE if a Put would exceed a quota."""
         key = request.key
         if not request.ignore_value and (covering := list(self._quotas.covering(key))):
             old = self._store.size_of(key)
@@ -66,7 +67,7 @@ class QuotaCheck:
         yield from self._check(sizes, sorted(deleted), budget)
 
     def events(self, events: Iterable[Event], budget: Budget) -> Work[None]:
-        """Check the changes of a FILL."""
+        """Raise NO_SPACE if the changes that a migration copies in would exceed a quota."""
         sizes: dict[bytes, int] = {}
         for event in events if self._quotas.by_prefix else ():
             key = event.kv.key
@@ -92,7 +93,8 @@ class QuotaCheck:
         exceeded = []
         for quota, growth in growths.items():
             size, keys = growth
-            # A deleted range may be huge: read only as much of it as makes up for the excess.
+            # Subtract the space that the deleted ranges free. A range may be huge, so read only as
+            # many keys as bring the write back within the quota.
             for key in self._keys_in(deleted, quota.prefix):
                 if not self._exceeds(quota, size, keys):
                     break

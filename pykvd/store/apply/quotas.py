@@ -35,24 +35,27 @@ MAX_PREFIX_BYTES: Final = 256
 #: One QUOTA_COUNT command stops at whichever of these limits it reaches first.
 COUNT_KEYS: Final = 1000
 COUNT_BYTES: Final = 4 << 20
-#: Looking up the size of a key costs about as much as this many items of a step.
+#: Looking up a key's size is charged to a step's `Budget` as this many items of work.
 LOOKUP_ITEMS: Final = 3
-#: The headroom of a full prefix is this part of its limit, and at least so many bytes. One write
-#: may take HEADROOM_STEP bytes of it. All members must agree on these: they are part of level 3.
+#: A full prefix has headroom, in which its existing keys may still grow: its byte limit divided by
+#: HEADROOM_PART, and at least HEADROOM_MIN bytes. One write may take HEADROOM_STEP bytes of the
+#: headroom. All members must use the same numbers, so they are part of feature level 3.
 HEADROOM_PART: Final = 10
 HEADROOM_MIN: Final = 64 << 10
-#: The spare room of a full prefix is its headroom, and the same part of its keys, at least so many.
-#: These are part of level 5.
+#: A full prefix has spare room for writes that free space: its headroom in bytes, and its key limit
+#: divided by HEADROOM_PART, but at least SPARE_KEYS_MIN keys. These numbers are part of feature
+#: level 5.
 SPARE_KEYS_MIN: Final = 64
-#: Claims may exceed the spare room by this many leased keys, and locks by twice as many. So counts
-#: of attempts cannot crowd out claims, and claims cannot crowd out the lock of a clean-up.
+#: A queue's claims may exceed a quota's spare room by this many leased keys, and locks by twice as
+#: many. So a queue's attempt counters cannot crowd out its claims, and claims cannot crowd out the
+#: lock that a clean-up needs.
 SPARE_LEASED_KEYS: Final = 1024
 SPARE_KEY_BYTES: Final = 256
 
 
 @dataclass(slots=True, eq=False)
 class PrefixQuota:
-    """The limits of a prefix, 0 for none, and its use."""
+    """The quota of one key prefix: its limits (0 means unlimited) and its current use."""
 
     prefix: bytes
     max_bytes: int = 0
@@ -115,20 +118,25 @@ def validate(request: pb.QuotaSetRequest) -> None:
 
 
 class Quotas:
-    """All quotas. `on_exceeded` is called for each write beyond one, refused or not."""
+    """The set of all prefix quotas; tracks their use and applies the commands that change them.
+
+    The callback `on_exceeded` runs for each write beyond a quota, whether refused or not.
+    """
 
     def __init__(self, store: Store, header: HeaderEncoder, cluster: ClusterState) -> None:
         self._cluster = cluster
         self._store = store
         self._header = header
-        #: In the order of the prefixes.
+        #: All quotas by their prefix, in ascending order of the prefixes.
         self.by_prefix: dict[bytes, PrefixQuota] = {}
         self._prefixes: list[bytes] = []
-        #: The quotas whose keys are still being counted, in the same order.
+        #: The quotas whose existing keys are still being counted, in ascending order of their
+        #: prefixes.
         self.counting: list[PrefixQuota] = []
-        #: Key sizes that `prepare` has read for the next `_change`.
+        #: The sizes of keys that are about to be deleted, which `prepare` has read in advance so
+        #: that `_change` need not.
         self._sizes: dict[bytes, int] = {}
-        #: Keys counted per command; the simulation lowers it.
+        #: How many keys one QUOTA_COUNT command counts; the simulation tests lower the number.
         self.count_keys = COUNT_KEYS
         self.on_exceeded: Callable[[PrefixQuota], None] = lambda _: None
 
@@ -138,7 +146,7 @@ class Quotas:
         return self._cluster.level >= Level.V0_4
 
     def load(self, meta: Mapping[bytes, bytes]) -> None:
-        """Read the table `meta` of a store that is loaded."""
+        """Load the quotas from the table `meta`, after the store itself is loaded."""
         self.by_prefix = {}
         for name, value in meta.items():
             if name.startswith(QUOTA_KEY):
@@ -151,7 +159,9 @@ class Quotas:
         self._arrange()
 
     def _load_use(self, quota: PrefixQuota, stored: bytes | None) -> None:
-        if stored is None:  # restored from a backup, which has only the limits
+        # The store was restored from a backup, which has a quota's limits but not its use. Count
+        # the use now.
+        if stored is None:
             quota.uncounted = quota.prefix or b"\0"
             while quota.uncounted:
                 self._count_next(quota)
@@ -222,7 +232,7 @@ class Quotas:
         value = QUOTA_USE.pack(quota.used_bytes, quota.used_keys) + quota.uncounted
         self._store.backend.set(META_TABLE, QUOTA_USE_KEY + quota.prefix, value)
 
-    # Commands
+    # The commands that change quotas
 
     def set(self, request: pb.QuotaSetRequest) -> bytes:
         """Apply a QUOTA_SET that `validate` has accepted. Raises RpcError."""
@@ -280,12 +290,12 @@ class Quotas:
 
 
 def _beyond(borrowed: int, used: int, limit: int) -> int:
-    """The part of `borrowed` that still lies above a limit; 0 is no limit."""
+    """Return how much of the `borrowed` amount still lies above a quota's limit; 0 if unlimited."""
     return max(0, min(borrowed, used - limit)) if limit else 0
 
 
 def _innermost(quota: PrefixQuota | None, key: bytes) -> PrefixQuota | None:
-    """The first of a quota and its ancestors whose prefix the key has."""
+    """Return the quota, or its nearest enclosing quota, whose prefix `key` starts with."""
     while quota and not key.startswith(quota.prefix):
         quota = quota.parent
     return quota

@@ -1,7 +1,8 @@
-"""The receipts of identified writes: the outcome of each writer's last one (ADR 20).
+"""Receipts record the outcome of each client writer's last write, so that a retry is harmless.
 
-A writer is a client session of Raft (thesis 6.3), and its receipt the stored answer. Receipts are
-replicated in the table `meta`, numbered as they are made, and dropped in that order. Invariants:
+A writer is a client session of Raft (thesis 6.3; ADR 20), and its receipt the stored response.
+Receipts are replicated in the table `meta`, numbered as they are made, and dropped in that order.
+Invariants:
 
 - A write's ticket is older than its receipt: `since < number`. So a write without a receipt, whose
   `since` is at least the number of the last dropped receipt, has never been applied.
@@ -18,16 +19,19 @@ from pykvd.common.status import ANSWER_DROPPED, FORGOTTEN, Code, RpcError
 from pykvd.pb.writes_pb2 import WriteRequest
 from pykvd.store.mvcc.tables import META_TABLE, RECEIPT_KEY, Save
 
-# All members must agree on these limits: they are part of level 4.
+# All members must use the same limits for receipts, so the limits are part of feature level 4.
 RECEIPTS_MAX: Final = 16_384
-#: Receipts above this size share LARGE_BYTES; beyond that the oldest lose their answers.
+#: Receipts larger than this share a total of LARGE_BYTES. Beyond that total, the oldest of them
+#: lose their stored responses.
 SMALL_RECEIPT_BYTES: Final = 256
 LARGE_BYTES: Final = 4 << 20
 
-#: Number, sequence, doubted, status code, revision, bytes of the user's name. The name follows,
-#: then the response without its header, or the text of the error.
+#: The head of a stored receipt: its number, the write's sequence number and `doubted` flag, the
+#: status code, the revision, and the length of the user's name. The name follows, then the response
+#: without its header, or the text of the error.
 _HEAD: Final = Struct(">QQ?BqI")
-#: Under RECEIPT_KEY itself: the numbers of the last dropped receipt, and of the last doubted one.
+#: The value stored under the bare RECEIPT_KEY: the number of the last dropped receipt, and the
+#: number of the last dropped receipt of a `doubted` write.
 _DROPPED: Final = Struct(">QQ")
 _NO_ANSWER: Final = 255
 
@@ -40,7 +44,7 @@ class Answer(NamedTuple):
 
 
 class Receipts:
-    """The receipts of all writers."""
+    """Stores the outcome of each client writer's last write, so a retry is not applied again."""
 
     def __init__(self, save: Save) -> None:
         self._save = save
@@ -49,12 +53,13 @@ class Receipts:
         #: The number of the newest receipt.
         self.count = 0
         self._dropped = self._dropped_doubted = self._large_bytes = 0
-        #: By writer, the oldest first: all receipts, and the sizes of the large ones.
+        #: All receipts by writer id, oldest first; `_large` has the sizes of the large receipts in
+        #: the same order.
         self._all: OrderedDict[bytes, bytes] = OrderedDict()
         self._large: OrderedDict[bytes, int] = OrderedDict()
 
     def load(self, meta: Mapping[bytes, bytes]) -> None:
-        """Read the table `meta`."""
+        """Load the receipts from the store's table `meta`."""
         found = {k[len(RECEIPT_KEY) :]: v for k, v in meta.items() if k.startswith(RECEIPT_KEY)}
         self._dropped, self._dropped_doubted = _DROPPED.unpack(found.pop(b"", bytes(_DROPPED.size)))
         self._all = OrderedDict(sorted(found.items(), key=lambda item: item[1]))
@@ -65,7 +70,7 @@ class Receipts:
         self.count = _HEAD.unpack_from(max(found.values()))[0] if found else 0
 
     def find(self, write: WriteRequest, user: bytes) -> Answer | None:
-        """The first answer to a write, or None if the write is new. Raises RpcError."""
+        """Return the stored response if a write is a retry, else None. Raises RpcError."""
         receipt = self._all.get(write.writer)
         if receipt is None:
             dropped = self._dropped if write.doubted else self._dropped_doubted
@@ -85,7 +90,7 @@ class Receipts:
         return Answer(revision, receipt[body_at:])
 
     def has(self, write: WriteRequest) -> bool:
-        """Whether a write is a repeat."""
+        """Return whether a write is a retry of its writer's last applied write."""
         receipt = self._all.get(write.writer)
         return receipt is not None and _HEAD.unpack_from(receipt)[1] == write.sequence
 
@@ -131,5 +136,5 @@ def _without_answer(receipt: bytes) -> bytes:
 
 
 def forgotten() -> RpcError:
-    """The refusal of a write that may have been applied before."""
+    """Return the error for a write that may have been applied before, but has no receipt."""
     return RpcError(Code.UNAVAILABLE, FORGOTTEN)

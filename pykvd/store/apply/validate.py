@@ -12,8 +12,8 @@ from pykvd.store.apply.overlaps import check_overlaps, overlaps_in_steps
 from pykvd.store.mvcc.operations import DeleteOp, Op, PutOp, RangeOp, TxnOp, txn_in_steps
 from pykvd.store.mvcc.reads import check_range
 
-#: Most operations of all levels together, as a multiple of those allowed in one level. Without this
-#: limit their number could grow exponentially with the depth.
+#: A transaction and all its nested transactions together may have this many times the operations
+#: that one level allows. Without this limit their number could grow exponentially with the depth.
 TOGETHER: Final = 100
 
 
@@ -71,7 +71,8 @@ def _check_fields(request: TxnOp, max_ops: int, levels: int, left: int) -> int:
 
     At most `left` operations are allowed; returns how many are left after these.
     """
-    # Not `max`: in the interpreter it is a third of this function's time.
+    # Find the longest list without calling `max`, which in the interpreter would take a third of
+    # this function's time.
     count = len(request.compare)
     if len(request.success) > count:
         count = len(request.success)
@@ -130,7 +131,7 @@ def is_serializable(request: TxnOp) -> bool:
 
 
 def lists_of(ops: Iterable[Op]) -> list[RangeRequest]:
-    """What the operations of a write may answer with several records, as Ranges."""
+    """Return, as Range requests, a write's operations that may respond with several records."""
     lists: list[RangeRequest] = []
     for op in ops:
         if isinstance(op, TxnOp):

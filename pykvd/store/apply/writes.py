@@ -40,7 +40,7 @@ class Writer:
             raise Failure.KEY_NOT_FOUND.error()
 
     def put(self, request: PutOp) -> bytes:
-        """Put; returns the framed `PutResponse.prev_kv` if it was requested and exists."""
+        """Apply a Put; return the encoded `prev_kv` field if it is requested and exists."""
         store = self._store
         key = request.key
         if request.prev_kv or request.ignore_value or request.ignore_lease:
@@ -74,14 +74,15 @@ class Writer:
         if held != lease:
             if held:
                 self._lessor.detach(held, key)
-                # A lock whose key is rewritten is held while the lease in the key's name lives.
+                # A lock's key ends with its lease id, and the lock is held while that lease lives.
+                # So do not end the lease if such a key is rewritten without it.
                 if self._lessor.emptied[-1:] == [held] and key.endswith(b"/%x" % held):
                     self._lessor.emptied.pop()
             if lease:
                 self._lessor.attach(lease, key)
 
     def delete_key(self, request: DeleteOp) -> bytes:
-        """Delete without a range; returns the fields of DeleteRangeResponse after its header."""
+        """Delete a single key; return the fields of the DeleteRangeResponse after its header."""
         store = self._store
         key = request.key
         if key not in store.index.live:
@@ -91,7 +92,7 @@ class Writer:
         return DELETE_DELETED + varint(1) + (DELETE_PREV_KVS + previous[1:] if previous else b"")
 
     def delete_range(self, request: DeleteOp, budget: Budget) -> Work[list[bytes]]:
-        """As `delete_key` for a range, in steps; returns the fields in pieces."""
+        """Delete a key range in steps; return the response's fields after its header, in pieces."""
         pieces = [b""]
         count = 0
         rest: Resume | None = request.key, request.range_end

@@ -7,7 +7,10 @@ _HEAD = Struct("<QI")
 
 
 class Identity(NamedTuple):
-    """A user's name and the auth revision at which it was established; 0 stands for no user."""
+    """An authenticated caller: the user's name and the auth revision at which it was identified.
+
+    Revision 0 stands for no user.
+    """
 
     user: str
     revision: int
@@ -19,7 +22,7 @@ class Identity(NamedTuple):
 
     @classmethod
     def decode(cls, data: bytes, offset: int) -> tuple["Identity", int]:
-        """Read back what `encode` wrote; returns where it ends."""
+        """Decode an identity at `offset` of `data`; return it and the offset of its end."""
         revision, length = _HEAD.unpack_from(data, offset)
         start = offset + _HEAD.size
         end = start + length
@@ -28,14 +31,19 @@ class Identity(NamedTuple):
 
 #: The identity of the server itself, which passes all checks.
 ITSELF = Identity("root", (1 << 64) - 1)
-#: The same for a transaction that frees more than it stores: from level 3 on no quota refuses it.
+#: The server's identity for a transaction that frees more space than it stores. From feature level
+#: 3 on, no quota refuses such a transaction.
 UNMETERED = Identity("root", (1 << 64) - 2)
-#: What logs and samples call both. In the log of Raft they stay root, for older releases.
+#: The name under which log lines and request samples show the server's own identities. In the Raft
+#: log their name stays root, for older releases.
 SERVER = "(server)"
 
 
 def shown(user: str) -> str:
-    """A user's name for logs and samples; quoted if a certificate or an old store has `SERVER`."""
+    """Return a user's name for log lines; quoted if it could be mistaken for the server's own name.
+
+    A certificate or an old store may have a user called `SERVER`.
+    """
     return f'"{user}"' if user == SERVER else user
 
 

@@ -18,12 +18,13 @@ def is_valid(key: bytes, range_end: bytes) -> bool:
 
 
 class IntervalSet:
-    """The union of ranges; a look-up takes O(log n)."""
+    """A union of key ranges, which tells in O(log n) whether it covers a key or a range."""
 
     __slots__ = ("_begins", "_ends")
 
     def __init__(self, ranges: Iterable[Range]) -> None:
-        # Disjoint, ascending, half-open; the end None lies behind all keys.
+        # The set's ranges are disjoint, ascending and half-open. An end of None means that the
+        # range has no upper bound.
         self._begins: list[bytes] = []
         self._ends: list[bytes | None] = []
         for begin, end in sorted(map(_half_open, ranges), key=lambda interval: interval[0]):
@@ -75,7 +76,10 @@ class IntervalSet:
         return all(map(self.covers, keys))
 
     def covers_ordered(self, keys_from: Callable[[bytes], Iterator[bytes]]) -> bool:
-        """As `covers_all`, with a look-up for each range; `keys_from` gives keys in order."""
+        """Return whether all keys of a sorted collection are in the set, with one search per range.
+
+        `keys_from(start)` yields the collection's keys from `start` on, in order.
+        """
         key = next(keys_from(b""), None)
         while key is not None:
             if not self.covers(key):

@@ -31,7 +31,8 @@ METHODS = frozenset(
 )
 #: How many verified tokens are remembered, so that their signatures are checked only once.
 REMEMBERED = 4096
-#: A shorter secret is easier to guess than the signature (RFC 7518 3.2).
+#: The recommended length of an HMAC secret: a shorter secret is easier to guess than the signature
+#: (RFC 7518 3.2).
 HMAC_SECRET_BYTES = 32
 VERIFY_ONLY = Code.UNKNOWN, "auth: token signing attempted with verify-only key"
 
@@ -39,14 +40,15 @@ _MAX_REVISION = (1 << 64) - 1
 # Of the registered claims etcd checks only the expiry and "not before".
 _OPTIONS: Any = {f"verify_{claim}": False for claim in ("aud", "iss", "iat", "sub", "jti")}
 
-# RecursionError comes from deeply nested JSON, OverflowError from numbers too large for dates.
+# The errors that decoding an invalid JWT can raise. RecursionError comes from deeply nested JSON,
+# OverflowError from numbers too large for dates.
 _BAD_TOKEN = (jwt.PyJWTError, ValueError, TypeError, RecursionError, OverflowError)
 
 _log = get_logger("auth")
 
 
 class UnusableKeyError(ValueError):
-    """The keys cannot be used; the text says why."""
+    """The keys configured for JWT cannot be used; the error's text says why."""
 
 
 class JwtTokens:
@@ -140,7 +142,7 @@ def _is_text(name: str) -> bool:
 
 
 def _revision(claim: object) -> int | None:
-    """A claim as auth revision; JSON's numbers may be floats."""
+    """Convert a JWT claim, which JSON may give as a float, to an auth revision; None if invalid."""
     if isinstance(claim, bool) or not isinstance(claim, int | float):
         return None
     return int(claim) if 0 <= claim <= _MAX_REVISION else None
@@ -151,13 +153,13 @@ def _secret(secret: bytes) -> bytes:
         raise UnusableKeyError("auth: missing key data")
     if len(secret) < HMAC_SECRET_BYTES:
         _log.warn("the secret for JWT is short", bytes=len(secret), recommended=HMAC_SECRET_BYTES)
-        # Warn once here instead of for every token.
+        # The short secret was logged once above, so silence PyJWT's warning for every token.
         warnings.filterwarnings("ignore", category=InsecureKeyLengthWarning)
     return secret
 
 
 def _pair(method: str, private_pem: bytes, public_pem: bytes) -> tuple[Any, Any]:
-    """The keys to sign with, if there is one, and to check with."""
+    """Load the key that signs JWTs (None without a private key) and the key that verifies them."""
     private_type, public_type = _KEY_TYPES[method[:2]]
     private: Any = None
     public: Any = None
@@ -181,9 +183,10 @@ def _pair(method: str, private_pem: bytes, public_pem: bytes) -> tuple[Any, Any]
 
 
 def _load_public(pem: bytes) -> Any:
-    """A public key, bare or in a certificate, as Go's library takes both."""
+    """Load a public key from PEM, bare or in a certificate: etcd's Go library accepts both."""
     if b"BEGIN CERTIFICATE" in pem:
-        from cryptography import x509  # noqa: PLC0415  # seldom needed
+        # Import x509 only here, because few public keys come in a certificate.
+        from cryptography import x509  # noqa: PLC0415
 
         return x509.load_pem_x509_certificate(pem).public_key()
     return serialization.load_pem_public_key(pem)

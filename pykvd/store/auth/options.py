@@ -51,7 +51,7 @@ def _fields(pairs: list[str]) -> dict[str, str]:
 
 
 def _make_jwt(fields: dict[str, str]) -> Tokens:
-    # The import takes 0.1 s, and few clusters use JWT.
+    # Import the JWT module only when needed: the import takes 0.1 s, and few clusters use JWT.
     from pykvd.store.auth.jwt import METHODS, JwtTokens, UnusableKeyError  # noqa: PLC0415
 
     if unknown := sorted(fields.keys() - _KNOWN):

@@ -22,13 +22,13 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
 ROOT = "root"
-#: Keys of AUTH_TABLE.
+#: The keys under which AUTH_TABLE stores whether auth is on, and the auth revision.
 ENABLED = b"enabled"
 REVISION = b"revision"
 #: The longest key that the store's tables take (LMDB's limit).
 MAX_KEY_BYTES = 511
 
-#: A password login of a user without a password, or with an invalid stored hash.
+#: The error for a password login of a user that has no password, or an invalid stored hash.
 NO_PASSWORD = Code.UNKNOWN, "auth: authentication failed, password was given for no password user"
 
 
@@ -41,7 +41,7 @@ class Grants:
         digest = sha256(user.SerializeToString(deterministic=True))
         for role in roles:
             digest.update(sha256(role.SerializeToString(deterministic=True)).digest())
-        #: Changes with the user's password, roles and permissions.
+        #: A hash that changes whenever the user's password, roles or permissions change.
         self.fingerprint = digest.digest()
         self.is_root = ROOT in user.roles
         if self.is_root:
@@ -61,7 +61,10 @@ def _union(permissions: list[Permission], kind: Permission.Type) -> IntervalSet:
 
 
 class AuthStore:
-    """The state machine. While auth is off other code reads only `enabled`."""
+    """The replicated users, roles and permissions, and the checks against them.
+
+    While auth is off, other code reads only `enabled`.
+    """
 
     def __init__(self, save: Save) -> None:
         self.enabled = False
@@ -70,9 +73,11 @@ class AuthStore:
         self.roles: dict[str, Role] = {}
         self._save = save
         self._grants: dict[str, Grants] = {}
-        #: Called after every change, before the next command is applied.
+        #: Callbacks that run after every change of the auth state, before the next command is
+        #: applied.
         self.listeners: list[Callable[[], None]] = []
-        # Not replicated: the tables do not say when a password was set.
+        # The auth revision at which each user's password was set. It is kept in memory only and may
+        # differ between members, because the tables do not record it.
         self._password_revisions: dict[str, int] = {}
         self._loaded_revision = 0
 
@@ -99,7 +104,7 @@ class AuthStore:
         for listener in self.listeners:
             listener()
 
-    # Checks
+    # Checking a caller's permissions
 
     def password_revision(self, name: str) -> int:
         """The revision since which this member knows the user with its present password.
@@ -138,7 +143,8 @@ class AuthStore:
         user = self.users.get(name)
         if user is None:
             raise Failure.PERMISSION_DENIED.error()
-        # A granted role may have been deleted, or may not exist at all (root).
+        # Skip roles without an entry: a granted role may have been deleted, and the role root need
+        # not exist.
         roles = [self.roles[role] for role in user.roles if role in self.roles]
         grants = self._grants[name] = Grants(user, roles)
         return grants
@@ -154,7 +160,7 @@ class AuthStore:
             raise Failure.PERMISSION_DENIED.error()
 
     def is_admin(self, caller: Identity | None) -> bool:
-        """Whether `check_admin` passes."""
+        """Return whether the caller has the root role."""
         user = self.users.get(caller.user) if caller else None
         return user is not None and ROOT in user.roles
 
@@ -163,7 +169,7 @@ class AuthStore:
         user = self.users.get(caller.user) if caller else None
         return user is not None and role in user.roles
 
-    # On and off
+    # Turning auth on and off
 
     def enable(self) -> None:
         """Turn auth on, which needs a root user with the root role; the revision stays."""
@@ -186,7 +192,7 @@ class AuthStore:
         self._save(AUTH_TABLE, ENABLED, None)
         self._changed()
 
-    # Users
+    # Reading and changing users
 
     def user(self, name: str) -> User:
         """Return a user; raises if it does not exist."""
@@ -244,7 +250,7 @@ class AuthStore:
         self._changed()
 
     def revoke_role(self, name: str, role: str) -> None:
-        """Take a role from a user; root keeps its own while auth is on."""
+        """Take a role from a user; the user root cannot lose the root role while auth is on."""
         if self.enabled and name == role == ROOT:
             raise Failure.INVALID_AUTH_MANAGEMENT.error()
         user = self.user(name)
@@ -254,7 +260,7 @@ class AuthStore:
         self._put_user(user)
         self._changed()
 
-    # Roles
+    # Reading and changing roles
 
     def role(self, name: str) -> Role:
         """Return a role; raises if it does not exist."""
@@ -300,7 +306,8 @@ class AuthStore:
         del self.roles[name]
         self._save(ROLE_TABLE, entry_key(role.name), None)
         self._changed()
-        # Freeing the old users at once would be a long step.
+        # Free the old copies of the users a few at a time; freeing all at once would block the
+        # event loop.
         while before:
             before.popitem()
             if budget.spend(1):

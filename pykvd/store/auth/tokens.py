@@ -21,9 +21,10 @@ _INDEX_DIGITS = len(str((1 << 64) - 1))
 class Tokens(Protocol):
     """Issues and checks tokens."""
 
-    #: `--auth-token` without its paths, in one spelling, so that members can be compared.
+    #: The value of `--auth-token` in a canonical spelling and without file paths, so that the
+    #: settings of members can be compared.
     setting: str
-    #: What signatures are checked with, which may be a secret; empty for unsigned tokens.
+    #: The key that verifies token signatures, which may be a secret; empty for unsigned tokens.
     key: bytes
 
     def find(self, token: str, revision: int) -> Identity | None:
@@ -105,7 +106,7 @@ class SimpleTokens:
         # Each user's tokens, in eviction order.
         self._of: dict[str, dict[str, None]] = {}
         self._sweep_at = SWEEP_FROM
-        #: How often all tokens were dropped.
+        #: How many times `forget_all` has dropped all tokens.
         self.resets = 0
 
     def find(self, token: str, revision: int) -> Identity | None:
@@ -125,11 +126,11 @@ class SimpleTokens:
         return entry.identity
 
     def awaits(self, token: str) -> int:
-        """The index in the token; 0 if the token is known or malformed."""
+        """Return the log index of the token's login; 0 if the token is known or malformed."""
         return 0 if token in self._entries else index_of(token)
 
     def assign(self, user: str, prefix: str, index: int) -> str:
-        """Make and keep the token."""
+        """Make the token for a user's login at log `index`, and remember it."""
         token = f"{prefix}.{index}"
         if token not in self._entries:
             self._add(token, user, self._clock())
@@ -146,7 +147,7 @@ class SimpleTokens:
         ]
 
     def learn(self, token: str, user: str, when: float, *, may_add: bool) -> None:
-        """Count a use at another member; that of an unknown token only if `may_add`."""
+        """Renew a token that was used at another member; add an unknown token only if `may_add`."""
         entry = self._entries.get(token)
         if entry is None and may_add:
             entry = self._add(token, user, when)
@@ -203,7 +204,8 @@ class SimpleTokens:
 def index_of(token: str) -> int:
     """The log index in a simple token; 0 if it is malformed."""
     _, _, digits = token.partition(".")
-    # int() would also take signs, underscores and digits of other scripts.
+    # Accept only ASCII digits: int() would also take signs, underscores and digits of other
+    # scripts.
     if not digits.isascii() or not digits.isdecimal() or len(digits) > _INDEX_DIGITS:
         return 0
     return int(digits)

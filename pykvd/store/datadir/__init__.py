@@ -1,1 +1,4 @@
-"""A member's files. Read `directory` and `storage` (opening), then `committer` and `sweeper`."""
+"""The files in a member's data directory: opening them, committing to them, and compacting them.
+
+Start reading at `directory` and `storage`, then `committer` and `sweeper`.
+"""

@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 from pykvd.store.wal import Replay, ReplayError
 
-#: (index, term) of an entry.
+#: Identifies a Raft log entry by its (index, term).
 EntryId = tuple[int, int]
 
 
@@ -50,7 +50,8 @@ def check_together(replay: Replay, log_cluster_id: int, store: StoreFacts) -> No
             f"the store is at entry {index}, but the log begins behind entry {mark.index}: "
             "the store is an old one"
         )
-    # A bootstrap writes the commit index before the mark, and may have crashed between the two.
+    # A bootstrap writes the commit index to the log before the snapshot record, and may have
+    # crashed between the two. So the bootstrap entry may be committed without being in the log.
     committed = replay.hard_state.commit
     if committed > max(replay.last_index, store.bootstrap_entry[0]):
         raise ReplayError(

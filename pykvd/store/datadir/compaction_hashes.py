@@ -20,12 +20,13 @@ from pykvd.store.mvcc.hash import SEED
 from pykvd.store.mvcc.record import MAIN_SHIFT, TOMBSTONE
 from pykvd.store.mvcc.store import Store
 
-#: As many as etcd remembers.
+#: How many compaction hashes are kept in memory; etcd keeps the same number.
 REMEMBERED = 10
-#: A slice ends after this many bytes of records: about a millisecond of the store's thread.
+#: Hashing works in slices of at most this many bytes of records, which take about a millisecond of
+#: the store's thread.
 SLICE_BYTES = 1 << 20
-#: etcd pauses once for a batch of records. Here they are hashed, taken from the index and removed
-#: in three passes, so the hash takes its share of that pause.
+#: etcd's compaction pauses once for each batch of records. Here the records are hashed, taken from
+#: the index and removed in three passes, so the hashing pass takes a third of that pause.
 PAUSE_SHARE = 1 / 3
 
 _log = get_logger("compaction")
@@ -40,7 +41,7 @@ class CompactionHash(NamedTuple):
 
 
 class CompactionHashes:
-    """The hashes of compactions since the start.
+    """Takes a hash of the store before each compaction, and remembers the latest hashes.
 
     After each `batch` of records or keys it pauses for PAUSE_SHARE of `pause` seconds.
     """
@@ -48,7 +49,8 @@ class CompactionHashes:
     def __init__(self, store: Store, committer: Committer, *, batch: int, pause: float) -> None:
         self._store = store
         self._committer = committer
-        self._batch = abs(batch)  # the flag may be negative
+        # The batch size comes from a command-line flag, which may be negative.
+        self._batch = abs(batch)
         self._pause = pause * PAUSE_SHARE
         self._hashes: dict[int, CompactionHash] = {}
 
@@ -99,7 +101,8 @@ class CompactionHashes:
         compacted = _end(previous)
         end = _end(revision)
         for position, key in enumerate(list(index.past), 1):
-            # A compaction leaves one record of a key at most.
+            # The previous compaction left at most one older record of each key, so only the key's
+            # first record needs checking.
             ids = index.past[key]
             if (first := ids[0]) < compacted:
                 if first & TOMBSTONE:

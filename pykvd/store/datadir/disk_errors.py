@@ -1,4 +1,4 @@
-"""Tells LMDB's errors of the system from damage, and finds their cause when LMDB does not say.
+"""Tells whether an LMDB error comes from the operating system or from damage, and finds its cause.
 
 LMDB reports a write that fits only in part as "Input/output error", though the disk is full.
 """
@@ -16,7 +16,8 @@ import lmdb
 
 from pykvd.store.mvcc.backend.contents import WRONG_CONTENT
 
-#: Bytes to write as a test for free space: more than a failed write could leave over.
+#: The size of the test write that checks for a full disk; it exceeds the space that a failed write
+#: could leave free.
 PROBE_BYTES = 1 << 20
 
 
@@ -33,7 +34,8 @@ def explained(error: BaseException, member: Path) -> BaseException:
         return error
     try:
         reason = _limit(member) or _disk_shortage(member)
-    except OSError:  # the store is gone
+    # The store's files are gone, so the cause of the error cannot be found.
+    except OSError:
         return error
     return StoreFailedError(f"{reason} ({error})") if reason else error
 
@@ -51,7 +53,8 @@ def system_errors(file: Path) -> Iterator[None]:
             number = errno.ENOMEM
         elif number == errno.EIO:
             number = _write_error(file.parent) or number
-        if number <= 0:  # one of LMDB's own limits
+        # Without a system error number, the error comes from one of LMDB's own limits.
+        if number <= 0:
             raise OSError(f"{file}: {error}") from error
         raise OSError(number, os.strerror(number), str(file)) from error
 
@@ -70,7 +73,7 @@ def _limit(member: Path) -> str:
 
 
 def _disk_shortage(directory: Path) -> str:
-    """The text of `_write_error`; empty if there is none."""
+    """Return the system's error text if a test write to the directory fails, else an empty text."""
     return _words(number) if (number := _write_error(directory)) else ""
 
 
@@ -78,7 +81,9 @@ def _write_error(directory: Path) -> int:
     """The system's error when a small file is written as a test; 0 if that works."""
     try:
         with tempfile.TemporaryFile(dir=directory) as file:
-            file.write(os.urandom(PROBE_BYTES))  # zeros may be compressed away
+            # Write random bytes, because a file system may compress zeros and need no space for
+            # them.
+            file.write(os.urandom(PROBE_BYTES))
     except OSError as error:
         return error.errno or errno.EIO
     return 0

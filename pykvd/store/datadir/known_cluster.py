@@ -7,7 +7,10 @@ from pykvd.common.files import durable
 
 
 class KnownCluster:
-    """A file in the directory `member`. An operator who deletes it allows a bootstrap."""
+    """A file that records that this member has seen a cluster, so that it bootstraps no other.
+
+    The file is in the directory `member`. An operator who deletes it allows a bootstrap.
+    """
 
     _NAME = "cluster-seen"
     _REFUSAL = (
@@ -39,7 +42,7 @@ class KnownCluster:
 
 
 class OldCopy(KnownCluster):
-    """The same for a member whose data were found to be an old copy: it must not lead alone."""
+    """A file that records that this member's data are an old copy, so it must not lead alone."""
 
     _NAME = "old-copy"
     _REFUSAL = (
@@ -52,7 +55,8 @@ class OldCopy(KnownCluster):
 class KnownCopies:
     """The identities of clusters that began as a copy, one a line in the file `member/copies`."""
 
-    #: The newest are kept; a copy that still runs is soon noted again.
+    #: Only this many of the newest identities are kept; a copied cluster that still runs is soon
+    #: recorded again.
     LIMIT = 64
 
     def __init__(self, member: Path) -> None:
@@ -63,7 +67,7 @@ class KnownCopies:
             self.identities = ()
 
     def note(self, identities: set[str]) -> None:
-        """Remember these too. Raises OSError if that is only until the next start."""
+        """Add cluster identities to the file; after an OSError they last only until a restart."""
         if new := sorted(identities.difference(self.identities)):
             self.identities = (*self.identities, *new)[-self.LIMIT :]
             durable.write_file(self._path, "\n".join(self.identities).encode(errors="replace"))

@@ -29,28 +29,32 @@ from pykvd.store.lessor import Lease, Lessor
 if TYPE_CHECKING:
     from concurrent.futures import Future
 
-#: A lease, and the uptime at which it ends. Records are aligned, so none spans two sectors.
+#: A record of the lease file: a lease id, and the host's uptime at which the lease ends. Records
+#: are aligned, so none spans two disk sectors.
 RECORD = Struct(">qd")
 #: The file is rewritten once the appended records outnumber the leases by this many.
 SPARE_RECORDS = 1 << 16
-#: Seconds by which the wall clock may move against the uptime before that is recorded.
+#: The lease file is rewritten once the wall clock has moved against the uptime by more than this
+#: many seconds.
 DRIFT_S = 0.1
-#: A renewal records an end this many seconds later than the true one, so the next need no write.
-#: After a kill, the lease may live that much longer.
+#: A renewal records an end that is this many seconds later than the lease's true end, so the next
+#: renewals need not wait for a write. After a kill, the lease may live that much longer.
 AHEAD_S = 30.0
-#: A lease gets at most one record in this many seconds; `covers` waits as long for the record.
+#: A renewed lease gets at most one record in this many seconds; `covers` waits at most as long for
+#: the record to be written.
 STEP_S = 0.5
 
 Job = Callable[[], None]
 """A blocking write of bytes that the event loop has prepared."""
 _UPTIME = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
-#: adjtimex(2): its result for a clock that is not synchronised, and room for its structure.
+#: The result of adjtimex(2) for a clock that is not synchronised, and a buffer size that fits the
+#: call's structure.
 _TIME_ERROR = 5
 _TIMEX_BYTES = 512
 
 
 class Time(NamedTuple):
-    """Uptimes can be compared if their `boot` is the same, and not empty."""
+    """A reading of the host's clocks. Uptimes compare only if `boot` is the same and not empty."""
 
     boot: str
     uptime: float
@@ -63,11 +67,12 @@ class Time(NamedTuple):
         return bool(self.boot) and self.boot == other.boot
 
     def since(self, then: "Time") -> float:
-        """The seconds that have passed at least, as far as that can be known."""
+        """Return the seconds that are known to have passed since the clock reading `then`."""
         if self.is_same_boot(then):
             return self.uptime - then.uptime
         passed = max(0, self.wall - then.wall)
-        # A host that never has a time service must trust its clock, or no downtime would count.
+        # Distrust the wall clock only if it was synchronised at one reading and not at the other. A
+        # host that never has a time service must trust its clock, or no downtime would count.
         is_doubtful = {self.is_synced, then.is_synced} == {True, False}
         return min(passed, self.uptime) if is_doubtful else passed
 
@@ -95,7 +100,10 @@ def _boot() -> str:
 
 @cache
 def _clock_state() -> Callable[[], int]:
-    """Linux's adjtimex, which only reads if it gets zeros; it returns -1 if it fails."""
+    """Return a function that reads the clock's state with Linux's adjtimex, or gives -1 on failure.
+
+    adjtimex changes nothing if its structure is all zeros.
+    """
     with suppress(OSError, ImportError, AttributeError):
         if is_unfiltered():
             import ctypes  # noqa: PLC0415 - a Python may lack it
@@ -106,7 +114,10 @@ def _clock_state() -> Callable[[], int]:
 
 
 class LeaseFile:
-    """The file for one start, in the Raft `term`, of the store with the identity `store`."""
+    """Records when a lone member's leases end, so that its next start can deduct the downtime.
+
+    An instance serves one start, in the Raft `term`, of the store with the identity `store`.
+    """
 
     def __init__(
         self, path: Path, lessor: Lessor, store: str, term: int, now: Callable[[], Time] = host_time
@@ -117,19 +128,24 @@ class LeaseFile:
         self._term = term
         self._now = now
         self._ends: dict[int, float] = {}
-        #: Tells a renewal from a new lease with the same id.
+        #: The lease object last seen for each id, which tells a renewal from a new lease with the
+        #: same id.
         self._known: dict[int, Lease] = {}
-        #: The later ends of renewed leases: those given to the thread, and those it has written.
+        #: The ends of renewed leases, AHEAD_S later than the true ends. `_ahead` has those given to
+        #: the writing thread, `_written` those that the thread has written.
         self._ahead: dict[int, float] = {}
         self._written: dict[int, float] = {}
         self._thread: ThreadPool | None = ThreadPool(1, "pykvd-leases")
         self._last_job: Future[None] | None = None
-        #: After a reboot: the wall times at which leases end, for use once the clock is right.
+        #: After a reboot, the wall-clock times at which the leases end. They are used once the wall
+        #: clock is synchronised.
         self._wall_ends: dict[int, float] = {}
-        #: The time in the first line; None while there is no file of this start.
+        #: The clock reading in the lease file's first line; None until this start has written the
+        #: file.
         self._saved: Time | None = None
         self._has_failed = False
-        #: Stays open until `stop`, because each lock and each claim appends a record.
+        #: The lease file stays open for appending until `stop`, because each lock and each queue
+        #: claim appends a record.
         self._descriptor = -1
         self._renewed = self._appended = 0
 
@@ -138,7 +154,8 @@ class LeaseFile:
         try:
             line, _, records = self._path.read_bytes().partition(b"\n")
             head = json.loads(line)
-            # Each start raises the term by one, so no other server has renewed a lease since.
+            # Use the file only if the previous start wrote it. Each start raises the Raft term by
+            # one, so then no other server has renewed a lease since.
             expected = formats.DAEMON_LEASES, self._store, self._term - 1
             if (head["format"], head["store"], head["term"]) != expected:
                 return {}
@@ -159,7 +176,10 @@ class LeaseFile:
         return left
 
     def catch_up(self, lessor_now: float) -> None:
-        """Call it regularly: deducts the time of a reboot once the wall clock is synchronised."""
+        """Deduct a reboot's downtime from the leases, once the wall clock is synchronised.
+
+        Call this method regularly.
+        """
         if not (self._wall_ends and (now := self._now()).is_synced):
             return
         ends = self._wall_ends
@@ -170,7 +190,8 @@ class LeaseFile:
             for each in ends.keys() & self._ends.keys() & lessor.leases.keys()
             if max(0, ends[each] - now.wall) < self._ends[each] - now.uptime
         }
-        lessor.on_started = None  # these are no renewals
+        # Shortening the leases is not a renewal, so the lessor must not report it as one.
+        lessor.on_started = None
         lessor.resume(left, lessor_now)
         lessor.on_started = self._started
         self._ends |= {each: now.uptime + seconds for each, seconds in left.items()}
@@ -191,7 +212,8 @@ class LeaseFile:
         self._known[lease.id] = lease
         end = self._ends[lease.id] = self._now().uptime + lease.ttl
         if before is not lease or not self._thread:
-            # A grant follows a sync of the log, so the disk has just answered.
+            # Write the record without the thread. A grant follows a sync of the log, so the disk
+            # has just shown that it is not stalled.
             self.flush()
             self._ahead.pop(lease.id, None)
             self._written.pop(lease.id, None)
@@ -226,7 +248,10 @@ class LeaseFile:
         return self._appended < len(self._lessor.leases) + SPARE_RECORDS
 
     def check(self) -> None:
-        """Call it regularly: saves again after a failure, or if the wall clock was set."""
+        """Rewrite the lease file after a failed write, or if the wall clock was set.
+
+        Call this method regularly.
+        """
         now = self._now()
         then = self._saved or now
         drift = abs(now.wall - then.wall - (now.uptime - then.uptime))
@@ -269,7 +294,8 @@ class LeaseFile:
         self._appended = 0
         return partial(self._rewrite, line + records)
 
-    # These block. A failure removes the file, so that no outdated one is left.
+    # The following methods block on the disk. A failed write removes the lease file, so that no
+    # outdated file is left.
 
     def _append(self, record: bytes) -> None:
         with suppress(OSError):
@@ -289,7 +315,8 @@ class LeaseFile:
 
     def _rewrite(self, data: bytes) -> None:
         self._close()
-        for _ in range(2):  # on a full disk the second attempt has the room of the old file
+        # Try twice: on a full disk, the second attempt can use the space of the removed old file.
+        for _ in range(2):
             with suppress(OSError):
                 durable.write_file(self._path, data, 0o600)
                 self._has_failed = False

@@ -1,4 +1,4 @@
-"""The times of revisions that are too old for the store's timeline, for compaction by age."""
+"""Keeps the times of revisions that are too old for `RevisionTimes`, for compaction by age."""
 
 from contextlib import suppress
 from pathlib import Path
@@ -6,7 +6,7 @@ from pathlib import Path
 from pykvd.common import formats
 from pykvd.common.files import durable
 
-#: Between two samples; auto compaction runs no more often.
+#: The least time between two samples: one hour, because auto compaction runs no more often.
 SPACING_NS = 3600 * 10**9
 
 
@@ -33,7 +33,10 @@ class OldTimes:
         return not self._samples or abs(time_ns - self._samples[-1][0]) >= SPACING_NS
 
     def note(self, time_ns: int, revision: int, *, compacted: int) -> None:
-        """Add a sample and drop compacted ones. Raises OSError if that lasts only for this run."""
+        """Add a (time, revision) sample to the file, and drop the samples of compacted revisions.
+
+        After an OSError the sample is known only until a restart.
+        """
         kept = [each for each in self._samples if compacted < each[1] < revision]
         self._samples = [*kept, (time_ns, revision)]
         lines = "".join(f"{at} {each}\n" for at, each in self._samples)

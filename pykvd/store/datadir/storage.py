@@ -51,10 +51,12 @@ from pykvd.store.wal.filesystem import FileSystem
 
 APPLIED = Struct(">QQ")
 CONF_STATE_KEY = b"conf_state"
-#: The cluster that a store belongs to; missing in stores of version 0.1.0.
+#: The `meta` entry with the id of the cluster that a store belongs to; stores of version 0.1.0 lack
+#: it.
 CLUSTER = Struct(">Q")
 CLUSTER_KEY = b"cluster"
-#: The `APPLIED` of a store when it was received from another member.
+#: The `meta` entry with the (index, term) that a store had applied when it was received from
+#: another member.
 INSTALLED_KEY = b"installed"
 #: The index and term that every bootstrapped member starts from; not (0, 0), so that a member added
 #: later gets a snapshot, and with it the configuration.
@@ -77,13 +79,13 @@ class Identity(NamedTuple):
 
     @classmethod
     def decode(cls, data: bytes) -> "Identity":
-        """Read back what `encode` wrote."""
+        """Decode a member's identity from the JSON in the log's metadata."""
         fields = json.loads(data)
         return cls(fields["member"], fields["cluster"])
 
 
 class Bootstrap(NamedTuple):
-    """What is written to an empty directory.
+    """The identity and first members with which an empty data directory is bootstrapped.
 
     An initial member knows the first configuration; a joining one gets it with a snapshot.
     """
@@ -97,7 +99,10 @@ class Bootstrap(NamedTuple):
 
 @dataclass(slots=True)
 class Storage:
-    """An open directory. `replay` is the log after `applied`, an (index, term)."""
+    """A member's open data directory: its lock, its log and its store.
+
+    `replay` is the log after `applied`, an (index, term).
+    """
 
     lock: DataDirLock
     identity: Identity
@@ -159,7 +164,8 @@ def open_storage(
         file = _store_file(directory)
         loaded = Loaded()
         with reading(file):
-            # This checks all of it, before LMDB reads it and before the log may be cut.
+            # Reading the file checks all of the store. Do so before LMDB opens the file, and before
+            # opening the log may truncate the log.
             loaded.read(file, progress=Progress("reading the store", "records"))
             environment = Environment.open_latest(directory.db, sync=sync)
             backend = make_backend(environment, post=post, on_failure=on_failure)
@@ -201,7 +207,8 @@ def _store_file(directory: Directory) -> Path:
     assert newest, "the directory was examined"
     file = newest / "data.mdb"
     with suppress(FileNotFoundError, NotADirectoryError):
-        file.stat()  # `is_file` may hide a lack of rights
+        # Let `stat` raise a permission error, which `is_file` may report as a missing file.
+        file.stat()
     if not file.is_file():
         raise StoreDamagedError(file, -1, "the file is missing")
     return file
@@ -224,7 +231,7 @@ def reading(file: Path) -> Iterator[None]:
 
 
 def _facts(meta: dict[bytes, bytes]) -> StoreFacts:
-    """The content of a store's table `meta`."""
+    """Extract from a store's table `meta` the facts that are checked against the log."""
     cluster = meta.get(CLUSTER_KEY)
     installed = meta.get(INSTALLED_KEY)
     return StoreFacts(
@@ -232,7 +239,7 @@ def _facts(meta: dict[bytes, bytes]) -> StoreFacts:
         bootstrap_entry=BOOTSTRAP_ENTRY,
         installed=APPLIED.unpack(installed) if installed else None,
         cluster_id=CLUSTER.unpack(cluster)[0] if cluster else None,
-        # Version 0.1.0 did not mark stores that it had received.
+        # Version 0.1.0 did not record that it had received a store from another member.
         may_be_received=not cluster and len(ConfState.decode(meta[CONF_STATE_KEY]).members()) > 1,
     )
 
@@ -262,7 +269,7 @@ def _open_log(
 
 
 def received_marks(index: int, term: int, cluster_id: int) -> dict[tuple[str, bytes], bytes | None]:
-    """The entries of `meta` that turn another member's store into this one's."""
+    """Return the `meta` entries with which this member adopts a store from another member."""
     return {
         (META_TABLE, INSTALLED_KEY): APPLIED.pack(index, term),
         (META_TABLE, CLUSTER_KEY): CLUSTER.pack(cluster_id),
@@ -305,7 +312,8 @@ def fill(
     _write_store(environment, bootstrap)
     environment.close()
     if sync:
-        # Before the log appears: a log without its store is refused as damaged.
+        # Sync the store's directories before the log is created: a log without its store is refused
+        # as damaged.
         for each in (path, directory.db, directory.member, directory.member.parent):
             durable.sync(each)
     _write_log(directory, bootstrap, segment_bytes=segment_bytes, sync=sync)

@@ -11,22 +11,24 @@ from pykvd.store.datadir.committer import Committer
 from pykvd.store.datadir.compaction_hashes import CompactionHashes
 from pykvd.store.mvcc.store import Store
 
-#: Most bytes of new records, and most removals, that wait for a commit; above them the sweep waits.
-#: A commit reads the records that it removes, and new records wait in memory until it is done.
+#: A sweep waits for a commit once this many bytes of new records, or this many removals, are
+#: uncommitted. A commit reads the records that it removes, and new records wait in memory until the
+#: commit is done.
 PENDING_BYTES_MAX = 64 << 20
 PENDING_REMOVALS_MAX = 10_000
-#: Each removal may rewrite a page, which the log waits for. So a commit has only as many as take
-#: these seconds, or the least number.
+#: Each removal may rewrite a page of the store, and the log's writes wait for that. So a commit
+#: gets only as many removals as take COMMIT_S seconds, but at least PENDING_REMOVALS_MIN.
 COMMIT_S = 0.05
 PENDING_REMOVALS_MIN = 250
-#: It has this many more for each new record, so that writes cannot outrun a sweep.
+#: A commit may have this many more removals for each new record in it, so that writes cannot outrun
+#: a sweep.
 REMOVALS_PER_RECORD = 4
 
 _log = get_logger("compaction")
 
 
 class Sweeper:
-    """One sweep at a time; a newer compaction starts it over.
+    """Removes compacted records from the store in the background; a new compaction restarts it.
 
     After each `batch` of keys, and each commit of removals, it pauses for `pause` seconds. If the
     sweep before was complete, the records are hashed before any is removed.
@@ -48,18 +50,20 @@ class Sweeper:
         # removes.
         self._compacted = -1
         self._complete = False
-        #: The revision of the last pass over all keys.
+        #: The revision up to which the last complete pass over all keys has removed old records.
         self._removed = -1
         #: The number of callers waiting in `swept`, such as a physical compaction.
         self.waiting = 0
-        #: A compaction at this revision takes no hash, which heavy writes would outrun.
+        #: The revision of an urgent compaction. Its sweep skips hashing the store, because heavy
+        #: writes would outrun the hashing.
         self.urgent = -1
         self._batch = batch
         self._pause = pause
         self._task: asyncio.Task[None] | None = None
         self._released = asyncio.Event()
         store.released = self._released.set
-        #: How long each batch blocked the loop, and how long whole sweeps took, in milliseconds.
+        #: Histograms of how long each batch of a sweep blocked the event loop, and of how long
+        #: whole sweeps took, in milliseconds.
         self.batch_milliseconds = Histogram(exponential(1, 2, 13))
         self.milliseconds = Histogram(exponential(100, 2, 14))
         #: When a sweep was finished last, in seconds since the epoch.
@@ -103,8 +107,8 @@ class Sweeper:
         await self._store.slow_readers.release_before(revision)
         while self._store.held_before(revision):
             self._released.clear()
-            # The archiver may lag behind the newest compaction for ever: remove what it has
-            # archived.
+            # The archiver's revision pin may lag behind the newest compaction for ever, so do not
+            # wait for it: remove the records that are archived already.
             if self._store.sweepable > self._removed:
                 await self._remove(self._store.sweepable)
             else:
@@ -145,7 +149,9 @@ class Sweeper:
                 resumed = clocks.monotonic()
         self._removed = revision
         if backend.pending_removals:
-            self._committer.schedule()  # at NOSPACE no write follows that would commit them
+            # Schedule a commit for the removals: under a NOSPACE alarm no write follows that would
+            # commit them.
+            self._committer.schedule()
 
     async def swept(self) -> None:
         """Wait until the sweep in progress has removed its records from the file."""
@@ -158,10 +164,11 @@ class Sweeper:
         await self._commit_removals()
 
     async def _commit_removals(self) -> float:
-        """Returns the seconds that it took."""
+        """Commit the pending removals of records, and return the seconds that the commit took."""
         clock = asyncio.get_running_loop().time
         begin = clock()
         await self._committer.flush()
-        if self._store.backend.removing:  # that commit had begun before the last removals
+        # The awaited commit had begun before the last removals were queued, so commit again.
+        if self._store.backend.removing:
             await self._committer.flush()
         return clock() - begin

@@ -44,7 +44,7 @@ Progress = Callable[[int], object]
 Entry = tuple[bytes, bytes]
 
 QUOTAS_LEFT_OUT = "the quotas of prefixes are left out: etcd's format has none"
-#: Bytes of records in one transaction.
+#: The conversion commits an LMDB transaction after this many bytes of records.
 _COMMIT_BYTES = 8 << 20
 #: The store's file is reopened after this many bytes: LMDB maps it, and the pages read would count
 #: as memory of the process.
@@ -139,7 +139,8 @@ def _meta(tables: Tables) -> Iterator[Entry]:
     index, term = APPLIED.unpack(meta[APPLIED_KEY])
     if index:
         yield b"consistent_index", _U64.pack(index)
-        # Marks the format as that of 3.5, which etcd 3.6 and newer upgrade to theirs.
+        # The presence of the key `term` identifies the format of etcd 3.5, which etcd 3.6 and newer
+        # upgrade to theirs.
         yield b"term", _U64.pack(term)
     if COMPACT_KEY in meta:
         revision = record_key(int(meta[COMPACT_KEY]) << MAIN_SHIFT)
@@ -151,8 +152,9 @@ def _meta(tables: Tables) -> Iterator[Entry]:
 
 
 def _leases(tables: Tables) -> Iterator[Entry]:
-    # The remaining time is left out. Without lease checkpoints, which are off by default, etcd
-    # never clears it: each renewal would confirm the whole TTL, and give only the remaining time.
+    # Leave out a lease's remaining time. Without lease checkpoints, which are off by default, etcd
+    # never clears that time: each renewal would confirm the whole TTL, but give only the remaining
+    # time.
     for key, value in tables[LEASE_TABLE].items():
         lease = Lease(id=LEASE_ID.unpack(key)[0], ttl=LeaseRow.decode(value).ttl)
         yield key, lease.SerializeToString()
@@ -198,6 +200,6 @@ _BUCKETS: dict[bytes, Callable[[Tables], Iterator[Entry]]] = {
     b"members_removed": lambda tables: (
         (b"%x" % int.from_bytes(key, "big"), b"removed") for key in tables[REMOVED_TABLE]
     ),
-    # If the cluster's version is missing, etcd determines it anew.
+    # Leave the bucket `cluster` empty: etcd determines the cluster's version anew if it is missing.
     b"cluster": lambda _: iter(()),
 }

@@ -50,7 +50,8 @@ __all__ = ["EtcdDatabase", "is_etcd"]
 
 Entry = tuple[bytes, bytes]
 
-#: Main revision and number in it; a tombstone's key has a `t` after them.
+#: A record's key in etcd's database: the main revision and the sub-revision. A tombstone's key has
+#: a `t` after them.
 _RECORD_KEY = Struct(">QxQ")
 _MARKED_BYTES = _RECORD_KEY.size + 1
 _U64 = Struct(">Q")
@@ -59,7 +60,7 @@ _SUB_MAX = (1 << MAIN_SHIFT - SUB_SHIFT) - 1
 
 
 class EtcdDatabase:
-    """An open database file, or a snapshot of one. Every method raises BoltError for corruption."""
+    """Reads etcd's database or snapshot file; every method raises BoltError for corruption."""
 
     def __init__(self, path: Path) -> None:
         self._data = open_map(path)
@@ -154,7 +155,8 @@ class EtcdDatabase:
     def _meta(self) -> Iterator[Entry]:
         found = dict(self._items(b"meta"))
         (index,) = _U64.unpack(found.get(b"consistent_index", bytes(8)))
-        # Before 3.5 only the log has the term; 1 is never too high.
+        # Before etcd 3.5 only the log has the Raft term. Assume term 1 then, which is never too
+        # high.
         (term,) = _U64.unpack(found.get(b"term", _U64.pack(min(index, 1))))
         yield APPLIED_KEY, APPLIED.pack(index, term)
         state = json.loads(found.get(b"confState", b"{}"))
@@ -163,7 +165,8 @@ class EtcdDatabase:
             for name in ("voters", "learners", "voters_outgoing", "learners_next")
         }
         yield CONF_STATE_KEY, ConfState(**groups, auto_leave=bool(state.get("auto_leave"))).encode()
-        # From the start of a compaction on, older revisions are refused.
+        # Count a compaction that is only scheduled too: etcd refuses older revisions from the start
+        # of a compaction on.
         keys = (b"scheduledCompactRev", b"finishedCompactRev")
         compacted = max(_U64.unpack_from(found.get(key, bytes(8)))[0] for key in keys)
         if compacted:

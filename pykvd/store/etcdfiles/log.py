@@ -23,7 +23,7 @@ from google.protobuf.message import DecodeError
 from pykvd.pb.etcd_files_pb2 import Entry, HardState, Record, Snapshot
 from pykvd.store.etcdfiles.bolt.reader import open_map
 
-#: Kinds of records.
+#: The record types of etcd's write-ahead log.
 _METADATA = 1
 _ENTRY = 2
 _STATE = 3
@@ -37,7 +37,7 @@ _NAME = re.compile(r"([0-9a-f]{16})-([0-9a-f]{16})\.wal")
 
 
 class LogError(ValueError):
-    """The log cannot be used; the text says where and why."""
+    """etcd's write-ahead log cannot be used; the error's text says where and why."""
 
 
 @dataclass
@@ -87,7 +87,8 @@ class LogTail:
     def finish(self) -> None:
         """End the log. Raises LogError if committed entries are missing."""
         if self._received:
-            # The leader sent a snapshot because this log does not match the leader's.
+            # The leader sent a snapshot because this log does not match its own, so drop the log's
+            # uncommitted entries.
             self._truncate(self.commit)
         if self.commit > self.last:
             raise LogError(
@@ -162,12 +163,12 @@ def _files(directory: Path, index: int) -> list[Path]:
 
 
 class _Reader:
-    """Reads files in order and checks that each record continues the one before."""
+    """Reads etcd's log files in order, and checks that each record's CRC continues the last."""
 
     def __init__(self) -> None:
         self._crc = 0
         self._metadata = b""
-        #: The offset in its file of the last record read.
+        #: The byte offset of the last record read, within its log file; for error messages.
         self.offset = 0
 
     def records(self, data: mmap, *, is_last: bool) -> Iterator[Record]:

@@ -55,7 +55,7 @@ COMMANDS = {
 #: etcd's shortest TTL, in seconds, with its default election timeout.
 MIN_LEASE_TTL = 2
 _NORMAL = 0
-#: Records in one commit, as in a server.
+#: The replay commits after this many records, as a running server does.
 _COMMIT_RECORDS = 10_000
 _BCRYPT_COST = 10
 
@@ -87,7 +87,10 @@ def replay(directory: Path, entries: Sequence[Entry]) -> int:
 def editing(
     directory: Path, wanted: Callable[[bytes], bool]
 ) -> Iterator[tuple[Store, Callable[[], None]]]:
-    """The store in `directory` with the `wanted` keys, and a function that commits and syncs."""
+    """Open the store in `directory` for editing, with only the `wanted` keys in its index.
+
+    Yields the store, and a function that commits and syncs.
+    """
     failures: list[BaseException] = []
     done = threading.Event()
 
@@ -151,7 +154,10 @@ def _hash_password(message: Message, request_id: int) -> None:
 
 
 def _touched(requests: Iterable[Request]) -> Callable[[bytes], bool]:
-    """Whether these requests may read or change a key, other than by its lease."""
+    """Return a function that tells whether the requests may read or change a key.
+
+    Changes through a key's lease do not count.
+    """
     spans = {span for request in requests for span in _spans(request)}
     single = {key for key, end in spans if not end}
     ranges = [(key, end) for key, end in spans if end]

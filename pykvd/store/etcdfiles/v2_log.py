@@ -31,7 +31,8 @@ def read_v2(
     files = {
         int(match[1], 16): path for path in snap.iterdir() if (match := _NAME.fullmatch(path.name))
     }
-    # A later file is from a snapshot that the member received but did not install.
+    # Ignore `.snap` files beyond the commit index: they are from snapshots that the member received
+    # but did not install.
     index = max((each for each in files if each <= max(tail.commit, tail.start)), default=0)
     log = read_tail(wal, index)
     if log.start != index:
@@ -60,6 +61,7 @@ def _change_of(entry: Entry) -> V2Request | ConfChange | None:
         return None
     request = V2Request.FromString(entry.data)
     if request.method not in _METHODS:
-        # `Request.v2` has the field number of `V2Request.method`.
+        # The entry may be a v2 request wrapped in a `Request`, whose field `v2` has the same field
+        # number as `V2Request.method`. Unwrap it.
         request = V2Request.FromString(request.method)
     return request if request.method else None

@@ -61,7 +61,7 @@ def _holds_for_all(reader: RangeReader, compare: Comparison) -> Generator[list[b
         if not fits:
             return False
         yield []
-    # An empty range compares like a missing key.
+    # A range without keys compares like a single missing key.
     return found or (compare.target != _VALUE and _relates(compare.result, 0, compare.number))
 
 
@@ -104,7 +104,10 @@ def _value_fits(compare: Comparison, framed: bytes) -> bool:
 
 
 def _relates(result: int, left: int, right: int) -> bool:
-    """Whether `left` is in the relation `result` to `right`; an unknown one holds, as in etcd."""
+    """Return whether `left` has the relation `result` to `right`.
+
+    An unknown relation holds, as in etcd.
+    """
     if result == _EQUAL:
         return left == right
     if result == _GREATER:

@@ -53,7 +53,7 @@ from pykvd.store.mvcc.operations import (
     txn_of,
 )
 
-#: The tag of a comparison's operand, by target.
+#: The protobuf tag of a comparison's operand field, for each comparison target.
 _OPERAND_TAGS: Final[dict[int, int]] = {
     rpc.Compare.VERSION: COMPARE_VERSION,
     rpc.Compare.CREATE: COMPARE_CREATE_REVISION,
@@ -62,11 +62,13 @@ _OPERAND_TAGS: Final[dict[int, int]] = {
     rpc.Compare.LEASE: COMPARE_LEASE,
     STORE_REVISION: COMPARE_MOD_REVISION,
 }
-#: A transaction of single keys up to this size is decoded in a step.
+#: A transaction without ranges and up to this size is decoded at once, without yielding to the
+#: event loop.
 _ONE_STEP_TXN_BYTES: Final = 32 << 10
-#: Comparisons and operations, of all levels together, that are decoded and validated in a step.
+#: A transaction with at most this many comparisons and operations, at all levels together, is
+#: decoded and validated without yielding to the event loop.
 _SMALL_OPS: Final = 400
-#: What a nested transaction counts as.
+#: A nested transaction counts as this many operations against _SMALL_OPS.
 _NESTED_OPS: Final = 4
 _VARINT_BYTES_MAX: Final = 10
 _LENGTH_BYTES_MAX: Final = 4
@@ -112,7 +114,7 @@ def decode_small_txn(data: bytes) -> TxnOp | rpc.TxnRequest:
 
 
 def _ops_left(request: rpc.TxnRequest, left: int) -> int:
-    """Subtract the operations of a transaction; stops counting below 0."""
+    """Return `left` minus a transaction's number of operations; stops counting below 0."""
     left -= len(request.compare) + len(request.success) + len(request.failure)
     for ops in (request.success, request.failure):
         for op in ops:
@@ -245,7 +247,8 @@ def _comparison(data: bytes, at: int, end: int) -> Comparison | None:
         else:
             operand_tag = tag
             operand = number
-    # Any other field was taken for the operand, and the target may have come after it.
+    # The loop took any unknown field for the operand, and the target may have come after it. So
+    # check only now that the operand's tag fits the target.
     if at != end or _OPERAND_TAGS.get(target, -1) != operand_tag:
         return None
     return Comparison(key, b"", target, result, operand, value)
@@ -279,7 +282,9 @@ def _txn(data: bytes) -> TxnOp | None:
         else:
             return None
         at = stop
-    single_keys = True  # a keyword would make the constructor slower
+    # Pass `single_keys` through a variable, because a keyword argument would make the constructor
+    # slower.
+    single_keys = True
     return TxnOp(compare, success, failure, single_keys) if at == end else None
 
 

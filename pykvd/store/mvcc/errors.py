@@ -5,7 +5,8 @@ from pathlib import Path
 from pykvd.common.corruption import DamagedError
 from pykvd.common.etcd.errors import Code, RpcError
 
-#: What a client gets from a member that knows that its data are corrupt; another one can answer.
+#: The error text that a client gets from a member whose data are known to be corrupt; another
+#: member can serve the request.
 CORRUPT_TEXT = "pykvd: the data of this member are corrupt"
 
 
@@ -18,7 +19,7 @@ class FutureRevisionError(Exception):
 
 
 class UncertainTimeError(Exception):
-    """The clocks by which revisions are dated disagreed about that time."""
+    """A time cannot be mapped to a revision, because the members' clocks disagreed about it."""
 
 
 class StoreDamagedError(DamagedError):
@@ -37,7 +38,10 @@ class StoreCutShortError(StoreDamagedError):
 
 
 class CorruptStoreError(RpcError):
-    """An open store has met `damage`. That ends a read; no command may be skipped for it."""
+    """An open store has found `damage` in its file.
+
+    The error ends a read. A command that meets it must not be skipped.
+    """
 
     def __init__(self, damage: StoreDamagedError) -> None:
         super().__init__(Code.UNAVAILABLE, CORRUPT_TEXT)

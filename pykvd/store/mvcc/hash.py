@@ -19,9 +19,9 @@ from pykvd.store.mvcc.record_run import RecordRun, run_of
 
 _KEY = Struct(">QcQ")
 _SUB_MASK = (1 << MAIN_SHIFT) - 1
-#: Records in a run of etcd's file, whatever their size.
+#: etcd's database file is hashed in batches of this many records, whatever their size.
 _UNSIZED_RECORDS = 32
-#: The hash of no records.
+#: The starting value of the hash, which is also the hash of a store without records.
 SEED: int = google_crc32c.extend(0, b"key")
 
 
@@ -59,7 +59,7 @@ def hash_kv(environment: StoreFile, revision: int, compact_revision: int) -> int
 
 
 def _runs(file: StoreFile, last: int) -> Iterator[RecordRun]:
-    """The records up to an id."""
+    """Yield a file's records up to the id `last`, in batches."""
     if isinstance(file, Environment):
         yield from file.runs(0, last, STEP, STEP_BYTES)
         return

@@ -8,10 +8,13 @@ from pykvd.store.mvcc.loading import Loaded
 
 
 class IncomingSnapshot:
-    """Reads behind the writer of a file, on a thread, from what is still in the page cache."""
+    """Checks and indexes a snapshot on a thread, while the snapshot is still being received.
+
+    It reads just behind the file's writer, from what is still in the page cache.
+    """
 
     def __init__(self, file: Path, size: int) -> None:
-        """`size` is that of the whole file."""
+        """Start reading `file`, which will have `size` bytes when it is complete."""
         self.file = file
         self._changed = Condition()
         self._arrived = 0
@@ -40,7 +43,8 @@ class IncomingSnapshot:
 
     def _read(self, size: int) -> None:
         loaded = Loaded()
-        # The bytes may be from a transfer that fails. If not, reading them again gives the error.
+        # Ignore errors here: the bytes may be from a transfer that is failing. If the transfer
+        # succeeds, reading the file again raises the error.
         with suppress(Exception):
             loaded.read(self.file, size=size, wait=self._wait)
             with self._changed:

@@ -6,11 +6,12 @@
   `live`, ascending; a deleted key's list ends with its tombstone.
 - `_sorted` orders the live keys, so that counting a range costs O(log n); `_deleted` orders the
   keys that are only in `past`. Reads of old revisions use both.
-- `_churn` has the ids of recent *turns*, which are creations and deletions, and `_churn_keys` their
-  keys. They tell how many keys a recent revision had, and which of the deleted ones.
+- `_churn` has the ids of recent *churn events*, which are creations and deletions of keys, and
+  `_churn_keys` their keys. They tell how many keys a recent revision had, and which of the
+  deleted ones.
 
-Invariant: a key is in `live`, in `past`, or in both, and the ids of `past[key]` are smaller
-than the id in `live[key]`.
+Invariant: a key is in `live`, in `past`, or in both, and the ids of `past[key]` are smaller than
+the id in `live[key]`.
 """
 
 from bisect import bisect_left
@@ -24,25 +25,28 @@ from pykvd.store.mvcc.record import FRESH, LEASED, MAIN_SHIFT, SUB_SHIFT, TOMBST
 from pykvd.store.mvcc.sorted_keys import SortedKeys
 
 LiveEntry = int | tuple[int, int, int]
-#: Keys with their present or former entries in `live`.
+#: A page of a key range: the keys, and for each key its present or former entry in `Index.live`.
 Page = tuple[list[bytes], list[LiveEntry]]
-#: A key and an end, as in requests.
+#: The part of a range that is still to be read, as the `key` and `range_end` of a request.
 Resume = tuple[bytes, bytes]
 
-#: Records in order: their ids, their keys, and their entries for `live` (the id, for a tombstone).
+#: A batch of records for loading the index, in id order: their ids, their keys, and their entries
+#: for `Index.live` (for a tombstone, its id).
 Slice = tuple[list[int], list[bytes], list[LiveEntry]]
 
-#: Bytes of the keys of a page, unless it has only one.
+#: The keys of one page of a range take at most this many bytes, unless the page has only one key.
 PAGE_BYTES: Final = STEP * ITEM_BYTES
-#: The least number of creations and deletions to remember, unless they are compacted.
+#: The index remembers at least this many recent creations and deletions of keys, unless they are
+#: compacted.
 CHURN_KEPT: Final = 50_000
-#: Searching this many turns takes about as long as looking up one key at an old revision.
+#: Searching this many churn events (creations and deletions of keys) takes about as long as looking
+#: up one key at an old revision.
 TURNS_PER_KEY: Final = 4
 _NO_IDS: Final[list[int]] = []
 
 
 class Index:
-    """Keys and the ids of their records."""
+    """Maps each key to the ids of its current and past records."""
 
     def __init__(self) -> None:
         self.live: dict[bytes, LiveEntry] = {}
@@ -114,7 +118,8 @@ class Index:
         ids = list(range(first, first + (len(keys) << SUB_SHIFT), 1 << SUB_SHIFT))
         ended = zip(map(live.pop, keys), ids, strict=True)
         pairs = [[entry if isinstance(entry, int) else entry[0], each] for entry, each in ended]
-        # One look-up a key: most keys of a large deletion have no past yet.
+        # Use one dictionary lookup per key, because most keys of a large deletion have no past
+        # records yet.
         lists = list(map(past.setdefault, keys, pairs))
         if lists != pairs:
             for older, pair in zip(lists, pairs, strict=True):
@@ -150,19 +155,22 @@ class Index:
         return len(self._churn) - bisect_left(self._churn, (revision + 1) << MAIN_SHIFT)
 
     def turns(self, revision: int) -> tuple[list[int], list[bytes]]:
-        """The ids and keys of what `count_turns` has counted."""
+        """Return the record ids and keys of the creations and deletions after a revision."""
         first = bisect_left(self._churn, (revision + 1) << MAIN_SHIFT)
         return self._churn[first:], self._churn_keys[first:]
 
     def turned_since(self, revision: int, most: int = 2 * CHURN_KEPT) -> list[bytes] | None:
-        """The keys of the turns after a revision; None if it is too old, or they exceed `most`."""
+        """Return the keys that were created or deleted after a revision.
+
+        Returns None if the revision is too old, or if there are more than `most` such events.
+        """
         count = self.count_turns(revision)
         if count is None or count > most:
             return None
         return self._churn_keys[len(self._churn_keys) - count :]
 
     def find(self, key: bytes) -> tuple[int, int, int] | None:
-        """`(id, create_revision, version)` of a live key."""
+        """Return `(id, create_revision, version)` of a live key; None for any other key."""
         entry = self.live.get(key)
         if isinstance(entry, int):
             return entry, entry >> MAIN_SHIFT, 1
@@ -230,7 +238,7 @@ class Index:
     def page(
         self, key: bytes, end: bytes, limit: int, *, reverse: bool = False
     ) -> tuple[Page, Resume | None]:
-        """The keys of `first_keys` with their entries, and the remaining range."""
+        """Return up to `limit` live keys of a range with their entries, and the remaining range."""
         names, rest = self.first_keys(key, end, limit, reverse=reverse)
         return (names, list(map(self.live.__getitem__, names))), rest
 
@@ -247,7 +255,10 @@ class Index:
     def page_at(
         self, key: bytes, end: bytes, revision: int, limit: int, *, reverse: bool = False
     ) -> tuple[Page, Resume | None]:
-        """As `page`, for an old revision. Keys that it lacked may count against `limit`."""
+        """Return a page of a range's keys and entries at an old revision, and the remaining range.
+
+        Keys that did not exist at the revision may count against `limit`.
+        """
         names = [key]
         rest = None
         if end:
@@ -256,7 +267,8 @@ class Index:
                 names = sorted(names + deleted, reverse=reverse)[: limit + 1]
             rest = _rest(names, limit, key, end, reverse=reverse)
         bound = (revision + 1) << MAIN_SHIFT
-        # As `entry_at`, but in bulk passes, so that the CPU overlaps their cache misses.
+        # Look up each key as `entry_at` does, but in bulk passes, so that the CPU overlaps the
+        # cache misses.
         entries: list[LiveEntry] = list(map(self.live.get, names, repeat(bound)))
         changed = [at for at, each in enumerate(ids_of(entries)) if each >= bound]
         pasts = list(map(self.past.get, [names[at] for at in changed], repeat(_NO_IDS)))
@@ -275,7 +287,9 @@ class Index:
         names = _first(self._deleted, key, end, limit, reverse=reverse)
         if not names or self.id_at(names[-1], revision):
             return names
-        # Many more old deletions may follow, as in a queue. The later ones are among the turns.
+        # The last of these keys did not exist at the revision, and many more old deletions may
+        # follow, as in a queue. Skip them by taking the keys deleted since the revision from the
+        # churn events.
         turned = self.turned_since(revision, TURNS_PER_KEY * len(names))
         if turned is None:
             return names
@@ -355,7 +369,7 @@ def _first(keys: SortedKeys, key: bytes, end: bytes, limit: int, *, reverse: boo
 def _rest(
     names: list[bytes], limit: int, key: bytes, end: bytes, *, reverse: bool
 ) -> Resume | None:
-    """Cut `names` to `limit` and PAGE_BYTES; returns the range of the others, if there are any."""
+    """Cut `names` to `limit` keys and PAGE_BYTES; return the remaining range, or None."""
     limit = min(limit, fitting(names, PAGE_BYTES))
     if len(names) <= limit:
         return None

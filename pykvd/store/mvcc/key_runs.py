@@ -10,9 +10,10 @@ from typing import NamedTuple
 from pykvd.common.etcd.keyrange import FROM_KEY
 from pykvd.store.mvcc.index import Index, Page, Resume
 
-#: Memory for encoded runs, with the lists that they are compared with.
+#: The cache of encoded keys takes at most this many bytes, including the index pages that it keeps
+#: for comparison.
 KEPT_BYTES = 16 << 20
-#: Bytes per key in those lists.
+#: The memory, in bytes, that each key takes in a cached index page.
 LISTED_BYTES = 16
 
 
@@ -29,7 +30,7 @@ class _Run(NamedTuple):
 
 
 class KeyRuns:
-    """Recently read runs, by start key."""
+    """Caches the encoded keys of recent keys-only Ranges, in runs of adjacent keys."""
 
     def __init__(self) -> None:
         self._runs: dict[bytes, _Run] = {}
@@ -37,7 +38,7 @@ class KeyRuns:
         self.kept_bytes = 0
 
     def page(self, index: Index, start: Resume, limit: int) -> tuple[Page, Resume | None]:
-        """Like `Index.page`, but end where the cached run ends, so that the next run hits too.
+        """Read a page of the index that ends where the cached run ends, so the next run hits too.
 
         If the run has grown since, the page may have up to twice `limit` keys.
         """

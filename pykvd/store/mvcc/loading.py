@@ -30,12 +30,16 @@ class Loaded:
         wait: Callable[[int], int] | None = None,
         progress: Callable[[int, int], None] | None = None,
     ) -> None:
-        """Check and read a file, on any thread; see `Store.load` and `read_records`."""
+        """Check a data file and build its index, on any thread.
+
+        For the arguments see `Store.load` and `read_records`.
+        """
         slices = self._slices(
             read_records(file, CHECKED_TOGETHER, size, wait=wait, progress=progress)
         )
         self.index.load(_chosen(slices, wanted) if wanted else map(self._note_ids, slices))
-        # A key has the lease of its last leased record only if that is its newest record.
+        # `lease_of` now has the lease of each key's last leased record. Keep it only where that
+        # record is still the key's newest.
         for key in list(self.lease_of):
             found = self.index.find(key)
             if not (found and found[0] & LEASED):

@@ -14,7 +14,7 @@ from pykvd.common.steps import STEP, Budget, Work, finish
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.store.mvcc.ranges import has_filters
 
-#: The field of a Compare that has the operand, by target.
+#: For each comparison target, the name of the Compare message's field that holds the operand.
 _OPERANDS: Final[dict[int, str]] = {
     rpc.Compare.VERSION: "version",
     rpc.Compare.CREATE: "create_revision",
@@ -26,7 +26,10 @@ _OPERANDS: Final[dict[int, str]] = {
 
 
 class RangeOp:
-    """A Range. `options` is the whole request, or None if it only asks for the record of `key`."""
+    """A decoded Range request.
+
+    `options` is the whole request, or None if it only asks for the record of `key`.
+    """
 
     __slots__ = ("key", "options", "range_end", "revision", "serializable")
 
@@ -41,7 +44,7 @@ class RangeOp:
 
     @property
     def message(self) -> rpc.RangeRequest:
-        """A message with the same effect."""
+        """This operation as a protobuf RangeRequest."""
         if self.options is not None:
             return self.options
         return rpc.RangeRequest(
@@ -50,7 +53,7 @@ class RangeOp:
 
 
 class PutOp:
-    """A Put."""
+    """A decoded Put request."""
 
     __slots__ = ("ignore_lease", "ignore_value", "key", "lease", "prev_kv", "value")
 
@@ -72,7 +75,7 @@ class PutOp:
 
     @property
     def message(self) -> rpc.PutRequest:
-        """A message with the same effect."""
+        """This operation as a protobuf PutRequest."""
         return rpc.PutRequest(
             key=self.key,
             value=self.value,
@@ -84,7 +87,7 @@ class PutOp:
 
 
 class DeleteOp:
-    """A DeleteRange."""
+    """A decoded DeleteRange request."""
 
     __slots__ = ("key", "prev_kv", "range_end")
 
@@ -95,12 +98,15 @@ class DeleteOp:
 
     @property
     def message(self) -> rpc.DeleteRangeRequest:
-        """A message with the same effect."""
+        """This operation as a protobuf DeleteRangeRequest."""
         return rpc.DeleteRangeRequest(key=self.key, range_end=self.range_end, prev_kv=self.prev_kv)
 
 
 class Comparison:
-    """A Compare. The operand is `value` for the target VALUE, and `number` for all others."""
+    """A decoded comparison of a transaction.
+
+    The operand is `value` for the target VALUE, and `number` for all others.
+    """
 
     __slots__ = ("key", "number", "range_end", "result", "target", "value")
 
@@ -116,7 +122,7 @@ class Comparison:
 
     @property
     def message(self) -> rpc.Compare:
-        """A message with the same effect."""
+        """This comparison as a protobuf Compare message."""
         fields: dict[str, Any] = {"target": self.target, "result": self.result}
         if self.value or self.number:
             fields[_OPERANDS[self.target]] = self.value or self.number
@@ -124,10 +130,11 @@ class Comparison:
 
 
 class TxnOp:
-    """A Txn. An operation is None where the client set none, which validation refuses.
+    """A decoded Txn request.
 
-    With `single_keys` it nests no transaction and no part of it has a `range_end`, so its work is
-    bounded by its size.
+    An operation is None where the client set none, which validation refuses. With `single_keys` the
+    transaction nests no other and no part of it has a `range_end`, so its work is bounded by its
+    size.
     """
 
     __slots__ = ("compare", "failure", "single_keys", "success")
@@ -142,7 +149,7 @@ class TxnOp:
 
     @property
     def message(self) -> rpc.TxnRequest:
-        """A message with the same effect."""
+        """This transaction as a protobuf TxnRequest."""
         return rpc.TxnRequest(
             compare=[each.message for each in self.compare],
             success=[_request_op(op) for op in self.success],
@@ -164,7 +171,7 @@ def _request_op(op: Op) -> rpc.RequestOp:
 
 
 def range_of(request: rpc.RangeRequest) -> RangeOp:
-    """Convert a message. A limit has no effect on one key."""
+    """Convert a RangeRequest message to a RangeOp; a limit has no effect on a single key."""
     has_options = (
         bool(request.range_end or request.sort_order or request.sort_target)
         or request.keys_only
@@ -176,22 +183,22 @@ def range_of(request: rpc.RangeRequest) -> RangeOp:
 
 
 def put_of(put: rpc.PutRequest) -> PutOp:
-    """Convert a message."""
+    """Convert a PutRequest message to a PutOp."""
     return PutOp(put.key, put.value, put.lease, put.prev_kv, put.ignore_value, put.ignore_lease)
 
 
 def delete_of(request: rpc.DeleteRangeRequest) -> DeleteOp:
-    """Convert a message."""
+    """Convert a DeleteRangeRequest message to a DeleteOp."""
     return DeleteOp(request.key, request.range_end, request.prev_kv)
 
 
 def txn_of(request: rpc.TxnRequest) -> TxnOp:
-    """Convert a message."""
+    """Convert a TxnRequest message to a TxnOp."""
     return finish(txn_in_steps(request, Budget(STEP)))
 
 
 def txn_in_steps(request: rpc.TxnRequest, budget: Budget) -> Work[TxnOp]:
-    """As `txn_of`, in steps."""
+    """Convert a TxnRequest message to a TxnOp, yielding whenever the budget is spent."""
     compare = [_comparison_of(each) for each in request.compare]
     if budget.spend(4 + 2 * len(compare)):
         yield
@@ -229,7 +236,8 @@ def _spans(op: Op) -> bool:
     return isinstance(op, TxnOp)
 
 
-#: The function that converts a message, by its class.
+#: For each class of KV request message, the function that converts it to its plain operation
+#: object.
 CONVERTERS: Final[dict[type, Callable[[Any], RangeOp | PutOp | DeleteOp | TxnOp]]] = {
     rpc.RangeRequest: range_of,
     rpc.PutRequest: put_of,

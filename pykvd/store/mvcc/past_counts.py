@@ -16,17 +16,20 @@ from pykvd.common.etcd.keyrange import FROM_KEY
 from pykvd.store.mvcc.index import TURNS_PER_KEY, Index, Resume
 from pykvd.store.mvcc.record import TOMBSTONE
 
-#: Memory for remembered counts.
+#: The cache of range counts takes at most this many bytes.
 KEPT_BYTES = 1 << 20
-#: What a count takes besides its two keys, at most.
+#: An upper bound for the bytes that one cached count takes, besides its two keys.
 COUNT_BYTES = 512
 
-#: A revision, and the two bounds of a range.
+#: Identifies a cached count by its revision and the two bounds of its key range.
 _Range = tuple[int, bytes, bytes]
 
 
 class _Near(NamedTuple):
-    """A remembered count, which is the wanted one after adding `sign` times the keys of `gap`."""
+    """The cached count of a range that is similar to the wanted range.
+
+    Adding `sign` times the number of keys in `gap` gives the wanted count.
+    """
 
     total: int
     sign: int
@@ -34,11 +37,12 @@ class _Near(NamedTuple):
 
 
 class PastCounts:
-    """Recent counts of long ranges, by revision, key and end."""
+    """Counts a range's keys at an old revision, and caches the recent counts of long ranges."""
 
     def __init__(self) -> None:
         self._counts: dict[_Range, int] = {}
-        #: The same ranges in order; those of `_by_end` have their end before their key.
+        #: The ranges of `_counts`, sorted: `_by_key` has them as (revision, key, end), `_by_end` as
+        #: (revision, end, key).
         self._by_key: list[_Range] = []
         self._by_end: list[_Range] = []
         self._kept_bytes = 0
@@ -46,10 +50,14 @@ class PastCounts:
     def derive(
         self, index: Index, key: bytes, end: bytes, revision: int, step: int
     ) -> Generator[list[bytes], None, int | None]:
-        """The count, in steps; None if counting while the range is read costs no more."""
+        """Derive a range's key count at an old revision, in steps.
+
+        Returns None if counting while the range is read costs no more.
+        """
         if (total := self._counts.get((revision, key, end))) is not None:
             return total
-        # The costs of the ways, in examined keys.
+        # Estimate the cost of each way to count, as a number of examined keys, and take the
+        # cheapest.
         by_reading = index.count_with_deleted(key, end)
         turns = index.count_turns(revision)
         by_turns = by_reading if turns is None else turns // TURNS_PER_KEY
@@ -90,7 +98,7 @@ class PastCounts:
 
 
 def _adjacent(ranges: list[_Range], wanted: _Range) -> list[bytes]:
-    """The last bounds of the ranges before and after `wanted` that differ from it only in those."""
+    """Find the sorted neighbours of `wanted` that differ only in their last bound; return those."""
     position = bisect_left(ranges, wanted)
     beside = ranges[max(0, position - 1) : position + 1]
     return [each[2] for each in beside if each[:2] == wanted[:2]]
@@ -111,7 +119,8 @@ def _across_gap(
 def _from_present(
     index: Index, key: bytes, end: bytes, revision: int, step: int
 ) -> Generator[list[bytes], None, int]:
-    # Both are taken in one step, so later writes change neither.
+    # Take the present count and the churn events in the same step, so that later writes change
+    # neither.
     total = index.count(key, end)
     (ids, keys) = index.turns(revision)
     size = step * TURNS_PER_KEY

@@ -2,10 +2,10 @@
 
 A long Range would block the thread. `RangeReader.steps` splits it: each step examines at most
 `store.step` keys, or reads about `STEP_BYTES` of records. The records of a revision stay readable
-until a later compaction is swept, so the answer is for that revision whatever happens between two
+until a later compaction is swept, so the response is for that revision whatever happens between two
 steps.
 
-Sorting is bounded too: rows are sorted in runs, and the runs merged while the answer is read.
+Sorting is bounded too: rows are sorted in runs, and the runs merged while the response is read.
 """
 
 from collections.abc import Callable, Generator, Iterator
@@ -32,16 +32,17 @@ from pykvd.store.mvcc.record import (
 
 T = TypeVar("T")
 
-#: Bytes of records read in a step, unless one record is larger. Small enough to be still in the
-#: CPU's cache when they are joined.
+#: A Range reads this many bytes of records in one step, unless a single record is larger. That is
+#: few enough to be still in the CPU's cache when the records are joined.
 STEP_BYTES = 128 << 10
-#: Records looked up at once while their size is unknown.
+#: A Range first looks up this many records at once, before it knows how large they are.
 READ_TOGETHER = 64
-#: Steps whose rows are sorted together: about a millisecond.
+#: A sorted Range sorts the rows of this many steps together, which takes about a millisecond.
 RUN_STEPS = 2
-#: Bytes of values that are sorted in a step.
+#: A Range that sorts by value compares at most about this many bytes of values in one step.
 SORTED_BYTES = 2 << 20
-#: The factor by which pages grow while few of their keys existed at the revision.
+#: A Range at an old revision enlarges its pages of keys by this factor while few of the examined
+#: keys existed at that revision.
 PAGE_GROWTH = 8
 UNLIMITED = 1 << 63
 
@@ -69,7 +70,8 @@ class Totals(NamedTuple):
     total: int
 
 
-#: Yields each step's framed KeyValues, often none, and returns the totals.
+#: A generator that reads a Range in steps: each step yields its encoded KeyValues, often none, and
+#: the generator returns the totals.
 Steps = Generator[list[bytes], None, Totals]
 
 
@@ -83,38 +85,39 @@ class Row(NamedTuple):
     version: int
 
 
-#: The sort value of a row and its position in the order of keys, as one number if possible: numbers
-#: are compared fastest, and the garbage collector ignores them.
+#: A row's sort key: the sorted attribute and the row's position in key order, packed into one
+#: number if possible. Numbers are compared fastest, and the garbage collector ignores them.
 _Rank = int | tuple[bytes, int]
 _POSITION_BITS = 40
 _POSITIONS = (1 << _POSITION_BITS) - 1
 
 
 class RangeReader:
-    """One Range at a readable revision, or at that of the write in progress."""
+    """Reads one Range in bounded steps, at a readable revision or that of the write in progress."""
 
     def __init__(self, store: Readable, request: RangeRequest, revision: int) -> None:
         self._store = store
         self._step = store.step
-        #: The size of the largest value that is sorted.
+        #: The size of the largest value seen so far in a Range that sorts by value.
         self._largest = 1
         self._request = request
         self._revision = revision
         self._limit = max(0, request.limit)
         self._filtered = has_filters(request)
         self._descending = request.sort_order == RangeRequest.DESCEND
-        #: For sorting: the keys and entries of the ranked rows, by position. Tuples of both would
-        #: keep the garbage collector busy.
+        #: The keys and index entries of the rows to be sorted, in two lists by position. A tuple
+        #: for each row would keep the garbage collector busy.
         self._ranked: Page = [], []
         self._mod_bounds = (request.min_mod_revision, request.max_mod_revision or UNLIMITED)
         self._create_bounds = (
             request.min_create_revision,
             request.max_create_revision or UNLIMITED,
         )
-        #: Keys in the range: known in advance, or counted while they are read.
+        #: The number of keys in the range, if it is known in advance; otherwise `_counted` counts
+        #: them while they are read.
         self._total: int | None = None
         self._counted = 0
-        #: The key at which a read in the order of keys has reached its limit.
+        #: The last key returned by a Range in key order that has reached its limit.
         self._last_key = b""
         #: Set by `measure`: the size of the records that were passed over instead of read.
         self._measured: Size | None = None
@@ -123,18 +126,21 @@ class RangeReader:
 
     @property
     def least_keys(self) -> int:
-        """How many keys it must examine, as far as that is known before the first step."""
+        """The least number of keys that the Range must examine, as known before its first step."""
         request = self._request
         sorts = request.sort_target != RangeRequest.KEY and request.sort_order != RangeRequest.NONE
         return 0 if request.count_only or (self._limit and not sorts) else self._total or 0
 
     def steps(self) -> Steps:
-        """Read it. Raises CompactedError once a sweep may have removed a part of it."""
+        """Read the Range in steps. Raises CompactedError once a sweep may have removed a part."""
         is_counted = self._total is not None or not self._request.range_end
         return self.guarded(self._work() if is_counted else self._work_in_past())
 
     def measure(self) -> Generator[list[bytes], None, tuple[Size, Totals]]:
-        """Instead of `steps`: return the size of what those would yield, and the totals."""
+        """Return the size of the Range's records and its totals, without reading the values.
+
+        Call it instead of `steps`.
+        """
         size = self._measured = Size()
         steps = self.steps()
         while True:
@@ -146,7 +152,7 @@ class RangeReader:
             yield []
 
     def guarded(self, work: Generator[list[bytes], None, T]) -> Generator[list[bytes], None, T]:
-        """Run steps that read the revision; raises CompactedError as `steps` does."""
+        """Run the steps of `work`; raise CompactedError once a sweep has passed the revision."""
         while self._revision >= self._store.swept_revision:
             try:
                 kvs = next(work)
@@ -164,18 +170,20 @@ class RangeReader:
         return self._sorted()
 
     def _work_in_past(self) -> Steps:
-        """As `_work`, for a range whose count the index does not have."""
+        """Read a Range at an old revision, for which the index does not have the key count."""
         index = self._store.index
         counts = self._store.past_counts
         key = self._request.key
         end = self._request.range_end
         if index.count_with_deleted(key, end) <= self._step // 16:
-            return (yield from self._work())  # too short to be worth deriving or remembering
+            # The range is so short that its count is not worth deriving or caching.
+            return (yield from self._work())
         self._total = yield from counts.derive(index, key, end, self._revision, self._step)
         totals = yield from self._work()
         counts.keep(key, end, self._revision, totals.total)
         if totals.more and self._last_key and not (self._filtered or self._descending):
-            # Nearly all clients ask for this range next.
+            # Cache the count of the range's remainder too, because nearly all clients ask for that
+            # next page.
             counts.keep(self._last_key + b"\0", end, self._revision, totals.total - self._limit)
         return totals
 
@@ -220,7 +228,8 @@ class RangeReader:
         for page in self._pages(min(self._step, left) if bounded else self._step):
             keys, entries = (yield from self._passing(page)) if self._filtered else page
             if len(keys) == self._step:
-                yield []  # finding them was a whole step
+                # Finding this page's keys took a whole step, so pause before reading their records.
+                yield []
             wanted = max(0, left)
             yield from self._read((keys[:wanted], entries[:wanted]))
             if 0 < left <= len(keys):
@@ -288,7 +297,8 @@ class RangeReader:
             yield from self._read(
                 ([keys[each] for each in positions], [entries[each] for each in positions])
             )
-        # Freeing all values takes long too.
+        # Free the sorted runs one step at a time, because freeing all their values at once would
+        # block the event loop too.
         while len(runs) > 1:
             runs.pop().clear()
             yield []
@@ -296,7 +306,7 @@ class RangeReader:
 
     @property
     def _comparable(self) -> int:
-        """How many rows a step sorts: comparing two values may read both to their ends."""
+        """How many rows one step may sort, given that comparing two values may read both fully."""
         return max(1, min(self._step, SORTED_BYTES // self._largest))
 
     def _position(self, rank: _Rank) -> int:
@@ -359,7 +369,7 @@ class RangeReader:
         ]
 
     def _completed(self, entries: list[LiveEntry]) -> Generator[list[bytes], None, list[LiveEntry]]:
-        """Entries as `Index.live` had them; those of overwritten versions are read."""
+        """Complete index entries with create revision and version, reading overwritten records."""
         overwritten = [each for each in entries if isinstance(each, int) and not each & FRESH]
         if not overwritten:
             return entries
@@ -371,7 +381,7 @@ class RangeReader:
         return [read.get(each, each) for each in entries]
 
     def _read(self, wanted: Page) -> Generator[list[bytes], None, None]:
-        """The records; fewer at a time if they are large."""
+        """Yield the records of a page in steps; large records come fewer at a time."""
         if self._request.keys_only:
             kvs = yield from self._without_values(wanted)
             yield kvs
@@ -398,7 +408,8 @@ class RangeReader:
                 yield kvs
                 kvs = []
                 left = STEP_BYTES
-            # About as many as fill the step: each look-up takes a transaction.
+            # Ask next for about as many records as will fill the step, because each lookup takes an
+            # LMDB transaction.
             together = max(left, 0) * len(some) // size + 1
         yield kvs
 
@@ -414,7 +425,7 @@ class RangeReader:
         return parts
 
     def _without_values(self, wanted: Page) -> Generator[list[bytes], None, list[bytes]]:
-        """Take most fields from the index, so that large records need not be read."""
+        """Encode a page's keys without values, from the index where possible, to avoid reads."""
         store = self._store
         live = store.index.live
         kvs: list[bytes] = []

@@ -26,16 +26,19 @@ from pykvd.store.mvcc.operations import Op, RangeOp, TxnOp
 from pykvd.store.mvcc.ranges import RangeReader
 from pykvd.store.mvcc.store import Store
 
-#: Work that yields some or no pieces of a response in each step.
+#: A generator that builds a response in steps; each step yields a list of encoded pieces, which may
+#: be empty.
 Pieces = Generator[list[bytes], None, T]
 
-#: protobuf's limit for a message. A transaction could otherwise read the store many times over.
+#: The largest response: protobuf's size limit for a message. Without a limit a transaction could
+#: read the store many times over.
 ANSWER_BYTES_MAX = (1 << 31) - 1
 #: The memory that sorting takes for each key.
 _RANK_BYTES: Final = 100
 _SORT_ORDERS: Final = frozenset(RangeRequest.SortOrder.values())
 _SORT_TARGETS: Final = frozenset(RangeRequest.SortTarget.values())
-#: The bytes before the revision in an operation's header, by the revision's encoded length.
+#: The encoded header of an operation in a transaction, up to the revision; indexed by the length of
+#: the revision's varint.
 _OP_HEADERS: Final = tuple(
     RESPONSE_HEADER + SMALL_VARINTS[width + 1] + HEADER_REVISION for width in range(11)
 )
@@ -67,7 +70,10 @@ def check_revision(store: Store, revision: int) -> None:
 def encode_range(
     store: Store, header: bytes, request: RangeOp, alone: bool = False
 ) -> bytes | None:
-    """Answer a Range whose revision is checked; None if its range takes more than a step."""
+    """Encode the response to a Range; return None if reading it takes more than a step.
+
+    The Range's revision must have been checked.
+    """
     revision = request.revision
     if request.options is not None:
         result = store.small_range(request.options, revision, alone)
@@ -80,12 +86,12 @@ def encode_range(
 
 
 def encode_totals(more: bool, count: int) -> bytes:
-    """The last fields of a RangeResponse."""
+    """Encode the fields `more` and `count`, which end a RangeResponse."""
     return (RANGE_MORE if more else b"") + (RANGE_COUNT + varint(count) if count else b"")
 
 
 def range_in_steps(store: Store, request: RangeRequest, revision: int) -> Pieces[None]:
-    """The RangeResponse at a held revision, without its header."""
+    """Yield the pieces of a RangeResponse at a pinned revision, without its header."""
     totals = yield from store.steps(request, revision)
     yield [encode_totals(*totals)]
 
@@ -98,7 +104,7 @@ def is_large_sort(store: Store, request: RangeRequest) -> bool:
 
 
 def measure_range(store: Store, request: RangeRequest, revision: int) -> Pieces[Size]:
-    """The size of `range_in_steps`; for a large sort, about the memory that it takes."""
+    """Return the size of a Range's response; for a large sort, about the memory it takes."""
     if not is_large_sort(store, request):
         size, totals = yield from RangeReader(store, request, revision).measure()
         return size.plus(Size(len(encode_totals(*totals))))
@@ -110,7 +116,10 @@ def measure_range(store: Store, request: RangeRequest, revision: int) -> Pieces[
 
 
 def measure_ranges(store: Store, requests: Sequence[RangeRequest], revision: int) -> Pieces[int]:
-    """The sum of `measure_range`, at `revision` if they name none that is readable."""
+    """Return the total size of the responses to several Ranges.
+
+    A Range that names no readable revision is measured at `revision`.
+    """
     size = 0
     for each in requests:
         is_readable = max(1, store.compact_revision) <= each.revision <= revision
@@ -133,7 +142,8 @@ def op_prefix(tag: bytes, size: int) -> bytes:
     return TXN_RESPONSES + varint(len(inner) + size) + inner
 
 
-#: The bytes before the revision in a put response without `prev_kv`, by its encoded length.
+#: The encoded response to a put without `prev_kv` in a transaction, up to the revision; indexed by
+#: the length of the revision's varint.
 _PUT_RESPONSES: Final = tuple(
     op_prefix(RESPONSE_PUT, len(head) + width) + head for width, head in enumerate(_OP_HEADERS)
 )
@@ -145,7 +155,7 @@ def put_response(revision: int) -> bytes:
     return _PUT_RESPONSES[len(text)] + text
 
 
-# Long transactions of Ranges alone
+# Running long read-only transactions in steps
 
 
 def ranges_of(ops: Sequence[Op]) -> list[RangeOp]:
@@ -161,10 +171,10 @@ def oldest_revision(store: Store, request: TxnOp) -> int:
 
 
 def read_in_steps(store: Store, request: TxnOp) -> Generator[list[bytes], None, None]:
-    """Run a transaction of Ranges alone in bounded steps, on the state at this call.
+    """Run a read-only transaction in bounded steps, on the state at this call.
 
-    The revisions that it reads must be held. Each step yields some or no pieces of the TxnResponse
-    without its header, and raises RpcError if a Range fails.
+    The revisions that it reads must be pinned. Each step yields some or no pieces of the
+    TxnResponse without its header, and raises RpcError if a Range fails.
     """
     refusals = [_refusal(store, ops) for ops in (request.failure, request.success)]
     return _read_in_steps(store, request, store.revision, refusals)

@@ -19,7 +19,8 @@ from pykvd.pb.kv_pb2 import KeyValue
 
 TOMBSTONE: Final = 1
 LEASED: Final = 2
-#: The record created its key: version 1 and create_revision == mod_revision.
+#: The flag in a record's id which says that the record created its key: version 1 and
+#: create_revision == mod_revision.
 FRESH: Final = 4
 FLAGS: Final = TOMBSTONE | LEASED | FRESH
 
@@ -29,12 +30,13 @@ SUB_SHIFT: Final = 3
 ID_BYTES: Final = 12
 
 _VALUE_TAG: Final = 0x2A
-#: A key and value below this size make a record whose size is in `SMALL_VARINTS`.
+#: If key and value together are below this size, the record's length can be looked up in the table
+#: `SMALL_VARINTS`.
 _SHORT: Final = (1 << 14) - 64
 
 
 def record_name(record_id: int) -> str:
-    """A record in messages: its revision, and its place in that."""
+    """Name a record for error messages, by its revision and its position in that revision."""
     return f"record {record_id >> MAIN_SHIFT}.{(record_id & (1 << MAIN_SHIFT) - 1) >> SUB_SHIFT}"
 
 
@@ -71,7 +73,7 @@ def encode_key_value(
 
 
 def encode_key(key: bytes, create: int, mod: int, version: int) -> bytes:
-    """As `encode_key_value` without value and lease, in half the time, for long Ranges."""
+    """Encode a KeyValue without value and lease, in half the time of `encode_key_value`."""
     size = len(key)
     if mod >> 28 or version >> 7 or size >> 13:
         return encode_key_value(key, create, mod, version, b"", 0)
@@ -122,7 +124,7 @@ def key_of(framed: bytes) -> bytes:
 
 
 def keys_of(records: list[bytes]) -> list[bytes]:
-    """`key_of` for many records; the usual sizes, varints of one or two bytes, are read inline."""
+    """Return the key of each record; the usual lengths of one or two bytes are read inline."""
     return [
         framed[4 : 4 + framed[3]]
         if framed[1] < 128
@@ -147,12 +149,12 @@ def value_size(framed: bytes) -> int:
 
 
 def parse(framed: bytes) -> KeyValue:
-    """The whole record as a message."""
+    """Parse a stored record into a KeyValue message."""
     return KeyValue.FromString(body_of(framed))
 
 
 def without_value(framed: bytes) -> bytes:
-    """The same record with an empty value, for keys_only reads."""
+    """Return a stored record with its value removed, for keys_only reads."""
     kv = parse(framed)
     kv.ClearField("value")
     body = kv.SerializeToString()

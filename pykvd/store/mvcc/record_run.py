@@ -9,21 +9,28 @@ from google_crc32c import extend
 from pykvd.store.mvcc.integrity.record_checksum import CHECKSUM_BYTES, without_checksums
 from pykvd.store.mvcc.record import ID_BYTES, SUB_SHIFT, TOMBSTONE, body_of, keys_of
 
-#: A key of etcd's database: main revision, `_`, sub-revision. A tombstone's has a `t` after that.
+#: The length of a record's key in etcd's database: main revision, `_`, sub-revision. A tombstone's
+#: key has a `t` after that.
 _ETCD_KEY_BYTES: Final = 17
-#: Room for such a key as a Pascal string, whose first byte is its length.
+#: A template for a record's key in etcd's database, as a Pascal string: the first byte is the
+#: length, which decides whether the final `t` counts.
 _ETCD_KEY: Final = bytes(1 + _ETCD_KEY_BYTES) + b"t"
-#: That length by the last byte of an id.
+#: A translation table from the last byte of a record's id to the length of the record's key in
+#: etcd's database.
 _LENGTHS: Final = bytes([_ETCD_KEY_BYTES + (byte & TOMBSTONE) for byte in range(256)])
-#: The bits that a shift by SUB_SHIFT leaves in a byte, and those that it moves to the next byte.
+#: Translation tables that shift ids right by SUB_SHIFT byte by byte: the bits that stay in a byte,
+#: and the bits that move to the next byte.
 _SHIFTED: Final = bytes([byte >> SUB_SHIFT for byte in range(256)])
 _CARRIED: Final = bytes([(byte << 8 >> SUB_SHIFT) % 256 for byte in range(256)])
-#: More bytes than any record has.
+#: A slice end beyond any record's length, which keeps the whole record.
 _WHOLE: Final = 1 << 40
 
 
 class RecordRun:
-    """LMDB's keys and values of checked records; the values may still end with `checksums`."""
+    """A batch of consecutive, checked records, as LMDB's keys and values.
+
+    With `checksums` the values still end with their checksums.
+    """
 
     def __init__(self, keys: list[bytes], values: list[bytes], *, checksums: bool) -> None:
         self.keys = keys
@@ -35,7 +42,7 @@ class RecordRun:
         return list(map(int.from_bytes, self.keys))
 
     def records(self) -> list[bytes]:
-        """The framed KeyValues."""
+        """Return the records as framed KeyValues, without their checksums."""
         return without_checksums(self._values) if self._checksums else self._values
 
     def names(self) -> list[bytes]:
@@ -67,7 +74,7 @@ def run_of(records: list[tuple[int, bytes]]) -> RecordRun:
 
 
 def _etcd_keys(ids: bytes) -> tuple[bytes, ...]:
-    """`hash.record_key` for each of the joined ids."""
+    """Convert concatenated record ids to the records' keys in etcd's database, in bulk."""
     lengths = ids[ID_BYTES - 1 :: ID_BYTES].translate(_LENGTHS)
     width = len(_ETCD_KEY)
     table = bytearray(_ETCD_KEY * len(lengths))
@@ -77,7 +84,10 @@ def _etcd_keys(ids: bytes) -> tuple[bytes, ...]:
 
 
 def _key_columns(ids: bytes) -> list[bytes]:
-    """For joined ids: the first byte of each one's key in etcd, then the second, up to the 17th."""
+    """Compute the etcd keys of concatenated record ids column by column.
+
+    The first column has the first byte of each key, the next the second byte, up to the 17th.
+    """
     count = len(ids) // ID_BYTES
     main = [ids[at::ID_BYTES] for at in range(8)]
     sub = b"".join([ids[at::ID_BYTES] for at in range(8, ID_BYTES)])

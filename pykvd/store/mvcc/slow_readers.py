@@ -1,7 +1,7 @@
-"""Reads that go at their client's pace, and so must not make maintenance wait for that client.
+"""Keeps revisions readable for slow clients, without making maintenance wait for those clients.
 
-Such a read has a `Hold` on its revision. When maintenance wants the revision, the read takes the
-rest of its answer out of the store as fast as it can, and releases the hold.
+A read that goes at its client's pace has a `RevisionPin`. When maintenance wants the revision, the
+read takes the rest of its response out of the store as fast as it can, and releases the pin.
 """
 
 import asyncio
@@ -20,32 +20,36 @@ class Hold:
 
     def __init__(self, revision: int, undo: ExitStack) -> None:
         self.revision = revision
-        #: Whether maintenance waits for the release.
+        #: Whether maintenance, such as a compaction, is waiting for this pin to be released.
         self.is_wanted = False
         self.released = asyncio.Event()
-        #: If the read sets one: maintenance asks the next read only after this event.
+        #: A read may set this to an event that fires once the rest of its response is put away.
+        #: Maintenance waits for the event before it asks the next read to release its pin.
         self.put_away: asyncio.Event | None = None
         self._undo = undo
         self._on_wanted: Callable[[], object] = _nothing
 
     def when_wanted(self, callback: Callable[[], object]) -> None:
-        """Call back once it is wanted, or now if it is; this replaces an earlier callback."""
+        """Call `callback` once maintenance wants the pin released, or now if it already does.
+
+        This replaces an earlier callback.
+        """
         self._on_wanted = callback
         if self.is_wanted:
             callback()
 
     def when_released(self, callback: Callable[[], object]) -> None:
-        """Call back at the release."""
+        """Call `callback` when the pin is released."""
         self._undo.callback(callback)
 
     def want(self) -> None:
-        """Ask for the release; may be repeated."""
+        """Ask the pin's reader to release it; safe to call twice."""
         if not self.is_wanted:
             self.is_wanted = True
             self._on_wanted()
 
     def release(self) -> None:
-        """Let a sweep remove the revision; may be repeated."""
+        """Release the pin, so that a sweep may remove the revision; safe to call twice."""
         self._on_wanted = _nothing
         self._undo.close()
         self.released.set()
@@ -58,7 +62,10 @@ class Hold:
 
 
 class SlowReaders:
-    """The holds of one store; `holding` is `Store.holding`."""
+    """Tracks the revision pins of a store's slow readers, so maintenance can ask for them back.
+
+    `pinning` is `Store.pinning`.
+    """
 
     def __init__(self, holding: Callable[[int], AbstractContextManager[object]]) -> None:
         self._holding = holding
@@ -66,7 +73,7 @@ class SlowReaders:
         self._replaced: asyncio.Event | None = None
 
     def hold(self, revision: int) -> Hold:
-        """Hold a readable revision."""
+        """Pin a readable revision, so that no sweep removes it until the pin is released."""
         undo = ExitStack()
         undo.enter_context(self._holding(revision))
         hold = Hold(revision, undo)
@@ -75,10 +82,11 @@ class SlowReaders:
         return hold
 
     async def release_before(self, revision: float) -> None:
-        """Have the reads of earlier revisions release them.
+        """Ask the readers of revisions before `revision` to release their pins, and wait for them.
 
-        One after the other: the others go on at their clients' pace and may end meanwhile, and the
-        rest of each answer lies together in the temporary files, which are freed with it.
+        They are asked one after the other: the others go on at their clients' pace and may end
+        meanwhile, and the rest of each response lies together in the temporary files, which are
+        freed with it.
         """
         for hold in list(self._holds):
             if hold.revision < revision:
@@ -89,7 +97,7 @@ class SlowReaders:
 
     @asynccontextmanager
     async def replacing(self) -> AsyncIterator[None]:
-        """Release all holds for a block that replaces the store; `settled` waits for its end."""
+        """Have all pins released for a block that replaces the store; `settled` waits for it."""
         self._replaced = replaced = asyncio.Event()
         try:
             await self.release_before(inf)

@@ -8,14 +8,14 @@ from sortedcontainers import SortedList
 
 
 class SortedKeys(SortedList):  # type: ignore[misc]  # the library has no types
-    """Distinct keys in order.
+    """A sorted list of distinct keys, with fast bulk insertion and removal.
 
     The library changes its sublists one key at a time, or rebuilds all of them. Here the keys of
     one sublist are spliced at once, which is twenty times faster for a range of keys.
     """
 
     def add(self, value: bytes) -> None:
-        """As the library's, which takes a second call even if nothing is split or counted."""
+        """Add a key; unlike `SortedList.add`, skip `_expand` when there is nothing for it to do."""
         maxes = self._maxes
         if not maxes:
             super().add(value)
@@ -92,6 +92,7 @@ class SortedKeys(SortedList):  # type: ignore[misc]  # the library has no types
         self._maxes[position : position + 1] = [part[-1] for part in parts]
         del self._index[:]
         if len(parts) == 1 and len(keys) <= self._load // 2:
-            # The library's removal joins a short sublist with its neighbour.
+            # The sublist has become short. Remove and re-add one key, because `SortedList.remove`
+            # joins a short sublist with its neighbour.
             self.remove(keys[0])
             self.add(keys[0])

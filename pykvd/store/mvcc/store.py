@@ -3,13 +3,13 @@
 One thread drives it. A write is `begin()`, then puts and deletes, which take effect at once (later
 operations of the same request see them), then `end()`. A write never fails half way, because
 callers check leases, missing keys and revisions before the first change. A long write is
-`suspended` between its steps: `get` and `range` then answer from `revision`, the last whole one,
-while the index already has a part of the next.
+`suspended` between its steps: `get` and `range` then read at `revision`, the last whole one, while
+the index already has a part of the next.
 
 Invariant: `revision` is the main revision of the newest record, or 1 in an empty store;
 `compact_revision` is -1 until the first compaction, and every revision from it on is readable. An
-earlier one is still readable while `holding` it, because a sweep waits until `held_before` returns
-False.
+earlier one is still readable while it is pinned (`pinning`), because a sweep waits until
+`pinned_before` returns False.
 """
 
 from bisect import bisect_left
@@ -44,13 +44,16 @@ from pykvd.store.mvcc.record import (
 from pykvd.store.mvcc.slow_readers import SlowReaders
 from pykvd.store.mvcc.tables import COMPACT_KEY, META_TABLE
 
-#: A Range is answered at once if its records take no more than this many steps to copy.
+#: A Range is served at once, without pausing, if its records take no more than this many steps to
+#: copy.
 SMALL_STEPS = 4
-#: Records that a step of a sweep takes from the index, if keys have many versions.
+#: One step of a compaction's sweep takes about this many records out of the index, if keys have
+#: many versions.
 SWEPT_TOGETHER = 5000
-#: A sweep sorts the records of so many steps before it frees any space.
+#: A compaction's sweep collects and sorts the records of this many steps before it removes any from
+#: the file.
 SORTED_STEPS = 100
-#: Most records that a step then removes.
+#: One step of a compaction's sweep removes at most this many records from the file.
 REMOVED_TOGETHER = 2000
 
 
@@ -78,7 +81,8 @@ class StoredEvents:
         self._backend = backend
         self._ids = first, (last + 1) << MAIN_SHIFT
         self._step = step
-        #: The lowest and the highest key of a long write.
+        #: The lowest and the highest key that the write changed; None if these events are not those
+        #: of a single long write.
         self.span: tuple[bytes, bytes] | None = None
 
     def __iter__(self) -> Iterator[Event]:
@@ -86,7 +90,7 @@ class StoredEvents:
             yield from map(Event, keys_of(records), ids, records)
 
     def runs(self) -> Iterator[Records]:
-        """Their ids and records, a quarter of a step at a time."""
+        """Yield the events' record ids and records in batches of a quarter of a step."""
         (first, end) = self._ids
         limit = -(-self._step // 4)
         while True:
@@ -111,7 +115,8 @@ class RangeResult:
     count: int
 
 
-#: Called just before keys get a value, or None for a deletion, at a revision.
+#: A callback that runs just before keys change. It gets the keys, their new value (None for a
+#: deletion) and the revision.
 ChangeHook = Callable[[Sequence[bytes], bytes | None, int], None]
 
 
@@ -120,37 +125,41 @@ class Store:
 
     def __init__(self, backend: Backend) -> None:
         self.backend = backend
-        #: Keys that a long read or write handles in a step.
+        #: How many keys a long read or write handles before it lets the event loop run.
         self.step = STEP
         self.index = Index()
         self.key_runs = KeyRuns()
         self.past_counts = PastCounts()
         self.revision = 1
         self.compact_revision = -1
-        #: Records that only earlier revisions need may have been removed.
+        #: The revision of the latest sweep: records that only earlier revisions need may have been
+        #: removed.
         self.swept_revision = -1
         #: A heap of the records that a sweep has taken from the index, and has yet to remove.
         self.unindexed: list[int] = []
         self._held: dict[object, int] = {}
-        #: Called when a long read begins to hold a revision; the simulation notes the time.
+        #: Called whenever a revision is pinned. Only the simulation tests assign this callback, to
+        #: note the time.
         self.held: Callable[[], object] = lambda: None
-        #: Called when a revision is no longer held.
+        #: Called whenever a revision pin is released. The `Sweeper` assigns this callback.
         self.released: Callable[[], object] = lambda: None
         self.slow_readers = SlowReaders(self.holding)
         self.hooks: list[ChangeHook] = []
         #: Lease id of each live key that has one.
         self.lease_of: dict[bytes, int] = {}
-        #: Whether a write in progress is paused; reads then come from outside it and must not see
-        #: it.
+        #: Whether a long write is paused between two steps. Reads then come from other requests,
+        #: and must not see the write's changes.
         self.suspended = False
         self._main = 0
         self._sub = 0
         self._events: list[Event] = []
-        #: The lowest and highest keys of the deletions that are not in `_events`.
+        #: The lowest and highest key of each batch of a long write's deletions that is not listed
+        #: in `_events`.
         self._extremes: list[bytes] = []
-        #: Operations on keys since the start, including those in transactions.
+        #: Counters of the reads, puts and deletions of keys since the start, including those in
+        #: transactions.
         self.ranges = self.puts = self.deletes = 0
-        #: Records that compactions removed.
+        #: The number of records that compactions have removed since the start.
         self.compacted_records = 0
 
     def load(self, wanted: Callable[[bytes], bool] | None = None) -> None:
@@ -170,10 +179,10 @@ class Store:
         installed: Callable[[int], None],
         arriving: IncomingSnapshot | None = None,
     ) -> None:
-        """Switch to another data file, as `Backend.install`; `installed` gets the old revision.
+        """Replace the store with a received data file, then call `installed` with the old revision.
 
-        Its index is built while the old state can still be read: on the backend's thread, unless
-        `arriving` has done that.
+        The file's index is built while the old state can still be read: on the backend's thread,
+        unless `arriving` has done that. See also `Backend.install`.
         """
         loaded = [Loaded()]
 
@@ -193,7 +202,7 @@ class Store:
             await self.backend.install(file, switched, meta, prepare)
 
     def adopt(self, loaded: Loaded) -> None:
-        """Use what was read from the backend's file."""
+        """Take over the index, leases and revision that were loaded from the backend's file."""
         self.index = loaded.index
         self.lease_of = loaded.lease_of
         self.backend.written_ids = loaded.ids
@@ -206,7 +215,7 @@ class Store:
         self.revision = max(self.revision, loaded.revision, self.compact_revision)
         self.swept_revision = self.compact_revision
 
-    # Reads
+    # Reading keys and ranges
 
     def check_revision(self, revision: int) -> None:
         """Raise CompactedError or FutureRevisionError when `revision` cannot be read."""
@@ -263,7 +272,7 @@ class Store:
         return self.revision + 1 if self._sub else self.revision
 
     def range(self, request: RangeRequest, revision: int = 0) -> RangeResult:
-        """Answer a Range at `revision`; 0 or less means the newest state, including this write.
+        """Read a Range at `revision`; 0 or less means the newest state, including this write.
 
         The revision must have been checked. This never pauses: clients' Ranges use `small_range`,
         and `steps` if that fails.
@@ -281,7 +290,7 @@ class Store:
     def small_range(
         self, request: RangeRequest, revision: int = 0, alone: bool = False
     ) -> RangeResult | None:
-        """As `range`, but None if that takes more than about a step.
+        """Read a Range at once, or return None if that takes more than about a step.
 
         An old revision is tried only for a Range that is `alone`: a Txn could not count that work.
         """
@@ -290,7 +299,8 @@ class Store:
             if revision < self.newest or request.keys_only or not is_by_key_unfiltered(request):
                 return self.range(request, revision)
         elif revision < self.newest:
-            # Only for few keys: the work is wasted if it does not end within the step.
+            # Try an old revision at once only for few keys, because the work is wasted if it does
+            # not end within the step.
             is_short = alone and self.index.count(request.key, request.range_end) < self.step // 16
             return self._few(request, revision) if is_short else None
         if request.keys_only or not is_by_key_unfiltered(request):
@@ -305,7 +315,7 @@ class Store:
         return self.revision if self.suspended else self.newest
 
     def _few(self, request: RangeRequest, revision: int) -> RangeResult | None:
-        """Answer a Range with options if a few steps are enough."""
+        """Read a Range with options if a few steps are enough; otherwise return None."""
         reader = RangeReader(self, request, revision)
         if reader.least_keys > SMALL_STEPS * self.step:
             return None
@@ -321,16 +331,19 @@ class Store:
         return None
 
     def steps(self, request: RangeRequest, revision: int) -> Steps:
-        """Answer a Range at a revision, which must have been checked, `step` keys at a time.
+        """Read a Range at a revision, which must have been checked, `step` keys at a time.
 
-        Other code may use the store between the steps; `holding` the revision keeps it readable.
+        Other code may use the store between the steps; `pinning` the revision keeps it readable.
         """
         self.ranges += 1
         return RangeReader(self, request, revision).steps()
 
     @contextmanager
     def holding(self, revision: int) -> Iterator[Callable[[], None]]:
-        """Keep the records of a readable revision from being swept; yields a function to end it."""
+        """Pin a readable revision, so that no sweep removes its records during the block.
+
+        Yields a function that releases the pin early.
+        """
         reader = object()
         self._held[reader] = revision
         self.held()
@@ -354,13 +367,15 @@ class Store:
         return min([self.compact_revision, *self._held.values()])
 
     def _plain(self, request: RangeRequest) -> RangeResult | None:
-        """Answer a plain Range of the newest state, unless it has many keys or bytes."""
+        """Read a plain Range of the newest state; return None if it has many keys or bytes."""
         index = self.index
         key = request.key
         end = request.range_end
         if not (end or request.count_only):
             framed = self.get(key)
-            more = False  # a keyword would make the constructor slower
+            # Pass `more` through a variable, because a keyword argument would make the constructor
+            # slower.
+            more = False
             return RangeResult([], more, 0) if framed is None else RangeResult([framed], more, 1)
         count = index.count(key, end)
         if request.count_only:
@@ -373,10 +388,10 @@ class Store:
         kvs = self.backend.get_some(ids_of(entries), SMALL_STEPS * self.step * ITEM_BYTES)
         return RangeResult(kvs, limit < count, count) if len(kvs) == limit else None
 
-    # Writes
+    # Writing keys
 
     def set_hook(self, hook: ChangeHook, *, on: bool) -> None:
-        """Add or remove a hook; a hook may call this while it runs."""
+        """Add or remove a callback for changes of keys; a callback may call this while it runs."""
         self.hooks = [each for each in self.hooks if each != hook] + [hook] * on
 
     def begin(self) -> int:
@@ -425,7 +440,9 @@ class Store:
         if self._sub <= self.step:
             self._events += map(Event, keys, ids, tombstones)
         elif keys:
-            ascending = sorted(keys)  # they usually are, so this is faster than `min` and `max`
+            # The keys are usually sorted already, so sorting them is faster than calling `min` and
+            # `max`.
+            ascending = sorted(keys)
             self._extremes += ascending[0], ascending[-1]
         leased = filter(self.lease_of.__contains__, keys) if self.lease_of else ()
         return [(key, self.lease_of.pop(key)) for key in leased]
@@ -444,7 +461,7 @@ class Store:
         stored.span = min(keys), max(keys)
         return stored
 
-    # Compaction
+    # Compacting old revisions
 
     def compact(self, revision: int) -> None:
         """Make revisions below `revision` unreadable. `sweep` removes their records."""
@@ -467,7 +484,8 @@ class Store:
             revision = self.compact_revision
         self.swept_revision = max(self.swept_revision, revision)
         self.index.forget_churn_until(revision)
-        yield from self._remove_unindexed(records)  # left by a sweep that was stopped
+        # First remove the records that a stopped sweep took from the index but left in the file.
+        yield from self._remove_unindexed(records)
         for step, _ in enumerate(self._compact_index(batch, revision), 1):
             yield False
             if step % SORTED_STEPS == 0:
@@ -479,8 +497,8 @@ class Store:
         past = self.index.past
         moved = 0
         for position, key in enumerate(list(past), 1):
-            # A sweep may stop at any yield, so each part is a complete compaction at an earlier
-            # revision.
+            # Compact a key with very many versions in parts. A sweep may stop at any yield, so each
+            # part is a complete compaction of the key at an earlier revision.
             while (ids := past.get(key)) and len(ids) > SWEPT_TOGETHER:
                 earlier = ids[SWEPT_TOGETHER] >> MAIN_SHIFT
                 if earlier >= revision or not self._compact_key(key, earlier):
@@ -492,14 +510,17 @@ class Store:
                 yield
 
     def _compact_key(self, key: bytes, revision: int) -> int:
-        """Returns the number of records that have left the index."""
+        """Move one key's compacted records from the index to `unindexed`; return their number."""
         ids = self.index.compact_key(key, revision)
         for record_id in ids:
             heappush(self.unindexed, record_id)
         return len(ids)
 
     def _remove_unindexed(self, records: Callable[[], int] | None) -> Iterator[bool]:
-        """Oldest first: a page is then rewritten once, and no value outlives its tombstone."""
+        """Remove the records in `unindexed` from the file, oldest first.
+
+        In that order a page is rewritten only once, and no value outlives its tombstone.
+        """
         while self.unindexed:
             most = REMOVED_TOGETHER if records is None else min(records(), REMOVED_TOGETHER)
             ids = list(map(heappop, repeat(self.unindexed, min(most, len(self.unindexed)))))

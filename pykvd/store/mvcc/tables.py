@@ -27,16 +27,17 @@ SMALL_TABLES = (
 )
 TABLES = (RECORD_TABLE, *SMALL_TABLES)
 
-#: Writes an entry of a table, or deletes it if the value is None.
+#: A function that writes an entry (table, key, value) of a small table, or deletes it if the value
+#: is None.
 Save = Callable[[str, bytes, bytes | None], None]
-#: Returns the entries of a table.
+#: A function that returns all entries of the named table.
 Read = Callable[[str], list[tuple[bytes, bytes]]]
 
 #: Table `lease`: the key is the lease's id, the value a `LeaseRow`.
 LEASE_ID = Struct(">q")
 _LEASE = Struct(">qq")
 _BOUND = b"\x01"
-#: The TTL, in seconds, of a lease that a restored key needs and that is lost.
+#: The TTL, in seconds, of the lease that a restore creates for a key whose own lease is lost.
 SHORT_TTL = 60
 #: Table `alarm`: the key is a member's id and the kind of alarm; values are empty.
 ALARM = Struct(">Qi")
@@ -46,21 +47,26 @@ APPLIED_KEY = b"applied"
 COMPACT_KEY = b"compact_revision"
 #: Table `meta`: the running checksum of all writes (`running_crc.py`).
 DIGEST_KEY = b"digest"
-#: Table `meta`: the numbers of the formats, in decimal, of the store and of its copies.
+#: Table `meta`: the format number of the store, and the format number of its snapshots, both in
+#: decimal.
 FORMAT_KEY = b"format"
 SNAPSHOT_KEY = b"snapshot_format"
 #: Table `meta`: the cluster's identity, then those that it had before, separated by spaces.
 IDENTITY_KEY = b"identity"
-#: Table `meta`: followed by a prefix, the limits of its quota: bytes, keys, and if it only warns.
+#: Table `meta`: this name followed by a key prefix holds the limits of that prefix's quota: bytes,
+#: keys, and whether it only warns.
 QUOTA_KEY = b"quota/"
 QUOTA_LIMITS = Struct(">qq?")
-#: Table `meta`: followed by a prefix, its bytes and keys, then the first key not counted yet.
+#: Table `meta`: this name followed by a key prefix holds the bytes and keys that the prefix uses,
+#: then the first key that is not counted yet.
 QUOTA_USE_KEY = b"quota_use/"
 QUOTA_USE = Struct(">qq")
-#: Table `meta`, from format 3 on: followed by a prefix, the used bytes of its headroom, in decimal.
-#: From format 5 on a space and the number of keys beyond its limit may follow.
+#: Table `meta`, from format 3 on: this name followed by a key prefix holds the bytes by which the
+#: prefix has grown beyond its quota, in decimal. From format 5 on a space and the number of keys
+#: beyond its limit may follow.
 QUOTA_BORROWED_KEY = b"quota_borrowed/"
-#: Table `meta`, from format 4 on: followed by a writer's id, its receipt (`apply/receipts.py`).
+#: Table `meta`, from format 4 on: this name followed by a client writer's id holds the outcome of
+#: that writer's last write (`apply/receipts.py`).
 RECEIPT_KEY = b"receipt/"
 
 
@@ -78,7 +84,7 @@ class LeaseRow(NamedTuple):
 
     @classmethod
     def decode(cls, value: bytes) -> "LeaseRow":
-        """Read back what `encode` wrote. Raises struct.error."""
+        """Decode an entry of the table `lease`. Raises struct.error."""
         bound = value[_LEASE.size :] == _BOUND
         ttl, remaining = _LEASE.unpack(value[:-1] if bound else value)
         return cls(ttl, remaining, bound)

@@ -21,35 +21,43 @@ from struct import Struct
 from pykvd.store.mvcc.errors import UncertainTimeError
 
 RESOLUTION_NS = 1_000_000_000
-#: Clocks that differ by less count as equal.
+#: Members' clocks that differ by less than this count as agreeing.
 TOLERANCE_NS = 10 * RESOLUTION_NS
-#: Enough for three days with a change every second; the oldest are dropped first.
+#: The most (time, revision) samples that are kept: enough for three days with a change every
+#: second. The oldest are dropped first.
 MAX_SAMPLES = 1 << 18
-#: Overriding earlier samples takes more than this many: a wrong clock may come right after the
-#: first change.
+#: After time has gone backwards, the new samples override the earlier ones only if there are more
+#: than this many. A wrong clock may come right after the first change, when there are few earlier
+#: samples.
 FEW = 3
-#: If time goes back more often than this, the samples between those breaks are dropped.
+#: If the samples' time goes backwards more often than this, the samples between those jumps are
+#: dropped.
 MAX_BREAKS = 8
 #: The revision of an empty store.
 EMPTY = 1
 
-#: An entry of the table; without a value it is deleted.
+#: A change to the store's table of times, as (key, value); the value None deletes the entry.
 Entry = tuple[bytes, bytes | None]
 
 _U64 = Struct(">Q")
-#: Marks the revision of a vague sample in the table.
+#: A flag bit in a stored sample's revision: the sample is vague, so the changes after it have no
+#: exact time.
 _VAGUE = 1 << 63
 
 
 class RevisionTimes:
-    """Samples in the order of revisions, and except for the breaks also of time."""
+    """Maps times to revisions and back, from samples that are taken at most once per second.
+
+    The samples are in the order of revisions, and except for the breaks also of time.
+    """
 
     def __init__(self) -> None:
         self._times = array("Q")
         self._revisions = array("Q")
-        #: Positions of samples that are earlier than the one before them.
+        #: The positions of the breaks: samples whose time is earlier than that of the sample before
+        #: them.
         self._breaks: list[int] = []
-        #: Times of vague samples.
+        #: The times of the vague samples, which replace the samples of a wrong clock.
         self._vague: set[int] = set()
 
     def __len__(self) -> int:
@@ -91,7 +99,8 @@ class RevisionTimes:
         while self._breaks and (outvoted := self._outvoted()):
             entries += self._drop(*outvoted)
         if len(self._breaks) > MAX_BREAKS:
-            # The first and the last of them are enough to mark the uncertain time.
+            # Keep only the first and the last breaks, which are enough to delimit the time that is
+            # uncertain.
             entries += self._remove(self._breaks[1], self._breaks[-1])
             self._find_breaks((self._breaks[0], self._breaks[1]))
         return entries
@@ -155,14 +164,18 @@ class RevisionTimes:
         """
         kept_from = max(0, bisect_right(self._revisions, revision) - 1)
         if self._breaks:
-            # Both sides stay until it is decided which clock was wrong.
+            # Keep the samples on both sides of a backward jump in time until it is decided which
+            # clock was wrong.
             kept_from = min(kept_from, self._disputed(self._breaks[0])[0])
         kept_from = max(kept_from, len(self._times) - MAX_SAMPLES)
         self._breaks = [each - kept_from for each in self._breaks if each > kept_from]
         return self._remove(0, kept_from)
 
     def next_to_go(self) -> tuple[int, int] | None:
-        """If the timeline is full, its oldest time and revision, unless clocks disagree on them."""
+        """Return the oldest sample, as (time, revision), if the next sample would push it out.
+
+        Returns None while there is room for more samples, or if clocks disagree about the oldest.
+        """
         if len(self._times) < MAX_SAMPLES or self._times[0] in self._vague:
             return None
         if self._breaks and not self._disputed(self._breaks[0])[0]:

@@ -57,11 +57,11 @@ class WalDiskFull(WalFailed):
 
 
 class WalNotFound(WalError):  # noqa: N818
-    """`Wal.open` on a directory without segments."""
+    """`Wal.open` was called on a directory without log segments."""
 
 
 class WalExists(WalError):  # noqa: N818
-    """`Wal.create` on a directory that already has segments."""
+    """`Wal.create` was called on a directory that already has log segments."""
 
 
 class DataDirLockedError(WalError):
@@ -73,5 +73,5 @@ class DataDirLockedError(WalError):
         """What could not be locked."""
 
 
-#: Its name up to 0.4.0.
+#: The name of DataDirLockedError up to release 0.4.0, kept for compatibility.
 DataDirLocked = DataDirLockedError

@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 __all__ = ["FileSystem", "OsFileSystem"]
 
 _RWF_DSYNC: int = getattr(os, "RWF_DSYNC", 0)
-#: Errors of kernels that do not support the flag; gVisor returns the first.
+#: The errors with which a kernel refuses the flag RWF_DSYNC; gVisor returns EOPNOTSUPP.
 _REFUSALS = {errno.EOPNOTSUPP, errno.EINVAL, errno.ENOSYS}
 #: File systems on which a write with RWF_DSYNC is known to be durable. Others may ignore the flag,
 #: as 9p does; there a sync follows the write.
@@ -29,7 +29,7 @@ HEEDING = {"btrfs", "ext2", "ext3", "ext4", "f2fs", "tmpfs", "xfs"}
 
 
 class FileSystem(Protocol):
-    """Files by descriptor, names by path; `fsync_dir` makes names durable."""
+    """The file operations that the write-ahead log needs; `fsync_dir` makes names durable."""
 
     def make_dirs(self, path: Path) -> None:
         """Create the directory and its parents, durably; an existing one is fine."""
@@ -41,7 +41,7 @@ class FileSystem(Protocol):
         """Open for reading and writing; with `create`, as a new and empty file (mode 0600)."""
 
     def read(self, fd: int) -> bytes:
-        """The whole content."""
+        """Read the file's whole content."""
 
     def pwritev(
         self, fd: int, buffers: Sequence[bytes], offset: int, *, durable: bool = False
@@ -64,7 +64,7 @@ class FileSystem(Protocol):
         """Rename, replacing `target` if it exists."""
 
     def unlink(self, path: Path) -> None:
-        """Remove the name."""
+        """Remove a file's name from its directory."""
 
     def fsync_dir(self, path: Path) -> None:
         """Make the directory's names durable."""
@@ -90,36 +90,38 @@ def kind_of_file_system(path: Path) -> str:
 
 
 class OsFileSystem:
-    """The real disk. In a pinned directory the segments are pinned too."""
+    """Implements `FileSystem` on the real disk; in a pinned directory it pins the segments too."""
 
     def __init__(self) -> None:
         self._heeds_flag = bool(_RWF_DSYNC)
         self._kind: str | None = None
 
     def make_dirs(self, path: Path) -> None:
-        """See `FileSystem`; every directory made is synced into its parent."""
+        """Create the directory and its parents, syncing each new directory into its parent."""
         make_directory(path, 0o700, 0o700)
 
     def list_dir(self, path: Path) -> list[str]:
-        """See `FileSystem`."""
+        """Return the names in the directory; empty if there is no such directory."""
         try:
             return os.listdir(path)
         except (FileNotFoundError, NotADirectoryError):
             return []
 
     def open(self, path: Path, *, create: bool) -> int:
-        """See `FileSystem`."""
+        """Open a file for reading and writing; with `create`, as a new and empty file."""
         if self._kind is None:
             self._kind = kind_of_file_system(path.parent)
             self._heeds_flag = self._heeds_flag and self._kind in HEEDING
         flags = os.O_RDWR | os.O_CLOEXEC | ((os.O_CREAT | os.O_TRUNC) if create else 0)
-        pinned_paths.verify(path.parent)  # another log may have been put into this very directory
+        # Check that the directory is still the pinned one, because another log may have been put at
+        # the same path.
+        pinned_paths.verify(path.parent)
         descriptor = os.open(path, flags, 0o600)
         pinned_paths.pin(path)
         return descriptor
 
     def read(self, fd: int) -> bytes:
-        """See `FileSystem`."""
+        """Read the file's whole content."""
         with open(fd, "rb", buffering=0, closefd=False) as file:
             file.seek(0)
             return file.readall()
@@ -127,7 +129,7 @@ class OsFileSystem:
     def pwritev(
         self, fd: int, buffers: Sequence[bytes], offset: int, *, durable: bool = False
     ) -> int:
-        """See `FileSystem`; one system call if RWF_DSYNC (Linux) is reliable."""
+        """Write the buffers; a `durable` write is one system call where RWF_DSYNC is reliable."""
         if durable and self._heeds_flag:
             try:
                 return os.pwritev(fd, buffers, offset, _RWF_DSYNC)
@@ -141,29 +143,29 @@ class OsFileSystem:
         return written
 
     def truncate(self, fd: int, size: int) -> None:
-        """See `FileSystem`."""
+        """Cut the file to `size` bytes."""
         os.ftruncate(fd, size)
 
     def fdatasync(self, fd: int) -> None:
-        """See `FileSystem`."""
+        """Make the file's content and size durable."""
         sync_data(fd)
 
     def close(self, fd: int) -> None:
-        """See `FileSystem`."""
+        """Close the descriptor, without making anything durable."""
         os.close(fd)
 
     def rename(self, source: Path, target: Path) -> None:
-        """See `FileSystem`."""
+        """Rename a file, replacing `target` if it exists."""
         pinned_paths.verify(source.parent)
         pinned_paths.release(source)
         os.rename(source, target)
         pinned_paths.pin(target)
 
     def unlink(self, path: Path) -> None:
-        """See `FileSystem`."""
+        """Remove a file's name from its directory."""
         pinned_paths.release(path)
         os.unlink(path)
 
     def fsync_dir(self, path: Path) -> None:
-        """See `FileSystem`; a file system that refuses this cannot hold a log."""
+        """Make the directory's names durable; a file system that refuses this cannot hold a log."""
         sync_path(path)

@@ -51,10 +51,11 @@ class DataDirLock:
         return self._fd
 
     def release(self) -> None:
-        """Unlock the directory; may be repeated."""
+        """Unlock the directory; safe to call twice."""
         if self._fd >= 0:
             if os.getpid() == self._pid:
-                # Closing alone would not unlock it while forks of this process have copies.
+                # Unlock explicitly: closing the descriptor would not release the lock while forks
+                # of this process have copies of it.
                 fcntl.flock(self._fd, fcntl.LOCK_UN)
             descriptor, self._fd = self._fd, -1
             os.close(descriptor)

@@ -87,9 +87,9 @@ _NO_SPACE = {errno.ENOSPC, errno.EDQUOT, errno.EFBIG}
 
 @dataclass(slots=True)
 class _Segment:
-    """One file; `last_index` is that of the last entry in it or before it.
+    """One file of the log; `last_index` is the index of the last entry in or before this file.
 
-    Entries in this file above it were overwritten, and are no longer part of the log.
+    Entries in this file above that index were overwritten, and are no longer part of the log.
     """
 
     path: Path
@@ -109,7 +109,9 @@ class _DiskGuard:
             raise self._with_cause(WalFailed(f"the log has failed before: {self.failure}"))
 
     def __exit__(self, _kind: object, error: object, _traceback: object) -> None:
-        if isinstance(error, MemoryError):  # a record may be counted and not written
+        # Running out of memory fails the log too, because a record may have been counted but not
+        # written.
+        if isinstance(error, MemoryError):
             error = OSError(errno.ENOMEM, "out of memory")
         if isinstance(error, OSError):
             self.failure = error
@@ -117,7 +119,8 @@ class _DiskGuard:
             raise self._with_cause(kind(f"the log in {self._directory} failed: {error}"))
 
     def _with_cause(self, error: WalFailed) -> WalFailed:
-        error.__cause__ = self.failure  # compiled code ignores the `from` of a `raise`
+        # Set the cause by hand, because code compiled with mypyc ignores the `from` of a `raise`.
+        error.__cause__ = self.failure
         return error
 
 
@@ -127,7 +130,7 @@ class Wal:
     def __init__(
         self, directory: Path, filesystem: FileSystem, *, segment_bytes: int, sync: bool, salt: int
     ) -> None:
-        """Use `create` or `open`."""
+        """Set up a log without touching the disk; callers use `create` or `open` instead."""
         if not 0 < segment_bytes <= SEGMENT_BYTES_MAX:
             raise ValueError(f"segment_bytes must be in 1..{SEGMENT_BYTES_MAX}")
         self.directory = directory
@@ -145,13 +148,15 @@ class Wal:
         self._last_index = 0
         #: The format of the last segment, and the format that the next records need.
         self._format = self._required_format = 1
-        # Invariant: _synced <= _offset <= _extent, all within the last segment.
+        # Offsets in the last segment: the end of the durable records, the end of all written
+        # records, and the end of the zeros written ahead. Invariant: _synced <= _offset <= _extent.
         self._synced = 0
         self._offset = 0
         self._extent = 0
         #: Bytes of records written since the log was opened.
         self.written_bytes = 0
-        #: Whether the disk has room for a new segment; if not, the last one grows on.
+        #: Returns whether the disk has room for a new segment; if not, the last segment keeps
+        #: growing. The running member assigns this callback.
         self.may_cut: Callable[[], bool] = lambda: True
 
     @property
@@ -252,7 +257,7 @@ class Wal:
             self._fd = -1
 
     def require_format(self, number: int) -> None:
-        """Write what follows to segments of this format, which older releases refuse.
+        """Write all later records to segments of this format, which older releases refuse.
 
         Unlike the other methods, it may be called from any thread.
         """
@@ -264,7 +269,10 @@ class Wal:
         return self._format < self._required_format
 
     def update_format(self) -> None:
-        """Begin that segment now, if it is needed. Raises `WalDiskFull` or `WalFailed`."""
+        """Begin a new segment now if a newer format is required.
+
+        Raises `WalDiskFull` or `WalFailed`.
+        """
         if self.has_old_format:
             with self._disk:
                 self._cut()
@@ -280,10 +288,10 @@ class Wal:
             self._write(records)
 
     def commit(self, records: Sequence[Record]) -> None:
-        """`append` and `sync` with a single system call, if the system supports it.
+        """Append records and make them durable, with one system call if the system supports it.
 
         That saves one wait for the interpreter lock, which matters if another thread is busy.
-        Raises the same errors.
+        Raises the same errors as `append` and `sync`.
         """
         with self._disk:
             self._cut_if_due()
@@ -321,7 +329,7 @@ class Wal:
                 self._sync_names()
 
     def close(self) -> None:
-        """Sync, record in the log that all of it was synced, and close; may be repeated.
+        """Sync the log, record in it that all of it was synced, and close it; safe to call twice.
 
         After a failure it only closes.
         """
@@ -355,7 +363,7 @@ class Wal:
         self.written_bytes += size
 
     def _grow(self, buffers: list[bytes], size: int, *, durable: bool) -> None:
-        """Write a batch that ends after the zeros; a full disk keeps none of it."""
+        """Write a batch that extends the file beyond its zeros; on a full disk, keep none of it."""
         try:
             self._write_at(self._offset, buffers, size, durable=durable)
         except OSError:
@@ -411,7 +419,7 @@ class Wal:
         return self.may_cut() and can_open(DESCRIPTORS)
 
     def _cut(self) -> None:
-        """Continue in a new segment."""
+        """Sync the current segment, and continue the log in a new one."""
         self.sync()
         old = self._fd
         self._start_segment(self._segments[-1].sequence + 1)
@@ -500,7 +508,9 @@ class Wal:
 
     def _settle_tail(self, tail: bytes, *, is_torn: bool) -> None:
         """Cut a torn record, rewrite what may not be durable, and sync."""
-        if is_torn:  # else only zeros follow, whose blocks a full disk would not give back
+        # Truncate only a torn tail. Otherwise only zeros follow, and a full disk might not give
+        # their freed blocks back.
+        if is_torn:
             self._files.truncate(self._fd, self._offset)
         self._extent = self._offset
         if tail:

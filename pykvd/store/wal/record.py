@@ -106,14 +106,14 @@ class EntryRecord(NamedTuple):
 
 
 class Snapshot(NamedTuple):
-    """Mark: the store has everything up to `index`, whose entry had `term`, on disk."""
+    """A log record that says: the store has all entries up to (`index`, `term`) on disk."""
 
     index: int  # type: ignore[assignment]  # hides tuple.index
     term: int
 
 
 class Synced(NamedTuple):
-    """Empty record, only for the header's `synced`; written when the log is closed."""
+    """An empty log record, written on closing, whose header says that all before it is synced."""
 
 
 Record: TypeAlias = Metadata | HardState | EntryRecord | Snapshot
@@ -164,7 +164,8 @@ class FrameEncoder:
 
         Raises `struct.error`, without adding anything, if a number is out of range.
         """
-        # Not `match`: its class patterns take longer than the rest of a frame.
+        # Use `isinstance` instead of `match`, whose class patterns take longer than the rest of
+        # encoding a frame.
         if isinstance(record, EntryRecord):
             fixed = _ENTRY.pack(record.term, record.index, record.kind)
             return self._frame(RecordKind.ENTRY, fixed, record.data, synced, out)

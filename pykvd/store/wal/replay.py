@@ -58,7 +58,7 @@ class Replay:
             )
 
     def _feed_entry(self, entry: EntryRecord) -> None:
-        """Append; an index written before replaces it and all that followed (Raft, section 5.3)."""
+        """Append an entry; a repeated index replaces that entry and all after it (Raft, 5.3)."""
         entries = self.entries
         if entry.index <= self.snapshot.index:
             return
@@ -67,22 +67,25 @@ class Replay:
             if position > len(entries):
                 raise ReplayError(f"entry {entry.index} follows entry {entries[-1].index}")
             del entries[max(position, 0) :]
-        # After released segments the first entry may be beyond the mark of the oldest head: a later
-        # mark covers the gap, or `finish` raises.
+        # Accept a gap before the first entry: after old segments were deleted, it may lie beyond
+        # the oldest segment's snapshot record. A later snapshot record covers the gap, or `finish`
+        # raises.
         entries.append(entry)
 
     def _feed_snapshot(self, mark: Snapshot) -> None:
-        """Drop the entries that the mark covers; keep the rest only if it continues the mark.
+        """Drop the entries that a snapshot record covers; keep the rest only if they continue it.
 
-        If the log has another entry, or none, at the mark's index, a snapshot from the leader has
-        replaced it (Raft, section 7). `Wal.release` keeps the entry at the mark's index for this
-        check.
+        If the log has another entry, or none, at the snapshot's index, a snapshot from the leader
+        has replaced it (Raft, section 7). `Wal.release` keeps the entry at the snapshot's index for
+        this check.
         """
         if mark.index <= self.snapshot.index:
             return
         self.snapshot = mark
         position = mark.index - self.entries[0].index if self.entries else -1
         if position < 0:
-            return  # the entries up to the mark are released: a later mark covers the gap
+            # The entries up to this snapshot record were in deleted segments; a later snapshot
+            # record covers any gap.
+            return
         agrees = position < len(self.entries) and self.entries[position].term == mark.term
         self.entries = self.entries[position + 1 :] if agrees else []

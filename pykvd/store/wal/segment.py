@@ -59,11 +59,11 @@ class Corruption(NamedTuple):
 
 
 class SegmentReader:
-    """Walks the records of one segment's bytes.
+    """Reads the records from one segment's bytes, and finds out how the segment ends.
 
     After `records()` is exhausted, `end` is the offset after the last good record, `chain` its
-    checksum, `synced` the highest offset that a good record confirms as durable, and `damage` is
-    None for a clean end.
+    checksum, `synced` the highest offset that a good record confirms as durable, and `corruption`
+    is None for a clean end.
     """
 
     def __init__(self, data: bytes) -> None:

@@ -59,10 +59,11 @@ _Task: TypeAlias = _Submission | _Release | _Stop
 
 
 class WalWriter:
-    """Owns `wal`, and closes it in the end.
+    """Appends records to the log on its own thread, with one sync for all that are waiting.
 
-    `on_failure` is called once, on the writer's thread, with the error that ended it. After that no
-    `done` is called, since nothing more is known to be durable.
+    It owns `wal`, and closes it in the end. `on_failure` is called once, on the writer's thread,
+    with the error that ended it. After that no `done` is called, since nothing more is known to be
+    durable.
     """
 
     def __init__(self, wal: Wal, on_failure: Callable[[BaseException], None]) -> None:
@@ -71,7 +72,8 @@ class WalWriter:
         self._tasks: SimpleQueue[_Task] = SimpleQueue()
         self._owner = threading.Lock()
         self._average_s = self._written_at = 0.0
-        #: When the caller's thread began the write that it waits for; 0 if there is none.
+        #: When `commit_now` began the write that is in progress on its caller's thread; 0 if there
+        #: is none.
         self._caller_since = 0.0
         self.sync_seconds = Histogram(DISK_BOUNDS)
         """The latency until a batch is durable, in seconds; its write and sync are one call."""
@@ -101,7 +103,8 @@ class WalWriter:
         try:
             self._write(records)
         except WalError:
-            # The log remembers the failure; the thread gets the same error and reports it.
+            # The log remembers the failure, so the writer thread gets the same error for these
+            # records and reports it.
             return False
         finally:
             self._caller_since = 0.0
@@ -114,7 +117,8 @@ class WalWriter:
         self._written_at = perf_counter()
         taken = self._written_at - started
         self.sync_seconds.observe(taken)
-        # A single slow sync counts only as a few fast ones, unless it was a stall.
+        # Cap each latency in the moving average, so that a single slow sync counts only as a few
+        # fast ones. A stall replaces the average at once.
         weight = _SMOOTHING if taken < STALL_S else 1.0
         self._average_s += weight * (min(taken, 4 * QUICK_S) - self._average_s)
 
@@ -128,7 +132,7 @@ class WalWriter:
         self._tasks.put(_Release(index))
 
     def stop(self) -> None:
-        """Finish what was submitted, close the log, and join the thread; may be repeated."""
+        """Finish what was submitted, close the log, and join the thread; safe to call twice."""
         self._tasks.put(_Stop())
         self._worker.join()
 
@@ -152,10 +156,11 @@ class WalWriter:
         return tasks
 
     def _wait(self) -> _Task:
-        """Wait for an item. Meanwhile log a stalled `commit_now`: its thread cannot."""
+        """Wait for the next task, and meanwhile log a `commit_now` that hangs on its own thread."""
         log_at = STALL_S
         while True:
-            # Only a recent write can be followed by `commit_now`.
+            # Wake up to check for a stall only after a recent write, because only then can
+            # `commit_now` begin.
             is_quiet = perf_counter() - self._written_at > BURST_S + STALL_S
             timeout = None if is_quiet and not self._caller_since else STALL_S
             try:

@@ -1,1 +1,4 @@
-"""Watches. Read `watcher` (who wants a key), `hub` (sending events), then `responses`."""
+"""Delivers the store's changes to watchers.
+
+Start reading at `watcher` (who wants a key), then `hub` (sending events) and `responses`.
+"""

@@ -5,7 +5,8 @@ from enum import Enum
 from pykvd.common import clocks
 from pykvd.common.logs import get_logger
 
-#: Each reason gets at most this many lines in a period, as any client can cause them.
+#: Each reason for cancelling a watch is logged at most LINES times in PERIOD_S seconds, because any
+#: client can cause these log lines.
 LINES = 10
 PERIOD_S = 60.0
 KEY_BYTES = 128
@@ -25,7 +26,7 @@ class Reason(Enum):
 
 
 class Cancellations:
-    """Those of one member."""
+    """Counts a member's cancelled watches by reason, and logs a limited number of them."""
 
     def __init__(self) -> None:
         self.counts = dict.fromkeys(Reason, 0)
@@ -33,7 +34,7 @@ class Cancellations:
         self._period_end = 0.0
 
     def note(self, reason: Reason, count: int, remote: str, user: str, key: bytes) -> None:
-        """Count watches of one stream; `key` is that of the first."""
+        """Count and log `count` cancelled watches of one stream; `key` is the first watch's key."""
         self.counts[reason] += count
         if (now := clocks.monotonic()) >= self._period_end:
             self._lines = {}

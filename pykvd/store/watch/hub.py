@@ -45,24 +45,26 @@ from pykvd.store.watch.cancellations import Cancellations
 from pykvd.store.watch.responses import Responses, encode_event, encode_events, responses
 from pykvd.store.watch.watcher import Group, Watcher, WatcherSet
 
-#: Records and bytes of history in a slice of catching up, and the rest of their last revision.
+#: Lagging watchers catch up in slices of history with at most this many records and bytes, plus the
+#: rest of the slice's last revision.
 CATCH_UP_RECORDS = 1000
 CATCH_UP_BYTES = 6 << 20
-#: Watchers served by one slice (etcd's figure).
+#: One slice of history serves at most this many lagging watchers, as in etcd.
 CATCH_UP_WATCHERS = 512
-#: With more groups, a look-up for each event of history is faster than a pass for each group.
+#: Up to this many groups of lagging watchers each scan a slice of history for their events. With
+#: more groups, looking up the groups of each event is faster.
 SELECTING_GROUPS = 8
-#: Most steps in one loop iteration.
+#: The hub runs at most this many steps of sending in one event loop iteration.
 ITERATION_STEPS: Final = 8
 
 
 class Hub:
-    """All watchers of a member.
+    """Keeps all watchers of a member, and sends them their live events and their history.
 
-    `header(revision)` returns the framed ResponseHeader, `schedule` runs a step soon, and
-    responses above `fragment_bytes` are split for watchers that want fragments. `failed` gets
-    an error that has kept events from synced watchers, such as one of reading the store.
-    `note_step` gets the seconds, by `stopwatch`, of a loop iteration that ran out of time.
+    `header(revision)` returns the framed ResponseHeader, `schedule` runs a step soon, and responses
+    above `fragment_bytes` are split for watchers that want fragments. `failed` gets an error that
+    has kept events from synced watchers, such as one of reading the store. `note_step` gets the
+    seconds, by `stopwatch`, of a loop iteration that ran out of time.
     """
 
     def __init__(
@@ -85,25 +87,29 @@ class Hub:
         self._note_step = note_step
         self._synced = WatcherSet()
         self._unsynced: dict[Watcher, None] = {}
-        #: Watchers that start later, as ordered sets by their `next`.
+        #: The watchers that wait for a future start revision, in ordered sets by that revision.
         self._future = SortedDict()
-        #: Applied revisions not yet sent to synced watchers, and the first of these revisions.
+        #: The events of the applied revisions that synced watchers have not been sent yet, and the
+        #: first of these revisions.
         self._applied: list[Events] = []
         self._first_applied = 0
         self._touched: dict[Group, None] = {}
-        #: The remaining work of sending them, and of a slice of history with its first revision.
+        #: Unfinished work that continues in later loop iterations: `_sending` sends live events,
+        #: and `_slice` sends a slice of history, given with its first revision.
         self._sending: Work[None] | None = None
         self._slice: tuple[int, Work[None]] | None = None
         self._pause = Pause()
         self._when_served: list[Callable[[], None]] = []
         self._catching_up = self._stopped = False
         self._newest_next = False
-        #: No lagging watcher needs revisions that a compaction up to here removed; -2 if unknown.
+        #: The compaction revision for which all lagging watchers that need compacted history have
+        #: been ended; -2 if they must be checked again.
         self._compacted = -2
-        #: Called by `flush` after a compaction.
+        #: Called by `flush` after a compaction. The owner of the watch streams assigns this
+        #: callback.
         self.on_compaction: Callable[[], None] = lambda: None
         self._announced = store.compact_revision
-        #: Events sent, counted for every watcher.
+        #: The number of events sent; an event counts once for each watcher that gets it.
         self.events_sent = 0
         self.cancellations = Cancellations()
         #: Latencies in seconds: of event responses (per response and per event, averaged over those
@@ -175,12 +181,14 @@ class Hub:
         return [each for each in due if each.active]
 
     def release(self, watcher: Watcher) -> None:
-        """Release a watcher's hold, if it has one: from now on a compaction may end it."""
+        """Release a watcher's revision pin, if it has one; from now on a compaction may end it."""
         hold, watcher.hold = watcher.hold, None
         if hold is None:
             return
         if hold.revision < self._store.compact_revision:
-            self._compacted = -2  # the present slice may need what is swept now
+            # Check the lagging watchers against the compaction again: the slice of history in
+            # progress may need records that can now be swept.
+            self._compacted = -2
         hold.release()
 
     def _sync(self, watcher: Watcher) -> None:
@@ -195,7 +203,7 @@ class Hub:
     def _lag(self, watcher: Watcher) -> None:
         self._unsynced[watcher] = None
         if watcher.next < self._compacted:
-            # The next slice will end it.
+            # The watcher needs compacted history, so have the next catch-up end it.
             self._compacted = -2
         self.wake()
 
@@ -217,7 +225,7 @@ class Hub:
             self._lag(watcher)
         self.wake()
 
-    # Live events
+    # Sending live events to synced watchers
 
     def notify(self, main: int, events: Events) -> None:
         """Queue the events of one revision; `flush` sends them."""
@@ -225,7 +233,8 @@ class Hub:
             for watcher in self._take_due(main):
                 self._sync(watcher)
         if self._synced.groups:
-            # Later writes would wait while every event of a long write is read and matched.
+            # Skip a long write if no watcher's range overlaps its keys. Otherwise later writes
+            # would wait while each of its events is read and matched.
             span = None if isinstance(events, list) else events.span
             if span and not self._synced.may_match(*span):
                 return
@@ -236,8 +245,8 @@ class Hub:
     def flush(self) -> None:
         """Send the queued events, or as many as fit a step."""
         if self._applied and self._sending is None:
-            # A compaction may have been applied since, but its sweep runs in a later loop
-            # iteration.
+            # The revisions to be sent can still be pinned here: a compaction may have been applied
+            # since, but its sweep runs in a later loop iteration.
             needed = self._first_applied - 1
             work = self._send_applied()
             if self._send_step(work):
@@ -350,7 +359,7 @@ class Hub:
     def _deliver_portion(
         self, group: Group, events: list[bytes], revisions: list[int], last: int, budget: Budget
     ) -> Work[None]:
-        """Send events that are small, or else are one large response."""
+        """Send a group either small events, encoded once for all, or one large response each."""
         first = revisions[0]
         newest = revisions[-1]
         shared = None
@@ -372,7 +381,8 @@ class Hub:
                     skipped = bisect_left(revisions, watcher.next)
                     own = Responses(events[skipped:], revisions[skipped:], self._header, last)
                     budget.left -= own.count
-                # Two calls fewer for each watcher: the cache of `frame`, and `Budget.spend`.
+                # Look into the cache of `frame` and update the budget directly, which saves two
+                # calls for each watcher.
                 framed = own.framed.get(watcher.id) or own.frame(watcher.id)
                 budget.left -= len(framed) // ITEM_BYTES
                 watcher.noted = True
@@ -398,7 +408,7 @@ class Hub:
         span: tuple[int, int],
         budget: Budget,
     ) -> Work[None]:
-        """Send events to this watcher alone; `span` is `first` and `last` of `_deliver_portion`."""
+        """Send events to a single watcher; `span` is (`first`, `last`) of `_deliver_portion`."""
         if events:
             limit = self._fragment_bytes if watcher.fragment else 0
             built = yield from responses(header, watcher.id, events, limit, budget)
@@ -409,14 +419,15 @@ class Hub:
                 return
             watcher.noted = True
             self.events_sent += len(events)
-            # In one step: clients expect nothing else between the fragments of a response.
+            # Send all fragments in one step, because clients expect nothing else between the
+            # fragments of a response.
             for framed in built:
                 watcher.session.send_shared(framed)
             budget.left -= sum(map(len, built)) // ITEM_BYTES
         if span[1]:
             self._advance(watcher, span[1])
 
-    # History
+    # Sending history to lagging watchers
 
     def catch_up(self) -> None:
         """Work on a slice of history for lagging watchers; repeats while any can take events."""
@@ -436,7 +447,9 @@ class Hub:
                 if not self._continues(self._slice[1], min(self._pause.slice_s, WATCH_SLICE_S)):
                     self._slice = None
             except CorruptStoreError:
-                self._slice = None  # the member is about to end its watches
+                # The store is corrupt, and the member is about to end its watches, so stop catching
+                # up.
+                self._slice = None
                 return
             if (now := self._stopwatch()) - started > SHORTEST_SLICE_S:
                 self._pause.begin(now)
@@ -445,17 +458,21 @@ class Hub:
     def _end_compacted(self) -> None:
         compacted = self._compacted = self._store.compact_revision
         if self._slice and self._slice[0] <= compacted:
-            # Its events, or the values before them, may be swept.
+            # Abandon the slice of history in progress: the compaction may sweep its events, or
+            # their previous values.
             self._slice = None
         for watcher in [w for w in self._unsynced if w.next < compacted and w.hold is None]:
             del self._unsynced[watcher]
             watcher.session.compacted(watcher, compacted)
 
     def _next_slice(self) -> tuple[int, Work[None]] | None:
-        """Alternate between the most and the least lagging watchers, so the latter never wait."""
+        """Choose the next slice of history: for the most and least lagging watchers in turn.
+
+        So watchers that lag only a little never wait for those that lag far behind.
+        """
         newest, self._newest_next = self._newest_next, not self._newest_next
         lagging: Iterator[Watcher] = reversed(self._unsynced) if newest else iter(self._unsynced)
-        # Not a generator expression, which compiled code would evaluate to its end.
+        # Use `filter`, because mypyc would evaluate a generator expression to its end.
         reading = filter(lambda watcher: not watcher.session.congested, lagging)
         ready = list(islice(reading, CATCH_UP_WATCHERS))
         if not ready:
@@ -470,7 +487,8 @@ class Hub:
         runs, last = yield from self._history(first, budget)
         lookup = WatcherSet()
         served = [each for each in ready if first <= each.next <= last + 1]
-        # Previous values are readable for the events after this revision.
+        # Previous values (`prev_kv`) can be read only for the events after the compaction, or after
+        # a watcher's pinned revision.
         since = self._store.compact_revision
         for watcher in served:
             lookup.add(watcher)
@@ -495,7 +513,10 @@ class Hub:
     def _collect_run(
         self, watchers: WatcherSet, run: Records, since: int, budget: Budget
     ) -> Work[None]:
-        """As `_collect` for history; a few groups each select their events from all of them."""
+        """Add a batch of historical events to the `pending` lists of the groups that want them.
+
+        If there are few groups, each selects its events from the whole batch.
+        """
         ids, records = run
         keys = keys_of(records)
         groups = list(watchers.groups.values())
@@ -523,7 +544,7 @@ class Hub:
         store = self._store
         newest = self._store.revision
         runs: list[Records] = []
-        # The slice is read without a pause, so its size follows that of a step.
+        # A slice of history is read without a pause, so its size is tied to the size of a step.
         left = min(CATCH_UP_RECORDS, 4 * store.step)
         bytes_left = CATCH_UP_BYTES
         stored = StoredEvents(store.backend, first << MAIN_SHIFT, newest, store.step)
@@ -566,7 +587,10 @@ class Hub:
 def _portion_end(
     events: list[bytes], revisions: list[int], start: int, size: int, budget: Budget
 ) -> int:
-    """The end of the whole revisions from `start` on that stay below `size`; one at least."""
+    """Return where a portion of events from `start` ends: whole revisions below `size` bytes.
+
+    A portion has at least one revision.
+    """
     end = start + fitting(events[start : start + budget.step], size - 1)
     if end < len(events):
         end = bisect_left(revisions, revisions[end], start, end)

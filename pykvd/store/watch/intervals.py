@@ -11,7 +11,7 @@ from pykvd.common.etcd.keyrange import FROM_KEY
 
 T = TypeVar("T")
 
-#: A key, or (True, b"") for the end of all keys.
+#: The end of a key range in sortable form: (False, key), or (True, b"") for a range without an end.
 Bound = tuple[bool, bytes]
 
 
@@ -23,14 +23,14 @@ class _Node(Generic[T]):
     def __init__(self, key: bytes, end: Bound) -> None:
         self.position = key, end
         self.end = self.last_end = end
-        #: A random rank balances the tree: no node ranks above its parent.
+        #: A pseudo-random rank keeps the tree balanced: no node ranks above its parent.
         self.rank = hash(self.position)
         self.items: list[T] = []
         self.left: _Node[T] | None = None
         self.right: _Node[T] | None = None
 
     def update(self) -> "_Node[T]":
-        """Update the node after a change below it."""
+        """Recompute the highest range end in the node's subtree, after a change below the node."""
         last = self.end
         if self.left and self.left.last_end > last:
             last = self.left.last_end
@@ -41,7 +41,7 @@ class _Node(Generic[T]):
 
 
 class Intervals(Generic[T]):
-    """Items by the range of keys to which each belongs."""
+    """Stores items by key range, and finds those whose range contains a key."""
 
     def __init__(self) -> None:
         self._nodes: dict[tuple[bytes, Bound], _Node[T]] = {}

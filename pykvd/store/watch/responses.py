@@ -18,9 +18,10 @@ from pykvd.store.mvcc.integrity.page_format import Records
 from pykvd.store.mvcc.record import MAIN_SHIFT, TOMBSTONE, encode_delete_event
 from pykvd.store.mvcc.store import Event, Store
 
-#: The gRPC prefix of a message: not compressed, and its length.
+#: The size of the prefix that gRPC puts before a message: a flag for compression, and the message's
+#: length.
 PREFIX_BYTES: Final = 5
-#: Joining this many small events costs as much as one item of a budget.
+#: Joining this many small events is charged to a step's `Budget` as one item of work.
 _JOINED: Final = 16
 
 
@@ -41,7 +42,7 @@ def encode_event(event: Event, store: Store, previous_from: int | None) -> bytes
 def encode_events(
     run: Records, keys: list[bytes], store: Store, previous_from: int | None, budget: Budget
 ) -> Work[list[bytes]]:
-    """As `encode_event` for many records with their keys; earlier values are read together."""
+    """Encode many records as watch events; their previous values are read together."""
     ids, records = run
     bodies = [
         encode_delete_event(key, each >> MAIN_SHIFT) if each & TOMBSTONE else framed
@@ -72,20 +73,20 @@ def _as_events(bodies: list[bytes]) -> list[bytes]:
 
 
 def response_head(header: bytes, watch_id: int, size: int) -> bytes:
-    """What comes before `size` bytes of events, including the gRPC prefix."""
+    """Encode the start of a WatchResponse with `size` bytes of events, with its gRPC prefix."""
     identity = WATCH_ID + varint(watch_id) if watch_id else b""
     size += len(header) + len(identity)
     return size.to_bytes(PREFIX_BYTES, "big") + header + identity
 
 
 class Responses:
-    """Small responses that follow each other, encoded once for all watchers with the same id."""
+    """A series of small WatchResponses, encoded once for all watchers with the same watch id."""
 
     def __init__(
         self, events: list[bytes], revisions: list[int], header: Callable[[int], bytes], last: int
     ) -> None:
-        """One response a revision; with `last`, one for all events, under that revision."""
-        #: The header and the events of each.
+        """Make one response for each revision; with `last`, a single response at that revision."""
+        #: The encoded header and the encoded events of each response.
         self._parts: list[tuple[bytes, bytes]] = []
         start = 0
         while not last and revisions[start] != revisions[-1]:
@@ -95,9 +96,10 @@ class Responses:
         self._parts.append((header(last or revisions[-1]), b"".join(events[start:])))
         self.count = len(self._parts)
         self.events = len(events)
-        #: The results of `frame`, by watch id.
+        #: The cached results of `frame`: all responses as bytes to send, by watch id.
         self.framed: dict[int, bytes] = {}
-        #: What lies around the watch ids, by their length.
+        #: The bytes of all responses, split at the places where the watch id goes; cached by the
+        #: encoded id's length.
         self._around: dict[int, list[bytes]] = {}
 
     def frame(self, watch_id: int) -> bytes:
@@ -126,9 +128,9 @@ class Responses:
 def responses(
     header: bytes, watch_id: int, events: list[bytes], limit: int, budget: Budget
 ) -> Work[list[bytes]]:
-    """The response with some events; with a `limit` above 0, fragments below that size.
+    """Encode a WatchResponse with these events; a `limit` above 0 splits it into fragments.
 
-    Events are packed greedily (etcd API, fragment).
+    Fragments stay below `limit` bytes. Events are packed greedily (etcd API, fragment).
     """
     sizes: list[int] = []
     together = _JOINED * budget.step

@@ -16,7 +16,8 @@ from pykvd.store.watch.intervals import Intervals
 if TYPE_CHECKING:
     from pykvd.store.mvcc.slow_readers import Hold
 
-#: Most groups that `may_match` looks at: about a millisecond.
+#: `may_match` checks at most this many groups of watchers, which takes about a millisecond; with
+#: more it assumes a match.
 SEARCHED_MAX = 10_000
 
 
@@ -41,7 +42,7 @@ class Session(Protocol):
         """Send `count` WatchResponses that include their gRPC prefixes."""
 
     def compacted(self, watcher: "Watcher", compact_revision: int) -> None:
-        """The watcher needs compacted revisions; it gets no more events."""
+        """Tell the client that a watcher needs compacted revisions, and gets no more events."""
 
 
 class Watcher:
@@ -76,7 +77,6 @@ class Watcher:
     ) -> None:
         self.session = session
         self.id = watch_id
-        #: (key, range_end, no puts, no deletes, with prev_kv)
         self.selector = selector
         #: The requested start revision, 0 for none.
         self.start = start
@@ -85,9 +85,11 @@ class Watcher:
         self.progress_notify = progress_notify
         self.synced = False
         self.active = True
-        #: Whether events were sent since the last periodic progress notice was due.
+        #: Whether events were sent to this watcher since its last periodic progress notification
+        #: was due.
         self.noted = False
-        #: Keeps its history, and the values before, until the hub has sent what a compaction wants.
+        #: A pin that keeps the watcher's history, with the previous values, readable until the hub
+        #: has sent the events that a compaction wants to remove.
         self.hold: Hold | None = None
 
 
@@ -110,7 +112,7 @@ class Group:
         self.key, self.end, self.no_put, self.no_delete, self.prev_kv = selector
         self.filters = self.no_put or self.no_delete
         self.watchers: dict[Watcher, None] = {}
-        #: Encoded events in order, and the revision of each.
+        #: The group's encoded events that wait to be sent, in order, and the revision of each.
         self.pending: list[bytes] = []
         self.revisions: list[int] = []
 
@@ -119,7 +121,7 @@ class Group:
         return not (self.no_delete if record_id & TOMBSTONE else self.no_put)
 
     def select(self, ids: list[int], keys: list[bytes]) -> list[int]:
-        """The positions of the events that are in its range and pass its filters."""
+        """Return the positions of the events that are in the group's range and pass its filters."""
         first = self.key
         end = self.end or self.key + b"\0"
         endless = self.end == FROM_KEY
@@ -128,7 +130,7 @@ class Group:
 
 
 class WatcherSet:
-    """Watchers by selector."""
+    """A set of watchers, grouped by selector, that finds the groups which watch a key."""
 
     def __init__(self) -> None:
         self.groups: dict[Selector, Group] = {}
@@ -199,7 +201,7 @@ class WatcherSet:
         return groups
 
     def may_match(self, lowest: bytes, highest: bytes) -> bool:
-        """False only if no group has a key from `lowest` to `highest`."""
+        """Return whether any group may watch a key from `lowest` to `highest`; False is certain."""
         return len(self.groups) > SEARCHED_MAX or any(
             key <= highest and (end == FROM_KEY or (end or key + b"\0") > lowest)
             for key, end, _, _, _ in self.groups

@@ -22,14 +22,14 @@ BRANCH = 0x01
 LEAF = 0x02
 META = 0x04
 FREELIST = 0x10
-#: Flag of a leaf's element that is a bucket.
+#: The flag of a leaf page's element whose value is a nested bucket.
 IS_BUCKET = 0x01
 
 #: Element headers of leaves and branches have the same size.
 ELEMENT_BYTES = LEAF_ELEMENT.size
 assert BRANCH_ELEMENT.size == ELEMENT_BYTES
 
-#: A file's pages have one of these sizes; the second meta is found by trying them.
+#: The possible page sizes of a bbolt file. The second meta page is found by trying each size.
 PAGE_SIZES = tuple(1024 << shift for shift in range(7))
 MAGIC = 0xED0CDAED
 VERSION = 2
@@ -40,7 +40,7 @@ META_BYTES = _META.size + _CHECKSUM.size
 
 
 class BoltError(ValueError):
-    """The file is corrupt or of another kind; `page` is the corrupt one, -1 for the whole file."""
+    """A bbolt file is corrupt or of another kind; `page` is the bad page, -1 for the whole file."""
 
     def __init__(self, page: int, text: str) -> None:
         super().__init__(f"page {page}: {text}" if page >= 0 else text)
@@ -52,7 +52,7 @@ class BoltCutShortError(BoltError):
 
 
 class Meta(NamedTuple):
-    """The root of a file."""
+    """The content of a bbolt meta page, which locates the file's root bucket and free list."""
 
     page_size: int
     root: int

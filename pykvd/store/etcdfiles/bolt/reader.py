@@ -29,14 +29,16 @@ from pykvd.store.etcdfiles.bolt.pages import (
     decode_meta,
 )
 
-#: More levels than any valid file has.
+#: A limit on the depth of a bbolt tree, which no valid file reaches; a deeper tree must contain a
+#: cycle.
 DEPTH_MAX = 32
-#: Bytes read from the map before its pages are released, so that they do not count as memory.
+#: After this many bytes the reader releases the memory map's pages, so that they do not count as
+#: the process's memory.
 HELD_BYTES = 32 << 20
 
 
 def is_bolt(data: mmap | bytes) -> bool:
-    """Whether it looks like a bbolt file, corrupt ones included."""
+    """Return whether `data` looks like a bbolt file, even a corrupt one."""
     magic = MAGIC.to_bytes(4, "little")
     offsets = (offset + HEADER.size for offset in (0, *PAGE_SIZES))
     return any(data[offset : offset + len(magic)] == magic for offset in offsets)
@@ -61,7 +63,7 @@ def is_etcd(path: Path) -> bool:
 
 
 def read_meta(data: mmap | bytes) -> Meta:
-    """The current meta, which is the valid one written last. Raises BoltError."""
+    """Return a bbolt file's current meta page: the valid one written last. Raises BoltError."""
     metas = [
         meta
         for offset in (0, *PAGE_SIZES)
@@ -96,16 +98,17 @@ class Bucket:
         """Read the tree from page `root`, or if that is 0 the one at byte `inline` of `data`."""
         self._data = data
         self._meta = meta
-        #: Page of the tree's root; 0 for an inline one.
+        #: The page number of the bucket's root; 0 for an inline bucket, which has no page of its
+        #: own.
         self.root = root
         self._inline = inline
 
     def items(self, start: bytes = b"") -> Iterator[tuple[bytes, bytes]]:
-        """Keys from `start` on with their values, in order."""
+        """Yield the bucket's keys from `start` on with their values, in order."""
         return self._elements(0, start)
 
     def buckets(self) -> Iterator[tuple[bytes, "Bucket"]]:
-        """Buckets by name, in order."""
+        """Yield the name and the `Bucket` of each nested bucket, in order."""
         for name, value in self._elements(IS_BUCKET):
             if len(value) < BUCKET.size:
                 raise BoltError(-1, f"the head of bucket {name!r} is cut short")
@@ -114,7 +117,7 @@ class Bucket:
             yield name, Bucket(data, self._meta, root, inline=inline)
 
     def last(self) -> bytes | None:
-        """The highest key."""
+        """Return the bucket's highest key, or None if the bucket is empty."""
         page = self._page(self.root)
         for _ in range(DEPTH_MAX):
             if not page.elements:
@@ -127,7 +130,10 @@ class Bucket:
         raise _too_deep(page)
 
     def _elements(self, wanted: int, start: bytes = b"") -> Iterator[tuple[bytes, bytes]]:
-        """Elements with these flags from `start` on, in a single loop, as files have millions."""
+        """Yield the bucket's elements that have the `wanted` flags, from the key `start` on.
+
+        The work is done in a single loop, because files have millions of elements.
+        """
         data = self._data
         previous = b""
         for page in self._leaves(start):
@@ -149,7 +155,7 @@ class Bucket:
                 offset += ELEMENT_BYTES
 
     def _leaves(self, start: bytes) -> Iterator[_Page]:
-        """The leaves, starting with the one that may contain `start`."""
+        """Yield the bucket's leaf pages in order, from the leaf that may contain `start`."""
         levels = [iter([self.root])]
         read = 0
         while levels:
@@ -216,6 +222,6 @@ def _too_deep(page: _Page) -> BoltError:
 
 
 def open_root(data: mmap | bytes) -> Bucket:
-    """The root bucket. Raises BoltError."""
+    """Return the root bucket of a bbolt file. Raises BoltError."""
     meta = read_meta(data)
     return Bucket(data, meta, meta.root)

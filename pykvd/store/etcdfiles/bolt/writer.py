@@ -67,7 +67,8 @@ class BoltWriter:
         root_page = root.finish()
         freelist = self.write_page(FREELIST, 0, b"")
         self._file.seek(0)
-        # The txid determines a meta's page: the next change replaces the older one.
+        # Put the even txid in meta page 0: bbolt chooses a meta's page by its txid, and its next
+        # commit must replace the older meta.
         for number, txid in ((0, 2), (1, 1)):
             meta = Meta(self.page_size, root_page, freelist, self._pages, txid).encode()
             head = HEADER.pack(number, META, 0, 0)
@@ -75,14 +76,14 @@ class BoltWriter:
 
 
 class TreeWriter:
-    """Writes one tree from ascending keys."""
+    """Writes the pages of one bbolt B+ tree, given its keys in ascending order."""
 
     def __init__(self, out: BoltWriter) -> None:
         self._out = out
         self._capacity = out.page_size - HEADER.size
         self._elements: list[tuple[int, bytes, bytes]] = []
         self._size = 0
-        #: Per level above the leaves, the page that is being filled.
+        #: The branch page that is being filled, for each level of the tree above the leaves.
         self._branches: list[_Branch] = []
 
     def add(self, key: bytes, value: bytes, flags: int = 0) -> None:
@@ -98,7 +99,8 @@ class TreeWriter:
         if self._elements or not self._branches:
             self._write_leaf()
         level = 0
-        # A written branch becomes a child in the next level, until one page is left.
+        # Write the unfinished branch pages from the bottom up. Each becomes a child in the next
+        # level, until only the root page is left.
         while level < len(self._branches) - 1 or len(self._branches[level].children) > 1:
             self._write_branch(level)
             level += 1
@@ -129,7 +131,8 @@ class TreeWriter:
         branch = self._branches[level]
         size = ELEMENT_BYTES + len(key)
         if branch.size + size > self._capacity and len(branch.children) > 2:
-            # The next branch starts with two children: bbolt panics on a branch with one.
+            # Move the last child to the next branch page, so that page starts with two children:
+            # bbolt panics on a branch with only one.
             last = branch.children.pop()
             self._write_branch(level)
             self._attach(level, *last)

@@ -43,21 +43,27 @@ T = TypeVar("T")
 RECENT_BYTES = 32 << 20
 #: Approximate overhead of a record in memory: dict slot, int id, bytes header.
 RECORD_OVERHEAD = 150
-#: The same for a committed batch: a list, a tuple, a slot in the queue.
+#: Approximate memory overhead, in bytes, of a committed batch: a list, a tuple and a slot in the
+#: queue.
 BATCH_OVERHEAD = 150
-#: Committing a record takes the processor about as long as a slow disk takes for this many bytes.
+#: The CPU time for committing one record, expressed as the bytes that a slow disk writes in the
+#: same time.
 RECORD_WORK_BYTES = 32
-#: A record takes at most this many times its size in pages.
+#: In LMDB's pages a record takes at most this many times its own size.
 PAGE_FACTOR = 2
-#: Committed records that are dropped from memory in one loop iteration.
+#: About this many committed records are dropped from the memory cache in one event loop iteration.
 DROPPED_TOGETHER = 10_000
-#: Seconds between the checks of a waiting writer thread for whether the loop has ended.
+#: While the writer thread waits for the event loop, it checks at this interval, in seconds, whether
+#: the loop has ended.
 LOOP_CHECK_S = 0.05
-#: Most files that defragmentations have replaced and exports keep on the disk.
+#: Running exports may keep at most this many data files on disk that defragmentations have already
+#: replaced.
 EARLIER_FILES = 4
-#: Results of `size_of` that are kept, 8 kB each: many clients list the same keys at once.
+#: How many results of `size_of` are cached, at about 8 kB each. The cache helps because many
+#: clients list the same keys at once.
 SIZES_KEPT = 500
-#: Behind a long job a batch ends at this many bytes: one commit of all would hold up the log.
+#: While a long job occupies the writer thread, pending changes are split into batches of this many
+#: bytes. A single commit of them all would delay the writes of the log.
 QUEUED_BATCH_BYTES = 1 << 20
 
 
@@ -68,15 +74,15 @@ class Batch:
 
     def __init__(self) -> None:
         self.records: list[int] = []
-        #: Their bytes. A record that is removed during the commit is still written, or the file
-        #: would not have the exact state at its applied index.
+        #: The bytes of the batch's records. A record that is removed during the commit is still
+        #: written, or the file would not have the exact state at its applied index.
         self.values: list[bytes] = []
         self.deleted: list[int] = []
         self.meta: dict[tuple[str, bytes], bytes | None] = {}
-        #: Records removed before this batch was committed: they are never in the file, but the
-        #: digest includes everything written.
+        #: The ids of records that were removed before this batch was committed. They never reach
+        #: the file, but the digest includes every record ever written.
         self.dropped: set[int] = set()
-        #: Bytes of its records, once its commit has begun.
+        #: The total size of the batch's records in bytes; set when the batch's commit begins.
         self.size = 0
 
     def __bool__(self) -> bool:
@@ -84,10 +90,10 @@ class Batch:
 
 
 class Backend:
-    """Records by id, small tables, batched commits.
+    """Stores records by id and the small tables, and commits their changes to LMDB in batches.
 
-    All methods are for the loop thread. `post` brings a completion from the writer thread back
-    to it (`loop.call_soon_threadsafe`). `on_failure` is called once, on the writer thread, when a
+    All methods are for the loop thread. `post` brings a completion from the writer thread back to
+    it (`loop.call_soon_threadsafe`). `on_failure` is called once, on the writer thread, when a
     commit fails; nothing is written after that.
     """
 
@@ -100,24 +106,28 @@ class Backend:
         recent_bytes: int = RECENT_BYTES,
         jobs: Callable[[Callable[[BaseException], None]], Jobs] = JobThread,
     ) -> None:
-        #: The file in use; another one after a defragmentation or an installed snapshot.
+        #: The LMDB file in use. A defragmentation or an installed snapshot replaces it.
         self.environment = environment
-        #: How the file differs from what was written, once that is known; any thread sets it.
+        #: A description of the damage that was found in the store's file; empty while none is
+        #: known. Any thread may set it.
         self.altered = ""
         self._attach(environment)
         self._closing = threading.Event()
         self._recent_bytes = recent_bytes
         self._post = post
-        #: The next owner of the backend may replace it.
+        #: Called when a commit fails. The node that takes over the opened backend may replace this
+        #: callback.
         self.on_failure = on_failure
-        #: Called with every change of a small table.
+        #: Callbacks that get the table, key and value of every change to one of the small tables.
         self.listeners: list[Callable[[str, bytes, bytes | None], None]] = []
         self.statistics = BackendStatistics()
         #: The number of long reads that are queued or in progress.
         self.reading = 0
-        #: A request holds it from its flush to the end of its long job, so commits come in between.
+        #: A maintenance request holds this lock from its flush to the end of its long job on the
+        #: writer thread. So long jobs do not queue up back to back, and commits run in between.
         self.maintenance_lock = asyncio.Lock()
-        #: The store replaces it when it loads a file.
+        #: The record ids that a scan of the file must find. The store replaces this object when it
+        #: loads a file.
         self.written_ids = WrittenIds()
         self._recent: dict[int, bytes] = {}
         self._sizes: dict[tuple[int, ...], Size] = {}
@@ -125,22 +135,26 @@ class Backend:
         #: The unfinished commits and their jobs, oldest first.
         self._committing: deque[tuple[Batch, Callable[[], None]]] = deque()
         self._committing_bytes = 0
-        #: The number of the oldest unfinished commit, or of the next.
+        #: The sequence number of the oldest unfinished commit, or of the next commit if all are
+        #: finished.
         self._commits = 1
         self._incoming_bytes = 0
         self._installing = False
-        #: The records of each committed batch that are still in `_recent`, and their cost in bytes.
+        #: For each committed batch that is still cached in `_recent`: its record ids, and its
+        #: memory cost in bytes.
         self._committed: deque[tuple[list[int], int]] = deque()
         self._committed_bytes = 0
-        #: Notifies a defragmentation that the loop reads the new file (or, with False, never will).
+        #: Tells the writer thread, during a file switch, that the event loop now reads the new file
+        #: (or, with False, never will).
         self._switched: queue.SimpleQueue[bool] = queue.SimpleQueue()
-        #: Bytes of the data file as of the last commit, and the same less its free pages.
+        #: The data file's size in bytes as of the last commit, with and without its free pages.
         self.size, self.size_in_use = environment.sizes()
         #: Bytes of records that are not in the file yet.
         self.uncommitted_bytes = 0
-        #: Reads in progress; the writer thread adds them.
+        #: The exports (streamed copies of the store) that are in progress; the writer thread adds
+        #: them.
         self._exports: set[Export] = set()
-        #: For those of them that have a receiver.
+        #: Moves the exports whose receiver is too slow to temporary files.
         self.spills = Spills()
         self.digest = _load_digest(environment)
         """The checksum of all records of the file, including removed ones; replaced with it."""
@@ -150,7 +164,7 @@ class Backend:
         environment.contents.on_damage = lambda reason: self._note_damage(environment, reason)
 
     def _note_damage(self, environment: Environment, reason: str) -> None:
-        # An export may still read a file that was replaced.
+        # Ignore damage in a replaced file, which an export may still be reading.
         if environment is self.environment:
             self.altered = self.altered or reason
 
@@ -176,7 +190,7 @@ class Backend:
 
     @property
     def may_commit(self) -> bool:
-        """Whether it is `idle`, or the pending batch should queue up behind a long job."""
+        """Whether a commit may begin: the backend is idle, or a full batch waits for a long job."""
         is_full = self.uncommitted_bytes - self._committing_bytes >= QUEUED_BATCH_BYTES
         return self.idle or (is_full and self.reading > 0 and not self._installing)
 
@@ -216,7 +230,7 @@ class Backend:
         return self._recent.get(record_id) or self.environment.get(record_id)
 
     def get_some(self, record_ids: list[int], size: int) -> list[bytes]:
-        """Read a prefix of these indexed records: at least one, and more up to `size` bytes."""
+        """Read the first few of the given records: at least one, and more up to `size` bytes."""
         oldest = self._oldest_recent()
         recent = self._recent
         if record_ids and max(record_ids) < oldest:
@@ -227,7 +241,8 @@ class Backend:
             older = [record_id for record_id in record_ids if record_id < oldest]
             stored = self.environment.get_some(older, size)
             if len(stored) < len(older):
-                # By position, because an id may be asked for twice.
+                # Cut the ids at the first record that was not read. Find it by position, because an
+                # id may be asked for twice.
                 places = [at for at, each in enumerate(record_ids) if each < oldest]
                 record_ids = record_ids[: places[len(stored)]]
             read = iter(stored)
@@ -252,7 +267,7 @@ class Backend:
         return size
 
     def _oldest_recent(self) -> int:
-        """Records below this id are only in the file."""
+        """Return the lowest record id that is cached in memory; lower ids are only in the file."""
         if self._committed:
             return self._committed[0][0][0]
         return next((records[0] for records in self._recent_batches() if records), 1 << 96)
@@ -288,7 +303,7 @@ class Backend:
             )
             while start < len(records) and len(ids) < limit:
                 end = start + limit - len(ids)
-                # Compaction may have removed some.
+                # Skip the records that a compaction has removed since their batch was made.
                 ids += filter(self._recent.__contains__, records[start:end])
                 start = end
             if len(ids) == limit:
@@ -324,7 +339,8 @@ class Backend:
             batch = self._committing[0][0]
             return self._commits, RECORD_WORK_BYTES * (len(batch.records) + len(batch.deleted))
         if not self.idle:
-            # A copy that advances does not hang, however slow it is.
+            # Include the copied bytes in the id, so that a copy that advances is not taken for a
+            # hung write, however slow it is.
             return -self._commits - self.environment.copied_bytes, self.size + self._incoming_bytes
         return 0, 0
 
@@ -353,7 +369,8 @@ class Backend:
         self._committing_bytes -= batch.size
         self._commits += 1
         self.statistics.bulk_commits += bool(batch.deleted or self._committing)
-        # Together, or the quota would count the batch twice.
+        # Update the file's size and the uncommitted bytes together, or the quota would count the
+        # batch twice.
         self.size, self.size_in_use = sizes
         self.uncommitted_bytes -= batch.size
         batch.values.clear()
@@ -380,7 +397,10 @@ class Backend:
         self._drop_oldest()
 
     def _drop_oldest(self) -> None:
-        """Invariant: only records that are committed leave `_recent`."""
+        """Drop the oldest committed records from memory until the cache is within its limit.
+
+        Invariant: only records that are committed leave `_recent`.
+        """
         dropped = 0
         while self._committed_bytes > self._recent_bytes:
             if dropped >= DROPPED_TOGETHER:
@@ -447,7 +467,8 @@ class Backend:
             self.altered = ""
             reload()
 
-        self._incoming_bytes = file.stat().st_size  # noqa: ASYNC240 - it was just written
+        # The snapshot file was just written, so `stat` does not block.
+        self._incoming_bytes = file.stat().st_size  # noqa: ASYNC240
         self._installing = True
         try:
             await self._replace(adopt, forget, meta)
@@ -467,13 +488,15 @@ class Backend:
             if self._switched.get():
                 environment.remove()
             else:
-                # Closing: later jobs write to the old file, which must stay the newest.
+                # The backend is closing and has not switched. Later jobs write to the old file,
+                # which must stay the newest, so remove the new file.
                 successor.remove()
 
         await self.read(work)
 
     def _switch(self, successor: Environment, switched: Callable[[], None]) -> None:
-        # On the loop's thread, the only one that reads outside of jobs.
+        # The switch runs on the event loop's thread, because no other thread reads the file outside
+        # of jobs.
         if self._closing.is_set():
             return
         self.environment = successor
@@ -483,11 +506,11 @@ class Backend:
         self._switched.put(True)
 
     def export(self, receiver: Receiver | None = None) -> AbstractAsyncContextManager[Export]:
-        """The committed state as a stream of bytes (`Export`), spilled for a slow `receiver`.
+        """Open an export: a stream of the committed state, moved to disk for a slow `receiver`.
 
-        If it takes so long that the store's file grows too much, the block is cancelled and raises
-        ExportEndedError. So does its start if the store is known to be corrupt, and its reader if
-        that finds it so.
+        If the export takes so long that the store's file grows too much, the block is cancelled and
+        raises ExportEndedError. Starting it raises the same if the store is known to be corrupt,
+        and so does its reader on finding corruption.
         """
         opening = self.read(self._open_export)
         exported = exporting(opening, self.close_export, self.statistics.copy_seconds)
@@ -504,12 +527,12 @@ class Backend:
         return export
 
     def close_export(self, export: Export) -> None:
-        """End an export, perhaps before its block ends; may be repeated."""
+        """End an export, perhaps before its `async with` block ends; safe to call twice."""
         export.close()
         self.release_export(export)
 
     def release_export(self, export: Export) -> None:
-        """Take back the pages of an export that needs them no longer; may be repeated."""
+        """Let the store reuse the pages that an export needs no longer; safe to call twice."""
         self._exports.discard(export)
         self.spills.forget(export)
         export.release()
@@ -537,13 +560,14 @@ class Backend:
     def _read_now(self, work: Callable[[Environment], T], future: asyncio.Future[T]) -> None:
         try:
             result = work(self.environment)
-        except Exception as error:  # noqa: BLE001  # raised where it is awaited
+        except Exception as error:  # noqa: BLE001
+            # Pass the job's error to the coroutine that awaits its result.
             self._post(partial(_settle, future, None, error))
         else:
             self._post(partial(_settle, future, result, None))
 
     async def scrub(self) -> tuple[int, bool]:
-        """As `Environment.scrub`."""
+        """Check the next part of the file for damage on the writer thread (`Environment.scrub`)."""
         return await self.read(Environment.scrub)
 
     def scan(self, first: int, last: int) -> Iterator[tuple[int, bytes]]:
@@ -572,13 +596,16 @@ class Backend:
             waiting.clear()
             try:
                 work()
-            except Exception as error:  # noqa: BLE001  # raised for the writer
+            except Exception as error:  # noqa: BLE001
+                # Pass the error to the waiting writer thread, which raises it.
                 outcome.put(error)
             else:
                 outcome.put(None)
 
         while True:
-            if self._closing.is_set():  # the loop's thread waits for this one
+            # During `close` the event loop's thread waits for the writer thread, so run the work
+            # here instead of posting it.
+            if self._closing.is_set():
                 for export in list(self._exports):
                     self.close_export(export)
                 take()

@@ -60,47 +60,58 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     Transaction = lmdb.Transaction[bytes]
-    #: New values, or None for removals, by table and key.
+    #: Changes to the small tables: the new value, or None for a removal, by (table, key).
     Changes = Mapping[tuple[str, bytes], bytes | None]
 
-#: putmulti keeps the interpreter lock, about a quarter of a millisecond per slice.
+#: Records are written to LMDB this many at a time, because putmulti keeps the interpreter lock:
+#: about a quarter of a millisecond for each call.
 PUT_SLICE = 200
-#: LMDB's errors for pages that make no sense.
+#: The errors that LMDB raises for corrupt pages.
 BAD_PAGES = (lmdb.CorruptedError, lmdb.PageNotFoundError, lmdb.IncompatibleError)
-#: LMDB has read bytes, and they are wrong. Its other errors are of the system or of its own limits.
+#: The LMDB errors that mean that the file's content is wrong. LMDB's other errors come from the
+#: operating system or from its own limits.
 WRONG_CONTENT = (*BAD_PAGES, lmdb.InvalidError, lmdb.VersionMismatchError, lmdb.NotFoundError)
-#: The entries of `meta` that describe this file alone, and that no caller writes.
+#: The `meta` entries that hold this file's own checksums. Only `Contents` writes them; a caller's
+#: changes to them are ignored.
 _OWN_KEYS = frozenset(
     (META_TABLE, key) for key in (STORE_CHECKSUM_KEY, JOINT_CHECKSUM_KEY, CHECKSUMS_KEY)
 )
 
 
 class Records(NamedTuple):
-    """Ids and values in two lists: a pair for each would be work for the garbage collector."""
+    """A batch of records, as parallel lists of ids and values.
+
+    A pair for each record would be more work for the garbage collector.
+    """
 
     ids: list[int]
     values: list[bytes]
 
 
 class Size(NamedTuple):
-    """The bytes of some records, and at least those of the largest."""
+    """The total bytes of some records, and an upper bound for the size of the largest."""
 
     total: int = 0
     largest: int = 0
 
     def plus(self, other: Size) -> Size:
-        """The size of both."""
+        """Return the combined size of two groups of records."""
         return Size(self.total + other.total, max(self.largest, other.largest))
 
 
 class Contents:
-    """Methods raise CorruptStoreError for what is not as it was written, after `on_damage`."""
+    """Reads and writes the records and tables of an open LMDB file, with their checksums.
+
+    On finding damage, a method calls `on_damage` and then raises CorruptStoreError.
+    """
 
     def __init__(self, file: Path, tables: Mapping[str, lmdb._Database], txn: Transaction) -> None:
-        #: Replaced when the file is renamed.
+        #: The data file's path, for error messages; `Environment` updates it when the file is
+        #: renamed.
         self.file = file
         self.tables = tables
-        #: Called, on any thread, with the reason.
+        #: Called with the reason when the file is found to be corrupt, on any thread. `Backend`
+        #: assigns this callback.
         self.on_damage: Callable[[str], None] = lambda _: None
         self._kv = tables[RECORD_TABLE]
         self._is_damaged = False
@@ -114,10 +125,10 @@ class Contents:
         self.on_damage(str(reason))
         return CorruptStoreError(StoreDamagedError(self.file, -1, str(reason)))
 
-    # Reading
+    # Reading records and tables
 
     def get(self, txn: Transaction, record_id: int) -> bytes:
-        """A record that must be in the file."""
+        """Return the record with this id; its absence counts as damage."""
         key = record_id.to_bytes(ID_BYTES)
         try:
             stored = txn.get(key, db=self._kv)
@@ -128,7 +139,7 @@ class Contents:
         return self._opened(record_id, key, stored)
 
     def get_some(self, txn: Transaction, record_ids: list[int], size: int) -> list[bytes]:
-        """The first of these records, which must be in the file: one, or up to `size` bytes."""
+        """Read the first few of the given records: at least one, and more up to `size` bytes."""
         keys = list(map(int.to_bytes, record_ids, repeat(ID_BYTES)))
         found: list[bytes] = []
         left = size
@@ -151,7 +162,7 @@ class Contents:
         return list(map(self._opened, record_ids, keys, found))
 
     def size_of(self, txn: lmdb.Transaction[memoryview], record_ids: list[int]) -> Size:
-        """The size of these records, which are neither copied nor checked."""
+        """Return the size of the given records, without copying or checking them."""
         keys = map(int.to_bytes, record_ids, repeat(ID_BYTES))
         try:
             with txn.cursor(self._kv) as cursor:
@@ -174,7 +185,10 @@ class Contents:
     def runs(
         self, txn: Transaction, first: int, last: int, limit: int, size: int
     ) -> Iterator[RecordRun]:
-        """As `scan`, in runs of up to `limit` records, of which only the last may exceed `size`."""
+        """Yield the records from `first` to `last` in runs of up to `limit` records.
+
+        Only a run's last record may take it above `size` bytes.
+        """
         try:
             with txn.cursor(self._kv) as cursor:
                 self._seek(cursor, first)
@@ -185,7 +199,8 @@ class Contents:
                     keys, stored, taken = _take(chain([ahead], islice(pairs, count - 1)), size)
                     run, reached = self._checked_run(keys, stored, taken, first, last)
                     ahead = next(pairs, None) if reached <= last else None
-                    # Checked now, because the caller may continue with a new search.
+                    # Check the next record's order now, because the caller may continue with a new
+                    # search that would skip it.
                     if ahead and (following := int.from_bytes(ahead[0])) <= reached:
                         raise self.damaged(f"{record_name(following)} is out of order")
                     if run.keys:
@@ -196,7 +211,7 @@ class Contents:
     def _checked_run(
         self, keys: list[bytes], stored: list[bytes], size: int, first: int, last: int
     ) -> tuple[RecordRun, int]:
-        """Those of these records from `first` to `last`, and the highest id of all."""
+        """Check a batch of records; return those from `first` to `last`, and its highest id."""
         if (
             int.from_bytes(keys[0]) >= max(first, self.checked_from)
             and all(map(lt, keys, keys[1:]))
@@ -210,7 +225,10 @@ class Contents:
         return run_of(records), max(map(int.from_bytes, keys))
 
     def _seek(self, cursor: lmdb.Cursor[bytes], first: int) -> None:
-        """Go to the record before `first`: a changed id could lead the search past that one."""
+        """Move the cursor to the record before `first`, so that this record is checked too.
+
+        A corrupt id could otherwise lead the search past the first wanted record.
+        """
         found = cursor.set_range(first.to_bytes(ID_BYTES))
         if not (cursor.prev() if found else cursor.last()):
             cursor.first()
@@ -236,7 +254,8 @@ class Contents:
     def _opened(self, record_id: int, key: bytes, stored: bytes) -> bytes:
         if record_id < self.checked_from:
             if self._is_damaged:
-                # Nothing says that this is not the one that has changed.
+                # The file is known to be damaged and this record has no checksum of its own, so it
+                # may be the damaged record.
                 raise self.damaged(RECORDS_DIFFER)
             return stored
         if not is_intact(key, stored):
@@ -273,7 +292,7 @@ class Contents:
             raise self.damaged(error) from None
 
     def _meta(self, txn: Transaction, *keys: bytes) -> dict[bytes, bytes]:
-        """Those of these entries of `meta` that exist."""
+        """Return the entries of the table `meta` for those of `keys` that exist."""
         try:
             found = {key: txn.get(key, db=self.tables[META_TABLE]) for key in keys}
         except BAD_PAGES as error:
@@ -287,7 +306,7 @@ class Contents:
             raise self.damaged(table_differs(META_TABLE))
         return checksums
 
-    # Checking what is not asked for
+    # Checking the parts of the file that no client reads
 
     def store_checksum(self, txn: Transaction) -> StoreChecksum | None:
         """The checksum that the records should have; None if a release without it wrote last."""
@@ -300,7 +319,7 @@ class Contents:
     def sum_slice(
         self, txn: Transaction, first: int, last: int, limit: int
     ) -> tuple[StoreChecksum, int]:
-        """Check up to `limit` records from `first` on; their checksum, and the next id."""
+        """Check up to `limit` records from `first` on; return their checksum and the next id."""
         run = next(self.runs(txn, first, last, limit, STEP_BYTES), None)
         if run is None:
             return StoreChecksum(), last + 1
@@ -325,7 +344,7 @@ class Contents:
             found, first = self.sum_slice(txn, first, NEVER - 1, STEP_RECORDS)
             yield found
 
-    # Writing
+    # Writing records and tables with their checksums
 
     def write(
         self, txn: Transaction, records: Records, deleted: Iterable[int], changes: Changes
@@ -401,7 +420,7 @@ class Contents:
     def _replace(
         self, txn: Transaction, entries: Changes
     ) -> Iterator[tuple[str, int, list[tuple[bytes, bytes]]]]:
-        """Write table entries; yields each that goes, with -1, and each that comes, with 1."""
+        """Write table entries; yield each old entry with the sign -1 and each new one with 1."""
         for (table, key), value in entries.items():
             database = self.tables[table]
             if (old := txn.get(key, db=database)) is not None:
@@ -437,7 +456,7 @@ class Contents:
 
 
 def _take(pairs: Iterable[tuple[bytes, bytes]], size: int) -> tuple[list[bytes], list[bytes], int]:
-    """Keys and values until those exceed `size` bytes, and their bytes."""
+    """Take keys and values until the values exceed `size` bytes; also return their size."""
     keys = []
     values = []
     taken = 0

@@ -28,14 +28,15 @@ from pykvd.store.mvcc.integrity.pages import Pages
 from pykvd.store.mvcc.integrity.verify import CHECKED_TOGETHER, check_tables, checked
 from pykvd.store.mvcc.tables import RECORD_TABLE, SMALL_TABLES
 
-#: The number of a page in an entry of a branch: its low and its high bits.
+#: The child's page number in an entry of a branch page, as its low 32 and its high 16 bits.
 _CHILD: Final = Struct("<IH")
 
 
 def copy_of(file: Path, descriptor: int, size: int, meta: Meta) -> Iterator[bytes]:
-    """The state that `meta` describes as a data file, in pieces that count only at the end.
+    """Yield a compacted data file with the state that `meta` describes, in pieces.
 
-    Its pages must not change meanwhile. Raises StoreDamagedError, OSError.
+    The pieces are known to be valid only once the last is yielded. The state's pages must not
+    change meanwhile. Raises StoreDamagedError, OSError.
     """
     pages = Pages(file, descriptor, size, meta)
     trees = pages.tables()
@@ -64,19 +65,24 @@ def _placed(trees: dict[str, Tree]) -> dict[str, Tree]:
 
 
 class _Copy:
-    """Gives pages their new numbers (`pages.Copy`)."""
+    """Collects the pages of a compacted copy, and gives them their new page numbers.
+
+    It implements `pages.Copy`.
+    """
 
     def __init__(self, page_size: int) -> None:
         self._page_size = page_size
         self._next = META_PAGES + 1
         self._pieces: list[bytes | bytearray | memoryview] = []
-        #: The branches above the present leaf, each with the entries that still wait for a page.
+        #: The branch pages above the current leaf, each with the offsets of its entries whose child
+        #: page has no new number yet.
         self._branches: list[tuple[bytearray, list[int]]] = []
-        #: Where the present leaf points to large values, and their new first pages.
+        #: For each large value of the current leaf: the offset of its pointer in the leaf, and the
+        #: value's first page in the copy.
         self._values: list[tuple[int, int]] = []
 
     def take(self) -> bytes:
-        """The pages since the last call."""
+        """Return the bytes of the pages that were copied since the last call."""
         pieces, self._pieces = self._pieces, []
         return b"".join(pieces)
 
@@ -108,6 +114,7 @@ class _Copy:
         """Add a page of a tree."""
         NUMBER.pack_into(page, 0, self._next)
         _, _, _, lower, upper = PAGE.unpack_from(page)
-        page[lower:upper] = bytes(upper - lower)  # what is left of removed entries
+        # Zero the page's unused space, which may still hold the bytes of removed entries.
+        page[lower:upper] = bytes(upper - lower)
         self._pieces.append(page)
         self._next += 1

@@ -39,16 +39,19 @@ from pykvd.store.mvcc.record import ID_BYTES
 from pykvd.store.mvcc.record_run import RecordRun, run_of
 from pykvd.store.mvcc.tables import FORMAT_KEY, META_TABLE, RECORD_TABLE, SMALL_TABLES, TABLES
 
-#: py-lmdb 3 can write two formats; older versions read only the first.
+#: py-lmdb 3 can write two file formats. Choose the first, because older py-lmdb versions read only
+#: that format.
 _ENGINE: dict[str, Any] = {"lib_version": 0} if hasattr(lmdb.Environment, "lib_version") else {}
-#: Address space for a file, not memory; doubled when the file needs more. This is twice the default
-#: quota, because growing ends running exports.
+#: The address space, not memory, that is reserved for a store's file; it doubles when the file
+#: needs more. It starts at twice the default quota, because growing it ends running exports.
 MAP_BYTES = 1 << 32
-#: The least useful address space; where the process has a limit, a file begins with this.
+#: The smallest address space for a store's file. A file starts with this size if the process has an
+#: address space limit.
 MAP_BYTES_MIN = 16 << 20
-#: Address space that growing leaves for the rest of the process, if that has a limit.
+#: If the process has an address space limit, growing the store's map must leave this many bytes for
+#: the rest of the process.
 RESERVED_BYTES = 128 << 20
-#: The name of a directory's first environment.
+#: The name of the first numbered subdirectory that holds a store's LMDB environment.
 FIRST = "1"
 #: An old file is truncated by this many bytes at a time, with a pause in between.
 SHRINK_BYTES = 8 << 20
@@ -124,7 +127,8 @@ def _shrink(file: BinaryIO, size: int) -> None:
 
     Deleting a gigabyte at once blocks the file system, so that reads may take 0.1 s.
     """
-    with file, suppress(OSError):  # closing it releases the rest
+    # Ignore errors while truncating: closing the file releases the rest of its space anyway.
+    with file, suppress(OSError):
         for left in range(size - SHRINK_BYTES, 0, -SHRINK_BYTES):
             os.truncate(file.fileno(), left)
             time.sleep(SHRINK_PAUSE_S)
@@ -149,7 +153,8 @@ class Environment:
             max_dbs=len(TABLES),
             metasync=sync,
             sync=sync,
-            readahead=readonly,  # such a file is opened to read all of it
+            # A read-only file is opened to read all of it, so read-ahead pays off.
+            readahead=readonly,
             max_readers=READERS,
             max_spare_txns=4,
             **_ENGINE,
@@ -163,13 +168,15 @@ class Environment:
             self._env.close()
             raise
         self._scrub: Scrub | None = None
-        #: The context for reading the whole file.
+        #: A context manager to enter while reading the whole file; it turns the kernel's read-ahead
+        #: on.
         self.scanning = ReadAhead(data_file(path))
-        #: By `copy_to`, so far.
+        #: The number of bytes that `copy_to` has copied so far.
         self.copied_bytes = 0
         self._exports = 0
         self._removed = False
-        self._lock = Lock()  # guards `_exports` and `_removed`
+        # This lock guards `_exports` and `_removed`.
+        self._lock = Lock()
 
     def _check_format(self) -> None:
         """Refuse a file from a newer version, before anything is written."""
@@ -185,7 +192,8 @@ class Environment:
     def _open_tables(self, *, readonly: bool) -> dict[str, lmdb._Database]:
         tables = {}
         for name in TABLES:
-            # An older file has fewer of them.
+            # A file of an older release lacks some tables, and they cannot be created when it is
+            # opened read-only.
             with suppress(lmdb.NotFoundError) if readonly else nullcontext():
                 tables[name] = self._env.open_db(name.encode(), create=not readonly)
         if RECORD_TABLE not in tables:
@@ -232,7 +240,8 @@ class Environment:
         present = self._env.info()["map_size"]
         needed = present + RESERVED_BYTES if _limited() else present
         try:
-            # LMDB releases the old map before it requests the new one, and cannot return to it.
+            # Test that the address space is available first: LMDB releases the old map before it
+            # requests the new one, and cannot return to the old map.
             mmap(-1, needed, flags=MAP_PRIVATE, prot=PROT_READ).close()
         except OSError:
             raise lmdb.MapFullError(
@@ -260,17 +269,17 @@ class Environment:
             self._scrub.removed(*removed)
 
     def get(self, record_id: int) -> bytes:
-        """A record that must be in the file."""
+        """Return the record with this id; its absence counts as damage."""
         with self._env.begin() as txn:
             return self.contents.get(txn, record_id)
 
     def get_some(self, record_ids: list[int], size: int) -> list[bytes]:
-        """The first of these records, which must be in the file: one, or up to `size` bytes."""
+        """Read the first few of the given records: at least one, and more up to `size` bytes."""
         with self._env.begin() as txn:
             return self.contents.get_some(txn, record_ids, size)
 
     def size_of(self, record_ids: list[int]) -> Size:
-        """As `Contents.size_of`."""
+        """Return the size of the given records, without copying or checking them."""
         with self._env.begin(buffers=True) as txn:
             return self.contents.size_of(txn, record_ids)
 
@@ -280,17 +289,17 @@ class Environment:
             yield from self.contents.scan(txn, first, last)
 
     def runs(self, first: int, last: int, limit: int, size: int) -> Iterator[RecordRun]:
-        """As `Contents.runs`, from one read transaction."""
+        """Yield the records from `first` to `last` in batches, from one read transaction."""
         with self._env.begin() as txn:
             yield from self.contents.runs(txn, first, last, limit, size)
 
     def run(self, first: int, last: int, limit: int, size: int) -> RecordRun:
-        """The first of `runs`; empty if there is none."""
+        """Read one run of up to `limit` records from `first` on; empty if there are none."""
         with self._env.begin() as txn:
             return next(self.contents.runs(txn, first, last, limit, size), None) or run_of([])
 
     def slices(self, together: int) -> Iterator[tuple[list[int], list[bytes]]]:
-        """As `verify.read_records`; nothing may be written meanwhile."""
+        """Yield all records in checked batches, read without LMDB; nothing may write meanwhile."""
         return read_records(data_file(self.path), together)
 
     def newest(self) -> int:
@@ -326,7 +335,7 @@ class Environment:
         return slices, self._scrub is None
 
     def sizes(self) -> tuple[int, int]:
-        """`(bytes of the file, bytes of it in use)`."""
+        """Return the file's size in bytes, and how many of those bytes are in use."""
         with self._env.begin() as txn:
             return measure(self._env, self._tables.values(), txn)
 
@@ -345,7 +354,7 @@ class Environment:
             Thread(target=self._remove_late, name="pykvd-remove", daemon=True).start()
 
     def _remove_late(self) -> None:
-        # The next start removes leftovers.
+        # A failure to remove the old files is harmless, because the next start removes leftovers.
         with suppress(pinned_paths.LostError, FileNotFoundError):
             self._remove()
 
@@ -418,16 +427,19 @@ class Environment:
             if meta:
                 successor.write([], [], meta)
         except BaseException:
-            # On a full disk the leftover would take the space that the next commit needs.
+            # Remove the unfinished file: on a full disk it would take the space that the next
+            # commit needs.
             shutil.rmtree(temporary, ignore_errors=True)
             raise
         try:
             finish(temporary)
-            # The rename must not supersede a store that was put there meanwhile.
+            # Check that the directory is still the same: the rename must not supersede a store that
+            # was put there meanwhile.
             pinned_paths.verify(parent)
             durable.publish(temporary, target)
         except OSError as error:
-            # The next start would use it as the newest one, without later changes.
+            # Remove the new file, or the next start would use it as the newest store and lose the
+            # later changes.
             successor.close()
             if not isinstance(error, pinned_paths.LostError) and target.exists():
                 durable.rename(target, temporary)
@@ -441,7 +453,9 @@ class Environment:
     def close(self) -> None:
         """Close the environment; nothing may use it afterwards."""
         self._env.close()
-        self.contents.on_damage = lambda _: None  # the backend's refers back to this environment
+        # Drop the backend's callback, which refers back to this environment and would form a
+        # reference cycle.
+        self.contents.on_damage = lambda _: None
 
     def remove(self) -> None:
         """Close the environment and delete its files, after the last export of it."""
@@ -454,13 +468,16 @@ class Environment:
     def _remove(self) -> None:
         """Delete the files; a thread releases the space of a large one, which may take minutes."""
         self.close()
-        # Renamed first: an unused successor is the newest, and a start must not find a part of it.
+        # Rename the directory before deleting it: an unused successor has the highest number, and a
+        # start must not take its remains for the store.
         leftover = self.path.with_suffix(".tmp")
         pinned_paths.release(self.path)
         durable.rename(self.path, leftover)
         file = data_file(leftover).open("r+b")
         size = os.fstat(file.fileno()).st_size
-        shutil.rmtree(leftover, ignore_errors=True)  # NFS keeps a name for an open file
+        # Ignore errors, because NFS keeps a hidden name for an open file, so the directory may not
+        # be removable.
+        shutil.rmtree(leftover, ignore_errors=True)
         # A file that still has a name, such as a hard link in a backup, must keep its content.
         if size > SHRINK_BYTES and not os.fstat(file.fileno()).st_nlink:
             Thread(target=_shrink, args=(file, size), name="pykvd-shrink", daemon=True).start()

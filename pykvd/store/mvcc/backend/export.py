@@ -29,9 +29,9 @@ from pykvd.store.mvcc.integrity.page_format import META_PAGES, Meta, current_met
 if TYPE_CHECKING:
     import asyncio
 
-#: Bytes that are read at once for a file.
+#: An export is copied to a file in chunks of this many bytes.
 PIPE_BYTES = 1 << 20
-#: Growth of the store's file, in bytes, that an export may cause whatever the size of the store.
+#: An export may make the store's file grow by this many bytes, however small the store is.
 GROWTH_BYTES = 256 << 20
 _MISCOUNTED = "its pages are not those that it has counted"
 
@@ -41,13 +41,13 @@ class ExportEndedError(OSError):
 
 
 class ExportInTheWayError(ExportEndedError):
-    """The store has needed the export's space; a new export may succeed."""
+    """An export was ended because the store needed its space; a new export may succeed."""
 
 
 def measure(
     environment: lmdb.Environment, tables: Iterable[lmdb._Database], transaction: lmdb.Transaction
 ) -> tuple[int, int]:
-    """`(bytes of the file, bytes of it in use)`; an export has the latter."""
+    """Return the size of the store's file, and the bytes in use, which is an export's size."""
     main = environment.stat()
     used = main["branch_pages"] + main["leaf_pages"] + main["overflow_pages"]
     for table in tables:
@@ -67,12 +67,13 @@ def _ended(_: Exception | None) -> OSError:
 
 
 class Pipe(io.BufferedIOBase):
-    """The bytes of `pieces` as a file; every export is read through one.
+    """A readable file over an iterator of byte `pieces`; every export is read through one.
 
-    `read` gives out the last of them only if there are exactly `size` and `pieces` has ended.
-    Otherwise it raises what `failed` makes of their error, or of None for another size.
+    `read` gives out the last bytes only if there are exactly `size` and `pieces` has ended.
+    Otherwise it raises what `failed` makes of the iterator's error, or of None for another size.
 
-    Another thread may close it. A `read` then fails whatever it has found: its source is gone.
+    Another thread may close the pipe. A `read` then fails whatever it has found: its source is
+    gone.
     """
 
     def __init__(
@@ -91,7 +92,7 @@ class Pipe(io.BufferedIOBase):
         return self._size - self._left
 
     def switch(self, source: Callable[[int], Iterator[bytes]]) -> None:
-        """Continue with the pieces that `source` has from a position on; blocks during a `read`."""
+        """Continue reading from `source(position)` instead; blocks while a `read` is running."""
         with self._reading:
             if not self.closed:
                 self._pieces = source(self.position)
@@ -116,11 +117,13 @@ class Pipe(io.BufferedIOBase):
         return taken
 
     def close(self) -> None:
-        """Drop the source, whose errors no longer count."""
+        """Close the pipe and drop its source; errors of the source no longer count."""
         super().close()
         self._pieces = iter(())
         self._failed = _ended
-        self._error = None  # its traceback refers to this pipe
+        # Drop the stored error, whose traceback refers to this pipe and would form a reference
+        # cycle.
+        self._error = None
 
     def _check(self) -> None:
         if self.closed:
@@ -143,7 +146,10 @@ class Pipe(io.BufferedIOBase):
 
 
 class Export:
-    """An export; each `open` starts a new reader at its beginning, one at a time."""
+    """The store's state at one commit, readable as a compacted data file.
+
+    Each `open` starts a new reader at the beginning; only one reader is open at a time.
+    """
 
     def __init__(
         self, environment: lmdb.Environment, contents: Contents, released: Callable[[], None]
@@ -168,9 +174,10 @@ class Export:
         self.identity = (str(path), self._transaction.id(), self.size)
         half_free = shutil.disk_usage(path).free // 2
         self.growth_allowed = min(half_free, max(GROWTH_BYTES, self.total // 4))
-        #: What `open` has returned last.
+        #: The reader that `open` has returned last.
         self.reader: Pipe | None = None
-        #: Gives the bytes from a position on, once they are no longer taken from the store.
+        #: Set once the export is spilled to temporary files: a function that yields the export's
+        #: bytes from a position on.
         self.source: Callable[[int], Iterator[bytes]] | None = None
         self._beside: Pipe | None = None
         self._scope: asyncio.Timeout | None = None
@@ -194,7 +201,10 @@ class Export:
         return self._contents.newest(self._transaction)
 
     def open(self) -> BinaryIO:
-        """A file with `size` bytes; `read` raises ExportEndedError before the end of bad ones."""
+        """Open the export as a file of `size` bytes, and close the previous reader.
+
+        If the bytes are bad, `read` raises ExportEndedError before their end.
+        """
         self._stop()
         self.reader = Pipe(self.source(0), self.size, self._failed) if self.source else self._copy()
         return cast("BinaryIO", self.reader)
@@ -214,9 +224,9 @@ class Export:
         return Pipe(pieces, self.size, self._failed)
 
     def save(self, file: Path, before_write: Callable[[int], None]) -> None:
-        """Write it to a new file, with full pages and synced; `before_write` gets each size.
+        """Write the export to a new file, with full pages, and sync the file.
 
-        Raises OSError.
+        `before_write` gets the size of each piece. Raises OSError.
         """
         source = self._file.fileno()
         copy = PackedCopy(self._contents.file, source, os.fstat(source).st_size, self._meta)
@@ -250,16 +260,18 @@ class Export:
             self.reader.close()
 
     def close(self) -> None:
-        """End the reader, and `release`; may be repeated."""
+        """Close the export's reader and release its pages; safe to call twice."""
         self._stop()
         self.source = None
         self.release()
 
     def release(self) -> None:
-        """Release the pages for the store; may be repeated."""
+        """Let the store reuse the export's pages; safe to call twice."""
         released, self._released = self._released, lambda: None
         if self._beside:
-            self._beside.close()  # first, or it would take reused pages for damage
+            # Close the second reader before the pages are released, or it would mistake reused
+            # pages for damage.
+            self._beside.close()
         self._file.close()
         self._transaction.abort()
         released()
@@ -279,10 +291,12 @@ class Export:
                 raise
             raise ExportInTheWayError(self._reason) from None
         finally:
-            self._scope = None  # it has the task, whose error may have this export
+            # Break a reference cycle: the timeout refers to the task, whose error may refer to this
+            # export.
+            self._scope = None
 
     def growth(self, total: int, in_use: int) -> int:
-        """By how much the store's file has grown because of the export: by unused pages."""
+        """Return how many bytes the store's file has grown by pages that the export blocks."""
         return min(total - self.total, (total - in_use) - (self.total - self.size))
 
     def check_growth(self, total: int, in_use: int) -> None:
@@ -291,7 +305,10 @@ class Export:
             self.end(f"the receiver is too slow: the store has grown by {held} bytes")
 
     def end(self, reason: str) -> None:
-        """Cancel the block in `limited`, now or when it begins; may be repeated."""
+        """End the export by cancelling the block in `limited`, now or when that block begins.
+
+        Calling it again does nothing.
+        """
         if not self._reason:
             self._reason = reason
             if self._scope:

@@ -1,4 +1,4 @@
-"""Moves an export whose receiver is slow to the spool, so that the store gets its pages back."""
+"""Spills an export with a slow receiver to temporary files, so the store can reuse its pages."""
 
 from __future__ import annotations
 
@@ -19,37 +19,43 @@ if TYPE_CHECKING:
     from pykvd.store.mvcc.backend.export import Export, Pipe
     from pykvd.store.mvcc.backend.spool import Spool
 
-#: While an export causes GROWTH_SHARE of the growth that would end it, its receiver must read
-#: READ_SHARE of it. Otherwise it is spilled, early enough for the copy to finish.
+#: Each time an export has made the store's file grow by GROWTH_SHARE of the growth that would end
+#: the export, its receiver must have read READ_SHARE of the export. Otherwise the export is spilled
+#: to temporary files, early enough for that copy to finish.
 GROWTH_SHARE = 0.125
 READ_SHARE = 0.25
-#: Bytes that are spilled between two commits.
+#: An export is spilled to temporary files in jobs of this many bytes; commits run between the jobs.
 STEP_BYTES = 16 << 20
 
 _log = get_logger("snapshot")
 
 
 class Receiver(NamedTuple):
-    """Who reads an export, and the spool for it."""
+    """Describes who reads an export, and the spool of temporary files to use if they are slow."""
 
-    #: For messages, such as "upload".
+    #: What messages call the export's receiver, such as "upload".
     name: str
     spool: Spool
-    #: Whether it may open the export again, and so needs what it has read already.
+    #: Whether the receiver may open the export again, so that the bytes it has already read must be
+    #: kept too.
     reopens: bool = False
 
 
 class ExportSpill:
-    """Decides when one export is spilled, and does that. The copy runs on the store's thread."""
+    """Decides when an export must be spilled to temporary files, and spills it.
+
+    The copying runs on the store's thread.
+    """
 
     def __init__(self, export: Export, backend: Backend, receiver: Receiver) -> None:
         self.export = export
         self._backend = backend
         self._receiver = receiver
         self._task: asyncio.Task[None] | None = None
-        #: The growth and the receiver's position when it was last found fast enough.
+        #: The growth of the store's file, and the receiver's read position, when the receiver was
+        #: last found to be fast enough.
         self._growth = self._position = 0
-        #: By their position in the export.
+        #: The spilled chunks of the export, by their byte position in it.
         self._chunks: dict[int, Chunk] = {}
 
     def check(self) -> None:
@@ -71,7 +77,8 @@ class ExportSpill:
         size = self._backend.size
         quota = self._receiver.spool.quota
         growth = export.growth(size, self._backend.size_in_use)
-        # At NOSPACE there is no room left to protect, and a snapshot is needed most.
+        # If the store was already over its quota, the quota leaves no room to protect, and a
+        # snapshot is needed most. Allow the export its normal growth then.
         room = (quota - export.total) / 2 if quota > export.total else export.growth_allowed
         if self._task is None:
             if growth - self._growth > GROWTH_SHARE * min(room, export.growth_allowed):
@@ -85,13 +92,16 @@ class ExportSpill:
             self._end("the store would grow beyond its quota")
 
     def start(self) -> asyncio.Task[None] | None:
-        """Begin to spill, once; returns the task. None while the export's tables may be read."""
+        """Start spilling the export unless that has begun, and return the task.
+
+        Returns None until the export has a reader, because its tables may still be read.
+        """
         if self._task is None and self.export.reader is not None:
             self._task = memory.vital(asyncio.create_task(self._spill()))
         return self._task
 
     def cancel(self) -> None:
-        """Drop what is spilled."""
+        """Stop spilling the export, and drop the chunks that are spilled already."""
         if self._task:
             self._task.cancel()
         self._chunks.clear()
@@ -105,17 +115,21 @@ class ExportSpill:
                     await backend.read(lambda _: self._spill_some(source))
         except OSError as error:
             self._chunks.clear()
-            if isinstance(error, SpoolError):  # the receiver reports the store's errors
+            # Log only errors of the temporary files; the export's receiver reports the store's
+            # errors itself.
+            if isinstance(error, SpoolError):
                 name = self._receiver.name
                 _log.warn(f"cannot copy a snapshot to the disk for a slow {name}", error=str(error))
             return
         export.source = self._pieces
         if reader := export.reader:
-            await backend.read(lambda _: reader.switch(self._pieces))  # it waits for a running read
+            # Switch the reader on the store's thread, because the switch blocks until a running
+            # read has ended.
+            await backend.read(lambda _: reader.switch(self._pieces))
         backend.release_export(export)
 
     def _spill_some(self, source: Pipe) -> None:
-        """Commits wait for this, so heavy writes cannot outrun it."""
+        """Spill the export's next bytes. Commits wait meanwhile, so writes cannot outrun it."""
         export = self.export
         for _ in range(STEP_BYTES // PIPE_BYTES):
             position = source.position
@@ -130,7 +144,8 @@ class ExportSpill:
 
     def _pieces(self, start: int) -> Iterator[bytes]:
         """The spilled bytes from `start` on; blocks."""
-        if start == self.export.size:  # its last chunk was not spilled
+        # The receiver has read everything, and the export's last chunk was not spilled.
+        if start == self.export.size:
             return
         take = self._chunks.__getitem__ if self._receiver.reopens else self._chunks.pop
         skipped = start % PIPE_BYTES
@@ -140,7 +155,7 @@ class ExportSpill:
 
 
 class Spills:
-    """Those of a store's exports that have a receiver, until their pages are released."""
+    """Tracks the `ExportSpill` of each export with a receiver, until its pages are released."""
 
     def __init__(self) -> None:
         self._spills: dict[Export, ExportSpill] = {}
@@ -149,7 +164,7 @@ class Spills:
     async def during(
         self, exported: AbstractAsyncContextManager[Export], backend: Backend, receiver: Receiver
     ) -> AsyncIterator[Export]:
-        """The block of an export, during which it is spilled when that is needed."""
+        """Enter an export's context, and spill the export when needed while the block runs."""
         async with exported as export:
             self._spills[export] = spill = ExportSpill(export, backend, receiver)
             try:
@@ -162,12 +177,12 @@ class Spills:
         self._spills.pop(export, None)
 
     def check(self) -> None:
-        """As `ExportSpill.check`, for each."""
+        """Spill or end each export that takes too much of the store's space."""
         for spill in self._spills.values():
             spill.check()
 
     async def spill_all(self) -> None:
-        """Spill all that fit."""
+        """Spill all exports for which the temporary files have room."""
         await _spill(list(self._spills.values()))
 
     async def free_replaced(self, path: Path, size: int) -> None:
@@ -179,7 +194,7 @@ class Spills:
 
 
 async def _spill(spills: list[ExportSpill]) -> None:
-    """One after the other; an export that does not fit stays as it is."""
+    """Spill the exports one after the other; an export that does not fit stays as it is."""
     for spill in spills:
         if task := spill.start():
             await asyncio.wait([task])

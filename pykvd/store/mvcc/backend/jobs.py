@@ -7,7 +7,8 @@ from typing import Protocol
 
 from pykvd.common.histogram import DISK_BOUNDS, Histogram, exponential
 
-#: Upper bounds, in seconds, for work on the whole file (etcd's).
+#: The histogram buckets, in seconds, for the durations of work on the whole file; the same as
+#: etcd's.
 DEFRAGMENT_BOUNDS = exponential(0.1, 2, 13)
 COPY_BOUNDS = exponential(0.01, 2, 17)
 HASH_BOUNDS = exponential(0.01, 2, 15)
@@ -27,7 +28,10 @@ class Jobs(Protocol):
 
 
 class JobThread:
-    """`on_failure` is called once, on the thread, when a job fails; no job runs after that."""
+    """The thread that runs a backend's jobs one at a time, in order.
+
+    `on_failure` is called once, on the thread, when a job fails; no job runs after that.
+    """
 
     def __init__(self, on_failure: Callable[[BaseException], None]) -> None:
         self.running: Callable[[], None] | None = None
@@ -53,25 +57,26 @@ class JobThread:
             self.running = job
             try:
                 job()
-            except Exception as error:  # noqa: BLE001  # any failure stops the store
+            except Exception as error:  # noqa: BLE001
+                # Any failure of a job stops the store, whatever the error's type.
                 failed = True
                 self._on_failure(error)
             self.running = None
 
 
 class BackendStatistics:
-    """Totals since the backend was opened; durations in seconds."""
+    """A backend's counters and histograms since it was opened; durations are in seconds."""
 
     def __init__(self) -> None:
         self.commit_seconds = Histogram(DISK_BOUNDS)
         self.defragment_seconds = Histogram(DEFRAGMENT_BOUNDS)
-        #: Defragmentations in progress.
+        #: The number of defragmentations in progress.
         self.defragmenting = 0
         self.copy_seconds = Histogram(COPY_BOUNDS)
         #: Durations of hashing the whole file, and the records up to a revision.
         self.hash_seconds = Histogram(HASH_BOUNDS)
         self.hash_revision_seconds = Histogram(HASH_BOUNDS)
-        #: Commits that removed records, or had queued up behind a long job.
+        #: The number of commits that removed records, or that had queued up behind a long job.
         self.bulk_commits = 0
         #: Bytes of committed records.
         self.record_bytes = 0

@@ -33,12 +33,16 @@ from pykvd.store.mvcc.record import ID_BYTES
 from pykvd.store.mvcc.tables import RECORD_TABLE
 
 _POINTER_BYTES: Final = 2
-#: LMDB's least number of entries that a branch has, and that a leaf must have room for.
+#: LMDB requires a branch page to have at least this many entries, and a leaf page to have room for
+#: as many.
 _ENTRIES_MIN: Final = 2
 
 
 class PackedCopy:
-    """The state that `meta` describes, whose pages must not change meanwhile."""
+    """Makes a data file with full pages from the state that `meta` describes.
+
+    The pages of that state must not change meanwhile.
+    """
 
     def __init__(self, file: Path, descriptor: int, size: int, meta: Meta) -> None:
         self._file = file
@@ -47,14 +51,18 @@ class PackedCopy:
         self._trees: dict[str, Tree] = {}
 
     def pieces(self) -> Iterator[bytes]:
-        """The file, with zeros in place of its `head`. Raises StoreDamagedError, OSError."""
+        """Yield the packed file in pieces, with zeros in place of its first pages (`head`).
+
+        Raises StoreDamagedError, OSError.
+        """
         trees = self._pages.tables()
         tables: dict[str, Collection[tuple[bytes, bytes]]] = {}
         meta = check_tables(self._file, self._pages, trees, tables.__setitem__)
         source = trees[RECORD_TABLE]
         for _ in checked(self._file, self._records(source), meta, source.entries, opened=False):
             yield self._output.take()
-        # Last, because a reader takes a file that ends with its records for one of `copying.py`.
+        # Write the small tables last: a reader assumes that a file which ends with its records has
+        # the page order of `copying.py`.
         for name, entries in tables.items():
             tree = _TreeWriter(self._output, max((len(key) for key, _ in entries), default=0))
             for key, value in entries:
@@ -71,7 +79,7 @@ class PackedCopy:
         self._trees[RECORD_TABLE] = tree.finish()
 
     def head(self) -> bytes:
-        """The first pages, once `pieces` has ended."""
+        """Return the packed file's first pages, which are known once `pieces` has ended."""
         return first_pages(self._output.page_size, self._trees)
 
 
@@ -84,12 +92,12 @@ class _Output:
         self._pieces: list[bytes | memoryview] = [bytes(self.pages * page_size)]
 
     def take(self) -> bytes:
-        """The pages since the last call."""
+        """Return the bytes of the pages that were added since the last call."""
         pieces, self._pieces = self._pieces, []
         return b"".join(pieces)
 
     def add_page(self, kind: int, offsets: list[int], parts: list[bytes]) -> int:
-        """Add a page that `parts` fill from its end, with entries at `offsets`; its number."""
+        """Add a page with entries at `offsets`, filled from its end; return the page's number."""
         lower = HEAD_BYTES + _POINTER_BYTES * len(offsets)
         upper = offsets[-1]
         head = _page_head(len(offsets)).pack(self.pages, 0, kind, lower, upper, *offsets)
@@ -116,9 +124,11 @@ class _TreeWriter:
         #: The most bytes of key and value that LMDB keeps in a leaf (`me_nodemax` in mdb.c).
         self._inline_max = room // _ENTRIES_MIN - _POINTER_BYTES - NODE.size
         key_bytes = longest_key + longest_key % 2
-        #: The first child of a branch has no key.
+        #: The most children that fit a branch page, given that its first child is stored without a
+        #: key.
         self._children_max = (room + key_bytes) // (_POINTER_BYTES + NODE.size + key_bytes)
-        #: The unfinished leaf, as for `add_page`, and its first key.
+        #: The leaf page that is being filled: the offsets and parts that `add_page` takes, and the
+        #: leaf's first key.
         self._offsets: list[int] = []
         self._parts: list[bytes] = []
         self._first_key = b""
@@ -158,7 +168,9 @@ class _TreeWriter:
         """Add the unfinished pages, and describe the tree."""
         self._end_leaf()
         root = NO_PAGE
-        for level, children in enumerate(self._levels):  # a branch may add a level
+        # Finish the levels from the leaves upwards; adding a branch may append a further level to
+        # this list.
+        for level, children in enumerate(self._levels):
             if len(children) > 1:
                 self._add_branch(level, children)
             else:
@@ -174,7 +186,7 @@ class _TreeWriter:
             self._parts.clear()
 
     def _link(self, level: int, key: bytes, number: int) -> None:
-        """Have a page wait for its parent."""
+        """Queue a finished page for its parent branch, and write the branch once it is full."""
         if level == len(self._levels):
             self._levels.append([])
         children = self._levels[level]

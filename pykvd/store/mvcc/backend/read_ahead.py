@@ -16,15 +16,19 @@ from typing import Any
 
 from pykvd.common.optional import remedy, warn_once
 
-#: A smaller file is read quickly either way.
+#: Read-ahead is only switched for a file of at least this size; a smaller file is read quickly
+#: either way.
 LARGE_BYTES = 16 << 20
 
 
 class ReadAhead:
-    """A context for a scan of a mapped file; scans may overlap, on any thread."""
+    """A context manager that turns read-ahead on while a mapped file is scanned.
+
+    Scans may overlap, on any thread.
+    """
 
     def __init__(self, file: Path) -> None:
-        #: Replaced when the file is renamed.
+        #: The data file's path; `Environment` updates it when the file is renamed.
         self.file = file
         self._scans = 0
         self._lock = Lock()
@@ -36,14 +40,19 @@ class ReadAhead:
         self.count(-1)
 
     def count(self, scans: int) -> None:
-        """Add scans that begin, or subtract those that end; 0 after the file was mapped anew."""
-        with self._lock, suppress(OSError):  # without /proc, or the file is removed
+        """Change the number of running scans by `scans`, and set the read-ahead to match.
+
+        Pass 0 after the file was mapped anew.
+        """
+        # Read-ahead is only advice, so ignore a missing /proc or a removed file.
+        with self._lock, suppress(OSError):
             self._scans += scans
             if self.file.stat().st_size >= LARGE_BYTES:
                 _advise(self.file, mmap.MADV_NORMAL if self._scans else mmap.MADV_RANDOM)
 
 
-@cache  # each CDLL is a reference cycle
+# Load the C library only once, because each CDLL object is a reference cycle.
+@cache
 def _madvise(ctypes: ModuleType) -> Any:
     call = ctypes.CDLL(None).madvise
     call.argtypes = (ctypes.c_void_p, ctypes.c_size_t, ctypes.c_int)
@@ -57,7 +66,9 @@ def _advise(file: Path, advice: int) -> None:
     except ImportError as error:
         warn_once("scans of a store that is not in memory are slow", remedy(error))
         return
-    name = b" " + os.fsencode(os.path.realpath(file))  # `resolve` would give a held path again
+    # Use `realpath`, because `resolve` would return a pinned path again instead of the name that
+    # /proc/self/maps shows.
+    name = b" " + os.fsencode(os.path.realpath(file))
     for line in Path("/proc/self/maps").read_bytes().splitlines():
         if line.endswith(name):
             start, end = (int(each, 16) for each in line.split()[0].split(b"-"))

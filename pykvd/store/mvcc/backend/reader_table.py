@@ -14,19 +14,24 @@ from tempfile import TemporaryDirectory
 from pykvd.common.open_files import DOWNLOADS_MAX
 
 MEMORY = "/dev/shm"  # noqa: S108 - only a private folder in it is used
-#: Read transactions at a time: those of clients' downloads, and as many for the member itself.
+#: The most LMDB read transactions at a time: those of clients' snapshot downloads, and as many for
+#: the member itself.
 READERS = 2 * DOWNLOADS_MAX
-#: A head, and a cache line for each reader.
+#: The size of LMDB's reader table: a header, and a cache line for each reader.
 TABLE_BYTES = 4096 + 64 * READERS
 
 
 @contextmanager
 def readers_in_memory(directory: Path) -> Iterator[Path]:
-    """A name under which to open an environment now; its own where there is no MEMORY."""
+    """Yield an alias of `directory` whose lock file is in memory, for opening LMDB.
+
+    Where there is no MEMORY folder, it yields `directory` itself.
+    """
     with ExitStack() as stack:
         try:
             alias = Path(stack.enter_context(TemporaryDirectory(prefix="pykvd-", dir=MEMORY)))
-            # Written out, because a hole would raise SIGBUS once that file system is full.
+            # Write all bytes of the lock file: a sparse file would raise SIGBUS once the memory
+            # file system is full.
             (alias / "lock.mdb").write_bytes(bytes(TABLE_BYTES))
             file = Path(os.fspath(directory), "data.mdb").absolute()
             os.close(os.open(file, os.O_RDWR | os.O_CREAT, 0o644))

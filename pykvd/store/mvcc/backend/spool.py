@@ -26,34 +26,44 @@ if TYPE_CHECKING:
 
     from pykvd.store.mvcc.backend.backend import Backend
 
-#: Bytes of the disk that a spool leaves free. Below half of them its files are evicted.
+#: Temporary files must leave this many bytes of the disk free. When less than half of that is free,
+#: they are evicted.
 RESERVE_BYTES = 256 << 20
-#: A file's space is freed when all of it is read, so the next one begins at this size.
+#: A spool starts a new temporary file at this size, because a file's space is only freed once all
+#: of it is read.
 FILE_BYTES = 64 << 20
-#: Freeing the blocks of a larger file would block the loop.
+#: A temporary file above this size is closed on a thread, because freeing its blocks would block
+#: the event loop.
 LARGE_BYTES = 16 << 20
-#: A spool with a limit needs at most this many larger files, of the descriptors kept for files.
+#: A spool with a byte limit divides it among this many large files, so that it takes few of the
+#: file descriptors reserved for files.
 LIMITED_FILES = 8
-#: While there are fewer files, each answer begins its own, so that no other keeps its space.
+#: While a spool has fewer files than this, each response starts its own file, so that no other
+#: response keeps its disk space in use.
 OWN_FILES = 16
-#: The files for clients take at most so many bytes, or so many times the quota if that is more.
+#: The temporary files for clients take at most CLIENT_BYTES, or CLIENT_QUOTAS times the store's
+#: quota if that is more.
 CLIENT_BYTES = 4 << 30
 CLIENT_QUOTAS = 2
 
 
 class SpoolError(OSError):
-    """The member's disk has no room for a chunk, or does not give it back."""
+    """A chunk cannot be written to a temporary file for lack of room, or cannot be read back."""
 
 
 class EvictedError(SpoolError):
-    """The store has needed the space of a chunk."""
+    """A chunk's temporary file was emptied, because the store needed its disk space."""
 
 
 class _File:
-    """Closed with its last chunk: the thread of a cancelled reader may still be reading one."""
+    """A spool's temporary file, which is closed when its last chunk is garbage collected.
+
+    It cannot be closed earlier: the thread of a cancelled reader may still be reading a chunk.
+    """
 
     def __init__(self, directory: Path, *, is_for_clients: bool) -> None:
-        file = tempfile.TemporaryFile(dir=directory, buffering=0)  # noqa: SIM115 - as above
+        # The finalizer closes the temporary file, so it needs no `with` block.
+        file = tempfile.TemporaryFile(dir=directory, buffering=0)  # noqa: SIM115
         weakref.finalize(self, _close, file).atexit = False
         self.descriptor = file.fileno()
         self.size = 0
@@ -71,41 +81,45 @@ class _File:
 
     def evict(self) -> None:
         self.is_evicted = True
-        with suppress(OSError):  # it must not fail a commit
+        # A failure to empty the file must not fail the commit that asked for its space.
+        with suppress(OSError):
             os.ftruncate(self.descriptor, 0)
 
 
-#: Of all spools. Unlike a WeakSet it can be copied while another thread adds to it.
+#: Weak references to the open temporary files of all spools. Unlike a WeakSet, this set can be
+#: copied while another thread adds to it.
 _open_files: set[weakref.ref[_File]] = set()
 
 
 def _files_beside(path: Path) -> list[_File]:
     files = [file for each in _open_files.copy() if (file := each()) and not file.is_evicted]
-    with suppress(OSError):  # the next write reports it
+    # Ignore an error of the disk here; the next write to the disk reports it.
+    with suppress(OSError):
         return [each for each in files if each.device == path.stat().st_dev]
     return []
 
 
 def borrowed_bytes(path: Path) -> int:
-    """What `make_room` can free on the disk of a path."""
+    """Return the bytes of temporary files that `make_room` can free on the disk of a path."""
     return sum(each.size for each in _files_beside(path))
 
 
 def _lacking_bytes(path: Path) -> int:
-    with suppress(OSError):  # as above
+    # Ignore an error of the disk here; the next write to the disk reports it.
+    with suppress(OSError):
         return RESERVE_BYTES // 2 - shutil.disk_usage(path).free
     return 0
 
 
 def is_in_the_way(path: Path) -> bool:
-    """Whether `make_room` would evict a file for the log alone."""
+    """Return whether temporary files must be evicted just to keep room for the log."""
     return bool(_files_beside(path)) and _lacking_bytes(path) > 0
 
 
 def make_room(path: Path, size: int = 0) -> None:
-    """Evict files until the disk of a path has room for the log and `size` bytes; blocks.
+    """Evict temporary files until the path's disk has room for the log and `size` bytes.
 
-    Those for clients go first, because an answer is the cheapest to repeat.
+    The files for clients go first, because a client's request is the cheapest to retry. Blocks.
     """
     if not (files := _files_beside(path)):
         return
@@ -132,11 +146,11 @@ class Chunk:
 
     @property
     def in_memory(self) -> bool:
-        """Whether it is not spooled."""
+        """Whether the chunk is still in memory, rather than in a temporary file."""
         return self._data is not None
 
     def move_to(self, file: _File) -> None:
-        """Write it to a file, and free the memory. Raises OSError."""
+        """Write the chunk to a temporary file, and free its memory. Raises OSError."""
         data = self.read()
         self._crc = google_crc32c.value(data)
         self._offset = file.size
@@ -160,9 +174,10 @@ class Chunk:
 
 
 class Spool:
-    """Writes chunks while the disk keeps its reserve. `quota` is that of the store.
+    """Moves chunks from memory to temporary files, as long as the disk keeps its reserve free.
 
-    One for clients has a `limit` for the bytes of all its files. Any thread may use it.
+    `quota` is the store's quota. The spool for clients has a `limit` for the bytes of all its
+    files. Any thread may use a spool.
     """
 
     def __init__(self, directory: Path, backend: Backend, quota: int, limit: int = 0) -> None:
@@ -177,7 +192,8 @@ class Spool:
     def take(self, chunk: Chunk, following: int = 0, *, is_first: bool = False) -> None:
         """Move a chunk to the disk, if the `following` bytes will fit too; blocks.
 
-        `is_first` if it begins an answer. Raises SpoolError, and the chunk stays in memory.
+        `is_first` says that the chunk begins a response. Raises SpoolError, and the chunk stays in
+        memory.
         """
         with self._lock:
             files = [file for each in self._files if (file := each()) and not file.is_evicted]
@@ -193,13 +209,16 @@ class Spool:
             except OSError as error:
                 raise SpoolError(f"write a temporary file: {reason(error)}") from None
             finally:
-                files.clear()  # a traceback would keep them open
+                # Clear the list, or an error's traceback would keep the temporary files open
+                # through it.
+                files.clear()
 
     def is_disk_short(self) -> bool:
         """Whether the disk lacks room for the log and one more copy of the store."""
         try:
             return shutil.disk_usage(self.directory).free < self._backend.size + RESERVE_BYTES
-        except OSError:  # the next write reports it
+        # Ignore an error of the disk here; the next write to the disk reports it.
+        except OSError:
             return False
 
     def _check_room(self, used: int, wanted: int) -> None:

@@ -7,13 +7,17 @@ others do not show that. The index has the same int objects, so an id costs one 
 from bisect import bisect_left, bisect_right
 from operator import itemgetter
 
-#: Short lists are joined up to this length; one list of all would take long to cut or to grow.
+#: Short lists of ids are joined up to this length. A single list of all ids would take too long to
+#: cut or to grow.
 JOINED = 1000
 _LAST = itemgetter(-1)
 
 
 class WrittenIds:
-    """The ids of all records after the newest one that was removed."""
+    """Remembers which record ids a scan of the file must find, to detect lost records.
+
+    These are the ids of all records after the newest one that was removed.
+    """
 
     def __init__(self) -> None:
         self._lists: list[list[int]] = []

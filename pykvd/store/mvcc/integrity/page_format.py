@@ -12,12 +12,19 @@ from typing import Final, NamedTuple
 from pykvd.common.system import check_machine
 from pykvd.store.mvcc.errors import StoreCutShortError, StoreDamagedError
 
-PAGE: Final = Struct("<QHHHH")  # number, padding, kind, end of the pointers, begin of the nodes
-NODE: Final = Struct("<IHH")  # size of the data, flags, size of the key
-OVERFLOW_PAGE: Final = Struct("<QHHI")  # number, padding, kind, count of pages
-_META: Final = Struct("<II8xQ")  # magic, version, size of the map
-TREE: Final = Struct("<IHHQQQQQ")  # the fields of `Tree`
-_END: Final = Struct("<QQ")  # last page, transaction
+# The header of a branch or leaf page: page number, padding, kind, end of the pointers, start of the
+# nodes.
+PAGE: Final = Struct("<QHHHH")
+# The header of an entry in a page: size of the data, flags, size of the key.
+NODE: Final = Struct("<IHH")
+# The header of a large value's first page: page number, padding, kind, count of pages.
+OVERFLOW_PAGE: Final = Struct("<QHHI")
+# The start of a meta page's content: magic number, format version, size of the memory map.
+_META: Final = Struct("<II8xQ")
+# LMDB's description of one B+ tree, with the fields of `Tree`.
+TREE: Final = Struct("<IHHQQQQQ")
+# The end of a meta page's content: number of the file's last page, transaction id.
+_END: Final = Struct("<QQ")
 NUMBER: Final = Struct("<Q")
 
 _MAGIC: Final = 0xBEEFC0DE
@@ -28,7 +35,8 @@ OVERFLOW = 4
 _META_PAGE = 8
 BIG_VALUE = 1
 TABLE_VALUE = 2
-#: Flags of the free list: its keys are integers, and it may note that the file has no directory.
+#: The flags that LMDB sets on the free list's tree: its keys are integers, and the file may have
+#: been opened without a directory of its own.
 INTEGER_KEYS = 8
 NO_SUBDIR = 0x4000
 NO_PAGE: Final = (1 << 64) - 1
@@ -36,17 +44,17 @@ HEAD_BYTES: Final = PAGE.size
 _META_BYTES: Final = HEAD_BYTES + _META.size + 2 * TREE.size + _END.size
 KEY_BYTES_MAX: Final = 511
 
-#: The first pages of a file, which do not belong to a table.
+#: The number of meta pages at the start of an LMDB file; they belong to no table.
 META_PAGES: Final = 2
 PAGE_BYTES_MAX: Final = 1 << 16
 PAGE_SIZES: Final = tuple(PAGE_BYTES_MAX >> shift for shift in range(8))
 
-#: Ids and values.
+#: A batch of records, as parallel lists of ids and values.
 Records = tuple[list[int], list[bytes]]
 
 
 class Tree(NamedTuple):
-    """What a file says about one of its trees."""
+    """LMDB's stored description of one B+ tree: its root page, depth and counters."""
 
     padding: int
     """Zero; the free list keeps the page size here."""
@@ -60,7 +68,7 @@ class Tree(NamedTuple):
 
 
 class Meta(NamedTuple):
-    """One of the two meta pages; the one with the later transaction is current."""
+    """The content of an LMDB meta page; of a file's two, the later transaction's is current."""
 
     transaction: int
     last_page: int
@@ -88,10 +96,13 @@ def read_meta(file: Path, descriptor: int, offset: int) -> Meta:
 
 def current_meta(file: Path, descriptor: int) -> Meta:
     """The meta page that LMDB will use. Raises StoreDamagedError, OSError."""
-    check_machine()  # otherwise an intact file would be reported as corrupt
+    # Check the machine's architecture first; on an unsupported one an intact file would be reported
+    # as corrupt.
+    check_machine()
     even = read_meta(file, descriptor, 0)
     odd = read_meta(file, descriptor, even.page_size)
-    # Commits write the two in turn, and LMDB finds the current one by the parity of its number.
+    # Commits write the two meta pages alternately, and LMDB finds the current page by the parity of
+    # its transaction id.
     in_turn = not even.transaction % 2 and abs(even.transaction - odd.transaction) == 1
     if even.page_size != odd.page_size or not (in_turn or even.transaction == odd.transaction == 0):
         raise StoreDamagedError(file, 0, "its two meta pages do not fit each other")
@@ -117,7 +128,7 @@ def pages_of(tree: Tree) -> int:
 
 
 def overflow_head(number: int, pages: int) -> bytes:
-    """The bytes before a value that has pages of its own."""
+    """Encode the page header that precedes a large value on its own overflow pages."""
     return OVERFLOW_PAGE.pack(number, 0, OVERFLOW, pages)
 
 

@@ -51,38 +51,42 @@ from pykvd.store.mvcc.record import ID_BYTES
 _DEPTH_MAX: Final = 32
 #: Records are read in parts that fit the CPU's cache; one leaf may point to 200 MB of values.
 _PART_BYTES: Final = 256 << 10
-#: A gap between two reads up to which they count as consecutive.
+#: Two reads of the file count as consecutive, so that read-ahead applies, if the gap between them
+#: is at most this many bytes.
 _NEAR_BYTES: Final = 32 << 10
 #: The head of a record's entry: size of the value, kind (flags and size of the key), key.
 _RECORD: Final = Struct(f"<II{ID_BYTES}s")
-#: The kinds of a record whose value is in its leaf, and of one whose value has pages of its own.
+#: The `kind` field of a record's entry: _SMALL if the value is in the leaf page, _LARGE if the
+#: value has pages of its own.
 _SMALL: Final = ID_BYTES << 16
 _LARGE: Final = _SMALL | BIG_VALUE
 #: Where the key and the value begin in a record's entry.
 _KEY_AT: Final = NODE.size
 _VALUE_AT: Final = _RECORD.size
 
-#: A leaf's number and content, and the bounds that its parents give its keys; b"" is none.
+#: A leaf page's number and content, and the lower and upper bounds that its parents set for its
+#: keys; b"" means unbounded.
 _Leaf = tuple[int, bytes, bytes, bytes]
 
 
 class Copy(Protocol):
-    """Gets the pages of trees as they are read: each branch before what is below it."""
+    """Receives a file's pages as `Pages` reads them; each branch comes before its children."""
 
     def branch(self, page: bytes) -> None:
-        """Take a branch."""
+        """Receive a branch page."""
 
     def value(self, pointer: int, value: memoryview, pages: int) -> None:
         """Take a large value; the next leaf has the number of its first page at `pointer`."""
 
     def leaf(self, page: bytes) -> None:
-        """Take a leaf."""
+        """Receive a leaf page."""
 
 
 class Pages:
-    """One pass over a file that nothing writes to; each page may be read once.
+    """Reads and checks the pages of an LMDB file in one pass; each page may be read once.
 
-    Only the first `size` bytes are the data. All methods raise StoreDamagedError and OSError.
+    Nothing may write to the file. Only the first `size` bytes are the data. All methods raise
+    StoreDamagedError and OSError.
     """
 
     def __init__(self, file: Path, descriptor: int, size: int, meta: Meta) -> None:
@@ -95,24 +99,28 @@ class Pages:
             raise StoreCutShortError(file, 0, "the file is cut short: it ends in its head")
         if meta.last_page < META_PAGES - 1:
             raise StoreDamagedError(file, 0, f"it says that its last page is {meta.last_page}")
-        #: A byte for each page in the file: whether it is accounted for.
+        #: One byte for each page in the file, set once the page is found in a tree or in the free
+        #: list.
         self._seen = bytearray(min(meta.last_page + 1, size // meta.page_size))
         #: Free pages that LMDB has never written, so that the file ends before them.
         self._unwritten: set[int] = set()
-        #: Entries and pages of large values in the tree that is being read.
+        #: The counts of entries, and of large values' pages, found so far in the tree that is being
+        #: read.
         self._entries = self._overflow_pages = 0
-        #: The bytes that were read last, their offset, and how many of them were asked for.
+        #: The read-ahead buffer: the bytes that were read last, their offset in the file, and how
+        #: many of them were used.
         self._window = b""
         self._window_offset = self._window_used = 0
-        #: `_window_used` at the last read outside the window.
+        #: The value of `_window_used` at the last read that missed the read-ahead buffer.
         self._used_at_miss = 0
-        #: Set to copy the trees that are read from then on.
+        #: If the caller sets this, it receives the pages of all trees that are read from then on.
         self.copy: Copy | None = None
-        #: For a file that is still growing: waits until it has a size, and returns its present one.
+        #: Set by the caller for a file that is still being received: waits until the file has the
+        #: given size, and returns its present size.
         self.wait: Callable[[int], int] | None = None
         self._claim(0, META_PAGES)
 
-    # Whole trees
+    # Reading and checking whole trees
 
     def tables(self) -> dict[str, Tree]:
         """The trees of the tables, by name."""
@@ -149,7 +157,8 @@ class Pages:
                 raise self._corruption(meta.free.root, "its list of free pages is damaged")
             for number in free:
                 self._claim_free(number)
-        # Each commit frees a page, if only that of the list of tables.
+        # The newest entry of the free list must be from the last commit, because each commit frees
+        # a page, if only that of the list of tables.
         if commit != meta.transaction:
             reason = f"its free pages are those of commit {commit}, not {meta.transaction}"
             raise self._corruption(meta.free.root, reason)
@@ -159,7 +168,8 @@ class Pages:
 
         A batch has `together` records and at most a page more, or fewer if they fill `_PART_BYTES`.
         """
-        # Most of a check's time is spent here, so a record costs no call of our own.
+        # Most of a file check's time is spent in this loop, so it calls none of our own functions
+        # for an ordinary record.
         unpack = _RECORD.unpack_from
         page_size = self._page_size
         keys: list[bytes] = []
@@ -169,8 +179,9 @@ class Pages:
             nodes = pointers(page)
             if page[nodes[0] + _KEY_AT : nodes[0] + _VALUE_AT] < low:
                 raise self._out_of_order(number)
-            # LMDB fills a page from its end: until it moves entries, each ends where the one before
-            # it begins, but for a byte of padding. Otherwise `_nodes` sorts them to look for gaps.
+            # LMDB fills a page from its end: until it moves entries, each entry ends where the
+            # entry before it begins, but for a byte of padding. If the entries are not stacked like
+            # that, `_nodes` sorts them to look for gaps.
             previous = b""
             limit = page_size
             is_stacked = True
@@ -215,7 +226,7 @@ class Pages:
         return [number for number, seen in enumerate(bytes(self._seen)) if not seen]
 
     def check_all_seen(self) -> None:
-        """After all trees and the free list: no page may be left."""
+        """Raise if a page is neither in a tree nor in the free list, once all these are read."""
         lost = self._seen.find(0)
         if lost >= 0:
             raise self._corruption(lost, f"page {lost} is neither in use nor free")
@@ -225,14 +236,20 @@ class Pages:
             raise StoreDamagedError(self._file, 0, f"it has {found} pages instead of {pages}")
 
     def _record_leaves(self, tree: Tree) -> Iterator[_Leaf]:
-        # The copies of 0.3 and older end with the list of tables, so they are whole by now.
+        # A file that is still arriving is read in its written order, if it ends with the records.
+        # Copies made by release 0.3 and older end with the list of tables instead, so they have
+        # fully arrived by now.
         if self.wait is not None and tree.root == self._meta.last_page:
             return self._leaves_as_written(tree)
         return self._leaves(tree, 0)
 
     def _leaves(self, tree: Tree, flags: int) -> Iterator[_Leaf]:
-        """A tree's leaves, in order; read the entries of each, and compare them with its bounds."""
-        # A page's number, its level and its bounds.
+        """Yield a tree's leaf pages in order, and check the tree's branches and counters.
+
+        The caller reads each leaf's entries, and compares them with the leaf's bounds.
+        """
+        # The pages still to visit, each as (page number, level in the tree, lower key bound, upper
+        # key bound).
         stack = [] if tree.root == NO_PAGE else [(tree.root, 1, b"", b"")]
         branches = leaves = depth = self._entries = self._overflow_pages = 0
         while stack:
@@ -259,8 +276,9 @@ class Pages:
         )
 
     def _leaves_as_written(self, tree: Tree) -> Iterator[_Leaf]:
-        """As `_leaves`, for a tree whose pages each follow those that they point to."""
-        # The trees that wait for their parent: root, depth, first key, last key.
+        """Yield a tree's leaves in file order; each page must follow those that it points to."""
+        # The subtrees whose parent branch has not been read yet, each as (root page, depth, first
+        # key, last key).
         below: list[tuple[int, int, bytes, bytes]] = []
         branches = leaves = entries = self._overflow_pages = 0
         number = max(tree.root + 1 - pages_of(tree), 0)
@@ -320,7 +338,8 @@ class Pages:
         # LMDB ignores the first key of a branch.
         bounds = [low, *bounds[1:], high]
         keys = bounds if high else bounds[:-1]
-        # LMDB aborts at a table's branch with one child.
+        # Refuse a table's branch page with only one child too, because LMDB would abort the process
+        # on it.
         if not all(map(lt, keys, keys[1:])) or not (flags or len(children) > 1):
             raise self._out_of_order(number)
         return children, bounds
@@ -328,7 +347,7 @@ class Pages:
     def _ordered_nodes(
         self, number: int, page: bytes, flags: int, low: bytes, high: bytes
     ) -> list[int]:
-        """As `_nodes`, for a leaf, whose keys must ascend within its bounds."""
+        """Return the offsets of a leaf's entries, and check that its keys ascend within bounds."""
         nodes = self._nodes(number, page)
         keys = [key_at(page, node, flags) for node in nodes]
         if not keys[0] or keys != sorted(set(keys)) or keys[0] < low or (high and keys[-1] >= high):
@@ -353,13 +372,13 @@ class Pages:
             raise self._damaged(number, "entries")
         return nodes
 
-    # Single pages
+    # Reading and checking single pages
 
     def page(self, number: int) -> tuple[bool, bytes]:
         """Whether a page of a tree is a leaf, and its content."""
         size = self._page_size
         at = number * size - self._window_offset
-        # `_read` and `_claim` are written out, because this runs for every page.
+        # The work of `_read` and `_claim` is inlined here, because this method runs for every page.
         if at >= 0 and len(page := self._window[at : at + size]) == size:
             self._window_used += size
         else:
@@ -387,9 +406,10 @@ class Pages:
         return key, bytes(self._big_value(page, start, length)) if flags else page[start:end]
 
     def _big_value(self, leaf: bytes, pointer: int, length: int) -> memoryview:
-        """A value that has pages of its own."""
+        """Read and check a large value, which is stored on overflow pages of its own."""
         first: int = NUMBER.unpack_from(leaf, pointer)[0]
-        # A corrupt length must not decide how much memory is taken.
+        # Read only the page header of a very long value at first: a corrupt length must not decide
+        # how much memory is taken.
         content = self._read(first, HEAD_BYTES + (length if length <= _PART_BYTES else 0))
         _, _, kind, count = OVERFLOW_PAGE.unpack_from(content)
         if kind != OVERFLOW or count * self._page_size < HEAD_BYTES + length:
@@ -420,7 +440,7 @@ class Pages:
         return memoryview(content)[at : at + size]
 
     def _read_file(self, number: int, size: int) -> bytes:
-        """Read from a page on, and further ahead the more of the last window was of use.
+        """Read `size` bytes from a page on, with more read-ahead the more of the last was used.
 
         Each call gives up the interpreter lock, and getting it back can take longer than reading.
         """
@@ -437,7 +457,8 @@ class Pages:
             raise StoreCutShortError(
                 self._file, self._offset_of(number), "the file is cut short while it is read"
             )
-        # A branch or a large value may lie elsewhere, so one miss does not move the window.
+        # A branch page or a large value may lie elsewhere in the file, so a single miss does not
+        # move the read-ahead buffer.
         if is_near or self._window_used == self._used_at_miss:
             self._window = content
             self._window_offset = offset
@@ -494,7 +515,7 @@ class Pages:
 
 
 def _taken(keys: list[bytes], values: list[bytes]) -> Records:
-    """Empty the lists into a batch."""
+    """Return the collected keys and values as a batch of records, and empty both lists."""
     batch = list(map(int.from_bytes, keys)), values.copy()
     del keys[:], values[:]
     return batch

@@ -15,13 +15,14 @@ from google_crc32c import value as crc32c
 CHECKSUM_BYTES: Final = 4
 #: The four bytes, little endian, whose CRC-32C is zero.
 _TO_ZERO: Final = 0x9BE09BAB
-#: From this size on, a call for each record costs less than joining them.
+#: From this average record size on, one CRC call for each record costs less than joining the
+#: records for a single call.
 _UNJOINED_BYTES: Final = 4 << 10
 _WITHOUT_CHECKSUM: Final = itemgetter(slice(-CHECKSUM_BYTES))
 
 
 def with_checksums(keys: list[bytes], records: list[bytes]) -> list[bytes]:
-    """The records as they are stored."""
+    """Return the records with their checksums appended, as they are stored in the file."""
     return [
         record + (crc ^ _TO_ZERO).to_bytes(CHECKSUM_BYTES, "little")
         for record, crc in zip(records, map(extend, map(crc32c, keys), records), strict=True)
@@ -34,7 +35,7 @@ def is_intact(key: bytes, stored: bytes) -> bool:
 
 
 def are_intact(keys: list[bytes], stored: list[bytes], size: int) -> bool:
-    """Whether all of them do; `size` is about the sum of their lengths."""
+    """Return whether all stored records match their checksums; `size` is about their bytes."""
     parts = keys + stored
     parts[::2] = keys
     parts[1::2] = stored
@@ -44,12 +45,12 @@ def are_intact(keys: list[bytes], stored: list[bytes], size: int) -> bool:
 
 
 def all_intact(joined: list[bytes]) -> bool:
-    """The same for records that each follow their key."""
+    """Return whether all records match their checksums; each is given joined to its key."""
     if sum(map(len, joined)) < _UNJOINED_BYTES * len(joined):
         return not crc32c(b"".join(joined))
     return not reduce(extend, joined, 0)
 
 
 def without_checksums(stored: list[bytes]) -> list[bytes]:
-    """The records themselves."""
+    """Return the stored records without their trailing checksums."""
     return list(map(_WITHOUT_CHECKSUM, stored))

@@ -22,12 +22,14 @@ from pykvd.store.mvcc.record import MAIN_SHIFT
 
 #: The CRC is remembered at intervals of this many revisions.
 STEP = 1024
-#: How many CRCs are remembered: members that lag behind by fewer revisions can be compared.
+#: How many past CRCs are remembered. Two members can be compared while one lags by fewer revisions
+#: than these CRCs span.
 REMEMBERED = 512
-#: How many of them are sent to others for a comparison.
+#: How many of the remembered CRCs are sent to other members for a comparison.
 OFFERED = 16
 
-#: From this size on, a call for each record costs less than joining them.
+#: From this average record size on, one CRC call for each record costs less than joining the
+#: records for a single call.
 _UNJOINED_BYTES = 1024
 _STATE = Struct(">QQI")
 
@@ -40,9 +42,10 @@ class Mark(NamedTuple):
 
 
 class Digest:
-    """The checksum so far. `origin` is the first record's revision, 0 before there is one.
+    """A running CRC of all records that were ever written, by which members are compared.
 
-    Written by the store's thread; `at` and `newest` may be read by another.
+    `origin` is the first record's revision, 0 before there is one. The store's thread writes the
+    digest; another thread may read `at` and `newest`.
     """
 
     def __init__(self, origin: int = 0, last: Mark = Mark(0, 0)) -> None:  # noqa: B008 - immutable
@@ -53,12 +56,12 @@ class Digest:
 
     @classmethod
     def decode(cls, data: bytes) -> "Digest":
-        """Read back what `encode` wrote."""
+        """Decode a digest from its entry in the table `meta`."""
         origin, revision, crc = _STATE.unpack(data)
         return cls(origin, Mark(revision, crc))
 
     def encode(self) -> bytes:
-        """Encode for the store, in the transaction of the records that it covers."""
+        """Encode the digest, to be stored in the same transaction as the records that it covers."""
         return _STATE.pack(self.origin, *self.newest)
 
     def extend(self, ids: Sequence[int], records: Sequence[bytes]) -> None:

@@ -1,4 +1,4 @@
-"""Reads what is left of a corrupt data file, and notes what is not."""
+"""Reads the intact parts of a corrupt data file, and notes which records may be missing."""
 
 import os
 from collections.abc import Iterator
@@ -30,12 +30,13 @@ from pykvd.store.mvcc.integrity.verify import NEVER
 from pykvd.store.mvcc.record import ID_BYTES
 from pykvd.store.mvcc.tables import META_TABLE, RECORD_TABLE, SMALL_TABLES
 
-#: Pages that are read for each possible page size, if no meta page tells it.
+#: If no meta page gives the page size, about this many pages are sampled for each possible size to
+#: infer it.
 _SAMPLES = 10_000
 
 
 class Remnant(NamedTuple):
-    """A record; `intact` is None if it has no checksum of its own."""
+    """A record found in a corrupt file; `intact` is None if it has no checksum of its own."""
 
     id: int
     framed: bytes
@@ -43,10 +44,14 @@ class Remnant(NamedTuple):
 
 
 class SalvageReader:
-    """The first `size` bytes of a file. Raises StoreDamagedError if it has no pages, OSError."""
+    """Reads the tables and records that can still be found in a corrupt data file.
+
+    Only the first `size` bytes are the data. Raises StoreDamagedError if the file has no pages, and
+    OSError.
+    """
 
     def __init__(self, file: Path, descriptor: int, size: int) -> None:
-        #: Whether the state may be that before the last commit.
+        #: Whether the salvaged state may be from before the file's last commit.
         self.may_be_older = False
         self._pages, self._trees = self._open(file, descriptor, size)
         #: The small tables that can be read, and match their checksums as far as that is known.
@@ -68,7 +73,8 @@ class SalvageReader:
         self._count = tree.entries if tree else None
         self._written = stored_checksum(meta, tree.entries) if tree else None
         self._found = StoreChecksum()
-        #: After `records`: the bounds of the ids in each part from which some may be missing.
+        #: The ranges of record ids in which records may be missing; known once `records` has
+        #: finished.
         self.gaps: list[tuple[int, int]] = []
 
     def _open(self, file: Path, descriptor: int, size: int) -> tuple[Pages, dict[str, Tree]]:
@@ -98,7 +104,10 @@ class SalvageReader:
 
     @property
     def matches_checksum(self) -> bool | None:
-        """After `records`: whether they are those that were written; None without a checksum."""
+        """Whether the records found match the file's checksum; None if it has no checksum.
+
+        The result is valid once `records` has finished.
+        """
         return self._written and self._written == self._found
 
     def records(self) -> Iterator[Remnant]:
@@ -135,12 +144,15 @@ class SalvageReader:
             try:
                 self._pages.read_free_list()
             except StoreDamagedError:
-                is_count_exact = False  # free pages have records that were removed
+                # Without the free list, the search for orphans also finds free pages, which hold
+                # removed records. So the count proves nothing.
+                is_count_exact = False
             yield from map(self._counted, self._orphans(with_free=not is_count_exact))
         if self.matches_checksum or (is_count_exact and self._found.records == self._count):
             self.gaps.clear()
         if self.matches_checksum is False and not self.gaps:
-            # The count is right and the ids are not: a pointer may lead to a stale record.
+            # The number of records is right but their ids are not: a corrupt pointer may lead to a
+            # stale record.
             self.gaps = damaged or ([(0, NEVER)] if all_checked else [])
 
     def _orphans(self, *, with_free: bool) -> Iterator[Remnant]:
@@ -152,7 +164,9 @@ class SalvageReader:
             except StoreDamagedError:
                 continue
             for record in self._leaf(number, page) if is_leaf else ():
-                # A free page has removed records, and its large values may be overwritten.
+                # A free page holds removed records, whose large values may have been overwritten.
+                # If free pages are searched, accept only records that lie in a gap and are not
+                # known to be corrupt.
                 is_stale = with_free and (record.intact is False or not self._in_gap(record.id))
                 if not is_stale and record.id not in known:
                     known.add(record.id)
@@ -180,7 +194,10 @@ class SalvageReader:
 
 
 def _inferred_metas(descriptor: int, size: int) -> list[Meta]:
-    """One with the page size at which most pages begin with their own number, or none."""
+    """Infer a meta page for a file that has lost both; return an empty list if that fails.
+
+    The page size is the one at which most pages begin with their own number.
+    """
 
     def pages_found(page_size: int) -> int:
         found = 0
@@ -191,5 +208,6 @@ def _inferred_metas(descriptor: int, size: int) -> list[Meta]:
         return found
 
     found, page_size = max((pages_found(each), each) for each in PAGE_SIZES)
-    lost = Tree(0, 0, 0, 0, 0, 0, 0, root=0)  # reads as damaged: page 0 belongs to no tree
+    # A stand-in for the lost trees. It reads as damaged, because page 0 belongs to no tree.
+    lost = Tree(0, 0, 0, 0, 0, 0, 0, root=0)
     return [Meta(0, size // page_size - 1, page_size, lost, lost)] if found else []

@@ -1,4 +1,4 @@
-"""Reads an open file again, a slice at a time, to find what has changed where no client reads."""
+"""Rereads an open store file a slice at a time, to find damage in data that no client reads."""
 
 from __future__ import annotations
 
@@ -10,7 +10,8 @@ from pykvd.store.mvcc.integrity.store_checksum import RECORDS_DIFFER, StoreCheck
 if TYPE_CHECKING:
     from pykvd.store.mvcc.backend.contents import Contents, Transaction
 
-#: The most records of a slice: about a millisecond of the store's thread.
+#: A scrub checks at most this many records at a time, which takes about a millisecond of the
+#: store's thread.
 SLICE_RECORDS = 1000
 
 
@@ -21,9 +22,9 @@ class Scrub:
     """
 
     def __init__(self, contents: Contents, txn: Transaction) -> None:
-        """Begin with the tables. Raises CorruptStoreError."""
+        """Begin a pass over the file by checking its small tables. Raises CorruptStoreError."""
         self._contents = contents
-        #: How many slices the tables were worth.
+        #: The work of checking the small tables, expressed as a number of record slices.
         self.table_slices = sum(2 for _ in contents.check_tables(txn))
         self._next = 0
         self._last = contents.newest(txn)

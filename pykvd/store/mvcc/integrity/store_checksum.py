@@ -15,10 +15,11 @@ from pykvd.store.mvcc.tables import DIGEST_KEY
 
 STORE_CHECKSUM_KEY = b"seal"
 RECORDS_DIFFER = "stored records differ from their checksum"
-#: Records and bytes that are summed at once: a millisecond or two, and few reads of the disk.
+#: The most records and bytes that are checksummed at once; they take a millisecond or two, and few
+#: reads of the disk.
 STEP_RECORDS = 2000
 STEP_BYTES = 256 << 10
-#: `Digest.encode` before the first record.
+#: The encoded `Digest` of a store that has no record yet.
 NO_DIGEST = bytes(20)
 
 _FORMAT = Struct(">QQ")
@@ -37,9 +38,9 @@ class StoreChecksum(NamedTuple):
 
     @classmethod
     def decode(cls, data: bytes, records: int, digest: bytes) -> "StoreChecksum | None":
-        """Read back what `encode` wrote; None if it is not for a file with these two values.
+        """Decode a stored checksum; None unless it matches the file's record count and digest.
 
-        A program without this checksum changes one of them when it writes or removes records.
+        A program without this checksum changes one of those two when it writes or removes records.
         """
         if len(data) < _FORMAT.size or data[_FORMAT.size :] != digest:
             return None
@@ -54,11 +55,11 @@ class StoreChecksum(NamedTuple):
         return StoreChecksum(self.records + sign * len(ids), (self.total + added) & _MASK)
 
     def plus(self, other: "StoreChecksum") -> "StoreChecksum":
-        """The checksum with the records of another."""
+        """Return the checksum of this checksum's records together with those of `other`."""
         return StoreChecksum(self.records + other.records, (self.total + other.total) & _MASK)
 
     def without(self, other: "StoreChecksum") -> "StoreChecksum":
-        """The checksum without the records of another."""
+        """Return the checksum that remains after removing the records of `other`."""
         return StoreChecksum(self.records - other.records, (self.total - other.total) & _MASK)
 
 

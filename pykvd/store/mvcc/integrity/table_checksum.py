@@ -24,11 +24,11 @@ from pykvd.store.mvcc.tables import (
     USER_TABLE,
 )
 
-#: Table `meta`, formats 1 and 2.
+#: The `meta` entry with the joint checksum of leases, users and roles, in files of formats 1 and 2.
 JOINT_CHECKSUM_KEY = b"table_seal"
 JOINT_TABLES = (LEASE_TABLE, AUTH_TABLE, USER_TABLE, ROLE_TABLE)
 TABLES_DIFFER = "stored leases, users or roles differ from their checksum"
-#: Table `meta`, from format 3 on.
+#: The `meta` entry with a checksum for each small table, in files from format 3 on.
 CHECKSUMS_KEY = b"checksums"
 
 _CHECKSUMS = Struct(f">{ID_BYTES}s{len(SMALL_TABLES)}QI")
@@ -38,7 +38,10 @@ Entries = Iterable[tuple[bytes, bytes]]
 
 
 class Checksums(NamedTuple):
-    """The entry `CHECKSUMS_KEY`; it has a CRC of its own, and is in no sum."""
+    """The checksums of all small tables, as stored in the `meta` entry CHECKSUMS_KEY.
+
+    That entry has a CRC of its own, and is not part of any table's checksum.
+    """
 
     checked_from: int
     """Records from this id on are stored with a checksum each."""
@@ -53,7 +56,7 @@ class Checksums(NamedTuple):
 
     @classmethod
     def decode(cls, data: bytes) -> "Checksums | None":
-        """Read back what `encode` wrote; None if it has changed."""
+        """Decode the stored table checksums; None if the entry itself is corrupt."""
         if len(data) != _CHECKSUMS.size:
             return None
         first, *sums, crc = _CHECKSUMS.unpack(data)
@@ -107,7 +110,7 @@ class TableCheck:
             self._checksum = joint_checksum(self._checksum, table, entries)
 
     def differing(self) -> list[str]:
-        """The tables that have changed; all that share a checksum, if one of them has."""
+        """Return the tables that differ from their checksum; with a joint checksum, all of them."""
         if CHECKSUMS_KEY not in self._meta:
             written = stored_joint_checksum(self._meta, self._checksum.records)
             return [] if written in (None, self._checksum) else list(JOINT_TABLES)

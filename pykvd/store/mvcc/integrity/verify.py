@@ -34,9 +34,10 @@ from pykvd.store.mvcc.tables import (
     TABLES,
 )
 
-#: `checked_from` of a file whose records have no checksums of their own: above every id.
+#: An id above every record id. It is the `checked_from` of a file whose records have no checksums
+#: of their own.
 NEVER = (1 << 8 * ID_BYTES) - 1
-#: Records that are checked together.
+#: The number of records whose checksums are verified in one batch.
 CHECKED_TOGETHER = 1000
 #: The size of each read in the search for a corrupt record.
 SEARCH_BYTES = 4 << 20
@@ -44,12 +45,12 @@ _RECORD = slice(ID_BYTES, -CHECKSUM_BYTES)
 #: The most digits of a number in the table `meta`.
 _DIGITS_MAX = 20
 
-#: Takes the name and the entries of a table.
+#: A callback that receives the name and the entries of a small table.
 OnTable = Callable[[str, Collection[tuple[bytes, bytes]]], None]
 
 
 class _RecordDiffersError(StoreDamagedError):
-    """`stored` has the bytes of the record."""
+    """A record differs from its checksum; `stored` has its bytes, to locate it in the file."""
 
     stored = b""
 
@@ -85,12 +86,12 @@ def read_records(
     progress: Callable[[int, int], object] | None = None,
     on_table: OnTable | None = None,
 ) -> Iterator[Records]:
-    """As `check_file`, and yield the ids and bytes of all records, about `together` at a time.
+    """Check a data file, and yield the ids and bytes of its records, about `together` at a time.
 
     Records of formats 1 and 2 have one checksum for all: they count only if the end is reached.
     With `wait` (see `Pages`) the file may still be growing to its `size`; for `opened` see
-    `checked`. `progress` gets the number of records read, and of all. `on_table` gets each small
-    table before the first record.
+    `checked`, and for the other arguments `check_file`. `progress` gets the number of records read,
+    and of all. `on_table` gets each small table before the first record.
     """
     if wait and size:
         wait(min(size, 2 * PAGE_BYTES_MAX))
@@ -111,7 +112,8 @@ def read_records(
                     done += len(batch[0])
                     progress(done, tree.entries)
         except _RecordDiffersError as error:
-            # The search needs the whole file.
+            # Search for the corrupt record's offset only in a complete file, not in one that is
+            # still being received.
             offset = -1 if wait else offset_of(file, error.stored)
             raise StoreDamagedError(file, offset, error.reason) from None
         if free_list:
@@ -126,7 +128,8 @@ def check_format(file: Path, tables: Collection[str], number: bytes | None) -> N
         raise NewerFormatError(file, version, formats.STORE)
     unknown = [name for name in tables if name not in TABLES]
     if unknown and not set(TABLES).issubset(tables):
-        # A newer version would keep the old tables, so the name of one is corrupt.
+        # A newer release would add tables but keep the old ones. As an old table is missing, the
+        # unknown name is its corrupted name.
         raise StoreDamagedError(file, -1, f"its tables are called {sorted(tables)!a}")
     if unknown:
         raise NewerFormatError(file, formats.STORE + 1, formats.STORE, f"table {unknown[0]}")
@@ -144,12 +147,14 @@ def offset_of(file: Path, stored: bytes) -> int:
     try:
         found = list(islice(_occurrences(file, stored), 2))
     except OSError:
-        return -1  # the corruption is still reported
+        # The offset stays unknown, but the caller still reports the corruption.
+        return -1
     return found[0] if len(found) == 1 else -1
 
 
 def _occurrences(file: Path, wanted: bytes) -> Iterator[int]:
-    # Not `mmap.find`: before Python 3.11.5 it reads past the end of the map (gh-105235).
+    # Search with plain reads: before Python 3.11.5 `mmap.find` reads past the end of the map
+    # (gh-105235).
     with file.open("rb") as source:
         for start in range(0, file.stat().st_size, SEARCH_BYTES):
             piece = os.pread(source.fileno(), SEARCH_BYTES + len(wanted) - 1, start)
@@ -174,7 +179,7 @@ def check_tables(
         raise StoreDamagedError(file, -1, "it has no table of records")
     check = TableCheck(meta)
     for table in SMALL_TABLES:
-        # An older file has fewer of them.
+        # A file of an older release lacks some of the small tables.
         if table in trees:
             entries = meta.items() if table == META_TABLE else pages.entries(trees[table])
             check.add(table, entries)
@@ -201,7 +206,8 @@ def checked(
     checked_from = checksums.checked_from if checksums else NEVER
     written = stored_checksum(meta, count)
     found = StoreChecksum()
-    # 0.1.0 and 0.2.0 write no checksum; their digest will do until a compaction.
+    # Releases 0.1.0 and 0.2.0 write no checksum of the records. Recompute their running digest
+    # instead, which works until a compaction removes records.
     recount = _recount(file, meta) if written is None else None
     for ids, stored in batches:
         old = bisect_left(ids, checked_from)
@@ -220,7 +226,7 @@ def checked(
 
 
 def _check_intact(file: Path, ids: list[int], stored: list[bytes]) -> None:
-    """Check records that are between their keys and their checksums."""
+    """Raise unless each record, given as key, bytes and checksum joined, matches its checksum."""
     if not all_intact(stored):
         first = [is_intact(b"", each) for each in stored].index(False)
         error = _RecordDiffersError(file, -1, record_differs(ids[first]))
