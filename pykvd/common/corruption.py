@@ -12,7 +12,7 @@ FORCE_ONCE = "force-new-cluster"
 #: Advice on making a member a cluster of its own. Unlike the flag, the file cannot accidentally
 #: reach other members.
 FORCE_ADVICE = "make an empty file force-new-cluster in its --data-dir and restart it"
-#: The failure reason for a peer whose address answers, but whose data directory is empty.
+#: The failure reason for a peer that responds at its address, but whose data directory is empty.
 NO_DATA = "it has no data, and waits to join"
 #: The start of the reason why an initial member does not vote.
 OTHER_DATA = "the initial members began with different data"

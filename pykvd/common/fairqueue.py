@@ -37,7 +37,8 @@ class _Shares:
     """
 
     def __init__(self) -> None:
-        #: The service of the key last returned by `first`; a key that re-enters starts no lower.
+        #: The service received by the key that `first` returned last. A key that enters the queue
+        #: again starts no lower, so it earns no credit while idle.
         self._floor = 0.0
         #: The service with which a new key starts. It rises with every charge, or a stream of new
         #: keys would always be ahead of an old one.

@@ -30,9 +30,10 @@ INTERNAL_TEXT = "internal error"
 ENDED = "out of memory: the system refuses this process more"
 #: A member that cannot allocate this many more bytes is out of memory.
 LEAST_BYTES = 4 << 20
-#: Free memory counts even if it lies in pieces of this size.
+#: When memory is tested, it counts as free even if it is only available in pieces of this size.
 PIECE_BYTES = 128 << 10
-#: If not even a thread's stack fits, an error without a stated cause counts as out of memory.
+#: The size of a thread's stack. If not even that can be mapped, an error without a stated cause
+#: counts as out of memory.
 STACK_BYTES = 16 << 20
 #: Seconds between two "out of memory" log lines.
 SILENCE_S = 60.0
@@ -73,11 +74,11 @@ def is_shortage(error: BaseException | None) -> bool:
     """Whether an error, or its cause, means that memory was refused."""
     if error is None:
         return False
-    # LMDB has a class of that name too.
+    # Compare the class by name, because LMDB has its own MemoryError.
     if type(error).__name__ == "MemoryError" or getattr(error, "errno", 0) == errno.ENOMEM:
         return True
-    # These errors can hide a shortage: from protobuf's parsing and encoding, from starting a
-    # thread, and from loading a library.
+    # A shortage can also appear as an error of protobuf's parsing and encoding, of starting a
+    # thread, or of loading a library.
     if isinstance(error, ProtobufError | RuntimeError | ImportError | SystemError):
         return "alloc failed" in str(error) or not can_map()
     return is_shortage(error.__cause__)

@@ -64,7 +64,8 @@ class Pacer:
         return self._write(data) if self._write else os.pwrite(self._descriptor, data, self._size)
 
     def _sync(self) -> None:
-        # Writeback must begin behind synced pages, or it would drop them from the cache.
+        # The next writeback must begin after the synced pages, or it would drop them from the page
+        # cache.
         self._slice_start = self._handed_over = self._size
         begin = perf_counter()
         sync_data(self._descriptor)

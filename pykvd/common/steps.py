@@ -21,7 +21,7 @@ Work = Generator[None, None, T]
 STEP: Final = 1000
 #: Copying this many bytes costs about as much as handling one item.
 ITEM_BYTES: Final = 1024
-#: Sorting is done in C, so a step sorts this many times its items.
+#: Sorting runs in C, so a step may sort this many times as many items as it would otherwise handle.
 _SORTED_STEPS: Final = 4
 
 # The seconds that each kind of work may take in one loop iteration; a step that has begun is

@@ -2,7 +2,7 @@
 
 VERSION = "0.12.0"
 
-#: Reported by Maintenance.Status, for clients that check the version of etcd.
+#: The etcd version that Maintenance.Status reports, for clients that check it.
 API_VERSION = "3.6.14"
 STORAGE_VERSION = "3.6.0"
 

@@ -23,7 +23,8 @@ _TYPES: Final = {
     ".js": "text/javascript; charset=utf-8",
     ".svg": "image/svg+xml",
 }
-#: Scripts and styles come from files of this server alone, and text never becomes markup.
+#: The console's Content-Security-Policy: scripts and styles come only from this server's files, and
+#: text never becomes markup.
 _POLICY: Final = (
     "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; "
     "base-uri 'none'; form-action 'none'; frame-ancestors 'none'; "
@@ -35,7 +36,7 @@ _HEADERS: Final[Headers] = (
     ("Referrer-Policy", "no-referrer"),
     ("Cross-Origin-Opener-Policy", "same-origin"),
     ("Cross-Origin-Resource-Policy", "same-origin"),
-    # A browser asks each time whether its copy is still the newest.
+    # "no-cache" makes a browser ask each time whether its copy is still the newest.
     ("Cache-Control", "no-cache"),
     ("Vary", "Accept-Encoding"),
 )

@@ -232,7 +232,7 @@ def _enum_numbers(field: FieldDescriptor) -> dict[str, int]:
 
 def _refuse(kind: str, name: str, value: object) -> NoReturn:
     if isinstance(value, (list, dict)):
-        # Show only brackets: objects and lists may be large.
+        # The error shows only the brackets of an object or list, which may be large.
         shown = str(type(value)()) if not value else f"{str(type(value)())[0]}..."
     else:
         shown = json.dumps(str(value)[:100] if isinstance(value, (str, Decimal)) else value)

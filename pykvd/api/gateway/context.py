@@ -30,8 +30,8 @@ class CallContext:
     The call is counted in `counts` like a gRPC call; its duration only with `timed`.
     """
 
-    #: Browsers send client certificates for any page, so they log no user in. etcd's gateway also
-    #: authenticates by token only.
+    #: The gateway ignores client certificates, because browsers send them for requests from any
+    #: page. etcd's gateway also authenticates by token only.
     common_name = ""
     #: The deadline stays None here; `follow` sets it on the call from the Grpc-Timeout header.
     deadline = None

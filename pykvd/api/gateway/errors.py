@@ -42,7 +42,8 @@ def error_response(code: int, message: str, *, status: int = 0, extra: Headers =
     body = _dump({"error": message, "code": code, "message": message})
     headers: Headers = (("Content-Type", JSON), *extra)
     if code == Code.UNAUTHENTICATED:
-        # A line break would end the header; the body has the unchanged text.
+        # Collapse the message to one line, since a line break would end the header; the body has
+        # the unchanged text.
         headers += (("WWW-Authenticate", " ".join(message.split())),)
     return Response(status or http_status(code), headers, body)
 

@@ -119,7 +119,8 @@ class Gateway:
             self._parse(route.read, exchange.body, partial(_start, route.start, exchange))
 
     def _serve_socket(self, route: _Route, request: Exchange) -> None:
-        from pykvd.net.http.websocket import accept  # noqa: PLC0415 - few clients use it
+        # The WebSocket code is imported only when needed, because few clients use it.
+        from pykvd.net.http.websocket import accept  # noqa: PLC0415
 
         socket = accept(request)
         if socket is None:

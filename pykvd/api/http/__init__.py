@@ -112,7 +112,8 @@ class Endpoints:
                         listen, urls if survives or not http_urls else (), grpc=survives
                     ),
                 ):
-                    while is_survivor(local) == survives:  # noqa: ASYNC110 - only during a start
+                    # Polling is acceptable here, because it happens only while the member starts.
+                    while is_survivor(local) == survives:  # noqa: ASYNC110
                         await asyncio.sleep(local.config.heartbeat_interval)
         finally:
             await self._made().starting.close()
@@ -183,7 +184,7 @@ class Endpoints:
             for url in group:
                 _log.info("serving HTTP only", address=url)
 
-    async def drain(self, timeout: float) -> None:  # noqa: ASYNC109 - the contract's name
+    async def drain(self, timeout: float) -> None:  # noqa: ASYNC109
         """Refuse new requests, and cut off those still running after `timeout` seconds."""
         draining = [listener.drain(timeout) for listener in self._listeners]
         if self._servers:

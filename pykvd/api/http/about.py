@@ -33,7 +33,7 @@ _STATES: Final = {
 
 
 def get_only(answer: Callable[[Exchange], Response]) -> Handler:
-    """A handler that answers GET at once and refuses every other method."""
+    """Return a handler that responds to GET at once and refuses every other method."""
 
     def handle(exchange: Exchange) -> None:
         if exchange.head.method == "GET":

@@ -62,7 +62,7 @@ class Metrics:
         #: The TLS files that each running worker process has loaded, by the worker's slot.
         self.worker_tls_files: dict[int, list[LoadedFile]] = {}
         self.health = HealthCounts()
-        #: The archiver's state, if there is one.
+        #: The state of the backup archiver; None if backups are off.
         self.backups = backups
         self._prober = prober
         self._monitor = monitor

@@ -85,7 +85,8 @@ def families(worker_pids: Iterable[int] = ()) -> Iterator[Family]:
         descriptors = len(os.listdir(_PROC / "fd"))
     except OSError:
         return
-    # proc(5): utime is field 14, and `fields` begins with field 3.
+    # The indexes are proc(5)'s field numbers minus 3, because `fields` begins with field 3; utime
+    # is field 14.
     user = int(fields[11])
     system = int(fields[12])
     threads = int(fields[17])

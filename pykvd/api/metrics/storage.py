@@ -138,7 +138,8 @@ def _stalls(disks: DiskWatch) -> Iterator[Family]:
 
 def _keys(applier: Applier, timings: RequestTimings) -> Iterator[Family]:
     store = applier.store
-    # Dashboards from before etcd 3.4 have the names with `debugging`.
+    # Export each counter under two names: dashboards from before etcd 3.4 use those with
+    # `debugging`.
     for prefix in ("etcd_mvcc", "etcd_debugging_mvcc"):
         yield counter(f"{prefix}_put_total", "Puts, in transactions too.", store.puts)
         yield counter(f"{prefix}_delete_total", "Keys deleted, in transactions too.", store.deletes)

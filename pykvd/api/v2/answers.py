@@ -14,7 +14,8 @@ if TYPE_CHECKING:
     from pykvd.api.v2.nodes import Node
     from pykvd.net.http.message import Headers
 
-#: Go escapes characters that could end a script in a page, and replaces bytes that are not UTF-8.
+#: Go's JSON encoder escapes characters that could end a script in a page, and replaces bytes that
+#: are not UTF-8; this table does the same.
 _ESCAPES: Final = str.maketrans(
     {"<": "\\u003c", ">": "\\u003e", "&": "\\u0026", "\u2028": "\\u2028", "\u2029": "\\u2029"}
 ) | dict.fromkeys(range(0xDC80, 0xDD00), "\\ufffd")
@@ -86,7 +87,8 @@ def _encode_listing(
             waiting += reversed(listed)
         else:
             parts.append(_dump(fields))
-        # Escaping a byte costs many times as much as copying it.
+        # Weigh each byte 16 times in the step's budget: escaping it costs many times as much as
+        # copying it.
         if budget.spend(4, 16 * len(parts[-1])):
             pieces.append(_escape("".join(parts)))
             parts.clear()

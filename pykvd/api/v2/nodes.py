@@ -78,7 +78,7 @@ class Tree:
     def __init__(self) -> None:
         self.root = Node(ROOT, "", 0, 0, {})
         self.index = 0
-        #: Nodes with a TTL by their lease.
+        #: The nodes that have a TTL, by the id of their lease.
         self.leased: dict[int, Node] = {}
         self._nodes = {ROOT: self.root}
 

@@ -225,7 +225,8 @@ class V2Store:
 
     async def whole(self) -> None:
         """Wait until no change is half applied to `state`; this holds until the next await."""
-        while self._applying is not None:  # noqa: ASYNC110 - each pass applies a step
+        # This is no busy wait: each loop iteration applies one more step of the change.
+        while self._applying is not None:  # noqa: ASYNC110
             await asyncio.sleep(0)
 
     async def settle(self) -> None:

@@ -81,7 +81,7 @@ class Users:
                 handlers[f"/v2/auth/{name}/"] = self._handler(page)
         return handlers
 
-    # Permissions
+    # Checking the permissions of v2 requests
 
     @property
     def _enabled(self) -> bool:

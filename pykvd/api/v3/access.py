@@ -212,6 +212,6 @@ def _token(metadata: Mapping[str, str | bytes]) -> str | None:
         token = metadata.get("authorization")
         if token is None:
             return None
-    # Metadata is bytes for names that end in -bin only.
+    # The token is a str: only metadata whose name ends in -bin is bytes.
     assert isinstance(token, str)
     return token.removeprefix("Bearer ")

@@ -93,7 +93,7 @@ class AuthService:
         methods |= {name: self._change(command) for name, command in CHANGES.items()}
         return {_PATH + name: handler for name, handler in methods.items()}
 
-    # Changes
+    # Methods that change users, roles or the auth setting
 
     def _change(self, command: Command) -> UnaryHandler:
         kind = REQUEST_TYPES[command]
@@ -161,7 +161,7 @@ class AuthService:
 
         self._tasks.run(call, work())
 
-    # Logins
+    # Logging in with a password
 
     def authenticate(self, call: Call, payload: bytes) -> None:
         """Exchange a name and a password for a token."""
@@ -210,7 +210,7 @@ class AuthService:
             raise Failure.AUTH_FAILED.error()
         return revision
 
-    # Reads
+    # Methods that read users, roles or the auth setting
 
     def _read(
         self, call: Call, action: str, check: Callable[[Caller], None], answer: Callable[[], R]

@@ -86,7 +86,10 @@ class BaseCall:
 
 
 class LocalCall(BaseCall):
-    """A unary call (`pykvd.net.transport.Call`); `answered` is called once at most, on the loop."""
+    """A unary call (`pykvd.net.transport.Call`) from a client in the same process.
+
+    `answered` gets the response or the error; it is called once at most, on the loop.
+    """
 
     __slots__ = ("answered", "on_done")
 

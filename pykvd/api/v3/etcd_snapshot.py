@@ -37,7 +37,8 @@ async def etcd_database(
                 with copy.open("wb") as file:
                     await _copy_store(backend, Pacer(file.fileno(), file.write).write, scratch)
                 pacer = Pacer(database.fileno(), database.write)
-                # If the call is cancelled, the thread fails at its next write to the closed file.
+                # If the call is cancelled, the converting thread ends by failing at its next write
+                # to the closed file.
                 await asyncio.to_thread(write_database, copy, database, lambda _: None, pacer=pacer)
         size = database.seek(0, os.SEEK_END)
         database.seek(0)

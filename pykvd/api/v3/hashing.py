@@ -29,7 +29,8 @@ async def hash_kv(
         while True:
             newest = store.revision
             await committer.flush()
-            # Check only now: a later compaction is committed after this read.
+            # Read the compacted revision only after the flush: any later compaction is committed
+            # after the hash has read the store.
             compacted = store.compact_revision
             if revision or newest >= compacted:
                 break

@@ -69,7 +69,8 @@ class KeepAliveStream:
         start = self._applier.present_header() + self._identity
         caller: Caller = None
         if self._applier.auth.enabled:
-            # A follower may lag, so it leaves the permission to the leader.
+            # A follower's auth state may lag, so it only identifies the user and leaves the
+            # permission check to the leader.
             caller = self._permit(lease_id) if self._local.is_leader else self._user()
         ttl = self._from_memory.renew_here(lease_id)
         if ttl is not None:
@@ -143,7 +144,7 @@ class KeepAliveStream:
             self._stream.finish()
 
     def half_closed(self) -> None:
-        """End the stream once the client's last request is answered."""
+        """End the stream once the client's last request has its response."""
         self._half_closed = True
         self._send_answers()
 

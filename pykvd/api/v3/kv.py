@@ -1,7 +1,9 @@
 """The KV service."""
 
 import asyncio
-from asyncio import sleep  # by name, or compiled code would call a program's mock
+
+# Import the clock function by name; otherwise compiled code would call a program's mock of `time`.
+from asyncio import sleep
 from collections.abc import Callable, Iterable
 from functools import partial
 from typing import Final
@@ -47,7 +49,7 @@ from pykvd.store.mvcc.decoding import decode_delete, decode_put, decode_range, d
 from pykvd.store.mvcc.operations import Op, RangeOp, TxnOp, range_of
 from pykvd.store.mvcc.reads import check_range, check_revision, encode_range
 
-#: These enum members are cached as constants, because looking them up is slow in Python 3.11.
+#: Cache the enum members as constants, because looking them up is slow in Python 3.11.
 _PUT: Final = Command.PUT
 _TXN: Final = Command.TXN
 _V0_3: Final = Level.V0_3

@@ -47,7 +47,7 @@ class LocalClient:
         self._caller = caller
 
     async def call(self, path: str, request: Message, reply: type[R]) -> R:
-        """Call a unary method and return its answer; raises RpcError."""
+        """Call a unary method and return its response; raises RpcError."""
         try:
             return await call_handler(self._unary[path], self._caller, request, reply)
         except RpcError as error:
@@ -98,7 +98,7 @@ class _Responses:
 async def call_handler(
     handler: UnaryHandler, caller: Caller, request: Message, reply: type[R]
 ) -> R:
-    """Call a service's handler in the name of `caller` and return its answer; raises RpcError."""
+    """Call a service's handler in the name of `caller`; return its response or raise RpcError."""
     answer: asyncio.Future[bytes] = asyncio.get_running_loop().create_future()
     call = LocalCall(caller, partial(_settle, answer))
     call.run(handler, request.SerializeToString())

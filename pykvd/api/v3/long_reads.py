@@ -217,7 +217,9 @@ class LongReads:
             # Reserve twice the size, because joining the response's pieces copies them.
             await self.memory.reserve(reservation, 2 * size)
             propose()
-            while not call.done:  # noqa: ASYNC110 - calls have no event
+            # Keep the reservation until the call ends. Poll for that, because calls offer no event
+            # to wait on.
+            while not call.done:  # noqa: ASYNC110
                 await asyncio.sleep(LOOK_S)
 
     async def stream(self, stream: AsyncStream, request: rpc.RangeRequest) -> None:

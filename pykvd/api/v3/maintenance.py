@@ -232,7 +232,8 @@ class MaintenanceService:
         await self._committer.flush()
         with self._telling("snapshot"):
             if self._snapshot_format == "etcd":
-                from pykvd.api.v3.etcd_snapshot import etcd_database  # noqa: PLC0415  # seldom used
+                # The conversion to etcd's format is seldom used, so it is imported only here.
+                from pykvd.api.v3.etcd_snapshot import etcd_database  # noqa: PLC0415
                 from pykvd.store.etcdfiles.conversion import QUOTAS_LEFT_OUT  # noqa: PLC0415
 
                 if self._applier.quotas.by_prefix:

@@ -76,7 +76,7 @@ class Passwords:
         self._free = asyncio.Semaphore(threads)
         self._admitted = 0
         self._stopped = False
-        #: Number of hashes computed.
+        #: The number of bcrypt jobs that the threads have run.
         self.computed = 0
         self._key = secrets.token_bytes(32)
         self._right: dict[str, _Right] = {}

@@ -119,7 +119,8 @@ def make_services(
         streams = {}
     guard = Guard(local, applier, reads, timings, access, requires_auth=config.require_auth)
     _add_health(node, unary, streams)
-    # Outside the guard: reflection and tickets need neither a leader nor permissions.
+    # Reflection and Writes.Begin bypass the guard, because they need neither a leader nor
+    # permissions.
     reflection = _reflection((*unary, *streams))
     unary = guard.unary(unary) | ({} if config.discovery_only else {WRITES_BEGIN: writes.begin})
     return Services(

@@ -24,7 +24,7 @@ except ImportError:
 else:
     _HAS_CTYPES = True
 
-#: These constants come from OpenSSL's headers x509_vfy.h and x509v3.h.
+#: The error, purpose and key usage codes from OpenSSL's headers x509_vfy.h and x509v3.h.
 _INVALID_PURPOSE: Final = 26
 _PURPOSE_ANY: Final = 7
 _XKU_SERVER = 0x1

@@ -70,7 +70,8 @@ def load_key_pair(
         text = f"tls: key {key} is encrypted: decrypt it with `openssl pkey -in {key}`"
         raise PemError("key", key, ENCRYPTED, text)
     try:
-        # With a password given OpenSSL does not prompt for one on the terminal.
+        # Always pass a password, even an empty one, so that OpenSSL does not prompt on the
+        # terminal.
         context.load_cert_chain(_rereadable(cert), _rereadable(key), password or "")
     except OSError as error:
         reason = str(getattr(error, "reason", ""))

@@ -75,7 +75,8 @@ _BYTES: Final = tuple(bytes((n,)) for n in range(256))
 SMALL_VARINTS: Final = _BYTES[:128] + tuple(
     low + high for high in _BYTES[1:128] for low in _BYTES[128:]
 )
-#: The first two bytes of longer varints, by their lowest 14 bits.
+#: The first two bytes of the varints that take three or more, indexed by the value's lowest 14
+#: bits.
 LOW_VARINTS: Final = tuple(low + high for high in _BYTES[128:] for low in _BYTES[128:])
 
 

@@ -78,7 +78,8 @@ def publishing(part: Path | str, target: Path | str) -> Iterator[None]:
 def part_for(target: Path) -> Path:
     """An unused temporary name beside `target`; first removes what killed writers left there."""
     sweep(target.parent)
-    # At up to four bytes a character, the name stays within 255 bytes.
+    # Keep 50 characters of the target's name: at up to four bytes each, the temporary name stays
+    # within 255 bytes.
     name = f"{target.name[:50]}.pykvd-{_machine()}-{os.getpid()}-{os.urandom(6).hex()}.part"
     return target.parent / name
 

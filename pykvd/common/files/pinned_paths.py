@@ -71,7 +71,8 @@ class _Pin(NamedTuple):
                 return None
             change = "moved" if self._present().st_nlink else "removed"
         else:
-            # An overlay file system may give a file another number at its first change.
+            # Compare with the current status too: an overlay file system may give a file another
+            # inode number at its first change.
             if os.path.samestat(found, self.status) or os.path.samestat(found, self._present()):
                 return None
             change = "replaced"

@@ -29,7 +29,7 @@ class Line(click.Context):
     command: "Command"
     #: How many of `args` came before `--`; None if the command line has no `--`.
     dash: int | None = None
-    #: The last flag if its value is missing, as it is while a shell completes it.
+    #: The last flag of the line if its value is missing, as happens during shell completion.
     open_flag: Option | None = None
 
     @property

@@ -10,7 +10,8 @@ _DIGITS = "[0-9a-z]+"
 _LITERAL = (
     r"0x_?[0-9a-f]+(_[0-9a-f]+)*|0b_?[01]+(_[01]+)*|0o?_?[0-7]+(_[0-7]+)*|[1-9][0-9]*(_[0-9]+)*|0"
 )
-#: More digits than 64 bits need in any base; Python refuses integers of several thousand digits.
+#: The digit limit of a number: more than 64 bits need in any base, but far below the thousands at
+#: which Python refuses to convert.
 _MAX_DIGITS = 70
 _SIZE = r"(?ai)([0-9]{1,20})(?:\.([0-9]{1,20}))? ?([KMGT])(I?)B?"
 _TRUE = frozenset({"1", "t", "T", "TRUE", "true", "True"})
