@@ -468,7 +468,8 @@ class Applier:
                 shown = [alarm]
             case _:
                 shown = []
-        members = [rpc.AlarmMember(memberID=each, alarm=kind) for each, kind in shown]  # type: ignore[arg-type]  # open enum
+        # The type check is off here because AlarmType is an open enum, which accepts any number.
+        members = [rpc.AlarmMember(memberID=each, alarm=kind) for each, kind in shown]  # type: ignore[arg-type]
         body = rpc.AlarmResponse(alarms=members).SerializeToString()
         return self.header.at(self.store.revision) + body
 

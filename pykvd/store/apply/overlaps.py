@@ -72,7 +72,7 @@ class _Ranges:
         bounds[first:last] = [start][first & 1 :] + [end][last & 1 :]
 
     def hold(self, key: bytes) -> bool:
-        """Whether a key is in one of the ranges."""
+        """Return whether a key is in one of the ranges."""
         return bool(bisect_right(self.bounds, key) & 1)
 
     def pairs(self) -> Iterable[tuple[bytes, bytes]]:
@@ -90,7 +90,7 @@ class _Touched:
         self.deletes = _Ranges()
 
     def check(self, other: "_Touched") -> None:
-        """Refuse keys that both sides put, or that one puts and the other deletes."""
+        """Refuse keys that both sets of operations put, or that one puts and the other deletes."""
         few, many = sorted((self.puts, other.puts), key=len)
         if any(key in many for key in few) or self._deletes_any(other.puts):
             raise Failure.DUPLICATE_KEY.error()

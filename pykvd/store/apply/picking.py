@@ -105,7 +105,9 @@ class _Queue(NamedTuple):
 
 
 class _FreeItems:
-    """The free items of a queue. All writes wait for a pick, so it sorts only the pages it needs.
+    """Keeps the free items of one queue sorted, as far as picks need them.
+
+    All writes wait for a pick, so only the pages that a pick needs are sorted.
 
     Invariant: a free item is in `_sorted`, in a page of `_unsorted` and not before that page's
     bound, or in the range `_unread`.

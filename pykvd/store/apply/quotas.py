@@ -32,7 +32,8 @@ from pykvd.store.mvcc.tables import (
 
 MAX_QUOTAS: Final = 1000
 MAX_PREFIX_BYTES: Final = 256
-#: One QUOTA_COUNT command stops at whichever of these limits it reaches first.
+#: One QUOTA_COUNT command counts existing keys until it has reached COUNT_KEYS keys or COUNT_BYTES
+#: bytes.
 COUNT_KEYS: Final = 1000
 COUNT_BYTES: Final = 4 << 20
 #: Looking up a key's size is charged to a step's `Budget` as this many items of work.

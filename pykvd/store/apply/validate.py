@@ -111,7 +111,8 @@ def compares_store_revision(request: TxnOp) -> bool:
 
 def is_read_only(request: TxnOp) -> bool:
     """Whether the transaction can skip the log: every operation of both branches is a Range."""
-    for op in request.success + request.failure:  # noqa: SIM110 - `all` takes twice the time
+    # A plain loop, because `all` with a generator takes twice the time.
+    for op in request.success + request.failure:  # noqa: SIM110
         if not isinstance(op, RangeOp):
             return False
     return True

@@ -19,7 +19,8 @@ from pykvd.common.etcd.errors import Code, RpcError
 from pykvd.common.logs import get_logger
 from pykvd.store.auth.identity import Identity
 
-#: The types of private and public key, by family of algorithms.
+#: The classes that the private and the public key must have, by the first two letters of the JWT
+#: algorithm.
 _KEY_TYPES: dict[str, tuple[type, type]] = {
     "RS": (rsa.RSAPrivateKey, rsa.RSAPublicKey),
     "PS": (rsa.RSAPrivateKey, rsa.RSAPublicKey),
@@ -37,7 +38,8 @@ HMAC_SECRET_BYTES = 32
 VERIFY_ONLY = Code.UNKNOWN, "auth: token signing attempted with verify-only key"
 
 _MAX_REVISION = (1 << 64) - 1
-# Of the registered claims etcd checks only the expiry and "not before".
+# Turn off PyJWT's checks of the other registered claims: etcd checks only the expiry and "not
+# before".
 _OPTIONS: Any = {f"verify_{claim}": False for claim in ("aud", "iss", "iat", "sub", "jti")}
 
 # The errors that decoding an invalid JWT can raise. RecursionError comes from deeply nested JSON,

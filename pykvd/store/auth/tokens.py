@@ -186,7 +186,7 @@ class SimpleTokens:
         self._sweep_at = max(SWEEP_FROM, 2 * len(self._entries))
 
     def issue(self, user: str, revision: int) -> str:  # noqa: ARG002
-        """Never called: `assign` makes the token."""
+        """Return no token; this is never called, because `assign` makes simple tokens."""
         return ""
 
     def forget_user(self, user: str) -> None:

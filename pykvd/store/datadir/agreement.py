@@ -1,8 +1,9 @@
 """Checks that a log and a store belong together, and that the end of the log is not missing.
 
 The log has every entry on disk before the store gets it, with one exception: a crash after
-installing another member's snapshot, before the log was marked. In any other case a store that is
-ahead of its log proves that the end of the log is lost, and perhaps acknowledged writes with it.
+installing another member's snapshot, before the log got its snapshot record. In any other case a
+store that is ahead of its log proves that the end of the log is lost, and perhaps acknowledged
+writes with it.
 """
 
 from typing import NamedTuple

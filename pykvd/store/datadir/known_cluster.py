@@ -53,7 +53,10 @@ class OldCopy(KnownCluster):
 
 
 class KnownCopies:
-    """The identities of clusters that began as a copy, one a line in the file `member/copies`."""
+    """Remembers the identities of clusters that began as a copy, in the file `member/copies`.
+
+    The file has one identity on each line.
+    """
 
     #: Only this many of the newest identities are kept; a copied cluster that still runs is soon
     #: recorded again.

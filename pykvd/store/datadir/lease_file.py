@@ -1,7 +1,7 @@
 """Records when each lease of a lone member ends, so that its next start can deduct the downtime.
 
 The file has a line of JSON, and then a record for each grant and renewal, which is written before
-the answer. A kill loses none of them. They are not synced, so a power cut may: the first line
+the response. A kill loses none of them. They are not synced, so a power cut may: the first line
 therefore says, durably, up to which TTL leases may have been renewed. Whatever is in doubt is left
 out, and those leases run from the time that the log has.
 
@@ -32,7 +32,7 @@ if TYPE_CHECKING:
 #: A record of the lease file: a lease id, and the host's uptime at which the lease ends. Records
 #: are aligned, so none spans two disk sectors.
 RECORD = Struct(">qd")
-#: The file is rewritten once the appended records outnumber the leases by this many.
+#: The lease file is rewritten once its appended records outnumber the leases by this many.
 SPARE_RECORDS = 1 << 16
 #: The lease file is rewritten once the wall clock has moved against the uptime by more than this
 #: many seconds.
@@ -78,7 +78,7 @@ class Time(NamedTuple):
 
 
 def host_time() -> Time:
-    """Read the clocks."""
+    """Read the host's boot id, uptime and wall clock, and whether that clock is synchronised."""
     uptime = time.clock_gettime(_UPTIME)
     return Time(_boot(), uptime, time.time(), _is_synced(int(uptime)))
 
@@ -106,7 +106,8 @@ def _clock_state() -> Callable[[], int]:
     """
     with suppress(OSError, ImportError, AttributeError):
         if is_unfiltered():
-            import ctypes  # noqa: PLC0415 - a Python may lack it
+            # Import ctypes only here, because some builds of Python lack it.
+            import ctypes  # noqa: PLC0415
 
             call = ctypes.CDLL(None).adjtimex
             return lambda: call(ctypes.create_string_buffer(_TIMEX_BYTES))

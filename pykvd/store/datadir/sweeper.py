@@ -46,8 +46,8 @@ class Sweeper:
         self._store = store
         self._committer = committer
         self.hashes = hashes
-        # Invariant: while `_complete`, the file has no record that the compaction at `_compacted`
-        # removes.
+        # The revision of the latest compaction, and whether its sweep has finished. Invariant:
+        # while `_complete`, the file has no record that this compaction removes.
         self._compacted = -1
         self._complete = False
         #: The revision up to which the last complete pass over all keys has removed old records.

@@ -97,7 +97,7 @@ class EtcdDatabase:
             if record_id > last:
                 return
             if not value:
-                # `etcdutl snapshot restore --bump-revision` leaves an empty record.
+                # Skip the empty record that `etcdutl snapshot restore --bump-revision` leaves.
                 continue
             if len(key) == _MARKED_BYTES:
                 record_id |= TOMBSTONE

@@ -122,7 +122,8 @@ def _request_of(entry: Entry) -> Request | None:
     try:
         request = Request.FromString(entry.data)
     except DecodeError:
-        # Up to 3.4 members publish their names with requests of the v2 API.
+        # Skip the entry: up to etcd 3.4, members publish their names with requests of the v2 API,
+        # which do not parse as a `Request`.
         return None
     return None if request.v2 else request
 

@@ -55,7 +55,7 @@ class Index:
         self._deleted = SortedKeys()
         self._churn: list[int] = []
         self._churn_keys: list[bytes] = []
-        #: Every creation and deletion after this revision is remembered.
+        #: The index remembers every creation and deletion of a key after this revision.
         self._churn_from = 0
 
     def load(self, slices: Iterable[Slice]) -> None:

@@ -64,7 +64,8 @@ class Loaded:
             for position, each in enumerate(ids)
             if each & LEASED or not each & (FRESH | TOMBSTONE)
         ]
-        # Parsing many records as one message takes a fraction of the time of one by one.
+        # Parsing many records as one RangeResponse takes a fraction of the time of parsing them one
+        # by one.
         parsed = RangeResponse.FromString(b"".join(map(records.__getitem__, positions)))
         for position, kv in zip(positions, parsed.kvs, strict=True):
             each = ids[position]

@@ -44,7 +44,7 @@ class RangeOp:
 
     @property
     def message(self) -> rpc.RangeRequest:
-        """This operation as a protobuf RangeRequest."""
+        """The operation as a protobuf RangeRequest."""
         if self.options is not None:
             return self.options
         return rpc.RangeRequest(
@@ -75,7 +75,7 @@ class PutOp:
 
     @property
     def message(self) -> rpc.PutRequest:
-        """This operation as a protobuf PutRequest."""
+        """The operation as a protobuf PutRequest."""
         return rpc.PutRequest(
             key=self.key,
             value=self.value,
@@ -98,7 +98,7 @@ class DeleteOp:
 
     @property
     def message(self) -> rpc.DeleteRangeRequest:
-        """This operation as a protobuf DeleteRangeRequest."""
+        """The operation as a protobuf DeleteRangeRequest."""
         return rpc.DeleteRangeRequest(key=self.key, range_end=self.range_end, prev_kv=self.prev_kv)
 
 
@@ -122,7 +122,7 @@ class Comparison:
 
     @property
     def message(self) -> rpc.Compare:
-        """This comparison as a protobuf Compare message."""
+        """The comparison as a protobuf Compare message."""
         fields: dict[str, Any] = {"target": self.target, "result": self.result}
         if self.value or self.number:
             fields[_OPERANDS[self.target]] = self.value or self.number
@@ -149,7 +149,7 @@ class TxnOp:
 
     @property
     def message(self) -> rpc.TxnRequest:
-        """This transaction as a protobuf TxnRequest."""
+        """The transaction as a protobuf TxnRequest."""
         return rpc.TxnRequest(
             compare=[each.message for each in self.compare],
             success=[_request_op(op) for op in self.success],

@@ -119,7 +119,8 @@ class RangeReader:
         self._counted = 0
         #: The last key returned by a Range in key order that has reached its limit.
         self._last_key = b""
-        #: Set by `measure`: the size of the records that were passed over instead of read.
+        #: While a Range is only being measured: the total size of the records that it would have
+        #: read. None during a real read.
         self._measured: Size | None = None
         if store.newest <= revision:
             self._total = store.index.count(request.key, request.range_end)
@@ -429,7 +430,8 @@ class RangeReader:
         store = self._store
         live = store.index.live
         kvs: list[bytes] = []
-        #: The positions and records of keys whose entries in the index are incomplete.
+        #: The result positions and record ids of the keys whose records must be read, because the
+        #: index lacks some of their fields.
         positions = []
         ids = []
         for key, entry in zip(*wanted, strict=True):

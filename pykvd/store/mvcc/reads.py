@@ -33,7 +33,7 @@ Pieces = Generator[list[bytes], None, T]
 #: The largest response: protobuf's size limit for a message. Without a limit a transaction could
 #: read the store many times over.
 ANSWER_BYTES_MAX = (1 << 31) - 1
-#: The memory that sorting takes for each key.
+#: The approximate bytes of memory that sorting a Range takes for each key.
 _RANK_BYTES: Final = 100
 _SORT_ORDERS: Final = frozenset(RangeRequest.SortOrder.values())
 _SORT_TARGETS: Final = frozenset(RangeRequest.SortTarget.values())

@@ -7,7 +7,8 @@ from itertools import pairwise
 from sortedcontainers import SortedList
 
 
-class SortedKeys(SortedList):  # type: ignore[misc]  # the library has no types
+# The type check is off here because the library sortedcontainers has no type annotations.
+class SortedKeys(SortedList):  # type: ignore[misc]
     """A sorted list of distinct keys, with fast bulk insertion and removal.
 
     The library changes its sublists one key at a time, or rebuilds all of them. Here the keys of

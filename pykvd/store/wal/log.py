@@ -1,10 +1,10 @@
 """The write-ahead log on disk: segments in a directory, appended to by one thread.
 
 Segments are named `<sequence>-<first index>.wal` in hexadecimal, as in etcd. Each begins with its
-head, the metadata, the hard state and the snapshot mark, so that earlier ones may be deleted. Only
-the last one is written to. It is extended with zeros `EXTENT_BYTES` at a time: a sync that need not
-change the file's size or its extents is a third faster (docs/adr/0002-wal-format.md). Large batches
-extend it themselves.
+head, the metadata, the hard state and the snapshot record, so that earlier ones may be deleted.
+Only the last one is written to. It is extended with zeros `EXTENT_BYTES` at a time: a sync that
+need not change the file's size or its extents is a third faster (docs/adr/0002-wal-format.md).
+Large batches extend it themselves.
 
 Crash windows:
 1. Between `append` and `sync`: any sector of the batch may be lost. `open` cuts the batch and
@@ -25,7 +25,9 @@ import fnmatch
 import secrets
 from contextlib import suppress
 from dataclasses import dataclass
-from pathlib import Path  # noqa: TC003 - a compiled dataclass needs it
+
+# mypyc needs Path at run time, for the field of a compiled dataclass.
+from pathlib import Path  # noqa: TC003
 from typing import TYPE_CHECKING
 
 from pykvd.common import formats
@@ -312,8 +314,8 @@ class Wal:
     def release(self, index: int) -> None:
         """Delete the segments whose entries all lie before `index`, oldest first.
 
-        Nothing after the last snapshot mark is deleted, whatever `index` is, and the entry at the
-        mark stays: `Replay` compares its term with the mark's. Raises `WalFailed`.
+        Nothing after the last snapshot record is deleted, whatever `index` is, and the entry at the
+        snapshot's index stays: `Replay` compares its term with the snapshot's. Raises `WalFailed`.
         """
         self.sync()
         if not can_open(DESCRIPTORS):

@@ -100,7 +100,8 @@ class EntryRecord(NamedTuple):
     """One entry of the Raft log; `kind` (0..255) and `data` are the caller's."""
 
     term: int
-    index: int  # type: ignore[assignment]  # hides tuple.index
+    # The field `index` hides the method `tuple.index`, which mypy would report.
+    index: int  # type: ignore[assignment]
     kind: int
     data: bytes
 
@@ -108,7 +109,8 @@ class EntryRecord(NamedTuple):
 class Snapshot(NamedTuple):
     """A log record that says: the store has all entries up to (`index`, `term`) on disk."""
 
-    index: int  # type: ignore[assignment]  # hides tuple.index
+    # The field `index` hides the method `tuple.index`, which mypy would report.
+    index: int  # type: ignore[assignment]
     term: int
 
 

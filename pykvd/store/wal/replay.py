@@ -34,7 +34,7 @@ class Replay:
 
     @property
     def last_index(self) -> int:
-        """Index of the last entry, or of the snapshot mark when none follows it."""
+        """The index of the log's last entry, or of its snapshot record if no entry follows that."""
         return self.entries[-1].index if self.entries else self.snapshot.index
 
     def feed(self, record: Record) -> None:
@@ -50,7 +50,7 @@ class Replay:
                 self.metadata = data
 
     def finish(self) -> None:
-        """Check the result; raises `ReplayError` if entries after the snapshot mark are missing."""
+        """Raise `ReplayError` if entries are missing after the log's last snapshot record."""
         if self.entries and self.entries[0].index != self.snapshot.index + 1:
             raise ReplayError(
                 f"entries begin at index {self.entries[0].index}, "

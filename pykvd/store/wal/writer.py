@@ -144,7 +144,8 @@ class WalWriter:
                 with self._owner:
                     going = self._commit(tasks)
             self._wal.close()
-        except BaseException as error:  # noqa: BLE001 - its owner decides
+        except BaseException as error:  # noqa: BLE001
+            # Pass every error to the writer's owner, which decides what happens next.
             self._close_after_failure()
             self._on_failure(error)
 

@@ -11,7 +11,7 @@ has all its events, so a client may resume from it.
 
 If a session reads too slowly, its watchers become unsynced instead of filling memory, and resume
 from the store later. Events are only lost by compaction, and then the client is notified. A watcher
-with a `hold` still gets its compacted history; the hub releases the hold when it has.
+with a revision pin still gets its compacted history; the hub releases the pin when it has.
 
 Everything runs on the loop thread, in bounded steps (`pykvd.common.steps`). While the events of
 applied revisions take more steps the hub is `busy`, and nothing further is applied. A watcher gets

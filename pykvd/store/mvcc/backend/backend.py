@@ -625,7 +625,7 @@ class Backend:
     def close(self) -> None:
         """Finish the queued jobs and close the file; uncommitted changes are in the log.
 
-        It may be repeated.
+        It is safe to call twice.
         """
         if self._closing.is_set():
             return

@@ -116,7 +116,7 @@ class Contents:
         self._kv = tables[RECORD_TABLE]
         self._is_damaged = False
         checksums = self._checksums(txn) if META_TABLE in tables else None
-        #: Records from this id on have a checksum each.
+        #: The first record id from which each record is stored with its own checksum.
         self.checked_from = checksums.checked_from if checksums else NEVER
 
     def damaged(self, reason: object) -> CorruptStoreError:

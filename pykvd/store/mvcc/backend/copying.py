@@ -101,7 +101,8 @@ class _Copy:
             leaf[pointer : pointer + 8] = first.to_bytes(8, "little")
         self._values.clear()
         self._add(leaf)
-        # Point the lowest branch to the newest page, and add the branches that are complete.
+        # Point the lowest unfinished branch page to the page just added. A branch that thereby has
+        # all its children is added too, and so on upwards.
         while self._branches:
             branch, waiting = self._branches[-1]
             number = self._next - 1

@@ -53,7 +53,8 @@ MAP_BYTES_MIN = 16 << 20
 RESERVED_BYTES = 128 << 20
 #: The name of the first numbered subdirectory that holds a store's LMDB environment.
 FIRST = "1"
-#: An old file is truncated by this many bytes at a time, with a pause in between.
+#: A replaced data file is freed by truncating it this many bytes at a time, with a pause in
+#: between.
 SHRINK_BYTES = 8 << 20
 SHRINK_PAUSE_S = 0.002
 
@@ -65,7 +66,7 @@ def latest(directory: Path) -> Path | None:
 
 
 def leftovers(newest: Path) -> list[Path]:
-    """Older and unfinished environments beside the newest one; not what others put there."""
+    """Return the older and unfinished store directories beside the newest; ignore other files."""
     ours = (each for each in newest.parent.iterdir() if each.name.removesuffix(".tmp").isdecimal())
     return sorted(each for each in ours if each != newest and each.is_dir())
 
@@ -135,7 +136,7 @@ def _shrink(file: BinaryIO, size: int) -> None:
 
 
 class Environment:
-    """One open LMDB environment. Reads may run on any thread, writes on one.
+    """One open LMDB file of the store. Any thread may read, but only one thread may write.
 
     Both raise CorruptStoreError for what has changed since the file was checked (`verify.py`).
     """

@@ -111,7 +111,8 @@ class Pipe(io.BufferedIOBase):
             taken = self._take(wanted)
             if len(taken) != wanted or (not self._left and self._take(1)):
                 self._error = self._failed(None)
-        except Exception as error:  # noqa: BLE001 - `failed` makes an OSError of it
+        except Exception as error:  # noqa: BLE001
+            # Any error of the source becomes an OSError, which `read` then raises.
             self._error = self._failed(error)
         self._check()
         return taken
@@ -170,7 +171,7 @@ class Export:
             undo.pop_all()
         self.total, self.size = measure(environment, contents.tables.values(), self._transaction)
         """Bytes of the store's file, and of the export."""
-        #: Exports with equal identity have equal bytes.
+        #: Identifies the export's content: two exports with the same value have the same bytes.
         self.identity = (str(path), self._transaction.id(), self.size)
         half_free = shutil.disk_usage(path).free // 2
         self.growth_allowed = min(half_free, max(GROWTH_BYTES, self.total // 4))
@@ -243,7 +244,8 @@ class Export:
     def _pieces_of(self, copy: PackedCopy) -> Iterator[bytes]:
         try:
             yield from copy.pieces()
-        except Exception as error:  # noqa: BLE001 - `_failed` makes an OSError of it
+        except Exception as error:  # noqa: BLE001
+            # Any error while copying becomes an OSError for the caller.
             raise self._failed(error) from None
 
     def _failed(self, error: Exception | None) -> ExportEndedError:
@@ -279,7 +281,8 @@ class Export:
     @asynccontextmanager
     async def limited(self) -> AsyncIterator[None]:
         """Cancel the block when the export is ended; it then raises ExportInTheWayError."""
-        import asyncio  # noqa: PLC0415 - `snapshot status` does without
+        # Import asyncio only here, so that `snapshot status` starts without loading it.
+        import asyncio  # noqa: PLC0415
 
         if self._reason:
             raise ExportInTheWayError(self._reason)
@@ -322,7 +325,8 @@ async def exporting(
     seconds: Histogram,
 ) -> AsyncIterator[Export]:
     """An export for the length of a block, which is cancelled if the export has to end."""
-    import asyncio  # noqa: PLC0415 - `snapshot status` does without
+    # Import asyncio only here, so that `snapshot status` starts without loading it.
+    import asyncio  # noqa: PLC0415
 
     from pykvd.common.tasks import shield  # noqa: PLC0415
 

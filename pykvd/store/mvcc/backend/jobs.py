@@ -78,5 +78,5 @@ class BackendStatistics:
         self.hash_revision_seconds = Histogram(HASH_BOUNDS)
         #: The number of commits that removed records, or that had queued up behind a long job.
         self.bulk_commits = 0
-        #: Bytes of committed records.
+        #: The total bytes of the records that have been handed to commits.
         self.record_bytes = 0

@@ -84,7 +84,7 @@ class PackedCopy:
 
 
 class _Output:
-    """Numbers pages, and gathers their bytes."""
+    """Collects the pages of a packed data file, and gives them their page numbers."""
 
     def __init__(self, page_size: int) -> None:
         self.page_size = page_size
@@ -132,7 +132,8 @@ class _TreeWriter:
         self._offsets: list[int] = []
         self._parts: list[bytes] = []
         self._first_key = b""
-        #: From the leaves upwards, the first keys and numbers of the pages that have no parent yet.
+        #: For each level of the tree from the leaves upwards: the first key and the number of each
+        #: page that has no parent branch yet.
         self._levels: list[list[tuple[bytes, int]]] = []
         self._branches = self._leaves = self._overflows = self._entries = 0
 

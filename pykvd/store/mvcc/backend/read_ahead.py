@@ -62,7 +62,8 @@ def _madvise(ctypes: ModuleType) -> Any:
 def _advise(file: Path, advice: int) -> None:
     """Call madvise(2) for the map of a file, whose address py-lmdb does not expose."""
     try:
-        import ctypes  # noqa: PLC0415 - only for large stores
+        # Import ctypes only here, because only large stores need it.
+        import ctypes  # noqa: PLC0415
     except ImportError as error:
         warn_once("scans of a store that is not in memory are slow", remedy(error))
         return

@@ -13,7 +13,9 @@ from tempfile import TemporaryDirectory
 
 from pykvd.common.open_files import DOWNLOADS_MAX
 
-MEMORY = "/dev/shm"  # noqa: S108 - only a private folder in it is used
+# The memory file system for LMDB's lock file. It is shared with other users, but only a private
+# folder in it is used.
+MEMORY = "/dev/shm"  # noqa: S108
 #: The most LMDB read transactions at a time: those of clients' snapshot downloads, and as many for
 #: the member itself.
 READERS = 2 * DOWNLOADS_MAX

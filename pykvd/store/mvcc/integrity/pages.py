@@ -102,7 +102,8 @@ class Pages:
         #: One byte for each page in the file, set once the page is found in a tree or in the free
         #: list.
         self._seen = bytearray(min(meta.last_page + 1, size // meta.page_size))
-        #: Free pages that LMDB has never written, so that the file ends before them.
+        #: The numbers of free pages that lie beyond the end of the file, because LMDB has never
+        #: written them.
         self._unwritten: set[int] = set()
         #: The counts of entries, and of large values' pages, found so far in the tree that is being
         #: read.
@@ -335,7 +336,7 @@ class Pages:
             children.append(high_bits << 32 | low_bits)
             key = page[node + _KEY_AT : node + _KEY_AT + key_size]
             bounds.append(key[::-1] if flags else key)
-        # LMDB ignores the first key of a branch.
+        # LMDB ignores the first key of a branch page, so the parent's lower bound takes its place.
         bounds = [low, *bounds[1:], high]
         keys = bounds if high else bounds[:-1]
         # Refuse a table's branch page with only one child too, because LMDB would abort the process

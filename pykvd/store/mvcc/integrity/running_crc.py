@@ -20,7 +20,7 @@ import google_crc32c
 from pykvd.store.mvcc.integrity.store_checksum import STEP_RECORDS
 from pykvd.store.mvcc.record import MAIN_SHIFT
 
-#: The CRC is remembered at intervals of this many revisions.
+#: The running CRC of all records is remembered at intervals of this many revisions.
 STEP = 1024
 #: How many past CRCs are remembered. Two members can be compared while one lags by fewer revisions
 #: than these CRCs span.
@@ -48,7 +48,8 @@ class Digest:
     digest; another thread may read `at` and `newest`.
     """
 
-    def __init__(self, origin: int = 0, last: Mark = Mark(0, 0)) -> None:  # noqa: B008 - immutable
+    # A Mark is immutable, so it is safe as a default argument.
+    def __init__(self, origin: int = 0, last: Mark = Mark(0, 0)) -> None:  # noqa: B008
         self.origin = origin
         self.newest = last
         """The checksum after the last commit, which always ends with a complete revision."""

@@ -67,7 +67,8 @@ class SalvageReader:
             self.tables.pop(name, None)
         checksums = Checksums.decode(meta.get(CHECKSUMS_KEY, b""))
         self._checked_from = checksums.checked_from if checksums else NEVER
-        #: Whether the tables were compared with checksums, if the file ever had any.
+        #: Whether the small tables could be compared with their checksums, if the file ever had
+        #: any.
         self.tables_checked = bool(checksums) or META_TABLE in self.tables
         tree = self._trees.get(RECORD_TABLE)
         self._count = tree.entries if tree else None

@@ -28,7 +28,8 @@ class Scrub:
         self.table_slices = sum(2 for _ in contents.check_tables(txn))
         self._next = 0
         self._last = contents.newest(txn)
-        #: Invariant: the checksum of the records from `_next` to `_last`, as they were written.
+        #: The checksum that the records still to be checked, from `_next` to `_last`, had when they
+        #: were written.
         self._left = contents.store_checksum(txn)
 
     def step(self, txn: Transaction) -> bool:

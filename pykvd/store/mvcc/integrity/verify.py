@@ -39,7 +39,7 @@ from pykvd.store.mvcc.tables import (
 NEVER = (1 << 8 * ID_BYTES) - 1
 #: The number of records whose checksums are verified in one batch.
 CHECKED_TOGETHER = 1000
-#: The size of each read in the search for a corrupt record.
+#: The file is read this many bytes at a time when searching for a corrupt record's offset.
 SEARCH_BYTES = 4 << 20
 _RECORD = slice(ID_BYTES, -CHECKSUM_BYTES)
 #: The most digits of a number in the table `meta`.
