@@ -164,9 +164,9 @@ class MemoryWatch:
     shortage may last.
     """
 
-    def __init__(self, failed: Callable[[BaseException], None], patience: float) -> None:
+    def __init__(self, failed: Callable[[BaseException], None], timeout: float) -> None:
         self._failed: Callable[[BaseException], None] | None = failed
-        self._patience = patience
+        self._timeout = timeout
         self._loop = asyncio.get_running_loop()
         self._had_memory = self._loop.time()
         self._next_handler = self._loop.get_exception_handler()
@@ -179,7 +179,7 @@ class MemoryWatch:
         """
         if not is_used_up():
             self._had_memory = now
-        elif self._failed and now > self._had_memory + self._patience:
+        elif self._failed and now > self._had_memory + self._timeout:
             self._failed(MemoryError())
 
     def _handle(self, loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:

@@ -80,20 +80,20 @@ class Pause:
 class Budget:
     """Counts the items handled in a step, and the bytes of a response that `fits` may limit."""
 
-    __slots__ = ("_answer", "_fits", "is_dropped", "left", "step")
+    __slots__ = ("_fits", "_response_bytes", "is_dropped", "left", "step")
 
     def __init__(self, step: int, fits: Callable[[int], bool] | None = None) -> None:
         self.step = self.left = step
         self._fits = fits
-        self._answer = 0
+        self._response_bytes = 0
         #: Whether the response has outgrown its limit, so that no more of it is worth reading.
         self.is_dropped = False
 
     def keep(self, pieces: list[bytes], piece: bytes) -> None:
         """Append a piece of the response to `pieces`, unless the response is dropped."""
-        self._answer += len(piece)
+        self._response_bytes += len(piece)
         if self._fits is not None and not self.is_dropped:
-            self.is_dropped = not self._fits(self._answer)
+            self.is_dropped = not self._fits(self._response_bytes)
         if not self.is_dropped:
             pieces.append(piece)
 

@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from pykvd.api.v2 import records
-from pykvd.api.v2.changes import Event
+from pykvd.api.v2.changes import V2Event
 from pykvd.api.v2.nodes import Expiry, Fields, Node, to_bytes
 from pykvd.common.etcd.keyrange import prefix_end
 from pykvd.offline.v2_replay import AUTH, KEYS, V2Replay
@@ -107,7 +107,7 @@ def _events(replay: V2Replay) -> Iterator[tuple[bytes, bytes]]:
         else:
             # etcd's changes of members or users use up a v2 index too. Record each as a refresh,
             # which keeps the index but reaches no watcher.
-            event = Event("set", {"key": "/", "modifiedIndex": old.index}, refresh=True)
+            event = V2Event("set", {"key": "/", "modifiedIndex": old.index}, refresh=True)
         yield records.event_key(event.index), records.encode_event(event)
 
 

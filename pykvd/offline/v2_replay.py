@@ -13,7 +13,7 @@ from heapq import heappop, heappush
 from itertools import count
 from typing import Any
 
-from pykvd.api.v2.changes import Event, KeyRequest, Planner
+from pykvd.api.v2.changes import KeyRequest, Planner, V2Event
 from pykvd.api.v2.errors import V2Error
 from pykvd.api.v2.nodes import Expiry, Node, Tree, clean, to_text
 from pykvd.api.v2.watches import CAPACITY
@@ -38,7 +38,7 @@ class V2Replay:
 
     def __init__(self, saved: dict[str, Any] | None, now: float) -> None:
         self.tree = Tree()
-        self.history: deque[Event] = deque(maxlen=CAPACITY)
+        self.history: deque[V2Event] = deque(maxlen=CAPACITY)
         #: Whether an entry of the log has given the time of day since the first node with a TTL
         #: appeared. Only then do all members agree on the remaining TTLs.
         self.has_time = False
@@ -79,7 +79,7 @@ class V2Replay:
             waiting += (children or {}).values()
         self.tree.index = saved["CurrentIndex"]
         events = [
-            Event(each["action"], each["node"], each.get("prevNode"), each.get("refresh", False))
+            V2Event(each["action"], each["node"], each.get("prevNode"), each.get("refresh", False))
             for each in saved["WatcherHub"]["EventHistory"]["Queue"]["Events"]
             if each
         ]

@@ -79,8 +79,8 @@ def console_routes(*, local: bool) -> dict[str, Handler]:
 
 def disabled_routes(flag: str) -> dict[str, Handler]:
     """A 404 in place of the console, which names the `flag` that turns it on."""
-    answer = text_response(404, _DISABLED.format(flag=flag))
-    return {ROOT: lambda exchange: exchange.respond(answer)}
+    response = text_response(404, _DISABLED.format(flag=flag))
+    return {ROOT: lambda exchange: exchange.respond(response)}
 
 
 def _serve(exchange: Exchange, *, local: bool) -> None:
@@ -90,12 +90,12 @@ def _serve(exchange: Exchange, *, local: bool) -> None:
     elif head.method not in {"GET", "HEAD"}:
         exchange.respond(method_not_allowed("GET", "HEAD"))
     elif file := all_files().get(head.path.removeprefix(ROOT) or "index.html"):
-        exchange.respond(_answer(file, exchange))
+        exchange.respond(_file_response(file, exchange))
     else:
         exchange.respond(not_found())
 
 
-def _answer(file: _File, exchange: Exchange) -> Response:
+def _file_response(file: _File, exchange: Exchange) -> Response:
     asked = exchange.head.headers
     if asked.get("if-none-match") == file.tag:
         return Response(304, file.headers)

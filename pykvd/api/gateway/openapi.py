@@ -127,10 +127,10 @@ def _operation(method: MethodDescriptor, outputs: dict[str, Descriptor], used: s
             "additionalProperties": False,
         }
     operation["requestBody"] = {"content": {"application/json": {"schema": request}}}
-    answer = "One JSON object a line." if method.server_streaming else "The reply."
+    response = "One JSON object a line." if method.server_streaming else "The reply."
     error = {"oneOf": [_reference("Error"), reply]} if method.server_streaming else None
     operation["responses"] = {
-        "200": {"description": answer, "content": {"application/json": {"schema": reply}}},
+        "200": {"description": response, "content": {"application/json": {"schema": reply}}},
         "default": {
             "description": "The call failed; the status belongs to the gRPC code.",
             "content": {"application/json": {"schema": error or _reference("Error")}},

@@ -49,12 +49,12 @@ class GatewayCall(LocalCall):
         self._exchange.respond(Response(200, SUCCESS_HEADERS, body))
 
 
-def _respond(exchange: Exchange, codec: Codec, answer: bytes | RpcError) -> None:
+def _respond(exchange: Exchange, codec: Codec, response: bytes | RpcError) -> None:
     """Send an error, or a large reply."""
-    if isinstance(answer, RpcError):
-        exchange.respond(error_response(answer.code, answer.message))
+    if isinstance(response, RpcError):
+        exchange.respond(error_response(response.code, response.message))
     else:
-        _tasks.start(_reply_in_pieces(exchange, codec, answer))
+        _tasks.start(_reply_in_pieces(exchange, codec, response))
 
 
 async def _reply_in_pieces(exchange: Exchange, codec: Codec, message: bytes) -> None:

@@ -32,12 +32,12 @@ _STATES: Final = {
 }
 
 
-def get_only(answer: Callable[[Exchange], Response]) -> Handler:
+def get_only(response: Callable[[Exchange], Response]) -> Handler:
     """Return a handler that responds to GET at once and refuses every other method."""
 
     def handle(exchange: Exchange) -> None:
         if exchange.head.method == "GET":
-            exchange.respond(answer(exchange))
+            exchange.respond(response(exchange))
         else:
             exchange.respond(method_not_allowed("GET"))
 

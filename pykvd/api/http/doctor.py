@@ -147,8 +147,10 @@ class Doctor:
             payload = request.SerializeToString()
             seconds = request.milliseconds / 1000
             with suppress(RpcError):
-                answer = await self._peers.call(member.id, TOP, payload, seconds + MEMBER_TIMEOUT_S)
-                usage.setdefault(kind, []).extend(pb.TopResponse.FromString(answer).rows)
+                response = await self._peers.call(
+                    member.id, TOP, payload, seconds + MEMBER_TIMEOUT_S
+                )
+                usage.setdefault(kind, []).extend(pb.TopResponse.FromString(response).rows)
 
         members = self._local.membership.in_order()
         await asyncio.gather(*(ask(m, *each) for m in members for each in USAGE_REQUESTS.items()))

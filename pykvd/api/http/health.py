@@ -47,10 +47,10 @@ async def _health(
     head = exchange.head
     if head.method != "GET":
         return method_not_allowed("GET")
-    answer = await health_report(checks, head.parameters, warning())
-    counts.answered(healthy=not answer["reason"])
-    body = json.dumps(answer, separators=(",", ":"))
-    if answer["reason"]:
+    response = await health_report(checks, head.parameters, warning())
+    counts.answered(healthy=not response["reason"])
+    body = json.dumps(response, separators=(",", ":"))
+    if response["reason"]:
         return text_response(503, body + "\n")
     return Response(200, (("Content-Type", TEXT),), body.encode())
 
@@ -60,18 +60,18 @@ async def health_report(
 ) -> dict[str, object]:
     """Return the JSON value of `/health` for a query with these parameters."""
     reason = await _reason(checks, parameters)
-    answer: dict[str, object] = {"health": "false" if reason else "true", "reason": reason}
+    response: dict[str, object] = {"health": "false" if reason else "true", "reason": reason}
     if reason == NO_LEADER:
-        answer["detail"] = checks.leaderless()
+        response["detail"] = checks.leaderless()
     if warning:
-        answer["warning"] = warning
+        response["warning"] = warning
     if "verbose" in parameters:
-        answer["advice"] = [
+        response["advice"] = [
             ADVICE[name].format(member=member) for member, name in checks.alarms() if name in ADVICE
         ]
         if backups := checks.backups():
-            answer["backups"] = backups
-    return answer
+            response["backups"] = backups
+    return response
 
 
 async def _reason(checks: HealthChecks, parameters: Mapping[str, list[str]]) -> str:

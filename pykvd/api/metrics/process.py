@@ -16,7 +16,7 @@ from pykvd.common.timer_coalescing import on_beat
 from pykvd.config import Config
 
 #: Seconds between two measurements of the event loop's lag.
-LOOK_INTERVAL = 0.25
+SAMPLE_INTERVAL_S = 0.25
 
 _PROC = Path("/proc/self")
 _NO_LIMIT = 2**64 - 1
@@ -38,10 +38,10 @@ class LoopLag:
 
     def _arm(self) -> None:
         now = self._loop.time()
-        due = now + on_beat(now, LOOK_INTERVAL)
-        self._timer = self._loop.call_at(due, self._look, due)
+        due = now + on_beat(now, SAMPLE_INTERVAL_S)
+        self._timer = self._loop.call_at(due, self._sample, due)
 
-    def _look(self, due: float) -> None:
+    def _sample(self, due: float) -> None:
         self.seconds.observe(max(0.0, self._loop.time() - due))
         self._arm()
 

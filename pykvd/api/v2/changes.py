@@ -44,7 +44,7 @@ class KeyRequest:
 
 
 @dataclass(slots=True)
-class Event:
+class V2Event:
     """One change of a v2 node, as watchers get it.
 
     Each event uses one index. A refresh notifies no watcher.
@@ -75,7 +75,7 @@ class Event:
 class Change:
     """An event with the nodes to write, and the node to remove with everything below it."""
 
-    event: Event
+    event: V2Event
     puts: list[Node] = field(default_factory=list)
     removed: str = ""
     #: The leases that no node uses after this change, and that can be revoked.
@@ -183,7 +183,7 @@ class Planner:
         node.expiry = self._expiry
         fields = describe(node, self._now) | {"modifiedIndex": self._next}
         previous = describe(old, self._now) if old else None
-        event = Event(request.action, fields, previous, request.refresh)
+        event = V2Event(request.action, fields, previous, request.refresh)
         return Change(event, puts, released=[old.lease] if old and old.lease else [])
 
     def _delete(self, request: KeyRequest) -> Change:
@@ -203,7 +203,7 @@ class Planner:
         previous = describe(node, self._now)
         if action == "expire":
             previous.pop("ttl", None)
-        event = Event(action, fields, previous)
+        event = V2Event(action, fields, previous)
         released = [each.lease for each in node.below() if each.lease] if self._tree.leased else []
         return Change(event, removed=node.path, released=released)
 

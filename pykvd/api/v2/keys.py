@@ -25,7 +25,7 @@ from pykvd.store.mvcc.errors import CORRUPT_TEXT
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from pykvd.api.v2.changes import Event
+    from pykvd.api.v2.changes import V2Event
     from pykvd.api.v2.forms import Query
     from pykvd.api.v2.store import V2Store
     from pykvd.api.v2.users import Login, Users
@@ -45,14 +45,14 @@ class Keys:
         self._directory = directory
         self._cluster = cluster_header(store.local.cluster_id)
         self._read_scheduler = ReadScheduler(store.local.machine.stopwatch)
-        self._answer: Handler = async_handler(self._respond)
+        self._handler: Handler = async_handler(self._respond)
 
     def __call__(self, exchange: Exchange) -> None:
         """Respond to a request for keys, or begin a watch."""
         if exchange.head.method not in _METHODS:
             exchange.respond(wrong_method(*_METHODS))
             return
-        self._answer(exchange)
+        self._handler(exchange)
 
     async def _respond(self, exchange: Exchange) -> Response | None:
         started = perf_counter()
@@ -196,7 +196,7 @@ class Watch:
         for event in past:
             self._deliver(event)
 
-    def _deliver(self, event: Event) -> None:
+    def _deliver(self, event: V2Event) -> None:
         self._exchange.write(encode(event.describe()) + b"\n")
         # Cut off a client that does not read its events, as etcd does.
         if not self._watcher.stream or self._exchange.congested:

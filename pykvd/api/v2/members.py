@@ -43,7 +43,7 @@ class Members:
 
     def routes(self) -> dict[str, Handler]:
         """Return the handlers by path."""
-        handler = async_handler(self._answer)
+        handler = async_handler(self._respond)
         return {PATH: handler, PATH + "/": handler, "/v2/machines": self._machines}
 
     def _machines(self, exchange: Exchange) -> None:
@@ -53,7 +53,7 @@ class Members:
         urls = sorted(url for each in self._local.membership.in_order() for url in each.client_urls)
         exchange.respond(Response(200, (("Content-Type", TEXT),), ", ".join(urls).encode()))
 
-    async def _answer(self, exchange: Exchange) -> Response:
+    async def _respond(self, exchange: Exchange) -> Response:
         method = exchange.head.method
         if method not in _METHODS:
             return wrong_method(*_METHODS)

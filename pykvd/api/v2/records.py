@@ -17,7 +17,7 @@ from __future__ import annotations
 import json
 from typing import TYPE_CHECKING, Final
 
-from pykvd.api.v2.changes import Event
+from pykvd.api.v2.changes import V2Event
 from pykvd.api.v2.nodes import ROOT, Fields, Node, clean, describe, to_bytes, to_text
 from pykvd.api.v2.watches import CAPACITY
 
@@ -67,7 +67,7 @@ def encode_node(node: Node, now: float) -> bytes:
     return encode(describe(node, now) | ({"lease": f"{node.lease:x}"} if node.lease else {}))
 
 
-def encode_event(event: Event) -> bytes:
+def encode_event(event: V2Event) -> bytes:
     """Encode an event for the store."""
     return encode(event.describe() | ({"refresh": True} if event.refresh else {}))
 
@@ -91,9 +91,9 @@ def seconds_left(value: bytes) -> int:
     return int(json.loads(value).get("ttl", 0))
 
 
-def decode_event(value: bytes) -> Event:
+def decode_event(value: bytes) -> V2Event:
     """Decode an event. Raises the same errors as `decode_node`."""
     fields = json.loads(value)
     node: Fields = fields["node"]
     int(node["modifiedIndex"])
-    return Event(str(fields["action"]), node, fields.get("prevNode"), bool(fields.get("refresh")))
+    return V2Event(str(fields["action"]), node, fields.get("prevNode"), bool(fields.get("refresh")))

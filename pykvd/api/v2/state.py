@@ -14,7 +14,7 @@ from pykvd.common.steps import STEP, Budget, Work, finish
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
-    from pykvd.api.v2.changes import Event
+    from pykvd.api.v2.changes import V2Event
 
 #: The v2 index of an empty store: a new etcd has already used three for its own data.
 FIRST_INDEX = 3
@@ -66,7 +66,7 @@ class State:
         self.revisions.clear()
         self.auth.clear()
         self.watches.history.clear()
-        events: list[Event] = []
+        events: list[V2Event] = []
         alive = set()
         for record in found:
             if record.key.startswith(records.LEASES):
@@ -106,7 +106,7 @@ class State:
         yield from self._complete(None, waiting, budget)
         return [lease for lease in ended if lease in self.tree.leased]
 
-    def _complete(self, event: Event | None, changed: list[Record], budget: Budget) -> Work[None]:
+    def _complete(self, event: V2Event | None, changed: list[Record], budget: Budget) -> Work[None]:
         """Apply the nodes of one change, and deliver its event to the watchers."""
         if event and event.previous:
             self._localise(event.previous, event.key)
@@ -138,7 +138,7 @@ class State:
                 if name in fields
             }
 
-    def _event(self, record: Record) -> Event | None:
+    def _event(self, record: Record) -> V2Event | None:
         self.revisions[record.key] = record.revision
         try:
             return records.decode_event(record.value or b"")

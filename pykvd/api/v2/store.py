@@ -13,7 +13,7 @@ from pykvd.api.v2.changes import KeyRequest
 from pykvd.api.v2.errors import RAFT_INTERNAL, V2Error
 from pykvd.api.v2.nodes import to_bytes
 from pykvd.api.v2.state import Record, State
-from pykvd.api.v2.writing import Writer, delete, put
+from pykvd.api.v2.writing import ChangeWriter, delete, put
 from pykvd.api.v3.lease import TIME_TO_LIVE
 from pykvd.cluster.node.observation.audit import check_log, when_logged
 from pykvd.common.etcd.errors import RpcError
@@ -32,7 +32,7 @@ from pykvd.store.watch.watcher import Selector, Watcher
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
-    from pykvd.api.v2.changes import Event
+    from pykvd.api.v2.changes import V2Event
     from pykvd.cluster.node.local_member import LocalMember
     from pykvd.cluster.node.observation.audit import Audit
     from pykvd.cluster.node.observation.request_timings import RequestTimings
@@ -97,7 +97,7 @@ class V2Store:
         self._applying: Work[None] | None = None
         self._watcher: Watcher | None = None
         self.tasks = Tasks()
-        self._writer = Writer(self, local, applier, proposals)
+        self._writer = ChangeWriter(self, local, applier, proposals)
         self._warned = False
 
     @property
@@ -241,7 +241,7 @@ class V2Store:
             await served.wait()
         await self.whole()
 
-    async def change(self, request: KeyRequest, peer: str = "", user: str = "") -> Event:
+    async def change(self, request: KeyRequest, peer: str = "", user: str = "") -> V2Event:
         """Make a change for the client at `peer` and return its event. Raises V2Error."""
         audited = peer and self.local.config.audit_writes
         try:
@@ -326,10 +326,10 @@ class V2Store:
             return self._applier.lessor.remaining(lease, self._loop.time()) if known else None
         request = rpc.LeaseTimeToLiveRequest(ID=lease)
         try:
-            answer = await self.peers.retry_at_leader(TIME_TO_LIVE, request.SerializeToString())
+            response = await self.peers.retry_at_leader(TIME_TO_LIVE, request.SerializeToString())
         except RpcError:
             return None
-        return max(0, rpc.LeaseTimeToLiveResponse.FromString(answer).TTL)
+        return max(0, rpc.LeaseTimeToLiveResponse.FromString(response).TTL)
 
 
 class _Session:

@@ -14,7 +14,7 @@ from pykvd.api.v2.nodes import ROOT
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
-    from pykvd.api.v2.changes import Event
+    from pykvd.api.v2.changes import V2Event
 
 #: The number of past events that are kept for v2 watches, as in etcd.
 CAPACITY = 1000
@@ -32,7 +32,7 @@ class Watcher:
     recursive: bool
     stream: bool
     since: int
-    deliver: Callable[[Event], None] = lambda _: None
+    deliver: Callable[[V2Event], None] = lambda _: None
     recheck: Callable[[], None] = lambda: None
 
 
@@ -40,7 +40,7 @@ class Watches:
     """All watchers of a member, and the history."""
 
     def __init__(self) -> None:
-        self.history: deque[Event] = deque(maxlen=CAPACITY)
+        self.history: deque[V2Event] = deque(maxlen=CAPACITY)
         self._watchers: dict[str, dict[Watcher, None]] = {}
 
     @property
@@ -52,7 +52,7 @@ class Watches:
         """Add a watcher."""
         self._watchers.setdefault(watcher.path, {})[watcher] = None
 
-    def past(self, watcher: Watcher, index: int) -> list[Event]:
+    def past(self, watcher: Watcher, index: int) -> list[V2Event]:
         """Return the past events for a watcher; only the first unless it is a stream.
 
         `index` is the store's. Raises V2Error if the history does not go back far enough.
@@ -77,7 +77,7 @@ class Watches:
         for watcher in [each for there in self._watchers.values() for each in there]:
             watcher.recheck()
 
-    def notify(self, event: Event, removed: Iterable[str]) -> None:
+    def notify(self, event: V2Event, removed: Iterable[str]) -> None:
         """Deliver a new event; `removed` are the paths that it deleted, children first.
 
         A stream on a deleted path gets the event twice, as in etcd, since programs may rely on it.
@@ -93,7 +93,7 @@ class Watches:
             path += "/" + name
             self._notify(path, event, forced=False)
 
-    def _notify(self, path: str, event: Event, *, forced: bool) -> None:
+    def _notify(self, path: str, event: V2Event, *, forced: bool) -> None:
         at_path = path == event.key
         if not at_path and _hides(path, event.key):
             return
@@ -104,7 +104,7 @@ class Watches:
                 watcher.deliver(event)
 
 
-def _concerns(event: Event, watcher: Watcher) -> bool:
+def _concerns(event: V2Event, watcher: Watcher) -> bool:
     """Whether a past event matches the watcher."""
     if event.refresh:
         return False

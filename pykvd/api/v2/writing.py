@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final, Protocol
 
 from pykvd.api.v2 import records
-from pykvd.api.v2.changes import Change, Event, KeyRequest, Planner
+from pykvd.api.v2.changes import Change, KeyRequest, Planner, V2Event
 from pykvd.api.v2.errors import RAFT_INTERNAL, V2Error
 from pykvd.api.v2.nodes import to_bytes
 from pykvd.cluster.node.responder import IGNORED
@@ -39,7 +39,7 @@ if TYPE_CHECKING:
 CHANGES_AT_ONCE: Final = 64
 BYTES_AT_ONCE: Final = 256 << 10
 #: The number of waiting changes that are considered for one transaction.
-LOOKED_AT: Final = 2 * CHANGES_AT_ONCE
+CONSIDERED_MAX: Final = 2 * CHANGES_AT_ONCE
 
 
 class Store(Protocol):
@@ -59,12 +59,12 @@ class Store(Protocol):
 
 
 @dataclass(slots=True, eq=False)
-class _Asked:
+class _PendingChange:
     """A requested v2 change whose caller waits for the outcome. `lease` is 0 without a TTL."""
 
     request: KeyRequest
     lease: int
-    answer: asyncio.Future[Event]
+    result: asyncio.Future[V2Event]
     granted: bool = False
     #: Whether `state` has everything that was committed when the change was requested.
     settled: bool = False
@@ -72,7 +72,7 @@ class _Asked:
     alone: bool = False
 
 
-class Writer:
+class ChangeWriter:
     """Writes a member's v2 changes in batches, in order per client and fairly among clients."""
 
     def __init__(
@@ -84,20 +84,20 @@ class Writer:
         self._proposals = proposals
         self._state = store.state
         self._loop = asyncio.get_running_loop()
-        self._waiting: FairQueue[_Asked] = FairQueue()
+        self._waiting: FairQueue[_PendingChange] = FairQueue()
         #: Changes that were admitted from the clients' fair queue and are not written yet.
-        self._queue: list[_Asked] = []
+        self._queue: list[_PendingChange] = []
         self._is_writing = False
 
-    async def change(self, request: KeyRequest, client: Client) -> Event:
+    async def change(self, request: KeyRequest, client: Client) -> V2Event:
         """Make a change and return its event. Raises V2Error."""
         lease = 0 if request.ttl is None else self._local.machine.rng.getrandbits(62) + 1
-        asked = _Asked(request, lease, self._loop.create_future())
-        self._waiting.push(client, asked)
+        pending = _PendingChange(request, lease, self._loop.create_future())
+        self._waiting.push(client, pending)
         if not self._is_writing:
             self._is_writing = True
             self._store.tasks.start(self._write_all())
-        return await outcome(asked.answer)
+        return await outcome(pending.result)
 
     async def _write_all(self) -> None:
         try:
@@ -105,75 +105,77 @@ class Writer:
                 await self._store.whole()
                 self._admit()
                 chosen, refused = self._plan()
-                was_alone = any(asked.alone for asked, _ in chosen)
+                was_alone = any(pending.alone for pending, _ in chosen)
                 if chosen:
                     await self._write(chosen)
                 if refused:
                     await self._settle()
-                self._queue = [each for each in self._queue if not each.answer.done()]
+                self._queue = [each for each in self._queue if not each.result.done()]
                 if was_alone:
                     # Changes that a quota has refused are retried one by one, so they go last.
                     self._queue.sort(key=lambda each: each.alone)
         finally:
             self._is_writing = False
-            self._queue += [asked for _, asked in self._waiting.remove(lambda _: True)]
-            for asked in self._queue:
-                self._refuse(asked, V2Error(RAFT_INTERNAL, Failure.STOPPED.text))
+            self._queue += [pending for _, pending in self._waiting.remove(lambda _: True)]
+            for pending in self._queue:
+                self._refuse(pending, V2Error(RAFT_INTERNAL, Failure.STOPPED.text))
             self._queue.clear()
 
     def _admit(self) -> None:
         """Fill the queue with changes for about two transactions."""
         size = sum(len(each.request.value) for each in self._queue)
-        while self._waiting and len(self._queue) < LOOKED_AT and size < 2 * BYTES_AT_ONCE:
-            client, asked = self._waiting.pop()
-            self._waiting.charge(client, COMMAND_COST + len(asked.request.value))
-            size += len(asked.request.value)
-            self._queue.append(asked)
+        while self._waiting and len(self._queue) < CONSIDERED_MAX and size < 2 * BYTES_AT_ONCE:
+            client, pending = self._waiting.pop()
+            self._waiting.charge(client, COMMAND_COST + len(pending.request.value))
+            size += len(pending.request.value)
+            self._queue.append(pending)
 
-    def _plan(self) -> tuple[list[tuple[_Asked, Change]], bool]:
+    def _plan(self) -> tuple[list[tuple[_PendingChange, Change]], bool]:
         """Choose changes that do not depend on each other; the others wait for the next batch.
 
         Also returns whether a change was refused on the basis of a state that may be stale.
         """
-        chosen: list[tuple[_Asked, Change]] = []
+        chosen: list[tuple[_PendingChange, Change]] = []
         touched: list[str] = []
         size = 0
         has_doubts = False
-        for asked in self._queue:
-            if asked.answer.done() or _must_wait(asked.request, touched):
+        for pending in self._queue:
+            if pending.result.done() or _must_wait(pending.request, touched):
                 continue
             refusal = None
             try:
-                change = self._planner(asked, len(chosen)).plan(asked.request)
+                change = self._planner(pending, len(chosen)).plan(pending.request)
                 # Take the path of the topmost node that changes; all other changed nodes are below
                 # it.
                 path = change.puts[0].path if change.puts else change.removed
             except V2Error as error:
                 drop_traceback(error)
                 refusal = error
-                path = asked.request.path
+                path = pending.request.path
             if any(_is_related(path, other) for other in touched):
                 continue
             if refusal:
-                if asked.settled:
-                    self._refuse(asked, refusal)
-                has_doubts |= not asked.settled
+                if pending.settled:
+                    self._refuse(pending, refusal)
+                has_doubts |= not pending.settled
                 continue
-            if chosen and not self._may_share(*chosen[0], asked, change):
+            if chosen and not self._may_share(*chosen[0], pending, change):
                 continue
             size += _size_of(change)
             if chosen and (size > BYTES_AT_ONCE or len(chosen) == CHANGES_AT_ONCE):
                 break
-            chosen.append((asked, change))
+            chosen.append((pending, change))
             touched.append(path)
         return chosen, has_doubts
 
-    def _may_share(self, first: _Asked, its: Change, asked: _Asked, change: Change) -> bool:
+    def _may_share(
+        self, first: _PendingChange, its: Change, pending: _PendingChange, change: Change
+    ) -> bool:
         """Whether quotas and the alarm NOSPACE would judge two changes alike."""
         applier = self._applier
         if not (applier.quotas.by_prefix or applier.alarms):
             return True
-        return not (first.alone or asked.alone) and self._account(its) == self._account(change)
+        return not (first.alone or pending.alone) and self._account(its) == self._account(change)
 
     def _account(self, change: Change) -> tuple[bool, object]:
         """Return how quotas count a change: whether it is unmetered, else its innermost quota."""
@@ -187,10 +189,10 @@ class Writer:
         # store, which keeps the old value.
         return bool(change.removed) if self._applier.alarms else not change.grows
 
-    def _planner(self, asked: _Asked, ahead: int) -> Planner:
-        ttl = asked.request.ttl
+    def _planner(self, pending: _PendingChange, ahead: int) -> Planner:
+        ttl = pending.request.ttl
         expiry = None if ttl is None else self._state.expiry_in(min(ttl, MAX_TTL))
-        return Planner(self._state.tree, self._loop.time(), asked.lease, expiry, ahead)
+        return Planner(self._state.tree, self._loop.time(), pending.lease, expiry, ahead)
 
     async def _settle(self) -> None:
         """Catch up with what other members have written before refusing anything."""
@@ -198,38 +200,40 @@ class Writer:
         try:
             await self._store.settle()
         except V2Error as error:
-            for asked in present:
-                self._refuse(asked, error)
-        for asked in present:
-            asked.settled = True
+            for pending in present:
+                self._refuse(pending, error)
+        for pending in present:
+            pending.settled = True
 
-    async def _write(self, chosen: list[tuple[_Asked, Change]]) -> None:
+    async def _write(self, chosen: list[tuple[_PendingChange, Change]]) -> None:
         """Write a batch of changes; they stay queued if another member has written first."""
         operations: list[rpc.RequestOp] = []
         try:
-            for asked, change in chosen:
-                if asked.lease and not asked.granted:
-                    self._grant(asked)
-                operations += self._operations(change, asked.lease)
+            for pending, change in chosen:
+                if pending.lease and not pending.granted:
+                    self._grant(pending)
+                operations += self._operations(change, pending.lease)
             guard = records.event_key(chosen[0][1].event.index)
             unmetered = all(self._is_unmetered(change) for _, change in chosen)
             if not await self._store.commit(guard, operations, UNMETERED if unmetered else ITSELF):
                 return
         except RpcError as error:
-            for asked, _ in chosen:
-                asked.alone = len(chosen) > 1 and Failure.of(error) is Failure.NO_SPACE
-                if not asked.alone:
-                    self._refuse(asked, V2Error(RAFT_INTERNAL, error.message))
+            for pending, _ in chosen:
+                pending.alone = len(chosen) > 1 and Failure.of(error) is Failure.NO_SPACE
+                if not pending.alone:
+                    self._refuse(pending, V2Error(RAFT_INTERNAL, error.message))
             return
-        for asked, change in chosen:
-            self._finish(asked, change)
+        for pending, change in chosen:
+            self._finish(pending, change)
 
-    def _grant(self, asked: _Asked) -> None:
+    def _grant(self, pending: _PendingChange) -> None:
         """Propose a lease; it precedes the change that needs it in the log."""
-        request = rpc.LeaseGrantRequest(ID=asked.lease, TTL=min(asked.request.ttl or 0, MAX_TTL))
+        request = rpc.LeaseGrantRequest(
+            ID=pending.lease, TTL=min(pending.request.ttl or 0, MAX_TTL)
+        )
         payload = request.SerializeToString()
         self._proposals.propose(Command.LEASE_GRANT, payload, request, IGNORED, caller=ITSELF)
-        asked.granted = True
+        pending.granted = True
 
     def _operations(self, change: Change, lease: int) -> list[rpc.RequestOp]:
         """Return the operations of a change, with its event last."""
@@ -260,28 +264,28 @@ class Writer:
                 return
             yield delete(key)
 
-    def _finish(self, asked: _Asked, change: Change) -> None:
+    def _finish(self, pending: _PendingChange, change: Change) -> None:
         """Resolve a written change with its event, as this member has received it."""
-        ttl = asked.request.ttl
+        ttl = pending.request.ttl
         index = change.event.index
         if ttl is not None and ttl < self._local.config.min_lease_ttl:
             # A lease lasts at least an election timeout, so revoke it early for a shorter v2 TTL.
-            self._loop.call_later(ttl, self._release, [asked.lease])
+            self._loop.call_later(ttl, self._release, [pending.lease])
         self._release(change.released)
         # Search the history from its end: the event is among the newest, and there may be a
         # thousand.
         history = reversed(self._state.watches.history)
         event = next((each for each in history if each.index == index), change.event)
-        if not asked.answer.done():
-            asked.answer.set_result(event)
+        if not pending.result.done():
+            pending.result.set_result(event)
 
-    def _refuse(self, asked: _Asked, error: V2Error) -> None:
+    def _refuse(self, pending: _PendingChange, error: V2Error) -> None:
         """Fail a change with an error, unless it was already made or its caller has left."""
-        if asked.answer.done():
+        if pending.result.done():
             return
-        asked.answer.set_exception(error)
-        if asked.granted:
-            self._release([asked.lease])
+        pending.result.set_exception(error)
+        if pending.granted:
+            self._release([pending.lease])
 
     def _release(self, leases: list[int]) -> None:
         """Revoke leases that no node uses, or whose nodes have expired."""

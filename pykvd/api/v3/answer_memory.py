@@ -38,7 +38,7 @@ LIST_BYTES = 1 << 20
 STALL_S = 5.0
 #: Seconds between two polls of the memory in use while responses wait: connections do not report
 #: freed memory. So a response waits at most this long after its memory is free.
-LOOK_S = 0.01
+POLL_S = 0.01
 
 # One connection's share of `--connection-memory-bytes`. Two connections that use up their shares
 # leave half of the memory for the requests of all others.
@@ -98,7 +98,7 @@ class AnswerMemory:
         self._progress: dict[str, tuple[int, float]] = {}
         #: When each stalled connection last began a response beyond its share of the memory.
         self._exceeded_at: dict[str, float] = {}
-        self._next_look: asyncio.Handle | None = None
+        self._next_poll: asyncio.Handle | None = None
 
     @property
     def _used(self) -> int:
@@ -113,18 +113,20 @@ class AnswerMemory:
         """Return an empty reservation for a response on the connection of `peer`."""
         return Reservation(self, peer)
 
-    def count(self, answer: Reservation, *, size: int = 0, ahead: int = 0, kept: int = 0) -> None:
+    def count(
+        self, reservation: Reservation, *, size: int = 0, ahead: int = 0, kept: int = 0
+    ) -> None:
         """Add bytes to a reservation, or subtract them, without checking any limit."""
-        answer.size += size
-        answer.ahead += ahead
-        answer.kept += kept
+        reservation.size += size
+        reservation.ahead += ahead
+        reservation.kept += kept
         self._reserved += size
         self._ahead += ahead
         self._kept += kept
-        if answer.size or answer.kept:
-            self._reservations[answer] = None
+        if reservation.size or reservation.kept:
+            self._reservations[reservation] = None
         else:
-            self._reservations.pop(answer, None)
+            self._reservations.pop(reservation, None)
 
     def may_read_ahead(self) -> bool:
         """Whether so little memory is in use that a read may go on without knowing its size."""
@@ -132,44 +134,44 @@ class AnswerMemory:
             AHEAD_BYTES, AHEAD_OR_KEPT_PART * self._budget.limit
         )
 
-    def try_keep(self, answer: Reservation, size: int, *, is_last_resort: bool) -> bool:
+    def try_keep(self, reservation: Reservation, size: int, *, is_last_resort: bool) -> bool:
         """Reserve memory for bytes that a slow client has not taken, if there is room."""
         limit = self._budget.limit
         most = SHARE * limit if is_last_resort else min(KEPT_BYTES, AHEAD_OR_KEPT_PART * limit)
         if self._kept + size > most or self._used + size > FULL_PART * limit:
             return False
-        self.count(answer, kept=size)
+        self.count(reservation, kept=size)
         return True
 
-    def try_reserve(self, answer: Reservation, size: int) -> bool:
+    def try_reserve(self, reservation: Reservation, size: int) -> bool:
         """Reserve `size` bytes if that needs no waiting, and return whether the read may go on.
 
         A read that starts over already has a reservation, and does not wait a second time.
         """
         is_free = not (self._waiting or self.is_crowded) and self._used <= self._most_beside(size)
-        if not (size <= UNRESERVED_ANSWER_BYTES or answer.size or is_free):
+        if not (size <= UNRESERVED_ANSWER_BYTES or reservation.size or is_free):
             return False
         if size > UNRESERVED_ANSWER_BYTES:
-            self.count(answer, size=size - answer.size)
+            self.count(reservation, size=size - reservation.size)
         return True
 
-    async def reserve(self, answer: Reservation, size: int) -> None:
+    async def reserve(self, reservation: Reservation, size: int) -> None:
         """Wait until `size` bytes are free, and reserve them."""
-        if self.try_reserve(answer, size):
+        if self.try_reserve(reservation, size):
             return
         loop = asyncio.get_running_loop()
         admitted: asyncio.Future[None] = loop.create_future()
-        self._waiting.setdefault(answer.peer, {})[answer] = size, admitted
-        self._next_look = self._next_look or loop.call_soon(self._look)
+        self._waiting.setdefault(reservation.peer, {})[reservation] = size, admitted
+        self._next_poll = self._next_poll or loop.call_soon(self._poll)
         try:
             await admitted
         finally:
-            self._stop_waiting(answer)
+            self._stop_waiting(reservation)
 
-    def _stop_waiting(self, answer: Reservation) -> None:
-        queue = self._waiting.get(answer.peer, {})
-        if queue.pop(answer, None) and not queue:
-            del self._waiting[answer.peer]
+    def _stop_waiting(self, reservation: Reservation) -> None:
+        queue = self._waiting.get(reservation.peer, {})
+        if queue.pop(reservation, None) and not queue:
+            del self._waiting[reservation.peer]
 
     def _most_beside(self, size: int) -> int:
         """Return how much memory others may be using when a response of `size` bytes begins.
@@ -179,39 +181,39 @@ class AnswerMemory:
         """
         return max(0, self._budget.limit - size) // 2
 
-    def _look(self) -> None:
+    def _poll(self) -> None:
         """Start the waiting responses that fit now, round robin over the connections."""
         loop = asyncio.get_running_loop()
         now = loop.time()
         use = self._measure(now)
         while self._admit_some(use, now):
             pass
-        self._next_look = loop.call_later(LOOK_S, self._look) if self._waiting else None
+        self._next_poll = loop.call_later(POLL_S, self._poll) if self._waiting else None
 
-    def _measure(self, now: float) -> _Use:
+    def _measure(self, now: float) -> _ConnectionUsage:
         """Count what each connection uses, and find the stalled ones."""
         by_peer: Counter[str] = Counter()
         progress: Counter[str] = Counter()
         for holder, held in self._budget.holders():
             by_peer[holder.peer] += held
             progress[holder.peer] += holder.progress
-        for answer in self._reservations:
-            by_peer[answer.peer] += answer.size + answer.kept
-            if (outgoing := answer.outgoing) and outgoing.buffered:
-                progress[answer.peer] += outgoing.size - outgoing.buffered
+        for reservation in self._reservations:
+            by_peer[reservation.peer] += reservation.size + reservation.kept
+            if (outgoing := reservation.outgoing) and outgoing.buffered:
+                progress[reservation.peer] += outgoing.size - outgoing.buffered
         before, self._progress = self._progress, {}
         for peer, taken in progress.items():
             earlier = before.get(peer)
             self._progress[peer] = earlier if earlier and earlier[0] == taken else (taken, now)
         stalled = {peer for peer, (_, since) in self._progress.items() if now - since > STALL_S}
         self._exceeded_at = {peer: at for peer, at in self._exceeded_at.items() if peer in stalled}
-        return _Use(by_peer, stalled, SHARE * self._budget.limit)
+        return _ConnectionUsage(by_peer, stalled, SHARE * self._budget.limit)
 
-    def _admit_some(self, use: _Use, now: float) -> bool:
+    def _admit_some(self, use: _ConnectionUsage, now: float) -> bool:
         """Start each connection's first waiting response if it fits; return whether any did."""
         has_admitted = is_behind_another = False
         for peer, queue in list(self._waiting.items()):
-            answer, (size, admitted) = next(iter(queue.items()))
+            reservation, (size, admitted) = next(iter(queue.items()))
             is_beyond_share = use.by_peer[peer] > use.share
             if admitted.done() or (is_beyond_share and not self._may_exceed(peer, use, now)):
                 continue
@@ -221,14 +223,14 @@ class AnswerMemory:
             if is_beyond_share:
                 self._exceeded_at[peer] = now
             self._waiting[peer] = self._waiting.pop(peer)
-            self._stop_waiting(answer)
-            self.count(answer, size=size)
+            self._stop_waiting(reservation)
+            self.count(reservation, size=size)
             use.add(peer, size)
             admitted.set_result(None)
             has_admitted = True
         return has_admitted
 
-    def _may_exceed(self, peer: str, use: _Use, now: float) -> bool:
+    def _may_exceed(self, peer: str, use: _ConnectionUsage, now: float) -> bool:
         """Whether a connection may begin one more response although it has used up its share.
 
         A stalled client may be waiting for this response before it reads its other streams.
@@ -236,7 +238,9 @@ class AnswerMemory:
         exceeded_at = self._exceeded_at.get(peer)
         return peer in use.stalled and (exceeded_at is None or now - exceeded_at > STALL_S)
 
-    def _fits(self, peer: str, size: int, use: _Use, *, is_behind_another: bool) -> bool:
+    def _fits(
+        self, peer: str, size: int, use: _ConnectionUsage, *, is_behind_another: bool
+    ) -> bool:
         if not is_behind_another and use.total <= self._most_beside(size):
             return True
         limit = self._budget.limit
@@ -248,7 +252,7 @@ class AnswerMemory:
         return size <= LIST_BYTES or use.within_shares <= self._most_beside(size)
 
 
-class _Use:
+class _ConnectionUsage:
     """The memory that connections use. The sums leave the stalled ones out."""
 
     def __init__(self, by_peer: Counter[str], stalled: set[str], share: float) -> None:

@@ -213,14 +213,14 @@ class AuthService:
     # Methods that read users, roles or the auth setting
 
     def _read(
-        self, call: Call, action: str, check: Callable[[Caller], None], answer: Callable[[], R]
+        self, call: Call, action: str, check: Callable[[Caller], None], response: Callable[[], R]
     ) -> bytes | None:
         """Respond from local state once it is recent enough; refuse an invalid token at once."""
         self._access.permit(call, action)
 
         def read() -> bytes:
             self._access.permit(call, action, check)
-            return self._applier.present_header() + answer().SerializeToString()
+            return self._applier.present_header() + response().SerializeToString()
 
         return self._reads.read(call, read)
 

@@ -61,7 +61,7 @@ class ClusterService:
         self._membership = local.membership
         self._strict = local.config.strict_reconfig
         self._tasks = CallTasks()
-        peers.serve(PROMOTE, self._answer_promote)
+        peers.serve(PROMOTE, self._serve_promote)
 
     def unary(self) -> dict[str, UnaryHandler]:
         """The service's unary methods by path."""
@@ -170,7 +170,7 @@ class ClusterService:
         await self._reads.read_barrier()
         return any(each.id == identity for each in self._membership.voters)
 
-    async def _answer_promote(self, payload: bytes) -> bytes:
+    async def _serve_promote(self, payload: bytes) -> bytes:
         if not self._local.is_leader:
             raise Failure.NO_LEADER.error()
         identity = decode(rpc.MemberPromoteRequest, payload).ID

@@ -67,8 +67,8 @@ class ElectionService:
         leader = electionpb.LeaderKey(
             name=request.name, key=candidate.key, rev=candidate.revision, lease=lease
         )
-        answer = electionpb.CampaignResponse(header=candidate.header, leader=leader)
-        call.reply(answer.SerializeToString())
+        response = electionpb.CampaignResponse(header=candidate.header, leader=leader)
+        call.reply(response.SerializeToString())
 
     def proclaim(self, call: Call, payload: bytes) -> None:
         """Change the value of a leader."""
@@ -101,8 +101,8 @@ class ElectionService:
             found = await self._recipe(call, request.name).holder()
             if not found.kvs:
                 raise RpcError(Code.UNKNOWN, NO_LEADER)
-            answer = electionpb.LeaderResponse(header=found.header, kv=found.kvs[0])
-            call.reply(answer.SerializeToString())
+            response = electionpb.LeaderResponse(header=found.header, kv=found.kvs[0])
+            call.reply(response.SerializeToString())
 
         self._tasks.run(call, tell())
 
@@ -112,8 +112,8 @@ class ElectionService:
         stream.send_headers()
         async with aclosing(self._recipe(stream, request.name).holders()) as holders:
             async for header, leader in holders:
-                answer = electionpb.LeaderResponse(header=header, kv=leader)
-                await stream.send(answer.SerializeToString())
+                response = electionpb.LeaderResponse(header=header, kv=leader)
+                await stream.send(response.SerializeToString())
 
     def _recipe(self, caller: Caller, name: bytes) -> LockRecipe:
         return LockRecipe(LocalClient(self._calls, self._streams, caller), name)

@@ -49,7 +49,7 @@ class KeepAliveStream:
         self._stream = stream
         self._renewals: deque[_Renewal] = deque()
         #: The renewals that are not yet forwarded to the leader, each with its lease id and caller.
-        self._unasked: deque[tuple[int, Caller, _Renewal]] = deque()
+        self._unforwarded: deque[tuple[int, Caller, _Renewal]] = deque()
         self._half_closed = False
         self._tasks: set[asyncio.Task[None]] = set()
         self._now = asyncio.get_running_loop().time
@@ -74,11 +74,11 @@ class KeepAliveStream:
             caller = self._permit(lease_id) if self._local.is_leader else self._user()
         ttl = self._from_memory.renew_here(lease_id)
         if ttl is not None:
-            answer = start + _lasting(ttl)
+            response = start + _ttl_field(ttl)
             if self._renewals:
-                self._renewals.append(_Renewal(answer, is_whole=True))
+                self._renewals.append(_Renewal(response, is_whole=True))
             else:
-                self._stream.send(answer)
+                self._stream.send(response)
             return
         renewal = _Renewal(start, is_whole=False)
         self._renewals.append(renewal)
@@ -86,9 +86,9 @@ class KeepAliveStream:
         if len(self._tasks) < CALLS_AT_ONCE or self._local.is_leader:
             self._ask(lease_id, caller, renewal)
             return
-        if not self._unasked:
+        if not self._unforwarded:
             self._stream.pause_reading()
-        self._unasked.append((lease_id, caller, renewal))
+        self._unforwarded.append((lease_id, caller, renewal))
 
     def _ask(self, lease_id: int, caller: Caller, renewal: "_Renewal") -> None:
         work = self._ask_leader(lease_id, caller, renewal)
@@ -99,9 +99,9 @@ class KeepAliveStream:
     def _ask_next(self, ended: asyncio.Task[None]) -> None:
         self._tasks.discard(ended)
         drop_cancellation(ended)
-        if self._unasked and not self._stream.done:
-            self._ask(*self._unasked.popleft())
-            if not self._unasked:
+        if self._unforwarded and not self._stream.done:
+            self._ask(*self._unforwarded.popleft())
+            if not self._unforwarded:
                 self._stream.resume_reading()
 
     def _user(self) -> Caller:
@@ -119,9 +119,9 @@ class KeepAliveStream:
             ttl = await self._from_memory.forward(lease_id, caller)
             if ttl is None:
                 ttl = await self._renew_singly(lease_id, deadline)
-            renewal.answer += _lasting(ttl)
+            renewal.response += _ttl_field(ttl)
             renewal.is_whole = True
-            self._send_answers()
+            self._send_responses()
         except Exception:  # noqa: BLE001 - `memory.status` logs unexpected errors
             self._stream.finish(*memory.status(_log, "could not renew a lease"))
 
@@ -136,21 +136,21 @@ class KeepAliveStream:
         request = rpc.LeaseKeepAliveRequest(ID=lease_id).SerializeToString()
         return int(await self._peers.retry_at_leader(KEEP_ALIVE, request, seconds))
 
-    def _send_answers(self) -> None:
+    def _send_responses(self) -> None:
         """Send the finished responses that no earlier request is still holding up."""
         while self._renewals and self._renewals[0].is_whole:
-            self._stream.send(self._renewals.popleft().answer)
+            self._stream.send(self._renewals.popleft().response)
         if self._half_closed and not self._renewals:
             self._stream.finish()
 
     def half_closed(self) -> None:
         """End the stream once the client's last request has its response."""
         self._half_closed = True
-        self._send_answers()
+        self._send_responses()
 
     def closed(self) -> None:
         """Handle the client's disconnect."""
-        self._unasked.clear()
+        self._unforwarded.clear()
         for task in self._tasks:
             task.cancel()
 
@@ -158,7 +158,7 @@ class KeepAliveStream:
         """Do nothing: each request has only one response, so flow control holds none back."""
 
 
-def _lasting(ttl: int) -> bytes:
+def _ttl_field(ttl: int) -> bytes:
     """Encode the TTL field of a LeaseKeepAliveResponse; omitting it says the lease is gone."""
     return LEASE_TTL_FIELD + varint(ttl) if ttl else b""
 
@@ -166,6 +166,6 @@ def _lasting(ttl: int) -> bytes:
 class _Renewal:
     """The response to a keep-alive request, which lacks the TTL until `is_whole` is set."""
 
-    def __init__(self, answer: bytes, *, is_whole: bool) -> None:
-        self.answer = answer
+    def __init__(self, response: bytes, *, is_whole: bool) -> None:
+        self.response = response
         self.is_whole = is_whole

@@ -2,7 +2,7 @@
 
 import asyncio
 
-# Import the clock function by name; otherwise compiled code would call a program's mock of `time`.
+# Import `sleep` by name; otherwise compiled code would call a program's mock of it.
 from asyncio import sleep
 from collections.abc import Callable, Iterable
 from functools import partial
@@ -264,11 +264,11 @@ class KVService:
                 self._permissions.check_txn(caller, request)
             except RpcError:
                 # This member may not have applied the change that gives the caller the permission.
-                self._tasks.run(call, self._judge_again(call, request, payload, write, valid=valid))
+                self._tasks.run(call, self._recheck_txn(call, request, payload, write, valid=valid))
                 return None
         return self._run_txn(call, request, payload, write, caller, valid=valid)
 
-    async def _judge_again(
+    async def _recheck_txn(
         self, call: Call, request: TxnOp, payload: bytes, write: Envelope, *, valid: bool
     ) -> None:
         await self._reads.read_barrier()
@@ -382,11 +382,11 @@ class KVService:
         await self._scheduler.run(check, lambda _: None, partial(check_connected, call))
         propose()
 
-    def look(self, call: Call, template: TxnOp, order: int) -> None:
+    def peek(self, call: Call, template: TxnOp, order: int) -> None:
         """Respond to a queue pick that only reads, without going through the Raft log."""
-        self._tasks.run(call, self._look(call, template, order))
+        self._tasks.run(call, self._peek(call, template, order))
 
-    async def _look(self, call: Call, template: TxnOp, order: int) -> None:
+    async def _peek(self, call: Call, template: TxnOp, order: int) -> None:
         await self._reads.read_barrier()
         self._access.permit(call, "txn", partial(check_permissions, self._auth), template)
         picking = self._applier.picker.pick(template, order)

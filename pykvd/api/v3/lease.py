@@ -77,8 +77,8 @@ class LeaseService:
         self._tasks = CallTasks()
         self._read_scheduler = ReadScheduler(local.machine.stopwatch)
         self.renewals = Renewals(local, applier, peers, reads)
-        peers.serve(TIME_TO_LIVE, self._answer_time_to_live)
-        peers.serve(KEEP_ALIVE, self._answer_keep_alive)
+        peers.serve(TIME_TO_LIVE, self._serve_time_to_live)
+        peers.serve(KEEP_ALIVE, self._serve_keep_alive)
 
     def unary(self) -> dict[str, UnaryHandler]:
         """The service's unary methods by path."""
@@ -132,11 +132,11 @@ class LeaseService:
         return None
 
     async def _ask_time_to_live(self, call: Call, payload: bytes) -> None:
-        answer = await self._peers.retry_at_leader(TIME_TO_LIVE, payload)
+        response = await self._peers.retry_at_leader(TIME_TO_LIVE, payload)
         if self._applier.auth.enabled:
             # Check read permission on the keys in the leader's response: this member's copy of the
             # lease may have different keys.
-            keys = rpc.LeaseTimeToLiveResponse.FromString(answer).keys
+            keys = rpc.LeaseTimeToLiveResponse.FromString(response).keys
             caller = self._access.require_user(call, "lease_time_to_live")
             await self._read_scheduler.run(
                 self._check_reads(call, "lease_time_to_live", keys),
@@ -144,13 +144,13 @@ class LeaseService:
                 lambda: check_still_wanted(self._access, call, caller),
             )
         reply = ResponseBuilder(call)
-        reply.add([self._applier.present_header(), answer])
+        reply.add([self._applier.present_header(), response])
         reply.reply()
 
-    async def _answer_time_to_live(self, payload: bytes) -> bytes:
+    async def _serve_time_to_live(self, payload: bytes) -> bytes:
         self._check_leads()
         request = decode(rpc.LeaseTimeToLiveRequest, payload)
-        await self._look_again(request.ID)
+        await self._catch_up_if_unsure(request.ID)
         # Check leadership again after the wait: only the leader's lease clocks are valid.
         self._check_leads()
         if not request.keys:
@@ -167,7 +167,7 @@ class LeaseService:
         steps = _with_keys(await later.wait() if fields is None else fields, keys)
         return await self._read_scheduler.run(steps, lambda _: None, lambda: None)
 
-    async def _look_again(self, lease_id: int) -> None:
+    async def _catch_up_if_unsure(self, lease_id: int) -> None:
         """Apply all committed entries before answering that a lease does or does not exist.
 
         A leader with a slow disk may apply a grant later than the follower that answered it, and a
@@ -177,11 +177,11 @@ class LeaseService:
         if lease_id not in self._lessor.leases or not self._local.renews_leases(self._now()):
             await self._reads.read_barrier()
 
-    async def _answer_keep_alive(self, payload: bytes) -> bytes:
+    async def _serve_keep_alive(self, payload: bytes) -> bytes:
         """Renew a lease for a peer's LeaseKeepAliveRequest; return the new TTL in decimal."""
         self._check_leads()
         lease_id = decode(rpc.LeaseKeepAliveRequest, payload).ID
-        await self._look_again(lease_id)
+        await self._catch_up_if_unsure(lease_id)
         # Check leadership again after the wait: only the leader's lease clocks are valid.
         self._check_leads()
         return b"%d" % await self._renew(lease_id)
@@ -235,7 +235,7 @@ class LeaseService:
         steps = self._list(call, list(self._lessor.leases), self._lessor.by_expiry(STEP))
         if len(self._lessor.leases) <= STEP and not self._applier.auth.enabled:
             return self._applier.present_header() + b"".join(chain.from_iterable(steps))
-        self._tasks.run(call, self._answer_in_slices(call, caller, steps))
+        self._tasks.run(call, self._respond_in_slices(call, caller, steps))
         return None
 
     def _list(
@@ -266,15 +266,15 @@ class LeaseService:
             self._access.permit(call, action, check, keys[start : start + STEP])
             yield []
 
-    async def _answer_in_slices(
+    async def _respond_in_slices(
         self, call: Call, caller: Caller, steps: Generator[list[bytes], None, None]
     ) -> None:
-        answer = ResponseBuilder(call)
-        answer.add([self._applier.present_header()])
+        response = ResponseBuilder(call)
+        response.add([self._applier.present_header()])
         await self._read_scheduler.run(
-            steps, answer.add, lambda: check_still_wanted(self._access, call, caller)
+            steps, response.add, lambda: check_still_wanted(self._access, call, caller)
         )
-        answer.reply()
+        response.reply()
 
     def keep_alive(self, stream: Stream) -> StreamReceiver:
         """Serve a keep-alive stream, which renews a lease and responds once for each request."""

@@ -174,8 +174,10 @@ class LoadService:
         members = [member.id for member in self._applier.membership.in_order()]
         answers = await asyncio.gather(*map(ask, members))
         named = list(zip(map(self._peers.name_of, members), answers, strict=True))
-        silent.extend(name for name, answer in named if answer is None)
-        return [(name, reply.FromString(answer)) for name, answer in named if answer is not None]
+        silent.extend(name for name, response in named if response is None)
+        return [
+            (name, reply.FromString(response)) for name, response in named if response is not None
+        ]
 
     def _reply(self, call: Call, response: Message) -> None:
         call.reply(self._applier.present_header() + response.SerializeToString())

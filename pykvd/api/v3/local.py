@@ -58,12 +58,12 @@ class LocalClient:
         self, request: rpc.WatchCreateRequest
     ) -> AsyncIterator[AsyncIterator[rpc.WatchResponse]]:
         """Run one watch; iterate over its responses (see `_Responses`)."""
-        heard: asyncio.Queue[ClientEvent] = asyncio.Queue()
-        stream = LocalStream(self._caller, heard.put_nowait)
+        received: asyncio.Queue[ClientEvent] = asyncio.Queue()
+        stream = LocalStream(self._caller, received.put_nowait)
         stream.start(self._streams[methods.WATCH.path])
         stream.request(rpc.WatchRequest(create_request=request).SerializeToString(), last=False)
         try:
-            yield _Responses(stream, heard)
+            yield _Responses(stream, received)
         finally:
             stream.cancel()
 
@@ -75,16 +75,16 @@ class _Responses:
     which is an ordinary response.
     """
 
-    def __init__(self, stream: LocalStream, heard: asyncio.Queue[ClientEvent]) -> None:
+    def __init__(self, stream: LocalStream, received: asyncio.Queue[ClientEvent]) -> None:
         self._stream = stream
-        self._heard = heard
+        self._received = received
 
     def __aiter__(self) -> "_Responses":
         return self
 
     async def __anext__(self) -> rpc.WatchResponse:
         while True:
-            item = await self._heard.get()
+            item = await self._received.get()
             if not isinstance(item, bytes):
                 raise _inner_failure(item or RpcError(Code.UNKNOWN, WATCH_ENDED))
             self._stream.consumed(len(item))
@@ -99,11 +99,11 @@ async def call_handler(
     handler: UnaryHandler, caller: Caller, request: Message, reply: type[R]
 ) -> R:
     """Call a service's handler in the name of `caller`; return its response or raise RpcError."""
-    answer: asyncio.Future[bytes] = asyncio.get_running_loop().create_future()
-    call = LocalCall(caller, partial(_settle, answer))
+    response: asyncio.Future[bytes] = asyncio.get_running_loop().create_future()
+    call = LocalCall(caller, partial(_settle, response))
     call.run(handler, request.SerializeToString())
     try:
-        return reply.FromString(await cycles.outcome(answer))
+        return reply.FromString(await cycles.outcome(response))
     finally:
         call.abandon()
 
@@ -112,10 +112,10 @@ def _inner_failure(error: RpcError) -> RpcError:
     return error if error.code in CONTEXT_CODES else RpcError(Code.UNKNOWN, error.message)
 
 
-def _settle(answer: asyncio.Future[bytes], outcome: bytes | RpcError) -> None:
-    if answer.done():
+def _settle(response: asyncio.Future[bytes], outcome: bytes | RpcError) -> None:
+    if response.done():
         return
     if isinstance(outcome, bytes):
-        answer.set_result(outcome)
+        response.set_result(outcome)
     else:
-        answer.set_exception(outcome)
+        response.set_exception(outcome)

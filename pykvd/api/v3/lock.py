@@ -41,8 +41,8 @@ class LockService:
         header = await recipe.win(contender)
         if header is None:
             raise RpcError(Code.UNKNOWN, SESSION_EXPIRED)
-        answer = lockpb.LockResponse(header=header, key=contender.key)
-        call.reply(answer.SerializeToString())
+        response = lockpb.LockResponse(header=header, key=contender.key)
+        call.reply(response.SerializeToString())
 
     def unlock(self, call: Call, payload: bytes) -> None:
         """Release a lock by deleting its key, even if another client made that key."""

@@ -73,16 +73,16 @@ class LockRecipe:
             raise
 
     async def _enter(self, key: bytes, lease: int, value: bytes) -> Contender:
-        answer = await self._txn(entering(key, lease, value, self._oldest()))
-        revision, holds = entered(answer)
-        if not answer.succeeded:
-            value = answer.responses[0].response_range.kvs[0].value
-        return Contender(key, revision, lease, value, answer.header, answer.succeeded, holds)
+        response = await self._txn(entering(key, lease, value, self._oldest()))
+        revision, holds = entered(response)
+        if not response.succeeded:
+            value = response.responses[0].response_range.kvs[0].value
+        return Contender(key, revision, lease, value, response.header, response.succeeded, holds)
 
     async def leave(self, key: bytes, revision: int) -> rpc.ResponseHeader:
         """Delete a contender's key, unless it has been created anew since."""
-        answer = await self._txn(leaving(key, revision))
-        return answer.header
+        response = await self._txn(leaving(key, revision))
+        return response.header
 
     async def win(self, contender: Contender) -> rpc.ResponseHeader | None:
         """Wait until the contender holds the name; returns None if its key or lease ends first.
@@ -113,24 +113,24 @@ class LockRecipe:
 
         An expired lease and its keys stay until its revocation is committed.
         """
-        answer = await self._txn(
+        response = await self._txn(
             rpc.TxnRequest(compare=[created(contender.key, contender.revision)])
         )
-        if not answer.succeeded:
+        if not response.succeeded:
             return None
         request = rpc.LeaseTimeToLiveRequest(ID=contender.lease)
         lease = await self._client.call(
             methods.LEASE_TIME_TO_LIVE.path, request, rpc.LeaseTimeToLiveResponse
         )
-        return answer.header if lease.TTL >= 0 else None
+        return response.header if lease.TTL >= 0 else None
 
     async def _next_ahead(self, revision: int) -> tuple[bytes, int] | None:
         """The contender just before `revision`, and the revision of the read that found it."""
         request = self._oldest()
         request.sort_order = rpc.RangeRequest.DESCEND
         request.max_create_revision = revision - 1
-        answer = await self._client.call(methods.RANGE.path, request, rpc.RangeResponse)
-        return (answer.kvs[0].key, answer.header.revision) if answer.kvs else None
+        response = await self._client.call(methods.RANGE.path, request, rpc.RangeResponse)
+        return (response.kvs[0].key, response.header.revision) if response.kvs else None
 
     async def _deleted(self, key: bytes, revision: int) -> None:
         """Wait until a key that existed at `revision` is deleted, or may have been."""
@@ -207,13 +207,13 @@ class LockRecipe:
     ) -> rpc.ResponseHeader | None:
         """Change the value of a contender's key; None if the key was deleted or replaced."""
         put = rpc.PutRequest(key=key, value=value, lease=lease)
-        answer = await self._txn(
+        response = await self._txn(
             rpc.TxnRequest(
                 compare=[created(key, revision)],
                 success=[rpc.RequestOp(request_put=put)],
             )
         )
-        return answer.header if answer.succeeded else None
+        return response.header if response.succeeded else None
 
     async def _txn(self, request: rpc.TxnRequest) -> rpc.TxnResponse:
         return await self._client.call(methods.TXN.path, request, rpc.TxnResponse)

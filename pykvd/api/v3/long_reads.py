@@ -15,7 +15,7 @@ from contextlib import suppress
 from functools import partial
 
 from pykvd.api.v3.access import Access, Asking, Login
-from pykvd.api.v3.answer_memory import LOOK_S, UNRESERVED_ANSWER_BYTES, Reservation
+from pykvd.api.v3.answer_memory import POLL_S, UNRESERVED_ANSWER_BYTES, Reservation
 from pykvd.api.v3.calls import HIGH_WATER
 from pykvd.api.v3.paced_answers import PacedAnswers
 from pykvd.api.v3.read_scheduler import SLICE_BYTES, ResponseBuilder, check_still_wanted
@@ -111,16 +111,16 @@ class LongReads:
         recheck = partial(self._check_still_readable, call, self._access.login(call), request)
         started = perf_counter()
         store = self._store
-        revision = self._pin(request)
+        revision = self._revision_of(request)
         counted = partial(self._timings.counted, call, request)
         steps = counted(range_in_steps(store, request, revision))
-        answer = ResponseBuilder(call)
-        answer.add([self._applier.present_header()])
-        header = answer.size
+        response = ResponseBuilder(call)
+        response.add([self._applier.present_header()])
+        header = response.size
         sorts = is_large_sort(store, request)
         with store.slow_readers.hold(revision) as hold:
             first = self._read_ahead(steps, reservation)
-            if sorts or not await self._scheduler.run(first, answer.add, check):
+            if sorts or not await self._scheduler.run(first, response.add, check):
                 measuring = counted(measure_range(store, request, revision))
                 total, largest = await self._scheduler.run(measuring, _ignore, check)
                 size = header + total
@@ -132,11 +132,11 @@ class LongReads:
                 check()
                 self.memory.count(reservation, ahead=-reservation.ahead)
                 if is_paced:
-                    answer.begin(size)
-                    await self._answers.send(steps, answer, hold, reservation, recheck)
+                    response.begin(size)
+                    await self._answers.send(steps, response, hold, reservation, recheck)
                 else:
-                    await self._scheduler.run(steps, answer.add, check)
-        self._timings.ranged(call, request, perf_counter() - started, answer.reply())
+                    await self._scheduler.run(steps, response.add, check)
+        self._timings.ranged(call, request, perf_counter() - started, response.reply())
         # Keep the memory reservation until the connection's buffers have counted the response.
         await asyncio.sleep(0)
 
@@ -157,7 +157,7 @@ class LongReads:
             if not grants.read.covers(request.key, request.range_end):
                 raise Failure.PERMISSION_DENIED.error()
 
-    def _pin(self, request: rpc.RangeRequest) -> int:
+    def _revision_of(self, request: rpc.RangeRequest) -> int:
         """Return the revision at which a Range reads; raise RpcError if it is not available."""
         # A negative revision means the newest, like 0 (but not inside transactions).
         if request.revision <= 0:
@@ -177,16 +177,16 @@ class LongReads:
         store = self._store
         steps = counted(read_in_steps(store, request))
         revision = store.revision
-        answer = ResponseBuilder(call)
-        answer.add([self._applier.present_header()])
+        response = ResponseBuilder(call)
+        response.add([self._applier.present_header()])
         ranges = [op.message for op in ranges_of(request.success + request.failure)]
         with store.slow_readers.hold(oldest_revision(store, request)) as hold:
             measuring = counted(measure_ranges(store, ranges, revision))
             size = await self._scheduler.run(measuring, _ignore, check)
             await self._reserve(reservation, size, hold)
             check()
-            await self._scheduler.run(steps, answer.add, check)
-        self._timings.transaction_read(call, request, perf_counter() - started, answer.reply())
+            await self._scheduler.run(steps, response.add, check)
+        self._timings.transaction_read(call, request, perf_counter() - started, response.reply())
         # Keep the memory reservation until the connection's buffers have counted the response.
         await asyncio.sleep(0)
 
@@ -220,7 +220,7 @@ class LongReads:
             # Keep the reservation until the call ends. Poll for that, because calls offer no event
             # to wait on.
             while not call.done:  # noqa: ASYNC110
-                await asyncio.sleep(LOOK_S)
+                await asyncio.sleep(POLL_S)
 
     async def stream(self, stream: AsyncStream, request: rpc.RangeRequest) -> None:
         """Send a Range as several messages, which together equal the unary response."""
@@ -243,7 +243,7 @@ class LongReads:
     ) -> None:
         caller = self._access.permit(stream, "range", self._permissions.check_range, request)
         recheck = partial(self._check_stream, stream, self._access.login(stream), request)
-        revision = self._pin(request)
+        revision = self._revision_of(request)
         header = self._applier.present_header()
         # A stream's records are not measured, so assume the largest that a request can write.
         largest = self._local.config.max_request_bytes

@@ -169,7 +169,7 @@ class MaintenanceService:
             async with self._backend.maintenance_lock:
                 check_connected(call)
                 await self._committer.flush()
-                with self._telling("defragment"):
+                with self._reporting_failure("defragment"):
                     await self._backend.defragment()
             _log.info("finished defragmenting", before=size, after=self._backend.size)
             call.reply(b"")
@@ -230,7 +230,7 @@ class MaintenanceService:
     async def _download(self, stream: AsyncStream, check: Callable[[], None]) -> None:
         send = partial(_send_file, stream, check=check, is_in_the_way=self._downloads.locked)
         await self._committer.flush()
-        with self._telling("snapshot"):
+        with self._reporting_failure("snapshot"):
             if self._snapshot_format == "etcd":
                 # The conversion to etcd's format is seldom used, so it is imported only here.
                 from pykvd.api.v3.etcd_snapshot import etcd_database  # noqa: PLC0415
@@ -245,7 +245,7 @@ class MaintenanceService:
                     await send(export.open(), export.size)
 
     @contextmanager
-    def _telling(self, purpose: str) -> Iterator[None]:
+    def _reporting_failure(self, purpose: str) -> Iterator[None]:
         """Turn a failure to copy the store into a log line and an RpcError for the caller."""
         try:
             yield

@@ -64,9 +64,9 @@ class OverviewService:
         self._leader = leader
         self._status = status
         self._tasks = CallTasks()
-        peers.serve(STATUS, self._answer)
-        peers.serve(EVENT_LOG, self._tell)
-        peers.serve(LEAD, self._lead)
+        peers.serve(STATUS, self._serve_status)
+        peers.serve(EVENT_LOG, self._serve_event_log)
+        peers.serve(LEAD, self._serve_move_leader)
 
     def unary(self) -> dict[str, UnaryHandler]:
         """The service's methods by path."""
@@ -77,7 +77,7 @@ class OverviewService:
             methods.OVERVIEW_MOVE_LEADER: self.move_leader,
         }
 
-    async def _answer(self, _payload: bytes) -> bytes:
+    async def _serve_status(self, _payload: bytes) -> bytes:
         return pb.MemberStatus(
             status=rpc.StatusResponse.FromString(self._status()),
             version=VERSION,
@@ -93,13 +93,15 @@ class OverviewService:
         self._access.require_user(call, "members")
 
         async def work() -> None:
-            found = await asyncio.gather(*map(self._ask, self._local.membership.in_order()))
+            found = await asyncio.gather(
+                *map(self._fetch_status, self._local.membership.in_order())
+            )
             response = pb.MembersResponse(members=found)
             call.reply(self._applier.present_header() + response.SerializeToString())
 
         self._tasks.run_while_wanted(call, work())
 
-    async def _ask(self, member: Member) -> pb.MemberStatus:
+    async def _fetch_status(self, member: Member) -> pb.MemberStatus:
         found = pb.MemberStatus()
         try:
             found.ParseFromString(await self._peers.call(member.id, STATUS, b"", MEMBER_TIMEOUT_S))
@@ -113,7 +115,7 @@ class OverviewService:
         found.member.CopyFrom(message_of(member))
         return found
 
-    async def _tell(self, _payload: bytes) -> bytes:
+    async def _serve_event_log(self, _payload: bytes) -> bytes:
         lines = self._event_log.lines
         found = (pb.LogLine(time_ns=line.time_ns, text=line.text) for line in lines)
         return pb.LogResponse(lines=found).SerializeToString()
@@ -126,7 +128,7 @@ class OverviewService:
         async def work() -> None:
             response = pb.LogResponse()
             members = self._local.membership.in_order()
-            await asyncio.gather(*(self._listen(member, response) for member in members))
+            await asyncio.gather(*(self._fetch_event_log(member, response) for member in members))
             response.lines.sort(key=lambda line: line.time_ns)
             if limit > 0:
                 del response.lines[:-limit]
@@ -134,7 +136,7 @@ class OverviewService:
 
         self._tasks.run_while_wanted(call, work())
 
-    async def _listen(self, member: Member, response: pb.LogResponse) -> None:
+    async def _fetch_event_log(self, member: Member, response: pb.LogResponse) -> None:
         """Fetch a member's event log and add its lines to the response."""
         name = self._peers.name_of(member.id)
         try:
@@ -159,7 +161,7 @@ class OverviewService:
 
         self._tasks.run(call, work())
 
-    async def _lead(self, payload: bytes) -> bytes:
+    async def _serve_move_leader(self, payload: bytes) -> bytes:
         if not self._local.is_leader:
             raise Failure.NO_LEADER.error()
         await self._leader.move_leader(rpc.MoveLeaderRequest.FromString(payload).targetID)

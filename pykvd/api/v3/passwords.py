@@ -42,7 +42,7 @@ _NOBODY = "abcdefghijklmnopqrstuu" + "." * 31
 _log = get_logger("auth")
 
 
-class _Right(NamedTuple):
+class _VerifiedPassword(NamedTuple):
     """A cached digest of a verified password, which lets a repeated login skip bcrypt."""
 
     salt: bytes
@@ -79,7 +79,7 @@ class Passwords:
         #: The number of bcrypt jobs that the threads have run.
         self.computed = 0
         self._key = secrets.token_bytes(32)
-        self._right: dict[str, _Right] = {}
+        self._verified: dict[str, _VerifiedPassword] = {}
 
     async def hash(self, password: str) -> str:
         """A new hash of a password, in base64. Raises RpcError."""
@@ -141,21 +141,23 @@ class Passwords:
         return blake2b(password.encode(), key=self._key, salt=salt).digest()
 
     def _remembers(self, name: str, password: str, revision: int) -> bool:
-        right = self._right.get(name)
+        right = self._verified.get(name)
         if right is None:
             return False
         if right.revision != revision or right.until < self._clock():
-            del self._right[name]
+            del self._verified[name]
             return False
         return compare_digest(self._digest(password, right.salt), right.digest)
 
     def _remember(self, name: str, password: str, revision: int) -> None:
-        self._right.pop(name, None)
-        if len(self._right) >= REMEMBERED:
-            del self._right[next(iter(self._right))]
+        self._verified.pop(name, None)
+        if len(self._verified) >= REMEMBERED:
+            del self._verified[next(iter(self._verified))]
         salt = secrets.token_bytes(blake2b.SALT_SIZE)
         until = self._clock() + REMEMBERED_FOR
-        self._right[name] = _Right(salt, self._digest(password, salt), revision, until)
+        self._verified[name] = _VerifiedPassword(
+            salt, self._digest(password, salt), revision, until
+        )
 
     def stop(self) -> None:
         """Stop the threads."""

@@ -48,12 +48,12 @@ class ReflectionService:
         """Respond to each reflection request on the stream."""
         async for payload in stream:
             request = decode(reflection_pb2.ServerReflectionRequest, payload)
-            response = self._answer(request)
+            response = self._response_to(request)
             response.valid_host = request.host
             response.original_request.CopyFrom(request)
             await stream.send(response.SerializeToString())
 
-    def _answer(
+    def _response_to(
         self, request: reflection_pb2.ServerReflectionRequest
     ) -> reflection_pb2.ServerReflectionResponse:
         try:

@@ -51,7 +51,7 @@ class Renewals:
         self._tasks = Tasks()
         self._next_batch: asyncio.Handle | None = None
         self._stopped = False
-        peers.serve(RENEW_BATCH, self._answer)
+        peers.serve(RENEW_BATCH, self._serve_batch)
 
     def renew_here(self, lease_id: int) -> int | None:
         """Renew a lease, if this member leads and nothing has to be confirmed or written first."""
@@ -105,7 +105,7 @@ class Renewals:
                     each.ttl.set_result(ttl)
         self._start_batch()
 
-    async def _answer(self, request: bytes) -> bytes:
+    async def _serve_batch(self, request: bytes) -> bytes:
         ttls = []
         offset = 0
         while offset < len(request):

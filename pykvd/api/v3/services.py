@@ -64,8 +64,8 @@ class Services:
     @property
     def overdue(self) -> dict[str, tuple[int, str]]:
         """Errors for calls that time out but may still take effect, by method (as in etcd)."""
-        answer = Failure.TIMEOUT.code, Failure.TIMEOUT.text
-        return dict.fromkeys(self.unary.keys() - REPEATABLE, answer)
+        response = Failure.TIMEOUT.code, Failure.TIMEOUT.text
+        return dict.fromkeys(self.unary.keys() - REPEATABLE, response)
 
     def stop(self) -> None:
         """Stop the background work of the services."""

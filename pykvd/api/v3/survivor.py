@@ -14,7 +14,7 @@ from pykvd.pb import rpc_pb2 as rpc
 
 #: etcd's Go client retries a refused stream only once, but always retries a call that fails with
 #: this text.
-GO_REPEATS = "there is no connection available"
+GO_RETRY_TEXT = "there is no connection available"
 
 
 def is_survivor(local: LocalMember) -> bool:
@@ -31,7 +31,7 @@ def survivor_methods(services: Services) -> dict[str, UnaryHandler]:
             if _is_local(path, payload):
                 return handler(call, payload)
             if "grpc-go/" in str(call.metadata.get("user-agent")):
-                raise RpcError(Code.UNAVAILABLE, GO_REPEATS)
+                raise RpcError(Code.UNAVAILABLE, GO_RETRY_TEXT)
             assert isinstance(call, UnaryCall)
             call.refuse()
             return None

@@ -88,11 +88,11 @@ class TimelineService:
         def begin() -> None:
             revisions = list(request.revisions)
             newest = self._store.revision
-            self._tasks.run(call, self._answer_times(call, caller, revisions, newest))
+            self._tasks.run(call, self._respond_with_times(call, caller, revisions, newest))
 
         self._read(call, begin)
 
-    async def _answer_times(
+    async def _respond_with_times(
         self, call: Call, caller: Caller, revisions: list[int], newest: int
     ) -> None:
         # An empty request only asks whether the server has this service.

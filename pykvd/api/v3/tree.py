@@ -22,7 +22,7 @@ from pykvd.store.mvcc.record import LEASED, MAIN_SHIFT
 MOST: Final = 1000
 #: The most keys that one listing at a past revision scans; many keys of the index may not have
 #: existed at that revision.
-LOOKS: Final = 5000
+SCANNED_MAX: Final = 5000
 
 
 class TreeService:
@@ -55,17 +55,17 @@ class TreeService:
         if 0 < revision < store.compact_revision:
             raise Failure.COMPACTED.error()
         index = store.index
-        looks = LOOKS
+        scans_left = SCANNED_MAX
         size = 0
         limit = min(request.limit, MOST) if request.limit > 0 else MOST
         response = pb.NamesResponse()
         # Skip the key that equals the prefix: it belongs to the listing one level up.
         start = max(request.start, prefix + b"\0")
         while True:
-            key, looks = self._first((start, end), revision, looks)
+            key, scans_left = self._first((start, end), revision, scans_left)
             if not key:
                 break
-            if len(response.names) == limit or looks <= 0 or size > PAGE_BYTES:
+            if len(response.names) == limit or scans_left <= 0 or size > PAGE_BYTES:
                 response.next = key
                 break
             size += len(key)
@@ -84,7 +84,7 @@ class TreeService:
                     break
         return self._applier.present_header() + response.SerializeToString()
 
-    def _first(self, bounds: Resume, revision: int, looks: int) -> tuple[bytes, int]:
+    def _first(self, bounds: Resume, revision: int, scans_left: int) -> tuple[bytes, int]:
         """Return the first key of a range (b"" if none), and how many keys may still be scanned.
 
         If that allowance is used up, the key is only the position at which to continue.
@@ -92,12 +92,12 @@ class TreeService:
         index = self._applier.store.index
         size = 1
         if not revision:
-            return next(index.keys(*bounds), b""), looks
-        while looks > 0:
+            return next(index.keys(*bounds), b""), scans_left
+        while scans_left > 0:
             (keys, _), rest = index.page_at(*bounds, revision, size)
-            looks -= size
+            scans_left -= size
             if keys or rest is None:
-                return keys[0] if keys else b"", looks
+                return keys[0] if keys else b"", scans_left
             bounds, size = rest, min(STEP, PAGE_GROWTH * size)
         return bounds[0], 0
 

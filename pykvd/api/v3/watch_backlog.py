@@ -15,7 +15,7 @@ from pykvd.store.mvcc.backend.spool import SpoolError
 from pykvd.store.mvcc.slow_readers import Hold
 
 
-class Owner(Protocol):
+class BacklogOwner(Protocol):
     """What a backlog needs from the watch stream that it belongs to."""
 
     @property
@@ -30,7 +30,7 @@ class WatchBacklog:
     """Queues the watch responses for one slow client; `wake` makes the hub send more."""
 
     def __init__(
-        self, answers: PacedAnswers, stream: Stream, owner: Owner, wake: Callable[[], None]
+        self, answers: PacedAnswers, stream: Stream, owner: BacklogOwner, wake: Callable[[], None]
     ) -> None:
         self._stream = stream
         self._owner = owner

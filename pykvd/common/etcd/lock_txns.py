@@ -17,12 +17,12 @@ def entering(key: bytes, lease: int, value: bytes, oldest: rpc.RangeRequest) -> 
     )
 
 
-def entered(answer: rpc.TxnResponse) -> tuple[int, bool]:
+def entered(response: rpc.TxnResponse) -> tuple[int, bool]:
     """The revision that created the contender's key, and whether the contender is the holder."""
-    revision = answer.header.revision
-    if not answer.succeeded:
-        revision = answer.responses[0].response_range.kvs[0].create_revision
-    [holder] = answer.responses[1].response_range.kvs
+    revision = response.header.revision
+    if not response.succeeded:
+        revision = response.responses[0].response_range.kvs[0].create_revision
+    [holder] = response.responses[1].response_range.kvs
     return revision, holder.create_revision == revision
 
 

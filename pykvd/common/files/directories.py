@@ -13,7 +13,7 @@ _ADDRESS = (
 MEMBER_FOLDER = "it is the folder `member` of a data directory: name its parent"
 #: The names by which pykvd recognizes its own folders: each non-empty one contains at least one of
 #: them. `snap` is etcd's.
-_MARKS = {
+_KNOWN_NAMES = {
     "member": {
         *("LOCK", "cluster-seen", "db", "founders.json", "incoming", "lost+found", "snap", "wal")
     },
@@ -78,7 +78,7 @@ def foreign_folder(data_dir: os.PathLike[str] | str, name: str) -> str:
     with suppress(OSError):
         found = {each for each in os.listdir(os.path.join(data_dir, name)) if each[0] != "."}
         # A crash during the first write leaves only a temporary file.
-        if not (found & _MARKS[name] or all(map(is_part, found))):
+        if not (found & _KNOWN_NAMES[name] or all(map(is_part, found))):
             return f"its folder `{name}` holds another program's files: name another directory"
     return ""
 

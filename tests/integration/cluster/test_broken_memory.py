@@ -203,14 +203,14 @@ def test_a_refused_thread_is_due_to_memory_only_without_room(room, text, monkeyp
 def test_a_member_without_room_is_not_ready_and_stops(monkeypatch):
     with pykvd.serve() as server, Client(server.endpoint) as client:
         watch = node_of(server)._memory
-        patience, watch._patience = watch._patience, 600
+        timeout, watch._timeout = watch._timeout, 600
         monkeypatch.setattr(memory, "can_allocate", lambda _: False)
         failing_once(monkeypatch, kv, "check_range", MemoryError())
         assert client.attempt(RANGE, rpc.RangeRequest(key=b"k")) == Failure("UNKNOWN", TEXT)
         for path in ("/readyz", "/livez", "/health", "/health?serializable=true"):
             status, text = page(server, path)
             assert (status, TEXT in text) == (503, True)
-        watch._patience = patience
+        watch._timeout = timeout
         assert isinstance(server.wait_failed(60), MemoryError)
 
 

@@ -2,13 +2,13 @@
 
 import pytest
 
-from pykvd.api.v2.changes import Event
+from pykvd.api.v2.changes import V2Event
 from pykvd.api.v2.errors import V2Error
 from pykvd.api.v2.watches import CAPACITY, Watcher, Watches
 
 
-def changed(index: int, key: str = "/a", action: str = "set", refresh: bool = False) -> Event:
-    return Event(action, {"key": key, "modifiedIndex": index}, None, refresh)
+def changed(index: int, key: str = "/a", action: str = "set", refresh: bool = False) -> V2Event:
+    return V2Event(action, {"key": key, "modifiedIndex": index}, None, refresh)
 
 
 def watcher(path: str, since: int, **kind: bool) -> tuple[Watcher, list[int]]:

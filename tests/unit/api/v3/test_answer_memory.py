@@ -47,7 +47,7 @@ class Member:
 
 @pytest.fixture
 async def member(monkeypatch):
-    monkeypatch.setattr(answer_memory, "LOOK_S", 0.001)
+    monkeypatch.setattr(answer_memory, "POLL_S", 0.001)
     monkeypatch.setattr(answer_memory, "STALL_S", 600)
     with ExitStack() as stack:
         yield Member(stack)

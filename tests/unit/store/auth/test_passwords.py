@@ -107,9 +107,9 @@ async def test_memory_is_bounded_and_holds_no_password(
     hashed = await stored(passwords, "topsecret")
     for number in range(most + 5):
         assert await passwords.check(f"u{number}", "topsecret", hashed, 1)
-    assert len(passwords._right) == most
+    assert len(passwords._verified) == most
     assert "topsecret" not in repr(vars(passwords))
-    digests = {right.digest for right in passwords._right.values()}
+    digests = {right.digest for right in passwords._verified.values()}
     assert len(digests) == most, "each entry has its own salt"
 
 
