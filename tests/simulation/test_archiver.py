@@ -90,7 +90,7 @@ def test_a_deposed_leader_writes_on_at_the_revision_where_its_successor_began() 
 def test_a_compaction_drops_times_before_a_restarted_leader_has_archived_them():
     def compact():
         store = member.node.applier.store
-        reader.enter_context(store.holding(1))  # the records outlive their times
+        reader.enter_context(store.pinning(1))  # the records outlive their times
         request = rpc.CompactionRequest(revision=store.revision)
         world.clients[0].start(member, Method.COMPACT, request)
 

@@ -1,8 +1,8 @@
 """Reads that span several loop iterations: long Ranges, transactions of them, RangeStream.
 
-Each read sees one revision, which it pins (`Hold`) against compactions and snapshots from the
-leader. Only while a read waits for memory does it give the revision up to them, and then it starts
-over.
+Each read sees one revision, which it pins (`RevisionPin`) against compactions and snapshots from
+the leader. Only while a read waits for memory does it give the revision up to them, and then it
+starts over.
 
 A large Range is measured first, because gRPC sends a message's length before the message, and is
 then written as its client reads it (`paced_answers`). Other large responses are built whole, once
@@ -44,7 +44,7 @@ from pykvd.store.mvcc.reads import (
     ranges_of,
     read_in_steps,
 )
-from pykvd.store.mvcc.slow_readers import Hold
+from pykvd.store.mvcc.slow_readers import RevisionPin
 from pykvd.store.mvcc.store import SMALL_STEPS
 
 #: The most bytes, besides one record, that are queued for a Range that is sent while it is read.
@@ -90,18 +90,18 @@ class LongReads:
                     return await read(reservation)
                 self.memory.count(reservation, ahead=-reservation.ahead)
 
-    async def _reserve(self, reservation: Reservation, size: int, hold: Hold) -> None:
+    async def _reserve(self, reservation: Reservation, size: int, pin: RevisionPin) -> None:
         """Reserve memory for a read; raise _OvertakenError if it lost its revision meanwhile.
 
         Waiting for memory is waiting for other clients, which maintenance must not do. So a
         compaction or snapshot may release the revision pin during the wait.
         """
         if not self.memory.try_reserve(reservation, size):
-            hold.when_wanted(hold.release)
+            pin.when_wanted(pin.release)
             await self.memory.reserve(reservation, size)
-            if hold.is_wanted:
+            if pin.is_wanted:
                 raise _OvertakenError
-            hold.when_wanted(_ignore)
+            pin.when_wanted(_ignore)
 
     async def _range(self, call: Call, request: rpc.RangeRequest, reservation: Reservation) -> None:
         caller = self._access.permit(call, "range", self._permissions.check_range, request)
@@ -118,7 +118,7 @@ class LongReads:
         response.add([self._applier.present_header()])
         header = response.size
         sorts = is_large_sort(store, request)
-        with store.slow_readers.hold(revision) as hold:
+        with store.slow_readers.pin(revision) as pin:
             first = self._read_ahead(steps, reservation)
             if sorts or not await self._scheduler.run(first, response.add, check):
                 measuring = counted(measure_range(store, request, revision))
@@ -128,12 +128,12 @@ class LongReads:
                     not sorts and size > UNRESERVED_ANSWER_BYTES and in_parts(call) is not None
                 )
                 needed = min(size, WINDOW_BYTES + largest) if is_paced else size
-                await self._reserve(reservation, needed, hold)
+                await self._reserve(reservation, needed, pin)
                 check()
                 self.memory.count(reservation, ahead=-reservation.ahead)
                 if is_paced:
                     response.begin(size)
-                    await self._answers.send(steps, response, hold, reservation, recheck)
+                    await self._answers.send(steps, response, pin, reservation, recheck)
                 else:
                     await self._scheduler.run(steps, response.add, check)
         self._timings.ranged(call, request, perf_counter() - started, response.reply())
@@ -180,10 +180,10 @@ class LongReads:
         response = ResponseBuilder(call)
         response.add([self._applier.present_header()])
         ranges = [op.message for op in ranges_of(request.success + request.failure)]
-        with store.slow_readers.hold(oldest_revision(store, request)) as hold:
+        with store.slow_readers.pin(oldest_revision(store, request)) as pin:
             measuring = counted(measure_ranges(store, ranges, revision))
             size = await self._scheduler.run(measuring, _ignore, check)
-            await self._reserve(reservation, size, hold)
+            await self._reserve(reservation, size, pin)
             check()
             await self._scheduler.run(steps, response.add, check)
         self._timings.transaction_read(call, request, perf_counter() - started, response.reply())
@@ -209,7 +209,7 @@ class LongReads:
         """Reserve memory for the ranges in a write's response, then propose the write."""
         size = 0
         store = self._store
-        with store.holding(store.revision), suppress(CompactedError):
+        with store.pinning(store.revision), suppress(CompactedError):
             size = await self._scheduler.run(
                 measure_ranges(store, ranges, store.revision), _ignore, _ignore
             )
@@ -247,11 +247,11 @@ class LongReads:
         header = self._applier.present_header()
         # A stream's records are not measured, so assume the largest that a request can write.
         largest = self._local.config.max_request_bytes
-        with self._store.slow_readers.hold(revision) as hold:
-            await self._reserve(reservation, HIGH_WATER + largest, hold)
+        with self._store.slow_readers.pin(revision) as pin:
+            await self._reserve(reservation, HIGH_WATER + largest, pin)
             self._access.recheck(caller)
             messages = _messages(self._store.steps(request, revision), header, largest)
-            await self._answers.send(messages, _StreamOutlet(stream), hold, reservation, recheck)
+            await self._answers.send(messages, _StreamOutlet(stream), pin, reservation, recheck)
 
 
 class _OvertakenError(Exception):

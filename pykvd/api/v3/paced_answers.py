@@ -19,7 +19,7 @@ from pykvd.common.threads import ThreadPool
 from pykvd.store.mvcc.backend.export import PIPE_BYTES
 from pykvd.store.mvcc.backend.spool import Chunk, Spool, SpoolError
 from pykvd.store.mvcc.reads import Pieces
-from pykvd.store.mvcc.slow_readers import Hold
+from pykvd.store.mvcc.slow_readers import RevisionPin
 
 CUT_TEXT = "pykvd: the client reads too slowly, and the member cannot keep the rest of its answer"
 
@@ -60,7 +60,7 @@ class PacedAnswers:
         self,
         steps: Pieces[None],
         outlet: Outlet,
-        hold: Hold,
+        pin: RevisionPin,
         reservation: Reservation,
         check: Callable[[], None],
     ) -> None:
@@ -70,18 +70,18 @@ class PacedAnswers:
         kept.
         """
         reservation.outgoing = outlet
-        hold.when_wanted(outlet.drained.set)
-        writable = partial(_writable, outlet, lambda: hold.is_wanted)
+        pin.when_wanted(outlet.drained.set)
+        writable = partial(_writable, outlet, lambda: pin.is_wanted)
         await writable()
         check()
-        if await self.scheduler.run(_until_wanted(steps, hold), outlet.add, check, writable):
-            hold.release()
+        if await self.scheduler.run(_until_wanted(steps, pin), outlet.add, check, writable):
+            pin.release()
             return
         rest = Rest(self, reservation)
         try:
             await self._urgent.run(steps, rest.add, check, rest.settle)
             await rest.settle()
-            hold.release()
+            pin.release()
             while rest:
                 await _writable(outlet, lambda: False)
                 data = await rest.take()
@@ -99,9 +99,9 @@ def report_cut(peer: str, error: SpoolError) -> None:
     _log.warn("cannot keep the rest of an answer for a slow client", remote=peer, error=str(error))
 
 
-def _until_wanted(steps: Pieces[None], hold: Hold) -> Pieces[bool]:
+def _until_wanted(steps: Pieces[None], pin: RevisionPin) -> Pieces[bool]:
     """Yield steps until maintenance wants the pinned revision; return whether all were read."""
-    while not hold.is_wanted:
+    while not pin.is_wanted:
         if (pieces := next(steps, None)) is None:
             return True
         yield pieces

@@ -12,7 +12,7 @@ from pykvd.api.v3.paced_answers import PacedAnswers, Rest, report_cut
 from pykvd.common import memory
 from pykvd.net.transport import Stream, frame_message
 from pykvd.store.mvcc.backend.spool import SpoolError
-from pykvd.store.mvcc.slow_readers import Hold
+from pykvd.store.mvcc.slow_readers import RevisionPin
 
 
 class BacklogOwner(Protocol):
@@ -60,11 +60,11 @@ class WatchBacklog:
         """Whether the hub should pause: the backlog takes events only while a pin is wanted."""
         return not self._wanted or self._rest.must_settle
 
-    def take_history(self, hold: Hold) -> None:
+    def take_history(self, pin: RevisionPin) -> None:
         """Accept responses whatever the client's pace, until the hub releases this revision pin."""
         self._wanted += 1
-        hold.when_released(self._released)
-        hold.put_away = self._settled
+        pin.when_released(self._released)
+        pin.put_away = self._settled
         self._wake()
 
     def _released(self) -> None:

@@ -140,7 +140,7 @@ class ArchiveWriter:
         feed = self.feed
         if feed is None or name.last < self._store.swept_revision:
             return False
-        with self._store.holding(name.last):
+        with self._store.pinning(name.last):
             entry = await self.format.resume(name)
             if entry is None:
                 return False

@@ -53,7 +53,7 @@ class ChangeFeed:
     def pin(self, revision: int) -> None:
         """Stop compaction from removing records newer than `revision`."""
         pinning = ExitStack()
-        pinning.enter_context(self._store.holding(revision))
+        pinning.enter_context(self._store.pinning(revision))
         self._pinning.close()
         self._pinning = pinning
         self.pinned = revision
@@ -134,7 +134,7 @@ class ChangeFeed:
             return False
         if revision < self._store.swept_revision:
             return None
-        with self._store.holding(revision):
+        with self._store.pinning(revision):
             await self._source.committer.flush()
             end = self._backend.digest.newest
             size = 0

@@ -169,7 +169,7 @@ class ConsistencyMonitor(PeriodicTask):
     async def _compare_digest(self) -> None:
         """Compare the running checksum at a point that as many members as possible know."""
         digest = self._applier.store.backend.digest
-        revisions = [mark.revision for mark in digest.marks]
+        revisions = [each.revision for each in digest.checkpoints]
         own = self._own.digest(digest.origin, revisions)
         query = {"origin": digest.origin, "revisions": revisions}
         responses = await self._ask(DIGEST, query, CALL_TIMEOUT)

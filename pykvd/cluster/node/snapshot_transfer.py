@@ -13,7 +13,7 @@ from pykvd.common import memory
 from pykvd.common.logs import get_logger
 from pykvd.raft import Message, Snapshot
 from pykvd.store.datadir.committer import Committer
-from pykvd.store.datadir.storage import Storage, received_marks, state_of
+from pykvd.store.datadir.storage import Storage, received_meta, state_of
 from pykvd.store.mvcc.backend.export_spill import Receiver
 from pykvd.store.mvcc.backend.spool import Spool
 from pykvd.store.mvcc.errors import CorruptStoreError
@@ -138,7 +138,7 @@ class SnapshotTransfer:
         index, path = self._received
         assert index == snapshot.index
         self._received = None
-        marks = received_marks(index, snapshot.term, self._storage.identity.cluster_id)
+        marks = received_meta(index, snapshot.term, self._storage.identity.cluster_id)
         arriving, self._arriving = self._arriving, None
         await self._storage.store.install(path, marks, reload, arriving)
         self._committer.installed(snapshot.index, snapshot.term)

@@ -21,7 +21,7 @@ from pykvd.store.mvcc.record import TOMBSTONE
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
 
-    from pykvd.store.mvcc.store import Event
+    from pykvd.store.mvcc.store import KeyEvent
 
 #: A worker does not cache records of more bytes than this.
 RECORD_BYTES = 16 << 10
@@ -57,7 +57,7 @@ class CachedKeys:
         self._keys.add(key)
         return framed + RANGE_COUNT_ONE if framed else b""
 
-    def changes(self, events: Iterable[Event]) -> Iterator[tuple[bytes, bytes | None]]:
+    def changes(self, events: Iterable[KeyEvent]) -> Iterator[tuple[bytes, bytes | None]]:
         """Yield each changed key that is cached, with its new copy; None if that is too large."""
         keys = self._keys
         for event in events:

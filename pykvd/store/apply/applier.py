@@ -30,7 +30,7 @@ from pykvd.store.apply.quota_check import QuotaCheck
 from pykvd.store.apply.quotas import Quotas
 from pykvd.store.apply.receipts import LARGE_BYTES, Receipts
 from pykvd.store.apply.validate import puts_of
-from pykvd.store.apply.writes import Writer
+from pykvd.store.apply.writes import KeyWriter
 from pykvd.store.auth.identity import UNMETERED, Identity
 from pykvd.store.auth.store import AuthStore
 from pykvd.store.auth.tokens import DEFAULT_TTL, SimpleTokens, Tokens
@@ -95,7 +95,7 @@ class Applier:
         self._clock = clock
         self._min_lease_ttl = min_lease_ttl
         self.quotas = Quotas(store, header, self.cluster)
-        self._writer = Writer(store, self.lessor, self.quotas)
+        self._writer = KeyWriter(store, self.lessor, self.quotas)
         self.quota_check = QuotaCheck(store, self.quotas)
         self.migration = MigrationState(
             store,

@@ -25,7 +25,7 @@ from pykvd.pb.migration_pb2 import Changes, FillRequest
 from pykvd.store.apply.cluster_state import ClusterState
 from pykvd.store.apply.commands import Command, Request
 from pykvd.store.apply.header import HeaderEncoder
-from pykvd.store.apply.writes import Writer
+from pykvd.store.apply.writes import KeyWriter
 from pykvd.store.auth.identity import ITSELF, Identity
 from pykvd.store.lessor import MAX_TTL, Lessor
 from pykvd.store.mvcc.store import Store
@@ -56,7 +56,7 @@ class MigrationState:
         self,
         store: Store,
         lessor: Lessor,
-        writer: Writer,
+        writer: KeyWriter,
         cluster: ClusterState,
         header: HeaderEncoder,
         *,
@@ -74,7 +74,7 @@ class MigrationState:
         self._end_write = end_write
         self._compact = compact
         self._check_quotas = check_quotas
-        self._session = self._marked = 0
+        self._session = self._copied_revision = 0
         self._parts: list[bytes] = []
         #: Whether a migration into this cluster is in progress.
         self.active = False
@@ -83,11 +83,11 @@ class MigrationState:
     @property
     def has_ended(self) -> bool:
         """Whether a migration into this cluster has ended, so that clients own its data now."""
-        return MIGRATION_FORMAT.pack(self._session, self._marked) == MIGRATION_ENDED
+        return MIGRATION_FORMAT.pack(self._session, self._copied_revision) == MIGRATION_ENDED
 
     def load(self, meta: Mapping[bytes, bytes]) -> None:
         """Load the migration's state from the table `meta`, after the store itself is loaded."""
-        self._session, self._marked = MIGRATION_FORMAT.unpack(
+        self._session, self._copied_revision = MIGRATION_FORMAT.unpack(
             meta.get(MIGRATION_KEY, bytes(MIGRATION_FORMAT.size))
         )
         self._parts = [value for key, value in sorted(meta.items()) if key.startswith(_PART_KEY)]
@@ -98,8 +98,8 @@ class MigrationState:
 
         A restored store has its migration entry before its cluster reaches that level.
         """
-        is_marked = self._marked == self._store.revision
-        self._activate(active=is_marked and self._cluster.level >= Level.V0_3)
+        is_copy = self._copied_revision == self._store.revision
+        self._activate(active=is_copy and self._cluster.level >= Level.V0_3)
 
     def run_other(
         self,
@@ -177,7 +177,7 @@ class MigrationState:
         yield from self._check(changes, budget)
         yield from self._check_quotas(changes.events, budget)
         self._drop_parts()
-        yield from self._repeat(changes, budget)
+        yield from self._replay(changes, budget)
         self._save()
 
     def _check(self, changes: Changes, budget: Budget) -> Work[None]:
@@ -205,7 +205,7 @@ class MigrationState:
         if changes.compact_revision > revision:
             raise _invalid(f"revision {changes.compact_revision} cannot be compacted yet")
 
-    def _repeat(self, changes: Changes, budget: Budget) -> Work[None]:
+    def _replay(self, changes: Changes, budget: Budget) -> Work[None]:
         for grant in changes.grants:
             if grant.ID in self._lessor.leases:
                 self._lessor.reset(grant.ID, grant.TTL)
@@ -240,7 +240,7 @@ class MigrationState:
             if lease.remaining:
                 self._lessor.reset(lease.id, lease.ttl)
         self._drop_parts()
-        self._session, self._marked = MIGRATION_FORMAT.unpack(MIGRATION_ENDED)
+        self._session, self._copied_revision = MIGRATION_FORMAT.unpack(MIGRATION_ENDED)
         self._store.backend.set(META_TABLE, MIGRATION_KEY, MIGRATION_ENDED)
         self._activate(active=False)
 
@@ -255,9 +255,9 @@ class MigrationState:
         self.changed()
 
     def _save(self) -> None:
-        self._marked = self._store.revision
+        self._copied_revision = self._store.revision
         self._store.backend.set(
-            META_TABLE, MIGRATION_KEY, MIGRATION_FORMAT.pack(self._session, self._marked)
+            META_TABLE, MIGRATION_KEY, MIGRATION_FORMAT.pack(self._session, self._copied_revision)
         )
 
     def _drop_parts(self) -> None:

@@ -71,7 +71,7 @@ class _Ranges:
         # range, whose own bound stays on that side.
         bounds[first:last] = [start][first & 1 :] + [end][last & 1 :]
 
-    def hold(self, key: bytes) -> bool:
+    def contain(self, key: bytes) -> bool:
         """Return whether a key is in one of the ranges."""
         return bool(bisect_right(self.bounds, key) & 1)
 
@@ -97,7 +97,7 @@ class _Touched:
 
     def _deletes_any(self, puts: "SortedSet[bytes]") -> bool:
         if len(puts) < len(self.deletes.bounds):
-            return any(self.deletes.hold(key) for key in puts)
+            return any(self.deletes.contain(key) for key in puts)
         return any(
             puts.bisect_left(start) < puts.bisect_left(end) for start, end in self.deletes.pairs()
         )

@@ -33,10 +33,10 @@ _HEAD: Final = Struct(">QQ?BqI")
 #: The value stored under the bare RECEIPT_KEY: the number of the last dropped receipt, and the
 #: number of the last dropped receipt of a `doubted` write.
 _DROPPED: Final = Struct(">QQ")
-_NO_ANSWER: Final = 255
+_NO_RESPONSE: Final = 255
 
 
-class Answer(NamedTuple):
+class StoredResponse(NamedTuple):
     """The response to a write, without the header, which differs between members."""
 
     revision: int
@@ -69,7 +69,7 @@ class Receipts:
         self._large_bytes = sum(self._large.values())
         self.count = _HEAD.unpack_from(max(found.values()))[0] if found else 0
 
-    def find(self, write: WriteRequest, user: bytes) -> Answer | None:
+    def find(self, write: WriteRequest, user: bytes) -> StoredResponse | None:
         """Return the stored response if a write is a retry, else None. Raises RpcError."""
         receipt = self._all.get(write.writer)
         if receipt is None:
@@ -83,11 +83,11 @@ class Receipts:
         if write.sequence != sequence:
             raise forgotten()
         body_at = _HEAD.size + length
-        if code == _NO_ANSWER or receipt[_HEAD.size : body_at] != user:
+        if code == _NO_RESPONSE or receipt[_HEAD.size : body_at] != user:
             raise RpcError(Code.UNAVAILABLE, ANSWER_DROPPED)
         if code:
             raise RpcError(code, receipt[body_at:].decode())
-        return Answer(revision, receipt[body_at:])
+        return StoredResponse(revision, receipt[body_at:])
 
     def has(self, write: WriteRequest) -> bool:
         """Return whether a write is a retry of its writer's last applied write."""
@@ -102,13 +102,15 @@ class Receipts:
         size = len(head) + len(user) + len(body)
         if self._large:
             self._large_bytes -= self._large.pop(writer, 0)
-        self._set(writer, head + user + body if size <= self.large_limit else _without_answer(head))
+        self._set(
+            writer, head + user + body if size <= self.large_limit else _without_response(head)
+        )
         self._all.move_to_end(writer)
         if SMALL_RECEIPT_BYTES < size <= self.large_limit:
             self._large[writer] = size
             self._large_bytes += size
             while self._large_bytes > self.large_limit:
-                self._drop_answer()
+                self._drop_response()
         if len(self._all) > self.limit:
             self._drop_receipt()
 
@@ -116,10 +118,10 @@ class Receipts:
         self._all[writer] = receipt
         self._save(META_TABLE, RECEIPT_KEY + writer, receipt)
 
-    def _drop_answer(self) -> None:
+    def _drop_response(self) -> None:
         writer, size = self._large.popitem(last=False)
         self._large_bytes -= size
-        self._set(writer, _without_answer(self._all[writer]))
+        self._set(writer, _without_response(self._all[writer]))
 
     def _drop_receipt(self) -> None:
         writer, receipt = self._all.popitem(last=False)
@@ -131,8 +133,8 @@ class Receipts:
         self._save(META_TABLE, RECEIPT_KEY, _DROPPED.pack(self._dropped, self._dropped_doubted))
 
 
-def _without_answer(receipt: bytes) -> bytes:
-    return _HEAD.pack(*_HEAD.unpack_from(receipt)[:3], _NO_ANSWER, 0, 0)
+def _without_response(receipt: bytes) -> bytes:
+    return _HEAD.pack(*_HEAD.unpack_from(receipt)[:3], _NO_RESPONSE, 0, 0)
 
 
 def forgotten() -> RpcError:

@@ -11,7 +11,7 @@ from pykvd.store.mvcc.record import parse
 from pykvd.store.mvcc.store import Store
 
 
-class Writer:
+class KeyWriter:
     """Changes keys and keeps the leases' key sets in step. Store.begin() must have been called."""
 
     def __init__(self, store: Store, lessor: Lessor, quotas: Quotas) -> None:
@@ -69,14 +69,14 @@ class Writer:
 
     def write(self, key: bytes, value: bytes, lease: int) -> None:
         """Put a key with this lease, or with none."""
-        held = self._store.lease_of.get(key, 0)
+        old_lease = self._store.lease_of.get(key, 0)
         self._store.put(key, value, lease)
-        if held != lease:
-            if held:
-                self._lessor.detach(held, key)
+        if old_lease != lease:
+            if old_lease:
+                self._lessor.detach(old_lease, key)
                 # A lock's key ends with its lease id, and the lock is held while that lease lives.
                 # So do not end the lease if such a key is rewritten without it.
-                if self._lessor.emptied[-1:] == [held] and key.endswith(b"/%x" % held):
+                if self._lessor.emptied[-1:] == [old_lease] and key.endswith(b"/%x" % old_lease):
                     self._lessor.emptied.pop()
             if lease:
                 self._lessor.attach(lease, key)

@@ -322,12 +322,12 @@ class AuthStore:
         if not is_valid(key, range_end):
             raise Failure.INVALID_AUTH_MANAGEMENT.error()
         role = self.role(name)
-        for held in role.keyPermission:
-            if (held.key, held.range_end) == (key, range_end):
-                held.permType = permission.permType
+        for granted in role.keyPermission:
+            if (granted.key, granted.range_end) == (key, range_end):
+                granted.permType = permission.permType
                 break
         else:
-            keys = [held.key for held in role.keyPermission]
+            keys = [granted.key for granted in role.keyPermission]
             role.keyPermission.insert(bisect_right(keys, key), permission)
         self._put_role(role)
         self._changed()

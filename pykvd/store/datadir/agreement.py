@@ -45,10 +45,10 @@ def check_together(replay: Replay, log_cluster_id: int, store: StoreFacts) -> No
             "on it, save a snapshot, and restore that with this release)"
         )
     index, term = store.applied
-    mark = replay.snapshot
-    if index < mark.index:
+    snapshot = replay.snapshot
+    if index < snapshot.index:
         raise MismatchError(
-            f"the store is at entry {index}, but the log begins behind entry {mark.index}: "
+            f"the store is at entry {index}, but the log begins behind entry {snapshot.index}: "
             "the store is an old one"
         )
     # A bootstrap writes the commit index to the log before the snapshot record, and may have
@@ -64,9 +64,13 @@ def check_together(replay: Replay, log_cluster_id: int, store: StoreFacts) -> No
         raise ReplayError(
             f"the log ends with entry {replay.last_index}, but the store holds entry {index}"
         )
-    held = mark.term if index == mark.index else replay.entries[index - mark.index - 1].term
-    if held != term:
+    log_term = (
+        snapshot.term
+        if index == snapshot.index
+        else replay.entries[index - snapshot.index - 1].term
+    )
+    if log_term != term:
         raise MismatchError(
-            f"entry {index} is of term {held} in the log and of term {term} in the store: "
+            f"entry {index} is of term {log_term} in the log and of term {term} in the store: "
             "the log is an old one"
         )

@@ -268,7 +268,7 @@ def _open_log(
         ) from None
 
 
-def received_marks(index: int, term: int, cluster_id: int) -> dict[tuple[str, bytes], bytes | None]:
+def received_meta(index: int, term: int, cluster_id: int) -> dict[tuple[str, bytes], bytes | None]:
     """Return the `meta` entries with which this member adopts a store from another member."""
     return {
         (META_TABLE, INSTALLED_KEY): APPLIED.pack(index, term),
@@ -288,9 +288,9 @@ def follow_store(wal: Wal, replay: Replay, applied: tuple[int, int]) -> None:
         return
     if position < len(replay.entries) and replay.entries[position].term == term:
         return
-    mark = Snapshot(index, term)
-    wal.commit([mark])
-    replay.feed(mark)
+    snapshot = Snapshot(index, term)
+    wal.commit([snapshot])
+    replay.feed(snapshot)
 
 
 def state_of(meta: Mapping[bytes, bytes]) -> tuple[tuple[int, int], ConfState]:

@@ -61,7 +61,7 @@ class Sweeper:
         self._pause = pause
         self._task: asyncio.Task[None] | None = None
         self._released = asyncio.Event()
-        store.released = self._released.set
+        store.on_unpinned = self._released.set
         #: Histograms of how long each batch of a sweep blocked the event loop, and of how long
         #: whole sweeps took, in milliseconds.
         self.batch_milliseconds = Histogram(exponential(1, 2, 13))
@@ -105,7 +105,7 @@ class Sweeper:
             with self._store.backend.environment.scanning:
                 await self.hashes.take(revision, previous)
         await self._store.slow_readers.release_before(revision)
-        while self._store.held_before(revision):
+        while self._store.pinned_before(revision):
             self._released.clear()
             # The archiver's revision pin may lag behind the newest compaction for ever, so do not
             # wait for it: remove the records that are archived already.

@@ -53,7 +53,7 @@ Entry = tuple[bytes, bytes]
 #: A record's key in etcd's database: the main revision and the sub-revision. A tombstone's key has
 #: a `t` after them.
 _RECORD_KEY = Struct(">QxQ")
-_MARKED_BYTES = _RECORD_KEY.size + 1
+_TOMBSTONE_KEY_BYTES = _RECORD_KEY.size + 1
 _U64 = Struct(">Q")
 _MAIN_MAX = (1 << 63) - 1
 _SUB_MAX = (1 << MAIN_SHIFT - SUB_SHIFT) - 1
@@ -99,7 +99,7 @@ class EtcdDatabase:
             if not value:
                 # Skip the empty record that `etcdutl snapshot restore --bump-revision` leaves.
                 continue
-            if len(key) == _MARKED_BYTES:
+            if len(key) == _TOMBSTONE_KEY_BYTES:
                 record_id |= TOMBSTONE
             elif kv.mod_revision != main:
                 raise BoltError(-1, f"revision {main} holds a change of {kv.mod_revision}")
@@ -115,7 +115,7 @@ class EtcdDatabase:
         key = self._buckets[b"key"].last()
         if key is None:
             return 0
-        if len(key) not in (_RECORD_KEY.size, _MARKED_BYTES):
+        if len(key) not in (_RECORD_KEY.size, _TOMBSTONE_KEY_BYTES):
             raise BoltError(-1, f"record {key.hex()} has no possible revision")
         main, sub = _RECORD_KEY.unpack_from(key)
         return int(main << MAIN_SHIFT | sub << SUB_SHIFT)

@@ -129,7 +129,7 @@ def read_tail(directory: Path, index: int) -> LogTail:
     """Read the entries after `index`. Raises LogError, OSError."""
     paths = [path for path in _files(directory, index) if path.stat().st_size]
     tail = LogTail(index)
-    reader = _Reader()
+    reader = _LogFileReader()
     for path in paths:
         with open_map(path) as data:
             try:
@@ -162,7 +162,7 @@ def _files(directory: Path, index: int) -> list[Path]:
     return [path for _, _, path in kept]
 
 
-class _Reader:
+class _LogFileReader:
     """Reads etcd's log files in order, and checks that each record's CRC continues the last."""
 
     def __init__(self) -> None:

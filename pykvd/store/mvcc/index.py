@@ -41,7 +41,7 @@ PAGE_BYTES: Final = STEP * ITEM_BYTES
 CHURN_KEPT: Final = 50_000
 #: Searching this many churn events (creations and deletions of keys) takes about as long as looking
 #: up one key at an old revision.
-TURNS_PER_KEY: Final = 4
+CHURN_EVENTS_PER_KEY: Final = 4
 _NO_IDS: Final[list[int]] = []
 
 
@@ -148,23 +148,23 @@ class Index:
         end = bisect_left(self._churn, (revision + 1) << MAIN_SHIFT)
         del self._churn[:end], self._churn_keys[:end]
 
-    def count_turns(self, revision: int) -> int | None:
+    def count_churn_events(self, revision: int) -> int | None:
         """The number of creations and deletions after a revision, or None if it is too old."""
         if revision < self._churn_from:
             return None
         return len(self._churn) - bisect_left(self._churn, (revision + 1) << MAIN_SHIFT)
 
-    def turns(self, revision: int) -> tuple[list[int], list[bytes]]:
+    def churn_events(self, revision: int) -> tuple[list[int], list[bytes]]:
         """Return the record ids and keys of the creations and deletions after a revision."""
         first = bisect_left(self._churn, (revision + 1) << MAIN_SHIFT)
         return self._churn[first:], self._churn_keys[first:]
 
-    def turned_since(self, revision: int, most: int = 2 * CHURN_KEPT) -> list[bytes] | None:
+    def churned_keys(self, revision: int, most: int = 2 * CHURN_KEPT) -> list[bytes] | None:
         """Return the keys that were created or deleted after a revision.
 
         Returns None if the revision is too old, or if there are more than `most` such events.
         """
-        count = self.count_turns(revision)
+        count = self.count_churn_events(revision)
         if count is None or count > most:
             return None
         return self._churn_keys[len(self._churn_keys) - count :]
@@ -290,10 +290,10 @@ class Index:
         # The last of these keys did not exist at the revision, and many more old deletions may
         # follow, as in a queue. Skip them by taking the keys deleted since the revision from the
         # churn events.
-        turned = self.turned_since(revision, TURNS_PER_KEY * len(names))
-        if turned is None:
+        churned = self.churned_keys(revision, CHURN_EVENTS_PER_KEY * len(names))
+        if churned is None:
             return names
-        inside = {name for name in turned if key <= name and (name < end or end == FROM_KEY)}
+        inside = {name for name in churned if key <= name and (name < end or end == FROM_KEY)}
         return sorted(filterfalse(self.live.__contains__, inside), reverse=reverse)[:limit]
 
     def entry_at(self, key: bytes, revision: int) -> LiveEntry:

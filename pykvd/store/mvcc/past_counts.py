@@ -13,7 +13,7 @@ from collections.abc import Generator, Iterator
 from typing import NamedTuple
 
 from pykvd.common.etcd.keyrange import FROM_KEY
-from pykvd.store.mvcc.index import TURNS_PER_KEY, Index, Resume
+from pykvd.store.mvcc.index import CHURN_EVENTS_PER_KEY, Index, Resume
 from pykvd.store.mvcc.record import TOMBSTONE
 
 #: The cache of range counts takes at most this many bytes.
@@ -59,13 +59,13 @@ class PastCounts:
         # Estimate the cost of each way to count, as a number of examined keys, and take the
         # cheapest.
         by_reading = index.count_with_deleted(key, end)
-        turns = index.count_turns(revision)
-        by_turns = by_reading if turns is None else turns // TURNS_PER_KEY
+        churn_events = index.count_churn_events(revision)
+        by_churn = by_reading if churn_events is None else churn_events // CHURN_EVENTS_PER_KEY
         gaps = [(index.count_with_deleted(*n.gap), n) for n in self._near(key, end, revision)]
         by_gap, near = min(gaps, default=(by_reading, None))
-        if near and by_gap < min(by_reading, by_turns):
+        if near and by_gap < min(by_reading, by_churn):
             return (yield from _across_gap(index, near, revision, step))
-        if by_turns < by_reading:
+        if by_churn < by_reading:
             return (yield from _from_present(index, key, end, revision, step))
         return None
 
@@ -122,8 +122,8 @@ def _from_present(
     # Take the present count and the churn events in the same step, so that later writes change
     # neither.
     total = index.count(key, end)
-    (ids, keys) = index.turns(revision)
-    size = step * TURNS_PER_KEY
+    (ids, keys) = index.churn_events(revision)
+    size = step * CHURN_EVENTS_PER_KEY
     is_open = end == FROM_KEY
     for start in range(0, len(ids), size):
         if start:

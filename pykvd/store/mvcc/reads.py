@@ -32,7 +32,7 @@ Pieces = Generator[list[bytes], None, T]
 
 #: The largest response: protobuf's size limit for a message. Without a limit a transaction could
 #: read the store many times over.
-ANSWER_BYTES_MAX = (1 << 31) - 1
+RESPONSE_BYTES_MAX = (1 << 31) - 1
 #: The approximate bytes of memory that sorting a Range takes for each key.
 _RANK_BYTES: Final = 100
 _SORT_ORDERS: Final = frozenset(RangeRequest.SortOrder.values())
@@ -125,7 +125,7 @@ def measure_ranges(store: Store, requests: Sequence[RangeRequest], revision: int
         is_readable = max(1, store.compact_revision) <= each.revision <= revision
         measured = yield from measure_range(store, each, each.revision if is_readable else revision)
         size += measured.total
-        if size > ANSWER_BYTES_MAX:
+        if size > RESPONSE_BYTES_MAX:
             return size
     return size
 
@@ -200,8 +200,8 @@ def _read_in_steps(
     if refusal := refusals[succeeded]:
         raise refusal
     header = op_header(revision)
-    answer = [[TXN_SUCCEEDED]] if succeeded else []
-    left = ANSWER_BYTES_MAX
+    response = [[TXN_SUCCEEDED]] if succeeded else []
+    left = RESPONSE_BYTES_MAX
     for op in ranges_of(request.success if succeeded else request.failure):
         body = [[header]]
         size = len(header)
@@ -214,9 +214,9 @@ def _read_in_steps(
                 break
             size += sum(map(len, body[-1]))
             if size > left:
-                text = f"grpc: trying to send message larger than max ({ANSWER_BYTES_MAX})"
+                text = f"grpc: trying to send message larger than max ({RESPONSE_BYTES_MAX})"
                 raise RpcError(Code.RESOURCE_EXHAUSTED, text)
             yield []
         left -= size
-        answer += ([op_prefix(RESPONSE_RANGE, size + len(body[-1][0]))], *body)
-    yield from answer
+        response += ([op_prefix(RESPONSE_RANGE, size + len(body[-1][0]))], *body)
+    yield from response

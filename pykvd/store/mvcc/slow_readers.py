@@ -15,7 +15,7 @@ def _nothing() -> None:
     """Do nothing."""
 
 
-class Hold:
+class RevisionPin:
     """Keeps a revision readable until `release`, or the end of a `with` block."""
 
     def __init__(self, revision: int, undo: ExitStack) -> None:
@@ -67,19 +67,19 @@ class SlowReaders:
     `pinning` is `Store.pinning`.
     """
 
-    def __init__(self, holding: Callable[[int], AbstractContextManager[object]]) -> None:
-        self._holding = holding
-        self._holds: dict[Hold, None] = {}
+    def __init__(self, pinning: Callable[[int], AbstractContextManager[object]]) -> None:
+        self._pinning = pinning
+        self._pins: dict[RevisionPin, None] = {}
         self._replaced: asyncio.Event | None = None
 
-    def hold(self, revision: int) -> Hold:
+    def pin(self, revision: int) -> RevisionPin:
         """Pin a readable revision, so that no sweep removes it until the pin is released."""
         undo = ExitStack()
-        undo.enter_context(self._holding(revision))
-        hold = Hold(revision, undo)
-        self._holds[hold] = None
-        undo.callback(self._holds.pop, hold)
-        return hold
+        undo.enter_context(self._pinning(revision))
+        pin = RevisionPin(revision, undo)
+        self._pins[pin] = None
+        undo.callback(self._pins.pop, pin)
+        return pin
 
     async def release_before(self, revision: float) -> None:
         """Ask the readers of revisions before `revision` to release their pins, and wait for them.
@@ -88,12 +88,12 @@ class SlowReaders:
         meanwhile, and the rest of each response lies together in the temporary files, which are
         freed with it.
         """
-        for hold in list(self._holds):
-            if hold.revision < revision:
-                hold.want()
-                await hold.released.wait()
-                if hold.put_away:
-                    await hold.put_away.wait()
+        for pin in list(self._pins):
+            if pin.revision < revision:
+                pin.want()
+                await pin.released.wait()
+                if pin.put_away:
+                    await pin.put_away.wait()
 
     @asynccontextmanager
     async def replacing(self) -> AsyncIterator[None]:

@@ -57,7 +57,7 @@ SORTED_STEPS = 100
 REMOVED_TOGETHER = 2000
 
 
-class Event:
+class KeyEvent:
     """One change of one key, in the order of the changes of its revision.
 
     `framed` is the record: a framed KeyValue, with only the key if the id is a TOMBSTONE.
@@ -85,9 +85,9 @@ class StoredEvents:
         #: of a single long write.
         self.span: tuple[bytes, bytes] | None = None
 
-    def __iter__(self) -> Iterator[Event]:
+    def __iter__(self) -> Iterator[KeyEvent]:
         for ids, records in self.runs():
-            yield from map(Event, keys_of(records), ids, records)
+            yield from map(KeyEvent, keys_of(records), ids, records)
 
     def runs(self) -> Iterator[Records]:
         """Yield the events' record ids and records in batches of a quarter of a step."""
@@ -103,7 +103,7 @@ class StoredEvents:
 
 
 #: The events of one revision, in order.
-Events = list[Event] | StoredEvents
+Events = list[KeyEvent] | StoredEvents
 
 
 @dataclass(slots=True)
@@ -137,13 +137,13 @@ class Store:
         self.swept_revision = -1
         #: A heap of the records that a sweep has taken from the index, and has yet to remove.
         self.unindexed: list[int] = []
-        self._held: dict[object, int] = {}
+        self._pins: dict[object, int] = {}
         #: Called whenever a revision is pinned. Only the simulation tests assign this callback, to
         #: note the time.
-        self.held: Callable[[], object] = lambda: None
+        self.on_pinned: Callable[[], object] = lambda: None
         #: Called whenever a revision pin is released. The `Sweeper` assigns this callback.
-        self.released: Callable[[], object] = lambda: None
-        self.slow_readers = SlowReaders(self.holding)
+        self.on_unpinned: Callable[[], object] = lambda: None
+        self.slow_readers = SlowReaders(self.pinning)
         self.hooks: list[ChangeHook] = []
         #: Lease id of each live key that has one.
         self.lease_of: dict[bytes, int] = {}
@@ -152,7 +152,7 @@ class Store:
         self.suspended = False
         self._main = 0
         self._sub = 0
-        self._events: list[Event] = []
+        self._events: list[KeyEvent] = []
         #: The lowest and highest key of each batch of a long write's deletions that is not listed
         #: in `_events`.
         self._extremes: list[bytes] = []
@@ -254,17 +254,17 @@ class Store:
         The first one may be from a compacted revision, whose record is still needed.
         """
         ids = self.index.history(key, min(before, self.revision + 1) << MAIN_SHIFT, limit)
-        held = bisect_left(ids, (self.compact_revision + 1) << MAIN_SHIFT)
-        if held and not ids[held - 1] & TOMBSTONE:
-            held -= 1
-        return ids[held:]
+        first = bisect_left(ids, (self.compact_revision + 1) << MAIN_SHIFT)
+        if first and not ids[first - 1] & TOMBSTONE:
+            first -= 1
+        return ids[first:]
 
     def deleted(self, key: bytes, end: bytes) -> Iterator[tuple[bytes, int]]:
         """Deleted keys of a range, with the revision of the deletion; 0 if no value is left."""
         for name in self.index.deleted(key, end):
             revision = self.index.past[name][-1] >> MAIN_SHIFT
-            held = revision > self.compact_revision and self.index.id_at(name, revision - 1)
-            yield name, revision if held else 0
+            last_id = revision > self.compact_revision and self.index.id_at(name, revision - 1)
+            yield name, revision if last_id else 0
 
     @property
     def newest(self) -> int:
@@ -339,32 +339,32 @@ class Store:
         return RangeReader(self, request, revision).steps()
 
     @contextmanager
-    def holding(self, revision: int) -> Iterator[Callable[[], None]]:
+    def pinning(self, revision: int) -> Iterator[Callable[[], None]]:
         """Pin a readable revision, so that no sweep removes its records during the block.
 
         Yields a function that releases the pin early.
         """
         reader = object()
-        self._held[reader] = revision
-        self.held()
+        self._pins[reader] = revision
+        self.on_pinned()
 
         def release() -> None:
-            if self._held.pop(reader, None) is not None:
-                self.released()
+            if self._pins.pop(reader, None) is not None:
+                self.on_unpinned()
 
         try:
             yield release
         finally:
             release()
 
-    def held_before(self, revision: int) -> bool:
+    def pinned_before(self, revision: int) -> bool:
         """Whether a read in progress needs what a sweep for `revision` would remove."""
-        return any(held < revision for held in self._held.values())
+        return any(pinned < revision for pinned in self._pins.values())
 
     @property
     def sweepable(self) -> int:
         """The highest revision that may be swept now."""
-        return min([self.compact_revision, *self._held.values()])
+        return min([self.compact_revision, *self._pins.values()])
 
     def _plain(self, request: RangeRequest) -> RangeResult | None:
         """Read a plain Range of the newest state; return None if it has many keys or bytes."""
@@ -424,7 +424,7 @@ class Store:
         elif previous & LEASED:
             del self.lease_of[key]
         self.backend.add(record_id, framed)
-        self._events.append(Event(key, record_id, framed))
+        self._events.append(KeyEvent(key, record_id, framed))
         self._sub += 1
         return previous
 
@@ -438,7 +438,7 @@ class Store:
         self.backend.add_all(ids, tombstones)
         self._sub += len(keys)
         if self._sub <= self.step:
-            self._events += map(Event, keys, ids, tombstones)
+            self._events += map(KeyEvent, keys, ids, tombstones)
         elif keys:
             # The keys are usually sorted already, so sorting them is faster than calling `min` and
             # `max`.

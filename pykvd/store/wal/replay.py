@@ -72,20 +72,20 @@ class Replay:
         # raises.
         entries.append(entry)
 
-    def _feed_snapshot(self, mark: Snapshot) -> None:
+    def _feed_snapshot(self, snapshot: Snapshot) -> None:
         """Drop the entries that a snapshot record covers; keep the rest only if they continue it.
 
         If the log has another entry, or none, at the snapshot's index, a snapshot from the leader
         has replaced it (Raft, section 7). `Wal.release` keeps the entry at the snapshot's index for
         this check.
         """
-        if mark.index <= self.snapshot.index:
+        if snapshot.index <= self.snapshot.index:
             return
-        self.snapshot = mark
-        position = mark.index - self.entries[0].index if self.entries else -1
+        self.snapshot = snapshot
+        position = snapshot.index - self.entries[0].index if self.entries else -1
         if position < 0:
             # The entries up to this snapshot record were in deleted segments; a later snapshot
             # record covers any gap.
             return
-        agrees = position < len(self.entries) and self.entries[position].term == mark.term
+        agrees = position < len(self.entries) and self.entries[position].term == snapshot.term
         self.entries = self.entries[position + 1 :] if agrees else []

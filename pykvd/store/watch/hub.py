@@ -40,7 +40,7 @@ from pykvd.common.steps import (
 from pykvd.store.mvcc.errors import CorruptStoreError
 from pykvd.store.mvcc.integrity.page_format import Records
 from pykvd.store.mvcc.record import MAIN_SHIFT, keys_of
-from pykvd.store.mvcc.store import Event, Events, Store, StoredEvents
+from pykvd.store.mvcc.store import Events, KeyEvent, Store, StoredEvents
 from pykvd.store.watch.cancellations import Cancellations
 from pykvd.store.watch.responses import Responses, encode_event, encode_events, responses
 from pykvd.store.watch.watcher import Group, Watcher, WatcherSet
@@ -182,14 +182,14 @@ class Hub:
 
     def release(self, watcher: Watcher) -> None:
         """Release a watcher's revision pin, if it has one; from now on a compaction may end it."""
-        hold, watcher.hold = watcher.hold, None
-        if hold is None:
+        pin, watcher.pin = watcher.pin, None
+        if pin is None:
             return
-        if hold.revision < self._store.compact_revision:
+        if pin.revision < self._store.compact_revision:
             # Check the lagging watchers against the compaction again: the slice of history in
             # progress may need records that can now be swept.
             self._compacted = -2
-        hold.release()
+        pin.release()
 
     def _sync(self, watcher: Watcher) -> None:
         watcher.synced = True
@@ -250,7 +250,7 @@ class Hub:
             needed = self._first_applied - 1
             work = self._send_applied()
             if self._send_step(work):
-                self._sending = self._holding(needed, work)
+                self._sending = self._with_pin(needed, work)
                 next(self._sending)
                 self._schedule(self._send_more)
         if self._announced != self._store.compact_revision:
@@ -272,8 +272,8 @@ class Hub:
         self._sending = self._slice = None
         self._applied.clear()
 
-    def _holding(self, revision: int, work: Work[None]) -> Work[None]:
-        with self._store.holding(revision):
+    def _with_pin(self, revision: int, work: Work[None]) -> Work[None]:
+        with self._store.pinning(revision):
             yield
             yield from work
 
@@ -306,7 +306,7 @@ class Hub:
     def _collect(
         self,
         watchers: WatcherSet,
-        events: Iterable[Event],
+        events: Iterable[KeyEvent],
         touched: dict[Group, None],
         previous_from: int,
         budget: Budget,
@@ -461,7 +461,7 @@ class Hub:
             # Abandon the slice of history in progress: the compaction may sweep its events, or
             # their previous values.
             self._slice = None
-        for watcher in [w for w in self._unsynced if w.next < compacted and w.hold is None]:
+        for watcher in [w for w in self._unsynced if w.next < compacted and w.pin is None]:
             del self._unsynced[watcher]
             watcher.session.compacted(watcher, compacted)
 
@@ -492,8 +492,8 @@ class Hub:
         since = self._store.compact_revision
         for watcher in served:
             lookup.add(watcher)
-            if watcher.hold is not None:
-                since = min(since, watcher.hold.revision)
+            if watcher.pin is not None:
+                since = min(since, watcher.pin.revision)
             if budget.spend(2):
                 yield
         for run in runs:
@@ -521,7 +521,7 @@ class Hub:
         keys = keys_of(records)
         groups = list(watchers.groups.values())
         if len(groups) > SELECTING_GROUPS:
-            events = map(Event, keys, ids, records)
+            events = map(KeyEvent, keys, ids, records)
             yield from self._collect(watchers, events, {}, since, budget)
             return
         for prev_kv in {each.prev_kv for each in groups}:
@@ -566,9 +566,9 @@ class Hub:
         if watcher.active and watcher.next > self._store.revision:
             del self._unsynced[watcher]
             self._sync(watcher)
-        hold = watcher.hold
-        if hold is not None:
-            is_past_compaction = hold.is_wanted and watcher.next >= self._store.compact_revision
+        pin = watcher.pin
+        if pin is not None:
+            is_past_compaction = pin.is_wanted and watcher.next >= self._store.compact_revision
             if watcher.synced or is_past_compaction:
                 self.release(watcher)
 

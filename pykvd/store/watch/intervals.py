@@ -65,7 +65,7 @@ class Intervals(Generic[T]):
             del self._nodes[position]
             self._root = _remove(self._root, node)
 
-    def holding(self, key: bytes) -> Iterator[T]:
+    def containing(self, key: bytes) -> Iterator[T]:
         """The items whose range contains the key."""
         bound = (False, key)
         waiting = [self._root]

@@ -16,7 +16,7 @@ from pykvd.common.etcd.protowire import (
 from pykvd.common.steps import ITEM_BYTES, Budget, Work, joined
 from pykvd.store.mvcc.integrity.page_format import Records
 from pykvd.store.mvcc.record import MAIN_SHIFT, TOMBSTONE, encode_delete_event
-from pykvd.store.mvcc.store import Event, Store
+from pykvd.store.mvcc.store import KeyEvent, Store
 
 #: The size of the prefix that gRPC puts before a message: a flag for compression, and the message's
 #: length.
@@ -25,7 +25,7 @@ PREFIX_BYTES: Final = 5
 _JOINED: Final = 16
 
 
-def encode_event(event: Event, store: Store, previous_from: int | None) -> bytes:
+def encode_event(event: KeyEvent, store: Store, previous_from: int | None) -> bytes:
     """The event as field 11 of a WatchResponse.
 
     With `previous_from` it includes `prev_kv`, if the event is newer than that revision.

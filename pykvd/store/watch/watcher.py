@@ -14,7 +14,7 @@ from pykvd.store.mvcc.record import TOMBSTONE
 from pykvd.store.watch.intervals import Intervals
 
 if TYPE_CHECKING:
-    from pykvd.store.mvcc.slow_readers import Hold
+    from pykvd.store.mvcc.slow_readers import RevisionPin
 
 #: `may_match` checks at most this many groups of watchers, which takes about a millisecond; with
 #: more it assumes a match.
@@ -54,10 +54,10 @@ class Watcher:
     __slots__ = (
         "active",
         "fragment",
-        "hold",
         "id",
         "next",
         "noted",
+        "pin",
         "progress_notify",
         "selector",
         "session",
@@ -90,7 +90,7 @@ class Watcher:
         self.noted = False
         #: A pin that keeps the watcher's history, with the previous values, readable until the hub
         #: has sent the events that a compaction wants to remove.
-        self.hold: Hold | None = None
+        self.pin: RevisionPin | None = None
 
 
 class Group:
@@ -197,7 +197,7 @@ class WatcherSet:
         for length in self._lengths:
             if length <= len(key) and (found := self._prefix.get(key[:length])):
                 groups += found
-        groups += self._others.holding(key)
+        groups += self._others.containing(key)
         return groups
 
     def may_match(self, lowest: bytes, highest: bytes) -> bool:

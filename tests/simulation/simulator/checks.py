@@ -63,12 +63,12 @@ class Checks:
 
         proposals._time_ns = date
 
-        def held() -> None:
+        def note_pin() -> None:
             # Members hold revisions for their own work, too, such as backups.
             if operation := SERVED.get(None):
                 operation.pinned = process.world.scheduler.now
 
-        node.store.held = held
+        node.store.on_pinned = note_pin
 
     def log_of(self, process: Process) -> LogChecks:
         """Who watches over the log of a process."""
@@ -107,7 +107,7 @@ class Checks:
         self._swept[process.id] = store.index, store.swept_revision
         # A store from a snapshot has another index, and may lack what is held.
         if index is store.index and any(
-            before <= held < store.swept_revision for held in store._held.values()
+            before <= pinned < store.swept_revision for pinned in store._pins.values()
         ):
             raise Violation(f"m{process.id} sweeps a revision that a read holds")
 

@@ -348,7 +348,7 @@ def _sweep_beside_reads(patch: pytest.MonkeyPatch) -> None:
             await release_before(self, revision)
 
     patch.setattr(SlowReaders, "release_before", only_for_a_new_store)
-    patch.setattr(Store, "held_before", lambda *_: False)
+    patch.setattr(Store, "pinned_before", lambda *_: False)
 
 
 @fault("own clocks", "members date revisions by their own clocks, though others disagree")
@@ -390,7 +390,7 @@ def _write_header_first(patch: pytest.MonkeyPatch) -> None:
         answer.add([self._applier.present_header()])
         await self._reads.read_barrier()
         self._access.permit(call, "txn", self._permissions.check_txn, request)
-        with self._store.holding(oldest_revision(self._store, request)):
+        with self._store.pinning(oldest_revision(self._store, request)):
             steps = read_in_steps(self._store, request)
             await self._scheduler.run(steps, answer.add, lambda: None)
         answer.reply()

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
 
     from pykvd.pb.kv_pb2 import KeyValue
-    from pykvd.store.mvcc.store import Event, Store
+    from pykvd.store.mvcc.store import KeyEvent, Store
     from tests.simulation.simulator.state import State
 
 
@@ -50,7 +50,7 @@ class Truth:
         self.lease_ends: dict[int, LeaseEnd] = {}
         self._newest = (0, frozenset[int]())
 
-    def applied(self, member: int, revision: int, events: list[Event]) -> None:
+    def applied(self, member: int, revision: int, events: list[KeyEvent]) -> None:
         """A member made a revision."""
         records = tuple((event.record_id, event.framed) for event in events)
         known = self._records.get(revision)
@@ -63,7 +63,7 @@ class Truth:
         elif known != records:
             raise Violation(f"m{member} applies another revision {revision} than others did")
 
-    def _learn(self, revision: int, events: list[Event]) -> None:
+    def _learn(self, revision: int, events: list[KeyEvent]) -> None:
         changes = []
         for event in events:
             if event.record_id >> MAIN_SHIFT != revision:

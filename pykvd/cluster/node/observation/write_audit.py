@@ -137,7 +137,7 @@ class WriteAudit:
                 continue
             self._audit.writes_many(revision, **fields)
             write = _LongWrite(lines, proposal.responder if proposal else IGNORED)
-            write.resources.enter_context(self._store.holding(revision - 1))
+            write.resources.enter_context(self._store.pinning(revision - 1))
             if proposal:
                 proposal.responder = write
             self._long.append(write)

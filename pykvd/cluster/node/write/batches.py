@@ -30,7 +30,7 @@ from pykvd.store.apply.identified import start_identified
 from pykvd.store.auth.identity import name_of
 from pykvd.store.mvcc.errors import CorruptStoreError
 from pykvd.store.mvcc.operations import txn_in_steps
-from pykvd.store.mvcc.reads import ANSWER_BYTES_MAX
+from pykvd.store.mvcc.reads import RESPONSE_BYTES_MAX
 
 #: The number of responses that are sent between two checks whether the time slice is used up.
 RESPONSES_AT_ONCE: Final = 16
@@ -123,7 +123,7 @@ class Batches:
         if not self._has_callers:
             return False
         # Joining the pieces of the response takes `size` bytes of memory once more.
-        return size <= ANSWER_BYTES_MAX and memory.can_map(size + memory.STACK_BYTES)
+        return size <= RESPONSE_BYTES_MAX and memory.can_map(size + memory.STACK_BYTES)
 
     def apply(self, index: int, data: bytes) -> Work[None]:
         """Apply the batch of commands in the entry at `index`, yielding when time is up."""

@@ -304,8 +304,8 @@ class Export:
 
     def check_growth(self, total: int, in_use: int) -> None:
         """End the export if the store's file has grown too much because of it."""
-        if (held := self.growth(total, in_use)) > self.growth_allowed:
-            self.end(f"the receiver is too slow: the store has grown by {held} bytes")
+        if (growth := self.growth(total, in_use)) > self.growth_allowed:
+            self.end(f"the receiver is too slow: the store has grown by {growth} bytes")
 
     def end(self, reason: str) -> None:
         """End the export by cancelling the block in `limited`, now or when that block begins.

@@ -34,7 +34,7 @@ _UNJOINED_BYTES = 1024
 _STATE = Struct(">QQI")
 
 
-class Mark(NamedTuple):
+class CrcCheckpoint(NamedTuple):
     """The checksum of all records up to a revision."""
 
     revision: int
@@ -48,18 +48,18 @@ class Digest:
     digest; another thread may read `at` and `newest`.
     """
 
-    # A Mark is immutable, so it is safe as a default argument.
-    def __init__(self, origin: int = 0, last: Mark = Mark(0, 0)) -> None:  # noqa: B008
+    # A CrcCheckpoint is immutable, so it is safe as a default argument.
+    def __init__(self, origin: int = 0, last: CrcCheckpoint = CrcCheckpoint(0, 0)) -> None:  # noqa: B008
         self.origin = origin
         self.newest = last
         """The checksum after the last commit, which always ends with a complete revision."""
-        self._marks: dict[int, int] = {}
+        self._checkpoints: dict[int, int] = {}
 
     @classmethod
     def decode(cls, data: bytes) -> "Digest":
         """Decode a digest from its entry in the table `meta`."""
         origin, revision, crc = _STATE.unpack(data)
-        return cls(origin, Mark(revision, crc))
+        return cls(origin, CrcCheckpoint(revision, crc))
 
     def encode(self) -> bytes:
         """Encode the digest, to be stored in the same transaction as the records that it covers."""
@@ -76,23 +76,23 @@ class Digest:
             end = bisect_right(ids, ((boundary + 1) << MAIN_SHIFT) - 1, start)
             crc, start = _extend(crc, records[start:end]), end
             self._remember(boundary, crc)
-        self.newest = Mark(last, _extend(crc, records[start:]))
+        self.newest = CrcCheckpoint(last, _extend(crc, records[start:]))
 
     def _remember(self, revision: int, crc: int) -> None:
-        self._marks[revision] = crc
-        if len(self._marks) > REMEMBERED:
-            del self._marks[next(iter(self._marks))]
+        self._checkpoints[revision] = crc
+        if len(self._checkpoints) > REMEMBERED:
+            del self._checkpoints[next(iter(self._checkpoints))]
 
     @property
-    def marks(self) -> list[Mark]:
+    def checkpoints(self) -> list[CrcCheckpoint]:
         """The checksums that another member may also have: the last ones, and the newest."""
-        remembered = list(self._marks.items())[-OFFERED:]
-        return [*(Mark(*each) for each in remembered), self.newest]
+        remembered = list(self._checkpoints.items())[-OFFERED:]
+        return [*(CrcCheckpoint(*each) for each in remembered), self.newest]
 
     def at(self, revision: int) -> int | None:
         """The checksum up to a revision, or None if it is not remembered."""
         newest = self.newest
-        return newest.crc if newest.revision == revision else self._marks.get(revision)
+        return newest.crc if newest.revision == revision else self._checkpoints.get(revision)
 
 
 class Recount:
@@ -105,13 +105,13 @@ class Recount:
         self._recorded = recorded
         self._first = recorded.origin << MAIN_SHIFT
         self._possible = recorded.origin > max(compact_revision, 0)
-        self._found = Mark(0, 0)
+        self._found = CrcCheckpoint(0, 0)
 
     def add(self, ids: Sequence[int], records: Sequence[bytes]) -> None:
         """Add the next records."""
         if self._possible:
             covered = records[bisect_left(ids, self._first) :]
-            self._found = Mark(ids[-1] >> MAIN_SHIFT, _extend(self._found.crc, covered))
+            self._found = CrcCheckpoint(ids[-1] >> MAIN_SHIFT, _extend(self._found.crc, covered))
 
     @property
     def difference(self) -> str:

@@ -5,13 +5,13 @@ from __future__ import annotations
 from pykvd.pb.rpc_pb2 import RangeRequest, RangeResponse
 from pykvd.server.workers.read_cache import RECORD_BYTES, CachedKeys, ReadCache, key_to_copy
 from pykvd.store.mvcc.record import encode_key_value
-from pykvd.store.mvcc.store import Event
+from pykvd.store.mvcc.store import KeyEvent
 
 KEY = b"k"
 
 
-def put(key: bytes, value: bytes, revision: int = 2) -> Event:
-    return Event(key, revision << 32, encode_key_value(key, revision, revision, 1, value, 0))
+def put(key: bytes, value: bytes, revision: int = 2) -> KeyEvent:
+    return KeyEvent(key, revision << 32, encode_key_value(key, revision, revision, 1, value, 0))
 
 
 def value(copy: bytes | None) -> list[bytes]:
@@ -35,7 +35,7 @@ def test_which_ranges_a_copy_answers() -> None:
 def test_a_copy_follows_its_key() -> None:
     keys = CachedKeys()
     assert value(keys.add(b"k", None)) == []
-    events = [put(b"k", b"1"), put(b"other", b"2"), Event(b"k", 3 << 32 | 1, b"")]
+    events = [put(b"k", b"1"), put(b"other", b"2"), KeyEvent(b"k", 3 << 32 | 1, b"")]
     told = list(keys.changes(events))
     assert [key for key, _ in told] == [KEY, KEY]
     assert [value(copy) for _, copy in told] == [[b"1"], []]

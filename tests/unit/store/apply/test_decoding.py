@@ -29,7 +29,7 @@ from tests.unit.store.apply.machine import Machine, decode_txn, delete_op, put_o
 from tests.unit.store.apply.states import ROOT_EXISTS, begin, state
 
 if TYPE_CHECKING:
-    from pykvd.store.mvcc.store import Event
+    from pykvd.store.mvcc.store import KeyEvent
 
 Compare = rpc.Compare
 OPERANDS = {
@@ -101,7 +101,7 @@ class Watched(Machine):
         self.events: list[tuple[int, bytes, int, bytes]] = []
         self.applier.listeners.append(self._note)
 
-    def _note(self, revision: int, events: "list[Event]") -> None:
+    def _note(self, revision: int, events: "list[KeyEvent]") -> None:
         self.events += [(revision, each.key, each.record_id, each.framed) for each in events]
 
     def run(self, log: Iterable[Entry]) -> tuple[object, ...]:

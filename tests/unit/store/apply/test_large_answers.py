@@ -51,7 +51,7 @@ def test_a_member_without_a_caller_keeps_only_what_a_receipt_can_hold(kind, size
 
 
 def test_a_transaction_reads_no_more_than_a_message_can_hold(monkeypatch):
-    monkeypatch.setattr(reads, "ANSWER_BYTES_MAX", 25_000)
+    monkeypatch.setattr(reads, "RESPONSE_BYTES_MAX", 25_000)
     with filled(1000) as machine:
 
         def read(count):

@@ -22,8 +22,8 @@ async def node(tmp_path):
 
 @pytest.mark.parametrize("is_held", [False, True], ids=["whole", "up to a reader"])
 async def test_the_last_removals_are_committed(node, is_held):
-    with node.store.holding(20) if is_held else nullcontext():
-        with node.store.holding(1):
+    with node.store.pinning(20) if is_held else nullcontext():
+        with node.store.pinning(1):
             await propose(node, rpc.CompactionRequest(revision=21))
             await node.committer.flush()
         await eventually(lambda: node.store.backend.size_in_use < 4 * len(VALUE))

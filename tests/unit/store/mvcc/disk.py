@@ -9,7 +9,7 @@ from typing import TypeVar
 
 from pykvd.store.mvcc.backend.backend import RECENT_BYTES, Backend
 from pykvd.store.mvcc.backend.environment import Environment
-from pykvd.store.mvcc.store import Event, Store
+from pykvd.store.mvcc.store import KeyEvent, Store
 
 T = TypeVar("T")
 SHARED_MEMORY = Path("/dev/shm")
@@ -87,7 +87,7 @@ def since(backend: Backend, first: int, limit: int) -> list[tuple[int, bytes]]:
     return found
 
 
-def put_alone(store: Store, key: bytes, value: bytes) -> Event:
+def put_alone(store: Store, key: bytes, value: bytes) -> KeyEvent:
     """Put a key in a revision of its own."""
     store.begin()
     store.put(key, value, 0)

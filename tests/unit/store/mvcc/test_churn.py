@@ -19,7 +19,7 @@ def test_a_sweep_forgets_the_keys_that_came_before_its_revision() -> None:
         for key in (b"2", b"3", b"4"):
             put_alone(disk.store, key, b"")
         list(disk.store.sweep(100, revision=3))
-        assert disk.store.index.turned_since(2) is None
-        assert disk.store.index.turned_since(3) == [b"4"]
+        assert disk.store.index.churned_keys(2) is None
+        assert disk.store.index.churned_keys(3) == [b"4"]
     finally:
         disk.remove()

@@ -11,7 +11,7 @@ from pykvd.common.version import build
 from pykvd.pb.rpc_pb2 import RangeRequest
 from pykvd.store.mvcc.integrity.verify import check_file
 from pykvd.store.mvcc.record import keys_of
-from pykvd.store.mvcc.store import Event
+from pykvd.store.mvcc.store import KeyEvent
 from tests.harness.steps import count_steps
 from tests.unit.store.mvcc.disk import Disk
 
@@ -33,7 +33,7 @@ def pair() -> Iterator[tuple[Disk, Disk]]:
         disk.remove()
 
 
-def fields(event: Event) -> tuple[bytes, int, bytes]:
+def fields(event: KeyEvent) -> tuple[bytes, int, bytes]:
     """What an event says."""
     return event.key, event.record_id, event.framed
 

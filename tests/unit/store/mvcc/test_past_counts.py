@@ -45,7 +45,7 @@ def read_pages(rng, each, revision):
         request.sort_target = rng.choice([0, 0, 0, RangeRequest.MOD])
         request.min_mod_revision = rng.choice([0, 0, max(0, revision - 3)])
         expected = each.model.range(request, revision)
-        with each.store.holding(revision):
+        with each.store.pinning(revision):
             found = take_all(each.store.steps(request, revision), between)
         check_range(request, found, expected)
         if found.more and rng.random() < 0.7:

@@ -88,7 +88,7 @@ def test_the_answer_is_of_one_revision_or_there_is_none(
             if (event := next(later, None)) is not None:
                 each.happen(event)
 
-        with each.store.holding(revision) as release:
+        with each.store.pinning(revision) as release:
             if not held:
                 release()
             try:

@@ -25,7 +25,7 @@ def test_cuts_do_not_matter(sizes: list[int]) -> None:
         pieces = pieces if size % 2 else _reopened(pieces)
         start += size
     assert pieces.newest == whole.newest
-    known = [mark for mark in whole.marks if pieces.at(mark.revision) is not None]
+    known = [mark for mark in whole.checkpoints if pieces.at(mark.revision) is not None]
     assert known
     assert all(pieces.at(mark.revision) == mark.crc for mark in known)
 
@@ -42,7 +42,7 @@ def test_one_changed_record_shows_from_then_on(position: int) -> None:
     right, wrong = Digest(), Digest()
     right.extend(ids, records)
     wrong.extend(ids, [*records[:position], b"?", *records[position + 1 :]])
-    for mark in right.marks:
+    for mark in right.checkpoints:
         assert (wrong.at(mark.revision) == mark.crc) is (
             mark.revision < ids[position] >> MAIN_SHIFT
         )
@@ -55,7 +55,7 @@ def test_only_so_many_are_remembered() -> None:
         digest.extend(ids, records)
     assert digest.at(STEP - 1) is None
     assert digest.at((REMEMBERED + 2) * STEP + STEP - 1) is not None
-    assert len(digest._marks) == REMEMBERED
+    assert len(digest._checkpoints) == REMEMBERED
 
 
 def test_what_a_compaction_removes_before_it_is_committed_counts_too() -> None:

@@ -32,7 +32,7 @@ class World:
 
     def happen(self, event: dict[bytes, bytes | None] | int) -> None:
         """Something that comes between two steps."""
-        if not self.store.held_before(self.model.compacted):
+        if not self.store.pinned_before(self.model.compacted):
             next(self.sweeping, None)
         if isinstance(event, dict):
             self.write(event)

@@ -178,7 +178,7 @@ def test_a_watcher_that_loses_its_hold_behind_a_compaction_is_ended(
     for _ in range(5):
         server.put(b"k")
     store, watcher = server.disk.store, server.watch(session, 2)
-    watcher.hold = store.slow_readers.hold(1)
+    watcher.pin = store.slow_readers.pin(1)
     session.congested = True
     store.compact(5)
     server.turn()

@@ -98,11 +98,11 @@ def test_a_hold_lasts_until_the_compacted_history_is_sent(
 ):
     server = with_history
     watcher = server.watch(session, 3, ALL_WITH_PREVIOUS)
-    hold = watcher.hold = server.disk.store.slow_readers.hold(2)
+    pin = watcher.pin = server.disk.store.slow_readers.pin(2)
     if compacted:
         server.compact(compacted)
-        hold.want()
-    while not hold.released.is_set():
+        pin.want()
+    while not pin.released.is_set():
         assert server.scheduled
         server.turn()
     assert revisions(session) == list(range(3, held_until + 1))
