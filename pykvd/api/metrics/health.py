@@ -24,7 +24,11 @@ class HealthCounts:
     def checked(self, endpoint: str, check: str, *, ok: bool) -> None:
         """Count a single check of `/livez` or `/readyz`."""
         _, passed, failed = self._checks.get((endpoint, check), (ok, 0, 0))
-        self._checks[endpoint, check] = (ok, passed + ok, failed + (not ok))
+        if ok:
+            passed += 1
+        else:
+            failed += 1
+        self._checks[endpoint, check] = (ok, passed, failed)
 
     def families(self) -> Iterator[Family]:
         """Yield the metrics of the health endpoints."""

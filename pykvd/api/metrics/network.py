@@ -123,5 +123,8 @@ def _connections(member_id: int, event_log: EventLog, network: PeerNetwork) -> I
     yield counters(
         "etcd_network_disconnected_peers_total",
         "Connections to a member that were lost.",
-        ((pairs[peer], totals.connections - up[peer]) for peer, totals in peers.items()),
+        (
+            (pairs[peer], totals.connections - 1 if up[peer] else totals.connections)
+            for peer, totals in peers.items()
+        ),
     )

@@ -135,7 +135,10 @@ def read_query(exchange: Exchange, path: str) -> Query:
 
 
 def _check_depth(request: KeyRequest) -> None:
-    depth = request.path.count("/") + request.in_order
+    depth = request.path.count("/")
+    if request.in_order:
+        # An in-order key is created one level below the requested path.
+        depth += 1
     length = len(request.path)
     if depth > MAX_DEPTH:
         raise V2Error(INVALID_FIELD, f"the key has {depth} levels; the limit is {MAX_DEPTH}")

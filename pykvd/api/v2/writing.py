@@ -157,7 +157,8 @@ class ChangeWriter:
             if refusal:
                 if pending.settled:
                     self._refuse(pending, refusal)
-                has_doubts |= not pending.settled
+                else:
+                    has_doubts = True
                 continue
             if chosen and not self._may_share(*chosen[0], pending, change):
                 continue

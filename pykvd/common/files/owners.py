@@ -97,11 +97,15 @@ def not_given(made: Iterable[Path], owner: Owner | None, *folders: Path) -> str:
     if not owner or all(each.lstat().st_uid for each in made):
         return ""
     names = shlex.join(sorted({str(each.resolve()) for each in folders}))
-    caveat = f". In a rootless container, {UNMAPPED} stands for any user outside it: name that user"
-    return (
+    warning = (
         f"some files stay root's; if user {owner.user} needs them, run "
         f"`chown -R {owner.user}:{owner.group} {names}` where root may change owners"
-    ) + caveat * (owner.user == UNMAPPED)
+    )
+    if owner.user == UNMAPPED:
+        warning += (
+            f". In a rootless container, {UNMAPPED} stands for any user outside it: name that user"
+        )
+    return warning
 
 
 def check_output(name: Path) -> None:

@@ -269,5 +269,6 @@ def _distance(left: bytes, right: bytes) -> int:
     for i, a in enumerate(left, 1):
         previous, row = row, [i]
         for j, b in enumerate(right, 1):
-            row.append(min(previous[j] + 1, row[j - 1] + 1, previous[j - 1] + (a != b)))
+            substitution = 0 if a == b else 1
+            row.append(min(previous[j] + 1, row[j - 1] + 1, previous[j - 1] + substitution))
     return row[-1]

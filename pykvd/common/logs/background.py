@@ -222,7 +222,8 @@ class BackgroundHandler(logging.Handler):
 
     def _drop(self, *, is_audit: bool) -> None:
         self.dropped += 1
-        self._dropped_audit += is_audit
+        if is_audit:
+            self._dropped_audit += 1
 
     def _wait_briefly(self) -> None:
         now = clocks.monotonic()
