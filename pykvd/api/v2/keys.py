@@ -186,23 +186,24 @@ class Watch:
         sent, if the history does not go back far enough.
         """
         past = self._watches.past(self._watcher, self._index)
-        self._watcher.deliver = self._deliver
-        self._watcher.recheck = self._recheck
+        self._watcher.listener = self
         exchange = self._exchange
         exchange.begin(200, (("Content-Type", JSON), *self._headers))
         exchange.on_gone = exchange.on_drain = self._end
         if self._watcher.stream or not past:
             self._watches.add(self._watcher)
         for event in past:
-            self._deliver(event)
+            self.deliver(event)
 
-    def _deliver(self, event: V2Event) -> None:
+    def deliver(self, event: V2Event) -> None:
+        """Send an event to the client, and end the watch unless it is a stream."""
         self._exchange.write(encode(event.describe()) + b"\n")
         # Cut off a client that does not read its events, as etcd does.
         if not self._watcher.stream or self._exchange.congested:
             self._end()
 
-    def _recheck(self) -> None:
+    def recheck(self) -> None:
+        """End the watch if its caller has lost the permission for it."""
         try:
             self._permit()
         except V2Error:
@@ -212,7 +213,6 @@ class Watch:
 
     def _end(self) -> None:
         self._watches.remove(self._watcher)
-        # The callbacks refer to this object, which would leave a reference cycle.
-        self._watcher.deliver = lambda _: None
-        self._watcher.recheck = lambda: None
+        # The watcher refers back to this object, which would leave a reference cycle.
+        self._watcher.listener = None
         self._exchange.end()

@@ -5,14 +5,14 @@ from __future__ import annotations
 from collections import deque
 from dataclasses import dataclass
 from itertools import islice
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Protocol
 
 from pykvd.api.v2.changes import ENDINGS
 from pykvd.api.v2.errors import EVENT_INDEX_CLEARED, V2Error
 from pykvd.api.v2.nodes import ROOT
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable
+    from collections.abc import Iterable
 
     from pykvd.api.v2.changes import V2Event
 
@@ -20,20 +20,28 @@ if TYPE_CHECKING:
 CAPACITY = 1000
 
 
+class WatchListener(Protocol):
+    """The client's side of a v2 watch; `keys.Watch` implements it."""
+
+    def deliver(self, event: V2Event) -> None:
+        """Send a matching event to the client."""
+
+    def recheck(self) -> None:
+        """End the watch if a change of users or roles has revoked its permission."""
+
+
 @dataclass(slots=True, eq=False)
 class Watcher:
-    """Waits for events at `path`, and below it if `recursive`, from index `since` on.
+    """A v2 watch for events at `path`, and below it if `recursive`, from index `since` on.
 
-    `deliver` is called with each event; only a `stream` gets more than one. `recheck` is
-    called after each change of users or roles.
+    Only a `stream` gets more than one event. `listener` is None unless the watch is running.
     """
 
     path: str
     recursive: bool
     stream: bool
     since: int
-    deliver: Callable[[V2Event], None] = lambda _: None
-    recheck: Callable[[], None] = lambda: None
+    listener: WatchListener | None = None
 
 
 class Watches:
@@ -75,7 +83,8 @@ class Watches:
     def recheck(self) -> None:
         """Have all watchers check their permission."""
         for watcher in [each for there in self._watchers.values() for each in there]:
-            watcher.recheck()
+            if watcher.listener is not None:
+                watcher.listener.recheck()
 
     def notify(self, event: V2Event, removed: Iterable[str]) -> None:
         """Deliver a new event; `removed` are the paths that it deleted, children first.
@@ -101,7 +110,8 @@ class Watches:
             if (watcher.recursive or at_path or forced) and event.index >= watcher.since:
                 if not watcher.stream:
                     self.remove(watcher)
-                watcher.deliver(event)
+                if watcher.listener is not None:
+                    watcher.listener.deliver(event)
 
 
 def _concerns(event: V2Event, watcher: Watcher) -> bool:

@@ -11,11 +11,21 @@ def changed(index: int, key: str = "/a", action: str = "set", refresh: bool = Fa
     return V2Event(action, {"key": key, "modifiedIndex": index}, None, refresh)
 
 
+class Recorder:
+    def __init__(self) -> None:
+        self.seen: list[int] = []
+
+    def deliver(self, event: V2Event) -> None:
+        self.seen.append(event.index)
+
+    def recheck(self) -> None:
+        pass
+
+
 def watcher(path: str, since: int, **kind: bool) -> tuple[Watcher, list[int]]:
-    seen: list[int] = []
+    recorder = Recorder()
     options = {"recursive": False, "stream": False} | kind
-    made = Watcher(path, since=since, deliver=lambda event: seen.append(event.index), **options)
-    return made, seen
+    return Watcher(path, since=since, listener=recorder, **options), recorder.seen
 
 
 def test_the_history_is_bounded() -> None:
