@@ -36,7 +36,7 @@ def is_split_from(identity: str, former: str) -> bool:
 
 
 class ClusterState:
-    """The cluster's feature level and identity. The callback `changed` runs after every change."""
+    """Holds the cluster's feature level and identity, and applies the commands that set them."""
 
     def __init__(self, save: Save) -> None:
         self._save = save
@@ -48,6 +48,7 @@ class ClusterState:
         #: The first half of the cluster's identity as a number; 0 below feature level 4. Identified
         #: writes carry it in their ticket, so that another cluster refuses them (ADR 20).
         self.epoch = 0
+        #: Called after every change of the level or the identity. `Node` assigns this callback.
         self.changed: Callable[[], None] = lambda: None
 
     def load(self, meta: Mapping[bytes, bytes]) -> None:

@@ -78,6 +78,7 @@ class MigrationState:
         self._parts: list[bytes] = []
         #: Whether a migration into this cluster is in progress.
         self.active = False
+        #: Called when a migration begins or ends. `api.v3.migration` assigns this callback.
         self.changed: Callable[[], None] = lambda: None
 
     @property

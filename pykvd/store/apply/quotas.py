@@ -139,6 +139,7 @@ class Quotas:
         self._sizes: dict[bytes, int] = {}
         #: How many keys one QUOTA_COUNT command counts; the simulation tests lower the number.
         self.count_keys = COUNT_KEYS
+        #: Called for each write beyond a quota. `cluster.node.leader` assigns this callback.
         self.on_exceeded: Callable[[PrefixQuota], None] = lambda _: None
 
     @property

@@ -158,7 +158,7 @@ class Wal:
         #: Bytes of records written since the log was opened.
         self.written_bytes = 0
         #: Returns whether the disk has room for a new segment; if not, the last segment keeps
-        #: growing. The running member assigns this callback.
+        #: growing. `cluster.space.reserve` assigns this callback.
         self.may_cut: Callable[[], bool] = lambda: True
 
     @property

@@ -105,7 +105,7 @@ class Hub:
         #: The compaction revision for which all lagging watchers that need compacted history have
         #: been ended; -2 if they must be checked again.
         self._compacted = -2
-        #: Called by `flush` after a compaction. The owner of the watch streams assigns this
+        #: Called by `flush` after a compaction. `api.v3.watch` assigns this
         #: callback.
         self.on_compaction: Callable[[], None] = lambda: None
         self._announced = store.compact_revision
