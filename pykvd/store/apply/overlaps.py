@@ -69,7 +69,12 @@ class _Ranges:
         last = bisect_right(bounds, end)
         # Replace the bounds that the new range covers. An odd position lies inside an existing
         # range, whose own bound stays on that side.
-        bounds[first:last] = [start][first & 1 :] + [end][last & 1 :]
+        new_bounds: list[bytes] = []
+        if first % 2 == 0:
+            new_bounds.append(start)
+        if last % 2 == 0:
+            new_bounds.append(end)
+        bounds[first:last] = new_bounds
 
     def contain(self, key: bytes) -> bool:
         """Return whether a key is in one of the ranges."""

@@ -16,7 +16,7 @@ from pykvd.common.etcd.errors import Failure
 from pykvd.common.etcd.keyrange import FROM_KEY, prefix_end
 from pykvd.common.steps import Budget, Work
 from pykvd.pb.kv_pb2 import Event
-from pykvd.store.apply.quotas import LOOKUP_ITEMS, PrefixQuota, Quotas
+from pykvd.store.apply.quotas import LOOKUP_ITEMS, PrefixQuota, Quotas, key_growth
 from pykvd.store.mvcc.operations import DeleteOp, Op, PutOp
 from pykvd.store.mvcc.store import Store
 
@@ -42,7 +42,7 @@ class QuotaCheck:
         if not request.ignore_value and (covering := list(self._quotas.covering(key))):
             old = self._store.size_of(key)
             more_bytes = len(key) + len(request.value) - old
-            more_keys = int(not old)
+            more_keys = 0 if old else 1
             self._conclude(
                 [each for each in covering if self._exceeds(each, more_bytes, more_keys)]
             )
@@ -87,7 +87,7 @@ class QuotaCheck:
             old = self._store.size_of(key) if covering else 0
             for quota in covering:
                 size, keys = growths.get(quota, (0, 0))
-                growths[quota] = size + new - old, keys + bool(new) - bool(old)
+                growths[quota] = size + new - old, keys + key_growth(old, new)
             if budget.spend(LOOKUP_ITEMS, old):
                 yield
         exceeded = []
@@ -99,7 +99,9 @@ class QuotaCheck:
                 if not self._exceeds(quota, size, keys):
                     break
                 freed = 0 if key in sizes else self._store.size_of(key)
-                size, keys = size - freed, keys - bool(freed)
+                if freed:
+                    size -= freed
+                    keys -= 1
                 if budget.spend(LOOKUP_ITEMS, freed):
                     yield
             if self._exceeds(quota, size, keys):

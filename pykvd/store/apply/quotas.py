@@ -210,9 +210,10 @@ class Quotas:
                     if quota.earlier[0] != revision:
                         quota.earlier = revision, quota.used_bytes, quota.used_keys
                     quota.used_bytes += new - old
-                    quota.used_keys += bool(new) - bool(old)
+                    more_keys = key_growth(old, new)
+                    quota.used_keys += more_keys
                     size, count = changed.get(quota, (0, 0))
-                    changed[quota] = size + new - old, count + bool(new) - bool(old)
+                    changed[quota] = size + new - old, count + more_keys
         for quota, (size, count) in changed.items():
             self._save_use(quota)
             if not quota.uncounted and self.has_headroom:
@@ -227,7 +228,11 @@ class Quotas:
         if (size, keys) != (quota.borrowed, quota.borrowed_keys):
             quota.borrowed = size
             quota.borrowed_keys = keys
-            value = b"%d %d" % (size, keys) if keys else b"%d" % size if size else None
+            value = None
+            if keys:
+                value = b"%d %d" % (size, keys)
+            elif size:
+                value = b"%d" % size
             self._store.backend.set(META_TABLE, QUOTA_BORROWED_KEY + quota.prefix, value)
 
     def _save_use(self, quota: PrefixQuota) -> None:
@@ -289,6 +294,13 @@ class Quotas:
         quota.used_keys += keys
         quota.used_bytes += size
         self._save_use(quota)
+
+
+def key_growth(old_size: int, new_size: int) -> int:
+    """Return 1 if a change creates a key, -1 if it deletes one, else 0; size 0 means no key."""
+    if not old_size:
+        return 1 if new_size else 0
+    return 0 if new_size else -1
 
 
 def _beyond(borrowed: int, used: int, limit: int) -> int:

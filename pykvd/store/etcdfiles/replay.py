@@ -76,7 +76,8 @@ def replay(directory: Path, entries: Sequence[Entry]) -> int:
         applier.load()
         applied = 0
         for request in requests:
-            applied += _apply(applier, request)
+            if _apply(applier, request):
+                applied += 1
             if store.backend.pending_records >= _COMMIT_RECORDS:
                 commit()
         commit()

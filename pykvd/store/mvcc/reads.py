@@ -197,7 +197,7 @@ def _read_in_steps(
         if not (yield from holds_in_steps(store, compare, revision)):
             succeeded = False
             break
-    if refusal := refusals[succeeded]:
+    if refusal := refusals[1 if succeeded else 0]:
         raise refusal
     header = op_header(revision)
     response = [[TXN_SUCCEEDED]] if succeeded else []

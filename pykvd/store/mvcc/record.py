@@ -84,7 +84,7 @@ def encode_key(key: bytes, create: int, mod: int, version: int) -> bytes:
     )
     create_text = mod_text if create == mod else varint(create)
     return b"\x12%b\n%b%b\x10%b\x18%b %c" % (
-        SMALL_VARINTS[6 + (size > 127) + size + len(create_text) + len(mod_text)],
+        SMALL_VARINTS[(7 if size > 127 else 6) + size + len(create_text) + len(mod_text)],
         SMALL_VARINTS[size],
         key,
         create_text,

@@ -306,7 +306,8 @@ class Store:
         if request.keys_only or not is_by_key_unfiltered(request):
             return self._few(request, revision)
         result = self._plain(request)
-        self.ranges += result is not None
+        if result is not None:
+            self.ranges += 1
         return result
 
     def _read_at(self, revision: int) -> int:
@@ -392,7 +393,10 @@ class Store:
 
     def set_hook(self, hook: ChangeHook, *, on: bool) -> None:
         """Add or remove a callback for changes of keys; a callback may call this while it runs."""
-        self.hooks = [each for each in self.hooks if each != hook] + [hook] * on
+        hooks = [each for each in self.hooks if each != hook]
+        if on:
+            hooks.append(hook)
+        self.hooks = hooks
 
     def begin(self) -> int:
         """Start a write; returns its revision, which counts only if it changes anything."""

@@ -327,7 +327,11 @@ class Hub:
                     with_previous = encode_event(event, self._store, previous_from)
                 group.pending.append(with_previous if group.prev_kv else plain)
                 group.revisions.append(main)
-            items = 1 + len(groups) // 2 + bool(plain) + 2 * bool(with_previous)
+            items = 1 + len(groups) // 2
+            if plain:
+                items += 1
+            if with_previous:
+                items += 2
             if budget.spend(items, len(event.framed) + 2 * len(with_previous)):
                 yield
 

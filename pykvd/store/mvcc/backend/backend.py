@@ -368,7 +368,8 @@ class Backend:
         self._committing.popleft()
         self._committing_bytes -= batch.size
         self._commits += 1
-        self.statistics.bulk_commits += bool(batch.deleted or self._committing)
+        if batch.deleted or self._committing:
+            self.statistics.bulk_commits += 1
         # Update the file's size and the uncommitted bytes together, or the quota would count the
         # batch twice.
         self.size, self.size_in_use = sizes

@@ -386,7 +386,7 @@ class Contents:
             pass
         txn.delete(JOINT_CHECKSUM_KEY, db=self.tables[META_TABLE])
         newest = self.newest(txn)
-        self.checked_from = newest and newest + 1
+        self.checked_from = newest + 1 if newest else 0
         sums = {name: table_sum(name, self.table(txn, name)) for name in SMALL_TABLES}
         return Checksums(self.checked_from, sums)
 

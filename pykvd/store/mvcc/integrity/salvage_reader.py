@@ -130,8 +130,10 @@ class SalvageReader:
                 for record in self._leaf(number, page):
                     verdicts.add(record.intact)
                     yield self._counted(record)
-                damaged += [(low, high)] if False in verdicts else []
-                all_checked &= None not in verdicts
+                if False in verdicts:
+                    damaged.append((low, high))
+                if None in verdicts:
+                    all_checked = False
                 if self._found.records - before < len(pointers(page)):
                     self.gaps.append((low, high))
                 continue
@@ -205,7 +207,8 @@ def _inferred_metas(descriptor: int, size: int) -> list[Meta]:
         count = size // page_size
         for number in range(META_PAGES, count, count // _SAMPLES + 1):
             stored, _, kind, _, _ = PAGE.unpack(os.pread(descriptor, PAGE.size, number * page_size))
-            found += stored == number and kind in (BRANCH, LEAF, OVERFLOW)
+            if stored == number and kind in (BRANCH, LEAF, OVERFLOW):
+                found += 1
         return found
 
     found, page_size = max((pages_found(each), each) for each in PAGE_SIZES)
