@@ -37,7 +37,7 @@ class Histogram:
         self.sum = 0.0
 
     def observe(self, value: float) -> None:
-        """Count one value; a bound belongs to the bucket below it."""
+        """Count one value; a value equal to a bound goes into that bound's bucket."""
         # Skip the binary search for the first bucket: most values fall there, and the search is
         # half the cost of the call.
         self.counts[bisect_left(self.bounds, value) if value > self._lowest else 0] += 1

@@ -89,7 +89,7 @@ class ThreadPool(ThreadPoolExecutor):
 
 
 async def off_loop(work: Callable[..., T], *arguments: object) -> T:
-    """Run `work` in a thread of its own: clients can fill the loop's pool.
+    """Run `work` in a thread of its own, because clients can fill the loop's thread pool.
 
     However often the caller is cancelled, it waits for the thread, so that its files are not closed
     or removed early.

@@ -78,7 +78,7 @@ class Metrics:
         self.history.start()
 
     def stop(self) -> None:
-        """Stop measuring."""
+        """Stop measuring the event loop's lag, and stop keeping the history."""
         self._lag.stop()
         self.history.stop()
 

@@ -46,7 +46,7 @@ class LoopLag:
         self._arm()
 
     def stop(self) -> None:
-        """Stop measuring."""
+        """Stop measuring the event loop's lag."""
         if self._timer:
             self._timer.cancel()
 

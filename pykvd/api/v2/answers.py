@@ -98,7 +98,7 @@ def _encode_listing(
 
 
 def _visible(children: dict[str, Node], budget: Budget, *, ordered: bool) -> Work[list[Node | str]]:
-    """The children that are not hidden, with commas between them."""
+    """Return a directory's visible children, with commas between them for the JSON text."""
     names: list[bytes] = []
     for name in children:
         if not is_hidden(name):

@@ -73,7 +73,7 @@ class V2Event:
 
 @dataclass(slots=True)
 class Change:
-    """An event with the nodes to write, and the node to remove with everything below it."""
+    """A planned v2 change: its event, the nodes to write, and the subtree to remove."""
 
     event: V2Event
     puts: list[Node] = field(default_factory=list)
@@ -157,7 +157,7 @@ class Planner:
     def _written(
         self, request: KeyRequest, path: str, directories: list[Node], old: Node | None
     ) -> Change:
-        """Write a node that is new or replaces another one."""
+        """Plan the write of a node that is new or replaces an existing one."""
         value = old.value if old and request.refresh else "" if request.is_dir else request.value
         node = Node(path, value, self._next, self._next, {} if request.is_dir else None)
         return self._event(request, node, old, [*directories, node])

@@ -147,7 +147,7 @@ class V2Store:
             self.tasks.start(self._learn_times())
 
     def stop(self) -> None:
-        """Stop following changes."""
+        """Stop following the changes of the v3 keys, and cancel background work."""
         if self._watcher:
             self._hub.remove(self._watcher)
             self._watcher = None

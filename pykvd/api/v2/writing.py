@@ -303,14 +303,17 @@ class ChangeWriter:
 
 
 def _size_of(change: Change) -> int:
-    """The characters of the paths and values of a change; its event has the previous value too."""
+    """Estimate a change's size: the characters of its paths, its value and the previous value."""
     nodes = change.event.node, change.event.previous or {}
     values = sum(len(str(node.get("value", ""))) for node in nodes)
     return values + len(change.removed) + sum(len(node.path) for node in change.puts)
 
 
 def _must_wait(request: KeyRequest, touched: list[str]) -> bool:
-    """Whether a request clearly depends on changes to these paths; spares planning it."""
+    """Whether a request clearly depends on a path that this batch already changes.
+
+    Such a request need not be planned yet.
+    """
     # The path of an in-order key or of an expiry is known only after planning.
     if request.in_order or not request.path:
         return False

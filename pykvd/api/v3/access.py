@@ -170,7 +170,10 @@ class Access:
         return self.permit(call, action, self._auth.check_user)
 
     def require_user_or_certificate(self, call: Asking, action: str) -> Caller:
-        """As `require_user`, but the name of a certificate need not be a user."""
+        """Return the caller, who must be a user or have a client certificate. Raises RpcError.
+
+        The name in a certificate need not be that of a user.
+        """
         if _token(call.metadata) is None and self._certified(call):
             return self.permit(call, action)
         return self.require_user(call, action)

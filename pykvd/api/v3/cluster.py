@@ -215,7 +215,10 @@ def _checked_urls(urls: Iterable[str]) -> tuple[str, ...]:
 
 
 def _fitting(urls: tuple[str, ...]) -> tuple[str, ...]:
-    """Raise RpcError unless the URLs can be the header with which a member greets its peers."""
+    """Return peer URLs if they fit into the header that a member sends to its peers.
+
+    Raises RpcError if they are too long or contain unprintable characters.
+    """
     header = ",".join(urls)
     if len(header.encode()) > URLS_BYTES:
         raise Failure.REQUEST_TOO_LARGE.error()

@@ -47,7 +47,7 @@ class DeferredStream:
                 self._receiver.closed()
 
     def message_received(self, message: bytes) -> None:
-        """Keep a message, or pass it on if the handler has started."""
+        """Buffer a client's message, or pass it to the handler if that has started."""
         if self._receiver:
             self._receiver.message_received(message)
             return
@@ -56,7 +56,7 @@ class DeferredStream:
             self._stream.pause_reading()
 
     def half_closed(self) -> None:
-        """Remember the end of the requests, or pass it on."""
+        """Note that the client has sent its last request, and tell the handler if it runs."""
         self._half_closed = True
         if self._receiver:
             self._receiver.half_closed()
@@ -68,6 +68,6 @@ class DeferredStream:
             self._receiver.closed()
 
     def writable(self) -> None:
-        """Notify the handler, if it has started; nothing was sent before that."""
+        """Tell the handler, if it has started, that the client can take more data."""
         if self._receiver:
             self._receiver.writable()

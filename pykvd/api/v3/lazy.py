@@ -35,7 +35,7 @@ REFLECTION = (
 def lazy_handlers(
     load: Callable[[], Mapping[str, Callable[P, R]]], *paths: str
 ) -> dict[str, Callable[P, R]]:
-    """Handlers of `paths`; the first call of any of them runs `load` to get the real ones."""
+    """Return placeholder handlers for `paths`, which run `load` at the first call of any."""
     loaded = cache(load)
 
     def handler(path: str) -> Callable[P, R]:

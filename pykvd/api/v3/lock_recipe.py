@@ -125,7 +125,7 @@ class LockRecipe:
         return response.header if lease.TTL >= 0 else None
 
     async def _next_ahead(self, revision: int) -> tuple[bytes, int] | None:
-        """The contender just before `revision`, and the revision of the read that found it."""
+        """Return the key of the contender ahead of `revision`, and the revision of that read."""
         request = self._oldest()
         request.sort_order = rpc.RangeRequest.DESCEND
         request.max_create_revision = revision - 1
@@ -164,7 +164,7 @@ class LockRecipe:
                         yield value
 
     async def _first_entry(self, header: rpc.ResponseHeader) -> kvpb.KeyValue | None:
-        """Wait for the first key made after `header`, whose revision is set to that of the key."""
+        """Wait for the first contender's key after `header`; advance `header` to its revision."""
         request = rpc.WatchCreateRequest(
             key=self._prefix,
             range_end=self._end,

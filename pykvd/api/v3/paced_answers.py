@@ -142,7 +142,7 @@ class Rest:
         return self._new_bytes >= PIPE_BYTES
 
     def add(self, pieces: list[bytes]) -> bool:
-        """Append pieces as one part; returns `must_settle`."""
+        """Append pieces as one part; return whether `settle` should run before more are added."""
         if data := b"".join(pieces):
             self._new.append(Chunk(data))
             self._new_bytes += len(data)

@@ -185,7 +185,7 @@ def _hashed(password: str, cost: int) -> bytes:
 
 
 def _matches(password: str, stored: bytes | None, cost: int) -> bool:
-    """Check a password; slow, and equally so if `stored` is invalid."""
+    """Check a password with bcrypt; this takes as long if the `stored` hash is invalid."""
     import bcrypt  # noqa: PLC0415
 
     # A password beyond bcrypt's length limit must not match, although bcrypt compares only its

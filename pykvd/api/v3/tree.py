@@ -103,7 +103,7 @@ class TreeService:
 
 
 def name_of(key: bytes, start: int, separator: bytes) -> bytes:
-    """The part of `key` that names it, or its folder, below the prefix of `start` bytes.
+    """Cut `key` after its first path component below a prefix of `start` bytes.
 
     Separators that the name begins with are a part of it, as in "/a/" of "/a/b".
     """

@@ -97,7 +97,7 @@ def new_client_context() -> ssl.SSLContext:
 
 
 def trust(context: ssl.SSLContext, ca: str | Path | None) -> None:
-    """Demand a certificate from the CAs in a PEM file alone, or without one from the system's.
+    """Require a peer certificate signed by a CA in the file `ca`, or else by a system CA.
 
     As in Go an intermediate CA may be trusted by itself. Raises OSError, PemError.
     """

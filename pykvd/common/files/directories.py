@@ -71,7 +71,7 @@ def is_member_folder(path: str) -> bool:
 
 
 def foreign_folder(data_dir: os.PathLike[str] | str, name: str) -> str:
-    """Why the folder `member` or `daemon` must be left alone; empty if it may be ours."""
+    """Return an error text if the folder `member` or `daemon` is another program's; else ""."""
     # `durable` is imported late, so that pykvctl starts without loading it.
     from pykvd.common.files.durable import is_part  # noqa: PLC0415
 

@@ -32,7 +32,10 @@ class Owner(NamedTuple):
 
 
 def owner_for(path: Path) -> Owner | None:
-    """The owner of `path`, or else of the directory that it will be in; None to change nothing."""
+    """Return the user who should own what root writes at `path`; None to change nothing.
+
+    That is the owner of `path`, or else of the directory that it will be in.
+    """
     if not is_root():
         return None
     present = nearest_present(path)

@@ -214,7 +214,7 @@ def pin(*paths: Path) -> None:
 
 
 def verify(top: Path) -> None:
-    """Raise LostError unless all that is pinned from `top` down still has its name."""
+    """Raise LostError if a pinned file at or below `top` was moved, removed or replaced."""
     if isinstance(top, PinnedPath) and (error := top.pins.loss(top)):
         raise error
 

@@ -105,7 +105,7 @@ class Command(click.Command):
             raise FlagError(error.message, ctx) from None
 
     def spell_out(self, line: Line, word: str, rest: deque[str]) -> Iterator[str]:
-        """Name and value of each flag in `word`; the last may take its value from `rest`."""
+        """Yield each flag of `word` as name and value; the last may take a value from `rest`."""
         if word.startswith("--"):
             yield from self.long_flag(line, word, word[2:], rest)
             return
@@ -264,7 +264,7 @@ class Group(Command, click.Group):
 
 
 def _distance(left: bytes, right: bytes) -> int:
-    """Levenshtein distance in bytes, so that a typographic dash counts thrice."""
+    """Return the Levenshtein distance in bytes; a typographic dash counts as three edits."""
     row = list(range(len(right) + 1))
     for i, a in enumerate(left, 1):
         previous, row = row, [i]

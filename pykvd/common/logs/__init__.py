@@ -122,7 +122,7 @@ class JsonFormatter(logging.Formatter):
     """One JSON object a line: level, ts, logger, caller, msg, then the fields."""
 
     def format(self, record: logging.LogRecord) -> str:
-        """The line for `record`."""
+        """Format a log record as one line of JSON."""
         head = {"level": _level(record), "ts": _timestamp(record.created)}
         if name := _logger_name(record):
             head["logger"] = name
@@ -136,7 +136,7 @@ class ConsoleFormatter(logging.Formatter):
     """Formats log lines for people: tab-separated parts, then the fields as a JSON object."""
 
     def format(self, record: logging.LogRecord) -> str:
-        """The line for `record`, followed by its traceback."""
+        """Format a log record as a line for people, followed by its traceback."""
         fields = dict(fields_of(self, record))
         trace = fields.pop("stacktrace", None)
         parts = [_timestamp(record.created), _level(record), _logger_name(record), _caller(record)]

@@ -62,7 +62,7 @@ class FileHandler(logging.Handler):
         self._file = file
 
     def emit(self, record: logging.LogRecord) -> None:
-        """Write the line."""
+        """Format a record and append it to the log file."""
         try:
             self._file.write(f"{self.format(record)}\n".encode())
         # A logging handler must never raise into its caller.
