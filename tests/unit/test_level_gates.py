@@ -155,7 +155,7 @@ async def a_look_and_a_large_pick_and_the_proposers_spare_room(level):
         return [look, large, await refusal_of(member, txn)]
 
 
-@gate("Writer._operations", outcomes={1: "/d/e/f /d/e /d /d/g", 2: "/d /d/e /d/e/f /d/g"})
+@gate("ChangeWriter._operations", outcomes={1: "/d/e/f /d/e /d /d/g", 2: "/d /d/e /d/e/f /d/g"})
 def the_order_in_which_v2_deletes_keys_with_a_ttl(level):
     with (
         release_of(level),
