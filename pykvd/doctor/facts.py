@@ -47,6 +47,11 @@ class MemberFacts:
         return self.status is not None or bool(self.metrics) or bool(self.health)
 
     @property
+    def fails_tls(self) -> bool:
+        """Whether the doctor's connection to the member ended in the TLS handshake."""
+        return "handshake" in self.error and not self.frozen
+
+    @property
     def has_leader(self) -> bool:
         """Whether the member knows a leader."""
         if self.status is not None:

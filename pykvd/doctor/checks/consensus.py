@@ -17,6 +17,7 @@ SEVERAL_CLUSTERS = (
     "clusters are never merged. Correct `--endpoints`, or choose one cluster, stop the members of "
     "the others, move their data directories away and let them join it"
 )
+CHECK_TLS = "check the TLS flags of this command, and what the member's log says of its TLS files"
 #: The endings of a connection error which show that a member accepted the connection and closed it.
 HUNG_UP = ("EOF", "reset by peer")
 OUT_OF_DESCRIPTORS = (
@@ -76,7 +77,9 @@ def members(facts: Facts) -> Iterator[Finding]:
                 yield Finding(Severity.NOTE, f"{each.name} is up; only its own host can examine it")
             elif each.error:
                 text = f"{each.name} is up for its peers but was not examined{why}"
-                advice = "check its advertised URLs and the firewall"
+                advice = (
+                    CHECK_TLS if each.fails_tls else "check its advertised URLs and the firewall"
+                )
                 yield Finding(Severity.WARNING, text, CHECK_DNS if blames_dns(why) else advice)
             continue
         state = "is down" if each.member.clientURLs or not facts.listed else "was never started"
@@ -93,7 +96,8 @@ def members(facts: Facts) -> Iterator[Finding]:
         yield Finding(Severity.WARNING, f"{each.name} {state}{why}", advice)
     for each in facts.silent:
         text = f"no answer from the endpoint {each.name}: {each.error}"
-        yield Finding(Severity.WARNING, text, THAW if each.frozen else "")
+        advice = CHECK_TLS if each.fails_tls else ""
+        yield Finding(Severity.WARNING, text, THAW if each.frozen else advice)
     yield from _gaps(facts)
 
 

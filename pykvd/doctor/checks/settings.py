@@ -12,6 +12,9 @@ from pykvd.doctor.findings import DAY_S, Finding, Severity, names, span
 CERTIFICATE_WARNING_S = 14 * DAY_S
 #: The folders in the data directory that hold the certificates which these flags generate.
 _GENERATED = {"auto-tls": "fixtures/client", "peer-auto-tls": "fixtures/peer"}
+#: The ending of a connection error if the other side's chain has an expired certificate.
+_EXPIRED = "x509: certificate has expired"
+_REPLACE = "replace the file; it is read again without a restart"
 
 
 class _End(NamedTuple):
@@ -34,6 +37,11 @@ def certificates(facts: Facts) -> Iterator[Finding]:
     """Report TLS files that cannot be loaded, and certificates in use that expire soon."""
     for member in facts.members:
         yield from _failed_reloads(member)
+    unexamined = [each for each in (*facts.members, *facts.silent) if each.fails_tls]
+    for member in unexamined:
+        if member.error.endswith(_EXPIRED):
+            text = f"the certificate of {member.name} or of its CA has expired"
+            yield Finding(Severity.CRITICAL, text, _REPLACE)
     ends = sorted(end for member in facts.members for end in _ends(member))
     for end in ends:
         if (seconds := end.expires - facts.now) < CERTIFICATE_WARNING_S:
@@ -45,7 +53,8 @@ def certificates(facts: Facts) -> Iterator[Finding]:
             text = f'the certificate of the client "{name}" {_expiry(seconds)}'
             yield Finding(Severity.WARNING, text, "give that client a new one, and restart it")
     first = min([*(end.expires - facts.now for end in ends), *clients.values()], default=0)
-    if first >= CERTIFICATE_WARNING_S:
+    # The certificates of a member whose handshake fails are unknown, and the likeliest to be bad.
+    if first >= CERTIFICATE_WARNING_S and not unexamined:
         yield Finding(Severity.OK, f"the first certificate {_expiry(first)}")
 
 
@@ -85,7 +94,7 @@ def _ends(member: MemberFacts) -> Iterator[_End]:
 
 def _advice(flag: str, member: MemberFacts) -> str:
     if flag not in _GENERATED:
-        return "replace the file; it is read again without a restart"
+        return _REPLACE
     return (
         f"restart {member.name}, which then generates a new certificate; if pykvd did not generate "
         f"this one, or is older than 0.12.0, first delete {_GENERATED[flag]} in its data directory"

@@ -17,7 +17,7 @@ from tests.harness import free_port, wait_until
 from tests.harness.certificates import DAY, CertificateAuthority, write_generated_pair
 from tests.harness.releases import released
 from tests.integration.cluster.cluster import clustered
-from tests.integration.doctor.visits import Doctor, troubles
+from tests.integration.doctor.visits import Doctor, texts, troubles
 from tests.unit.store.auth import keys
 
 YEAR = timedelta(days=365)
@@ -144,6 +144,34 @@ def test_the_advised_restart_renews_a_generated_certificate(member):
     member.stop()
     member.start()
     doctor.is_content("certificates")
+
+
+@pytest.mark.parametrize("fault", ["expired", "unloadable list"])
+def test_a_member_that_fails_the_doctors_handshake_gets_no_ok_for_certificates(root, fault):
+    own = root.issue("doctor", ends=YEAR)
+    flags = [f"--cacert={root.file}", f"--cert={own.cert}", f"--key={own.key}"]
+    with clustered() as cluster:
+        pairs = {each.name: root.issue(each.name, ends=YEAR) for each in cluster}
+        for each in cluster:
+            each.flags += (
+                f"--listen-client-urls=https://{each.endpoint}",
+                f"--advertise-client-urls=https://{each.endpoint}",
+                *(f"--cert-file={pairs[each.name].cert}", f"--key-file={pairs[each.name].key}"),
+                f"--trusted-ca-file={root.file}",
+                f"--client-crl-file={root.revoke(1, file=each.name)}",
+            )
+        cluster.start()
+        doctor = Doctor(cluster["n1"], flags=flags)
+        doctor.is_content("certificates")
+        if fault == "expired":
+            root.issue("old", begins=-2 * DAY, ends=-DAY).copy_to(pairs["n2"])
+            assert doctor.finds("certificates", "n2 .* has expired")["severity"] == "critical"
+            lone = Doctor(cluster["n2"], flags=flags)
+            assert lone.finds("certificates", "has expired")["severity"] == "critical"
+        else:
+            (root.directory / "n2").write_text("spoilt")
+        assert "TLS" in doctor.finds("members", "n2 is up for its peers")["advice"]
+        assert "the first certificate" not in texts(doctor.last)
 
 
 def test_revocation_lists_that_differ_or_cannot_be_loaded(root):
