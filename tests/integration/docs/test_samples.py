@@ -102,8 +102,9 @@ def test_how_do_i(lines: list[str], result: str, server: pykvd.BackgroundServer)
         exec("\n".join(lines[:-1]), names)
         found = eval(lines[-1], names)
         if lines[-1].startswith("db.ttl("):
-            # A busy machine may take whole seconds between the lines.
-            assert 0 <= int(result) - found <= time.monotonic() - started
+            # A busy machine may take whole seconds between the lines. A quick one takes less than
+            # a tick of the server's clock, and so finds the whole TTL left.
+            assert -1 <= int(result) - found <= time.monotonic() - started
         else:
             assert repr(found) == result
 
