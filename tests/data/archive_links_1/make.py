@@ -14,7 +14,7 @@ import tempfile
 from pathlib import Path
 
 import pykvd
-from pykvd.cluster.archiver.marks import Mark  # isort: skip
+from pykvd.cluster.archiver.marks import Mark
 from pykvd.store.archive.links import Link
 from pykvd.store.archive.objects import Archive
 
