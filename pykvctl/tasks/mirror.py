@@ -62,6 +62,8 @@ class Mirror:
             advice = f"delete the key {quote(bookmark.key)} in the destination and {advice}"
         if not (bookmark and bookmark.origin):
             advice += "; keys that the source has deleted meanwhile stay until you delete them"
+        elif bookmark.mark.revision:
+            advice += "; that also deletes the copied keys that the source no longer has"
         return f"to copy all keys anew, {advice}"
 
     # The start with a bookmark
@@ -78,6 +80,13 @@ class Mirror:
         )
         name = quote(bookmark.key)
         earlier = bookmark.origin
+        if earlier and earlier.prefix != own.prefix and not sample.kvs:
+            # A mistyped prefix must not replace the bookmark of a working mirror.
+            raise CommandError(
+                f"the source has no key below {quote(own.prefix)}, and the bookmark {name} is of a "
+                f"mirror from {quote(earlier.prefix)}",
+                hint="correct --prefix, or choose another --bookmark",
+            )
         if mismatch := _mismatch(bookmark, own, sample.header.revision):
             action = f"starting at revision {revision}" if revision else "copying all keys anew"
             self.warn(f"the bookmark {name} {mismatch}; {action}, and leaving the other keys")

@@ -22,6 +22,7 @@ KIND = kind_from_environment("PYKVCTL_TEST_SERVER", PYKVD)
 BOOKMARK, ORIGIN = "/mirror", "/mirror.origin"
 APP = ["--prefix=/app/", f"--bookmark={BOOKMARK}"]
 COMPACTED = "Error: etcdserver: mvcc: required revision has been compacted"
+DELETES = "that also deletes the copied keys that the source no longer has"
 
 
 class Side:
@@ -136,6 +137,15 @@ def test_the_bookmark_of_another_prefix_starts_a_new_copy(source, destination, w
     assert 'is of a mirror from "/app/" to "/app/"; copying all keys anew' in warning
     assert {"/app/1", copy} <= destination.pairs().keys()
     assert catch_up(source, destination, [*APP, *words], prefix) == []
+
+
+def test_a_mistyped_prefix_without_keys_does_not_take_over_a_bookmark(source, destination):
+    source.put("/app/1")
+    catch_up(source, destination)
+    before = destination.pairs()
+    lines = failure(source, destination.endpoint, [*APP, "--prefix=/typo/"])
+    assert 'the source has no key below "/typo/"' in lines[0]
+    assert destination.pairs() == before
 
 
 def test_the_bookmark_of_another_source_starts_a_copy_that_deletes_nothing(source, destination):
@@ -295,7 +305,7 @@ def test_the_way_out_of_a_compaction_leads_to_an_exact_copy(source, destination)
     source.compact()
     way_out = f'delete the key "{BOOKMARK}" in the destination and run the command again'
     lines = failure(source, destination.endpoint)
-    assert lines == [COMPACTED, f"hint: to copy all keys anew, {way_out}"]
+    assert lines == [COMPACTED, f"hint: to copy all keys anew, {way_out}; {DELETES}"]
     destination.client.delete(BOOKMARK)
     (warning,) = catch_up(source, destination)
     assert warning.endswith("that the source no longer has (301)")
