@@ -15,6 +15,7 @@ from pykvd.common.etcd.methods import (
     MEMBER_PROMOTE,
     MEMBER_REMOVE,
     MEMBER_UPDATE,
+    OVERVIEW_RECENT,
     STATUS,
     Method,
     Resp,
@@ -42,21 +43,41 @@ def add(session: Session, args: list[str], peer_urls: str, learner: bool) -> Non
     with _changing(session, MEMBER_ADD, request, session.full_timeout_s) as answer:
         session.printer.member_add(args[0], peer_urls, answer)
     # With the name of another member it cannot start, as a warning says.
-    if session.streams.stderr.isatty() and all(each.name != args[0] for each in answer.members):
+    can_start = all(each.name != args[0] for each in answer.members)
+    if can_start and session.streams.stderr.isatty() and not _is_etcd(session):
         _tell_start_command(session, args[0], answer)
     for text in advice.after_adding(answer, args[0]):
         session.warn(text)
 
 
+def _is_etcd(session: Session) -> bool:
+    """Whether the server lacks pykvd's own services, so that no pykvd can join its cluster."""
+    from pykvd.client.errors import Unimplemented  # noqa: PLC0415 - slow to import
+    from pykvd.pb import pykvd_pb2 as pb  # noqa: PLC0415
+
+    # A member answers this call alone, also while the new member has cost it the quorum.
+    method = Method(OVERVIEW_RECENT, pb.RecentRequest, pb.RecentResponse)
+    try:
+        session.client.unary(method, pb.RecentRequest(), session.timeout_s, may_refuse=True)
+    except RequestError as error:
+        return error.is_a(Unimplemented)
+    return False
+
+
 def _tell_start_command(session: Session, name: str, answer: rpc.MemberAddResponse) -> None:
     # Import late, for the reason in `_checked`.
-    from pykvctl.tasks.start_command import start_flags, uses_tls  # noqa: PLC0415
+    from pykvctl.tasks import start_command  # noqa: PLC0415
 
-    parts = [typed_name("pykvd"), *map(visible, start_flags(name, answer))]
+    parts = [typed_name("pykvd"), *map(visible, start_command.start_flags(name, answer))]
     command_lines = continued(parts, get_terminal_size().columns - 2)
     lines = ["", "Start the new member on its host:", *(f"  {each}" for each in command_lines)]
-    if uses_tls(answer):
+    if start_command.uses_tls(answer):
         lines.append("Add the TLS flags of the other members, with this member's certificates.")
+    if unreachable := visible(", ".join(start_command.unreachable_members(answer))):
+        lines.append(
+            f"Another host cannot reach the loopback peer URL of {unreachable}: first change that "
+            "URL with `member update` and --listen-peer-urls."
+        )
     if answer.member.isLearner:
         promote = " ".join(["member promote", f"{answer.member.ID:x}", *session.cluster_flags])
         lines += ["Once it has caught up, let it vote:", f"  {typed_name('pykvctl')} {promote}"]

@@ -44,6 +44,17 @@ def uses_tls(answer: rpc.MemberAddResponse) -> bool:
     return any(url.is_secure for url in _parsed(urls))
 
 
+def unreachable_members(answer: rpc.MemberAddResponse) -> list[str]:
+    """The names of the members on loopback addresses, if the added member is on another host."""
+
+    def is_local(member: rpc.Member) -> bool:
+        return all(url.is_unix or _is_loopback(url.host) for url in _parsed(member.peerURLs))
+
+    if is_local(answer.member):
+        return []
+    return [each.name for each in answer.members if each.name and is_local(each)]
+
+
 def _client_url(peer_url: URL, members: Iterable[rpc.Member]) -> URL:
     """An address for clients beside the peer URL, and no more exposed than the other members'."""
     if peer_url.is_unix:

@@ -6,7 +6,9 @@ import socket
 import pytest
 
 import pykvd
-from tests.harness import wait_until
+from pykvctl.tasks.start_command import unreachable_members
+from pykvd.pb import rpc_pb2 as rpc
+from tests.harness import ETCD, running, wait_until
 from tests.harness.ports import free_port
 from tests.harness.screen import on_screen, shown
 from tests.integration.pykvctl.runner import run_cli
@@ -76,6 +78,26 @@ def test_the_command_that_member_add_prints_starts_the_member(is_learner, tmp_pa
                 wait_until(lambda: succeeds(promote), "the promotion")
             to_try = re.search(r"Try +(.*)", member.until("ready to serve client requests"))[1]
             assert shown(["sh", "-c", to_try]) == "OK\n"
+
+
+@pytest.mark.skipif(not ETCD.installed(), reason="etcd is not installed")
+def test_member_add_at_etcd_prints_the_variables_and_no_pykvd_command():
+    with running(ETCD) as server:
+        words = ["pykvctl", "member", "add", "new", "--learner", f"--endpoints={server.endpoint}"]
+        text = shown([*words, f"--peer-urls=http://127.0.0.1:{free_port()}"])
+    assert 'ETCD_NAME="new"' in text
+    assert "--listen-peer-urls" not in text
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "unreachable"),
+    [("localhost", "n4.test", ["n1"]), ("localhost", "127.0.0.1", []), ("n1.test", "n4.test", [])],
+)
+def test_members_on_loopback_are_unreachable_for_a_member_on_another_host(old, new, unreachable):
+    added = rpc.Member(ID=2, peerURLs=[f"http://{new}:42380"])
+    existing = rpc.Member(ID=1, name="n1", peerURLs=[f"http://{old}:2380"])
+    response = rpc.MemberAddResponse(member=added, members=[existing, added])
+    assert unreachable_members(response) == unreachable
 
 
 def port_above_a_free_one():
