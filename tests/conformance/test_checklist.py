@@ -64,13 +64,13 @@ def test_revisions_start_at_one(fresh: Client) -> None:
     assert write(fresh, b"a") == 2
 
 
-def test_deleting_nothing_is_no_revision(client: Client) -> None:
+def test_deleting_a_missing_key_creates_no_revision(client: Client) -> None:
     before = revision_of(client)
     reply = client.call(methods.DELETE, DELETE(key=b"2/nothing"))
     assert (reply.header.revision, reply.deleted) == (before, 0)
 
 
-def test_operation_headers_after_a_put(client: Client) -> None:
+def test_operations_after_a_put_in_a_transaction_report_the_new_revision(client: Client) -> None:
     start = revision_of(client)
     a = b"3/a"
     ops = [put(a), get(a), delete(b"3/missing"), nested(get(a)), get(a)]
@@ -84,7 +84,9 @@ def test_operation_headers_after_a_put(client: Client) -> None:
     assert op_revisions(inner) == [new]
 
 
-def test_operation_headers_around_a_delete(client: Client) -> None:
+def test_operations_report_the_old_revision_before_a_delete_and_the_new_one_after(
+    client: Client,
+) -> None:
     x = b"4/x"
     start = write(client, x)
     reply = client.call(methods.TXN, rpc_pb2.TxnRequest(success=[get(x), delete(x), get(x)]))
@@ -92,7 +94,7 @@ def test_operation_headers_around_a_delete(client: Client) -> None:
     assert [answer.response_range.count for answer in reply.responses[::2]] == [1, 0]
 
 
-def test_a_limit_cuts_before_an_unordered_sort(client: Client) -> None:
+def test_a_limit_is_applied_before_sorting_if_no_sort_order_is_given(client: Client) -> None:
     for key, times in ((b"5/a", 3), (b"5/b", 2), (b"5/c", 1)):
         write(client, key, times)
     request = RANGE(key=b"5/", range_end=b"50", sort_target=RANGE.VERSION, limit=1)
@@ -111,7 +113,7 @@ def test_the_value_of_a_missing_key_compares_false(
     assert not client.call(methods.TXN, rpc_pb2.TxnRequest(compare=[compare])).succeeded
 
 
-def test_two_events_of_a_key_at_one_revision(client: Client) -> None:
+def test_a_put_and_delete_of_one_key_in_a_transaction_give_two_events(client: Client) -> None:
     key = b"\xfe7"
     with WatchStream(client) as stream:
         watch = stream.create(CREATE(key=key, prev_kv=True)).watch_id
@@ -128,7 +130,7 @@ def test_two_events_of_a_key_at_one_revision(client: Client) -> None:
         assert not any(event.HasField("prev_kv") for event in response.events)
 
 
-def test_compacting_a_fresh_store(fresh: Client) -> None:
+def test_a_fresh_store_can_be_compacted_at_revision_0_only_once(fresh: Client) -> None:
     compacted = Failure("OUT_OF_RANGE", "etcdserver: mvcc: required revision has been compacted")
     assert compact(fresh, -1) == compacted
     assert not isinstance(compact(fresh, 0), Failure)
@@ -198,7 +200,9 @@ def test_negative_starts_are_refused(client: Client) -> None:
         assert not stream.create(CREATE(key=b"11/b", watch_id=3)).canceled
 
 
-def test_lease_times(client: Client) -> None:
+def test_short_ttls_are_raised_to_2_and_unknown_leases_report_ttl_0_or_minus_1(
+    client: Client,
+) -> None:
     for ttl in (0, -7, 1, 2):
         reply = client.call(methods.GRANT, rpc_pb2.LeaseGrantRequest(TTL=ttl))
         assert reply.TTL == 2
@@ -238,7 +242,7 @@ def test_alarms_are_cleared_by_exact_member(fresh: Client) -> None:
     assert not fresh.call(methods.ALARM, request()).alarms
 
 
-def test_the_only_member_stays(client: Client) -> None:
+def test_removing_the_only_member_is_refused(client: Client) -> None:
     [member] = client.call(methods.MEMBER_LIST).members
     answer = client.attempt(methods.MEMBER_REMOVE, rpc_pb2.MemberRemoveRequest(ID=member.ID))
     text = "etcdserver: re-configuration failed due to not enough started members"
@@ -252,7 +256,7 @@ def with_auth(client: Client) -> None:
     client.call(methods.AUTH_ENABLE)
 
 
-def test_without_token_under_auth(fresh: Client) -> None:
+def test_with_auth_on_requests_without_a_valid_token_are_refused(fresh: Client) -> None:
     with_auth(fresh)
     text = "etcdserver: user name is empty"
     assert fresh.attempt(methods.RANGE, RANGE(key=b"a")) == Failure("INVALID_ARGUMENT", text)
@@ -267,14 +271,14 @@ def test_without_token_under_auth(fresh: Client) -> None:
     fresh.call(methods.PUT, PUT(key=b"a"), (("token", token),))
 
 
-def test_a_lock_without_space(fresh: Client) -> None:
+def test_a_lock_under_the_nospace_alarm_fails_with_space_exceeded(fresh: Client) -> None:
     request = rpc_pb2.AlarmRequest
     fresh.call(methods.ALARM, request(action=request.ACTIVATE, alarm=rpc_pb2.NOSPACE))
     answer = fresh.attempt(methods.LOCK, v3lock_pb2.LockRequest(name=b"l"))
     assert answer == Failure("UNKNOWN", NO_SPACE)
 
 
-def test_request_sizes(client: Client) -> None:
+def test_oversized_requests_get_invalid_argument_or_resource_exhausted(client: Client) -> None:
     passes = PUT(key=b"17k", value=bytes(MAX_REQUEST_BYTES - 100))
     assert not isinstance(client.attempt(methods.PUT, passes), Failure)
     fails = PUT(key=b"17k", value=bytes(MAX_REQUEST_BYTES))
@@ -285,7 +289,9 @@ def test_request_sizes(client: Client) -> None:
     assert beyond.code == "RESOURCE_EXHAUSTED"
 
 
-def test_snapshot_framing(client: Client) -> None:
+def test_a_snapshot_streams_fixed_size_chunks_with_remaining_bytes_and_a_digest(
+    client: Client,
+) -> None:
     write(client, b"18/a")
     *data, digest = client.snapshot()
     blobs = [message.blob for message in data]
@@ -307,7 +313,7 @@ def record(kv: kv_pb2.KeyValue, main: int, sub: int = 0, tombstone: bool = False
     return key + (b"t" if tombstone else b"") + kv.SerializeToString()
 
 
-def test_hash_of_known_records(fresh: Client) -> None:
+def test_hash_kv_is_the_crc32c_of_the_known_records(fresh: Client) -> None:
     empty = fresh.call(methods.HASH_KV)
     assert (empty.hash, empty.compact_revision) == (google_crc32c.value(b"key"), -1)
     ops = rpc_pb2.TxnRequest(success=[put(b"a", b"1"), put(b"b", b"")])
@@ -326,7 +332,9 @@ def test_hash_of_known_records(fresh: Client) -> None:
     assert negative.hash == google_crc32c.value(b"key")
 
 
-def test_hash_after_a_compaction(fresh: Client) -> None:
+def test_hash_kv_keeps_its_value_at_the_compacted_revision_and_later_covers_the_rest(
+    fresh: Client,
+) -> None:
     """At its revision it is what the compaction found; later it is of what is kept."""
     write(fresh, b"a", 2)
     taken = at_revision(fresh, 3)
@@ -373,7 +381,7 @@ def test_a_tombstone_that_a_compaction_keeps_counts_in_no_hash(fresh: Client) ->
     assert at_revision(fresh, 5) == left
 
 
-def test_a_delete_at_the_compacted_revision_is_still_told(client: Client) -> None:
+def test_a_delete_at_the_compacted_revision_is_still_sent_to_watches(client: Client) -> None:
     write(client, b"19/a")
     revision = client.call(methods.DELETE, DELETE(key=b"19/a")).header.revision
     compact(client, revision)
@@ -441,7 +449,7 @@ def test_comparing_an_inverted_range_compares_a_missing_key(client: Client, end:
     assert not client.call(methods.TXN, rpc_pb2.TxnRequest(compare=[compare])).succeeded
 
 
-def test_goaway_at_once_on_sigterm(subject_kind: Kind) -> None:
+def test_sigterm_sends_goaway_at_once(subject_kind: Kind) -> None:
     with running(subject_kind) as server:
         with RawConnection(server.endpoint) as connection:
             connection.ping()

@@ -143,7 +143,7 @@ def test_a_lock_is_handed_over_when_the_holder_expires(client: Client) -> None:
     assert keys_below(client, b"expire") == [taken.key]
 
 
-def test_one_holder_at_a_time(server: Server) -> None:
+def test_a_lock_lets_eight_threads_count_without_lost_updates(server: Server) -> None:
     """What is not atomic is, under the lock: eight threads, each counting up five times."""
 
     def count_up() -> None:
@@ -218,7 +218,7 @@ def resign(client: Client, leader: v3election_pb2.LeaderKey) -> None:
     client.call(methods.RESIGN, v3election_pb2.ResignRequest(leader=leader))
 
 
-def test_the_life_of_a_leader(client: Client) -> None:
+def test_a_leader_can_proclaim_until_it_resigns(client: Client) -> None:
     won = campaign(client, b"life", b"one")
     assert won.leader.key == f"life/{won.leader.lease:x}".encode()
     assert won.leader.rev == won.header.revision
@@ -240,7 +240,7 @@ def test_the_life_of_a_leader(client: Client) -> None:
     assert none == Failure("UNKNOWN", "election: no leader")
 
 
-def test_the_next_candidate_follows(client: Client) -> None:
+def test_the_next_candidate_becomes_leader_when_the_leader_resigns(client: Client) -> None:
     first = campaign(client, b"next", b"one")
     waiting = begin(client, methods.CAMPAIGN, CAMPAIGN(name=b"next", value=b"two"))
     wait_for_keys(client, b"next", 2)

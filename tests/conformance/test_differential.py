@@ -41,31 +41,43 @@ def run(reference: Kind, subject: Kind, generate: Generate, total: int, part: in
                 pytest.fail(f"seed {SEED}, episode {number}: {why}", pytrace=False)
 
 
-def test_unary_requests(reference_kind: Kind, subject_kind: Kind) -> None:
+def test_random_unary_requests_get_the_same_responses_as_from_etcd(
+    reference_kind: Kind, subject_kind: Kind
+) -> None:
     run(reference_kind, subject_kind, unary_episode, STEPS or 2000)
 
 
-def test_watch_streams(reference_kind: Kind, subject_kind: Kind) -> None:
+def test_random_watch_streams_get_the_same_responses_as_from_etcd(
+    reference_kind: Kind, subject_kind: Kind
+) -> None:
     run(reference_kind, subject_kind, watch_episode, (STEPS or 2000) // 5)
 
 
-def test_requests_under_auth(reference_kind: Kind, subject_kind: Kind) -> None:
+def test_random_requests_under_auth_get_the_same_responses_as_from_etcd(
+    reference_kind: Kind, subject_kind: Kind
+) -> None:
     run(reference_kind, subject_kind, auth_episode, (STEPS or 2000) // 8)
 
 
 @pytest.mark.long
 @pytest.mark.parametrize("part", range(PARTS))
-def test_many_unary_requests(reference_kind: Kind, subject_kind: Kind, part: int) -> None:
+def test_many_random_unary_requests_get_the_same_responses_as_from_etcd(
+    reference_kind: Kind, subject_kind: Kind, part: int
+) -> None:
     run(reference_kind, subject_kind, unary_episode, (STEPS or 50_000) // PARTS or 1, part)
 
 
 @pytest.mark.long
 @pytest.mark.parametrize("part", range(PARTS))
-def test_many_watch_streams(reference_kind: Kind, subject_kind: Kind, part: int) -> None:
+def test_many_random_watch_streams_get_the_same_responses_as_from_etcd(
+    reference_kind: Kind, subject_kind: Kind, part: int
+) -> None:
     run(reference_kind, subject_kind, watch_episode, (STEPS or 10_000) // PARTS or 1, part)
 
 
 @pytest.mark.long
 @pytest.mark.parametrize("part", range(PARTS))
-def test_many_requests_under_auth(reference_kind: Kind, subject_kind: Kind, part: int) -> None:
+def test_many_random_requests_under_auth_get_the_same_responses_as_from_etcd(
+    reference_kind: Kind, subject_kind: Kind, part: int
+) -> None:
     run(reference_kind, subject_kind, auth_episode, (STEPS or 20_000) // PARTS or 1, part)

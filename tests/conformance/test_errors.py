@@ -400,21 +400,21 @@ def name_of(case: Case) -> str:
 
 
 @pytest.mark.parametrize("case", CASES, ids=name_of)
-def test_refusals_change_nothing(prepared: str, case: Case) -> None:
+def test_invalid_requests_get_etcds_errors_and_change_nothing(prepared: str, case: Case) -> None:
     refused(prepared, case)
 
 
 @pytest.mark.parametrize("case", CONCURRENCY_CASES, ids=name_of)
-def test_refused_locks_and_campaigns(prepared: str, case: Case) -> None:
+def test_invalid_locks_and_campaigns_get_etcds_errors(prepared: str, case: Case) -> None:
     refused(prepared, case)
 
 
 @pytest.mark.parametrize("case", AUTH_CASES, ids=name_of)
-def test_refused_auth_management(with_users: str, case: Case) -> None:
+def test_invalid_auth_management_requests_get_etcds_errors(with_users: str, case: Case) -> None:
     refused(with_users, case)
 
 
-def test_a_message_beyond_the_grpc_limit(prepared: str) -> None:
+def test_a_message_beyond_the_grpc_limit_gets_resource_exhausted(prepared: str) -> None:
     with Client(prepared) as client:
         request = PUT(key=KEY, value=bytes(GRPC_LIMIT))
         size = request.ByteSize()
@@ -422,7 +422,7 @@ def test_a_message_beyond_the_grpc_limit(prepared: str) -> None:
         assert client.attempt(methods.PUT, request) == Failure("RESOURCE_EXHAUSTED", expected)
 
 
-def test_unknown_methods_and_services(prepared: str) -> None:
+def test_unknown_methods_and_services_get_unimplemented(prepared: str) -> None:
     with Client(prepared) as client:
         method = Method("/etcdserverpb.KV/Nope", RANGE, rpc_pb2.RangeResponse)
         text = "unknown method Nope for service etcdserverpb.KV"
@@ -438,7 +438,7 @@ def test_enabling_auth_needs_the_root_role(fresh: Client) -> None:
     assert fresh.attempt(methods.AUTH_ENABLE) == expected
 
 
-def test_membership_of_one(fresh: Client) -> None:
+def test_adding_an_existing_peer_url_or_promoting_a_voter_is_refused(fresh: Client) -> None:
     [member] = fresh.call(methods.MEMBER_LIST).members
     add = rpc_pb2.MemberAddRequest(peerURLs=list(member.peerURLs))
     assert fresh.attempt(methods.MEMBER_ADD, add) == precondition("Peer URLs already exists")
@@ -447,7 +447,7 @@ def test_membership_of_one(fresh: Client) -> None:
     assert fresh.attempt(methods.MEMBER_PROMOTE, promote) == expected
 
 
-def test_a_learner_that_never_started(fresh: Client) -> None:
+def test_a_learner_that_never_started_cannot_lead_but_can_be_removed(fresh: Client) -> None:
     add = rpc_pb2.MemberAddRequest(peerURLs=["http://127.0.0.1:9"], isLearner=True)
     learner = fresh.call(methods.MEMBER_ADD, add).member
     assert (learner.name, learner.isLearner) == ("", True)
@@ -492,7 +492,7 @@ READS: list[tuple[Method[Any, Any], Message]] = [
 ]
 
 
-def test_under_alarm(fresh: Client) -> None:
+def test_writes_are_refused_under_an_alarm_until_it_is_deactivated(fresh: Client) -> None:
     request = rpc_pb2.AlarmRequest
     for kind in (rpc_pb2.NOSPACE, rpc_pb2.CORRUPT):
         raised = fresh.call(methods.ALARM, alarm(kind, request.ACTIVATE)).alarms

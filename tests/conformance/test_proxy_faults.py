@@ -38,7 +38,7 @@ def check_progress(watching: Watching) -> None:
             newest = max(newest, response.events[-1].kv.mod_revision)
 
 
-def test_watches_outlive_members() -> None:
+def test_watches_through_a_proxy_survive_killed_and_restarted_members() -> None:
     rng = random.Random(SEED)
     with ExitStack() as stack:
         home = stack.enter_context(memory_directory())

@@ -76,7 +76,9 @@ def random_watch(rng: random.Random, start: int) -> Watched:
 
 @costly
 @pytest.mark.parametrize("compacting", [False, True], ids=["keeping", "compacting"])
-def test_hundreds_of_watches(way_in: Entrance, compacting: bool) -> None:
+def test_hundreds_of_watches_each_get_their_events_once_and_in_order(
+    way_in: Entrance, compacting: bool
+) -> None:
     """None starves (etcd-io/etcd#17529), no event comes twice (#17247)."""
     rng = random.Random(SEED)
     with ExitStack() as stack:
@@ -220,7 +222,9 @@ def all_at_once(way_in: Entrance, client: Client, requests: list[rpc_pb2.WatchRe
 
 
 @pytest.mark.parametrize("ahead", [1, 3])
-def test_nothing_before_a_future_start(way_in: Entrance, ahead: int) -> None:
+def test_a_watch_from_a_future_revision_gets_no_earlier_events(
+    way_in: Entrance, ahead: int
+) -> None:
     rng = random.Random(SEED)
     with way_in.connect() as client:
         writer = Writer(client, KEYS, rng)
@@ -235,7 +239,9 @@ def test_nothing_before_a_future_start(way_in: Entrance, ahead: int) -> None:
 
 @pytest.mark.parametrize("offset", [-1, 0, 1])
 @pytest.mark.parametrize("delete_at", [-1, 0, 1])
-def test_a_delete_around_a_compaction(client: Client, offset: int, delete_at: int) -> None:
+def test_a_watch_near_a_compaction_sees_its_deletes_or_is_canceled_as_compacted(
+    client: Client, offset: int, delete_at: int
+) -> None:
     """Watches from, and deletes at, the revisions around a compaction."""
     rng = random.Random(f"{offset}/{delete_at}")
     prefix = f"d/{offset}/{delete_at}/".encode()

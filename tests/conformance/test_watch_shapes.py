@@ -145,7 +145,7 @@ def test_fragments_share_their_header_and_end_with_their_revision(client):
         assert flags == [True, True, False, False]
 
 
-def test_how_streams_end(way_in, client):
+def test_a_malformed_watch_ends_with_internal_and_a_keep_alive_stream_with_ok(way_in, client):
     if way_in.way in {Way.JSON, Way.WEBSOCKET}:
         pytest.skip("JSON has no trailers")
     watch = client.channel.stream_stream(WATCH)(iter([b"\xff"]), timeout=60)

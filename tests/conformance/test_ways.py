@@ -125,12 +125,14 @@ def run(way: Way, total: int) -> None:
 
 
 @pytest.mark.parametrize("way", [Way.JSON, Way.PROXY, Way.NAMESPACE])
-def test_random_requests(way: Way) -> None:
+def test_random_requests_get_the_same_responses_through_every_gateway_and_proxy(way: Way) -> None:
     run(way, STEPS or 100)
 
 
 @pytest.mark.long
 @pytest.mark.timeout(1800)
 @pytest.mark.parametrize("way", WAYS)
-def test_many_random_requests(way: Way) -> None:
+def test_many_random_requests_get_the_same_responses_through_every_gateway_and_proxy(
+    way: Way,
+) -> None:
     run(way, STEPS or 1500)

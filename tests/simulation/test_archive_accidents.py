@@ -20,7 +20,7 @@ from tests.simulation.simulator.archive_accidents import (
 
 
 @pytest.mark.parametrize("accident", ACCIDENTS)
-def test_each_accident_of_a_store_that_was_restored_before(accident):
+def test_the_archive_of_a_once_restored_store_survives_each_operator_accident(accident):
     assert run_accidents(0, ["replacement", accident])[accident]
 
 
@@ -42,7 +42,7 @@ def test_the_past_of_a_rolled_back_store_does_not_hide_a_retired_timeline():
 
 
 @pytest.mark.quick
-def test_a_clone_that_stops_during_its_snapshot_takes_it_back(monkeypatch):
+def test_a_clone_that_stops_during_its_snapshot_removes_it_from_the_originals_timeline(monkeypatch):
     """Its last log meets the original's, while its snapshot is written and not yet confirmed."""
 
     def intruders():
@@ -138,7 +138,7 @@ def test_a_series_of_deployments_stays_bounded_and_remembers_a_loss(seconds):
         assert [each.value for each in backup.read(site.place, history=lost)[1]] == [b"late"]
 
 
-def test_a_deployment_prunes_nothing_before_the_old_store_could_answer():
+def test_a_restored_deployment_prunes_nothing_before_the_old_store_could_object():
     with site_of(0) as site:
         site.deploy(2 * EVERY + 2.0)
         site.production.stop()
@@ -162,7 +162,7 @@ def test_a_write_of_the_old_container_is_noticed_before_the_first_pruning():
         assert site.staging.archiver.state.kept.blocks_start
 
 
-def test_a_rehearsal_with_short_intervals_waits_for_an_idle_production_with_long_ones():
+def test_a_trial_restore_with_short_intervals_does_not_prune_an_idle_production():
     with site_of(0) as site:
         site.production.config = replace(site.production.config, backup_lag=20, backup_every=3600)
         site.deploy()
@@ -173,7 +173,7 @@ def test_a_rehearsal_with_short_intervals_waits_for_an_idle_production_with_long
 
 
 @pytest.mark.parametrize("late", ["nothing", "a restart", "a role", "an earlier moment"])
-def test_only_data_after_a_restore_of_the_newest_state_are_a_loss(late):
+def test_only_changes_made_after_restoring_the_newest_state_are_reported_as_lost(late):
     with site_of(0) as site:
         old = site.production
         site.staging = site.next_container(revision=2 if late == "an earlier moment" else None)
@@ -192,11 +192,11 @@ def test_only_data_after_a_restore_of_the_newest_state_are_a_loss(late):
 
 @pytest.mark.one_in_ci
 @pytest.mark.parametrize("seed", seeds(40, short=1))
-def test_series_of_accidents(seed):
+def test_the_archive_survives_random_operator_accidents_for_fixed_seeds(seed):
     assert run_accidents(seed)
 
 
 @pytest.mark.long
-def test_also_in_new_runs():
+def test_the_archive_survives_random_operator_accidents_for_fresh_seeds():
     """A failure names its seed."""
     assert all(map(run_accidents, new_seeds(0, 50)))

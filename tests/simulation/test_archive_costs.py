@@ -106,7 +106,9 @@ def customer(tmp_path, monkeypatch):
     ],
 )
 @pytest.mark.timeout(900)
-def test_the_bill_of_a_bucket_with_a_busy_week(customer, objects, size, trouble):
+def test_requests_and_bytes_to_a_bucket_with_a_week_of_backups_stay_within_bounds(
+    customer, objects, size, trouble
+):
     server, has_loss, has_locks = customer.server, "loss" in trouble, "locks" in trouble
     customer.fill(size)
     customer.add_week(objects)
@@ -167,7 +169,7 @@ def test_links_that_cannot_be_deleted_cost_one_request_and_do_not_multiply(custo
 
 @pytest.mark.parametrize("kind", ["snapshot", "log"])
 @pytest.mark.parametrize("is_resized", [False, True], ids=["missing", "resized"])
-def test_an_object_that_was_read_back_is_still_missed(customer, kind, is_resized):
+def test_losing_an_already_verified_object_triggers_a_new_snapshot(customer, kind, is_resized):
     customer.server.start()
     customer.write_for(2 * CHECK_S)
     path, before = customer.paths(kind)[0], customer.snapshot
@@ -188,7 +190,7 @@ def test_a_lost_key_stays_reported_without_further_downloads(customer, tmp_path)
     assert customer.state.lacks_key
 
 
-def test_the_end_of_each_of_two_losses_is_noticed(customer):
+def test_each_of_two_data_loss_reports_clears_when_its_timeline_is_deleted(customer):
     lost = []
     for _ in range(2):
         customer.run_briefly()

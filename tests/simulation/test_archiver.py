@@ -52,17 +52,17 @@ def test_every_restore_equals_the_model_or_is_refused(seed: int) -> None:
 
 @pytest.mark.long
 @pytest.mark.parametrize("block", range(8))
-def test_also_in_new_runs(block: int) -> None:
+def test_every_restore_equals_the_model_or_is_refused_for_fresh_seeds(block: int) -> None:
     """A failure names its seed."""
     assert sum(run_archive(seed).counts["restored"] for seed in new_seeds(block, 25))
 
 
 @pytest.mark.parametrize("seed", seeds(40, short=1))
-def test_also_in_format_1(seed: int) -> None:
+def test_every_restore_equals_the_model_or_is_refused_in_format_1(seed: int) -> None:
     assert run_archive(seed, old_format=True).counts["restored"]
 
 
-def test_a_deposed_leader_writes_on_at_the_revision_where_its_successor_began() -> None:
+def test_restores_stay_right_when_a_deposed_leader_archives_at_its_successors_revision() -> None:
     """Format 1. Its first snapshot arrives late, while only leases change (seed 9951727)."""
 
     async def upload(name):
@@ -87,7 +87,7 @@ def test_a_deposed_leader_writes_on_at_the_revision_where_its_successor_began() 
     assert world.counts["covered time"]
 
 
-def test_a_compaction_drops_times_before_a_restarted_leader_has_archived_them():
+def test_restores_stay_right_when_a_compaction_drops_times_before_they_are_archived():
     def compact():
         store = member.node.applier.store
         reader.enter_context(store.pinning(1))  # the records outlive their times
@@ -128,7 +128,7 @@ def test_with_right_clocks_every_covered_time_restores(block: int) -> None:
 
 
 @pytest.mark.long
-def test_few_answers_are_excused_by_a_wrong_clock() -> None:
+def test_few_restores_by_time_escape_the_check_because_of_a_wrong_clock() -> None:
     runs = [run_archive(seed).counts for seed in range(100, 160)]
     shares = {"restores by time": 0.15, "lives of leases": 0.3, "ends of leases": 0.1}
     # About half of these runs have a wrong clock.
@@ -165,7 +165,7 @@ def test_the_archive_catches_up_with_a_slow_bucket(seed: int) -> None:
     ],
     ids=["the journal forgets", "snapshots take the link", "nothing is spilled"],
 )
-def test_an_archive_that_stays_behind_is_found(owner, name, fault, monkeypatch):
+def test_the_simulation_detects_an_archive_that_never_catches_up(owner, name, fault, monkeypatch):
     monkeypatch.setattr(owner, name, fault, raising=False)
     with pytest.raises(SeedFailed, match="Violation"):  # noqa: PT012
         for seed in range(40):

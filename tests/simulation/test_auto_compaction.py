@@ -69,7 +69,7 @@ class WrittenEverySecond:
     ],
     ids=["every period", "at least hourly", "between two samples"],
 )
-def test_it_begins_after_one_period_and_keeps_a_period(
+def test_auto_compaction_begins_after_one_period_and_keeps_one_period(
     retention: int, expected: list[tuple[int, int]]
 ) -> None:
     node = WrittenEverySecond()
@@ -78,7 +78,7 @@ def test_it_begins_after_one_period_and_keeps_a_period(
     assert node.compactions == expected
 
 
-def test_it_goes_on_after_a_restart():
+def test_auto_compaction_continues_at_once_after_a_restart():
     node = WrittenEverySecond(earlier=5 * HOUR)
     with node.running(2 * HOUR) as run:
         run(2 * HOUR + 1)
@@ -106,7 +106,7 @@ def test_a_member_that_leads_later_does_not_wait_for_a_period():
 
 
 @pytest.mark.parametrize(("at_start", "later"), [(0, 24), (0, -24), (24, 0), (-24, 0)])
-def test_a_clock_that_is_set_drops_nothing_young(at_start, later):
+def test_a_clock_jump_does_not_compact_revisions_within_the_retention(at_start, later):
     node = WrittenEverySecond(earlier=HOUR)
     node.clock_error = at_start * HOUR
     with node.running(3 * HOUR) as run:

@@ -73,7 +73,7 @@ def test_entries_grow_on_a_disk_that_is_fast_only_at_times(monkeypatch):
         finish(script, wire, chores)
 
 
-def test_a_call_passes_requests_that_wait_in_the_client():
+def test_a_read_overtakes_bulk_writes_queued_in_the_client():
     with cluster(FAST) as script:
         wire = Wire(script.leader, listen(script.leader))
         wire.bandwidth = 5e6  # so no write waits in the server
@@ -87,7 +87,7 @@ def test_a_call_passes_requests_that_wait_in_the_client():
 
 @pytest.mark.long
 @pytest.mark.parametrize("later", [(0.2, 0.001), (0.002, 0.03), SLOW], ids=str)
-def test_entries_follow_a_disk_or_link_that_slows_down_and_recovers(later):
+def test_entry_size_adapts_to_a_disk_or_link_that_slows_down_and_recovers(later):
     with cluster(FAST) as script:
         process, wire, chores = begin(script, "follower")
 

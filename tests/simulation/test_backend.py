@@ -164,7 +164,9 @@ def step(machine: Machine, rng: Random, next_id: int, ids: list[int]) -> list[in
 
 @pytest.mark.one_in_ci
 @pytest.mark.parametrize("seed", range(8))
-def test_both_backends_show_the_same(tmp_path: Path, seed: int) -> None:
+def test_the_real_and_the_simulated_backend_agree_on_random_operations(
+    tmp_path: Path, seed: int
+) -> None:
     machines: tuple[Machine, Machine] = (
         RealMachine(tmp_path / "real"),
         SimulatedMachine(tmp_path / "simulated"),
@@ -189,7 +191,9 @@ def test_both_backends_show_the_same(tmp_path: Path, seed: int) -> None:
             machine.close()
 
 
-def test_both_install_a_file_from_elsewhere(tmp_path: Path) -> None:
+def test_the_real_and_the_simulated_backend_agree_after_installing_a_snapshot(
+    tmp_path: Path,
+) -> None:
     real, simulated = RealMachine(tmp_path / "real"), SimulatedMachine(tmp_path / "simulated")
     files: list[tuple[Machine, Path]] = []
     for number, machine in enumerate((real, simulated)):

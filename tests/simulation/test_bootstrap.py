@@ -182,13 +182,17 @@ def play(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
         assert 0 not in town.clusters(), f"seed {seed}: no cluster"
 
 
-def test_one_cluster_is_founded(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_exactly_one_cluster_is_founded_under_faults_for_fixed_seeds(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     for seed in SEEDS:
         play(seed, monkeypatch)
 
 
 @pytest.mark.long
-def test_one_cluster_is_founded_in_new_runs(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_exactly_one_cluster_is_founded_under_faults_for_fresh_seeds(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     """A failure names its seed."""
     for _ in range(1000):
         play(new_seed(), monkeypatch)

@@ -11,13 +11,13 @@ from tests.simulation.simulator.raft_checks import Violation
 from tests.simulation.simulator.world import ELECTION_SECONDS
 
 
-def test_campaigning_without_pre_votes_is_found(monkeypatch):
+def test_the_simulation_detects_campaigning_without_pre_votes(monkeypatch):
     monkeypatch.setattr(FastElection, "_is_won", lambda *_: True)
     with pytest.raises(AssertionError, match="an election"):
         cases.test_false_evidence_causes_no_election(3, cases.reject_a_minority)
 
 
-def test_polls_without_an_order_are_found(monkeypatch):
+def test_the_simulation_detects_pre_votes_granted_without_ranking_the_candidates(monkeypatch):
     monkeypatch.setattr(
         FastElection,
         "_respond",
@@ -55,7 +55,7 @@ DEPOSED = [
 
 
 @pytest.mark.parametrize(("event", "previous", "plant"), DEPOSED)
-def test_a_lease_that_ends_early_is_found(event, previous, plant, monkeypatch):
+def test_the_simulation_detects_a_lease_that_ends_early(event, previous, plant, monkeypatch):
     plant(monkeypatch)
     with pytest.raises(Violation, match="lease 1 of 8s, renewed at"):
         cases.test_no_lease_ends_early(event, previous)

@@ -47,14 +47,14 @@ def test_the_check_finds_a_planted_stall(monkeypatch, trouble, name, value, find
         [run_world(LivenessWorld(seed, trouble)) for seed in range(20)]
 
 
-def test_the_check_finds_a_round_for_each_read(monkeypatch):
+def test_the_liveness_check_detects_one_heartbeat_round_per_read(monkeypatch):
     monkeypatch.setattr("pykvd.raft.read_only.MAX_ROUNDS", 10_000)
     monkeypatch.setattr("pykvd.raft.read_only.ReadOnly.overlap", nothing)
     with pytest.raises(SeedFailed, match=r"pile up|not finished"):
         run_world(LivenessWorld(0, "slow leader"))
 
 
-def test_the_check_finds_a_leader_that_deducts_too_much(monkeypatch):
+def test_the_check_detects_a_new_leader_that_deducts_too_much_lease_time(monkeypatch):
     right = Lessor._time_with_leader
     monkeypatch.setattr(Lessor, "_time_with_leader", lambda *values: 3 * right(*values))
     with pytest.raises(Violation, match="ended at"):

@@ -44,14 +44,16 @@ def on_leader_only(method: Callable[..., Any], otherwise: object = None) -> Call
     return skip
 
 
-def test_rights_that_the_leader_alone_judges(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_simulation_detects_permissions_checked_only_on_the_leader(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     for name in ("check_put", "check_delete", "check_txn"):
         monkeypatch.setattr(Permissions, name, on_leader_only(getattr(Permissions, name)))
     failure = first_failure((), **USERS)
     assert any(words in failure for words in ("answers", "others found", "another state"))
 
 
-def test_rights_that_are_not_judged_again_when_a_command_is_applied(
+def test_the_simulation_detects_permissions_that_are_not_rechecked_at_apply(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """The member that proposes it looks; meanwhile they may have been taken away."""
@@ -60,7 +62,9 @@ def test_rights_that_are_not_judged_again_when_a_command_is_applied(
     assert "expected='right'" in first_failure((), **USERS)
 
 
-def test_rights_of_an_old_revision(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_simulation_detects_cached_permissions_of_an_old_auth_revision(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     """Merged permissions are kept although a role has changed."""
 
     def change(self: AuthStore) -> None:
@@ -74,7 +78,7 @@ def test_rights_of_an_old_revision(monkeypatch: pytest.MonkeyPatch) -> None:
     assert any(words in failure for words in signs)
 
 
-def test_users_that_a_restart_forgets(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_simulation_detects_users_lost_in_a_restart(monkeypatch: pytest.MonkeyPatch) -> None:
     load = AuthStore.load
 
     def forget(self: AuthStore, table: Callable[[str], list[tuple[bytes, bytes]]]) -> None:
@@ -85,7 +89,9 @@ def test_users_that_a_restart_forgets(monkeypatch: pytest.MonkeyPatch) -> None:
     assert "another state" in first_failure(("crash", "crash all"), **USERS)
 
 
-def test_an_alarm_on_one_member_only(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_simulation_detects_an_alarm_applied_on_one_member_only(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr(Applier, "_alarm", on_leader_only(Applier._alarm, b"\n\x00"))
     failure = first_failure((), weights={"alarm": 5.0, "put": 1.0})
     # Also the answer is not that of a member that carries it out.
@@ -93,7 +99,9 @@ def test_an_alarm_on_one_member_only(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.long
-def test_an_alarm_that_stays_though_there_is_room(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_simulation_detects_a_nospace_alarm_that_stays_although_there_is_room(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     async def forget(*_: object) -> None:
         pass
 
@@ -103,13 +111,17 @@ def test_an_alarm_that_stays_though_there_is_room(monkeypatch: pytest.MonkeyPatc
     assert "its alarm NOSPACE stays" in first_failure((), **settings, **often)
 
 
-def test_an_alarm_that_stops_nobody(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_simulation_detects_an_alarm_that_refuses_no_request(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr(Applier, "_check_alarms", lambda *_: None)
     assert "expected='alarm'" in first_failure((), weights={"alarm": 5.0, "put": 1.0})
 
 
 @pytest.mark.long
-def test_a_downgrade_that_is_not_in_the_file(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_simulation_detects_a_downgrade_target_lost_in_a_restart(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     load = Applier.load
 
     def forget(self: Applier) -> None:
@@ -121,7 +133,9 @@ def test_a_downgrade_that_is_not_in_the_file(monkeypatch: pytest.MonkeyPatch) ->
     assert "downgrade" in first_failure(("crash", "crash all"), weights=weights)
 
 
-def test_times_by_the_clock_of_who_applies(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_simulation_detects_revision_times_taken_from_each_members_own_clock(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     changed = Applier.changed
     monkeypatch.setattr(
         Applier,
@@ -131,14 +145,18 @@ def test_times_by_the_clock_of_who_applies(monkeypatch: pytest.MonkeyPatch) -> N
     assert "timeline" in first_failure((), weights={"put": 1.0})
 
 
-def test_remaining_times_that_the_leader_alone_records(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_simulation_detects_lease_checkpoints_applied_only_on_the_leader(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     name = "_lease_checkpoint"
     monkeypatch.setattr(Applier, name, on_leader_only(Applier._lease_checkpoint, b""))
     assert "leases" in first_failure((), weights={"lease": 3.0, "put": 1.0})
 
 
 @pytest.mark.long
-def test_a_hand_over_that_is_only_asked_for(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_simulation_detects_a_move_leader_that_succeeds_without_a_transfer(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     async def ask(self: LeaderParts, target: int) -> None:
         if not self._local.is_leader:
             raise Failure.NOT_LEADER.error()
@@ -166,7 +184,9 @@ def asked(method: Method, request: Any, at: float, user: str = "u") -> Operation
 
 
 @pytest.mark.parametrize(("at", "fine"), [(0.5, True), (2.0, True), (4.5, True), (5.5, False)])
-def test_a_read_after_its_right_was_taken_away(at: float, fine: bool) -> None:
+def test_the_auth_check_rejects_a_read_after_its_permission_was_revoked(
+    at: float, fine: bool
+) -> None:
     history = [asked(Method.RANGE, rpc.RangeRequest(key=b"k0"), at)]
     if fine:
         check_auth(history, states())
@@ -177,20 +197,20 @@ def test_a_read_after_its_right_was_taken_away(at: float, fine: bool) -> None:
     check_auth(history, states())
 
 
-def test_a_read_that_is_refused_without_a_reason() -> None:
+def test_the_auth_check_rejects_the_denial_of_a_permitted_read() -> None:
     read = asked(Method.RANGE, rpc.RangeRequest(key=b"k0"), 2.0)
     read.outcome, read.error = Outcome.REFUSED, Failure.PERMISSION_DENIED.text
     with pytest.raises(Violation, match="was refused"):
         check_auth([read], states())
 
 
-def test_a_login_with_a_wrong_password() -> None:
+def test_the_auth_check_rejects_a_successful_login_with_a_wrong_password() -> None:
     request = rpc.AuthenticateRequest(name="u", password="p1")
     with pytest.raises(Violation, match="got a token"):
         check_auth([asked(Method.AUTHENTICATE, request, 2.0)], states())
 
 
-def test_a_change_of_rights_by_one_who_is_not_root() -> None:
+def test_the_auth_check_rejects_a_role_change_by_a_user_other_than_root() -> None:
     request = rpc.AuthRoleAddRequest(name="r9")
     check_auth([asked(Method.ROLE_ADD, request, 2.0, "root")], states())
     with pytest.raises(Violation, match="root alone"):
@@ -205,7 +225,9 @@ TIMES = [0, 0, 10 * SECOND, 11 * SECOND, 12 * SECOND]
     ("seconds", "revision", "fine"),
     [(10.5, 2, True), (10.5, 1, True), (10.5, 3, False), (11.5, 1, False), (13.5, 3, False)],
 )
-def test_a_revision_at_a_time(seconds: float, revision: int, fine: bool) -> None:
+def test_the_time_check_accepts_only_the_right_revision_for_a_time(
+    seconds: float, revision: int, fine: bool
+) -> None:
     request = pb.RevisionAtRequest(time_ns=round(seconds * SECOND))
     operation = asked(Method.REVISION_AT, request, 1.0)
     operation.response = pb.RevisionAtResponse(revision=revision, time_ns=TIMES[revision])

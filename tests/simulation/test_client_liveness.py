@@ -59,7 +59,7 @@ async def hold_lease(client):
 @pytest.mark.in_ci("0-*")
 @faults
 @seeds
-def test_a_caller_is_delayed_once(fault, seed):
+def test_a_broken_member_slows_at_most_one_call_of_a_client(fault, seed):
     with cluster(seed=seed) as script:
         members = [*script.followers, script.leader]
         with application(script, members) as app:
@@ -96,7 +96,7 @@ def test_calls_watches_and_leases_leave_a_broken_minority(fault, seed):
 
 
 @pytest.mark.parametrize("fault", ["cut off", "frozen", "powered off"])
-def test_a_watch_moves_without_other_calls(fault):
+def test_an_idle_watch_moves_off_a_broken_member_without_other_calls(fault):
     with cluster() as script, application(script, [*script.followers, script.leader]) as app:
         watch(app)
         FAULTS[fault](script, script.followers[0])
@@ -105,7 +105,7 @@ def test_a_watch_moves_without_other_calls(fault):
         assert b"app/" in app.seen
 
 
-def test_cancelled_calls_reveal_a_frozen_member_too():
+def test_a_cancelled_call_also_makes_the_client_avoid_a_frozen_member():
     async def impatient():
         with suppress(TimeoutError):
             await asyncio.wait_for(app.call(), 1.5)

@@ -13,7 +13,9 @@ from tests.simulation.simulator.script import Script
 
 @pytest.mark.parametrize("error", [-86400.0, 86400.0])
 @pytest.mark.parametrize("unreachable", [1, 2])
-def test_lost_probes_do_not_delay_the_comparison(error, unreachable, monkeypatch):
+def test_a_wrong_clock_is_corrected_promptly_although_the_first_probes_are_lost(
+    error, unreachable, monkeypatch
+):
     with Script() as script:
         member, *others = script.members
         start, probing = Prober.start, []
@@ -48,7 +50,7 @@ def error_of_a_write(script, member):
 
 
 @pytest.mark.parametrize("alone_seconds", [0.0, 10.0])
-def test_the_first_write_waits_for_the_comparison(alone_seconds):
+def test_the_first_write_after_a_start_waits_for_the_clock_comparison(alone_seconds):
     with Script() as script:
         member, late = script.followers
         script.isolate(member)
@@ -61,7 +63,7 @@ def test_the_first_write_waits_for_the_comparison(alone_seconds):
         assert abs(error_of_a_write(script, member)) < 1
 
 
-def test_answers_of_different_rounds_make_a_majority():
+def test_clock_responses_from_different_rounds_add_up_to_a_majority():
     """Seed 8003993."""
     with Script() as script:
         leader, (member, late) = script.leader, script.followers
@@ -87,7 +89,7 @@ def test_a_member_serves_though_no_majority_of_clocks_agrees():
 
 
 @pytest.mark.parametrize(("delay", "error"), [(2.0, ""), (5.0, UNCERTAIN)], ids=["9s", "12s"])
-def test_the_delay_of_a_write_adds_to_the_difference_of_clocks(delay, error):
+def test_a_delayed_write_counts_as_clock_skew_until_the_next_write_outvotes_it(delay, error):
     """The log cannot tell them apart; the next write outvotes the late one (seed 2700300128)."""
     with Script() as script:
         world, leader, behind = script.world, script.leader, script.followers[0]

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
 
 @pytest.mark.parametrize("kind", ["log lost", "store lost", "directory emptied"])
-def test_half_a_member_is_refused(kind: str) -> None:
+def test_a_member_that_lost_its_wal_or_its_store_refuses_to_start(kind: str) -> None:
     with Script() as script:
         damaged = script.followers[0]
         script.put(script.leader, b"k0")
@@ -28,7 +28,9 @@ def test_half_a_member_is_refused(kind: str) -> None:
         script.put(script.leader, b"k1")
 
 
-def test_a_bit_inside_a_large_value_of_a_compacted_store(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_flipped_bit_inside_a_large_value_of_a_compacted_store_is_refused(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     """Where the head of a page would be, if a value did not go on there."""
 
     def flip(member: Path, *_: object) -> None:
@@ -53,7 +55,7 @@ def test_a_bit_inside_a_large_value_of_a_compacted_store(monkeypatch: pytest.Mon
 
 
 @pytest.mark.parametrize("kind", KINDS)
-def test_nothing_that_can_be_proven_is_missing(kind: str) -> None:
+def test_a_damaged_member_either_refuses_to_start_or_has_lost_nothing_provable(kind: str) -> None:
     """`Damage` checks it; what the first stroke met is the old directory of the second."""
     with Script(snapshot_count=5, snapshot_catchup=0) as script:
         damaged = script.followers[0]
@@ -68,7 +70,7 @@ def test_nothing_that_can_be_proven_is_missing(kind: str) -> None:
 
 
 @pytest.mark.parametrize("release", [Release.NEW, Release.HELD])
-def test_a_changed_member_is_refused_from_level_3_on(
+def test_a_flipped_bit_in_the_member_table_is_refused_from_level_3_on(
     monkeypatch: pytest.MonkeyPatch, release: Release
 ) -> None:
     def flip(member: Path, *_: object) -> None:

@@ -15,7 +15,9 @@ if TYPE_CHECKING:
     from pykvd.raft import Message
 
 
-def test_retries_back_off_and_go_on(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_failed_snapshot_transfers_are_retried_with_backoff_until_they_succeed(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     deliver = SimulatedPeers.send_snapshot
     attempts: list[float] = []
     with Script(snapshot_count=5, snapshot_catchup=0) as script:

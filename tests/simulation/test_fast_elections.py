@@ -61,7 +61,7 @@ def test_a_killed_leader_is_replaced_at_once(size):
 
 
 @sizes
-def test_a_leader_whose_network_goes_with_its_process_takes_three_heartbeats(size):
+def test_a_leader_that_vanishes_without_refusing_connections_is_replaced_in_3_heartbeats(size):
     with cluster(size) as script:
         leader = settled(script)
         leader.kill()
@@ -78,7 +78,9 @@ def test_a_killed_successor_is_replaced_at_once():
 
 
 @pytest.mark.parametrize("may_campaign", [True, False])
-def test_so_is_a_leader_that_is_back_before_any_refusal(may_campaign):
+def test_a_leader_that_restarts_before_any_refused_connection_causes_a_prompt_election(
+    may_campaign,
+):
     with cluster() as script:
         leader = settled(script)
         restart(leader)
@@ -90,7 +92,7 @@ def test_so_is_a_leader_that_is_back_before_any_refusal(may_campaign):
 @pytest.mark.one_in_ci
 @sizes
 @pytest.mark.parametrize("seed", range(3))
-def test_silence_takes_the_timeout_and_a_heartbeat(size, seed):
+def test_a_frozen_leader_is_replaced_within_the_election_timeout_and_a_heartbeat(size, seed):
     with cluster(size, seed=seed) as script:
         leader = settled(script)
         script.ask(leader, Method.RANGE, rpc.RangeRequest(key=b"k1"))  # sends a last heartbeat
@@ -132,7 +134,7 @@ def test_the_newest_log_wins_and_then_the_priority(priorities, behind, expected)
         assert (seconds < AT_ONCE, winner) == (True, expected)
 
 
-def test_a_frozen_favourite_costs_two_heartbeats():
+def test_a_frozen_preferred_candidate_delays_the_election_by_two_heartbeats_at_most():
     with cluster(5) as script:
         settled(script).kill()
         script.world.members[2].pause(5.0)
@@ -154,7 +156,9 @@ def test_slow_disks_and_links_split_no_votes(size, sync, delay):
 @pytest.mark.parametrize(
     ("size", "previous", "is_fast"), [(3, 1, False), (3, 2, False), (5, 1, False), (5, 2, True)]
 )
-def test_beside_0_4_the_leader_and_a_majority_must_be_newer(size, previous, is_fast):
+def test_beside_0_4_members_fast_elections_need_a_newer_leader_and_majority(
+    size, previous, is_fast
+):
     with cluster(size, previous=(previous,)) as script:
         leader = settled(script)
         script.put(leader, b"k1")
@@ -170,7 +174,7 @@ def test_a_leader_of_0_4_that_is_back_as_a_follower_renews_nothing_and_is_replac
         assert next_election(script)[0] < AT_ONCE
 
 
-def test_a_poll_yields_to_a_member_of_0_4_that_asks_at_the_same_time():
+def test_an_election_succeeds_when_a_0_4_member_campaigns_at_the_same_time():
     for seed in range(4):
         with cluster(delay=0.1, seed=seed, previous=(3,)) as script:
             settled(script).kill()
@@ -299,7 +303,7 @@ def test_no_lease_ends_early(event, previous):
 
 @pytest.mark.quick
 @pytest.mark.parametrize("phase", range(4))
-def test_answers_to_heartbeats_of_a_timeout_ago_allow_no_renewal(phase):
+def test_heartbeat_responses_older_than_the_election_timeout_allow_no_lease_renewal(phase):
     with cluster(delay=HEARTBEAT_SECONDS) as script:
         leader = settled(script)
         script.do(leader, Method.GRANT, rpc.LeaseGrantRequest(ID=1, TTL=60))

@@ -152,7 +152,9 @@ def test_the_member_that_is_left_serves_after_accidents_at_its_start(seed: int) 
         script.put(left, b"k1")
 
 
-def test_without_the_mark_of_the_commit_nobody_leads(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_forced_cluster_elects_no_leader_if_its_commit_index_is_not_recorded(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     """The rule that the tests above rest on, broken on purpose."""
     expel = force_new_cluster.expel_others
 

@@ -37,5 +37,5 @@ def test_others_pass_the_backlog_of_a_greedy_client(seed: int) -> None:
 
 
 @pytest.mark.parametrize("seed", seeds(20, short=1))
-def test_promises_hold_with_greedy_clients_and_faults(seed: int) -> None:
+def test_cluster_invariants_hold_with_greedy_clients_and_faults(seed: int) -> None:
     run_seed(seed, plan(greedy=2, faults=FAULTS, peace_seconds=3.0, curses=0.05))

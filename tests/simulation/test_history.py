@@ -49,11 +49,13 @@ def pick(
     ][-1]
 
 
-def test_the_history_as_it_was_is_fine(world: World, history: list[Operation]) -> None:
+def test_the_checker_accepts_an_unaltered_history(world: World, history: list[Operation]) -> None:
     check_history(history, world.checks.truth)
 
 
-def test_a_stale_read(world: World, history: list[Operation]) -> None:
+def test_the_checker_rejects_a_stale_linearizable_read(
+    world: World, history: list[Operation]
+) -> None:
     """It is right for its revision, but another client had been told a newer one."""
     truth = world.checks.truth
     read = pick(history, Method.RANGE, lambda each: not is_serializable(each))
@@ -71,14 +73,18 @@ def test_a_stale_read(world: World, history: list[Operation]) -> None:
     check_history(history, truth)
 
 
-def test_a_read_of_a_value_that_nobody_wrote(world: World, history: list[Operation]) -> None:
+def test_the_checker_rejects_a_read_of_a_value_that_nobody_wrote(
+    world: World, history: list[Operation]
+) -> None:
     read = pick(history, Method.RANGE, lambda each: each.response.kvs)
     read.response.kvs[0].value = b"0"
     with pytest.raises(Violation, match="instead of"):
         check_history(history, world.checks.truth)
 
 
-def test_a_lost_write(world: World, history: list[Operation]) -> None:
+def test_the_checker_rejects_an_acknowledged_write_that_was_lost(
+    world: World, history: list[Operation]
+) -> None:
     write = pick(history, Method.PUT, lambda _: True)
     lost = deepcopy(write)
     lost.number = 10_000
@@ -87,14 +93,16 @@ def test_a_lost_write(world: World, history: list[Operation]) -> None:
         check_history([*history, lost], world.checks.truth)
 
 
-def test_a_refused_write_that_took_effect(world: World, history: list[Operation]) -> None:
+def test_the_checker_rejects_a_refused_write_that_took_effect(
+    world: World, history: list[Operation]
+) -> None:
     write = pick(history, Method.PUT, lambda _: True)
     write.outcome = Outcome.REFUSED
     with pytest.raises(Violation, match="was refused"):
         check_history(history, world.checks.truth)
 
 
-def test_a_write_of_unknown_outcome_may_have_happened(
+def test_the_checker_accepts_an_applied_write_of_unknown_outcome(
     world: World, history: list[Operation]
 ) -> None:
     for method in (Method.PUT, Method.DELETE_RANGE, Method.TXN):
@@ -102,7 +110,9 @@ def test_a_write_of_unknown_outcome_may_have_happened(
     check_history(history, world.checks.truth)
 
 
-def test_a_write_before_what_was_answered_before_it(world: World, history: list[Operation]) -> None:
+def test_the_checker_rejects_a_write_ordered_before_an_earlier_response(
+    world: World, history: list[Operation]
+) -> None:
     first = next(
         each for each in history if each.method is Method.PUT and each.outcome is Outcome.ANSWERED
     )
@@ -111,7 +121,9 @@ def test_a_write_before_what_was_answered_before_it(world: World, history: list[
         check_history(history, world.checks.truth)
 
 
-def test_a_change_that_nobody_asked_for(world: World, history: list[Operation]) -> None:
+def test_the_checker_rejects_a_change_that_nobody_requested(
+    world: World, history: list[Operation]
+) -> None:
     truth = world.checks.truth
 
     def deletes_without_lease(operation: Operation) -> bool:
@@ -127,14 +139,16 @@ def test_a_change_that_nobody_asked_for(world: World, history: list[Operation]) 
         check_history(history, truth)
 
 
-def test_a_wrong_previous_value(world: World, history: list[Operation]) -> None:
+def test_the_checker_rejects_a_wrong_previous_value(world: World, history: list[Operation]) -> None:
     write = pick(history, Method.PUT, lambda each: each.response.HasField("prev_kv"))
     write.response.prev_kv.CopyFrom(KeyValue(key=b"k0"))
     with pytest.raises(Violation, match="instead of"):
         check_history(history, world.checks.truth)
 
 
-def test_a_lease_that_ends_early(world: World, history: list[Operation]) -> None:
+def test_the_checker_rejects_a_lease_that_ends_early(
+    world: World, history: list[Operation]
+) -> None:
     truth = deepcopy(world.checks.truth)
     grant = pick(history, Method.GRANT, lambda _: True)
     truth.lease_ends[grant.request.ID] = LeaseEnd(grant.returned + 0.1, 1 << 40)
@@ -142,7 +156,7 @@ def test_a_lease_that_ends_early(world: World, history: list[Operation]) -> None
         check_leases(history, truth, world.plan, world.scheduler.now)
 
 
-def test_a_lease_is_due_from_the_attempt_that_granted_it(world, history):
+def test_the_checker_counts_a_leases_ttl_from_the_attempt_that_granted_it(world, history):
     """The first attempt may hang until its deadline (seed 8164537)."""
     truth, now = deepcopy(world.checks.truth), world.scheduler.now + 100
     grant = pick(history, Method.GRANT, lambda _: True)

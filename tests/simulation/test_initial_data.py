@@ -77,7 +77,7 @@ def test_no_order_lets_members_with_different_data_serve(sources, pair, third, t
 
 @pytest.mark.in_ci("new token")
 @pytest.mark.parametrize("token", TOKENS)
-def test_three_different_starts_serve_in_no_order(sources, token):
+def test_three_members_with_different_initial_data_never_serve_in_any_start_order(sources, token):
     for starts in permutations(("snapshot", "later", OLD_DIRECTORY)):
         with site_of(layout=LAYOUT) as site:
             prepare(site, sources, starts, TOKENS[token])
@@ -96,7 +96,7 @@ def test_members_with_equal_data_form_a_cluster_also_if_one_comes_late(sources, 
         site.await_one_cluster()
 
 
-def test_members_remember_what_they_began_with_through_a_restart(sources):
+def test_members_remember_their_initial_data_across_a_restart(sources):
     starts = ("snapshot", "snapshot", EMPTY)
     with site_of(layout=LAYOUT) as site:
         prepare(site, sources, starts, "restored")
@@ -148,7 +148,7 @@ def test_empty_members_with_join_say_that_a_restored_member_lists_them(sources):
             assert "restore the same backup here" in machine.waiting_for
 
 
-def test_waiting_members_go_on_when_the_odd_one_is_restored_as_they_were(sources):
+def test_waiting_members_form_a_cluster_once_the_differing_member_is_restored_alike(sources):
     with site_of(layout=LAYOUT) as site:
         prepare(site, sources, ("snapshot", "snapshot", "later"), "etcd-cluster")
         start_in_order(site, (2, 0, 1), pause=2.0)

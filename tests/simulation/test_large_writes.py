@@ -74,7 +74,7 @@ def shown_use(script: Script, process: Process) -> set[int]:
     }
 
 
-def test_sums_do_not_show_half_of_a_write() -> None:
+def test_quota_usage_never_shows_half_of_a_large_write() -> None:
     with cluster() as script:
         script.do(script.leader, Method.QUOTA_SET, QuotaSetRequest(prefix=b"k", max_keys=99))
         deletion = begin_deleting(script, script.leader)
@@ -143,14 +143,16 @@ def test_a_range_sees_all_of_a_write_or_nothing() -> None:
 
 
 @pytest.mark.skipif(build() == "compiled", reason="changes a compiled class")
-def test_a_read_of_half_a_write_is_noticed(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_simulation_detects_a_read_of_half_a_write(monkeypatch: pytest.MonkeyPatch) -> None:
     FAULTS["half a write read"][1](monkeypatch)
     with pytest.raises(ApplyError, match="half a write"), cluster() as script:
         _count_in_the_middle(script)
 
 
 @pytest.mark.skipif(build() == "compiled", reason="changes a compiled class")
-def test_a_client_notices_half_a_write_without_the_probe(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_client_side_check_alone_detects_a_read_of_half_a_write(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     FAULTS["half a write read"][1](monkeypatch)
     monkeypatch.setattr("tests.simulation.simulator.command_check._check_pause", lambda *_: None)
     with pytest.raises(AssertionError, match="half a write"), cluster() as script:
@@ -170,7 +172,9 @@ def test_a_fast_follower_does_not_answer_before_the_leader_has_the_write() -> No
         _read_after_a_fast_follower(script)
 
 
-def test_a_follower_that_shows_the_write_first_is_noticed(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_simulation_detects_a_follower_that_shows_a_write_before_the_leader(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr(LargeWrites, "may_show", lambda _: True)
     with pytest.raises(AssertionError, match="1 == 0"), cluster() as script:
         _read_after_a_fast_follower(script)
@@ -225,7 +229,9 @@ def test_a_crash_in_the_middle_replays_the_whole_write() -> None:
 
 
 @pytest.mark.skipif(build() == "compiled", reason="changes a compiled class")
-def test_a_commit_in_the_middle_is_noticed(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_simulation_detects_a_commit_in_the_middle_of_a_large_write(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     FAULTS["half an entry stored"][1](monkeypatch)
     with pytest.raises(Violation), cluster() as script:
         _crash_in_the_middle(script)

@@ -42,7 +42,7 @@ def test_a_lease_is_renewed_within_three_election_timeouts_of_a_hung_log() -> No
 
 
 @pytest.mark.parametrize("file", ["log", "store"])
-def test_a_hung_file_is_named_and_costs_the_lead(file: str) -> None:
+def test_a_hung_file_is_named_in_health_checks_and_the_leader_hands_over(file: str) -> None:
     with Script() as script:
         sick, disks = script.leader, script.leader.node.leader.leadership.disks
         sick.disk.hung.add(file)
@@ -60,7 +60,7 @@ def test_a_hung_file_is_named_and_costs_the_lead(file: str) -> None:
         assert (disks.unready(), disks.dead(), getattr(disks, file).stalls) == ("", "", 1)
 
 
-def test_a_leader_whose_vote_is_needed_stays() -> None:
+def test_a_leader_with_a_hung_log_stays_if_no_other_member_could_be_elected() -> None:
     """No other member could be elected, and this one still renews leases."""
     with Script() as script:
         sick, (follower, dead) = script.leader, script.followers
@@ -166,7 +166,7 @@ def test_priority_0_does_not_hurry_back_to_a_leader_that_has_failed() -> None:
         assert script.leader is sick
 
 
-def test_a_defragmentation_that_hangs_is_noticed() -> None:
+def test_a_leader_whose_defragmentation_hangs_hands_over() -> None:
     with Script() as script:
         sick = script.leader
         script.run(1.0)

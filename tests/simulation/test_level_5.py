@@ -51,19 +51,21 @@ def upgrade_under_faults(seeds, upgrade, disputes):
     assert not any(disputes)
 
 
-def test_equal_members_dispute_no_lease(upgrade, disputes):
+def test_members_with_equal_leases_report_no_mismatch_during_an_upgrade(upgrade, disputes):
     upgrade_under_faults(range(3), upgrade, disputes)
 
 
 @pytest.mark.long
 @pytest.mark.parametrize("block", range(5))
-def test_equal_members_dispute_no_lease_in_new_runs(upgrade, disputes, block):
+def test_members_with_equal_leases_report_no_mismatch_for_fresh_seeds(upgrade, disputes, block):
     upgrade_under_faults(new_seeds(block, 10), upgrade, disputes)
 
 
 @pytest.mark.parametrize("struck", ["leader", "odd one"])
 @pytest.mark.parametrize("fault", ["crash", "cut"])
-def test_a_dispute_is_settled_although_a_comparison_fails(upgrade, disputes, struck, fault):
+def test_a_lease_mismatch_is_resolved_although_one_comparison_fails(
+    upgrade, disputes, struck, fault
+):
     with Script(size=3, snapshot_count=5, snapshot_catchup=0) as script:
         wait_for_level(script, Level.V0_6)
         leader, odd = script.leader, script.followers[0]

@@ -24,7 +24,7 @@ def test_a_healed_majority_makes_progress(seed):
     run_world(LivenessWorld(seed))
 
 
-def test_a_lease_that_was_never_granted_need_not_end():
+def test_the_liveness_check_does_not_expect_an_ungranted_lease_to_end():
     """Seed 2616662320."""
     with Script(quiet_seconds=12.0) as script:
         assert script.do(script.leader, Method.KEEP_ALIVE, RENEWAL).TTL == 0
@@ -51,7 +51,7 @@ def put_at(world, time):
     return calls
 
 
-def test_the_healing_ends_a_slow_sync(monkeypatch):
+def test_a_write_stuck_in_a_slow_sync_finishes_soon_after_faults_are_healed(monkeypatch):
     """Seed 9960937."""
 
     def slow_down():
@@ -126,7 +126,7 @@ def grant(script, ttl, lease=1):
 
 @pytest.mark.quick
 @pytest.mark.parametrize("arrival", [0.0, 3.0])
-def test_a_renewal_that_arrives_while_a_lone_member_stands_still_counts(arrival):
+def test_a_renewal_that_arrives_while_a_single_member_is_paused_keeps_the_lease(arrival):
     with Script(size=1, patience=(30.0,), checkpoint_seconds=10.0) as script:
         grant(script, 10)
         ended = grant(script, 10, lease=2)
@@ -137,7 +137,7 @@ def test_a_renewal_that_arrives_while_a_lone_member_stands_still_counts(arrival)
         assert list(ended) == [2]
 
 
-def test_a_lease_ends_although_its_member_stands_still_again_and_again():
+def test_a_lease_expires_although_its_member_is_paused_again_and_again():
     with Script(size=1) as script:
         ended = grant(script, 3)
         for _ in range(6):

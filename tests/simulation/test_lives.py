@@ -11,7 +11,7 @@ PARTS = {1: 1, 2: 1, 3: 1, 4: 3, MACHINES: 8}
 
 @pytest.mark.in_ci("1-3", "3-2")
 @pytest.mark.parametrize(("size", "events"), [(1, 3), (2, 3), (3, 2), (MACHINES, 1)])
-def test_short_lives(size, events):
+def test_the_startup_rules_are_safe_in_all_short_event_sequences(size, events):
     assert explore(size, events) > 30
 
 
@@ -19,7 +19,7 @@ def test_short_lives(size, events):
 @pytest.mark.parametrize(
     ("size", "part"), [(size, n) for size in PARTS for n in range(PARTS[size])]
 )
-def test_all_lives(size, part):
+def test_the_startup_rules_are_safe_in_all_sequences_of_three_events(size, part):
     assert explore(size, 3, part, PARTS[size]) > 300
 
 

@@ -224,7 +224,9 @@ CHANGES = ("add", "add learner", "promote", "update", "remove it", "remove self"
     "*self-4-hung disk-leader-*",
 )
 @pytest.mark.parametrize(("change", "size", "fault", "victim", "way"), list(cases(CHANGES)))
-def test_a_change_by_the_operator(change, size, fault, victim, way):
+def test_a_member_change_under_a_fault_keeps_writes_going_or_is_refused_with_advice(
+    change, size, fault, victim, way
+):
     for age in (0.0, 8.0):
         if "member remove" in try_change(change, size, fault, victim, way, age=age, cure="mend"):
             try_change(change, size, fault, victim, way, age=age, cure="remove")
@@ -232,7 +234,9 @@ def test_a_change_by_the_operator(change, size, fault, victim, way):
 
 @pytest.mark.in_ci("[34]-hung disk-*-follower", "2-sound-follower-*")
 @pytest.mark.parametrize(("size", "fault", "victim", "way"), list(cases()))
-def test_a_member_leaves(size, fault, victim, way):
+def test_a_member_may_leave_under_a_fault_only_if_the_rest_can_still_write(
+    size, fault, victim, way
+):
     with cluster(size, strict_reconfig=False) as scene:
         sick, leaver = cast(scene, victim, way, learner=victim == "learner")
         before, after = scene.voters, scene.voters - {leaver.id}
@@ -255,7 +259,9 @@ def test_a_member_leaves(size, fault, victim, way):
     ("size", "fault", "victim"),
     [*product(range(1, 6), FAULTS, ["learner"]), *product(range(2, 6), FAULTS, ["follower"])],
 )
-def test_the_autopilot_promotes(size, fault, victim):
+def test_the_autopilot_promotes_a_learner_under_a_fault_only_if_writes_can_go_on(
+    size, fault, victim
+):
     with cluster(size, strict_reconfig=False) as scene:
         sick, _ = cast(scene, victim, "leader", learner=True)
         before, after = scene.voters, scene.voters | {LEARNER}
@@ -289,7 +295,7 @@ def test_the_autopilot_removes_a_dead_member(size, fault):
 
 
 @pytest.mark.quick
-def test_two_removals_at_once_that_are_safe_only_alone():
+def test_of_two_concurrent_removals_that_are_unsafe_together_one_is_refused():
     with cluster(4) as scene:
         sick, *leavers = scene.followers
         scene.harm(sick, "hung disk")
@@ -299,7 +305,7 @@ def test_two_removals_at_once_that_are_safe_only_alone():
         scene.put(scene.leader, b"k")
 
 
-def test_a_member_that_dies_after_it_has_written_does_not_count():
+def test_a_removal_is_refused_if_a_needed_voter_dies_during_the_health_check():
     with cluster(3) as scene:
         leader, (dying, other) = scene.leader, scene.followers
         leader.disk.hung.add("log")
@@ -322,7 +328,7 @@ def test_the_autopilot_keeps_a_member_that_returns_during_the_check():
         scene.check_writes({1, 2, 3, 4})
 
 
-def test_a_member_that_only_the_leader_cannot_reach():
+def test_adding_a_member_is_refused_at_first_when_only_the_leader_loses_a_follower():
     with cluster(3) as scene:
         sick, through = scene.followers
         scene.cut([scene.leader], [sick])
@@ -333,7 +339,7 @@ def test_a_member_that_only_the_leader_cannot_reach():
         scene.check_writes({1, 2, 3, NEW})
 
 
-def test_a_member_that_waits_for_a_snapshot_does_not_count():
+def test_a_removal_is_refused_while_a_needed_voter_waits_for_a_snapshot():
     with cluster(3, snapshot_count=10, snapshot_seconds=2.8) as scene:
         late, other = scene.followers
         late.kill()

@@ -33,7 +33,7 @@ def add_callers(script, puts, callers):
 @pytest.mark.in_ci("(0.002, 0.001)-leader", "(0.01, 0.03)-follower")
 @pytest.mark.parametrize("role", ["leader", "follower"])
 @pytest.mark.parametrize("speed", [NEAR, FAR], ids=str)
-def test_writes_at_random_times_are_near_the_floor(speed, role):
+def test_writes_at_random_times_stay_near_the_minimum_latency(speed, role):
     with cluster(speed, from_start=True) as script:
         puts = begin(script, role)
         puts.add_rate(200)
@@ -42,7 +42,7 @@ def test_writes_at_random_times_are_near_the_floor(speed, role):
 
 @pytest.mark.in_ci("leader")
 @pytest.mark.parametrize("role", ["leader", "follower"])
-def test_many_callers_are_near_the_floor_and_still_share_entries(role):
+def test_many_callers_get_near_minimum_latency_and_still_share_entries(role):
     with cluster(FAR, from_start=True) as script:
         puts = begin(script, role)
         add_callers(script, puts, 200)
@@ -86,7 +86,7 @@ def test_batches_stay_large_where_the_cpu_is_the_limit(monkeypatch, speed, cpu, 
     assert paced >= 0.98 * batch()
 
 
-def test_few_entries_follow_one_that_is_not_committed():
+def test_a_cut_off_follower_keeps_a_bounded_number_of_paced_proposals_in_flight():
     with cluster(FAR, from_start=True) as script:
         puts, follower = begin(script, "follower"), script.followers[0]
         puts.add_rate(200)

@@ -59,7 +59,7 @@ def test_answers_that_have_begun_outlive_a_snapshot(endings):
     assert endings.keys() == {"answered"}
 
 
-def test_the_history_is_right(endings):
+def test_cluster_invariants_hold_when_long_ranges_are_sent_in_parts(endings):
     for seed in range(20):
         run_seed(seed)
     assert endings["answered"]

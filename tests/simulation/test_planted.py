@@ -16,7 +16,9 @@ SOON = 20
 
 
 @pytest.mark.parametrize("name", FAULTS)
-def test_what_a_fault_replaces_still_exists(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_every_planted_fault_patches_a_name_that_still_exists(
+    name: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """`setattr` raises for a name that is gone, which only the long tests would show."""
     FAULTS[name][1](monkeypatch)
 

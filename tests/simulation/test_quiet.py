@@ -28,7 +28,9 @@ def test_only_a_lone_member_without_writes_ticks_less_often(monkeypatch, size, w
 
 
 @pytest.mark.parametrize("size", [3, 5])
-def test_a_follower_is_the_partner_if_it_proposed_and_is_enough(monkeypatch, size):
+def test_a_follower_gets_appends_first_only_if_it_proposed_and_completes_the_quorum(
+    monkeypatch, size
+):
     def record(messages, *, at_once, partner):
         if any(each.kind is MessageKind.APPEND and each.entries for each in messages):
             partners.append(partner)

@@ -134,7 +134,7 @@ def test_a_watcher_goes_on_when_a_corrupt_member_ends_its_stream() -> None:
         assert not watch.missing()
 
 
-def test_a_member_asks_one_whose_machine_is_not_there_yet() -> None:
+def test_asking_an_added_member_that_was_never_started_is_refused() -> None:
     """It was added, and nobody has started it (seed 7600717)."""
     with Script() as script:
         loop, refusals = script.leader.loop, []
@@ -173,7 +173,7 @@ def test_a_lease_that_could_not_end_under_corrupt_ends_after_it() -> None:
         assert checks.truth.lease_ends[1].time < checks.commands.corrupt_until + RETRY_SECONDS
 
 
-def test_an_initial_member_without_entries_needs_most_of_the_initial_members() -> None:
+def test_a_founding_member_without_entries_waits_for_most_of_the_founding_members() -> None:
     """One of four has left and one is lost; it cannot tell that it never voted (seed 7901172)."""
     one, two, three, four = (Member(each, "", (peer_url(each),)) for each in (1, 2, 3, 4))
     disk = startup_policy.Data(
@@ -203,7 +203,7 @@ def test_the_simulated_log_writes_nothing_after_its_stop():
         assert not done
 
 
-def test_hosts_that_wait_at_the_healing_join_one_after_the_other() -> None:
+def test_hosts_that_each_need_a_snapshot_all_join_one_after_the_other() -> None:
     """Each needs a snapshot, so the last one took longer than the quiet phase (seed 8411577)."""
     slow = {"snapshot_count": 20, "snapshot_catchup": 50, "snapshot_seconds": 2.5}
     with Script(size=2, autopilot=True, max_learners=1, **slow) as script:
@@ -235,7 +235,7 @@ def begin_silent_scan(script):
     return watch
 
 
-def test_a_scan_of_the_history_may_outlast_a_watchers_patience() -> None:
+def test_a_watch_catches_up_although_its_history_scan_outlasts_the_watchers_timeout() -> None:
     """It gave up and began again, for ever (seed 310354)."""
     with Script(size=1, page=3, step_seconds=0.05, pauses=0.5, quiet_seconds=60.0) as script:
         watch = begin_silent_scan(script)
@@ -245,14 +245,14 @@ def test_a_scan_of_the_history_may_outlast_a_watchers_patience() -> None:
     assert not watch.missing()
 
 
-def test_a_scan_of_the_history_may_outlast_the_quiet_time() -> None:
+def test_the_simulation_runs_on_until_a_long_history_scan_has_finished() -> None:
     """Seed 1411471484."""
     with Script(size=1, page=3, step_seconds=0.05, pauses=0.5, quiet_seconds=1.0) as script:
         begin_silent_scan(script)
     assert script.world.scheduler.now > script.world.end + REST_SECONDS
 
 
-def test_applying_a_burst_of_writes_may_outlast_the_quiet_time() -> None:
+def test_the_simulation_runs_on_until_a_burst_of_writes_is_applied() -> None:
     """Seed 31000127."""
     with Script(size=1, step_seconds=0.05, pauses=1.0, quiet_seconds=1.0) as script:
         for _ in range(300):

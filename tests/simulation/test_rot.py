@@ -33,7 +33,7 @@ def test_a_corrupt_leader_hands_over_instead_of_sending_its_store() -> None:
         assert corrupt.node.local.corruption
 
 
-def test_a_leader_that_meets_the_value_in_a_write_stops_and_the_others_apply_it() -> None:
+def test_a_leader_that_reads_a_corrupt_value_in_a_write_stops_and_the_others_apply_it() -> None:
     with Script() as script:
         corrupt, others = script.leader, script.followers
         script.world.rot.write()
@@ -47,7 +47,7 @@ def test_a_leader_that_meets_the_value_in_a_write_stops_and_the_others_apply_it(
         script.until(lambda: all(each.node.store.get(b"k1") for each in others))
 
 
-def test_no_new_cluster_is_forced_from_a_changed_value() -> None:
+def test_forcing_a_new_cluster_from_a_store_with_a_corrupt_value_is_refused() -> None:
     with Script() as script:
         victim = script.followers[0]
         script.world.rot.write()
@@ -69,13 +69,15 @@ def archive_from_a_corrupt_leader() -> ArchiveWorld:
     return world
 
 
-def test_no_backup_has_the_changed_value() -> None:
+def test_no_backup_contains_a_value_corrupted_on_the_leaders_disk() -> None:
     counts = archive_from_a_corrupt_leader().counts
     assert counts["value changed"]
     assert counts["restored"]
 
 
-def test_a_backup_with_it_would_be_noticed(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_simulation_detects_a_backup_with_a_corrupt_value(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     FAULTS["corruption spreads"][1](monkeypatch)
     with pytest.raises(SeedFailed, match="differs from its checksum"):
         archive_from_a_corrupt_leader()

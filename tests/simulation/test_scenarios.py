@@ -103,7 +103,7 @@ def test_18089_and_19179_a_delete_at_the_edge_of_a_compaction_is_seen(distance: 
         assert [watch.compactions for watch in watches] == [expected] * 3
 
 
-def test_18055_two_snapshots_in_a_short_time() -> None:
+def test_18055_a_watch_survives_two_snapshots_in_a_short_time() -> None:
     with Script(snapshot_count=5, snapshot_catchup=0) as script:
         leader, (behind, _) = script.leader, script.followers
         watch = script.watch(behind, 1)
@@ -236,7 +236,7 @@ def test_a_removed_leader_stays_until_the_other_member_knows(event: str) -> None
         script.put(other, b"k1")
 
 
-def test_a_crash_between_an_installed_snapshot_and_its_mark_in_a_longer_log() -> None:
+def test_a_member_recovers_from_a_crash_between_a_snapshot_install_and_its_wal_record() -> None:
     """The log still holds entries of a deposed leader beyond the snapshot; none may count."""
     with Script(snapshot_count=5, snapshot_catchup=0) as script:
         old = script.leader
@@ -286,7 +286,7 @@ def recorded_lease(script: Script) -> Process:
     return leader
 
 
-def test_a_leader_that_has_yet_to_apply_a_renewal_does_not_count_from_before_it() -> None:
+def test_a_new_leader_does_not_expire_a_lease_by_a_checkpoint_from_before_its_renewal() -> None:
     """The old leader recorded what was left of the lease, and then that it was renewed."""
     with Script() as script:
         old = recorded_lease(script)
@@ -302,7 +302,7 @@ def test_a_leader_that_has_yet_to_apply_a_renewal_does_not_count_from_before_it(
         assert script.get(new, b"k1").count == 1
 
 
-def test_a_stop_records_no_time_from_before_a_renewal_on_its_way() -> None:
+def test_a_stopping_leaders_checkpoint_does_not_undo_a_renewal_in_flight() -> None:
     with Script() as script:
         old = recorded_lease(script)
         renewed = script.world.scheduler.now
@@ -315,7 +315,7 @@ def test_a_stop_records_no_time_from_before_a_renewal_on_its_way() -> None:
         assert script.get(script.leader, b"k1").count == 1
 
 
-def test_a_renewal_is_not_undone_by_a_record_that_was_on_its_way() -> None:
+def test_a_renewal_is_not_undone_by_a_checkpoint_in_flight() -> None:
     with Script(checkpoint_seconds=8.0) as script:
         old = script.leader
         script.do(old, Method.GRANT, rpc.LeaseGrantRequest(ID=7, TTL=30))

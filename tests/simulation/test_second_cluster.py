@@ -23,7 +23,7 @@ def production(size=3, listed=3, token=TOKENS[0], *, joins=True):
 
 @pytest.mark.long
 @pytest.mark.timeout(3600)
-def test_new_runs_hold():
+def test_a_cluster_stays_intact_beside_copies_and_foreign_clusters_for_fresh_seeds():
     first = new_seed()
     counts = sum(map(run_second_cluster, range(first, first + 60)), Counter())
     assert all(counts[each] for each in (*VISITS, "force_minority"))
@@ -33,7 +33,9 @@ def test_new_runs_hold():
 @pytest.mark.parametrize(
     ("size", "listed"), [(1, 2), (3, 4), pytest.param(3, 3, marks=pytest.mark.long)]
 )
-def test_the_cluster_goes_on_beside_two_visitors_and_through_restarts(size, listed, visit):
+def test_a_cluster_keeps_serving_beside_two_foreign_servers_and_through_restarts(
+    size, listed, visit
+):
     with production(size, listed) as first:
         for event in (visit, visit, "restart", "restart_all"):
             getattr(first, event)(first.members[-1])
@@ -121,7 +123,7 @@ def test_a_lone_server_is_not_its_own_clone_after_its_peer_url_is_updated():
 
 
 @pytest.mark.parametrize("token", TOKENS)
-def test_a_stranger_serves_at_the_address_of_a_dead_member(token):
+def test_an_unrelated_server_serves_alone_at_the_address_of_a_dead_member(token):
     with production(token=token) as first:
         dead = first.members[-1]
         dead.stop()
@@ -168,7 +170,7 @@ def test_a_majority_goes_on_if_the_link_returns_while_its_leader_restarts(size):
         first.check()
 
 
-def test_a_member_behind_the_cut_stops_while_the_majority_goes_on():
+def test_a_member_partitioned_with_a_forced_member_stops_while_the_majority_goes_on():
     with site_of(layout=Layout(5, joins=False, by_name=True)) as site:
         serve(site, *site.machines)
         forced, neighbour, *majority = site.machines
@@ -232,7 +234,7 @@ def test_a_member_that_is_forced_in_its_place_expels_a_working_majority(joins):
         assert [each.endings[0] for each in others] == ["removed"] * 2
 
 
-def test_old_members_wait_while_a_survivor_calls_that_may_be_a_clone():
+def test_old_members_wait_while_a_forced_survivor_may_have_replaced_them():
     with site_of(layout=Layout(3, listed=2, grows=True)) as site:
         old, survivor = recover(site, moves=True)
         assert all("may have replaced" in each.node.event_log.abstaining for each in old)

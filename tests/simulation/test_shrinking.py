@@ -8,7 +8,7 @@ from tests.simulation.simulator.script import Script
 
 @pytest.mark.parametrize("moment", ["answered", "left"])
 @pytest.mark.parametrize("stays", ["leader", "follower"])
-def test_the_last_member_remembers_the_removal(stays, moment):
+def test_the_last_member_serves_after_a_crash_right_after_the_other_was_removed(stays, moment):
     with Script(size=2) as script:
         last, other = script.leader, script.followers[0]
         if stays == "follower":

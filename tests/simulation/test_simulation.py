@@ -30,7 +30,7 @@ def test_clusters_keep_their_promises_whatever_goes_wrong(seed: int) -> None:
 
 @pytest.mark.slow
 @pytest.mark.timeout(900)
-def test_few_runs_skip_a_check() -> None:
+def test_only_a_small_share_of_simulated_runs_skips_each_check() -> None:
     shares = {"lives of leases": 0.2, "ends of leases": 0.1, "that wrong clocks are corrected": 0.1}
     shares["that times are known"] = 0.4  # a quarter of the runs have a wrong clock
     assert_few_skip([run_seed(seed).counts for seed in range(QUICK_SEEDS, SEEDS + 20)], shares)

@@ -105,7 +105,7 @@ def test_a_removed_member_that_must_wait_says_how_to_let_it_in(reason):
 
 @pytest.mark.long
 @pytest.mark.timeout(3600)
-def test_new_runs_hold_and_reach_the_rare_paths():
+def test_lost_disk_simulations_pass_for_fresh_seeds_and_reach_the_rare_paths():
     first = new_seed()
     runs = [run_site(seed) for seed in range(first, first + SEEDS_MAX)]
     assert_few_skip(runs, {"lost writes": 0.1, "revisions": 0.1, "joins without help": 0.02})
@@ -123,7 +123,7 @@ def test_a_planted_fault_is_found(plant, monkeypatch):
 
 
 @pytest.mark.long
-def test_forgetting_a_cluster_is_found(monkeypatch):
+def test_the_simulation_detects_members_that_forget_a_known_cluster(monkeypatch):
     """Written out: few random lives hide a survivor for long after it was heard."""
     monkeypatch.setattr("pykvd.store.datadir.known_cluster.KnownCluster.note", lambda *_: None)
     failure = pytest.raises(SeedFailed, match="though it knows of another")
@@ -142,7 +142,7 @@ def test_forgetting_a_cluster_is_found(monkeypatch):
 
 
 @pytest.mark.long
-def test_leading_with_any_log_is_found(monkeypatch):
+def test_the_simulation_detects_a_member_that_leads_from_an_outdated_log(monkeypatch):
     monkeypatch.setattr("pykvd.cluster.autopilot.startup_policy._with_entries", lambda *_: Serve())
     failure = pytest.raises(SeedFailed, match=r"serves alone|could be heard")
     with failure, site_of(layout=Layout(3, grows=True)) as site:
@@ -165,7 +165,7 @@ def test_leading_with_any_log_is_found(monkeypatch):
 
 
 @pytest.mark.long
-def test_silence_about_another_cluster_is_found(monkeypatch):
+def test_the_simulation_detects_a_missing_warning_about_another_cluster(monkeypatch):
     monkeypatch.setattr("pykvd.cluster.node.event_log.EventLog.warning", lambda _: "")
     failure = pytest.raises(SeedFailed, match="is silent about")
     with failure, site_of(layout=Layout(3)) as site:

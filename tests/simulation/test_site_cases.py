@@ -65,7 +65,7 @@ def test_an_empty_disk_is_refused_by_a_member_that_answers_late():
 
 
 @pytest.mark.parametrize("moves", [False, True])
-def test_survivors_outside_the_list_hold_the_others_back_and_gather_them(moves):
+def test_unlisted_survivors_keep_wiped_members_from_founding_and_then_take_them_in(moves):
     with site_of(layout=Layout()) as site:
         *listed, m3, m4 = site.machines
         serve(site, *site.machines)
@@ -128,7 +128,9 @@ def forbid_campaigns(machine, monkeypatch):
 
 
 @pytest.mark.parametrize("joins", [False, True])
-def test_a_majority_of_old_copies_lets_the_member_with_more_lead(joins, monkeypatch):
+def test_members_on_old_disk_copies_wait_for_the_member_with_the_newest_log_to_lead(
+    joins, monkeypatch
+):
     with site_of(layout=Layout(3, joins, by_name=True)) as site:
         *old, whole = site.machines
         serve(site, *site.machines)
@@ -147,7 +149,7 @@ def test_a_majority_of_old_copies_lets_the_member_with_more_lead(joins, monkeypa
         site.await_one_cluster()
 
 
-def test_a_removed_member_hears_it_though_all_its_peers_have_new_disks_and_addresses():
+def test_a_member_learns_of_its_removal_though_all_peers_have_new_disks_and_addresses():
     with site_of(layout=Layout(4)) as site:
         *others, away = site.machines
         serve(site, *site.machines)
@@ -196,7 +198,7 @@ def test_writes_go_on_when_the_same_member_leads_again():
 
 
 @pytest.mark.parametrize("has_store", [False, True])
-def test_a_disk_from_the_bootstrap_stops_once_its_id_has_run_on_another(has_store):
+def test_an_early_disk_is_discarded_once_its_member_id_has_run_on_another_disk(has_store):
     """It has only its promise, or a store without any entry."""
     with site_of(layout=Layout(3)) as site:
         for machine in site.machines:
@@ -218,7 +220,7 @@ def test_a_disk_from_the_bootstrap_stops_once_its_id_has_run_on_another(has_stor
         assert not early.identity
 
 
-def test_a_forced_learner_tells_nobody_of_half_its_new_cluster(monkeypatch):
+def test_a_forced_learner_never_reports_a_half_made_new_cluster_to_peers(monkeypatch):
     """It has made itself a voter, and still has the identity of the cluster that it leaves."""
     with site_of(layout=Layout(2, grows=True)) as site:
         voter, learner = site.machines
@@ -266,7 +268,7 @@ def restart_copies_of_all_listed_members(delay):
         assert not site.checks.forked
 
 
-def test_answers_of_all_listed_members_do_not_replace_listening(monkeypatch):
+def test_the_simulation_detects_a_start_that_skips_waiting_for_unlisted_members(monkeypatch):
     def hasty(disk, heard):
         is_complete = (
             isinstance(disk, startup_policy.Data)

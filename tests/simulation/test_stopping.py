@@ -31,7 +31,7 @@ def test_a_leader_hands_over_before_it_stops() -> None:
         leader.start()
 
 
-def test_a_stop_while_a_snapshot_is_installed_holds_nobody() -> None:
+def test_a_stop_during_a_snapshot_install_leaves_no_waiter_spinning() -> None:
     """Who waited for the snapshot went round in circles, taking a whole processor."""
     with Script(snapshot_count=5, snapshot_catchup=0) as script:
         behind = script.followers[0]

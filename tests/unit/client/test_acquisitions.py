@@ -19,7 +19,7 @@ def run(scenario):
     world.run(main())
 
 
-def test_an_exit_that_is_kept_does_not_take_the_block_of_another_object():
+def test_a_saved_exit_method_releases_its_own_lock_and_not_another():
     with pykvd.serve(port=0) as server, server.client() as client:
         one, other = client.lock("one"), client.lock("other")
         one.acquire()
@@ -55,7 +55,7 @@ def fail_next_plan(client):
     client._runner.settle = fail
 
 
-def test_a_release_that_fails_gives_up_one_place_only():
+def test_a_failed_semaphore_release_gives_up_only_one_acquisition():
     async def scenario(client):
         places = client.semaphore("x", 2)
         await places.acquire()
@@ -83,7 +83,7 @@ def test_a_block_whose_end_fails_gives_up_no_other_acquisition():
     run(scenario)
 
 
-def test_a_caller_without_a_turn_cannot_choose_among_holders():
+def test_a_task_that_did_not_acquire_cannot_release_a_semaphore_with_several_holders():
     async def scenario(client):
         places = client.semaphore("x", 2)
         await places.acquire()
@@ -99,7 +99,7 @@ def test_a_caller_without_a_turn_cannot_choose_among_holders():
     run(scenario)
 
 
-def test_two_releases_at_once_get_two_turns():
+def test_two_concurrent_releases_end_two_different_acquisitions():
     """Threads can both choose before either has begun to release."""
 
     async def scenario(client):

@@ -92,7 +92,7 @@ def test_wrong_values_are_named_and_not_sent(method: Callable[..., Any], argumen
 
 
 @pytest.mark.parametrize("argument", ["endpoints", "user", "tls", "timeout", "max_request_bytes"])
-def test_clients_name_what_they_are_made_with(argument: str) -> None:
+def test_a_wrong_constructor_argument_is_named_in_the_error(argument: str) -> None:
     for wrong in WRONG:
         password = "p" if argument == "user" else None
         failure = outcome(Client, {"password": password, argument: wrong})

@@ -113,12 +113,12 @@ def test_wrong_types_name_the_field(client: Client, call: object, field: str) ->
         ({"sync_interval": 0}, "sync_interval"),
     ],
 )
-def test_clients_check_what_they_are_made_with(arguments: dict[str, object], words: str) -> None:
+def test_invalid_client_options_raise_value_error(arguments: dict[str, object], words: str) -> None:
     with pytest.raises(ValueError, match=words):
         Client(**arguments)  # type: ignore[arg-type]
 
 
-def test_spans() -> None:
+def test_key_end_and_prefix_arguments_map_to_etcd_key_ranges() -> None:
     assert span("a", None, prefix=False) == (b"a", b"")
     assert span("a", "c", prefix=False) == (b"a", b"c")
     assert span("a", "", prefix=False) == (b"a", b"\0")
@@ -137,7 +137,7 @@ def test_transactions_nest() -> None:
 
 @pytest.mark.parametrize("given", [None, False, True, 0, 1, "", "key"])
 @pytest.mark.parametrize("name", inspect.signature(get).parameters)
-def test_a_get_in_a_transaction_takes_what_a_range_takes(name, given) -> None:
+def test_a_get_in_a_transaction_accepts_the_same_arguments_as_range(name, given) -> None:
     arguments = {"key": "k", name: given}
     try:
         expected = range_request(**arguments)

@@ -46,7 +46,9 @@ def as_actor(world, kind, scenario):
 
 @pytest.mark.parametrize("kind", KINDS)
 @pytest.mark.parametrize("failure", [Stop, ValueError], ids=["frozen", "refused"])
-def test_the_exception_comes_at_once_and_the_release_follows(world, kind, failure):
+def test_a_blocks_exception_is_raised_at_once_in_an_outage_and_the_release_follows(
+    world, kind, failure
+):
     network, raised_at = world.network, []
 
     async def body(_):
@@ -72,7 +74,7 @@ def test_the_exception_comes_at_once_and_the_release_follows(world, kind, failur
     as_actor(world, kind, scenario)
 
 
-def test_an_error_waits_for_servers_that_are_only_slow(world):
+def test_a_failing_job_waits_for_slow_servers_to_record_its_failure(world):
     @running(world)
     async def _(client):
         await client.put("q/1", "")
@@ -84,7 +86,9 @@ def test_an_error_waits_for_servers_that_are_only_slow(world):
 
 
 @pytest.mark.parametrize(("failure", "waits"), [(ValueError, True), (Stop, False)])
-def test_only_an_interrupt_leaves_a_double_barrier_alone(world, failure, waits):
+def test_a_failing_block_waits_for_the_others_at_a_double_barrier_unless_interrupted(
+    world, failure, waits
+):
     @running(world)
     async def _(client):
         async def stay():
@@ -115,7 +119,7 @@ def test_a_leave_that_times_out_deletes_its_key_although_the_lease_stays(world):
         await second.leave()
 
 
-def test_no_other_error_of_the_end_replaces_an_interrupt(world):
+def test_an_error_while_leaving_a_block_does_not_replace_an_interrupt(world):
     async def interrupt(block, before):
         async with block:
             await before()

@@ -34,13 +34,13 @@ def finds(text, error=Violation, **plan):
         run_all()
 
 
-def test_a_call_belongs_to_the_task_that_wait_for_makes(monkeypatch):
+def test_the_model_detects_a_call_attributed_to_the_inner_task_of_wait_for(monkeypatch):
     monkeypatch.setattr(acquisition.Acquisition, "caller", staticmethod(acquisition._running))
     plan = {"recipe": "election", "way": "wait_for", "shared": True, "workers": 3}
     finds("second holder|is told it holds|several compete", (Violation, RuntimeError), **plan)
 
 
-def test_a_warning_that_names_the_key_excuses_no_resign_that_does_nothing(monkeypatch):
+def test_the_model_detects_a_resign_that_only_warns(monkeypatch):
     def resign(self, **_):
         warn_caller(f"it ends the lead of another: {self.key.decode()!r}", may_raise=False)
         yield from ()
@@ -50,12 +50,12 @@ def test_a_warning_that_names_the_key_excuses_no_resign_that_does_nothing(monkey
 
 
 @pytest.mark.parametrize("recipe", ["lock", "election"])
-def test_a_release_under_the_programs_lease_is_not_retried(monkeypatch, recipe):
+def test_the_model_detects_a_failed_release_that_is_not_retried(monkeypatch, recipe):
     monkeypatch.setattr(ContenderKey, "_stays", lambda _: False)
     finds("do not return|does not finish", recipe=recipe, way="with", faults=("long outage",))
 
 
-def test_an_undo_knows_only_deletions_of_the_whole_prefix(monkeypatch):
+def test_the_model_detects_an_undo_that_handles_only_whole_prefix_deletions(monkeypatch):
     def choose(self):
         yield from self._choice.search(self._progress)
         return (yield from self._of_whole_prefix())
@@ -64,7 +64,7 @@ def test_an_undo_knows_only_deletions_of_the_whole_prefix(monkeypatch):
     finds("refuses the last deletion needlessly", recipe="undo")
 
 
-def test_a_revert_skips_keys_in_silence(monkeypatch):
+def test_the_model_detects_a_revert_that_silently_skips_keys(monkeypatch):
     monkeypatch.setattr(reverting.Revert, "_skip", lambda *_: None)
     finds("is not reverted", recipe="undo", workers=3)
 
@@ -72,24 +72,24 @@ def test_a_revert_skips_keys_in_silence(monkeypatch):
 SEMAPHORE = {"recipe": "semaphore", "way": "with", "workers": 3, "clients": ("asyncio",) * 2}
 
 
-def test_a_semaphore_does_not_compare_its_callers(monkeypatch):
+def test_the_model_detects_a_semaphore_that_ignores_the_limits_of_other_callers(monkeypatch):
     monkeypatch.setattr(line.Line, "_n_of", lambda self, _: self.n)
     finds("was never first in line", **SEMAPHORE)
 
 
-def test_a_semaphore_waits_for_one_holder_only(monkeypatch):
+def test_the_model_detects_a_semaphore_that_waits_for_only_one_holder(monkeypatch):
     sound = line.Line.behind
     monkeypatch.setattr(line.Line, "behind", lambda it, keys, *rest: sound(it, {min(keys)}, *rest))
     finds("for a free place", **SEMAPHORE)
 
 
-def test_a_block_ends_the_acquisition_of_the_thread_that_it_ends_in(monkeypatch):
+def test_the_model_detects_a_block_that_ends_another_threads_acquisition(monkeypatch):
     monkeypatch.setattr(acquisitions.Acquisitions, "leaving", lambda self, _: self._holding()[0])
     plan = {"way": "with, ended elsewhere", "shared": True, "workers": 3, "clients": ("blocking",)}
     finds("finished and stays|another has ended", recipe="queue claim", **plan)
 
 
-def test_an_item_goes_back_only_if_its_old_key_is_free(monkeypatch):
+def test_the_model_detects_an_item_lost_because_its_old_key_is_taken(monkeypatch):
     def restore(self, item):
         draft = Draft().when(version(item.key) == 0).then(put(item.key, item.value))
         yield from commit(self.engine, draft)
@@ -101,13 +101,13 @@ def test_an_item_goes_back_only_if_its_old_key_is_free(monkeypatch):
 
 
 @pytest.mark.parametrize("quota", ["prefix quota", "store quota"])
-def test_a_claim_gets_no_spare_room(monkeypatch, quota):
+def test_the_model_detects_a_claim_that_fails_at_a_full_quota(monkeypatch, quota):
     make = claim.WriteRequest
     monkeypatch.setattr(claim, "WriteRequest", lambda pick, spare_room: make(pick=pick))
     finds("space exceeded", errors.NoSpace, recipe="queue claim", level=5, faults=(quota,))
 
 
-def test_a_claim_without_a_lease_hides_its_item(monkeypatch):
+def test_the_model_detects_an_item_hidden_by_a_claim_without_a_lease(monkeypatch):
     def look(self, read, deadline):
         seen = yield from sound(self, read, deadline)
         return seen._replace(free=[]) if seen.has_copies else seen
@@ -118,23 +118,25 @@ def test_a_claim_without_a_lease_hides_its_item(monkeypatch):
 
 
 @pytest.mark.parametrize("is_generated", [False, True])
-def test_rewrites_do_not_depend_on_who_has_named_the_item(monkeypatch, is_generated):
+def test_the_model_detects_generated_and_named_items_treated_alike_on_rewrite(
+    monkeypatch, is_generated
+):
     monkeypatch.setattr(claim, "is_generated", lambda _: is_generated)
     finds("instead of|lacks", recipe="rewritten job")
 
 
-def test_a_write_is_discarded_in_silence(monkeypatch):
+def test_the_model_detects_a_write_that_is_discarded_without_a_warning(monkeypatch):
     monkeypatch.setattr(claim.Claim, "_warn_if_discarded", lambda *_: None)
     finds("lacks.*discarded", recipe="rewritten job")
 
 
-def test_a_wait_ends_with_its_first_unanswered_read(monkeypatch):
+def test_the_model_detects_a_wait_that_ends_at_its_first_failed_read(monkeypatch):
     monkeypatch.setattr(items, "through_outages", lambda _, request, *__: request())
     plan = {"faults": ("long outage",), "workers": 3}
     finds("the wait of .* ends with", recipe="queue claim", **plan)
 
 
-def test_a_double_barrier_waits_for_the_next_round(monkeypatch):
+def test_the_model_detects_a_double_barrier_that_waits_for_the_next_round(monkeypatch):
     def leave(self, deadline):
         self._opened = 2**62
         return sound(self, deadline)
@@ -144,7 +146,7 @@ def test_a_double_barrier_waits_for_the_next_round(monkeypatch):
     finds("does not finish", recipe="double barrier", clients=("asyncio",) * 2, rounds=5)
 
 
-def test_a_watch_resumes_after_its_last_event(monkeypatch):
+def test_the_model_detects_a_watch_that_ignores_progress_when_it_resumes(monkeypatch):
     def create(self):
         self._after_progress = 0
         return sound(self)

@@ -99,7 +99,7 @@ def world():
 
 
 @pytest.mark.parametrize("start", [0, 2, 5, 100])
-def test_the_usual_case_costs_no_read(world, start):
+def test_resuming_a_watch_after_a_normal_restart_needs_no_extra_read(world, start):
     world.catch_up()
     watcher = world.watch(start)
     world.restart()
@@ -107,7 +107,7 @@ def test_the_usual_case_costs_no_read(world, start):
 
 
 @pytest.mark.parametrize(("has_quorum", "expected"), [(True, [5]), (False, [2, 3, 4, 5])])
-def test_a_member_that_lags(world, has_quorum, expected):
+def test_a_watch_at_a_lagging_member_is_not_taken_for_a_rollback(world, has_quorum, expected):
     world.has_quorum = has_quorum
     watcher = world.watch()
     world.put()
@@ -126,7 +126,7 @@ def test_a_rollback_is_noticed_once_there_is_a_quorum(world):
         world.events(watcher)
 
 
-def test_a_read_of_the_program_shows_a_rollback_too(world):
+def test_a_watch_raises_a_rollback_that_an_ordinary_read_revealed(world):
     world.catch_up()
     watcher = world.watch()
     world.restart(lost=2)
@@ -138,7 +138,9 @@ def test_a_read_of_the_program_shows_a_rollback_too(world):
 
 
 @pytest.mark.parametrize("start", [5, 100])
-def test_a_proxy_that_confirms_with_the_requested_revision(world, start, monkeypatch):
+def test_a_proxy_that_confirms_with_the_requested_revision_is_no_rollback(
+    world, start, monkeypatch
+):
     def confirm(stream, response):
         response.header.revision = start
         stream.messages.append(response.SerializeToString())
@@ -152,7 +154,7 @@ def test_a_proxy_that_confirms_with_the_requested_revision(world, start, monkeyp
     assert world.events(watcher) == []
 
 
-def test_a_message_that_an_interrupt_has_lost_comes_again(world, monkeypatch):
+def test_watch_events_lost_to_an_exception_are_delivered_again(world, monkeypatch):
     watcher = world.watch(2)
     world.catch_up()
     with monkeypatch.context() as patch:

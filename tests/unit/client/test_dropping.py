@@ -20,7 +20,7 @@ def test_objects_that_are_dropped_one_after_the_other_are_closed():
         assert closed.get(timeout=30) == name
 
 
-def test_thousands_of_drops_start_one_thread_and_a_drop_during_its_work_another(monkeypatch):
+def test_thousands_of_dropped_objects_are_closed_by_one_thread_at_a_time(monkeypatch):
     finalizers, starts, closed = Finalizers(), [], []
     late, owners = [Owner()], [Owner() for _ in range(2000)]
     with monkeypatch.context() as patch:

@@ -96,7 +96,7 @@ def test_a_write_that_was_not_sent_goes_to_the_next_endpoint(
 
 @pytest.mark.parametrize(("method", "request_"), READS)
 @pytest.mark.parametrize("failure", [LOST, REFUSED, SILENT])
-def test_what_can_be_repeated_is_until_the_deadline(
+def test_idempotent_calls_are_retried_until_the_deadline(
     make: Callable[..., Engine],
     clock: Clock,
     method: Method[Message, Message],
@@ -115,7 +115,7 @@ def test_what_can_be_repeated_is_until_the_deadline(
     assert raised.value.timed_out
 
 
-def test_the_reason_is_what_failed_not_that_time_is_over(
+def test_a_timed_out_call_reports_the_connection_error_rather_than_the_deadline(
     make: Callable[..., Engine], clock: Clock
 ) -> None:
     network = Network(REFUSED, REFUSED, CallError(Code.DEADLINE_EXCEEDED, "late", sent=False))
@@ -135,7 +135,7 @@ def test_one_silent_endpoint_does_not_cost_all_the_time(
     assert left == [5.0, 10.0, 10.0]
 
 
-def test_a_server_may_take_longer_than_the_search_for_it(
+def test_a_download_gets_its_full_timeout_once_a_server_is_reached(
     make: Callable[..., Engine], clock: Clock
 ) -> None:
     """A snapshot of a large store: its first piece takes a while."""
@@ -157,7 +157,7 @@ def test_a_server_may_take_longer_than_the_search_for_it(
     assert deadlines == [clock.now + 60.0]
 
 
-def test_answers_of_the_server_are_not_argued_with(
+def test_an_application_error_from_the_server_is_not_retried(
     make: Callable[..., Engine], clock: Clock
 ) -> None:
     network = Network(CallError(Code.OUT_OF_RANGE, errors.Compacted.text))
@@ -167,7 +167,7 @@ def test_answers_of_the_server_are_not_argued_with(
 
 
 @pytest.mark.parametrize(("endpoints", "attempts"), [("a", 1), ("ab", 2)])
-def test_another_member_may_not_be_a_learner(
+def test_a_call_refused_by_a_learner_is_retried_at_another_endpoint(
     make: Callable[..., Engine], clock: Clock, endpoints: str, attempts: int
 ) -> None:
     learner = CallError(Code.UNAVAILABLE, errors.NotSupportedForLearner.text)
@@ -187,7 +187,7 @@ def test_another_member_may_not_be_a_learner(
         CallError(Code.UNKNOWN, "context deadline exceeded"),
     ],
 )
-def test_a_call_that_the_server_gives_up_is_like_one_that_it_does_not_answer(
+def test_a_call_that_the_server_aborts_is_handled_like_a_lost_response(
     make: Callable[..., Engine], clock: Clock, given_up: CallError
 ) -> None:
     network = Network(given_up, b"")
@@ -200,7 +200,9 @@ def test_a_call_that_the_server_gives_up_is_like_one_that_it_does_not_answer(
         assert isinstance(raised.value, errors.Unavailable)
 
 
-def test_a_closed_transport_is_asked_once(make: Callable[..., Engine], clock: Clock) -> None:
+def test_a_call_on_a_closed_transport_is_not_retried(
+    make: Callable[..., Engine], clock: Clock
+) -> None:
     network = Network(CallError(Code.CANCELLED, "the server is closed", sent=False))
     with pytest.raises(errors.Cancelled):
         play(make().call(methods.RANGE, rpc.RangeRequest(key=b"k")), network, clock)
@@ -261,7 +263,7 @@ def test_logins_happen_once_and_again_when_they_are_stale(
     assert network.sent[-1].metadata == (("token", "two"), *REQUIRE_LEADER)
 
 
-def test_one_login_serves_all_that_wait(make: Callable[..., Engine], clock: Clock) -> None:
+def test_concurrent_calls_share_one_login(make: Callable[..., Engine], clock: Clock) -> None:
     engine = make(login=("user", "password"))
     first = engine.call(methods.PUT, rpc.PutRequest(key=b"k"))
     second = engine.call(methods.PUT, rpc.PutRequest(key=b"k"))
@@ -276,7 +278,7 @@ def test_one_login_serves_all_that_wait(make: Callable[..., Engine], clock: Cloc
 
 
 @pytest.mark.parametrize("login", [None, ("user", "password")])
-def test_a_write_that_changes_of_auth_overtake_is_retried(make, clock, login):
+def test_a_write_refused_for_an_old_auth_revision_is_retried(make, clock, login):
     old = CallError(Code.INVALID_ARGUMENT, errors.AuthOldRevision.text)
     logins = _token("one"), old, _token("two"), old, _token("three")
     responses = (*logins, b"") if login else (old, old, b"")
@@ -305,14 +307,16 @@ def test_without_auth_there_is_no_token(make: Callable[..., Engine], clock: Cloc
     assert network.sent[1].metadata == REQUIRE_LEADER
 
 
-def test_wrong_passwords_are_told(make: Callable[..., Engine], clock: Clock) -> None:
+def test_a_wrong_password_raises_auth_failed(make: Callable[..., Engine], clock: Clock) -> None:
     network = Network(CallError(Code.INVALID_ARGUMENT, errors.AuthFailed.text))
     engine = make(login=("user", "wrong"))
     with pytest.raises(errors.AuthFailed):
         play(engine.call(methods.PUT, rpc.PutRequest(key=b"k")), network, clock)
 
 
-def test_members_are_learnt_now_and_then(make: Callable[..., Engine], clock: Clock) -> None:
+def test_endpoints_are_refreshed_periodically_from_the_member_list(
+    make: Callable[..., Engine], clock: Clock
+) -> None:
     members = rpc.MemberListResponse(
         members=[
             rpc.Member(clientURLs=["http://x:1"]),
@@ -333,7 +337,7 @@ def test_members_are_learnt_now_and_then(make: Callable[..., Engine], clock: Clo
     assert engine.pool.endpoints == ["http://x:1", "http://y:1"]
 
 
-def test_a_lease_that_a_lost_attempt_revoked_is_revoked(
+def test_lease_not_found_on_a_retried_revoke_counts_as_success(
     make: Callable[..., Engine], clock: Clock
 ) -> None:
     gone = CallError(Code.NOT_FOUND, errors.LeaseNotFound.text)

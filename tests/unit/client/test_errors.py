@@ -16,20 +16,20 @@ _GENERIC = {Failure.UNKNOWN_METHOD, Failure.OUT_OF_MEMORY}
 
 
 @pytest.mark.parametrize("failure", [one for one in Failure if one not in _GENERIC])
-def test_what_our_server_says_is_typed(failure: Failure) -> None:
+def test_every_server_error_text_maps_to_its_own_exception_class(failure: Failure) -> None:
     error = from_status(failure.code, failure.text)
     assert type(error).text == failure.text
     assert (error.code, error.message, str(error)) == (failure.code, failure.text, failure.text)
 
 
-def test_texts_are_unique() -> None:
+def test_no_two_error_classes_share_a_text() -> None:
     kinds = [kind for kind in vars(errors).values() if isinstance(kind, type)]
     texts = [kind.text for kind in kinds if issubclass(kind, EtcdError) and kind.text]
     assert len(texts) == len(set(texts)) > 60
 
 
 @pytest.mark.parametrize("text", sorted(BY_TEXT))
-def test_the_text_decides_whatever_the_code(text: str) -> None:
+def test_the_error_class_is_chosen_by_text_whatever_the_status_code(text: str) -> None:
     """Errors inside of the lock service, and some others, arrive as Unknown."""
     assert type(from_status(Code.UNKNOWN, text)) is BY_TEXT[text]
 
@@ -44,13 +44,15 @@ def test_the_text_decides_whatever_the_code(text: str) -> None:
         (99, EtcdError),
     ],
 )
-def test_other_texts_go_by_their_code(code: int, kind: type[EtcdError]) -> None:
+def test_an_unknown_error_text_is_classified_by_its_status_code(
+    code: int, kind: type[EtcdError]
+) -> None:
     error = from_status(code, "anything")
     assert type(error) is kind
     assert error.code == code
 
 
-def test_no_answer_is_a_timeout_and_a_lost_server() -> None:
+def test_deadline_exceeded_is_both_a_timeout_error_and_unavailable() -> None:
     error = from_status(Code.DEADLINE_EXCEEDED, "context deadline exceeded")
     assert isinstance(error, TimeoutError)
     assert isinstance(error, errors.Unavailable)
@@ -68,13 +70,13 @@ def test_no_answer_is_a_timeout_and_a_lost_server() -> None:
         (CallError(Code.INVALID_ARGUMENT, errors.DuplicateKey.text), False, False),
     ],
 )
-def test_errors_say_whether_it_may_have_happened(
+def test_errors_say_whether_the_call_may_have_been_applied(
     failure: CallError, repeatable: bool, uncertain: bool
 ) -> None:
     assert translate(failure, repeatable=repeatable).maybe_applied is uncertain
 
 
-def test_a_permanent_error_keeps_the_doubt_about_an_earlier_attempt() -> None:
+def test_a_permanent_error_keeps_maybe_applied_from_an_earlier_attempt() -> None:
     gone = CallError(Code.UNAVAILABLE, "gone", sent=False, permanent=True)
     transport = Mock(spec=["unary", "close"])
     transport.unary.side_effect = [CallError(Code.UNAVAILABLE, "lost"), gone]

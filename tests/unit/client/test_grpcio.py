@@ -39,7 +39,9 @@ def stream_of(transport: GrpcioTransport) -> GrpcioStream:
     return transport.stream("/any", later(9), ())
 
 
-def test_a_stream_outlives_waits_that_end(transport: GrpcioTransport) -> None:
+def test_a_stream_stays_usable_after_a_receive_times_out_or_is_interrupted(
+    transport: GrpcioTransport,
+) -> None:
     stream = stream_of(transport)
     with pytest.raises(TimeoutError):
         stream.receive(later(0.01))
@@ -80,7 +82,7 @@ def test_no_call_is_sent_after_its_deadline(transport: GrpcioTransport) -> None:
     assert (caught.value.code, caught.value.sent) == (Code.DEADLINE_EXCEEDED, False)
 
 
-def test_nobody_listens() -> None:
+def test_a_refused_connection_is_unavailable_and_counts_as_not_sent() -> None:
     transport = GrpcioTransport(Endpoint.parse("127.0.0.1:1"))
     with pytest.raises(CallError, match="Connection refused") as raised:
         transport.unary("/any", b"", later(9), ())
@@ -88,7 +90,7 @@ def test_nobody_listens() -> None:
     transport.close()
 
 
-def test_a_stream_that_gevent_rules_out_warns(transport, monkeypatch):
+def test_opening_a_stream_under_gevent_without_init_gevent_warns_and_fails(transport, monkeypatch):
     monkeypatch.setattr("pykvd.client.wire.grpcio.in_greenlet", lambda: True)
     with pytest.warns(RuntimeWarning, match="init_gevent"), pytest.raises(CallError):
         stream_of(transport)

@@ -37,13 +37,15 @@ LOCAL = rpc.RangeRequest(serializable=True)
         ("ab", methods.MEMBER_PROMOTE, rpc.MemberPromoteRequest(), False),
     ],
 )
-def test_which_calls_ask_for_a_leader(endpoints, method, request_, asks):
+def test_require_leader_metadata_is_sent_only_with_the_calls_that_need_it(
+    endpoints, method, request_, asks
+):
     clock, network = Clock(), Network(b"")
     play(Engine(Pool(endpoints), clock=clock).call(method, request_), network, clock)
     assert network.sent[0].metadata == (REQUIRE_LEADER if asks else ())
 
 
-def test_a_write_is_sent_again_only_after_a_refusal_that_it_has_asked_for():
+def test_a_write_is_retried_after_no_leader_only_if_it_was_sent_with_require_leader():
     clock, network, doubts = Clock(), Network(NO_LEADER), []
     engine = Engine(Pool("abc"), clock=clock)
     plan = engine.call(methods.PUT, rpc.PutRequest(), in_doubt=lambda: doubts.append(clock.now))
@@ -53,7 +55,7 @@ def test_a_write_is_sent_again_only_after_a_refusal_that_it_has_asked_for():
     assert doubts == [Clock().now]
 
 
-def test_an_endpoint_has_one_probe_and_another_if_that_is_lost_in_a_fork():
+def test_a_failed_endpoint_is_probed_once_and_again_if_the_probe_never_ends():
     pool = Pool("ab")
     pool.failed("a", 0.0)
     assert [pool.to_probe(now) for now in (0.0, 1.0, 1.0 + PROBE_TIMEOUT)] == [[], ["a"], []]
@@ -106,7 +108,7 @@ class Renewals(list):
 
 
 @pytest.mark.parametrize(("granted_after", "expected"), [(5, []), (99, [7, 500])])
-def test_refused_leases_among_many(granted_after, expected):
+def test_among_many_leases_only_those_whose_renewal_is_refused_are_lost(granted_after, expected):
     clock, lost, streams = Clock(), [], []
     keeper, began = Keeper(Engine(Pool("ab"), clock=clock)), clock.now
 
@@ -148,7 +150,7 @@ def test_renewals_log_in_once_auth_is_enabled():
     assert renewal.confirmed
 
 
-def test_a_silent_renewal_of_a_long_lease_does_not_cost_a_short_one():
+def test_an_unanswered_renewal_of_a_long_lease_does_not_delay_a_short_lease():
     clock = Clock()
     keeper = Keeper(Engine(Pool("ab"), clock=clock))
 

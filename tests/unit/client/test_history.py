@@ -201,7 +201,7 @@ def test_a_newer_server_gets_no_watch_to_refuse(denies_status):
     assert (server.search(), len(server.creates)) == (CHANGES, 1)
 
 
-def test_a_search_at_the_latest_release_of_an_old_line():
+def test_a_history_search_finds_all_changes_at_etcd_3_5_33():
     class Refusing(Server):
         version = "3.5.33"
 
@@ -213,7 +213,7 @@ def test_a_search_at_the_latest_release_of_an_old_line():
     assert Refusing(reading_s=2.0).search() == CHANGES
 
 
-def test_a_repeated_cancellation_is_no_new_round():
+def test_duplicate_cancellations_from_an_old_etcd_do_not_end_a_search_early():
     class Repeating(OldEtcd):
         def _begin_round(self):
             super()._begin_round()
@@ -231,7 +231,9 @@ def test_a_repeated_cancellation_is_no_new_round():
         (API_VERSION, 10**8, 20.0, [True]),
     ],
 )
-def test_only_a_small_and_silent_etcd_is_spared_fragments(version, size, silence_s, fragments):
+def test_a_search_turns_fragments_off_only_for_a_small_and_silent_etcd(
+    version, size, silence_s, fragments
+):
     server = Server(reading_s=silence_s)
     server.version, server.size = version, size
     assert server.search() == CHANGES

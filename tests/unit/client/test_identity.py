@@ -48,14 +48,14 @@ def cluster():
 
 
 @pytest.mark.parametrize("then", [LOST, REFUSED, NO_SERVICE])
-def test_a_write_in_doubt_keeps_its_identity_and_its_ticket(cluster, then):
+def test_a_retried_write_keeps_its_writer_sequence_and_ticket(cluster, then):
     """With a newer ticket, a member that has dropped the receipt would apply it again."""
     cluster.put(LOST, then)
     assert len({(each.writer, each.sequence, each.since) for each in cluster.writes}) == 1
     assert [each.doubted for each in cluster.writes] == [False, True, True]
 
 
-def test_also_when_the_ticket_gets_old(cluster):
+def test_a_retried_write_keeps_its_ticket_even_when_the_ticket_is_old(cluster):
     def slowly(step):
         cluster.clock.now += 60
         return cluster(step)
@@ -67,19 +67,19 @@ def test_also_when_the_ticket_gets_old(cluster):
 
 
 @pytest.mark.parametrize("text", [FORGOTTEN, ANSWER_DROPPED])
-def test_it_is_not_repeated_when_the_cluster_has_no_answer(cluster, text):
+def test_a_write_is_not_retried_once_the_cluster_has_dropped_its_response(cluster, text):
     with pytest.raises(errors.Unavailable, match=text) as raised:
         cluster.put(LOST, CallError(Code.UNAVAILABLE, text))
     assert (len(cluster.writes), raised.value.maybe_applied) == (2, True)
 
 
-def test_one_that_is_not_in_doubt_begins_anew(cluster):
+def test_a_write_that_surely_was_not_applied_is_retried_with_a_new_identity(cluster):
     cluster.put(CallError(Code.UNAVAILABLE, FORGOTTEN))
     first, second = cluster.writes
     assert (first.writer != second.writer, second.since, second.doubted) == (True, 3, False)
 
 
-def test_a_ticket_that_is_lost_is_not_taken_for_a_server_without_the_service():
+def test_a_lost_ticket_request_is_not_taken_for_a_server_without_safe_retries():
     cluster, losses = Cluster(), [LOST, REFUSED]
     plan = cluster.engine.call(methods.PUT, rpc.PutRequest())
     play(plan, lambda step: losses.pop() if losses else cluster(step), cluster.clock)

@@ -162,7 +162,7 @@ def test_a_release_that_is_denied_is_retried_until_the_permission_is_back(world)
     world.run(main())
 
 
-def test_a_hold_that_is_cancelled_before_a_long_outage_is_undone_afterwards(world):
+def test_a_barrier_hold_cancelled_before_a_long_outage_is_undone_afterwards(world):
     async def main():
         async with world.client() as db:
             await db.put("first write", "")
@@ -180,7 +180,7 @@ def test_a_hold_that_is_cancelled_before_a_long_outage_is_undone_afterwards(worl
     world.run(main())
 
 
-def test_the_retries_end_with_the_lease(world, play):
+def test_retries_of_a_failed_release_stop_when_the_lease_is_lost(world, play):
     async def scenario(actor, lease):
         await end_block_in_outage(world, actor, actor.client.lock("x", lease=lease))
         await actor.sleep(OUTAGE)

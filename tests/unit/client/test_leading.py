@@ -15,7 +15,7 @@ from tests.unit.client.plans import Clock, play
 @pytest.mark.parametrize(
     ("grace", "renewed_for", "ends_after"), [(None, 0, 9), (5, 0, 7), (None, 20, 17)]
 )
-def test_a_term_ends_its_grace_before_the_lease_can(grace, renewed_for, ends_after):
+def test_leadership_ends_a_grace_period_before_the_lease_can_expire(grace, renewed_for, ends_after):
     clock = Clock()
     session = Session(Engine(Pool("a"), clock=clock), 12, None, None)
     asked = session.granted_at = clock.now

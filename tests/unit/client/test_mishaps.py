@@ -68,7 +68,7 @@ def test_candidates_with_one_lease_and_one_value_are_told_apart(world, gives_up)
         assert not world.store.keys(b"x/")
 
 
-def test_a_contender_in_doubt_leaves_although_the_store_is_full(world):
+def test_a_contender_with_an_uncertain_acquire_cleans_up_although_the_store_is_full(world):
     """Its marker against late requests finds no room, and its lease would stay for long."""
 
     @running(world)
@@ -113,7 +113,7 @@ def test_an_interrupt_of_a_blocking_get_loses_no_item(world, timeout):
 
 
 @pytest.mark.parametrize("kind", ["queue", "priority_queue"])
-def test_a_claim_without_an_answer_lets_no_later_item_pass(world, kind):
+def test_a_claim_whose_response_is_lost_does_not_reorder_the_queue(world, kind):
     """With etcd's calls it cannot be repeated, and hides its item until it is undone."""
     taken, lost, unary = [], [], world.network.unary
 
@@ -143,7 +143,7 @@ def test_a_claim_without_an_answer_lets_no_later_item_pass(world, kind):
 
 @pytest.mark.parametrize("gives_lease", [False, True])
 @pytest.mark.parametrize("recipe", ["lock", "election"])
-def test_a_contender_whose_key_is_deleted_before_its_first_look_does_not_win(
+def test_a_contender_whose_key_is_deleted_before_its_first_read_does_not_win(
     world, recipe, gives_lease
 ):
     """Both keys are deleted while the contender's first read is delayed, so it reads no rival."""

@@ -42,7 +42,7 @@ def one_warning(text, *, at):
 
 @pytest.mark.parametrize("call", ["get", "claim"])
 @pytest.mark.parametrize("backlog", [3, pytest.param(300, marks=pytest.mark.slow)])
-def test_workers_that_drain_a_backlog_stop_at_a_lock(world, call, backlog):
+def test_queue_workers_raise_name_conflict_at_a_lock_key_and_leave_it_intact(world, call, backlog):
     taken = []
 
     async def drain(queue):
@@ -66,7 +66,7 @@ def test_workers_that_drain_a_backlog_stop_at_a_lock(world, call, backlog):
 
 
 @pytest.mark.parametrize("call", ["get", "claim"])
-def test_a_worker_that_a_lock_wakes_leaves_it_alone(world, call):
+def test_a_waiting_worker_woken_by_a_lock_of_the_same_name_raises_name_conflict(world, call):
     @running(world)
     async def _(client):
         worker = asyncio.ensure_future(take(client.queue("q"), call))
@@ -95,7 +95,7 @@ def test_get_deletes_nothing_unread_once_it_has_met_a_lock(monkeypatch):
                     await queue.get()
 
 
-def test_clear_removes_the_failed_items_of_a_queue_below(world):
+def test_clear_warns_when_it_removes_failed_items_of_a_nested_queue(world):
     @running(world)
     async def _(client):
         for name in ("q", "r/high"):
@@ -106,7 +106,7 @@ def test_clear_removes_the_failed_items_of_a_queue_below(world):
             assert await client.queue("r").clear() == 1
 
 
-def test_put_back_takes_the_failed_item_of_a_queue_below(world):
+def test_put_back_warns_when_it_takes_a_failed_item_of_a_nested_queue(world):
     @running(world)
     async def _(client):
         await client.queue("q/high").put("a")
@@ -116,7 +116,7 @@ def test_put_back_takes_the_failed_item_of_a_queue_below(world):
 
 
 @pytest.mark.parametrize("inner", ["q/0", "q/2027", "q/dead"])
-def test_clear_finds_a_queue_among_many_other_items(world, inner):
+def test_clear_warns_of_a_nested_queue_hidden_among_many_other_items(world, inner):
     @running(world)
     async def _(client):
         await client.queue("q").put_many(["own"] * 40)
@@ -127,7 +127,7 @@ def test_clear_finds_a_queue_among_many_other_items(world, inner):
 
 
 @pytest.mark.parametrize("call", ["get", "claim", "clear"])
-def test_names_with_numbers_are_no_other_queue(world, call):
+def test_numbers_in_names_do_not_trigger_the_nested_queue_warning(world, call):
     @running(world)
     async def _(client):
         await client.queue("shop/12345").put("like a priority")
@@ -141,7 +141,7 @@ def test_an_item_that_get_has_put_back_is_still_of_its_queue():
         assert queue_of(key) == queue_of(unique_key(key, 5)) == b"q/"
 
 
-def test_items_by_hand_may_expire_and_have_any_name(world):
+def test_manually_written_items_with_any_name_or_ttl_work_without_a_warning(world):
     @running(world)
     async def _(client):
         queue = client.queue("q")
@@ -150,7 +150,7 @@ def test_items_by_hand_may_expire_and_have_any_name(world):
         assert (await queue.cancel("q/3"), await queue.clear()) == (True, 1)
 
 
-def test_jobs_that_are_named_by_url(world):
+def test_items_named_by_url_are_delivered_without_a_warning(world):
     @running(world)
     async def _(client):
         await client.put_many({"q/https://example.org/a": "a", "q/https://example.org/b": "b"})
@@ -179,7 +179,7 @@ def test_a_semaphore_counts_only_its_own_contenders(world, n):
         assert not await client.semaphore("api", n).acquire(blocking=False)
 
 
-def test_a_blocking_call_warns_while_it_waits(monkeypatch):
+def test_a_blocking_acquire_warns_of_data_under_its_name_while_it_waits(monkeypatch):
     monkeypatch.setattr(line, "LONG_WAIT_S", 0.01)
 
     def wait_for_lock():
@@ -195,7 +195,7 @@ def test_a_blocking_call_warns_while_it_waits(monkeypatch):
             assert waiting.result()
 
 
-def test_a_short_wait_for_a_lock_with_a_longer_name(world):
+def test_a_short_wait_behind_a_lock_with_a_nested_name_gives_no_warning(world):
     @running(world)
     async def _(client):
         async with client.lock("table/row"):
@@ -203,7 +203,7 @@ def test_a_short_wait_for_a_lock_with_a_longer_name(world):
             assert not await client.lock("table").acquire(timeout=9)
 
 
-def test_a_waiter_behind_another_learns_of_the_data_too(world):
+def test_a_waiter_behind_another_waiter_is_also_warned_of_data_under_the_lock_name(world):
     @running(world)
     async def _(client):
         await client.put("x/session", "token", ttl=600)
@@ -214,7 +214,7 @@ def test_a_waiter_behind_another_learns_of_the_data_too(world):
                 assert not await client.lock("x").acquire(timeout=11)
 
 
-def test_a_double_barrier_beside_data(world):
+def test_a_double_barrier_warns_when_it_overwrites_a_data_key(world):
     @running(world)
     async def _(client):
         await client.put_many({"x/ready": "yes", "x/waiters-seen": "3"}, ttl=600)
@@ -223,7 +223,7 @@ def test_a_double_barrier_beside_data(world):
                 pass
 
 
-def test_a_caller_may_check_that_its_lock_excludes(world):
+def test_trying_a_lock_that_the_caller_holds_fails_without_a_warning(world):
     @running(world)
     async def _(client):
         async def other_task():
@@ -239,7 +239,7 @@ def test_a_caller_may_check_that_its_lock_excludes(world):
             await between
 
 
-def test_a_barrier_that_is_closed_by_hand_with_a_reason(world):
+def test_a_barrier_key_written_by_hand_blocks_and_is_released_without_a_warning(world):
     @running(world)
     async def _(client):
         await client.put("pause", "maintenance until noon")
@@ -249,7 +249,7 @@ def test_a_barrier_that_is_closed_by_hand_with_a_reason(world):
         assert not world.store.keys(b"")
 
 
-def test_get_beside_claim(world):
+def test_get_takes_a_claimed_item_without_a_warning(world):
     @running(world)
     async def _(client):
         queue = client.queue("q")
@@ -280,7 +280,7 @@ def test_a_job_may_be_retried_for_ever_with_a_delay(world, delay):
         assert await take(client.queue("q"), "claim", retry_delay=delay) == b"patient"
 
 
-def test_a_job_that_comes_for_the_tenth_time(world):
+def test_a_job_delivered_for_the_tenth_time_warns_about_attempts(world):
     @running(world)
     async def _(client):
         await client.queue("q").put("poison")
@@ -292,7 +292,7 @@ def test_a_job_that_comes_for_the_tenth_time(world):
 
 
 @pytest.mark.parametrize("delay", [0, 5])
-def test_a_put_operation_that_is_applied_twice(world, delay):
+def test_a_put_operation_applied_twice_stores_one_item(world, delay):
     @running(world)
     async def _(client):
         job = client.queue("q").put_operation("job", delay=delay)
@@ -304,7 +304,7 @@ def test_a_put_operation_that_is_applied_twice(world, delay):
 
 
 @pytest.mark.parametrize("call", ["get", "claim", "counts"])
-def test_a_queue_by_its_full_name_sees_the_claims_of_a_namespace(world, call):
+def test_using_a_namespaced_queue_by_its_full_name_warns_of_the_namespaces_claims(world, call):
     @running(world)
     async def _(client):
         async with world.client(2) as tenant:
@@ -316,7 +316,7 @@ def test_a_queue_by_its_full_name_sees_the_claims_of_a_namespace(world, call):
                 await (queue.counts() if call == "counts" else take(queue, call))
 
 
-def test_one_client_with_both_names_of_a_queue(world):
+def test_one_client_can_get_from_a_queue_by_its_full_and_its_namespaced_name(world):
     @running(world)
     async def _(client):
         await client.queue("/shop/q").put_many(["a", "b"])
@@ -357,7 +357,7 @@ def test_a_candidate_may_win_again_and_resign(world, thread_local):
         assert not world.store.keys(b"")
 
 
-def test_a_lost_leader_that_resigns_after_another_has_won(world):
+def test_a_lost_leaders_resign_ends_the_new_lead_on_a_shared_election_object(world):
     @running(world)
     async def _(client):
         async def other_task():

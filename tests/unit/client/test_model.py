@@ -42,7 +42,7 @@ def test_every_recipe_is_in_the_model(client):
 
 
 @pytest.mark.parametrize("seed", range(len(SCENARIOS)), ids=SCENARIOS)
-def test_fixed_seeds(seed):
+def test_recipes_pass_the_model_checks_for_fixed_seeds(seed):
     run = Run(seed, clients=KINDS, seconds=8, burst=0)
     run.check()
     assert run.history.changes
@@ -61,7 +61,7 @@ def test_the_checks_that_a_late_resign_excuses_are_counted():
 
 @pytest.mark.slow
 @pytest.mark.timeout(900)
-def test_few_runs_skip_a_check():
+def test_only_a_small_share_of_model_runs_skips_each_check():
     counts = []
     for seed in range(10 * len(SCENARIOS)):
         (run := Run(seed, burst=0)).check()
@@ -96,7 +96,7 @@ def test_a_clear_excuses_only_the_items_that_it_may_have_removed():
 
 @pytest.mark.long
 @pytest.mark.parametrize("block", range(40))
-def test_new_seeds(block):
+def test_recipes_pass_the_model_checks_for_fresh_seeds(block):
     for seed in new_seeds(block, len(SCENARIOS)):
         Run(seed).check()
 

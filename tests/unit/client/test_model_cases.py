@@ -33,7 +33,7 @@ def record_put(scenario, key, value=b"", lease=0):
     return kv
 
 
-def test_a_queue_may_be_empty_as_soon_as_the_server_has_started():
+def test_the_model_accepts_queue_empty_right_after_a_server_restart():
     run = calm_run("queue get", latency=0.0001)
 
     async def restart():
@@ -50,7 +50,7 @@ def test_a_queue_may_be_empty_as_soon_as_the_server_has_started():
     run.world.run(restart())
 
 
-def test_at_a_full_quota_the_workers_also_take_an_item_that_may_be_cancelled():
+def test_at_a_full_quota_the_model_expects_possibly_cancelled_items_to_be_taken():
     scenario = calm_run("queue claim").scenario
     scenario._attempts, scenario.run.storm.was_full = 2, True
     item = record_put(scenario, b"q/1", b"item")
@@ -81,7 +81,7 @@ def test_an_item_whose_delay_was_deleted_may_come_early_under_a_new_key():
     assert scenario.delivered(actor, b"item").workers == [actor]
 
 
-def test_an_older_producer_counts_on_from_the_long_numbers_of_our_keys():
+def test_a_simulated_older_producer_continues_the_numbering_of_generated_keys():
     run = calm_run("priority claim")
 
     @running(run.world)
@@ -93,7 +93,7 @@ def test_an_older_producer_counts_on_from_the_long_numbers_of_our_keys():
     assert [run.scenario.is_named(kv.key) for kv in run.scenario.waiting()] == [False, True]
 
 
-async def test_a_shared_claim_runs_out_of_time_by_the_timeout_that_it_was_made_with():
+async def test_the_model_times_a_shared_claim_by_the_timeout_it_was_created_with():
     def fail_after_a_second(*_, **__):
         run.world.scheduler.run(run.now + 1.0)
         raise errors.Unavailable
@@ -105,7 +105,7 @@ async def test_a_shared_claim_runs_out_of_time_by_the_timeout_that_it_was_made_w
     assert run.scenario._given_up == [(0.0, 1.0), (1.0, 2.0)]
 
 
-async def test_a_claim_that_gives_up_frees_its_item_before_it_returns(monkeypatch):
+async def test_the_model_excuses_a_lost_attempt_only_if_a_claim_timed_out(monkeypatch):
     monkeypatch.setattr(Queueing, "conclude", AsyncMock())
     scenario = calm_run("queue claim").scenario
     item = record_put(scenario, b"q/1", b"item")
@@ -120,7 +120,7 @@ async def test_a_claim_that_gives_up_frees_its_item_before_it_returns(monkeypatc
 
 
 @pytest.mark.parametrize(("latency", "round_seconds"), [(0.002, 10), (0.2, 25)])
-def test_each_further_round_gets_time_and_more_on_a_slow_network(latency, round_seconds):
+def test_the_models_time_limit_grows_with_rounds_and_network_latency(latency, round_seconds):
     run = calm_run("lock", latency=latency, rounds=16)
     run.scenario.again = lambda actor, _: actor.sleep(round_seconds)
     run.check()

@@ -28,7 +28,7 @@ def test_a_holder_whose_lease_has_survived_still_notices_a_deletion(make_world):
         assert not lock.locked
 
 
-def test_the_block_reports_what_locked_has_said(make_world):
+def test_a_lock_block_raises_lease_lost_after_a_pause_longer_than_the_ttl(make_world):
     @running(make_world(1))
     async def _(client):
         with pytest.raises(errors.LeaseLost):
@@ -36,7 +36,7 @@ def test_the_block_reports_what_locked_has_said(make_world):
                 pause(client, 10)
 
 
-def test_work_that_was_told_to_stop_runs_again(make_world):
+def test_lead_runs_the_work_again_after_a_pause_ended_its_term(make_world):
     @running(make_world(1))
     async def _(client):
         pauses = [0, 10]

@@ -6,19 +6,19 @@ from hypothesis import strategies as st
 from pykvd.client.core.pool import REST_MAX, REST_MIN, Pool
 
 
-def test_round_robin() -> None:
+def test_endpoints_are_picked_round_robin() -> None:
     pool = Pool("abc")
     assert [pool.pick(0.0) for _ in range(6)] == list("abcabc")
 
 
-def test_a_pool_that_stays_leaves_an_endpoint_that_fails() -> None:
+def test_a_sticky_pool_switches_only_when_its_endpoint_fails() -> None:
     pool = Pool("abc", stays=True)
     assert [pool.pick(0.0), pool.pick(0.0)] == ["a", "a"]
     pool.failed("a", 0.0)
     assert [pool.pick(0.0), pool.pick(99.0)] == ["b", "b"]
 
 
-def test_what_failed_rests_longer_each_time() -> None:
+def test_a_failed_endpoint_backs_off_longer_after_each_failure() -> None:
     pool = Pool("ab")
     pool.failed("a", 0.0)
     assert {pool.pick(REST_MIN * 0.9) for _ in range(4)} == {"b"}
@@ -27,14 +27,14 @@ def test_what_failed_rests_longer_each_time() -> None:
     assert {pool.pick(1.0 + REST_MIN * 1.1) for _ in range(4)} == {"b"}
 
 
-def test_an_answer_ends_the_rest() -> None:
+def test_a_response_ends_an_endpoints_backoff() -> None:
     pool = Pool("ab")
     pool.failed("a", 0.0)
     pool.responded("a")
     assert {pool.pick(0.0) for _ in range(4)} == {"a", "b"}
 
 
-def test_with_all_resting_the_first_to_wake_is_tried() -> None:
+def test_with_all_endpoints_in_backoff_the_first_to_recover_is_picked() -> None:
     pool = Pool("ab")
     pool.failed("a", 0.0)
     pool.failed("b", 1.0)
@@ -43,7 +43,7 @@ def test_with_all_resting_the_first_to_wake_is_tried() -> None:
     assert pool.pick(1.0) == "b"
 
 
-def test_replacing_keeps_what_is_known() -> None:
+def test_replacing_the_endpoints_keeps_their_backoff() -> None:
     pool = Pool("ab")
     pool.failed("a", 0.0)
     pool.replace(["a", "c"])
@@ -56,7 +56,7 @@ def test_replacing_keeps_what_is_known() -> None:
     st.lists(st.tuples(st.sampled_from("abc"), st.sampled_from(["fail", "answer", "pick"]))),
     st.lists(st.floats(0, 10), min_size=1),
 )
-def test_there_is_always_one_and_nobody_rests_for_ever(
+def test_an_endpoint_is_always_picked_and_no_backoff_lasts_for_ever(
     steps: list[tuple[str, str]], times: list[float]
 ) -> None:
     pool = Pool("abc")

@@ -66,7 +66,7 @@ def test_a_job_may_write_to_its_item(world, make, fails):
         assert [each.value for each in await client.range("", prefix=True)] == [b"3"] * fails
 
 
-def test_failures_without_a_limit_use_up_none_of_a_later_one(world, make):
+def test_failures_without_an_attempt_limit_do_not_count_against_a_later_limit(world, make):
     @running(world)
     async def _(client):
         queue, rest = make(client)
@@ -187,7 +187,7 @@ def test_a_waiter_of_a_double_barrier_notices_the_loss_of_its_key(world):
 
 @pytest.mark.parametrize("call", ["get", "claim"])
 @pytest.mark.parametrize("server", ["answers", "is far away", "is silent", "is down"])
-def test_only_an_answer_makes_a_queue_empty(call, server):
+def test_a_timed_out_take_raises_queue_empty_only_if_the_server_responded(call, server):
     world = at_level(5)
 
     @running(world)
@@ -253,7 +253,7 @@ def test_an_item_is_stored_with_other_writes_or_not_at_all(world, make, delay):
 
 
 @pytest.mark.parametrize("delay", [-1, -0.001, timedelta(days=-1)], ids=str)
-def test_a_delay_that_is_over_means_now(make, delay):
+def test_a_delay_in_the_past_makes_the_item_available_at_once(make, delay):
     @running(at_level(5))
     async def _(client):
         queue, rest = make(client)
@@ -263,7 +263,9 @@ def test_a_delay_that_is_over_means_now(make, delay):
 
 
 @pytest.mark.parametrize(("between", "most_reads"), [(0, 5), (2, 5), (30, 210)])
-def test_counts_lists_delayed_items_that_lie_close_together(world, between, most_reads):
+def test_counts_needs_few_reads_for_delayed_items_that_lie_close_together(
+    world, between, most_reads
+):
     @running(world)
     async def _(client):
         queue = client.queue("q")
@@ -365,7 +367,7 @@ def test_a_broken_retry_delay_raises_and_frees_the_item(world, delay, error):
         (lambda queue, _: queue.cancel(None), "key: expected str"),
     ],
 )
-def test_wrong_calls_change_nothing(make, call, text):
+def test_invalid_queue_calls_raise_and_write_nothing(make, call, text):
     world = at_level(5)
 
     @running(world)

@@ -56,7 +56,7 @@ def test_callers_that_give_up_beside_a_producer_lose_no_item(world, jobs, way):
 
 @pytest.mark.in_ci("queue-etcd-1")
 @pytest.mark.parametrize(("level", "held"), [("etcd", 1), ("etcd", 70), (4, 1), (5, 1), (5, 70)])
-def test_a_claim_without_a_lease_hides_nothing(jobs, level, held):
+def test_a_claim_key_without_a_lease_does_not_hide_its_item(jobs, level, held):
     world = at_level(level)
 
     @running(world)
@@ -76,7 +76,7 @@ def test_a_claim_without_a_lease_hides_nothing(jobs, level, held):
 
 @pytest.mark.quick
 @pytest.mark.parametrize("attempts", [None, 3])
-def test_attempts_count_except_those_given_back(world, jobs, attempts):
+def test_each_claim_counts_as_an_attempt_unless_the_item_is_given_back(world, jobs, attempts):
     @running(world)
     async def _(client):
         queue, put = jobs(client)
@@ -136,7 +136,7 @@ def test_a_lost_claim_is_reported_as_a_lost_lock_is(world, ending, on_lost):
 
 
 @pytest.mark.parametrize("event", ["deletes its item", "an answer is lost"])
-def test_a_claim_that_was_kept_is_not_reported(world, event):
+def test_a_claim_that_was_never_lost_is_not_reported_as_lost(world, event):
     @running(world)
     async def _(client):
         await client.queue("q").put("a")
@@ -184,7 +184,7 @@ def test_a_delayed_item_that_was_deleted_hides_no_other(world, jobs, call):
 
 
 @pytest.mark.parametrize("call", ["get", "claim"])
-def test_takes_that_do_not_wait_get_all_that_is_free(world, jobs, call):
+def test_concurrent_nonblocking_takes_get_all_free_items(world, jobs, call):
     @running(world)
     async def _(client):
         queue, put = jobs(client)
@@ -195,7 +195,7 @@ def test_takes_that_do_not_wait_get_all_that_is_free(world, jobs, call):
 
 
 @pytest.mark.parametrize("call", ["get", "claim"])
-def test_a_queue_takes_the_items_of_those_below_it(world, call):
+def test_a_queue_takes_the_items_of_queues_nested_under_its_name(world, call):
     @running(world)
     async def _(client):
         await client.queue("jobs/high").put("later", delay=600)
@@ -214,7 +214,7 @@ def test_a_queue_takes_the_items_of_those_below_it(world, call):
         (lambda _, put: put("a", delay="1"), TypeError),
     ],
 )
-def test_wrong_calls_change_nothing(jobs, call, error):
+def test_invalid_queue_arguments_raise_and_write_nothing(jobs, call, error):
     world = at_level(5)
 
     @running(world)

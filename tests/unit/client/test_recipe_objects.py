@@ -13,7 +13,7 @@ def client():
         yield client
 
 
-def test_each_has_its_name_and_no_value(client):
+def test_the_repr_of_a_recipe_shows_its_name_but_not_its_value(client):
     election = client.election("vote", value="secret")
     client.put("flags/a", "secret")
     with client.register("me", "secret") as registration, client.mirror("flags/") as mirror:

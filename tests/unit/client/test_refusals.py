@@ -53,7 +53,7 @@ async def assert_refused(server, kind, text, call):
         assert other.range("", prefix=True).kvs == before
 
 
-async def test_a_lock_is_not_taken_twice_nor_waited_for_too_long(server, client):
+async def test_acquiring_a_held_lock_again_raises_and_waiting_for_it_times_out(server, client):
     lock = client.lock("x")
     await done(lock.acquire())
     await assert_refused(server, RuntimeError, "held already", lambda: lock.acquire(timeout=60))
@@ -84,7 +84,7 @@ async def test_only_a_leader_proclaims(server, client):
     await assert_refused(server, errors.ElectionNotLeader, None, lambda: election.proclaim("v"))
 
 
-async def test_a_barrier_is_held_once(server, client):
+async def test_holding_a_barrier_twice_raises_key_exists(server, client):
     await done(client.barrier("b").hold())
     await assert_refused(server, errors.KeyExists, None, client.barrier("b").hold)
 
@@ -123,12 +123,12 @@ class Etcd:
         (lambda db: db.queue("q").get(timeout=1), {}, "refused a read without a condition"),
     ],
 )
-def test_an_answer_that_cannot_be_right(server, call, answer, text):
+def test_an_impossible_server_response_raises_data_loss(server, call, answer, text):
     with Client(transport=Etcd(server, answer)) as db, pytest.raises(errors.DataLoss, match=text):
         call(db)
 
 
-def test_an_increment_by_comparing_refuses_text_and_does_not_try_for_ever(server):
+def test_the_increment_fallback_for_etcd_refuses_text_and_times_out_on_conflicts(server):
     with Client(transport=Etcd(server, {})) as db:
         db.put("text", "text")
         with pytest.raises(errors.EtcdError, match="not a decimal number"):
@@ -148,14 +148,14 @@ def test_a_claim_does_not_wait_for_ever(server, is_claimed):
             stack.enter_context(queue.claim(timeout=0.05))
 
 
-def test_nor_does_a_worker_that_always_loses(server):
+def test_a_get_that_always_loses_the_race_times_out(server):
     with Client(transport=Etcd(server, {}, lambda txn: txn.compare)) as db:
         db.put("lost/item", "")
         with pytest.raises(TimeoutError, match="others were faster"):
             db.queue("lost").get(timeout=0.05)
 
 
-def test_a_job_that_cannot_be_finished_is_an_error(server):
+def test_a_claim_raises_if_deleting_its_finished_item_is_denied(server):
     denied = CallError(Code.PERMISSION_DENIED, errors.PermissionDenied.text)
     transport = Etcd(server, denied, lambda _: False)
     with Client(transport=transport) as db:

@@ -67,7 +67,7 @@ def next_job(world, block, **options):
     ],
     ids=str,
 )
-def test_the_value_of_another_client_is_a_new_job(world, ending, options):
+def test_a_write_to_a_claimed_item_by_another_client_becomes_a_new_job(world, ending, options):
     async def block(_, producer, claim):
         await producer.put(KEY, "2")
         if ending == "gives back":
@@ -79,7 +79,7 @@ def test_the_value_of_another_client_is_a_new_job(world, ending, options):
 
 
 @pytest.mark.parametrize(("writers", "value"), [("wp", b"p1"), ("pw", b"p0"), ("pwpww", b"p2")])
-def test_progress_hides_no_value_of_a_producer(world, writers, value):
+def test_a_workers_progress_write_does_not_hide_a_producers_new_value(world, writers, value):
     async def block(worker, producer, _):
         for number, writer in enumerate(writers):
             await (worker if writer == "w" else producer).put(KEY, f"{writer}{number}")
@@ -112,7 +112,7 @@ def test_progress_that_another_client_has_touched_is_no_job(world, job):
 
 
 @pytest.mark.parametrize("expiry", ["none", "lease", "ttl"])
-def test_a_new_job_does_not_expire_with_the_progress_over_it(world, expiry):
+def test_a_new_job_does_not_expire_with_the_ttl_of_progress_written_over_it(world, expiry):
     async def scenario(client):
         await client.put(KEY, "1")
         async with world.client(2) as producer, client.queue("q").claim():
@@ -150,7 +150,7 @@ def test_every_kind_of_write_of_the_claiming_client_is_progress(world):
         assert next_job(world, block) is None
 
 
-def test_a_write_that_did_not_happen_excuses_no_other(world):
+def test_a_workers_failed_swap_does_not_make_a_producers_write_count_as_progress(world):
     async def block(worker, producer, _):
         await producer.put(KEY, "2")
         assert not await worker.compare_and_swap(KEY, "1", "2")
@@ -158,7 +158,7 @@ def test_a_write_that_did_not_happen_excuses_no_other(world):
     assert next_job(world, block) == (b"2", 1)
 
 
-def test_progress_without_an_answer_is_progress(world):
+def test_a_workers_write_whose_response_is_lost_still_counts_as_progress(world):
     async def block(worker, _, __):
         world.network.faults = Faults(answer_lost=1)
         with pytest.raises(Unavailable):
@@ -172,7 +172,7 @@ def test_progress_without_an_answer_is_progress(world):
 
 
 @pytest.mark.parametrize(("on_rewrite", "job"), [("deliver", (b"2", 1)), ("progress", None)])
-def test_the_option_overrules_who_has_written(world, on_rewrite, job):
+def test_on_rewrite_decides_about_redelivery_whoever_wrote_the_item(world, on_rewrite, job):
     async def block(worker, producer, _):
         await (worker if on_rewrite == "deliver" else producer).put(KEY, "2")
 
@@ -220,7 +220,7 @@ def test_progress_of_another_client_renews_the_attempts_only_once(world):
         assert (failed.value, [failed.key]) == (b"5", world.store.keys(b""))
 
 
-def test_a_write_before_the_claim_is_no_repeat_and_own_progress_is_silent(world):
+def test_a_write_before_the_claim_is_no_redelivery_and_own_progress_does_not_warn(world):
     @running(world)
     async def _(client):
         await client.put(key := await client.queue("q").put("edited"), "0")
@@ -230,7 +230,7 @@ def test_a_write_before_the_claim_is_no_repeat_and_own_progress_is_silent(world)
         assert (value, world.store.keys(b"")) == (b"1", [])
 
 
-def test_deliver_has_no_limit_of_repeats(world):
+def test_on_rewrite_deliver_redelivers_without_limit(world):
     @running(world)
     async def _(client):
         key = await client.queue("q").put("0")
@@ -239,7 +239,7 @@ def test_deliver_has_no_limit_of_repeats(world):
 
 
 @pytest.mark.parametrize("key", [KEY, "q/1541815603606036480"])
-def test_a_named_item_keeps_coming_and_its_tenth_repeat_warns(world, key):
+def test_a_rewritten_named_item_is_redelivered_and_warns_the_tenth_time(world, key):
     @running(world)
     async def _(client):
         await client.put(key, "0")
@@ -265,7 +265,7 @@ def test_a_job_that_renews_itself_through_another_client_is_reported(world):
 
 
 @pytest.mark.parametrize("removal", ["cancel", "delete"])
-def test_the_count_of_repeats_stays_as_long_as_its_item(world, removal):
+def test_the_redelivery_count_is_deleted_with_its_item(world, removal):
     @running(world)
     async def _(client):
         queue = client.queue("q")
@@ -283,7 +283,7 @@ def test_the_count_of_repeats_stays_as_long_as_its_item(world, removal):
         assert not world.store.keys(b"")
 
 
-def test_an_item_inherits_no_repeats_from_an_earlier_one_with_its_key(world):
+def test_an_item_inherits_no_redelivery_count_from_an_earlier_item_with_its_key(world):
     @running(world)
     async def _(client):
         key = await client.queue("q").put("0")
@@ -310,7 +310,7 @@ def test_a_new_job_is_freed_although_a_response_is_lost(world, monkeypatch, requ
     assert next_job(world, block) == (b"2", 1)
 
 
-def test_repeats_are_counted_at_a_full_quota():
+def test_redeliveries_are_counted_even_at_a_full_quota():
     @running(world := at_level(5))
     async def _(client):
         assert await fill(client, lambda _: client.queue("q").put("0"), max_keys=1) == 1
@@ -346,7 +346,9 @@ def test_a_discarded_write_warns_although_the_response_to_the_deletion_is_lost(w
     ("on_rewrite", "ending", "job"),
     [("auto", "fails", (b"2", 2)), ("auto", "deletes", None), ("progress", "succeeds", None)],
 )
-def test_a_write_that_auto_does_not_discard_is_silent(world, on_rewrite, ending, job):
+def test_a_write_to_a_claimed_item_that_is_not_discarded_gives_no_warning(
+    world, on_rewrite, ending, job
+):
     async def block(worker, _, __):
         await worker.put(KEY, "2")
         if ending == "deletes":

@@ -30,7 +30,7 @@ def test_the_checksum_does_not_depend_on_the_chunks(sizes):
         assert fault_of(changed, sizes).startswith("expected sha256")
 
 
-def test_the_disk_begins_on_the_file_before_its_sync(tmp_path, monkeypatch):
+def test_writeback_of_a_downloaded_snapshot_starts_before_the_final_sync(tmp_path, monkeypatch):
     offsets = []
     monkeypatch.setattr(pacing, "WRITEBACK_BYTES", 4 * len(DATA))
     monkeypatch.setattr(pacing, "start_writeback", lambda _, offset: offsets.append(offset))

@@ -125,7 +125,7 @@ def test_one_frozen_member_costs_no_short_lease(world: World, ttl: int) -> None:
 
 @pytest.mark.in_ci("0-*")
 @pytest.mark.parametrize("work", WORKS)
-def test_late_messages_bring_nothing_back(world: World, work: str) -> None:
+def test_late_messages_do_not_recreate_keys_of_finished_recipes(world: World, work: str) -> None:
     """The lease is the caller's, so its end does not clean up."""
 
     async def run() -> None:
@@ -207,7 +207,7 @@ def test_nothing_is_left_wherever_a_task_is_cancelled(
     assert nth > 2
 
 
-def test_leases_of_short_limits_are_given_back(world: World) -> None:
+def test_leases_of_calls_that_time_out_are_revoked(world: World) -> None:
     async def run() -> None:
         async with world.client() as client:
             for _ in range(10):
@@ -239,7 +239,9 @@ LIMITED: dict[str, Callable[[AsyncClient], Awaitable[object]]] = {
 
 @pytest.mark.in_ci("0-*")
 @pytest.mark.parametrize("call", LIMITED)
-def test_limits_hold_where_servers_fall_silent(world: World, call: str) -> None:
+def test_calls_respect_their_timeouts_when_all_servers_stop_responding(
+    world: World, call: str
+) -> None:
     async def fall_silent() -> None:
         await asyncio.sleep(world.rng.uniform(0, 0.1))
         world.network.frozen.update(MEMBERS)
@@ -257,7 +259,7 @@ def test_limits_hold_where_servers_fall_silent(world: World, call: str) -> None:
     world.run(run())
 
 
-def test_what_was_sent_may_have_been_applied() -> None:
+def test_a_timed_out_write_is_marked_maybe_applied_and_a_read_is_not() -> None:
     world = World(0)
 
     async def run() -> None:
@@ -279,7 +281,7 @@ def test_what_was_sent_may_have_been_applied() -> None:
 
 
 @pytest.mark.parametrize("work", WORKS)
-def test_a_closed_client_takes_its_waiting_callers_along(work: str) -> None:
+def test_closing_a_client_ends_its_waiting_callers_and_removes_their_keys(work: str) -> None:
     world = World(0)
 
     async def run() -> None:

@@ -18,7 +18,7 @@ class Thing:
     async def __aexit__(self, *_: object) -> None: ...
 
 
-async def test_a_second_use_is_an_error() -> None:
+async def test_awaiting_or_entering_a_started_object_again_raises() -> None:
     made: list[Thing] = []
 
     async def start() -> Thing:

@@ -66,7 +66,9 @@ def public(kind: type) -> dict[str, object]:
 
 
 @pytest.mark.parametrize(("plain", "asynchronous"), PAIRS)
-def test_the_same_names_with_the_same_arguments(plain: type, asynchronous: type) -> None:
+def test_sync_and_async_clients_have_the_same_methods_and_arguments(
+    plain: type, asynchronous: type
+) -> None:
     mine, theirs = public(plain), public(asynchronous)
     assert list(mine) == list(theirs)
     for name, value in mine.items():
@@ -82,20 +84,20 @@ def _parameters(function: object) -> list[tuple[str, object, object]]:
     return [(one.name, one.kind, one.default) for one in parameters]
 
 
-def test_all_that_is_promised_is_there() -> None:
+def test_every_name_in_all_can_be_imported() -> None:
     for name in pykvd.client.__all__:
         assert getattr(pykvd.client, name) is not None
     with pytest.raises(AttributeError):
         _ = pykvd.client.nothing
 
 
-def test_what_the_module_shows() -> None:
+def test_dir_of_the_client_module_shows_exactly_its_public_names() -> None:
     shown = {name for name in dir(pykvd.client) if not name.startswith("_")}
     assert shown == set(pykvd.client.__all__)
 
 
 @pytest.mark.long
-def test_type_checkers_know_the_names(tmp_path: Path) -> None:
+def test_mypy_reports_misspelt_imports_from_the_package(tmp_path: Path) -> None:
     """A misspelt import is an error; what clients return can be named in annotations."""
     program = tmp_path / "program.py"
     program.write_text(

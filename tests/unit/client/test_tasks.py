@@ -64,7 +64,7 @@ def test_a_delayed_attempt_takes_nothing_after_its_caller_gave_up():
         assert not world.store.leases
 
 
-def test_a_late_answer_gives_no_lock_that_has_expired():
+def test_a_late_response_does_not_grant_a_lock_that_has_expired():
     world = World(1, identifies=True)
 
     @running(world)
@@ -76,7 +76,7 @@ def test_a_late_answer_gives_no_lock_that_has_expired():
         assert world.store.keys(b"x/") == [lock.key]
 
 
-def test_a_cut_off_holder_counts_its_time_from_its_request():
+def test_a_cut_off_holder_counts_its_ttl_from_when_it_sent_the_request():
     world = World(1, identifies=True)
 
     @running(world)
@@ -91,7 +91,7 @@ def test_a_cut_off_holder_counts_its_time_from_its_request():
 
 
 @pytest.mark.parametrize("way", ["own", "existing", "again and again", "renewed by another"])
-def test_a_lease_that_is_kept_late_is_renewed_in_time(world, way):
+def test_a_lease_whose_keep_alive_starts_late_is_renewed_in_time(world, way):
     @running(world)
     async def _(client):
         lease = await client.lease(30)
@@ -166,7 +166,7 @@ def test_a_failing_item_waits_and_lets_others_pass(world):
         assert not world.store.leases
 
 
-def test_a_death_is_an_attempt(world):
+def test_a_worker_that_dies_during_a_claim_uses_up_an_attempt(world):
     @running(world)
     async def _(client):
         queue = client.queue("q")
@@ -196,7 +196,7 @@ def test_a_worker_that_lost_its_claim_leaves_the_next_one_alone(world, fails):
         assert (len(world.store.keys(b"__")), len(world.store.keys(b"q/"))) == (1, fails)
 
 
-def test_an_item_inherits_no_attempts_with_its_key(world):
+def test_a_new_item_inherits_no_attempts_from_an_earlier_item_with_its_key(world):
     @running(world)
     async def _(client):
         queue = client.priority_queue("q")
@@ -310,10 +310,10 @@ def contend(callers, total):
     return runs
 
 
-def test_stm_backs_off():
+def test_stm_backoff_bounds_the_attempts_under_contention():
     assert sum(map(sum, contend(64, 192))) < 10 * 192
 
 
-def test_stm_tries_harder_for_a_caller_that_keeps_losing():
+def test_a_slow_stm_caller_is_not_starved_by_a_fast_competitor():
     slow, _ = contend(2, 1000)
     assert len(slow) > 1  # else it won only when the other had stopped

@@ -13,7 +13,7 @@ def world(request):
     return at_level(request.param)
 
 
-def test_a_sliding_session_keeps_at_most_two_leases(world):
+def test_repeated_touch_of_a_key_keeps_at_most_two_leases(world):
     @running(world)
     async def _(client):
         await client.put("k", "v")
@@ -26,7 +26,7 @@ def test_a_sliding_session_keeps_at_most_two_leases(world):
         assert not await client.leases()
 
 
-def test_a_key_that_has_joined_the_lease_expires_in_its_time(world):
+def test_touch_does_not_extend_another_key_on_the_same_lease(world):
     @running(world)
     async def _(client):
         view = client.namespace("app/")
@@ -39,7 +39,7 @@ def test_a_key_that_has_joined_the_lease_expires_in_its_time(world):
         assert await client.ttl("other") <= 2 < await view.ttl("k")
 
 
-def test_another_ttl_counts_and_infinity_is_permanent(world):
+def test_touch_applies_each_new_ttl_and_infinity_makes_the_key_permanent(world):
     @running(world)
     async def _(client):
         await client.put("k", "v")

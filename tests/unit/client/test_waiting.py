@@ -62,7 +62,9 @@ def pair(created: int, changed: int) -> kv_pb2.KeyValue:
         (pair(2, 7), [START, NOW + 1]),  # still there
     ],
 )
-def test_a_deletion(found: kv_pb2.KeyValue | None, starts: list[int]) -> None:
+def test_waiting_for_a_deletion_rereads_the_key_if_the_history_is_compacted(
+    found: kv_pb2.KeyValue | None, starts: list[int]
+) -> None:
     clock = Clock()
     server = Server(found, kv_pb2.Event(type=kv_pb2.Event.DELETE, kv=pair(0, NOW + 2)))
     play(until_deleted(Engine(Pool("a"), clock=clock), b"k", START, None), server, clock)
@@ -73,7 +75,9 @@ def test_a_deletion(found: kv_pb2.KeyValue | None, starts: list[int]) -> None:
     ("found", "changed", "starts"),
     [(pair(7, 7), 7, [START]), (None, NOW + 2, [START, NOW + 1])],
 )
-def test_a_put(found: kv_pb2.KeyValue | None, changed: int, starts: list[int]) -> None:
+def test_waiting_for_a_put_rereads_the_key_if_the_history_is_compacted(
+    found: kv_pb2.KeyValue | None, changed: int, starts: list[int]
+) -> None:
     clock = Clock()
     server = Server(found, kv_pb2.Event(kv=pair(NOW + 2, NOW + 2)))
     plan = until_put(Engine(Pool("a"), clock=clock), b"k", START, None, "")

@@ -148,7 +148,7 @@ ACTIONS = st.lists(
 
 @model_settings(max_examples=300)
 @given(ACTIONS, st.booleans())
-def test_all_events_once_and_in_order(
+def test_each_watch_on_a_shared_stream_gets_all_its_events_once_and_in_order(
     actions: list[tuple[str, object]], is_etcds_proxy: bool
 ) -> None:
     bench = Bench()
@@ -184,7 +184,7 @@ def test_all_events_once_and_in_order(
     assert sum(len(stream.watches) for stream in server.live) == open_watches
 
 
-def test_one_stream_for_all_which_ends_with_the_last() -> None:
+def test_all_watches_share_one_stream_that_closes_with_the_last_watch() -> None:
     bench = Bench()
     consumers = [bench.watch(b"%d" % index) for index in range(100)]
     bench.settle()
@@ -214,7 +214,7 @@ def test_a_refused_watch_ends_alone(position: int, is_etcds_proxy: bool) -> None
     assert len(bench.server.streams) == 1
 
 
-def test_a_member_gets_all_other_requests_at_once_after_the_first_confirmation() -> None:
+def test_after_a_member_confirms_the_first_watch_the_rest_are_sent_at_once() -> None:
     bench = Bench()
     consumers = [bench.watch(b"%d" % index) for index in range(100)]
     bench.server.silent = True
@@ -268,7 +268,7 @@ class BalancedBench(Bench):
         return super().answer(step)
 
 
-def test_a_watch_leaves_a_hung_member_although_regular_calls_take_the_other_turns() -> None:
+def test_a_watch_leaves_a_hung_member_despite_round_robin_shared_with_other_calls() -> None:
     bench = BalancedBench()
     consumer = bench.watch(b"a", start=2)
     revision = bench.server.put(b"a")
@@ -282,7 +282,7 @@ def test_a_watch_leaves_a_hung_member_although_regular_calls_take_the_other_turn
     assert consumer.seen == [revision]
 
 
-def test_history_that_is_gone_ends_one_watch_only() -> None:
+def test_a_compacted_start_revision_ends_only_that_watch() -> None:
     bench = Bench()
     bench.server.revision, bench.server.compacted = 100, 90
     good, late = bench.watch(b"a"), bench.watch(b"b", start=10)
@@ -335,7 +335,7 @@ def test_a_slow_consumer_whose_history_went_gets_what_was_kept_then_compacted() 
     assert fast.seen == revisions
 
 
-def test_closing_the_watch_that_leads_wakes_it() -> None:
+def test_closing_the_watch_that_reads_the_shared_stream_wakes_its_consumer() -> None:
     bench = Bench()
     leader, other = bench.watch(b"a"), bench.watch(b"b")
     bench.settle()
@@ -363,7 +363,7 @@ def test_a_watch_closed_before_it_is_confirmed_is_cancelled_then() -> None:
     assert (other.failure, hasty.failure) == (None, None)
 
 
-def test_one_consumer_a_watch() -> None:
+def test_a_second_concurrent_consumer_of_a_watch_raises() -> None:
     bench = Bench()
     consumer = bench.watch(b"a")
     bench.settle()
@@ -375,7 +375,7 @@ def test_one_consumer_a_watch() -> None:
 
 
 @pytest.mark.parametrize("text", ["unasked", "garbage"])
-def test_nonsense_on_the_stream_breaks_it_and_nothing_else(text: str) -> None:
+def test_a_malformed_response_reopens_the_stream_without_losing_events(text: str) -> None:
     bench = Bench()
     consumer = bench.watch(b"a")
     bench.settle()

@@ -113,7 +113,7 @@ def fill_for_ever(watcher: Watcher, server: Server) -> None:
     st.integers(0, 6),
     st.integers(1, 9),
 )
-def test_every_revision_once_and_in_order(
+def test_a_watch_delivers_every_revision_once_and_in_order_across_broken_streams(
     failures: list[CallError | None], batch: int, start: int, revision: int
 ) -> None:
     clock = Clock()
@@ -147,7 +147,7 @@ def test_history_that_is_gone_raises_compacted() -> None:
     assert play(watcher.fill(), server, clock) == []
 
 
-def test_patience_ends() -> None:
+def test_a_watch_raises_unavailable_when_its_reconnect_timeout_ends() -> None:
     clock = Clock()
     server = Server(clock)
     watcher = make_watcher(clock, patience=5.0)
@@ -159,7 +159,7 @@ def test_patience_ends() -> None:
     assert 5.0 <= clock.now - start < 7.0
 
 
-def test_patience_ends_only_after_all_endpoints_were_tried_again() -> None:
+def test_a_watch_retries_all_endpoints_before_its_reconnect_timeout_ends_it() -> None:
     clock = Clock()
     server = Server(clock)
     watcher = make_watcher(clock, patience=5.0)
@@ -171,7 +171,7 @@ def test_patience_ends_only_after_all_endpoints_were_tried_again() -> None:
     assert play(watcher.fill(), server, clock)
 
 
-def test_without_patience_it_goes_on() -> None:
+def test_without_a_reconnect_timeout_a_watch_retries_for_ever() -> None:
     clock = Clock()
     server = Server(clock)
     watcher = make_watcher(clock, patience=None)
@@ -193,7 +193,9 @@ def test_without_patience_it_goes_on() -> None:
         ("", errors.WatchCanceled),
     ],
 )
-def test_reasons_are_typed(reason: str, kind: type[errors.EtcdError]) -> None:
+def test_watch_cancel_reasons_raise_their_own_exception_classes(
+    reason: str, kind: type[errors.EtcdError]
+) -> None:
     progress = WatchPosition(watch_request("k"))
     response = rpc.WatchResponse(created=True, canceled=True, cancel_reason=reason, watch_id=-1)
     with pytest.raises(kind):
@@ -221,7 +223,7 @@ def revisions(events: list[kv_pb2.Event]) -> list[int]:
     return [event.kv.mod_revision for event in events]
 
 
-def test_a_revision_that_is_cut_is_handed_out_whole() -> None:
+def test_a_revision_split_across_fragments_is_delivered_whole() -> None:
     progress = WatchPosition(watch_request("k", start_revision=5))
     assert progress.create().fragment
     assert revisions(progress.receive(response(5, 6, 7, fragment=True))) == [5, 6]
@@ -233,7 +235,7 @@ def test_a_revision_that_is_cut_is_handed_out_whole() -> None:
     assert revisions(progress.receive(response(10))) == [10]
 
 
-def test_fragments_of_a_lost_stream_come_again() -> None:
+def test_an_incomplete_fragmented_revision_is_requested_again_after_a_lost_stream() -> None:
     progress = WatchPosition(watch_request("k", start_revision=5))
     assert revisions(progress.receive(response(5, 6, fragment=True))) == [5]
     progress.detached()

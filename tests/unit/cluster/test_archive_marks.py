@@ -33,11 +33,13 @@ def keeper_of(directory, reachable, voters, learners=0):
     ("voters", "reachable", "is_enough"),
     [(1, (), True), (2, (), False), (2, (3, 4), False), (4, (2,), False), (4, (2, 3), True)],
 )
-async def test_more_than_half_of_the_voters_confirm_a_mark(tmp_path, voters, reachable, is_enough):
+async def test_an_archive_position_needs_confirmation_by_a_majority_of_voters(
+    tmp_path, voters, reachable, is_enough
+):
     assert await keeper_of(tmp_path, reachable, voters, learners=2).open(HISTORY) is is_enough
 
 
-async def test_a_mark_that_only_a_minority_has_is_not_enough_at_a_retry(tmp_path):
+async def test_an_archive_position_that_only_a_minority_has_is_not_enough_at_a_retry(tmp_path):
     reachable = {2}
     keeper = keeper_of(tmp_path, reachable, voters=5)
     assert [await keeper.open(HISTORY) for _ in range(2)] == [False, False]

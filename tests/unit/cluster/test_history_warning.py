@@ -52,7 +52,7 @@ def new(revision):
     return b"key %d" % revision
 
 
-def test_it_warns_at_about_half_of_the_quota_and_then_seldom(make):
+def test_uncompacted_history_is_warned_of_at_half_the_quota_and_then_seldom(make):
     member = make()
     member.fill(same, until=0.45)
     assert not member.lines()
@@ -65,7 +65,7 @@ def test_it_warns_at_about_half_of_the_quota_and_then_seldom(make):
     assert 2 <= len(member.lines()) <= 4
 
 
-def test_the_disk_counts_without_a_quota(make, monkeypatch):
+def test_without_a_quota_the_history_warning_uses_the_free_disk_space(make, monkeypatch):
     member = make(quota=0)
     monkeypatch.setattr(history_warning, "free_bytes", lambda _: QUOTA - member.store.backend.size)
     member.fill(same, until=0.65)
@@ -73,7 +73,7 @@ def test_the_disk_counts_without_a_quota(make, monkeypatch):
     assert "the disk" in line.text
 
 
-def test_live_data_are_no_cause_even_beside_many_small_revisions(make):
+def test_a_store_filled_by_live_data_gets_no_history_warning(make):
     member = make()
     for _ in range(1000):
         member.machine.put(b"counter", b"1")
@@ -81,7 +81,7 @@ def test_live_data_are_no_cause_even_beside_many_small_revisions(make):
     assert not member.lines()
 
 
-def test_history_that_takes_what_live_data_have_left(make):
+def test_history_that_fills_the_space_left_by_live_data_gets_a_warning(make):
     member = make()
     member.fill(new, until=0.6)
     member.fill(same, until=0.88)
@@ -89,7 +89,9 @@ def test_history_that_takes_what_live_data_have_left(make):
 
 
 @pytest.mark.parametrize(("patience", "is_warned"), [(900, False), (0, True)])
-def test_it_is_quiet_while_a_client_compacts(make, monkeypatch, patience, is_warned):
+def test_no_history_warning_is_logged_soon_after_a_client_has_compacted(
+    make, monkeypatch, patience, is_warned
+):
     monkeypatch.setattr(history_warning, "COMPACTED_S", patience)
     member = make()
     member.fill(same, until=0.1)
@@ -99,7 +101,7 @@ def test_it_is_quiet_while_a_client_compacts(make, monkeypatch, patience, is_war
 
 
 @pytest.mark.parametrize("is_released", [True, False])
-def test_the_keys_of_released_locks_fill_the_memory(make, is_released):
+def test_deleted_lock_keys_that_fill_the_memory_get_a_history_warning(make, is_released):
     used = 0
     member = make(memory=lambda: (used, MEMORY - used))
     for number in range(1100):

@@ -51,7 +51,7 @@ def play_file(name: str) -> None:
 
 
 @pytest.mark.slow
-def test_promises_before_the_disk_lose_committed_entries() -> None:
+def test_the_checks_catch_votes_and_acknowledgements_sent_before_the_sync() -> None:
     """Votes and acknowledgements that leave before `persisted`."""
     assert_caught(worlds(promises_wait=False), message="")
 
@@ -79,7 +79,7 @@ def test_votes_for_any_log_elect_leaders_without_committed_entries(
 
 
 @pytest.mark.slow
-def test_two_changes_in_flight_are_noticed(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_checks_catch_two_membership_changes_in_flight(monkeypatch: pytest.MonkeyPatch) -> None:
     """Thesis 4.1: one membership change at a time."""
 
     def check(self: Leader, data: bytes) -> None:
@@ -134,7 +134,7 @@ def test_reads_without_a_quorum_are_stale(monkeypatch: pytest.MonkeyPatch) -> No
         play_file("thesis_6_4_read_only.txt")
 
 
-def test_the_same_stories_break_nothing_with_the_rules_in_place() -> None:
+def test_the_fault_scenarios_pass_when_no_raft_rule_is_broken() -> None:
     play_file("paper_5_4_2_figure_8_old_terms.txt")
     play_file("thesis_6_4_read_only.txt")
     play_file("thesis_10_2_1_parallel_disk_write.txt")

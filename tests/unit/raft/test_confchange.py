@@ -115,6 +115,8 @@ JOINT = ConfState(voters=(1,), voters_outgoing=(1, 2))
         lambda: enter_joint(ConfState(), ADD, auto_leave=True),
     ],
 )
-def test_wrong_phase_is_refused(change: Callable[[], ConfState]) -> None:
+def test_entering_or_leaving_a_joint_configuration_in_the_wrong_phase_is_refused(
+    change: Callable[[], ConfState],
+) -> None:
     with pytest.raises(ConfChangeError):
         change()

@@ -138,12 +138,12 @@ AFTER_A_START = {
 
 
 @pytest.mark.parametrize(("settings", "story"), WITH_A_LEADER.values(), ids=WITH_A_LEADER)
-def test_with_a_leader(settings, story):
+def test_a_member_with_a_leader_sends_the_fast_election_messages_of_each_story(settings, story):
     play(connected(**settings), story)
 
 
 @pytest.mark.parametrize(("settings", "story"), AFTER_A_START.values(), ids=AFTER_A_START)
-def test_after_a_start(settings, story):
+def test_a_freshly_started_member_sends_the_fast_election_messages_of_each_story(settings, story):
     member = Subject(**{"fast_elections": True} | settings)
     member.node.set_priority(1)
     play(member, story)

@@ -43,7 +43,7 @@ def test_of_two_snapshots_on_their_way_to_the_disk_only_the_second_counts():
     assert receivers(Kind.PRE_VOTE, node.ready().messages) == [2, 4]
 
 
-def test_a_log_is_changing_until_its_change_is_applied():
+def test_a_follower_reports_a_pending_membership_change_until_it_is_applied():
     follower = following(normal(2, 3), change(2, 4, 4))
     assert follower.node.log_state() == ((2, 2), (4, 2), True)
     follower.hears(Kind.HEARTBEAT, 2, commit=4)
@@ -82,7 +82,7 @@ def test_a_new_link_to_the_leader_is_probed_until_the_proposal_has_come_back():
     assert follower.link(2, Link.UP) == []
 
 
-def test_a_proposal_is_repeated_only_if_the_leader_has_seen_a_gap():
+def test_a_forwarded_proposal_is_resent_only_if_the_leader_has_seen_a_gap():
     follower = following()
     _, second = follower.proposes(1, 2)
     answer = {"index": second.index, "context": second.context}

@@ -46,7 +46,7 @@ def test_a_probe_behind_the_last_proposal_finds_no_gap():
 # Membership
 
 
-def test_a_change_holds_up_a_limited_number_of_changes_and_no_write():
+def test_a_pending_membership_change_queues_a_few_more_changes_and_blocks_no_write():
     leader, learners = leading(), range(4, 40)
     leader.hears(Kind.PROPOSE, 2, entries=[change(0, 0, learners[0]), normal()])
     leader.hears(Kind.PROPOSE, 2, entries=[change(0, 0, each) for each in learners[1:]])
@@ -90,7 +90,7 @@ def test_a_transfer_outlasts_a_change_of_another_member():
 # Reads
 
 
-def test_a_follower_gets_the_answer_to_its_latest_request():
+def test_a_followers_read_index_response_is_for_its_latest_request():
     leader = leading()
     leader.step(Kind.READ_INDEX, 3, context=b"2")
     heartbeat, _ = leader.hears(Kind.READ_INDEX, 3, context=b"1")

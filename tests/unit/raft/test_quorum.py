@@ -64,7 +64,7 @@ def test_a_joint_configuration_needs_both_halves(
 
 
 @given(voters, indexes)
-def test_a_joint_configuration_of_twins_is_the_simple_one(
+def test_a_joint_configuration_with_equal_halves_commits_like_a_simple_one(
     group: tuple[int, ...], reached: dict[int, int]
 ) -> None:
     def index(node: int) -> int:

@@ -36,11 +36,11 @@ def check_seeds(seeds: Sequence[int]) -> None:
 
 
 @pytest.mark.parametrize("block", range(5))
-def test_every_promise_is_kept(block: int) -> None:
+def test_raft_safety_holds_on_a_faulty_network_for_fixed_seeds(block: int) -> None:
     check_seeds(range(block * SEEDS // 5, (block + 1) * SEEDS // 5))
 
 
 @pytest.mark.long
 @pytest.mark.parametrize("block", range(20))
-def test_every_promise_is_kept_in_new_runs(block: int) -> None:
+def test_raft_safety_holds_on_a_faulty_network_for_fresh_seeds(block: int) -> None:
     check_seeds([new_seed() for _ in range(500)])

@@ -58,7 +58,7 @@ def test_contradictory_settings_are_refused(settings: dict[str, int]) -> None:
         RaftConfig(**{"id": 1, **settings})  # type: ignore[arg-type]
 
 
-def test_what_is_to_be_applied_comes_in_slices() -> None:
+def test_committed_entries_are_handed_out_in_batches_of_bounded_size() -> None:
     sizes = (100, 100, 100 << 10, 200 << 10, 300 << 10, 1)
     entries = [
         Entry(1, index, EntryKind.NORMAL, bytes(size)) for index, size in enumerate(sizes, 1)
@@ -116,7 +116,7 @@ def test_applied_entries_were_committed_even_if_the_commit_index_is_lost() -> No
     assert node.status().commit == 2
 
 
-def test_a_membership_change_vouches_for_the_one_before() -> None:
+def test_on_restart_a_later_membership_change_proves_the_earlier_one_committed() -> None:
     """At most one is in flight, so the one before was applied by a leader."""
     entries = (change(1, 1, 2), normal(1, 2), change(1, 3, 3))
     assert make(*entries, hard_state=HardState(1, 0, 0)).status().commit == 1
@@ -134,7 +134,7 @@ def test_a_membership_change_vouches_for_the_one_before() -> None:
         lambda: make(normal(1, 6), snapshot_id=(5, 1), applied=4),
     ],
 )
-def test_a_disk_that_lost_something_is_refused(recover: Callable[[], RawNode]) -> None:
+def test_recovering_from_an_inconsistent_disk_state_raises(recover: Callable[[], RawNode]) -> None:
     with pytest.raises(InvariantError):
         recover()
 
@@ -247,7 +247,7 @@ def test_a_leader_that_contradicts_what_is_committed_stops_the_member() -> None:
         )
 
 
-def test_a_leader_takes_no_proposal_for_an_earlier_one() -> None:
+def test_a_leader_ignores_a_proposal_addressed_to_an_earlier_term() -> None:
     """Its proposer gives it to the next leader itself."""
     node = make(normal(4, 1), hard_state=HardState(4, 0, 1))
     node.campaign()
@@ -288,7 +288,7 @@ def in_role(role: Role) -> RawNode:
 @pytest.mark.parametrize("kind", MessageKind)
 @pytest.mark.parametrize("term", [1, 2, 3])
 @pytest.mark.parametrize("reject", [False, True])
-def test_every_role_takes_every_message(
+def test_no_message_in_any_role_lowers_term_or_commit_or_changes_the_vote(
     role: Role, kind: MessageKind, term: int, reject: bool
 ) -> None:
     node = in_role(role)
@@ -317,7 +317,7 @@ def test_every_role_takes_every_message(
         assert after.role is Role.LEADER
 
 
-def test_the_core_imports_nothing_that_acts_on_the_world() -> None:
+def test_the_raft_core_imports_no_io_modules() -> None:
     allowed = {
         *("__future__", "collections", "collections.abc", "dataclasses", "enum"),
         *("random", "struct", "typing"),
@@ -413,7 +413,9 @@ def test_an_answer_from_before_a_snapshot_causes_no_second_one() -> None:
     ],
     ids=str,
 )
-def test_a_leader_knows_with_whom_alone_it_commits(conf: ConfState, partners: set[int]) -> None:
+def test_a_leader_knows_which_single_follower_is_enough_for_a_commit(
+    conf: ConfState, partners: set[int]
+) -> None:
     node = RawNode(
         RaftConfig(id=1),
         hard_state=HardState(),

@@ -26,7 +26,7 @@ def render(blocks: list[Block]) -> str:
 
 
 @pytest.mark.parametrize("path", FILES, ids=[path.stem for path in FILES])
-def test_scenario(path: Path, rewrite: bool) -> None:
+def test_each_scenario_file_replays_to_its_recorded_trace(path: Path, rewrite: bool) -> None:
     blocks = parse(path.read_text())
     played = render(play(blocks))
     assert played == render(play(blocks)), "the same commands gave two different traces"

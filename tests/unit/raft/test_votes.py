@@ -60,7 +60,9 @@ def test_a_refused_pre_vote_tells_of_a_later_term():
         (Kind.APPEND_RESPONSE, True, True, []),
     ],
 )
-def test_an_old_leader_is_told_the_term_unless_a_campaign_will(kind, check_quorum, pre_vote, terms):
+def test_a_stale_leader_is_told_the_new_term_only_with_check_quorum_or_pre_vote(
+    kind, check_quorum, pre_vote, terms
+):
     member = Subject(check_quorum=check_quorum, pre_vote=pre_vote)
     assert [each.term for each in member.hears(kind, 2, term=1)] == terms
 
@@ -102,7 +104,7 @@ def test_a_refusal_that_commits_an_entry_ends_a_campaign_only_for_a_change(entry
     assert (candidate.node.role, follower.node.leader) == (role, 2)
 
 
-def test_a_member_that_starts_no_elections_still_takes_over():
+def test_a_member_barred_from_campaigning_still_accepts_a_leadership_transfer():
     member = following()
     member.node.allow_campaigns(allowed=False)
     assert member.ticks(50) == []

@@ -50,7 +50,7 @@ def host(tmp_path):
 
 
 @pytest.mark.parametrize("step", [0, DAY, -DAY])
-def test_short_lives_add_up_whatever_the_clock_says(host, step):
+def test_lease_time_adds_up_over_quick_restarts_whatever_the_wall_clock_says(host, step):
     host.wait(10)
     host.lessor.renew(LOCK, 10)
     host.file.stop()
@@ -61,7 +61,7 @@ def test_short_lives_add_up_whatever_the_clock_says(host, step):
 
 
 @pytest.mark.parametrize(("seconds", "counted"), [(100, 100), (-DAY, 0)])
-def test_a_reboot_counts_by_the_wall_clock(host, seconds, counted):
+def test_downtime_across_a_reboot_is_deducted_from_leases_by_the_wall_clock(host, seconds, counted):
     host.lessor.renew(LOCK, 0)
     host.wait(10, DAY)
     host.file.stop()
@@ -73,7 +73,9 @@ def test_a_reboot_counts_by_the_wall_clock(host, seconds, counted):
     ("before", "after", "counted"),
     [(True, False, 7), (False, True, 7), (True, True, 900), (False, False, 900), (True, None, 900)],
 )
-def test_a_host_with_a_time_service_trusts_only_that(host, before, after, counted):
+def test_only_uptime_is_deducted_if_clock_synchronization_differs_across_a_reboot(
+    host, before, after, counted
+):
     host.sync(before)
     host.reboot(900, 7, after)
     assert host.start()[TOKEN] == DAY - counted
@@ -90,7 +92,7 @@ def test_the_time_of_a_reboot_is_deducted_once_the_clock_is_right(host):
     assert host.start() == {TOKEN: DAY - 900, LOCK: 60}
 
 
-def test_a_clock_that_was_set_before_a_power_cut_ends_nothing(host):
+def test_a_clock_jump_before_a_power_cut_expires_no_lease_early(host):
     host.wait(10, DAY)
     host.file.check()
     host.reboot(5)
@@ -98,7 +100,9 @@ def test_a_clock_that_was_set_before_a_power_cut_ends_nothing(host):
 
 
 @pytest.mark.parametrize("is_granted_again", [False, True])
-def test_a_renewal_that_a_power_cut_loses_ends_nothing(host, monkeypatch, is_granted_again):
+def test_a_renewal_lost_in_a_power_cut_does_not_expire_the_lease_early(
+    host, monkeypatch, is_granted_again
+):
     monkeypatch.setattr(LeaseFile, "_append", lambda *_: True)
     for ttl in (2, 60):
         host.wait(50)
@@ -143,7 +147,7 @@ async def test_a_kill_during_a_stall_ends_no_answered_renewal_early(host, monkey
     assert host.start() == {TOKEN: DAY - AHEAD_S - 1, LOCK: 59}
 
 
-def test_the_file_is_bounded(host, monkeypatch):
+def test_the_lease_file_stays_small_over_many_grants_and_revokes(host, monkeypatch):
     monkeypatch.setattr(lease_file, "SPARE_RECORDS", 50)
     for number in range(10, 500):
         host.lessor.grant(number, 60, 0)

@@ -35,7 +35,7 @@ def test_leases_expire_in_order_of_expiry_though_some_were_renewed() -> None:
     assert lessor.expired(20.0, 1) == [1]
 
 
-def test_a_lease_at_its_very_end_is_over() -> None:
+def test_a_lease_cannot_be_renewed_at_the_exact_moment_of_its_expiry() -> None:
     lessor = leader()
     lessor.grant(1, 5, 0.0)
     # These fractions add up without rounding.
@@ -60,7 +60,7 @@ def test_a_revoked_lease_does_not_expire() -> None:
     assert lessor.expired(10.0, 5) == []
 
 
-def test_of_emptied_leases_only_those_end_that_are_still_empty() -> None:
+def test_only_key_bound_leases_that_still_have_no_keys_are_ended() -> None:
     lessor = leader()
     for lease_id in (1, 2):
         lessor.grant(lease_id, 5, 0.0, bound=True)
@@ -80,7 +80,7 @@ def test_a_recorded_remaining_time_never_exceeds_the_ttl() -> None:
         lessor.demote()
 
 
-def test_a_lease_is_recorded_while_a_remaining_time_is_in_the_log_or_on_its_way() -> None:
+def test_a_lease_counts_as_checkpointed_while_a_remaining_time_is_logged_or_pending() -> None:
     lessor = leader()
     lease = lessor.grant(1, 60, 0.0)
     lease.recording = 2
@@ -133,7 +133,7 @@ def test_a_follower_lets_nothing_expire() -> None:
     assert lessor.expired(104.0, 5) == [1]
 
 
-def test_a_retry_is_forgotten_with_leadership() -> None:
+def test_a_scheduled_revoke_retry_is_dropped_when_leadership_is_lost() -> None:
     lessor = leader()
     lessor.grant(1, 5, 0.0)
     assert lessor.expired(5.0, 5) == [1]
@@ -145,7 +145,7 @@ def test_a_retry_is_forgotten_with_leadership() -> None:
     assert lessor.expired(25.0, 5) == [1]
 
 
-def test_keys_leave_in_order() -> None:
+def test_attach_and_detach_ignore_duplicate_keys_and_unknown_leases() -> None:
     lessor = leader()
     lessor.grant(1, 5, 0.0)
     for key in (b"c", b"a", b"b", b"a"):
@@ -181,7 +181,7 @@ def test_a_lease_gives_its_keys_in_order_a_step_at_a_time(count: int) -> None:
     assert max(map(len, found)) == 100
 
 
-def test_a_grant_of_the_last_leader_gets_the_grace_although_it_is_applied_later() -> None:
+def test_a_late_applied_grant_of_the_previous_leader_gets_the_election_grace() -> None:
     lessor = Lessor(lambda *_: None)
     lessor.promote(100.0, 1.0)
     lessor.inherits = lambda: True

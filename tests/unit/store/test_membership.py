@@ -7,7 +7,7 @@ from pykvd.store.membership import Member, cluster_id, member_id
 TOKEN = "etcd-cluster"
 
 
-def test_ids_of_etcds_own_default() -> None:
+def test_default_member_and_cluster_ids_equal_those_of_etcd() -> None:
     """`etcd` without flags logs local-member-id 8e9e05c52164694d, cluster-id cdf818194e3a8c32."""
     number = member_id(["http://localhost:2380"], TOKEN)
     assert f"{number:x}" == "8e9e05c52164694d"
@@ -28,11 +28,11 @@ def test_ids_do_not_depend_on_order() -> None:
         Member((1 << 64) - 1, "näme", ("http://a:1", "http://b:2"), ("unix://c",), is_learner=True),
     ],
 )
-def test_a_stored_member_comes_back(member: Member) -> None:
+def test_a_member_survives_encoding_and_decoding(member: Member) -> None:
     assert Member.decode(member.encode()) == member
 
 
-def test_publishing_keeps_everything_else() -> None:
+def test_publishing_changes_only_a_members_name_and_client_urls() -> None:
     member = Member(7, "", ("http://a:2380",), is_learner=True)
     published = member.published("n", ["http://c:2379"])
     assert published == Member(7, "n", ("http://a:2380",), ("http://c:2379",), is_learner=True)

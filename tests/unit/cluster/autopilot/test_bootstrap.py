@@ -69,7 +69,7 @@ def chosen_in(
 
 @model_settings(max_examples=300)
 @given(st.data())
-def test_founders_are_chosen_once(data: st.DataObject) -> None:
+def test_racing_ballots_choose_at_most_one_set_of_founding_members(data: st.DataObject) -> None:
     expected = data.draw(st.integers(1, 3))
     count = electorate(expected)
     some = st.sets(st.integers(0, count - 1))
@@ -79,13 +79,13 @@ def test_founders_are_chosen_once(data: st.DataObject) -> None:
     assert all(len(initial_members) == expected for initial_members in chosen)
 
 
-def test_more_members_could_found_two_clusters() -> None:
+def test_one_voter_beyond_the_electorate_limit_would_allow_two_clusters() -> None:
     """Why the electorate is bounded: the check above can fail."""
     attempts: list[Attempt] = [(0, {0, 1}, {0, 1}), (2, {2, 3}, {2, 3})]
     assert len(chosen_in(2, attempts, electorate(2) + 1)) == 2
 
 
-def test_all_there_found_the_cluster_at_once() -> None:
+def test_one_ballot_founds_the_cluster_if_all_members_respond() -> None:
     everyone = {0, 1, 2}
     assert chosen_in(3, [(0, everyone, everyone)], 3) == {tuple(people(3))}
 
@@ -97,6 +97,6 @@ def test_a_ballot_is_promised_once() -> None:
 
 
 @pytest.mark.parametrize("data", [b"", b"{}", b"[1]", b'[[1,"a"],null]'])
-def test_a_damaged_memory_is_refused(data: bytes) -> None:
+def test_a_damaged_acceptor_state_is_refused(data: bytes) -> None:
     with pytest.raises(ValueError):  # noqa: PT011 - whatever it says
         AcceptorState.decode(data)

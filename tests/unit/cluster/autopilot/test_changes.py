@@ -93,7 +93,9 @@ STORIES = {
 
 
 @pytest.mark.parametrize("story", STORIES.values(), ids=STORIES.keys())
-def test_stories(story: list[str]) -> None:
+def test_the_planner_makes_the_expected_membership_changes_in_each_scripted_story(
+    story: list[str],
+) -> None:
     planner = MembershipPlanner(POLICY)
     for line in story:
         before, _, expected = line.partition(" > ")
@@ -103,7 +105,7 @@ def test_stories(story: list[str]) -> None:
         assert told == expected, line
 
 
-def test_the_first_of_two_expected_members_waits_for_the_other() -> None:
+def test_promoting_the_first_of_two_expected_learners_waits_a_while_for_the_second() -> None:
     """Two voters are no gain over one; but the wait has an end."""
     planner = MembershipPlanner(POLICY._replace(target=3))
     assert planner.next_change(members("1 2?"), 0.0) is None
@@ -116,7 +118,7 @@ def test_the_first_of_two_expected_members_waits_for_the_other() -> None:
     assert planner.next_change(members("1 2?"), 60.0) == (ChangeKind.PROMOTE, 2)
 
 
-def test_the_last_expected_member_waits_for_no_other() -> None:
+def test_the_last_expected_learner_is_promoted_without_waiting_for_another() -> None:
     planner = MembershipPlanner(POLICY._replace(target=2))
     assert planner.next_change(members("1 2?"), 0.0) is None
     assert planner.next_change(members("1 2?"), 10.0) == (ChangeKind.PROMOTE, 2)
@@ -153,7 +155,7 @@ def test_nothing_dead_is_removed_unless_asked_for() -> None:
     assert {planner.next_change(members("1 2 3 4-"), second) for second in (0.0, 1e9)} == {None}
 
 
-def test_a_member_without_its_data_replaces_itself() -> None:
+def test_a_joining_member_replaces_only_a_dead_member_with_its_name_or_url() -> None:
     wiped = BootstrapMember("n3", ("http://new:1",))
     assert to_replace(members("1 2 3-"), wiped) == [3]
     assert to_replace(members("1 2 3-"), BootstrapMember("other", ("http://n3:1",))) == [3]
@@ -170,7 +172,9 @@ def test_a_member_without_its_data_replaces_itself() -> None:
         ("1 2- 3?-", "no majority"),
     ],
 )
-def test_a_member_is_not_replaced_at_the_cost_of_others(text: str, reason: str) -> None:
+def test_replacing_a_member_is_refused_if_it_still_runs_or_there_is_no_majority(
+    text: str, reason: str
+) -> None:
     with pytest.raises(JoinRefused, match=reason):
         to_replace(members(text), BootstrapMember("n3", ("http://n3:1",)))
 
@@ -221,7 +225,7 @@ def room(text: str, seconds: float, learners: int = 1) -> list[int]:
     return planner.plan_removals(members(text), BootstrapMember("n3", ("http://n3:1",)), seconds)
 
 
-def test_a_dead_learner_makes_room_before_the_old_voter_goes() -> None:
+def test_a_dead_learner_is_removed_before_the_old_voter_to_free_a_learner_slot() -> None:
     assert room("1 2 3- 4?-", 11.0) == [4, 3]
     assert room("1 2 3- 4?-", 11.0, learners=2) == [3]
     assert room("1 2 3?-", 0.0) == [3]
@@ -235,7 +239,9 @@ def test_nothing_is_removed_while_no_learner_can_be_added(text: str, seconds: fl
 
 @model_settings(max_examples=200)
 @given(st.lists(st.sampled_from(["", "-", "?", "?-"]), max_size=6), st.integers(0, 3))
-def test_every_step_of_a_plan_is_possible(marks: list[str], learners: int) -> None:
+def test_a_removal_plan_removes_only_dead_members_and_frees_a_learner_slot(
+    marks: list[str], learners: int
+) -> None:
     text = "0 " + " ".join(f"{i}{mark}" for i, mark in enumerate(marks, 1))
     try:
         plan = room(text, 99.0, learners)

@@ -36,7 +36,9 @@ def first_move(reports: list[Report], leader: int) -> Move | None:
 
 @model_settings(max_examples=500)
 @given(st.lists(REPORTS, min_size=2, max_size=5))
-def test_the_lead_comes_to_rest(reports: list[Report]) -> None:
+def test_leadership_transfers_never_cycle_and_never_go_to_an_unfit_member(
+    reports: list[Report],
+) -> None:
     leaders = [0]
     while move := first_move(reports, leaders[-1]):
         assert move.to not in leaders
@@ -97,11 +99,13 @@ def seconds_to_move(own: Report, other: Report, failed: tuple[int, ...] = ()) ->
 
 
 @pytest.mark.parametrize(("own", "other", "seconds"), HANDOVERS.values(), ids=HANDOVERS)
-def test_when_a_leader_hands_over(own: Report, other: Report, seconds: int | None) -> None:
+def test_a_leader_hands_over_after_a_delay_that_depends_on_its_health_and_priority(
+    own: Report, other: Report, seconds: int | None
+) -> None:
     assert seconds_to_move(own, other) == seconds
 
 
-def test_a_member_that_has_just_lost_the_lead_must_stay_fit_first() -> None:
+def test_leadership_returns_to_a_recently_failed_leader_only_after_ten_healthy_seconds() -> None:
     assert seconds_to_move(Report(priority=0), Report(), failed=(1,)) == 10
 
 

@@ -41,7 +41,7 @@ APART = {
 
 
 @pytest.mark.parametrize(("own", "other", "expected"), APART.values(), ids=APART)
-def test_who_does_not_speak_for_a_member(own, other, expected):
+def test_clones_and_members_of_other_clusters_do_not_count_as_peers(own, other, expected):
     assert relations.is_apart(own, other) is expected
 
 
@@ -49,7 +49,7 @@ def test_who_does_not_speak_for_a_member(own, other, expected):
     ("listed", "cluster", "is_found"),
     [("ab", {"cluster_id": 1}, True), ("abc", {"cluster_id": 1}, False), ("ab", {}, False)],
 )
-def test_another_cluster_is_in_place_if_it_leaves_no_majority(listed, cluster, is_found):
+def test_another_cluster_at_half_of_the_peer_addresses_is_detected(listed, cluster, is_found):
     found = relations.cluster_in_place(blank("a", listed), heard(b=running("b", **cluster)))
     assert bool(found) is is_found
 
@@ -64,12 +64,12 @@ def test_another_cluster_is_in_place_if_it_leaves_no_majority(listed, cluster, i
     ],
     ids=["no token", "a stranger", "restored with the token, and grown", "a copy"],
 )
-def test_which_other_cluster_may_be_joined(other, expected):
+def test_a_cluster_with_another_token_or_a_copy_of_the_own_cluster_is_not_joinable(other, expected):
     assert relations.is_joinable(running("a", token="t"), other) is expected
 
 
 @pytest.mark.parametrize(("theirs", "ours"), [("", "etcd-cluster"), ("etcd-cluster", "")])
-def test_no_token_is_the_default_token(theirs, ours):
+def test_an_empty_cluster_token_equals_the_default_token(theirs, ours):
     assert relations.has_token(RESTORED._replace(token=theirs), ours)
 
 
@@ -79,6 +79,6 @@ def test_only_other_clusters_at_the_given_urls_are_reported():
     assert contacts.other_clusters(OWN, ["b", "c"]) == {"c": FORCED}
 
 
-def test_a_member_that_has_moved_looks_for_a_twin_at_its_old_url():
+def test_a_moved_member_looks_for_a_duplicate_of_itself_at_its_old_url():
     moved = OWN._replace(addresses=((OWN.member_id, ("z",)),))
     assert (Contacts().twin_urls(OWN), Contacts().twin_urls(moved)) == ([], ["a"])

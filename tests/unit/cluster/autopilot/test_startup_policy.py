@@ -169,7 +169,7 @@ ROWS = {
 
 
 @pytest.mark.parametrize(("disk", "news", "expected"), ROWS.values(), ids=ROWS)
-def test_the_table(disk, news, expected):
+def test_the_startup_decision_matches_each_row_of_the_documented_table(disk, news, expected):
     decision = decide(disk, news)
     found = decision.cause if isinstance(decision, Stop) else decision
     assert (type(found), found) == (type(expected), expected)
@@ -186,7 +186,7 @@ def test_the_table(disk, news, expected):
         (running("b", "abd", identity=""), False),
     ],
 )
-def test_what_counts_as_another_cluster(other, expected):
+def test_a_peer_with_another_id_or_diverged_members_counts_as_another_cluster(other, expected):
     assert is_another_cluster(running("a"), other) == expected
 
 
@@ -203,7 +203,7 @@ def test_what_counts_as_another_cluster(other, expected):
         (running("b")._replace(identity="", members=()), False),
     ],
 )
-def test_who_keeps_a_leftover_flag_from_forcing_a_new_cluster(other, expected):
+def test_a_leftover_force_flag_is_blocked_by_a_live_member_that_it_would_expel(other, expected):
     own = running("a", "ab", removed="c")._replace(former=("before",))
     assert would_expel(own, other) == expected
 
@@ -228,7 +228,7 @@ def test_a_restored_member_yields_only_to_a_majority_that_lists_it():
 
 
 @pytest.mark.parametrize("joins", [False, True])
-def test_of_twins_from_one_restore_one_runs(joins):
+def test_of_two_members_restored_with_the_same_id_only_one_serves(joins):
     def at(url, standing):
         return standing._replace(addresses=((ID["a"], (url,)),))
 
@@ -246,7 +246,7 @@ def test_of_twins_from_one_restore_one_runs(joins):
     assert decide(disk, heard(b=at("a", blank("b", "ab")))) == Serve()
 
 
-def test_one_that_has_served_since_its_restore_yields_only_to_its_old_cluster():
+def test_a_member_that_has_served_since_its_restore_yields_only_to_its_old_cluster():
     old = running("b", cluster_id=1, leader=ID["b"])
     alone = running("a", "a", addresses=((ID["a"], ("a",)),))
     disk = Data(alone, (10, 2), name="a", was_restored_alone=True)
@@ -358,7 +358,9 @@ SECOND_CLUSTER = {
 
 
 @pytest.mark.parametrize(("disk", "news", "expected"), SECOND_CLUSTER.values(), ids=SECOND_CLUSTER)
-def test_beside_a_second_cluster(disk, news, expected):
+def test_a_member_that_hears_a_second_cluster_serves_waits_or_stops_as_documented(
+    disk, news, expected
+):
     decision = decide(disk, news)
     assert (decision.cause if isinstance(decision, Stop) else type(decision)) is expected
 

@@ -51,7 +51,7 @@ def test_this_member_is_found_by_its_address() -> None:
     assert found.advertised == {own: URL.parse("http://h2:2380")}
 
 
-def test_names_that_cannot_be_resolved_count() -> None:
+def test_srv_targets_that_cannot_be_resolved_still_count_as_members() -> None:
     own = URL.parse("http://h2:2380")
     found = members_of(
         "n2", {own: places("h2:2380")}, [target("http://h1:2380"), target("http://h2:2380")]
@@ -59,7 +59,7 @@ def test_names_that_cannot_be_resolved_count() -> None:
     assert texts(found.by_name) == {"0": ["http://h1:2380"], "n2": ["http://h2:2380"]}
 
 
-def test_schemes_must_be_the_same() -> None:
+def test_an_srv_record_with_another_scheme_is_reported_as_a_mismatch() -> None:
     own = URL.parse("https://10.0.0.1:2380")
     found = members_of(
         "n1", {own: places("10.0.0.1:2380")}, [target("http://h1:2380", "10.0.0.1:2380")]

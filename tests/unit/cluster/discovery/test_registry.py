@@ -27,7 +27,7 @@ def test_keys_are_those_of_etcd() -> None:
 @pytest.mark.parametrize(
     ("value", "size"), [(b"1", 1), (b"+3", 3), (b"007", 7), (str(2**63 - 1).encode(), 2**63 - 1)]
 )
-def test_sizes(value: bytes, size: int) -> None:
+def test_valid_cluster_sizes_are_parsed(value: bytes, size: int) -> None:
     assert parse_size("T", value) == size
 
 
@@ -35,12 +35,12 @@ def test_sizes(value: bytes, size: int) -> None:
     "value",
     [b"", b"0", b"-1", b"3 ", b"1_0", b"3.0", b"x", "٣".encode(), str(2**63).encode(), b"9" * 5000],
 )
-def test_bad_sizes(value: bytes) -> None:
+def test_an_invalid_cluster_size_is_refused(value: bytes) -> None:
     with pytest.raises(DiscoveryError, match=r"^discovery: size key is bad$"):
         parse_size("T", value)
 
 
-def test_no_size() -> None:
+def test_a_missing_size_key_is_an_error_that_names_the_key() -> None:
     with pytest.raises(DiscoveryError, match=r"^discovery: size key not found$") as caught:
         parse_size("T", None)
     assert "/_etcd/registry/T/_config/size" in caught.value.hint
@@ -54,7 +54,7 @@ def filled(size: int, *texts: str) -> Registry:
     return registry
 
 
-def test_places() -> None:
+def test_registration_is_refused_if_the_cluster_is_full_or_the_id_is_taken() -> None:
     registry = filled(2, "a=http://a:1", "b=http://b:1", "c=http://c:1")
     registry.check_place("1", "b", "b=http://b:1")
     for key, name in (("2", "c"), ("9", "z"), ("9", "a")):
@@ -66,7 +66,7 @@ def test_places() -> None:
         registry.check_place("1", "other", "other=http://b:1")
 
 
-def test_names_are_taken_once() -> None:
+def test_a_duplicate_member_name_is_refused() -> None:
     registry = filled(3, "a=http://a:1,a=http://a:2", "b=http://b:1")
     registry.check_place("9", "z", "z=http://z:1")
     with pytest.raises(DiscoveryError, match=r"^discovery: found duplicate name$"):
@@ -76,7 +76,7 @@ def test_names_are_taken_once() -> None:
         registry.members()
 
 
-def test_what_is_no_member_is_passed_over() -> None:
+def test_a_malformed_registry_entry_is_skipped_and_an_invalid_url_is_an_error() -> None:
     registry = Registry(1)
     assert not registry.put("0", "no member", 1)
     assert not registry.complete

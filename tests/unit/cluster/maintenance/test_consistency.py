@@ -25,5 +25,7 @@ from pykvd.cluster.maintenance.consistency import UNKNOWN_MEMBER, divergent_memb
         ({1: UNREADABLE}, 3, [1]),
     ],
 )
-def test_odd_ones(readings: dict[int, int | None], members: int, odd: list[int]) -> None:
+def test_divergent_members_are_judged_by_a_majority_of_all_members(
+    readings: dict[int, int | None], members: int, odd: list[int]
+) -> None:
     assert divergent_members(readings, members) == odd

@@ -26,7 +26,7 @@ async def test_work_repeats_until_it_is_stopped():
     await eventually(lambda: asyncio.all_tasks() == others, "the task to end")
 
 
-async def test_a_failure_reaches_the_loop_while_its_owner_lives():
+async def test_a_failed_periodic_task_is_reported_to_the_event_loop():
     reported, failure, loop = [], OSError("no room"), asyncio.get_running_loop()
     previous = loop.get_exception_handler()
     loop.set_exception_handler(lambda _, context: reported.append(context))

@@ -45,7 +45,7 @@ async def test_unknown_tokens_are_taken_only_at_the_same_auth_revision():
     assert member.tokens.find(TOKEN, 2).user == "ann"
 
 
-async def test_all_are_fetched_again_after_a_snapshot():
+async def test_all_tokens_are_fetched_again_after_a_snapshot_has_cleared_them():
     other, member = source(), Member(2)
     await member.ask(other)
     member.tokens.forget_all()

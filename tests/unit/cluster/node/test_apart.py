@@ -36,7 +36,7 @@ async def node(tmp_path: Path) -> AsyncIterator[Node]:
     await node.stop()
 
 
-async def test_an_answer_that_cannot_be_given_hurts_no_call_beside_it(node: Node) -> None:
+async def test_a_failure_to_send_one_response_does_not_affect_other_writes(node: Node) -> None:
     before = put(node, b"before")
     propose(node, rpc.PutRequest(key=b"unanswered"), Unanswerable())
     # Refused while it is applied: a lease that does not exist.
@@ -67,7 +67,9 @@ async def test_a_read_that_breaks_hurts_no_read_beside_it(node: Node) -> None:
         await lost.future
 
 
-async def test_calls_that_time_out_together_are_all_told(node: Node) -> None:
+async def test_one_failing_responder_does_not_keep_others_from_getting_server_stopped(
+    node: Node,
+) -> None:
     """One that cannot be told is no reason to leave the others waiting."""
     propose(node, rpc.PutRequest(key=b"a"), Unanswerable())
     waiting = put(node, b"b")

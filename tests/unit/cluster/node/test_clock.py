@@ -44,13 +44,13 @@ def test_a_right_clock_ignores_a_wrong_one() -> None:
         assert wall.shown_error == 0
 
 
-def test_small_differences_are_left_alone() -> None:
+def test_a_clock_within_the_tolerance_of_its_peers_is_not_corrected() -> None:
     wall = Wall()
     wall.compare([TOLERANCE_NS, TOLERANCE_NS])
     assert wall.shown_error == 0
 
 
-def test_a_clock_that_is_set_changes_nothing_until_it_is_compared() -> None:
+def test_a_wall_clock_jump_is_ignored_until_peers_confirm_it() -> None:
     wall = Wall()
     wall.compare([0, 0])
     for error in (DAY, 0, -DAY):
@@ -70,7 +70,7 @@ def test_a_member_alone_goes_by_its_own_clock() -> None:
     assert wall.shown_error == DAY
 
 
-def test_a_clock_that_is_set_within_a_round_of_comparisons() -> None:
+def test_a_clock_jump_during_a_round_of_comparisons_is_still_corrected() -> None:
     """What was heard before counts against what the clock shows now."""
     wall = Wall()
     wall.compare([0])

@@ -28,7 +28,9 @@ def event_log_at(now: list[float]) -> tuple[EventLog, Membership]:
     return EventLog(0xA, membership, {}, lambda: now[0], lambda: 0), membership
 
 
-def test_members_that_come_and_go_are_named(told: pytest.LogCaptureFixture) -> None:
+def test_added_promoted_and_removed_members_are_logged_by_name_or_url(
+    told: pytest.LogCaptureFixture,
+) -> None:
     event_log, membership = event_log_at([0.0])
     learner = Member(0xC, "", ("http://n12:2380",), is_learner=True)
     for action, member in (
@@ -49,7 +51,7 @@ def test_members_that_come_and_go_are_named(told: pytest.LogCaptureFixture) -> N
     assert [line.text for line in event_log.lines] == messages(told)
 
 
-def test_a_member_that_takes_the_place_of_another_has_its_name(
+def test_a_replacement_member_is_logged_with_the_name_of_the_removed_member(
     told: pytest.LogCaptureFixture,
 ) -> None:
     event_log, membership = event_log_at([0.0])
@@ -62,7 +64,7 @@ def test_a_member_that_takes_the_place_of_another_has_its_name(
     assert messages(told) == ["removed member n11 (b)", "added member n11 (d)"]
 
 
-def test_catching_up_is_told_at_growing_intervals(told: pytest.LogCaptureFixture) -> None:
+def test_catch_up_progress_is_logged_at_growing_intervals(told: pytest.LogCaptureFixture) -> None:
     now = [0.0]
     event_log, _ = event_log_at(now)
     event_log.highest_commit = 100_000

@@ -114,7 +114,7 @@ async def test_revocations_go_first_but_starve_no_one(node):
     assert not puts[-1].done
 
 
-async def test_only_the_client_that_is_ahead_is_held_back_and_only_for_a_while(node):
+async def test_only_the_client_with_a_large_backlog_is_throttled_and_only_until_it_drains(node):
     greedy = [put(node, GREEDY, 1 << 19) for _ in range(2 * HOLD_ABOVE >> 19)]
     put(node, QUIET)
     await turn()
@@ -123,7 +123,7 @@ async def test_only_the_client_that_is_ahead_is_held_back_and_only_for_a_while(n
     assert not node.scheduler.held
 
 
-async def test_a_share_is_never_below_the_largest_request(node):
+async def test_one_request_of_the_maximum_size_does_not_throttle_its_client(node):
     for port in range(100):
         put(node, f"10.0.0.1:{port}", LARGE)
     put(node, QUIET, CONFIG.max_request_bytes - 100)
@@ -131,7 +131,7 @@ async def test_a_share_is_never_below_the_largest_request(node):
     assert not node.scheduler.held
 
 
-async def test_above_the_limit_only_the_client_that_is_ahead_is_refused(node, monkeypatch):
+async def test_above_the_backlog_limit_only_the_greedy_client_is_refused(node, monkeypatch):
     monkeypatch.setattr(backlog, "REFUSE_ABOVE", 4 << 20)
     greedy = [put(node, GREEDY, 1 << 19) for _ in range(30)]
     others = [put(node, f"10.0.0.1:{port}", 1 << 19) for port in range(2, 30)]
@@ -142,7 +142,7 @@ async def test_above_the_limit_only_the_client_that_is_ahead_is_refused(node, mo
     assert not any(each.error for each in others)
 
 
-async def test_commands_wait_while_entries_are_committed_and_no_longer(node):
+async def test_queued_commands_time_out_only_when_entries_stop_being_committed(node):
     proposals, now = node.writes.proposals, asyncio.get_running_loop().time
     greedy = [put(node, GREEDY, LARGE) for _ in range(30)]
     await sync_until(node, greedy[0])
@@ -155,7 +155,7 @@ async def test_commands_wait_while_entries_are_committed_and_no_longer(node):
 
 
 @pytest.mark.parametrize("quiet", [QUIET, "10.0.0.1:99"])
-async def test_one_long_command_is_soon_forgiven(node, quiet):
+async def test_one_slow_command_delays_its_clients_next_commands_only_briefly(node, quiet):
     busy = [put(node, f"10.0.0.1:{port}", LARGE) for _ in range(8) for port in range(20)]
     request = rpc.DeleteRangeRequest(key=b"a", range_end=b"b")
     delete = send(node, quiet, Command.DELETE_RANGE, request)
@@ -264,7 +264,7 @@ async def test_each_change_of_a_batch_is_audited_with_its_own_client(tmp_path, c
     assert [(each["peer"], each["revision"]) for each in lines] == [(GREEDY, 2), (QUIET, 3)]
 
 
-async def test_confirmed_reads_take_turns_when_they_exceed_a_slice(node):
+async def test_confirmed_reads_are_scheduled_fairly_between_clients_when_they_take_long(node):
     now, order = [0.0], []
     node.log.held = None
     node.scheduler.clock = lambda: now[0]

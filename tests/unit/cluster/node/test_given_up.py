@@ -18,7 +18,7 @@ async def node(tmp_path: Path) -> AsyncIterator[Node]:
     node.close()
 
 
-async def test_it_is_dropped_while_it_waits_for_earlier_ones(node: Node) -> None:
+async def test_a_queued_write_is_dropped_when_its_caller_cancels(node: Node) -> None:
     log = node.log
     assert isinstance(log, HeldLog)
     log.held = []
@@ -41,7 +41,7 @@ async def test_it_is_dropped_while_it_waits_for_earlier_ones(node: Node) -> None
     assert node.store.revision == 4
 
 
-async def test_an_entry_is_not_made_for_nothing(node: Node) -> None:
+async def test_a_cancelled_write_creates_no_log_entry(node: Node) -> None:
     before = node.raft.status().last_index
     put(node, b"gone").cancel()
     await turn()
@@ -49,7 +49,7 @@ async def test_an_entry_is_not_made_for_nothing(node: Node) -> None:
     await put(node, b"wanted")
 
 
-async def test_what_is_never_proposed_is_given_up_each_in_its_own_time(node: Node) -> None:
+async def test_each_queued_write_times_out_by_its_own_deadline(node: Node) -> None:
     """Without a leader every command waits as long as the server lets any wait."""
     log = node.log
     assert isinstance(log, HeldLog)

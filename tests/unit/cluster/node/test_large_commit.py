@@ -10,7 +10,7 @@ from tests.unit.store.mvcc.disk import Disk
 
 
 @pytest.mark.parametrize(("records", "seconds"), [(10, 1), (100_000, 3)])
-def test_a_commit_gets_time_for_its_records(monkeypatch, records, seconds):
+def test_the_stall_limit_of_a_commit_grows_with_its_records(monkeypatch, records, seconds):
     begun, go = threading.Event(), threading.Event()
     disk = Disk()
     monkeypatch.setattr(Environment, "write", lambda *_: (begun.set(), go.wait()))

@@ -91,7 +91,7 @@ async def test_a_lease_behind_many_renewed_ones_does_not_wait_for_the_next_check
 
 
 @pytest.mark.parametrize("events", MEANWHILE)
-async def test_a_queued_lease_is_revoked_only_if_nothing_has_changed(events):
+async def test_a_queued_expiry_is_dropped_if_the_lease_or_leadership_has_changed(events):
     leader = Leader(last := EXPIRY_BATCH + 1)
     for _ in range(2):
         assert await leader.expire_at(TTL) == list(range(1, last))
@@ -103,7 +103,7 @@ async def test_a_queued_lease_is_revoked_only_if_nothing_has_changed(events):
 
 
 @pytest.mark.parametrize("events", MEANWHILE)
-async def test_a_failed_revoke_is_repeated_only_if_nothing_has_changed(events):
+async def test_a_failed_revoke_is_retried_only_if_lease_and_leadership_are_unchanged(events):
     leader = Leader(1)
     await leader.expire_at(TTL)
     leader.happen(events, 1)
@@ -116,7 +116,9 @@ async def test_a_failed_revoke_is_repeated_only_if_nothing_has_changed(events):
     ("ttl", "now", "recorded"),
     [(100, 9, {}), (100, 10, {1: 90}), (20, 4, {}), (20, 5, {1: 15}), (20, 15, {})],
 )
-async def test_the_time_is_recorded_after_a_tenth_and_an_interval(ttl, now, recorded):
+async def test_a_lease_is_checkpointed_after_a_tenth_of_its_ttl_and_one_interval(
+    ttl, now, recorded
+):
     leader = Leader(1, ttl)
     leader.now = now
     leader.keeper.checkpoint()
@@ -125,7 +127,7 @@ async def test_the_time_is_recorded_after_a_tenth_and_an_interval(ttl, now, reco
 
 
 @pytest.mark.parametrize("events", MEANWHILE)
-async def test_a_later_step_records_only_if_nothing_has_changed(events):
+async def test_a_later_checkpoint_step_skips_a_lease_if_it_or_leadership_has_changed(events):
     leader = Leader(last := STEP + 1)
     await leader.expire_at(50)
     for number in range(1, last):
@@ -136,7 +138,7 @@ async def test_a_later_step_records_only_if_nothing_has_changed(events):
     assert leader.recorded == ({} if events else {last: 50})
 
 
-async def test_one_round_records_a_batch_at_most():
+async def test_one_round_checkpoints_at_most_one_batch_of_leases():
     leader = Leader(CHECKPOINT_BATCH + 2)
     await leader.expire_at(50)
     leader.lessor.renew(1, 50)
@@ -146,14 +148,14 @@ async def test_one_round_records_a_batch_at_most():
 
 
 @pytest.mark.parametrize("leads", [True, False])
-async def test_only_a_leader_records_all_times_at_its_stop(leads):
+async def test_only_a_leader_checkpoints_all_leases_when_it_stops(leads):
     leader = Leader(count := STEP + 1)
     leader.now, leader.leads = 1, leads
     times = [each.remaining_TTL for each in leader.keeper.last_checkpoint().checkpoints]
     assert times == ([TTL - 1] * count if leads else [])
 
 
-async def test_a_leader_keeps_leases_once_it_has_applied_what_earlier_ones_did(tmp_path):
+async def test_a_leader_manages_leases_only_after_applying_entries_of_earlier_terms(tmp_path):
     node, _ = await start_node(tmp_path)
     local, keeps = node.local, []
     for leader, behind in [(2, 0), (local.member_id, 1), (local.member_id, 0)]:

@@ -24,7 +24,9 @@ def machine(time_ns, seed):
 
 
 @pytest.mark.parametrize("seeds", [(1, 2), (2, 1)])
-async def test_replayed_batches_do_not_count_for_those_in_flight(tmp_path, seeds):
+async def test_batches_replayed_after_a_crash_are_not_mistaken_for_new_ones_in_flight(
+    tmp_path, seeds
+):
     config = CONFIG._replace(batch_interval=600.0)
     node, _ = await start_node(tmp_path, machine=machine(2 * 10**18, seeds[0]), config=config)
     await put(node, b"only in the log")
@@ -70,5 +72,5 @@ async def numbers(directory, seed):
     return found - {0}  # the entry that raises the feature level has no caller
 
 
-async def test_two_runs_at_the_same_time_of_day_share_no_number(tmp_path):
+async def test_two_runs_at_the_same_wall_clock_time_use_different_request_numbers(tmp_path):
     assert not await numbers(tmp_path / "a", 1) & await numbers(tmp_path / "b", 2)

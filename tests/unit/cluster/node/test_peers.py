@@ -30,7 +30,7 @@ def follower(outcomes, leader=2):
 @pytest.mark.parametrize(
     "code", ["UNAVAILABLE", "DEADLINE_EXCEEDED", "CANCELLED", "INTERNAL", "RESOURCE_EXHAUSTED"]
 )
-async def test_only_a_repeatable_call_is_repeated(code):
+async def test_a_call_to_the_leader_is_retried_only_if_it_is_marked_retryable(code):
     outcomes = [RpcError(Code[code], "any text"), b"answer"]
     assert await follower(outcomes).retry_at_leader("kind", b"") == b"answer"
     with pytest.raises(RpcError, match="any text"):
@@ -44,7 +44,7 @@ async def test_a_refusal_reaches_the_caller():
 
 
 @pytest.mark.parametrize(("leader", "failure"), [(0, Failure.NO_LEADER), (2, Failure.TIMEOUT)])
-async def test_the_last_error_is_one_of_the_api(leader, failure):
+async def test_exhausted_retries_at_the_leader_end_with_a_standard_etcd_error(leader, failure):
     peers = follower(RpcError(Code.UNAVAILABLE, "peer 2 is unreachable"), leader)
     with pytest.raises(RpcError, match=failure.text):
         await peers.retry_at_leader("kind", b"", 0.01)
@@ -113,7 +113,9 @@ async def test_cancelled_calls_make_room():
 
 
 @pytest.mark.parametrize(("seconds", "failure"), [(0.01, Failure.NO_LEADER), (0, Failure.STOPPED)])
-async def test_calls_that_wait_end_like_the_others(seconds, failure):
+async def test_queued_calls_to_the_leader_fail_on_stop_or_timeout_like_running_calls(
+    seconds, failure
+):
     backlog = Backlog(0, seconds)
     await turn()
     backlog.local.stopping = failure is Failure.STOPPED

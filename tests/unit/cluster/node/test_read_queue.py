@@ -46,7 +46,7 @@ async def test_reads_that_arrive_during_a_request_share_the_next(monkeypatch) ->
     assert [each.result() for each in futures] == [b"read"] * 3
 
 
-async def test_reads_do_not_wait_for_a_late_answer() -> None:
+async def test_a_read_does_not_wait_for_an_earlier_delayed_read_index_response() -> None:
     member = Member()
     first, second = await member.read(), await member.read()
     await member.answers.get()

@@ -27,7 +27,9 @@ class Link:
         self._during(self.sent)
 
 
-async def test_raft_asks_again_as_soon_as_it_is_told_of_the_end(tmp_path: Path) -> None:
+async def test_a_snapshot_requested_right_as_the_previous_transfer_ends_is_sent(
+    tmp_path: Path,
+) -> None:
     """The member may already be behind the log once more."""
     node, _ = await start_node(tmp_path)
     snapshot_transfer, done = node.snapshot_transfer, asyncio.Event()

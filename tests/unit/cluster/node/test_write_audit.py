@@ -48,7 +48,7 @@ async def test_reads_and_writes_go_on_and_a_compaction_loses_no_line(node, caplo
     assert node.store.sweepable == node.store.compact_revision
 
 
-async def test_a_stop_writes_the_rest(node, caplog):
+async def test_a_stop_writes_the_remaining_audit_lines_of_a_large_delete(node, caplog):
     deletion = await begin(node, caplog)
     node.close, close = lambda: None, node.close
     await node.stop()
@@ -57,7 +57,7 @@ async def test_a_stop_writes_the_rest(node, caplog):
     assert deletes(caplog) == KEYS
 
 
-async def test_a_failure_answers_the_client(node, caplog):
+async def test_a_node_failure_during_auditing_fails_the_waiting_client(node, caplog):
     deletion = await begin(node, caplog)
     node.failed(OSError("broken"))
     with pytest.raises(RpcError, match=Failure.STOPPED.text):

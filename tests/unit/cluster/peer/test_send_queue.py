@@ -16,7 +16,7 @@ def make(kind: MessageKind, number: int, size: int = 0) -> Message:
     return Message(kind, 2, 1, index=number, entries=entries)
 
 
-def test_the_oldest_repeated_message_gives_way() -> None:
+def test_a_full_queue_drops_the_oldest_message_that_raft_resends() -> None:
     queue = SendQueue(max_bytes=1 << 20, max_messages=3)
     vote = make(MessageKind.VOTE, 1)
     first, second, third = (make(MessageKind.APPEND, number) for number in (2, 3, 4))
@@ -24,7 +24,7 @@ def test_the_oldest_repeated_message_gives_way() -> None:
     assert queue.take(1 << 20) == [vote, second, third]
 
 
-def test_without_repeated_messages_the_oldest_gives_way() -> None:
+def test_a_full_queue_without_resendable_messages_drops_the_oldest() -> None:
     queue = SendQueue(max_bytes=1 << 20, max_messages=2)
     votes = [make(MessageKind.VOTE, number) for number in range(3)]
     for vote in votes:
@@ -57,7 +57,9 @@ def test_take_cuts_at_the_batch_size() -> None:
         st.tuples(st.sampled_from(MessageKind), st.integers(0, 300)) | st.integers(1, 500)  # a take
     )
 )
-def test_bounds_and_order_hold(steps: list[tuple[MessageKind, int] | int]) -> None:
+def test_queue_limits_and_message_order_hold_under_random_operations(
+    steps: list[tuple[MessageKind, int] | int],
+) -> None:
     queue = SendQueue(max_bytes=800, max_messages=5)
     pushed, taken, dropped, superseded, pending = 0, [], 0, 0, []
     last = None
@@ -84,7 +86,7 @@ def test_bounds_and_order_hold(steps: list[tuple[MessageKind, int] | int]) -> No
         assert order == list(range(1, pushed + 1))
 
 
-def test_a_commit_index_is_said_once() -> None:
+def test_a_commit_message_is_superseded_by_a_next_message_with_its_index() -> None:
     """Only by what follows at once, in the same term, and says no less."""
     commit = make(MessageKind.COMMIT, 1, 0)
     later = {
@@ -103,7 +105,7 @@ def test_a_commit_index_is_said_once() -> None:
         assert queue.size == 0
 
 
-def test_sizes_are_near_the_truth() -> None:
+def test_the_estimated_message_size_is_close_to_the_encoded_size() -> None:
     from pykvd.raft import encode_message
 
     message = make(MessageKind.APPEND, 1, 1000)
@@ -130,7 +132,7 @@ def test_heartbeats_pass_large_appends() -> None:
     assert queue.take(8 << 20) == beats + appends
 
 
-def test_an_acknowledgement_replaces_only_one_that_says_less() -> None:
+def test_an_acknowledgement_replaces_a_queued_one_only_if_it_covers_it() -> None:
     answer = make(MessageKind.APPEND_RESPONSE, 5)
     refusal = replace(answer, reject=True)
     for first, second, enough in [

@@ -22,13 +22,15 @@ def packer(*, receiver_waits: bool, seconds: float) -> Packer:
     ("receiver_waits", "seconds", "packed"),
     [(False, 1.0, 0), (True, 0.0, 0), (True, 0.05, 2), (True, 60.0, 4)],
 )
-def test_only_spare_time_is_spent(monkeypatch, receiver_waits, seconds, packed) -> None:
+def test_chunks_are_compressed_only_while_both_ends_have_spare_time(
+    monkeypatch, receiver_waits, seconds, packed
+) -> None:
     monkeypatch.setattr(snapshot_compression, "perf_counter", count(0, 0.03).__next__)
     sender = packer(receiver_waits=receiver_waits, seconds=seconds)
     assert sum(sender.pack(DATA) is not None for _ in range(10)) == packed
 
 
-def test_what_would_grow_is_sent_as_it_is() -> None:
+def test_incompressible_chunks_are_sent_uncompressed() -> None:
     assert packer(receiver_waits=True, seconds=1).pack(os.urandom(1000)) is None
 
 

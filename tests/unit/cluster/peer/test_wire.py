@@ -31,7 +31,7 @@ SNAPSHOT = Message(MessageKind.SNAPSHOT, 2, 1, snapshot=Snapshot(7, 2, ConfState
 
 
 @given(st.lists(messages, max_size=5))
-def test_batches(batch: list[Message]) -> None:
+def test_message_batches_survive_encoding_and_decoding(batch: list[Message]) -> None:
     assert wire.decode_batch(wire.encode_batch(batch)) == batch
 
 
@@ -47,7 +47,7 @@ def test_truncated_batches_are_refused_or_shorter(
 
 
 @given(st.binary(max_size=200))
-def test_junk_raises_nothing_else(junk: bytes) -> None:
+def test_decoding_junk_raises_only_wire_or_rpc_errors(junk: bytes) -> None:
     decoders: tuple[Callable[[bytes], object], ...] = (
         *(wire.decode_batch, wire.decode_call, wire.decode_members, wire.decode_snapshot_response),
         wire.decode_transfer,
@@ -58,7 +58,7 @@ def test_junk_raises_nothing_else(junk: bytes) -> None:
 
 
 @given(st.data())
-def test_damaged_messages_raise_nothing_else(data: st.DataObject) -> None:
+def test_decoding_damaged_messages_raises_only_wire_or_checksum_errors(data: st.DataObject) -> None:
     offer = wire.encode_offer(wire.Offer(bytes(16), 1, SNAPSHOT))
     for encoded, decode in (
         (wire.encode_batch([SNAPSHOT]), wire.decode_batch),
@@ -74,18 +74,20 @@ def test_damaged_messages_raise_nothing_else(data: st.DataObject) -> None:
 
 
 @given(st.text(st.characters(max_codepoint=127), max_size=255), st.binary(max_size=50))
-def test_calls(kind: str, payload: bytes) -> None:
+def test_peer_calls_survive_encoding_and_decoding(kind: str, payload: bytes) -> None:
     assert wire.decode_call(wire.encode_call(kind, payload)) == (kind, payload)
 
 
 @given(numbers, st.lists(st.binary(max_size=30), max_size=5))
-def test_members(cluster_id: int, members: list[bytes]) -> None:
+def test_member_lists_survive_encoding_and_decoding(cluster_id: int, members: list[bytes]) -> None:
     encoded = wire.encode_members(cluster_id, members)
     assert wire.decode_members(encoded) == (cluster_id, members)
 
 
 @given(numbers, numbers, numbers)
-def test_greetings(cluster_id: int, sender: int, to: int) -> None:
+def test_handshakes_survive_conversion_to_metadata_and_back(
+    cluster_id: int, sender: int, to: int
+) -> None:
     for urls in ((), ("http://10.0.0.1:2380", "unix:///run/a")):
         handshake = wire.Handshake(cluster_id, sender, to, urls)
         assert wire.Handshake.parse(dict(handshake.metadata())) == handshake
@@ -93,7 +95,9 @@ def test_greetings(cluster_id: int, sender: int, to: int) -> None:
 
 @pytest.mark.parametrize("missing", ["pykvd-cluster", "pykvd-from", "pykvd-to"])
 @pytest.mark.parametrize("value", [None, "", "xyz"])
-def test_malformed_greetings(missing: str, value: str | None) -> None:
+def test_a_malformed_handshake_is_refused_as_invalid_argument(
+    missing: str, value: str | None
+) -> None:
     metadata: dict[str, str | bytes] = dict(wire.Handshake(1, 2, 3).metadata())
     del metadata[missing]
     if value is not None:
@@ -103,7 +107,7 @@ def test_malformed_greetings(missing: str, value: str | None) -> None:
     assert refusal.value.code == Code.INVALID_ARGUMENT
 
 
-def test_parts_of_a_snapshot() -> None:
+def test_snapshot_transfer_messages_survive_encoding_and_decoding() -> None:
     offer = wire.Offer(bytes(range(16)), 2**40, SNAPSHOT)
     assert wire.decode_transfer(wire.encode_offer(offer)) == offer
     assert wire.decode_transfer(wire.encode_digest(bytes(32))) == wire.Digest(bytes(32))

@@ -46,7 +46,7 @@ def test_a_ttl_is_raised_to_the_minimum(machine: Machine, asked: int, granted: i
     assert machine.applier.lessor.leases[-9].ttl == granted
 
 
-def test_refused_leases(machine: Machine) -> None:
+def test_duplicate_or_too_long_grants_and_unknown_revokes_are_refused(machine: Machine) -> None:
     machine.grant(7)
     with pytest.raises(RpcError, match="lease already exists"):
         machine.grant(7)
@@ -104,7 +104,7 @@ def test_a_revoke_deletes_its_keys_in_order_in_one_revision(machine: Machine) ->
 # Puts
 
 
-def test_a_put_returns_and_keeps_what_was_there(machine: Machine) -> None:
+def test_a_put_can_return_the_previous_pair_and_keep_its_value_or_lease(machine: Machine) -> None:
     machine.grant(7)
     assert not machine.put(b"k", b"1", lease=7, prev_kv=True).HasField("prev_kv")
     reply = machine.put(b"k", b"", ignore_value=True, ignore_lease=True, prev_kv=True)
@@ -117,13 +117,13 @@ def test_a_put_returns_and_keeps_what_was_there(machine: Machine) -> None:
         machine.put(b"none", ignore_lease=True)
 
 
-def test_a_put_keeps_a_value_without_returning_it(machine: Machine) -> None:
+def test_a_put_with_ignore_value_keeps_the_value_without_returning_it(machine: Machine) -> None:
     machine.put(b"k", b"1")
     assert not machine.put(b"k", b"", ignore_value=True).HasField("prev_kv")
     assert machine.get(b"k") == [(b"k", b"1")]
 
 
-def test_a_delete_returns_what_was_there(machine: Machine) -> None:
+def test_a_delete_with_prev_kv_returns_the_deleted_pairs(machine: Machine) -> None:
     for key in (b"a", b"b", b"c"):
         machine.put(key, key)
     request = rpc.DeleteRangeRequest(key=b"a", range_end=b"c", prev_kv=True)
@@ -137,7 +137,7 @@ def test_a_delete_returns_what_was_there(machine: Machine) -> None:
 @pytest.mark.parametrize(
     ("keys", "migrating", "waits"), [(2, False, False), (3, False, True), (3, True, False)]
 )
-def test_only_a_large_write_waits_to_be_shown(machine, keys, migrating, waits):
+def test_only_a_large_write_waits_before_it_becomes_visible(machine, keys, migrating, waits):
     machine.apply(Command.LEVEL, LevelRequest(level=2))
     for number in range(keys):
         machine.put(b"k%d" % number)
@@ -173,7 +173,7 @@ def test_alarms_are_kept_listed_and_removed_exactly(machine: Machine) -> None:
 
 @pytest.mark.parametrize("kind", [-1, 3, (1 << 31) - 1, -(1 << 31)])
 @pytest.mark.parametrize("member", [0, (1 << 64) - 1])
-def test_no_alarm_that_a_client_may_send_stops_the_machine(
+def test_alarm_requests_with_unknown_enum_values_do_not_stop_the_applier(
     machine: Machine, kind: int, member: int
 ) -> None:
     """Enums are open: whatever is in the log is applied again at every start."""
@@ -214,7 +214,7 @@ REQUESTS: dict[str, tuple[Command, Message]] = {
     ],
 )
 @pytest.mark.parametrize("reload", [False, True])
-def test_what_an_alarm_refuses(
+def test_each_alarm_refuses_exactly_its_commands_until_it_is_deactivated(
     machine: Machine, kind: int, refused: set[str], text: str, reload: bool
 ) -> None:
     machine.grant(7)
@@ -231,7 +231,7 @@ def test_what_an_alarm_refuses(
     machine.put(b"k")
 
 
-def test_with_both_alarms_corruption_is_told(machine: Machine) -> None:
+def test_with_nospace_and_corrupt_alarms_a_put_reports_corruption(machine: Machine) -> None:
     alarm(machine, ACTIVATE, rpc.NOSPACE)
     alarm(machine, ACTIVATE, rpc.CORRUPT)
     with pytest.raises(RpcError, match="corrupt cluster"):
@@ -241,7 +241,9 @@ def test_with_both_alarms_corruption_is_told(machine: Machine) -> None:
 # Compaction, members
 
 
-def test_compactions(machine: Machine) -> None:
+def test_compaction_refuses_future_and_compacted_revisions_and_survives_a_reload(
+    machine: Machine,
+) -> None:
     for _ in range(3):
         machine.put(b"k")
     calls = []
@@ -273,7 +275,7 @@ def test_a_member_publishes_its_name(machine: Machine) -> None:
     assert machine.applier.membership.members == {1: published}
 
 
-def test_one_downgrade_is_announced_until_it_is_cancelled(machine: Machine) -> None:
+def test_a_second_downgrade_is_refused_until_the_first_is_cancelled(machine: Machine) -> None:
     for action, version, is_refused, target in (
         ("ENABLE", "3.5.0", False, "3.5.0"),
         ("ENABLE", "3.4.0", True, "3.5.0"),
@@ -286,7 +288,7 @@ def test_one_downgrade_is_announced_until_it_is_cancelled(machine: Machine) -> N
         assert machine.applier.downgrade_target == target
 
 
-def test_a_checkpoint_is_kept(machine: Machine) -> None:
+def test_a_lease_checkpoint_survives_a_reload(machine: Machine) -> None:
     machine.grant(7)
     checkpoints = [
         rpc.LeaseCheckpoint(ID=7, remaining_TTL=5),

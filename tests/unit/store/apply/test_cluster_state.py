@@ -12,7 +12,9 @@ FIRST, SECOND = "1" * 32, "2" * 32
 
 
 @pytest.mark.parametrize(("started", "identity"), [([], FIRST), ([1], "")])
-def test_the_first_offer_wins_unless_a_member_has_started(machine, started, identity):
+def test_the_first_proposed_cluster_identity_wins_unless_a_member_has_started(
+    machine, started, identity
+):
     for number in (1, 2):
         machine.applier.membership.put(Member(number, "", (f"http://m{number}:2380",)))
     for number in started:
@@ -22,7 +24,7 @@ def test_the_first_offer_wins_unless_a_member_has_started(machine, started, iden
     assert machine.applier.cluster.identity == identity
 
 
-def test_a_level_brings_an_identity_only_if_it_is_higher(machine):
+def test_a_level_command_sets_the_cluster_identity_only_if_it_raises_the_level(machine):
     cluster = machine.applier.cluster
     for level, offer, identity in ((4, "", ""), (4, FIRST, ""), (5, SECOND, SECOND)):
         machine.apply(Command.LEVEL, LevelRequest(level=level, identity=offer))

@@ -39,7 +39,7 @@ COMMANDS: list[tuple[Command, Message]] = [
 
 
 @given(origin=u64, sequence=u64, time_ns=u64, commands=st.lists(st.sampled_from(COMMANDS)))
-def test_a_batch_comes_back(
+def test_a_batch_of_commands_survives_encoding_and_decoding(
     origin: int, sequence: int, time_ns: int, commands: list[tuple[Command, Message]]
 ) -> None:
     payloads = [(command, request.SerializeToString()) for command, request in commands]
@@ -49,7 +49,7 @@ def test_a_batch_comes_back(
     assert has_one_command(data) == (len(commands) == 1)
 
 
-def test_an_empty_request_is_a_command() -> None:
+def test_a_batch_with_an_empty_request_counts_as_one_command() -> None:
     assert has_one_command(encode_batch(BatchId(1, 2), 3, [(Command.AUTH_ENABLE, b"")]))
 
 
@@ -58,7 +58,9 @@ def test_an_empty_request_is_a_command() -> None:
     revision=u64,
     signed=st.lists(st.booleans(), min_size=len(COMMANDS), max_size=len(COMMANDS)),
 )
-def test_who_asks_comes_back(user: str, revision: int, signed: list[bool]) -> None:
+def test_the_caller_of_each_command_survives_encoding_and_decoding(
+    user: str, revision: int, signed: list[bool]
+) -> None:
     callers = [Identity(user, revision) if each else None for each in signed]
     commands = list(zip(COMMANDS, callers, strict=True))
     content = [sign(kind, request.SerializeToString(), who) for (kind, request), who in commands]
@@ -66,7 +68,7 @@ def test_who_asks_comes_back(user: str, revision: int, signed: list[bool]) -> No
     assert messages(data) == [(*command, caller) for command, caller in commands]
 
 
-def test_a_command_of_nobody_is_not_longer() -> None:
+def test_a_command_without_a_caller_takes_no_extra_bytes_in_the_log() -> None:
     """Auth costs nothing in the log while it is off."""
     assert sign(Command.PUT, b"request", None) == (Command.PUT, b"request")
 
@@ -75,7 +77,7 @@ def test_every_command_has_a_request() -> None:
     assert set(REQUEST_TYPES) == set(Command)
 
 
-def test_the_numbers_are_the_logs_format() -> None:
+def test_command_numbers_and_batch_bytes_match_the_log_format() -> None:
     """A renumbered command would read old logs as something else."""
     assert {command.name: command.value for command in Command} == {
         "PUT": 1,
@@ -110,7 +112,7 @@ def test_the_numbers_are_the_logs_format() -> None:
     assert data.hex() == "01" + "00" * 7 + "02" + "00" * 7 + "03" + "00" * 7 + "01030000000a016b"
 
 
-def test_an_unknown_command_is_no_command() -> None:
+def test_decoding_an_unknown_command_raises_newer_format_error() -> None:
     data = encode_batch(BatchId(1, 2), 3, [(120, b"")])
     with pytest.raises(NewerFormatError, match="120"):
         list(decode_commands(data))

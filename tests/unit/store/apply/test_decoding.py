@@ -171,12 +171,12 @@ def test_every_field_is_decoded_as_by_protobuf() -> None:
 
 
 @pytest.mark.parametrize("size", [1, 127, 128, 16_383, 16_384, 1 << 21])
-def test_keys_and_values_of_every_length(size: int) -> None:
+def test_puts_with_keys_and_values_of_any_length_are_decoded_correctly(size: int) -> None:
     request = rpc.PutRequest(key=b"k" * size, value=bytes(size))
     assert decode_put(request.SerializeToString()).message == request
 
 
-def test_requests_that_are_cut_short() -> None:
+def test_truncated_transactions_are_decoded_as_by_protobuf() -> None:
     whole = rpc.TxnRequest(compare=[MOD], success=[put_op(LONG, LONG)]).SerializeToString()
     for size in range(len(whole)):
         check_decoding(rpc.TxnRequest, whole[:size])
@@ -202,7 +202,7 @@ MOD = compare(KEY, Compare.MOD, 1234)
     ],
     ids=["put", "guarded", "update", "delete", "create", "long"],
 )
-def test_everyday_transactions_come_back(request_: rpc.TxnRequest) -> None:
+def test_common_transactions_convert_back_to_the_same_message(request_: rpc.TxnRequest) -> None:
     request = decode_txn(request_.SerializeToString())
     assert request.single_keys
     assert fields(CONVERTERS[rpc.TxnRequest](request.message)) == fields(request)

@@ -44,7 +44,9 @@ logs = st.one_of(
     fate=st.lists(st.sampled_from((QUIET, QUIET, COMMIT, CRASH, SWEEP_SOME)), max_size=30),
 )
 @example(log=LEASED_KEY, fate=[COMMIT, CRASH, COMMIT, CRASH, CRASH, COMMIT, CRASH])
-def test_a_crash_at_any_moment_changes_nothing(log: list[Entry], fate: list[int]) -> None:
+def test_replay_after_a_crash_at_any_moment_gives_the_same_state_and_responses(
+    log: list[Entry], fate: list[int]
+) -> None:
     answers, expected = undisturbed(log)
     machine = Machine()
     try:

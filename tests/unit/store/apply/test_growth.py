@@ -61,7 +61,7 @@ CASES = [
 
 
 @pytest.mark.parametrize("shape", CASES)
-def test_checking_a_transaction(shape: Callable[[int], Ops]) -> None:
+def test_validating_a_transaction_takes_linear_time(shape: Callable[[int], Ops]) -> None:
     def prepared(size: int) -> Callable[[], object]:
         request = rpc.TxnRequest(success=shape(size))
         return lambda: (check_txn(decoded(request), 100_000), puts_of(decoded(request).success))
@@ -72,7 +72,9 @@ def test_checking_a_transaction(shape: Callable[[int], Ops]) -> None:
 
 
 @pytest.mark.parametrize("shape", CASES)
-def test_applying_a_transaction(machine: Machine, shape: Callable[[int], Ops]) -> None:
+def test_applying_a_transaction_takes_linear_time(
+    machine: Machine, shape: Callable[[int], Ops]
+) -> None:
     def prepared(size: int) -> Callable[[], object]:
         request = rpc.TxnRequest(success=shape(size))
         return lambda: machine.txn(request)
@@ -88,7 +90,7 @@ def apply_all(machine: Machine, command: Command, requests: list[Message]) -> Ca
     return work
 
 
-def test_a_deletion_grows_with_its_keys(machine: Machine) -> None:
+def test_a_range_deletion_takes_time_linear_in_its_keys(machine: Machine) -> None:
     def prepared(size: int) -> Callable[[], object]:
         # Twice: keys with a past cost more, and the second size must not be alone in having them.
         for each in (*range(size), *range(size)):
@@ -98,7 +100,7 @@ def test_a_deletion_grows_with_its_keys(machine: Machine) -> None:
     assert_linear(prepared, 400)
 
 
-def test_a_put_does_not_grow_with_the_keys_of_its_lease(machine: Machine) -> None:
+def test_the_cost_of_a_put_does_not_grow_with_the_keys_of_its_lease(machine: Machine) -> None:
     def prepared(size: int) -> Callable[[], object]:
         machine.grant(size)
         puts = [rpc.PutRequest(key=key(each), lease=size) for each in range(size)]
@@ -107,7 +109,7 @@ def test_a_put_does_not_grow_with_the_keys_of_its_lease(machine: Machine) -> Non
     assert_linear(prepared, 400)
 
 
-def test_leases_grow_with_their_number(machine: Machine) -> None:
+def test_granting_and_revoking_many_leases_takes_linear_time(machine: Machine) -> None:
     def granted(size: int) -> Callable[[], object]:
         grants = [rpc.LeaseGrantRequest(ID=size * 10 + each, TTL=60) for each in range(size)]
         return apply_all(machine, Command.LEASE_GRANT, grants)
@@ -122,7 +124,7 @@ def test_leases_grow_with_their_number(machine: Machine) -> None:
     assert_linear(revoked, 700)
 
 
-def test_revoking_a_lease_grows_with_its_keys(machine: Machine) -> None:
+def test_revoking_a_lease_takes_time_linear_in_its_keys(machine: Machine) -> None:
     def prepared(size: int) -> Callable[[], object]:
         machine.grant(size)
         for each in (*range(size), *range(size)):
@@ -132,7 +134,7 @@ def test_revoking_a_lease_grows_with_its_keys(machine: Machine) -> None:
     assert_linear(prepared, 400)
 
 
-def test_users_and_roles_grow_with_their_number(machine: Machine) -> None:
+def test_adding_many_users_and_roles_takes_linear_time(machine: Machine) -> None:
     def users(size: int) -> Callable[[], object]:
         names = [f"user-{size}-{each}" for each in range(size)]
         added: list[Message] = [
@@ -151,7 +153,7 @@ def test_users_and_roles_grow_with_their_number(machine: Machine) -> None:
     assert_linear(roles, 200)
 
 
-def test_a_transaction_is_judged_by_its_own_size(machine: Machine) -> None:
+def test_checking_the_permissions_of_a_transaction_takes_linear_time(machine: Machine) -> None:
     """As many operations as the role has permissions: each is one search."""
     auth = machine.applier.auth
     permissions = machine.applier.permissions

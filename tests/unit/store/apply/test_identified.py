@@ -27,7 +27,7 @@ def add(machine, sequence=1, **options):
     return send(machine, rpc.PutRequest(key=b"n", value=b"1"), sequence, increment=True, **options)
 
 
-def test_a_repeat_gets_the_first_answer_after_other_writes_and_a_restart(machine):
+def test_a_retried_write_gets_the_first_response_after_other_writes_and_a_restart(machine):
     machine.put(b"n", b"41")
     first = add(machine)
     machine.put(b"n", b"7")
@@ -37,7 +37,7 @@ def test_a_repeat_gets_the_first_answer_after_other_writes_and_a_restart(machine
     assert machine.get(b"n") == [(b"n", b"7")]
 
 
-def test_a_refusal_holds_for_a_delayed_attempt(machine):
+def test_a_delayed_attempt_of_a_refused_write_is_refused_again(machine):
     machine.put(b"n", b"text")
     assert add(machine, doubted=True) == NOT_A_NUMBER
     machine.delete(b"n")
@@ -46,31 +46,31 @@ def test_a_refusal_holds_for_a_delayed_attempt(machine):
 
 
 @pytest.mark.parametrize(("value", "by"), [(2**63 - 1, 1), (-(2**63), -1)])
-def test_a_counter_stays_within_64_bits(machine, value, by):
+def test_an_increment_that_overflows_64_bits_is_refused(machine, value, by):
     machine.put(b"n", b"%d" % value)
     assert send(machine, rpc.PutRequest(key=b"n", value=b"%d" % by), increment=True) == OVERFLOW
     assert machine.get(b"n") == [(b"n", b"%d" % value)]
 
 
-def test_final_refusals_are_texts_of_the_api():
+def test_final_refusals_with_etcd_wording_match_the_api_error_texts():
     assert {each for each in FINAL_REFUSALS if "etcd" in each} < {each.text for each in Failure}
 
 
 @pytest.mark.parametrize("other", ["bob", "al", None])
-def test_only_the_same_user_gets_the_answer(machine, other):
+def test_only_the_same_user_gets_the_stored_response_on_a_retry(machine, other):
     first = add(machine, user="alice")
     assert add(machine, user=other) == ANSWER_DROPPED
     assert add(machine, user="alice") == first
     assert machine.get(b"n") == [(b"n", b"1")]
 
 
-def test_a_write_from_before_auth_was_enabled_is_not_answered_again(machine):
+def test_retrying_an_anonymous_write_after_auth_is_enabled_is_refused(machine):
     add(machine)
     machine.applier.auth.enabled = True
     assert add(machine) == Failure.USER_EMPTY.text
 
 
-def test_a_ticket_of_another_history_is_refused(machine):
+def test_a_write_with_a_retry_ticket_from_another_history_is_refused(machine):
     assert add(machine, since=1) == FORGOTTEN
     machine.apply(Command.PUBLISH, identity_request("2" * 32, replaces=True))
     assert add(machine) == FORGOTTEN
@@ -106,7 +106,7 @@ def test_a_rewritten_lock_keeps_its_own_lease_and_no_other(machine):
 
 
 @pytest.mark.parametrize("step", [2, 1000])
-def test_leases_that_no_key_uses_do_not_stay(machine, step):
+def test_leases_granted_with_a_write_are_dropped_when_no_key_uses_them(machine, step):
     machine.disk.store.step = step
     puts = [put_op(b"k%d" % n, lease=n) for n in range(1, 9)]
     assert "not found" in send(machine, rpc.TxnRequest(success=puts), 1, leases=[1, 2])
@@ -176,13 +176,13 @@ def test_attempts_in_any_order_apply_a_write_once_within_bounded_memory(rng):
         assert sum(size for size in sizes if size > SMALL_RECEIPT_BYTES) <= 1000
 
 
-def test_more_writers_than_receipts_are_not_refused_without_faults():
+def test_more_writers_than_receipt_slots_are_accepted_if_none_retries():
     table = Table()
     for writer in range(20):
         assert table.deliver(WriteRequest(writer=bytes([writer]), sequence=1), b"") is None
 
 
-def test_a_known_writers_ticket_counts_up_to_the_newest_receipt():
+def test_a_known_writers_ticket_is_refused_if_it_is_beyond_the_newest_receipt():
     table = Table()
     for writer in (b"a", b"b"):
         table.deliver(WriteRequest(writer=writer, sequence=1), b"")
@@ -191,7 +191,7 @@ def test_a_known_writers_ticket_counts_up_to_the_newest_receipt():
     assert table.deliver(WriteRequest(writer=b"a", sequence=2, since=2), b"") is None
 
 
-def test_only_the_last_write_of_a_writer_is_a_repeat():
+def test_a_write_counts_as_a_retry_only_after_it_was_delivered():
     table = Table()
     for sequence in (1, 2):
         write = WriteRequest(writer=b"a", sequence=sequence)
@@ -209,7 +209,7 @@ def test_only_the_last_write_of_a_writer_is_a_repeat():
         ([257, 1001], [True, False]),
     ],
 )
-def test_the_exact_sizes_up_to_which_answers_are_kept(sizes, kept, restarts):
+def test_stored_responses_are_dropped_at_exact_size_limits(sizes, kept, restarts):
     """Members of all releases must drop the same ones. A receipt has 30 bytes of its own."""
     table = Table()
     writes = [WriteRequest(writer=writer, sequence=1) for writer in (b"a", b"b")]

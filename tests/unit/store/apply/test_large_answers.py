@@ -37,7 +37,7 @@ def filled(size):
 
 @pytest.mark.parametrize("size", [400_000, 600_000])
 @pytest.mark.parametrize("kind", ANSWERING)
-def test_a_member_without_a_caller_keeps_only_what_a_receipt_can_hold(kind, size):
+def test_a_member_with_no_waiting_client_drops_large_responses_but_has_the_same_state(kind, size):
     request = rpc.TxnRequest(success=[*ANSWERING[kind], put_op(b"last")])
     with filled(size) as asked, filled(size) as other:
         other.applier.hooks.may_keep_response = lambda _: False

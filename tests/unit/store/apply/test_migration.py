@@ -84,7 +84,7 @@ def test_changes_may_use_a_lease_again_whose_last_key_they_have_deleted(machine:
     assert (list(leases), leases[8].keys) == ([LEASE, 8], {b"k"})
 
 
-def test_no_lease_expires_until_the_end(machine: Machine) -> None:
+def test_no_lease_expires_while_a_migration_runs(machine: Machine) -> None:
     for _ in range(2):
         assert machine.applier.lessor.expired(LATER, 10) == []
         expiry = machine.apply(Command.LEASE_REVOKE, rpc.LeaseRevokeRequest(ID=LEASE), ITSELF)
@@ -107,7 +107,7 @@ def test_no_lease_expires_until_the_end(machine: Machine) -> None:
         lambda machine: machine.apply(Command.LEASE_CHECKPOINT, checkpoint(0)),
     ],
 )
-def test_after_the_end_leases_have_their_whole_ttl(
+def test_leases_get_their_full_ttl_when_the_migration_ends(
     machine: Machine, end: Callable[[Machine], object]
 ) -> None:
     machine.now = LATER
@@ -126,14 +126,14 @@ def test_a_clients_revoke_ends_the_migration(machine: Machine) -> None:
     assert not machine.applier.migration.active
 
 
-def test_a_begin_after_the_end_is_applied_as_older_members_apply_it(machine: Machine) -> None:
+def test_a_begin_command_after_a_finished_migration_starts_it_again(machine: Machine) -> None:
     fill(machine, FillRequest.FINISH)
     fill(machine, FillRequest.BEGIN)
     assert machine.applier.migration.active
     assert not machine.applier.migration.has_ended
 
 
-def test_the_longest_lease_is_copied(machine: Machine) -> None:
+def test_a_lease_with_the_maximum_ttl_is_migrated(machine: Machine) -> None:
     fill(machine, data=Changes(grants=[{"ID": 8, "TTL": MAX_TTL}]).SerializeToString())
     assert machine.applier.lessor.leases[8].ttl == MAX_TTL
 
@@ -146,7 +146,9 @@ def test_a_compaction_of_the_newest_revision_is_copied_once(machine: Machine) ->
         assert machine.disk.store.compact_revision == 3
 
 
-def test_a_mark_that_an_older_release_has_left_behind_does_not_count(machine: Machine) -> None:
+def test_a_stale_migration_flag_of_an_older_release_does_not_stop_lease_expiry(
+    machine: Machine,
+) -> None:
     machine.disk.store.backend.set("meta", MIGRATION_KEY, MIGRATION_FORMAT.pack(1, 1))
     restart(machine)
     assert machine.applier.lessor.expired(LATER, 10) == [LEASE]
@@ -177,7 +179,7 @@ def test_a_refused_request_changes_nothing(
     assert (machine.disk.store.revision, list(machine.applier.lessor.leases)) == (2, [LEASE])
 
 
-def test_changes_that_cannot_be_parsed_for_memory_are_not_refused(
+def test_running_out_of_memory_while_parsing_changes_raises_instead_of_refusing(
     machine: Machine, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The other members carry them out, so this one must stop."""
@@ -187,7 +189,7 @@ def test_changes_that_cannot_be_parsed_for_memory_are_not_refused(
         fill(machine)
 
 
-def test_a_lease_is_removed_only_without_keys(machine: Machine) -> None:
+def test_a_migrated_revoke_removes_the_lease_only_if_it_has_no_keys(machine: Machine) -> None:
     for events, left in (([], [LEASE]), ([event(3, b"leased")], [])):
         fill(machine, data=Changes(events=events, revokes=[LEASE]).SerializeToString())
         restart(machine)
@@ -199,7 +201,7 @@ OPS = st.builds(put_op, KEYS, lease=st.sampled_from([0, LEASE])) | st.builds(del
 
 
 @given(st.lists(st.lists(OPS, max_size=4), max_size=8), st.integers(5, 200), st.integers(0, 4))
-def test_changes_in_parts_give_the_sources_store(
+def test_changes_sent_in_parts_reproduce_the_source_store(
     transactions: list[list[rpc.RequestOp]], part_bytes: int, restart_after: int
 ) -> None:
     source, copy = Machine(), at_level_2()

@@ -31,7 +31,7 @@ ORDERS = [WriteRequest.BY_KEY, WriteRequest.BY_MOD_REVISION]
     [{}, {"SHORT": 1}, {"SHORT": 1, "QUEUE_WEIGHT": -10}, {"SHORT": 4, "QUEUE_WEIGHT": 1 << 20}],
     ids=["seldom followed", "followed", "dropped when unused", "too heavy"],
 )
-def test_it_picks_what_a_sort_gives(machine, monkeypatch, order, limits):
+def test_a_queue_claim_picks_the_same_item_as_sorting_would(machine, monkeypatch, order, limits):
     """From level 5 on, only a claim with a lease hides its item."""
     for name, value in limits.items():
         monkeypatch.setattr(picking, name, value)
@@ -94,7 +94,7 @@ def test_a_queue_is_read_once_and_in_steps_also_while_it_changes(machine, order)
 
 
 @pytest.mark.parametrize("limit", ["weight", "sharing", "changes"])
-def test_what_is_followed_is_bounded(machine, monkeypatch, limit):
+def test_the_queue_cache_is_dropped_when_it_exceeds_its_limits(machine, monkeypatch, limit):
     order = WriteRequest.BY_MOD_REVISION
     for number in range(100):
         machine.put(b"q/%d" % number)
@@ -111,12 +111,12 @@ def test_what_is_followed_is_bounded(machine, monkeypatch, limit):
     assert picked(machine, order)[1] == 10
 
 
-def test_an_empty_queue_leaves_no_lease(machine):
+def test_a_claim_on_an_empty_queue_writes_nothing_and_leaves_no_lease(machine):
     send(machine, CLAIM, leases=[7], pick=WriteRequest.BY_KEY)
     assert (machine.applier.store.revision, machine.applier.lessor.leases) == (1, {})
 
 
-def test_a_comparison_alone_is_no_template():
+def test_a_transaction_with_only_a_comparison_is_not_a_claim_template():
     assert picking.is_template(decoded(CLAIM))
     assert not picking.is_template(decoded(rpc.TxnRequest(compare=[FREE])))
 
@@ -129,7 +129,9 @@ def test_without_claims_no_other_key_hides_an_item(machine):
 
 
 @pytest.mark.parametrize(("max_bytes", "is_refused"), [(0, False), (6, True), (7, False)])
-def test_the_limit_in_the_envelope_holds_for_the_completed_puts(machine, max_bytes, is_refused):
+def test_a_claim_whose_completed_puts_exceed_the_size_limit_is_refused(
+    machine, max_bytes, is_refused
+):
     """Entries of earlier levels have none."""
     machine.put(b"q/name")
     answer = send(machine, CLAIM, leases=[7], pick=WriteRequest.BY_KEY, max_bytes=max_bytes)
@@ -156,7 +158,7 @@ def test_a_pick_sorts_only_the_pages_with_the_oldest_items(machine, monkeypatch,
 
 
 @pytest.mark.parametrize("items", [1, picking.LOOKAHEAD])
-def test_a_lock_is_seen_at_the_end_of_a_queue(machine, items):
+def test_a_lock_holder_is_detected_behind_all_items_of_a_queue(machine, items):
     for number in range(100, 100 + items):
         machine.put(b"q/%d" % number)
     machine.grant(7)

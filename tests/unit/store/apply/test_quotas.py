@@ -147,7 +147,9 @@ def compare_with_unlimited(machine, trial, command, request):
         ([txn_op([put_op(b"a3")], [], NEVER)], True),
     ],
 )
-def test_transactions_on_a_prefix_that_is_over_its_quota(machine, ops, passes):
+def test_a_prefix_over_its_quota_accepts_only_transactions_that_do_not_grow_it(
+    machine, ops, passes
+):
     for key in (b"a1", b"a2", b"b"):
         machine.put(key)
     limit(machine, b"a", max_keys=1, max_bytes=2)
@@ -184,7 +186,9 @@ def test_existing_keys_of_a_full_prefix_have_a_bounded_headroom(machine, most, h
 
 
 @pytest.mark.parametrize(("level", "count_keys"), [(2, 2), (3, 1)], ids=["level 2", "counting"])
-def test_growth_takes_no_headroom_before_there_is_any(machine, level, count_keys):
+def test_growth_uses_no_quota_headroom_at_level_2_or_while_keys_are_being_counted(
+    machine, level, count_keys
+):
     machine.apply(Command.LEVEL, LevelRequest(level=level))
     machine.put(b"a1")
     machine.put(b"a2")
@@ -215,14 +219,14 @@ def test_existing_keys_are_counted_for_a_new_quota_and_a_restored_one(machine, p
         ({"max_bytes": 0}, "neither bytes nor keys"),
     ],
 )
-def test_invalid_quotas(wrong, text):
+def test_invalid_quota_requests_are_refused(wrong, text):
     valid = {"prefix": bytes(256), "max_bytes": 1}
     quotas.validate(pb.QuotaSetRequest(**valid))
     with pytest.raises(RpcError, match=text):
         quotas.validate(pb.QuotaSetRequest(**valid | wrong))
 
 
-def test_a_warning_quota_reports_writes_that_happen(machine):
+def test_a_warning_quota_reports_excess_writes_but_does_not_refuse_them(machine):
     reported = []
     machine.applier.quotas.on_exceeded = lambda quota: reported.append(quota.prefix)
     limit(machine, b"a", max_keys=1, warn=True)
@@ -249,7 +253,7 @@ def test_counting_takes_bounded_steps_and_continues_after_a_restart(machine, mon
     assert run(machine, Command.PUT, rpc.PutRequest(key=b"a")) == NO_SPACE
 
 
-def test_a_fill_counts_as_a_whole(machine):
+def test_a_batch_of_migrated_changes_counts_against_a_quota_by_its_net_effect(machine):
     def fill(*changes):
         revision = machine.applier.store.revision
         events = [

@@ -169,12 +169,12 @@ def test_a_reopened_member_equals_a_running_one(seed):
     assert run(seed)
 
 
-def test_every_kind_of_command_is_drawn_and_applied():
+def test_the_random_logs_apply_every_kind_of_command():
     assert KINDS - set().union(*map(run, SEEDS)) == set()
 
 
 @pytest.mark.long
 @pytest.mark.parametrize("block", range(5))
-def test_new_logs(block):
+def test_a_reopened_member_equals_a_running_one_for_fresh_seeds(block):
     for seed in new_seeds(block, 20):
         run(seed)

@@ -37,7 +37,7 @@ def passed(machine, kind, size=0, **fields):
 
 
 @pytest.mark.parametrize("used", [10, 200], ids=["full", "lowered"])
-def test_each_kind_has_its_bound_of_keys_and_leaves_room_for_the_next(machine, used):
+def test_claims_and_locks_may_exceed_a_full_key_quota_by_bounded_amounts(machine, used):
     rise(machine, 5)
     machine.grant(7)
     for number in range(used):
@@ -50,7 +50,7 @@ def test_each_kind_has_its_bound_of_keys_and_leaves_room_for_the_next(machine, u
     assert passed(machine, "lock", spare_room=True) == 1
 
 
-def test_bytes_are_bounded_too(machine):
+def test_claims_and_locks_may_exceed_a_full_byte_quota_by_bounded_amounts(machine):
     rise(machine, 5)
     machine.grant(7)
     limit(machine, b"c/", max_bytes=1)
@@ -58,7 +58,7 @@ def test_bytes_are_bounded_too(machine):
     assert room == [8, 32, 32]
 
 
-def test_one_lasting_key_keeps_a_write_out_of_the_room_of_locks(machine):
+def test_a_lock_written_with_an_unleased_key_cannot_use_the_quota_reserve_of_locks(machine):
     rise(machine, 5)
     machine.grant(7)
     limit(machine, b"c/", max_keys=1)
@@ -68,7 +68,7 @@ def test_one_lasting_key_keeps_a_write_out_of_the_room_of_locks(machine):
     assert send(machine, rpc.TxnRequest(success=[lock]), 101, spare_room=True) != NO_SPACE
 
 
-def test_a_refused_write_leaves_the_room_closed_to_the_next(machine):
+def test_a_refused_write_does_not_open_the_quota_reserve_to_the_next_write(machine):
     rise(machine, 5)
     limit(machine, b"c/", max_bytes=1)
     large = rpc.TxnRequest(success=[put_op(b"c/large", bytes(100_000))])

@@ -34,7 +34,7 @@ def filled(machine: Machine) -> Machine:
     return machine
 
 
-def test_the_revision_of_the_store_compares(filled: Machine) -> None:
+def test_a_transaction_can_compare_the_revision_of_the_store(filled: Machine) -> None:
     """What `pykvctl migrate-from` has every transaction depend on."""
 
     def compare(revision: int, result: Compare.CompareResult = EQUAL) -> Compare:
@@ -54,7 +54,9 @@ def test_the_revision_of_the_store_compares(filled: Machine) -> None:
     ("operand", "value"),
     [("version", 2), ("create_revision", 2), ("mod_revision", 4), ("lease", 7)],
 )
-def test_numbers_compare(filled: Machine, operand: str, value: int) -> None:
+def test_version_revision_and_lease_compare_numerically_and_are_0_for_missing_keys(
+    filled: Machine, operand: str, value: int
+) -> None:
     target = {
         "version": Compare.VERSION,
         "create_revision": Compare.CREATE,
@@ -92,14 +94,14 @@ def test_values_compare_bytewise(
 
 @pytest.mark.parametrize("result", [EQUAL, GREATER, LESS, NOT_EQUAL])
 @pytest.mark.parametrize("end", [b"", b"zz"])
-def test_no_value_compares_to_nothing(
+def test_a_value_comparison_on_a_missing_key_always_fails(
     filled: Machine, result: Compare.CompareResult, end: bytes
 ) -> None:
     compare = Compare(key=b"none", target=Compare.VALUE, result=result, range_end=end)
     assert not holds(filled, compare)
 
 
-def test_a_range_must_hold_for_every_key(filled: Machine) -> None:
+def test_a_comparison_over_a_range_must_hold_for_every_key(filled: Machine) -> None:
     def versions(result: Compare.CompareResult, version: int, end: bytes) -> bool:
         return holds(filled, Compare(key=b"a", range_end=end, result=result, version=version))
 
@@ -118,7 +120,9 @@ def test_a_range_must_hold_for_every_key(filled: Machine) -> None:
     ("result", "lease", "expected"),
     [(EQUAL, 7, False), (EQUAL, 0, False), (GREATER, 0, False), (LESS, 8, True)],
 )
-def test_keys_with_and_without_a_lease_count_in_a_range(filled, result, lease, expected):
+def test_a_lease_comparison_over_a_range_counts_keys_with_and_without_a_lease(
+    filled, result, lease, expected
+):
     compare = Compare(key=b"a", range_end=b"c", target=Compare.LEASE, result=result, lease=lease)
     assert holds(filled, compare) is expected
 
@@ -130,7 +134,9 @@ def test_operands_of_another_type_are_zero_or_empty(filled: Machine) -> None:
     assert not holds(filled, Compare(key=b"a", target=Compare.VERSION))
 
 
-def test_unknown_numbers(filled: Machine) -> None:
+def test_an_unknown_compare_result_holds_and_an_unknown_target_compares_equal(
+    filled: Machine,
+) -> None:
     unknown_result = Compare(key=b"a", result=9, version=77)  # type: ignore[arg-type]  # open enum
     assert holds(filled, unknown_result)
     for result, expected in ((EQUAL, True), (NOT_EQUAL, False), (GREATER, False), (LESS, False)):
@@ -145,7 +151,7 @@ def test_comparisons_are_anded(filled: Machine) -> None:
     assert filled.txn(TxnRequest()).succeeded
 
 
-def test_nested_comparisons_see_the_state_before(machine: Machine) -> None:
+def test_nested_comparisons_see_the_state_before_the_transaction(machine: Machine) -> None:
     exists = Compare(key=b"k", result=GREATER, version=0)
     inner = txn_op([range_op(b"k")], [], [exists])
     response = machine.txn(TxnRequest(success=[put_op(b"k"), inner]))
@@ -179,7 +185,7 @@ def _op_header(op: ResponseOp) -> int:
         ([], [], 4),
     ],
 )
-def test_header_revisions(
+def test_each_operation_response_has_the_expected_header_revision(
     filled: Machine, ops: list[RequestOp], expected: list[int], revision: int
 ) -> None:
     response = filled.txn(TxnRequest(success=ops))
@@ -188,7 +194,9 @@ def test_header_revisions(
     assert filled.disk.store.revision == revision
 
 
-def test_operations_see_those_before_them(filled: Machine) -> None:
+def test_operations_see_the_effects_of_earlier_operations_in_the_transaction(
+    filled: Machine,
+) -> None:
     ops = [
         put_op(b"n", b"1"),
         range_op(b"a", b"\0"),
@@ -216,7 +224,9 @@ def test_the_branch_that_is_not_taken_does_nothing(filled: Machine) -> None:
     assert [key for key, _ in filled.get(b"a", b"\0")] == [b"a", b"b", b"n"]
 
 
-def test_a_put_and_a_delete_of_one_key_in_one_revision(filled: Machine) -> None:
+def test_a_key_put_and_then_range_deleted_in_one_revision_emits_both_events(
+    filled: Machine,
+) -> None:
     """Possible through a range to the end, which the search for duplicates takes literally."""
     events = []
     filled.applier.listeners.append(lambda revision, found: events.append((revision, found)))
@@ -242,7 +252,9 @@ def test_a_put_and_a_delete_of_one_key_in_one_revision(filled: Machine) -> None:
         (-2, Failure.COMPACTED),
     ],
 )
-def test_revisions_of_ranges(filled: Machine, revision: int, failure: Failure | None) -> None:
+def test_a_range_at_a_future_revision_fails_the_whole_transaction(
+    filled: Machine, revision: int, failure: Failure | None
+) -> None:
     request = TxnRequest(success=[put_op(b"n"), range_op(b"a", revision=revision)])
     if failure:
         with pytest.raises(RpcError, match=failure.text):
@@ -253,7 +265,7 @@ def test_revisions_of_ranges(filled: Machine, revision: int, failure: Failure | 
 
 
 @pytest.mark.parametrize(("revision", "fails"), [(-1, True), (2, True), (3, False), (4, False)])
-def test_revisions_of_ranges_after_a_compaction(
+def test_a_range_at_a_compacted_revision_fails_the_transaction(
     filled: Machine, revision: int, fails: bool
 ) -> None:
     filled.applier.apply(Command.COMPACT, CompactionRequest(revision=3))
@@ -292,7 +304,7 @@ def test_nothing_is_written_by_a_transaction_that_fails(
 
 @pytest.mark.parametrize("fields", [{"ignore_value": True}, {"ignore_lease": True}])
 @pytest.mark.parametrize("nested", [False, True])
-def test_keeping_what_the_same_transaction_deletes_is_refused(
+def test_a_put_cannot_keep_the_value_or_lease_of_a_key_deleted_in_the_same_txn(
     filled: Machine, fields: dict[str, int | bool], nested: bool
 ) -> None:
     """Nothing is left to keep; found out at the write it would be too late."""
@@ -306,7 +318,7 @@ def test_keeping_what_the_same_transaction_deletes_is_refused(
 
 
 @pytest.mark.parametrize("starts", [[b"b"], [b"a", b"c"], [b"c", b"a"]])
-def test_any_deletion_from_a_key_on_leaves_nothing_to_keep(filled, starts):
+def test_ignore_value_after_an_open_ended_delete_of_the_key_is_refused(filled, starts):
     deletes = [delete_op(start, b"\0") for start in starts]
     with pytest.raises(RpcError, match="key not found"):
         filled.txn(TxnRequest(success=[*deletes, put_op(b"b", b"", ignore_value=True)]))
@@ -314,7 +326,7 @@ def test_any_deletion_from_a_key_on_leaves_nothing_to_keep(filled, starts):
     assert filled.get(b"b") == [(b"b", b"v")]
 
 
-def test_keeping_what_a_delete_of_other_keys_leaves(filled: Machine) -> None:
+def test_ignore_value_and_ignore_lease_work_after_deleting_other_keys(filled: Machine) -> None:
     keep = put_op(b"a", b"", ignore_value=True, ignore_lease=True)
     filled.txn(TxnRequest(success=[delete_op(b"0", b"a"), delete_op(b"b", b"\0"), keep]))
     assert filled.get(b"a", b"\0") == [(b"a", b"2")]

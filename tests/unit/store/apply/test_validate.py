@@ -105,7 +105,9 @@ DUPLICATE = Failure.DUPLICATE_KEY
         ),
     ],
 )
-def test_duplicate_keys(ops: list[RequestOp], expected: Failure | None) -> None:
+def test_writing_a_key_twice_is_refused_in_either_branch(
+    ops: list[RequestOp], expected: Failure | None
+) -> None:
     assert verdict(ops) is expected
     assert verdict([], ops) is expected
 
@@ -124,7 +126,7 @@ def test_the_two_branches_never_conflict() -> None:
         (0, 0, 129, Failure.TOO_MANY_OPS),
     ],
 )
-def test_the_number_of_operations(
+def test_a_transaction_over_the_operation_limit_is_refused(
     success: int, failure: int, compares: int, expected: Failure | None
 ) -> None:
     assert verdict([range_op(b"k")] * success, [range_op(b"k")] * failure, compares) is expected
@@ -140,7 +142,9 @@ def test_the_number_of_operations(
         (0, 128, Failure.TOO_MANY_OPS),
     ],
 )
-def test_the_number_of_nested_operations(outer: int, inner: int, expected: Failure | None) -> None:
+def test_a_nested_transaction_gets_only_the_operation_limit_its_parent_leaves(
+    outer: int, inner: int, expected: Failure | None
+) -> None:
     """A nested transaction may have what its parent's longest list leaves."""
     ops = [*[range_op(b"k")] * outer, txn_op([range_op(b"k")] * inner)]
     assert verdict(ops) is expected
@@ -175,7 +179,7 @@ def test_fields_of_both_branches_are_checked(op: RequestOp, expected: Failure | 
     assert verdict([txn_op([range_op(b"x")], [op])]) is expected
 
 
-def test_the_order_of_checks() -> None:
+def test_a_transaction_with_several_errors_reports_them_in_a_fixed_order() -> None:
     """Number of operations, compare keys, then-branch, else-branch, duplicates."""
     many = [put_op(b"")] * 129
     request = TxnRequest(compare=[Compare()], success=many)
@@ -192,7 +196,7 @@ def test_the_order_of_checks() -> None:
         check_txn(decoded(request), MAX_OPS)
 
 
-def test_ranges() -> None:
+def test_a_range_without_a_key_or_with_an_unknown_sort_option_is_refused() -> None:
     check_range(range_of(RangeRequest(key=b"k", limit=-1, revision=-5)))
     for broken, text in (
         (RangeRequest(), "key is not provided"),
@@ -203,7 +207,7 @@ def test_ranges() -> None:
             check_range(range_of(broken))
 
 
-def test_puts() -> None:
+def test_a_put_without_a_key_or_with_value_and_ignore_value_is_refused() -> None:
     check_put(put_of(PutRequest(key=b"k")))
     with pytest.raises(RpcError, match="key is not provided"):
         check_put(put_of(PutRequest(value=b"v", ignore_value=True)))
@@ -213,7 +217,7 @@ def test_puts() -> None:
         )
 
 
-def test_which_transactions_skip_the_log() -> None:
+def test_only_flat_transactions_of_ranges_count_as_read_only_or_serializable() -> None:
     read = TxnRequest(success=[range_op(b"k")], failure=[range_op(b"l")])
     assert is_read_only(decoded(TxnRequest()))
     assert is_read_only(decoded(read))
@@ -245,7 +249,7 @@ def test_a_comparison_of_the_stores_revision_is_found_at_every_depth(target) -> 
         op = txn_op([range_op(b"k")], [op])
 
 
-def test_which_operations_may_answer_with_several_records() -> None:
+def test_only_operations_that_may_return_several_records_count_as_lists() -> None:
     several = [range_op(b"a", b"z"), delete_op(b"b", b"z", prev_kv=True)]
     others = [range_op(b"k"), delete_op(b"k", prev_kv=True), delete_op(*K_TO_M), put_op(b"k")]
     for option in ({"limit": 1}, {"count_only": True}):
@@ -316,7 +320,7 @@ def touched(ops: list[RequestOp]) -> tuple[list[bytes], list[tuple[bytes, bytes]
 
 @model_settings(max_examples=100)
 @given(st.lists(OPS, max_size=5))
-def test_duplicate_keys_are_those_that_pairs_show(ops: list[RequestOp]) -> None:
+def test_the_duplicate_key_check_agrees_with_a_pairwise_model(ops: list[RequestOp]) -> None:
     try:
         touched(ops)
     except ValueError:

@@ -42,7 +42,7 @@ async def checked(member: Member) -> None:
     await eventually(lambda: inspector._checks > count + 1 and not member.archiver.state.error)
 
 
-async def test_what_a_dead_store_missed_is_made_up_for(
+async def test_changes_missed_during_a_storage_outage_are_archived_afterwards(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     caplog.set_level(logging.INFO, logger="pykvd")
@@ -67,7 +67,7 @@ async def test_what_a_dead_store_missed_is_made_up_for(
     assert lines.count("archiving changes works again") == 1
 
 
-async def test_a_log_that_waits_too_long_gives_way_to_a_snapshot(
+async def test_an_oversized_backlog_is_replaced_by_a_snapshot_and_leaves_a_gap(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(change_feed, "WAITING_BYTES_MAX", 50_000)
@@ -96,7 +96,7 @@ async def test_a_log_that_waits_too_long_gives_way_to_a_snapshot(
     ]
 
 
-async def test_a_store_that_lost_everything_gets_a_snapshot(tmp_path: Path) -> None:
+async def test_an_emptied_archive_gets_a_new_snapshot(tmp_path: Path) -> None:
     store = MemoryStore()
     async with Member(tmp_path / "member", store) as member:
         await put(member, 5)
@@ -112,7 +112,7 @@ async def test_a_store_that_lost_everything_gets_a_snapshot(tmp_path: Path) -> N
 
 
 @pytest.mark.parametrize("keys", [(None, b"a" * 32), (b"a" * 32, b"b" * 32), (b"a" * 32, None)])
-async def test_another_key_begins_with_a_snapshot(
+async def test_changing_the_encryption_key_triggers_a_new_snapshot(
     tmp_path: Path, keys: tuple[bytes | None, bytes | None]
 ) -> None:
     """Or what is archived with it could not be restored."""
@@ -137,7 +137,9 @@ async def test_another_key_begins_with_a_snapshot(
         assert len([each for each in store.objects if "snapshot" in each]) == before
 
 
-async def test_a_former_key_that_is_kept_goes_on(tmp_path: Path) -> None:
+async def test_rotating_the_key_needs_no_new_snapshot_while_the_old_key_is_kept(
+    tmp_path: Path,
+) -> None:
     old, new, newer = (bytes([number]) * 32 for number in range(3))
     store = MemoryStore()
     snapshots = []
@@ -158,7 +160,7 @@ async def test_a_former_key_that_is_kept_goes_on(tmp_path: Path) -> None:
     assert [each - snapshots[0] for each in snapshots] == [0, 0, 1]
 
 
-async def test_snapshots_come_by_the_clock_and_go_by_the_retention(tmp_path: Path) -> None:
+async def test_snapshots_are_taken_periodically_and_pruned_by_the_retention(tmp_path: Path) -> None:
     store = MemoryStore()
     async with Member(tmp_path / "member", store, backup_keep="2h") as member:
         for hour in range(6):
@@ -204,7 +206,9 @@ async def test_a_large_backlog_is_cut_into_objects(
 
 
 @pytest.mark.parametrize("loss", ["everything", "snapshot", "log", "last log", "damage"])
-async def test_the_leader_notices_that_the_newest_moment_is_lost(tmp_path: Path, loss: str) -> None:
+async def test_the_leader_notices_and_repairs_an_unrestorable_newest_state(
+    tmp_path: Path, loss: str
+) -> None:
     store = MemoryStore()
     async with Member(tmp_path / "member", store) as member:
         state = member.archiver.state
@@ -263,7 +267,9 @@ async def test_a_full_store_is_pruned_although_nothing_can_be_written(tmp_path: 
         assert member.archiver.state.failures
 
 
-async def test_a_clock_that_is_ahead_for_a_while_does_no_harm(tmp_path: Path) -> None:
+async def test_a_clock_that_is_briefly_ahead_does_not_get_old_snapshots_pruned(
+    tmp_path: Path,
+) -> None:
     store = MemoryStore()
     async with Member(tmp_path / "member", store, backup_keep="7d") as member:
         for count, error in enumerate((0, 0, 30, 0, 0), 2):
@@ -325,7 +331,9 @@ async def test_a_physical_compaction_does_not_wait_for_a_dead_store(
     assert whole(store) == (1, 21)
 
 
-async def test_a_sweep_removes_what_is_archived_while_it_waits_for_the_rest(tmp_path: Path) -> None:
+async def test_a_compaction_during_an_archive_outage_frees_only_archived_records(
+    tmp_path: Path,
+) -> None:
     store = MemoryStore()
     async with Member(tmp_path / "member", store) as member:
         await put(member, 20)
@@ -341,7 +349,7 @@ async def test_a_sweep_removes_what_is_archived_while_it_waits_for_the_rest(tmp_
 
 
 @pytest.mark.parametrize("role", [False, True], ids=["keys", "a role"])
-async def test_after_a_crash_the_log_goes_on_if_only_keys_changed(
+async def test_after_a_crash_a_new_snapshot_is_needed_only_if_more_than_keys_changed(
     tmp_path: Path, role: bool
 ) -> None:
     store = MemoryStore()
@@ -358,7 +366,7 @@ async def test_after_a_crash_the_log_goes_on_if_only_keys_changed(
     assert len(store.paths("snapshot")) == 1 + role
 
 
-async def test_an_older_copy_of_the_data_begins_a_history_of_its_own(tmp_path: Path) -> None:
+async def test_a_member_started_from_older_data_begins_a_new_timeline(tmp_path: Path) -> None:
     store = MemoryStore()
     async with Member(tmp_path / "member", store) as member:
         await member.archived()

@@ -51,7 +51,7 @@ def test_single_deletions_pass_over_missing_objects_and_return_locked_ones(bucke
 
 @pytest.mark.parametrize("url", [S3, GOOGLE, AZURE])
 @pytest.mark.parametrize("error", [(404, "NoSuchKey"), (405, "MethodNotAllowed")], ids=str)
-def test_a_bucket_that_deletes_in_no_way_is_an_error(bucket, url, error):
+def test_deleting_fails_if_the_bucket_refuses_batch_and_single_deletions(bucket, url, error):
     bucket.batch_error = bucket.delete_error = error
     with pytest.raises(StoreError, match=f"delete in {url}: .*{error[0]}"):
         open_store(url).delete(PATHS)

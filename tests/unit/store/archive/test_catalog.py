@@ -54,7 +54,7 @@ def spans(found: Catalog) -> list[tuple[int, int, bool]]:
     return [(each.first, each.last, each.gap) for each in found.stretches()]
 
 
-def test_logs_join_snapshots_to_a_stretch() -> None:
+def test_consecutive_logs_join_snapshots_into_one_restorable_range() -> None:
     found = catalog(
         snapshot(10, 100), log(10, 20, 100, 110), log(20, 30, 110, 120), snapshot(25, 115)
     )
@@ -74,7 +74,7 @@ def test_a_missing_log_is_a_gap() -> None:
         plan_at(found, 125)
 
 
-def test_the_past_that_a_snapshot_holds_has_only_keys() -> None:
+def test_revisions_in_a_gap_are_restored_keys_only_from_a_later_snapshot() -> None:
     late = snapshot(50, 150, first=15, since=105)
     found = catalog(snapshot(10, 100), log(10, 20, 100, 110), late)
     assert spans(found) == [(10, 20, False), (20, 50, True), (50, 50, False)]
@@ -94,7 +94,7 @@ def test_a_restore_reads_no_more_than_it_needs() -> None:
     assert found.plan() == RestorePlan(base, logs)
 
 
-def test_objects_of_two_leaders_overlap_and_fit() -> None:
+def test_overlapping_logs_of_two_leaders_form_one_restorable_range() -> None:
     names = [log(10, 20, 100, 110, writer=1), log(15, 17, 105, 107, writer=2)]
     found = catalog(snapshot(10, 100), *names, log(17, 40, 107, 130, writer=2))
     assert spans(found) == [(10, 40, False)]
@@ -108,7 +108,7 @@ def test_a_time_without_changes_is_covered() -> None:
         plan_at(found, 5001)
 
 
-def test_after_a_restore_the_timeline_of_the_time_counts() -> None:
+def test_a_restore_by_time_uses_the_timeline_that_was_active_then() -> None:
     found = catalog(snapshot(10, 100), log(10, 20, 100, 110), snapshot(1000, 500, timeline=TWO))
     assert plan_at(found, 105).snapshot.timeline == ONE
     assert found.plan().snapshot.timeline == TWO
@@ -118,7 +118,7 @@ def test_after_a_restore_the_timeline_of_the_time_counts() -> None:
         found.only("x")
 
 
-def test_the_past_that_a_restored_cluster_brings_along_does_not_count() -> None:
+def test_a_restore_by_time_prefers_the_original_timeline_to_a_restored_copy() -> None:
     old = [snapshot(10, 100), log(10, 20, 100, 200)]
     restored = snapshot(12, 500, first=1, since=50, timeline=B)._replace(parent=ONE.number)
     found = catalog(*old, restored)
@@ -128,7 +128,7 @@ def test_the_past_that_a_restored_cluster_brings_along_does_not_count() -> None:
     assert plan_at(found, 60) == RestorePlan(restored, (), 1, keys_only=True)
 
 
-def test_two_live_clusters_at_one_place_are_told_apart() -> None:
+def test_two_live_clusters_in_one_archive_must_be_chosen_by_timeline() -> None:
     found = catalog(
         snapshot(10, 100),
         log(10, 20, 100, 5000),
@@ -161,13 +161,13 @@ def test_the_last_log_of_a_deposed_leader_of_format_1_makes_no_second_cluster() 
         catalog(*old, upgraded, late, log(5, 6, 103, 104, writer=5)).plan()
 
 
-def test_nothing_there() -> None:
+def test_planning_a_restore_from_an_empty_archive_is_refused() -> None:
     with pytest.raises(ArchiveError, match="holds no snapshot"):
         catalog().plan()
 
 
 @pytest.mark.parametrize("old", [ONE, A], ids=["format 1", "format 2"])
-def test_a_missing_log_refuses_the_newest_state(old: Timeline) -> None:
+def test_restoring_the_newest_state_is_refused_if_a_log_before_it_is_missing(old: Timeline) -> None:
     orphan = log(30, 40, 120, 130, timeline=old)
     found = catalog(snapshot(10, 100, timeline=old), log(10, 20, 100, 110, timeline=old), orphan)
     assert spans(found) == [(10, 20, False), (20, 40, True)]
@@ -193,7 +193,7 @@ def test_a_restored_cluster_replaces_only_one_that_has_ended() -> None:
         catalog(old, restored, log(10, 11, 100, 201, timeline=A)).plan()
 
 
-def test_the_log_orders_objects_whatever_their_times() -> None:
+def test_objects_are_ordered_by_log_position_whatever_their_timestamps() -> None:
     times = [100, 110, 30 * DAY, 30 * DAY + 1, 120, 130, 140, 150]
     logs = [log(at, at + 1, times[at - 1], times[at], timeline=A) for at in range(1, len(times))]
     found = catalog(snapshot(1, 100, timeline=A), *logs)
@@ -205,7 +205,7 @@ def test_the_log_orders_objects_whatever_their_times() -> None:
         plan_at(found, 115)
 
 
-def test_a_label_s_own_time_gives_its_state_and_not_that_of_a_clock_a_little_behind() -> None:
+def test_restoring_at_an_objects_exact_timestamp_ignores_a_slightly_slow_clock() -> None:
     start = [snapshot(1, 100, timeline=A), log(1, 5, 100, 110, timeline=A)]
     behind = [snapshot(12, 101, timeline=A), log(12, 14, 101, 102, timeline=A)]
     assert plan_at(catalog(*start, log(5, 12, 110, 109, timeline=A)), 110).revision == 5
@@ -216,7 +216,7 @@ def test_a_label_s_own_time_gives_its_state_and_not_that_of_a_clock_a_little_beh
         plan_at(catalog(*start, *behind), 110)  # after a gap it may be far behind
 
 
-def test_an_undated_label_that_goes_back_is_not_taken_for_clocks_that_differ_a_little() -> None:
+def test_an_undated_object_that_goes_back_in_time_is_not_taken_for_small_skew() -> None:
     """The first clock was 15 s ahead, and nothing was archived for 8 s."""
     ahead = [
         snapshot(1, 120, timeline=A),
@@ -232,7 +232,7 @@ def test_an_undated_label_that_goes_back_is_not_taken_for_clocks_that_differ_a_l
         plan_at(catalog(*ahead, *right), 122)
 
 
-def test_labels_that_go_back_for_good_leave_both_sides_in_doubt() -> None:
+def test_a_lasting_backward_clock_jump_refuses_times_on_both_sides() -> None:
     """The clock was ahead from revision 3 on, or has been behind since revision 6."""
     times = [100, 110, 5000, 5010, 5020, 200, 210]
     logs = [log(at, at + 1, times[at - 1], times[at], timeline=A) for at in range(1, len(times))]
@@ -271,7 +271,9 @@ def test_a_refusal_names_the_nearest_revision_that_works() -> None:
 
 
 @pytest.mark.parametrize(("timeline", "named"), [(ONE, 20), (A, 18)], ids=["format 1", "format 2"])
-def test_format_1_advises_only_the_ends_of_objects(timeline: Timeline, named: int) -> None:
+def test_format_1_suggests_only_revisions_at_the_end_of_an_object(
+    timeline: Timeline, named: int
+) -> None:
     orphan = log(12, 17, 102, 107, timeline=timeline)
     found = catalog(
         snapshot(10, 100, timeline=timeline), orphan, log(10, 20, 100, 110, timeline=timeline)
@@ -279,7 +281,7 @@ def test_format_1_advises_only_the_ends_of_objects(timeline: Timeline, named: in
     assert nearest(found.choose(), 18) == named
 
 
-def test_format_1_takes_a_deposed_leader_s_log_after_its_successor_s() -> None:
+def test_format_1_prefers_the_newest_snapshot_to_a_deposed_leaders_late_log() -> None:
     start = [snapshot(12, 100), snapshot(13, 105), log(13, 13, 105, 107)]
     late, newest = log(12, 13, 100, 108), snapshot(13, 115)
     assert catalog(*start, late, newest).plan() == RestorePlan(newest, [])
@@ -317,7 +319,7 @@ def removed(names: list[Name], keep: Keep, now: float, **more: int) -> list[Name
     return [each.name for each in to_remove(lineage, keep, int(now * S), **more)]
 
 
-def test_retention_keeps_every_moment_of_its_time() -> None:
+def test_retention_keeps_everything_needed_to_restore_within_its_period() -> None:
     hours = hourly(4)
     logs = [log(at + 1, at + 2, at * HOUR, (at + 1) * HOUR - 1, timeline=A) for at in range(3)]
     gone = removed([*hours, *logs], Keep(1.5 * HOUR), 3 * HOUR)
@@ -338,7 +340,7 @@ def test_a_clock_that_jumps_removes_nothing(every: int) -> None:
     assert removed(jumped, keep, 29 * HOUR, every_ns=every) == right
 
 
-def test_retention_thins_out_what_is_older() -> None:
+def test_retention_thins_older_snapshots_to_daily_and_weekly_ones() -> None:
     hours = [snapshot(hour + 1, hour * HOUR) for hour in range(24 * 21)]
     now = (24 * 21 * HOUR - 60) * S
     gone = {each.name for each in to_remove(catalog(*hours).timelines, Keep(DAY, 0, 3, 2), now)}
@@ -348,7 +350,7 @@ def test_retention_thins_out_what_is_older() -> None:
 
 
 @pytest.mark.parametrize(("old", "left"), [(ONE, 0), (A, 1)], ids=["format 1", "format 2"])
-def test_a_timeline_that_was_replaced_goes_when_its_time_is_over(old: Timeline, left: int) -> None:
+def test_a_replaced_timeline_is_pruned_after_the_retention_period(old: Timeline, left: int) -> None:
     """The last state of another identity stays: that cluster may only be idle."""
     ended = hourly(3, old)
     later = [each._replace(parent=old.number) for each in hourly(3, B, first=3)]
@@ -399,7 +401,7 @@ def test_a_refusal_gives_no_period_where_a_clock_was_wrong() -> None:
         found.plan(9)
 
 
-def test_a_timeline_of_format_1_without_a_link_outlives_the_parent_of_format_2() -> None:
+def test_an_unlinked_format_1_timeline_with_later_timestamps_counts_as_another_cluster() -> None:
     """Only its label speaks, and by that it may be another cluster that still runs."""
     stray = snapshot(1, DAY)
     upgraded = snapshot(12, DAY - HOUR, timeline=A)._replace(parent=TWO.number)
@@ -419,7 +421,7 @@ def test_timelines_of_format_1_that_end_at_one_revision_are_not_ordered(label: i
     assert catalog(*names, late, log(22, 23, label, 600, TWO)).plan().snapshot == late
 
 
-def test_an_early_snapshot_after_an_undated_one_makes_nothing_due() -> None:
+def test_a_snapshot_soon_after_an_undated_snapshot_causes_no_pruning() -> None:
     """The clock was set back before the one, and forward during a restart (seed 7830352)."""
     first, last = snapshot(1, HOUR, timeline=A), snapshot(3, 4 * HOUR, timeline=A)
     for since, gone in ((HOUR, [first]), (0, [])):
@@ -427,7 +429,7 @@ def test_an_early_snapshot_after_an_undated_one_makes_nothing_due() -> None:
         assert removed(names, Keep(HOUR), 4 * HOUR, every_ns=DAY * S) == gone
 
 
-def test_retention_counts_a_write_from_its_label_however_late_it_was_committed() -> None:
+def test_retention_counts_from_a_writes_timestamp_however_late_it_was_committed() -> None:
     """No kept time gives the revision before it, with or without pruning (seed 7840221)."""
     old = [snapshot(6, 8, timeline=A), log(6, 7, 8, 12, timeline=A)]
     kept = [snapshot(7, 13, timeline=A), log(7, 8, 13, 18, timeline=A), snapshot(8, 23, timeline=A)]
@@ -436,7 +438,7 @@ def test_retention_counts_a_write_from_its_label_however_late_it_was_committed()
 
 
 @pytest.mark.parametrize("later", [A, B], ids=["one history", "two"])
-def test_labels_that_descend_across_a_gap_are_not_taken_for_skew(later: Timeline) -> None:
+def test_timestamps_that_go_back_across_a_gap_are_not_taken_for_skew(later: Timeline) -> None:
     """The time that the gap lasted hides a part of the jump (seed 7850748)."""
     ahead = snapshot(1, 115, timeline=A), log(1, 2, 115, 117, timeline=A)
     right = [snapshot(22, 112, timeline=later)]
@@ -452,7 +454,7 @@ def led(term: int, *names: Name) -> list[Name]:
     return [each._replace(term=term) for each in names]
 
 
-def test_a_time_that_two_leaders_claim_is_refused() -> None:
+def test_restoring_to_a_time_covered_by_two_leaders_clocks_is_refused() -> None:
     """The first one's clock is ahead, and the second one's labels catch up (seed 8140656)."""
     ahead = [log(n, n + 1, 100 + 4 * n, 104 + 4 * n, A) for n in range(1, 6)]
     found = catalog(
@@ -464,7 +466,7 @@ def test_a_time_that_two_leaders_claim_is_refused() -> None:
     assert plan_at(found, 135).revision == 8
 
 
-def test_a_clock_that_is_set_right_between_leaders_claims_nothing() -> None:
+def test_a_clock_corrected_between_leaders_leaves_earlier_times_restorable() -> None:
     right = [log(n, n + 1, 100 + 4 * n, 104 + 4 * n, A) for n in range(1, 6)]
     found = catalog(
         *led(2, snapshot(1, 104, timeline=A), *right),
@@ -474,7 +476,7 @@ def test_a_clock_that_is_set_right_between_leaders_claims_nothing() -> None:
     assert plan_at(found, 118).revision == 4
 
 
-def test_a_time_that_later_labels_contradict_is_refused() -> None:
+def test_restoring_to_a_time_that_later_timestamps_contradict_is_refused() -> None:
     """A snapshot's clock is 15 s ahead, and the next label shows only 8 of them (seed 8142314)."""
     found = catalog(
         *(snapshot(1, 111, timeline=A), log(1, 3, 111, 117, A), snapshot(4, 129, timeline=A)),
@@ -499,17 +501,17 @@ def labelled(*times: int) -> Catalog:
     return catalog(snapshot(1, times[0]), *logs)
 
 
-def test_a_skewed_label_does_not_widen_the_dispute_of_a_wrong_one() -> None:
+def test_small_skew_after_a_wrong_timestamp_leaves_earlier_times_restorable() -> None:
     assert plan_at(labelled(5000, 5010, 5020, 5030, 1440, 5060, 5055, 5070), 5010).revision == 2
 
 
-def test_a_skewed_label_disputes_the_times_by_which_it_goes_back() -> None:
+def test_restoring_to_a_time_that_a_skewed_timestamp_goes_back_over_is_refused() -> None:
     with pytest.raises(ArchiveError, match="a clock was wrong"):
         plan_at(labelled(100, 235, 237, 239, 232, 233, 336), 236)
 
 
 @pytest.mark.parametrize("earlier", [log(4, 5, 90, 101, A), snapshot(5, 101, timeline=A)])
-def test_a_run_begins_at_the_label_of_a_snapshot_that_was_overtaken(earlier):
+def test_a_restorable_period_begins_at_the_timestamp_of_an_overtaken_snapshot(earlier):
     """A snapshot takes its label before it waits for the store's commit (seed 9960854)."""
     overtaken = snapshot(5, 100, timeline=A)._replace(end=6)
     found = catalog(earlier, overtaken, log(5, 9, 101, 110, A))
@@ -519,7 +521,7 @@ def test_a_run_begins_at_the_label_of_a_snapshot_that_was_overtaken(earlier):
         plan_at(found, 99)
 
 
-def test_an_overtaken_snapshot_yields_to_an_earlier_run_that_has_the_time():
+def test_restoring_by_time_prefers_earlier_logs_to_an_overtaken_snapshot():
     found = catalog(
         snapshot(4, 90, timeline=A), log(4, 5, 90, 101, A), snapshot(9, 100, timeline=A)
     )
@@ -527,7 +529,7 @@ def test_an_overtaken_snapshot_yields_to_an_earlier_run_that_has_the_time():
 
 
 @pytest.mark.parametrize(("term", "dated"), [(2, [100, 200, 500]), (1, [100, 200])])
-def test_the_example_of_the_rule_for_times(term, dated):
+def test_a_far_future_timestamp_leaves_its_object_and_the_next_undated(term, dated):
     names = [snapshot(1, 100, timeline=A)._replace(term=1)]
     for first, (label, writer) in enumerate([(200, 1), (9000, term), (400, 3), (500, 3)], 1):
         names.append(log(first, first + 1, label, label, A)._replace(term=writer))

@@ -51,7 +51,7 @@ async def member(tmp_path: Path, held: bool) -> AsyncIterator[Member]:
 
 @both_formats
 @pytest.mark.parametrize("error", [HOUR, -HOUR, 400 * DAY], ids=["ahead", "behind", "far ahead"])
-async def test_one_write_by_a_wrong_clock_spoils_only_its_own_moment(
+async def test_one_write_under_a_wrong_clock_makes_only_its_own_time_unrestorable(
     member: Member, tmp_path: Path, error: int
 ) -> None:
     before = await archive(member, put())
@@ -70,7 +70,7 @@ async def test_one_write_by_a_wrong_clock_spoils_only_its_own_moment(
 
 
 @pytest.mark.parametrize("held", [True])
-async def test_a_sample_from_the_future_does_not_date_later_changes(
+async def test_a_clock_sample_from_the_future_does_not_date_later_changes(
     member: Member, tmp_path: Path
 ) -> None:
     """No change in the ten seconds before it gets a sample, and format 1 has no other labels."""
@@ -93,7 +93,9 @@ async def test_a_sample_from_the_future_does_not_date_later_changes(
 
 
 @both_formats
-async def test_a_first_snapshot_by_a_slow_clock_claims_no_time(tmp_path, held, monkeypatch) -> None:
+async def test_restoring_to_the_time_of_a_first_snapshot_under_a_slow_clock_is_refused(
+    tmp_path, held, monkeypatch
+) -> None:
     """The clock is set right while the snapshot waits for the store."""
     # A check outlives `stop` in its thread, and its listing would set the clock right too soon.
     monkeypatch.setattr(Archiver, "_check", AsyncMock())
@@ -124,7 +126,7 @@ async def test_a_first_snapshot_by_a_slow_clock_claims_no_time(tmp_path, held, m
 
 @both_formats
 @pytest.mark.parametrize("error", [DAY, -DAY])
-async def test_changes_without_keys_stay_in_order(
+async def test_lease_changes_are_restored_in_order_despite_a_clock_jump(
     member: Member, tmp_path: Path, error: int
 ) -> None:
     await archive(member, put())
@@ -142,7 +144,7 @@ async def test_changes_without_keys_stay_in_order(
 
 @pytest.mark.parametrize("held", [True])
 @pytest.mark.parametrize("fault", ["lost", "damaged"])
-async def test_format_1_makes_up_for_a_log_without_keys(
+async def test_format_1_restores_the_newest_state_despite_a_lost_log_of_lease_changes(
     member: Member, tmp_path: Path, fault: str
 ) -> None:
     await archive(member, put())
@@ -157,7 +159,7 @@ async def test_format_1_makes_up_for_a_log_without_keys(
 
 
 @pytest.mark.parametrize("held", [True])
-async def test_format_1_outlasts_a_deposed_leader_whose_clock_is_ahead(
+async def test_format_1_restores_correctly_after_a_deposed_leader_with_a_fast_clock(
     member: Member, tmp_path: Path
 ) -> None:
     await archive(member, put())
@@ -203,7 +205,7 @@ async def test_format_1_takes_no_snapshot_from_before_the_history_began(
 
 
 @pytest.mark.parametrize("held", [True])
-async def test_format_1_adds_a_snapshot_beside_anothers_objects_only_with_a_majority(
+async def test_format_1_needs_a_quorum_to_add_a_snapshot_to_another_leaders_objects(
     member, monkeypatch
 ):
     """A leader that is cut off may lack users and leases that its successor has archived."""
@@ -220,7 +222,7 @@ async def test_format_1_adds_a_snapshot_beside_anothers_objects_only_with_a_majo
 
 
 @pytest.mark.parametrize("held", [False])
-async def test_a_slow_write_is_not_dated_early_by_a_leader_without_a_majority(
+async def test_a_write_under_a_slow_clock_is_not_dated_early_by_a_leader_without_quorum(
     member: Member, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     before = await archive(member, put())
@@ -234,7 +236,7 @@ async def test_a_slow_write_is_not_dated_early_by_a_leader_without_a_majority(
 
 
 @pytest.mark.parametrize("held", [False])
-async def test_a_slow_write_during_the_confirmation_is_not_dated_before_it_began(
+async def test_a_write_during_the_quorum_check_is_not_dated_before_it_began(
     member: Member, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     began = {}
@@ -256,7 +258,7 @@ async def test_a_slow_write_during_the_confirmation_is_not_dated_before_it_began
 
 @pytest.mark.parametrize("held", [False])
 @pytest.mark.parametrize("error", [0, -HOUR])
-async def test_a_follower_notes_a_slow_write_for_when_it_leads(
+async def test_a_write_under_a_slow_clock_seen_as_follower_is_not_misdated_as_leader(
     member: Member, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, error: int
 ) -> None:
     """After a quiet time its label still ascends (seed 7400249)."""
@@ -280,7 +282,7 @@ async def test_a_follower_notes_a_slow_write_for_when_it_leads(
 
 
 @pytest.mark.parametrize("held", [True])
-async def test_a_label_that_was_raised_to_keep_the_order_dates_nothing(
+async def test_a_timestamp_raised_to_keep_the_order_is_not_used_to_restore_by_time(
     member: Member, tmp_path: Path
 ) -> None:
     """The next leader's clock is behind by a little more than has passed (seed 7402936)."""
@@ -330,7 +332,9 @@ def test_a_leader_that_is_elected_again_writes_no_more_in_format_1() -> None:
 
 
 @pytest.mark.parametrize("held", [False])
-async def test_a_refusal_for_damage_advises_nothing_damaged(member: Member, tmp_path: Path) -> None:
+async def test_a_restore_refused_for_damage_suggests_an_undamaged_revision(
+    member: Member, tmp_path: Path
+) -> None:
     for number in (2, 3):
         await archive(member, put())
         await archive(member, put())
@@ -343,7 +347,7 @@ async def test_a_refusal_for_damage_advises_nothing_damaged(member: Member, tmp_
         restore(member.archive, Moment(1), tmp_path)
 
 
-def test_a_hole_in_one_history_of_format_1_is_filled_from_another_only_by_name() -> None:
+def test_a_gap_in_format_1_is_filled_from_another_timeline_only_if_that_is_named() -> None:
     """Two leaders each began one, and nothing says that they are of one cluster (seed 7501281)."""
     deposed, successor, later = Timeline(1, 1, 1), Timeline(1, 2, 1), Timeline(1, 3, 1)
     objects = [
@@ -363,14 +367,16 @@ def written(name: str) -> Archive:
     return Archive.open(str(WRITTEN / name))
 
 
-def test_a_snapshot_of_0_3_that_is_dated_before_its_changes(tmp_path: Path) -> None:
+def test_restoring_by_time_refuses_a_0_3_snapshot_dated_before_its_changes(tmp_path: Path) -> None:
     with pytest.raises(
         ArchiveError, match=r"clock was wrong.* labels: revision 2 .* --revision 2$"
     ):
         restore(written("slow_first_snapshot"), Moment(at=START_NS + 1_643_092_992), tmp_path)
 
 
-def test_histories_of_0_3_with_wrong_labels_are_one_cluster(tmp_path: Path) -> None:
+def test_timelines_of_release_0_3_with_wrong_timestamps_restore_as_one_cluster(
+    tmp_path: Path,
+) -> None:
     assert restore(written("clock_jumps_after_upgrade"), Moment(), tmp_path).revision == 7
 
 

@@ -25,7 +25,9 @@ def pieces(data: bytes, size: int = 100_000) -> list[bytes]:
 
 @pytest.mark.parametrize("key", [None, KEY], ids=["plain", "encrypted"])
 @pytest.mark.parametrize("size", [0, 1, BLOCK_BYTES, 2 * BLOCK_BYTES + 1])
-def test_data_are_read_back(size: int, key: bytes | None) -> None:
+def test_packed_data_is_unpacked_unchanged_with_or_without_encryption(
+    size: int, key: bytes | None
+) -> None:
     data, keys = DATA[:size], [key] if key else []
     written = b"".join(pack(pieces(data, 999_999), "name", key))
     assert b"".join(unpack(pieces(written), "name", keys)) == data
@@ -54,7 +56,7 @@ def test_no_altered_object_is_read(key: bytes | None, data: st.DataObject) -> No
         assert b"".join(unpack([bytes(altered)], "name", keys)) == original
 
 
-def test_errors_say_what_to_do() -> None:
+def test_unpack_errors_name_a_missing_key_wrong_key_or_unknown_format() -> None:
     with pytest.raises(ArchiveError, match="is encrypted: a key file is needed"):
         list(unpack([packed(key=KEY)], "name"))
     with pytest.raises(ArchiveError, match="the key is another one"):

@@ -56,14 +56,14 @@ def failure(monkeypatch, capfd):
 
 @pytest.mark.parametrize("name", GOOGLE)
 @pytest.mark.parametrize("value", SPELLINGS, ids=range(len(SPELLINGS)))
-def test_a_google_account_in_a_variable(failure, name, value):
+def test_google_credentials_in_the_wrong_variable_do_not_leak_into_errors(failure, name, value):
     said = failure("gs", {f"GOOGLE_{name}": value})
     assert "Hidden" not in said
     assert value[:30] not in said
     assert name.endswith("KEY") or f"GOOGLE_{name}, which must be the path of a file" in said
 
 
-def test_a_google_account_that_was_encoded_twice_in_its_file(failure, tmp_path):
+def test_a_doubly_encoded_google_account_file_does_not_leak_into_errors(failure, tmp_path):
     (file := tmp_path / "account").write_text(SPELLINGS[2])
     assert "Hidden" not in failure("gs", {"GOOGLE_SERVICE_ACCOUNT": str(file)})
 
@@ -90,18 +90,20 @@ def test_a_google_account_that_was_encoded_twice_in_its_file(failure, tmp_path):
         ("s3", "AWS_CA_BUNDLE", f"-----BEGIN PRIVATE KEY-----\n{SECRET}", AWS),
     ],
 )
-def test_other_secrets(failure, scheme, name, value, others):
+def test_secrets_in_environment_variables_do_not_leak_into_errors(
+    failure, scheme, name, value, others
+):
     assert "Hidden" not in failure(scheme, {name: value, **others})
 
 
-def test_a_token_from_a_file(failure, tmp_path):
+def test_a_web_identity_token_from_a_file_does_not_leak_into_errors(failure, tmp_path):
     (file := tmp_path / "token").write_text(SECRET)
     variables = {"AWS_WEB_IDENTITY_TOKEN_FILE": str(file), "AWS_ROLE_ARN": "role"}
     assert "Hidden" not in failure("s3", variables)
 
 
 @pytest.mark.parametrize("key", ["ab" * 32, base64.b64encode(bytes(range(32))).decode()])
-def test_a_backup_key_in_place_of_its_file(tmp_path, key):
+def test_a_backup_key_given_instead_of_its_path_does_not_leak_into_the_error(tmp_path, key):
     with pytest.raises(ArchiveError, match="in place of its path") as caught:
         Archive.open(tmp_path, key)
     assert key not in str(caught.value)

@@ -72,7 +72,7 @@ def test_daily_snapshots_and_a_kept_timeline_stay_in_the_lineage():
     assert left == [1, 47, 71, 80, 81, 82]
 
 
-def test_the_removal_of_links_may_stop_anywhere():
+def test_interrupted_pruning_of_timeline_links_resumes_to_the_same_result():
     series = Series(2, [*DEPLOYED, LinkKind.LACKS_DATA])
     for _ in range(4):
         series.begin()
@@ -95,7 +95,7 @@ def test_the_removal_of_links_may_stop_anywhere():
     assert {int(each.partition("/")[0][-8:], 16) for each in end} == {1, 5, 6}
 
 
-def test_the_past_of_two_stores_stays_until_one_is_retired():
+def test_timelines_shared_by_two_stores_are_pruned_only_after_one_is_retired():
     series = Series(4)
     series.begin(after=3)
     series.begin()
@@ -104,7 +104,7 @@ def test_the_past_of_two_stores_stays_until_one_is_retired():
     assert series.prune("1h") == [4, 5, 6]
 
 
-def test_a_retirement_outlasts_the_timelines_through_which_it_reaches():
+def test_a_retirement_still_applies_after_intermediate_timelines_are_pruned():
     series = Series(3, [LinkKind.RETIRED])
     del series.store.objects[str(series.names[2])]
     for _ in range(5):
@@ -122,7 +122,7 @@ def test_retirements_between_absorbed_timelines_do_not_pile_up():
     assert {each.earlier for each in series.archive.catalog().links} == {3}
 
 
-def test_a_rehearsal_beside_stopped_production_can_be_retired():
+def test_retiring_a_trial_restore_makes_production_the_chosen_timeline():
     series = Series(2)
     series.link(LinkKind.RETIRED, 2, 1)
     assert numbers(series.archive.catalog().choose()) == [1]

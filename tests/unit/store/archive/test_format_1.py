@@ -44,7 +44,9 @@ async def archive(member: Member, *requests: object) -> int:
     return member.time_ns()
 
 
-async def test_a_time_before_a_new_leader_keeps_the_roles(member: Member, tmp_path: Path) -> None:
+async def test_restoring_to_a_time_before_a_leader_change_keeps_the_roles(
+    member: Member, tmp_path: Path
+) -> None:
     await archive(member, rpc.AuthRoleAddRequest(name="kept"), rpc.PutRequest(key=b"a"))
     await member.do(rpc.PutRequest(key=b"b"))
     await member.archiver.finish()
@@ -56,7 +58,9 @@ async def test_a_time_before_a_new_leader_keeps_the_roles(member: Member, tmp_pa
     assert roles(member, tmp_path / "a", Moment(at=at)) == [b"kept"]
 
 
-async def test_roles_of_an_unknown_moment_are_refused(member: Member, tmp_path: Path) -> None:
+async def test_a_full_restore_is_refused_where_the_roles_at_that_revision_are_unknown(
+    member: Member, tmp_path: Path
+) -> None:
     await archive(member, rpc.PutRequest(key=b"a"))
     member.archiver.stop()
     inside = await member.do(rpc.PutRequest(key=b"b"))
@@ -95,7 +99,7 @@ async def test_the_late_log_of_a_frozen_leader_is_ignored(member: Member, tmp_pa
     assert roles(member, tmp_path / "a", Moment()) == []
 
 
-async def test_a_new_leader_s_tables_replace_those_that_begin_alike(
+async def test_a_new_leaders_complete_tables_replace_the_earlier_tables_on_restore(
     member: Member, tmp_path: Path
 ) -> None:
     await member.do(rpc.AuthRoleAddRequest(name="gone"))

@@ -14,12 +14,12 @@ TEXT = (
 )
 
 
-def test_a_name_is_read_back() -> None:
+def test_an_object_name_survives_formatting_and_parsing() -> None:
     assert str(NAME) == TEXT
     assert Name.parse(TEXT) == NAME
 
 
-def test_a_name_of_format_2_has_its_place_in_the_log() -> None:
+def test_a_format_2_object_name_includes_its_raft_log_position() -> None:
     timeline = TIMELINE._replace(format=2, identity="5f3a9c1e" + "ab" * 12)
     name = NAME._replace(
         timeline=timeline, until=NAME.until + 5, start=30, end=41, term=3, parent=10
@@ -46,5 +46,5 @@ def test_a_name_of_format_2_has_its_place_in_the_log() -> None:
         "0" + TEXT,
     ],
 )
-def test_other_files_are_left_alone(text: str) -> None:
+def test_foreign_file_names_are_not_parsed_as_archive_objects(text: str) -> None:
     assert Name.parse(text) is None

@@ -75,7 +75,7 @@ async def test_a_log_behind_a_damaged_snapshot_dates_the_next_snapshot(tmp_path:
     [(0, 0, True), (HOUR, 0, False), (0, -400 * DAY, False)],
     ids=["right clocks", "ahead in format 1", "behind in format 2"],
 )
-async def test_only_labels_link_an_upgrade_after_an_unarchived_compaction(
+async def test_an_upgrade_after_an_unarchived_compaction_is_linked_only_by_timestamps(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, old_error: int, new_error: int, is_linked: bool
 ) -> None:
     """The store can no longer prove that the older timeline is its own (seeds 700865, 711549)."""
@@ -114,7 +114,7 @@ async def test_only_labels_link_an_upgrade_after_an_unarchived_compaction(
 
 
 @pytest.mark.parametrize("is_confirmed", [False, True])
-async def test_a_state_from_the_next_leader_is_not_dated_by_the_one_it_replaced(
+async def test_a_snapshot_installed_from_the_next_leader_is_not_archived_with_the_old_time(
     tmp_path: Path, is_confirmed: bool
 ) -> None:
     """A deposed leader installs a snapshot while it takes one for the archive (seed 7600038)."""
@@ -196,7 +196,7 @@ async def test_a_change_is_not_dated_after_it_was_applied(tmp_path, monkeypatch)
     assert restore(member.archive, Moment(at=granted + SECOND), tmp_path) == (2, [1])
 
 
-async def test_all_tables_are_not_dated_by_the_previous_log_without_a_majority(tmp_path):
+async def test_without_quorum_a_log_with_all_tables_is_not_dated_by_the_previous_log(tmp_path):
     """Format 1. They have a lease from before this process, of an unknown time (seed 8152821)."""
     store = MemoryStore()
     async with Member(tmp_path / "member", store, hold_level=True) as member:
@@ -214,7 +214,9 @@ async def test_all_tables_are_not_dated_by_the_previous_log_without_a_majority(t
 
 
 @pytest.mark.parametrize("leases", [[1], [1, 2]])
-async def test_the_next_leader_replaces_a_lost_log_before_those_without_keys(tmp_path, leases):
+async def test_a_lost_log_rewritten_by_the_next_leader_is_replayed_before_lease_only_logs(
+    tmp_path, leases
+):
     """Format 1. Its log reaches a revision after logs that stay there (seed 8400063)."""
     store = MemoryStore()
     async with Member(tmp_path / "member", store, hold_level=True) as member:
@@ -236,7 +238,7 @@ async def test_the_next_leader_replaces_a_lost_log_before_those_without_keys(tmp
 
 
 @pytest.mark.parametrize("kind", ["log", "snapshot"])
-async def test_labels_do_not_go_back_when_the_majority_is_lost(tmp_path, kind):
+async def test_object_timestamps_do_not_go_back_when_quorum_is_lost(tmp_path, kind):
     """A write commits late, after an object of the other kind; all clocks are right (seed 146)."""
     store = MemoryStore()
     async with Member(tmp_path / "member", store) as member:
@@ -259,7 +261,7 @@ async def test_labels_do_not_go_back_when_the_majority_is_lost(tmp_path, kind):
             assert restore(member.archive, Moment(at=proposed - SECOND), tmp_path).revision == 2
 
 
-async def test_labels_do_not_go_back_when_a_new_leader_has_no_majority(tmp_path):
+async def test_object_timestamps_do_not_go_back_when_a_new_leader_has_no_quorum(tmp_path):
     """It pins its state before it knows where the archive ends (seed 9410357)."""
     async with Member(tmp_path / "member", MemoryStore()) as member:
         await archive(member, put())
@@ -298,7 +300,9 @@ async def test_a_late_log_does_not_repeat_what_preceded_the_snapshot(tmp_path):
     assert restore(member.archive, Moment(revision=2), tmp_path) == (2, [2])
 
 
-async def test_a_leader_archives_nothing_until_a_majority_has_its_mark(tmp_path, monkeypatch):
+async def test_a_leader_archives_nothing_until_a_majority_has_its_archive_position(
+    tmp_path, monkeypatch
+):
     """Else its successor would take its objects for a copy's (seed 8210348)."""
     monkeypatch.setattr(archive_state, "PAUSE_S", LAG_S)
     async with Member(tmp_path, MemoryStore()) as member:

@@ -34,7 +34,7 @@ async def test_verify_and_restore_ask_for_several_logs_at_once(tmp_path):
     assert rebuild(archive, archive.catalog().plan(), tmp_path).revision == revision
 
 
-def test_only_the_first_blocks_of_a_few_objects_wait():
+def test_read_ahead_buffers_only_the_first_blocks_of_a_few_objects():
     taken, block = Counter(), bytes(BLOCK_BYTES)
 
     class Large:
@@ -50,7 +50,7 @@ def test_only_the_first_blocks_of_a_few_objects_wait():
         assert taken.total() <= 9 * (name + 1) + OBJECTS_AHEAD
 
 
-def test_an_error_belongs_to_its_own_object():
+def test_a_missing_object_fails_only_its_own_read():
     archive, names = Archive(MemoryStore()), [log(each, each + 1, 1, 2) for each in range(3)]
     for name in names[::2]:
         archive.write(name, [b"%d" % name.first])

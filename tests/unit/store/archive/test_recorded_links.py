@@ -13,7 +13,7 @@ PLACE = FILES / "archive"
 EXPECTED = json.loads((FILES / "expected.json").read_text())
 
 
-def test_each_link_has_all_its_fields() -> None:
+def test_links_written_by_0_10_are_parsed_with_all_their_fields() -> None:
     paths = (str(each.relative_to(PLACE)) for each in PLACE.glob("*/link-*"))
     links = {each: Link.parse(each)._asdict() for each in paths}
     assert json.loads(json.dumps(links)) == EXPECTED["links"]
@@ -30,7 +30,7 @@ def test_the_links_decide_what_is_restored_and_retired() -> None:
     assert [each.key for each in pykvd.backup.read(str(PLACE))[1]] == [b"first", b"restored"]
 
 
-def test_the_mark_covers_its_timeline_and_nothing_later() -> None:
+def test_the_archive_position_of_0_10_covers_its_timeline_and_nothing_later() -> None:
     mark = ArchivePosition.decode((FILES / "archive-mark").read_bytes())
     assert mark._asdict() == EXPECTED["mark"]
     (own,) = Archive.open(PLACE).catalog().succession.current()

@@ -78,7 +78,9 @@ class Story:
         return await self.member.do(rpc.CompactionRequest(revision=store.revision))
 
 
-async def test_every_moment_comes_back(tmp_path: Path) -> None:
+async def test_every_revision_and_time_of_a_random_history_is_restored_correctly(
+    tmp_path: Path,
+) -> None:
     rng = Random(17)
     async with Member(tmp_path / "member", MemoryStore(), backup_every=30.0) as member:
         event_log = Story(member, rng)

@@ -21,7 +21,9 @@ PLACES = [("plain", ""), ("encrypted", FILES / "key"), ("../archive_2/encrypted"
 @pytest.mark.parametrize(
     ("place", "key_file"), PLACES, ids=["1 plain", "1 encrypted", "2 encrypted"]
 )
-def test_the_sample_is_restored(place: str, key_file: str | Path, tmp_path: Path) -> None:
+def test_sample_archives_of_each_format_are_restored(
+    place: str, key_file: str | Path, tmp_path: Path
+) -> None:
     where = str(FILES / place)
     (stretch,) = pykvd.backup.list(where)
     assert (stretch.first, stretch.last, stretch.gap) == (1, 7, False)

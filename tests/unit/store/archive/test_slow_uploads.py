@@ -84,7 +84,7 @@ async def check_caught_up(member, directory, leases=()):
 
 
 @both_formats
-async def test_changes_during_the_first_snapshot_follow_it(tmp_path, held):
+async def test_changes_made_during_the_first_snapshot_upload_are_archived_after_it(tmp_path, held):
     async with uploading(tmp_path, hold_level=held) as (member, _):
         await put(member, 5)
         await member.do(grant(1))
@@ -108,7 +108,9 @@ async def test_compactions_during_an_upload_leave_no_gap(tmp_path, held, kind):
 
 
 @pytest.mark.parametrize("limit", ["STEPS_MAX", "TABLE_CHANGES_MAX"])
-async def test_more_changes_than_the_journal_may_hold(tmp_path, monkeypatch, limit):
+async def test_changes_beyond_the_journal_limit_during_an_upload_are_still_archived(
+    tmp_path, monkeypatch, limit
+):
     monkeypatch.setattr(change_journal, limit, 10)
     async with uploading(tmp_path) as (member, _):
         for lease in range(1, 40):
@@ -117,7 +119,7 @@ async def test_more_changes_than_the_journal_may_hold(tmp_path, monkeypatch, lim
         await check_caught_up(member, tmp_path, range(1, 40))
 
 
-async def test_no_log_follows_changes_that_were_given_up(tmp_path):
+async def test_no_log_is_written_after_pending_changes_were_discarded(tmp_path):
     async with Member(tmp_path, store := MemoryStore()) as member:
         await put(member, 1)
         await member.archived()
@@ -140,7 +142,9 @@ async def test_a_slow_snapshot_does_not_make_the_store_grow(tmp_path):
         await check_caught_up(member, tmp_path)
 
 
-async def test_without_room_on_the_disk_a_slow_snapshot_gives_way(tmp_path, monkeypatch):
+async def test_a_slow_snapshot_upload_is_aborted_when_the_disk_has_no_room_to_spool(
+    tmp_path, monkeypatch
+):
     monkeypatch.setattr(spool, "RESERVE_BYTES", 1 << 60)
     async with uploading(tmp_path, quota_backend_bytes=2 << 20) as (member, _):
         while not member.archiver.state.error:
@@ -167,7 +171,7 @@ async def test_a_snapshot_ends_the_gap_of_a_lost_backlog(tmp_path, monkeypatch, 
         assert restore(member.archive, Moment(), tmp_path).revision == 22
 
 
-async def test_the_limit_of_a_backlog_forgets_the_store_of_an_earlier_one():
+async def test_a_new_backlog_is_limited_by_the_current_store_size_not_an_earlier_one():
     backend = AsyncMock(size=1 << 40)
     waiting = backlog.Backlog(backend)
     await waiting.spill(Mock())
@@ -202,7 +206,7 @@ async def test_a_stop_archives_the_backlog(tmp_path):
     assert whole(store) == (1, 21)
 
 
-async def test_a_backup_has_no_age_before_it_is_in_the_archive(tmp_path):
+async def test_backup_age_metrics_count_a_backup_only_once_it_is_uploaded(tmp_path):
     async with uploading(tmp_path) as (member, _):
         state = member.archiver.state
         await put(member, 20)
@@ -212,7 +216,7 @@ async def test_a_backup_has_no_age_before_it_is_in_the_archive(tmp_path):
         assert max(state.restorable_age, state.snapshot_age, state.lag) < YEAR
 
 
-async def test_a_new_leader_counts_only_what_can_be_restored(tmp_path, monkeypatch):
+async def test_a_new_leaders_restorable_age_counts_only_restorable_objects(tmp_path, monkeypatch):
     async with uploading(tmp_path) as (member, store):
         await check_caught_up(member, tmp_path)
         for _ in range(2):
@@ -237,7 +241,7 @@ async def followers_error(member, store):
     return state.error
 
 
-async def test_a_follower_misses_only_what_the_leader_has_uploaded(tmp_path):
+async def test_a_follower_reports_an_unshared_archive_only_after_the_leader_has_uploaded(tmp_path):
     async with uploading(tmp_path) as (member, store):
         assert not await followers_error(member, store)
         store.open.set()

@@ -57,7 +57,7 @@ def is_dated(seconds, *last_objects):
         pytest.param([snapshot(12, 195), log((11, 13), (200, 200))], id="a snapshot"),
     ],
 )
-def test_a_label_that_is_only_a_lower_bound_disputes_no_time(last_objects):
+def test_a_timestamp_that_is_only_a_lower_bound_leaves_all_times_restorable(last_objects):
     assert all(is_dated(seconds, *last_objects) for seconds in (100, 105, 150, 199, 200))
     assert not is_dated(201, *last_objects)
 
@@ -72,5 +72,5 @@ def test_a_label_that_is_only_a_lower_bound_disputes_no_time(last_objects):
         pytest.param([snapshot(12, 110), log((11, 13), (200, 200))], id="a much older snapshot"),
     ],
 )
-def test_an_earlier_label_that_right_clocks_do_not_explain_disputes_the_time(last_objects):
+def test_an_unexplained_backward_timestamp_makes_the_time_unrestorable(last_objects):
     assert not is_dated(199, *last_objects)

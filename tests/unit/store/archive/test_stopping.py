@@ -26,7 +26,9 @@ from tests.unit.store.archive.cluster import Member, MemoryStore
         (100, 0, [STOP_S, STOP_S]),
     ],
 )
-def test_two_waits_last_while_there_is_progress_and_share_their_bound(progress_s, uploading, ends):
+def test_shutdown_waits_continue_while_uploads_progress_and_share_one_limit(
+    progress_s, uploading, ends
+):
     scheduler, found = Scheduler(), []
     archive = SimpleNamespace(progress=0, uploading_bytes=uploading)
     for second in range(0, progress_s + 1, 4):
@@ -75,7 +77,9 @@ async def member(tmp_path, monkeypatch):
 
 
 @pytest.mark.parametrize("hangs", ["deletion", "snapshot"])
-async def test_the_last_log_waits_for_no_other_work(member, hangs, monkeypatch):
+async def test_the_final_log_at_shutdown_does_not_wait_for_a_hung_snapshot_or_deletion(
+    member, hangs, monkeypatch
+):
     store = member.store
     member.archiver.stop()
     store.answers.clear()

@@ -25,7 +25,7 @@ URL = "s3://bucket/c"
     [(0o755, 0o700, 0o600), (0o2770, 0o2770, 0o640), (0o777, 0o777, 0o644)],
     ids=["private", "a group", "everyone"],
 )
-def test_users_that_may_write_the_place_may_use_it(
+def test_archive_files_get_permissions_from_the_archive_directory(
     tmp_path: Path, root: int, directory: int, file: int
 ) -> None:
     tmp_path.chmod(root)
@@ -34,7 +34,9 @@ def test_users_that_may_write_the_place_may_use_it(
     assert modes == [directory, file]
 
 
-def test_directories_that_cannot_be_read(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_unreadable_timeline_directory_is_reported_as_permission_denied(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Tests may run as root, who can read everything."""
     store, other, scandir = DirectoryStore(tmp_path), "1-0000000000000001-0000000b", os.scandir
     store.write(OBJECT, [b"x"])
@@ -86,7 +88,7 @@ def test_a_foreign_key_does_not_fail_the_listing(bucket: Bucket, foreign: str) -
     assert list(open_store(URL).list(HISTORY, "02")) == []
 
 
-def test_a_bucket_with_object_lock(bucket: Bucket) -> None:
+def test_deleting_from_a_bucket_with_object_lock_returns_the_locked_paths(bucket: Bucket) -> None:
     bucket.checksums = "required"
     store, paths = open_store(URL), [f"{HISTORY}/{number}" for number in range(3)]
     for path in paths:
@@ -112,7 +114,7 @@ def test_deletions_that_azure_refuses_count_as_locked(bucket, refusal):
         store.delete(["1", "2"])
 
 
-def test_a_store_without_checksums_gets_none_at_the_next_attempt(bucket: Bucket) -> None:
+def test_a_bucket_that_rejects_checksums_is_written_without_them_on_retry(bucket: Bucket) -> None:
     bucket.checksums = "unknown"
     store = open_store(URL)
     with pytest.raises(StoreError, match="NotImplemented"):
@@ -128,7 +130,9 @@ def test_an_error_has_its_reason_and_no_token(bucket: Bucket, code: str) -> None
     assert "secret" not in str(caught.value)
 
 
-def test_a_private_ca(bucket: Bucket, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_private_ca_is_trusted_through_aws_ca_bundle(
+    bucket: Bucket, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     authority = CertificateAuthority(tmp_path)
     pair, context = authority.issue("store"), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.load_cert_chain(pair.cert, pair.key)
@@ -183,7 +187,9 @@ def test_nothing_is_written_to_a_bare_mount_point(tmp_path, monkeypatch, below):
         ("AWS_SESSION_TOKEN", "secret\n", "AWS_SESSION_TOKEN contains"),
     ],
 )
-def test_a_variable_that_makes_the_library_panic(bucket, monkeypatch, capfd, name, value, said):
+def test_a_variable_that_panics_the_storage_library_gives_an_error_without_secrets(
+    bucket, monkeypatch, capfd, name, value, said
+):
     monkeypatch.setenv(name, value.format(bucket.server_port))
     for call in (
         lambda store: list(store.list()),

@@ -30,7 +30,7 @@ def pruned(found, by=B, answer_s=60):
     return [each.name for each in old if each.name.timeline == A]
 
 
-def test_the_name_of_a_link_stays_as_it_is():
+def test_the_path_format_of_a_timeline_link_is_stable():
     path = f"{A}/link-1-retired-0000000a-0000000b-7-8-9-00000000000000ff"
     link = Link(LinkKind.RETIRED, 10, 11, (7, 8), 9, 255)
     assert (Link.parse(path), link.path_in(A)) == (link, path)
@@ -38,12 +38,12 @@ def test_the_name_of_a_link_stays_as_it_is():
 
 
 @pytest.mark.parametrize("error", [-2 * HOUR, 50 * DAY])
-def test_a_link_holds_whatever_the_clocks(error):
+def test_a_restore_follows_a_timeline_link_whatever_the_clocks(error):
     child = snapshot(99, 3 * HOUR + error, timeline=B)
     assert catalog([*OLD, child], LinkKind.RESTORED).plan().snapshot == child
 
 
-def test_only_a_retired_timeline_is_pruned_and_only_after_its_store_could_answer():
+def test_only_a_retired_timeline_is_pruned_and_only_after_its_store_could_object():
     for unretired in (catalog(OLD + NEW), catalog(OLD + NEW, LinkKind.RESTORED)):
         assert pruned(unretired) == []
         assert unretired.succession.kept(unretired.timeline(B)) == [unretired.timeline(A)]
@@ -60,20 +60,20 @@ def test_only_a_retired_timeline_is_pruned_and_only_after_its_store_could_answer
     ],
     ids=["a write by a wrong clock", "an idle snapshot", "an answer"],
 )
-def test_a_store_that_goes_on_is_neither_followed_nor_retired(objects, links):
+def test_a_timeline_that_is_still_written_after_its_retirement_is_not_pruned(objects, links):
     found = catalog(OLD + NEW + objects, LinkKind.RESTORED, LinkKind.RETIRED, *links)
     assert pruned(found) == []
     with pytest.raises(ArchiveError, match="several clusters"):
         found.plan()
 
 
-def test_the_past_that_a_copy_shares_is_kept():
+def test_snapshots_shared_with_a_split_off_copy_are_not_pruned():
     names = hourly(7, A) + NEW
     assert pruned(catalog(names), by=A) == names[:5]
     assert pruned(catalog(names, LinkKind.SPLIT), by=A) == names[3:5]
 
 
-def test_the_past_is_kept_up_to_the_later_of_two_copies():
+def test_snapshots_are_kept_up_to_the_later_of_two_split_off_copies():
     names, second = hourly(7, A), B._replace(number=B.number + 1)
     split = link_path(LinkKind.SPLIT, A, second, names[3], NOW)
     assert pruned(catalog([*names, *NEW, split], LinkKind.SPLIT), by=A) == names[4:5]
@@ -110,7 +110,7 @@ def test_only_a_restore_of_the_same_server_absorbs_a_timeline(kinds, expected):
     assert found.succession.is_deployment(found.timeline(B)) is bool(pruned(found)) is expected
 
 
-def test_a_loss_ends_when_the_earlier_store_answers():
+def test_a_timeline_is_no_longer_reported_lost_once_its_store_continues():
     for answers, count in ([], 1), ([LinkKind.CONTINUED], 0):
         found = catalog(OLD + NEW, LinkKind.LACKS_DATA, *answers)
         assert len(found.succession.lost(found.timeline(B))) == count
@@ -142,7 +142,9 @@ UNLINKED = {
 
 
 @pytest.mark.parametrize(("earlier", "writer", "labels"), UNLINKED.values(), ids=UNLINKED)
-def test_without_links_a_wrong_clock_hides_no_succession(earlier, writer, labels):
+def test_without_links_the_successor_timeline_is_chosen_despite_a_wrong_clock(
+    earlier, writer, labels
+):
     later = [
         snapshot(last, at, timeline=B)._replace(parent=A.number, writer=writer)
         for last, at in enumerate(labels, 99)

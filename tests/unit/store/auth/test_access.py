@@ -54,7 +54,7 @@ def refusal(access: Access, call: Call) -> str:
     return refused.value.message
 
 
-async def test_certificates_count_where_they_are_required(node: Node) -> None:
+async def test_a_certificate_identifies_the_user_only_with_client_cert_auth(node: Node) -> None:
     call = Call(common_name="u")
     assert Access(node.applier, node.committer, node.audit, client_cert_auth=True).require_user(
         call, "test"
@@ -65,7 +65,7 @@ async def test_certificates_count_where_they_are_required(node: Node) -> None:
     )
 
 
-async def test_a_certificate_without_a_name_is_nobodys(node: Node) -> None:
+async def test_a_certificate_without_a_common_name_identifies_no_user(node: Node) -> None:
     access = Access(node.applier, node.committer, node.audit, client_cert_auth=True)
     assert refusal(access, Call()) == "etcdserver: user name is empty"
 
@@ -76,7 +76,7 @@ async def test_the_gateways_certificate_is_not_the_callers(node: Node) -> None:
     assert refusal(access, call) == "etcdserver: user name is empty"
 
 
-async def test_a_token_wins_even_a_bad_one(node: Node) -> None:
+async def test_a_token_takes_precedence_over_a_certificate_even_if_invalid(node: Node) -> None:
     access = Access(node.applier, node.committer, node.audit, client_cert_auth=True)
     token = node.applier.tokens.assign("u", "prefix", 1)
     call = Call(metadata={"token": token}, common_name="root")
@@ -85,7 +85,7 @@ async def test_a_token_wins_even_a_bad_one(node: Node) -> None:
     assert refusal(access, call) == "etcdserver: invalid auth token"
 
 
-async def test_a_name_without_a_user(node: Node) -> None:
+async def test_a_certificate_name_that_matches_no_user_is_denied(node: Node) -> None:
     access = Access(node.applier, node.committer, node.audit, client_cert_auth=True)
     call = Call(common_name="stranger")
     assert refusal(access, call) == "etcdserver: permission denied"
@@ -95,7 +95,7 @@ async def test_a_name_without_a_user(node: Node) -> None:
         access.permit(call, "test", node.applier.auth.check_read, b"k")
 
 
-async def test_nothing_is_looked_at_while_auth_is_off(node: Node) -> None:
+async def test_a_bad_token_is_ignored_while_auth_is_off(node: Node) -> None:
     access = Access(node.applier, node.committer, node.audit, client_cert_auth=True)
     await node.writes.proposals.execute(
         Command.AUTH_DISABLE, rpc.AuthDisableRequest(), Identity("root", 4)
@@ -103,7 +103,7 @@ async def test_nothing_is_looked_at_while_auth_is_off(node: Node) -> None:
     assert access.require_admin(Call(metadata={"token": "bad"}), "test") is None
 
 
-async def test_a_change_during_a_long_read_is_noticed(node: Node) -> None:
+async def test_an_auth_change_during_a_long_read_fails_the_recheck(node: Node) -> None:
     access = Access(node.applier, node.committer, node.audit, client_cert_auth=True)
     caller = access.require_user(Call(common_name="u"), "test")
     access.recheck(caller)

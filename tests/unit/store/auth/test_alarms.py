@@ -38,7 +38,7 @@ def told(machine: Machine, command: Command, request: Message, caller: Identity 
     return machine.apply(command, request, caller).partition(b": ")[2]
 
 
-def test_without_an_alarm(machine: Machine) -> None:
+def test_without_an_alarm_unauthorized_writes_get_auth_errors(machine: Machine) -> None:
     for command, request in (
         (Command.PUT, PUT),
         (Command.TXN, TXN),
@@ -53,7 +53,7 @@ def test_without_an_alarm(machine: Machine) -> None:
     ("kind", "failure"),
     [(rpc.NOSPACE, Failure.NO_SPACE), (rpc.CORRUPT, Failure.CORRUPT)],
 )
-def test_an_alarm_comes_before_rights(
+def test_an_alarm_error_takes_precedence_over_a_permission_error(
     machine: Machine, kind: rpc.AlarmType, failure: Failure
 ) -> None:
     raise_alarm(machine, kind)

@@ -26,7 +26,9 @@ def lines(caplog: pytest.LogCaptureFixture) -> pytest.LogCaptureFixture:
     return caplog
 
 
-def test_a_change_tells_who_and_what(lines: pytest.LogCaptureFixture) -> None:
+def test_an_auth_change_is_logged_with_its_action_user_and_peer(
+    lines: pytest.LogCaptureFixture,
+) -> None:
     Audit(Clock()).changed("user_add", ANN, "peer:1", name="bob")
     assert lines.messages == ["auth changed action=user_add user=ann peer=peer:1 name=bob"]
 
@@ -36,7 +38,7 @@ def test_the_servers_own_writes_are_not_attributed_to_root() -> None:
     assert [name_of(each) for each in callers] == ["(server)", "(server)", "root"]
 
 
-def test_only_denials_are_told(lines: pytest.LogCaptureFixture) -> None:
+def test_only_auth_denials_are_logged_and_not_other_errors(lines: pytest.LogCaptureFixture) -> None:
     audit = Audit(Clock())
     audit.refused("put", ANN, "peer:1", Failure.LEASE_NOT_FOUND.error())
     audit.refused("put", None, "peer:1", Failure.USER_EMPTY.error())
@@ -44,7 +46,7 @@ def test_only_denials_are_told(lines: pytest.LogCaptureFixture) -> None:
     assert lines.messages == [f"request denied action=put user= peer=peer:1 reason={reason}"]
 
 
-def test_a_login_that_was_given_up_says_so(lines: pytest.LogCaptureFixture) -> None:
+def test_an_abandoned_login_is_logged_with_that_reason(lines: pytest.LogCaptureFixture) -> None:
     Audit(Clock()).refused("authenticate", None, "peer:1", RpcError(Code.CANCELLED, GAVE_UP))
     assert lines.messages[0].endswith(f"reason={GAVE_UP}")
 

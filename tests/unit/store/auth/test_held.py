@@ -59,7 +59,7 @@ async def settle() -> None:
         await asyncio.sleep(0)
 
 
-async def test_what_came_before_is_handed_over_in_order() -> None:
+async def test_messages_buffered_before_the_stream_starts_are_delivered_in_order() -> None:
     client, receiver, ready = Client(), Receiver(), asyncio.Event()
     stream = held(client, receiver, ready)
     for number in range(MAX_HELD):
@@ -78,7 +78,7 @@ async def test_what_came_before_is_handed_over_in_order() -> None:
     assert receiver.told[-2:] == ["writable", "closed"]
 
 
-async def test_a_client_that_leaves_starts_nothing() -> None:
+async def test_a_deferred_stream_is_not_started_if_the_client_has_left() -> None:
     client, receiver, ready = Client(), Receiver(), asyncio.Event()
     stream = held(client, receiver, ready)
     await settle()
@@ -88,7 +88,7 @@ async def test_a_client_that_leaves_starts_nothing() -> None:
     assert receiver.told == []
 
 
-async def test_what_cannot_be_awaited_ends_the_stream() -> None:
+async def test_a_failure_while_waiting_to_start_ends_the_stream_with_that_error() -> None:
     client = Client()
 
     async def fail() -> None:
@@ -99,7 +99,7 @@ async def test_what_cannot_be_awaited_ends_the_stream() -> None:
     assert client.ended == (Failure.NO_LEADER.code, Failure.NO_LEADER.text)
 
 
-async def test_a_receiver_that_refuses_what_was_held_is_closed() -> None:
+async def test_a_receiver_that_refuses_a_buffered_message_is_closed() -> None:
     class Choosy(Receiver):
         def message_received(self, message: bytes) -> None:
             super().message_received(message)

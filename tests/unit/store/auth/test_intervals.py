@@ -62,7 +62,7 @@ def test_a_range_is_covered_when_every_key_of_it_is(
 
 
 @given(granted=st.lists(grants, max_size=6), asked=st.sets(keys, min_size=1))
-def test_keys_are_covered_when_each_is(
+def test_a_list_of_keys_is_covered_only_if_each_key_is(
     granted: list[tuple[bytes, bytes]], asked: set[bytes]
 ) -> None:
     intervals = IntervalSet(granted)
@@ -88,7 +88,7 @@ def test_an_inverted_range_stands_for_its_key(key: bytes, range_end: bytes, cove
     assert IntervalSet([(b"b", b"")]).covers(key, range_end) == covered
 
 
-def test_everything_is_everything() -> None:
+def test_the_full_interval_set_covers_all_keys_and_the_empty_set_none() -> None:
     assert EVERYTHING.covers(b"\x00", FROM_KEY)
     assert EVERYTHING.covers(b"\xff" * 9)
     assert not IntervalSet([]).covers(b"a")
@@ -107,7 +107,7 @@ def test_everything_is_everything() -> None:
         (FROM_KEY, FROM_KEY, True),
     ],
 )
-def test_what_may_be_granted(key: bytes, range_end: bytes, valid: bool) -> None:
+def test_only_valid_key_ranges_may_be_granted(key: bytes, range_end: bytes, valid: bool) -> None:
     assert is_valid(key, range_end) == valid
 
 

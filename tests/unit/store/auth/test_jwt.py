@@ -43,7 +43,7 @@ def test_every_algorithm_signs_and_checks(method: str) -> None:
 
 
 @pytest.mark.parametrize("method", ["RS256", "PS384", "ES512", "EdDSA"])
-def test_a_public_key_alone_checks(method: str) -> None:
+def test_a_public_key_alone_verifies_tokens_but_cannot_sign(method: str) -> None:
     token = make(method).issue("u", 7)
     verifier = make(method, private=b"")
     assert verifier.find(token, 1) == Identity("u", 7)
@@ -57,7 +57,7 @@ def test_a_private_key_alone_signs_and_checks() -> None:
     assert tokens.find(tokens.issue("u", 7), 1) == Identity("u", 7)
 
 
-def test_a_token_ends() -> None:
+def test_an_expired_token_is_rejected() -> None:
     now = [int(time.time())]
     tokens = make(clock=lambda: now[0])
     token = tokens.issue("u", 1)
@@ -88,11 +88,11 @@ GOOD = {"username": "u", "revision": 3, "exp": FUTURE}
         {**GOOD, "exp": "tomorrow"},
     ],
 )
-def test_claims_that_say_nothing(claims: dict[str, Any]) -> None:
+def test_a_token_with_missing_or_malformed_claims_is_rejected(claims: dict[str, Any]) -> None:
     assert make().find(sign(claims), 1) is None
 
 
-def test_a_token_that_is_not_valid_yet():
+def test_a_token_that_is_not_valid_yet_is_rejected():
     assert make().find(sign({**GOOD, "nbf": int(time.time()) + 3600}), 1) is None
 
 
@@ -100,7 +100,7 @@ def test_a_token_that_is_not_valid_yet():
     "more",
     [{"aud": "other"}, {"iss": "other"}, {"iat": FUTURE}, {"sub": 5}, {"jti": 5}],
 )
-def test_claims_that_etcd_does_not_look_at(more: dict[str, Any]) -> None:
+def test_claims_that_etcd_ignores_do_not_invalidate_a_token(more: dict[str, Any]) -> None:
     assert make().find(sign({**GOOD, "revision": 3.0, **more}), 1) == Identity("u", 3)
 
 
@@ -120,12 +120,14 @@ def _part(content: str | bytes) -> str:
     return base64.urlsafe_b64encode(raw).rstrip(b"=").decode()
 
 
-def test_a_signature_of_another_key() -> None:
+def test_a_token_signed_with_another_key_is_rejected() -> None:
     assert make().find(sign(GOOD, key=b"x" * 64), 1) is None
 
 
 @pytest.mark.parametrize("most", [20, pytest.param(REMEMBERED, marks=pytest.mark.slow)])
-def test_verified_tokens_are_bounded(monkeypatch: pytest.MonkeyPatch, most: int) -> None:
+def test_the_cache_of_verified_tokens_is_bounded(
+    monkeypatch: pytest.MonkeyPatch, most: int
+) -> None:
     monkeypatch.setattr("pykvd.store.auth.jwt.REMEMBERED", most)
     tokens = make()
     for number in range(most + 10):
@@ -145,7 +147,7 @@ def test_verified_tokens_are_bounded(monkeypatch: pytest.MonkeyPatch, most: int)
         ("ES256", {"public": pair("ES384")[1]}),
     ],
 )
-def test_keys_that_cannot_be_used(method: str, fields: dict[str, bytes]) -> None:
+def test_unusable_signing_keys_raise_an_error(method: str, fields: dict[str, bytes]) -> None:
     with pytest.raises(UnusableKeyError):
         make(method, **fields)
 
@@ -154,13 +156,13 @@ def test_keys_that_cannot_be_used(method: str, fields: dict[str, bytes]) -> None
 @given(st.one_of(st.text(), st.from_regex(r"[A-Za-z0-9_-]*(\.[A-Za-z0-9_-]*){0,4}")))
 @example(base64.urlsafe_b64encode(b"[" * 6000).decode() + ".e30.c2ln")
 @example("eyJhbGciOiJIUzI1NiJ9.e30.")
-def test_any_text_is_judged(text: str) -> None:
+def test_arbitrary_text_is_rejected_as_a_token_without_raising(text: str) -> None:
     assert make().find(text, 1) is None
 
 
 @model_settings(max_examples=200)
 @given(position=st.integers(0, 400), character=st.sampled_from("Aa0_-.=~\xff"))
-def test_a_changed_token_is_none(position: int, character: str) -> None:
+def test_a_token_with_a_changed_character_is_rejected(position: int, character: str) -> None:
     token = sign({**GOOD, "pad": "x" * 40})
     position %= len(token)
     changed = token[:position] + character + token[position + 1 :]

@@ -25,7 +25,7 @@ def files(tmp_path: Path) -> dict[str, str]:
     return {name: str(tmp_path / name) for name in contents}
 
 
-def test_kinds(files: dict[str, str]) -> None:
+def test_the_auth_token_option_selects_simple_jwt_or_no_tokens(files: dict[str, str]) -> None:
     assert isinstance(make("simple"), SimpleTokens)
     assert isinstance(make(""), NoTokens)
     option = f"jwt,sign-method=RS256,priv-key={files['priv']},pub-key={files['pub']},ttl=1w1d1h"
@@ -51,6 +51,6 @@ def test_kinds(files: dict[str, str]) -> None:
         "jwt,sign-method=HS256,pub-key={secret}",
     ],
 )
-def test_options_that_stop_the_start(option: str, files: dict[str, str]) -> None:
+def test_invalid_auth_token_options_are_refused(option: str, files: dict[str, str]) -> None:
     with pytest.raises(InvalidAuthOptionsError, match=r"^auth: "):
         make(option.format(**files))

@@ -46,7 +46,7 @@ async def stored(passwords: Passwords, password: str) -> bytes:
     return base64.b64decode(await passwords.hash(password))
 
 
-async def test_right_and_wrong(passwords: Passwords) -> None:
+async def test_only_the_exact_password_matches_its_hash(passwords: Passwords) -> None:
     hashed = await stored(passwords, "secret")
     assert await passwords.check("u", "secret", hashed, 1)
     assert not await passwords.check("u", "Secret", hashed, 1)
@@ -61,7 +61,7 @@ async def test_hashes_are_salted_and_of_the_asked_cost(passwords: Passwords) -> 
 
 
 @pytest.mark.parametrize("cost", [0, 3, 32])
-async def test_a_cost_that_is_none(cost: int) -> None:
+async def test_an_invalid_bcrypt_cost_falls_back_to_10(cost: int) -> None:
     passwords = Passwords(cost, clock=Clock())
     assert (await stored(passwords, "p")).startswith(b"$2b$10$")
     passwords.stop()
@@ -84,7 +84,9 @@ async def test_logins_at_the_same_time_share_one_hash(passwords: Passwords) -> N
     assert passwords.computed - 1 <= max(1, (os.cpu_count() or 1) // 2)
 
 
-async def test_a_new_auth_revision_forgets(passwords: Passwords) -> None:
+async def test_a_cached_password_is_not_accepted_after_the_auth_revision_changes(
+    passwords: Passwords,
+) -> None:
     hashed = await stored(passwords, "secret")
     assert await passwords.check("u", "secret", hashed, 1)
     changed = await stored(passwords, "other")
@@ -119,7 +121,9 @@ async def test_an_unknown_user_costs_a_hash(passwords: Passwords) -> None:
 
 
 @pytest.mark.parametrize("bad", [b"", b"junk", b"$2b$04$short", b"\xff"])
-async def test_a_stored_hash_that_is_none(passwords: Passwords, bad: bytes) -> None:
+async def test_an_invalid_stored_hash_fails_the_check_and_still_costs_a_hash(
+    passwords: Passwords, bad: bytes
+) -> None:
     assert not await passwords.check("u", "p", bad, 1)
     assert passwords.computed == 1
 
@@ -146,7 +150,7 @@ async def test_an_unknown_user_takes_as_long_as_a_wrong_password() -> None:
     passwords.stop()
 
 
-async def test_too_long_a_password(passwords: Passwords) -> None:
+async def test_a_password_over_72_bytes_is_refused_and_not_truncated(passwords: Passwords) -> None:
     hashed = await stored(passwords, "x" * 72)
     with pytest.raises(RpcError, match="bcrypt: password length exceeds 72 bytes"):
         await passwords.hash("x" * 73)
@@ -155,7 +159,9 @@ async def test_too_long_a_password(passwords: Passwords) -> None:
 
 
 @pytest.mark.parametrize(("length", "admitted"), [(1, 16_384), (1_000_000, 67)])
-async def test_the_queue_is_bounded(passwords: Passwords, length: int, admitted: int) -> None:
+async def test_logins_beyond_the_queue_limit_get_too_many_requests(
+    passwords: Passwords, length: int, admitted: int
+) -> None:
     name, hashed = "u" * length, await stored(passwords, "secret")
     checks = [passwords.check(name, "secret", hashed, 1) for _ in range(admitted + 5)]
     results = await asyncio.gather(*checks, return_exceptions=True)
@@ -164,20 +170,20 @@ async def test_the_queue_is_bounded(passwords: Passwords, length: int, admitted:
     assert passwords.computed == 2, "one to make the hash, one for all who log in"
 
 
-async def test_nothing_is_computed_for_those_who_left(passwords: Passwords) -> None:
+async def test_no_hash_is_computed_for_a_client_that_has_disconnected(passwords: Passwords) -> None:
     hashed = await stored(passwords, "secret")
     with pytest.raises(RpcError, match=GAVE_UP):
         await passwords.check("u", "secret", hashed, 1, gone=lambda: True)
     assert passwords.computed == 1, "to make the hash"
 
 
-async def test_after_the_stop(passwords: Passwords) -> None:
+async def test_hashing_after_the_stop_fails_with_server_stopped(passwords: Passwords) -> None:
     passwords.stop()
     with pytest.raises(RpcError, match="server stopped"):
         await passwords.hash("p")
 
 
-async def test_the_loop_goes_on_meanwhile() -> None:
+async def test_hashing_does_not_block_the_event_loop() -> None:
     passwords = Passwords(9, clock=Clock())
     turns = 0
     task = asyncio.get_running_loop().create_task(passwords.hash("p"))

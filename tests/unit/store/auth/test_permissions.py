@@ -114,7 +114,7 @@ def sets_of(granted: Granted) -> dict[int, IntervalSet]:
 
 @model_settings(max_examples=400)
 @given(granted=granted_lists, request=requests)
-def test_a_transaction_is_as_allowed_as_its_worst_leaf(
+def test_a_transaction_is_allowed_only_if_every_nested_operation_is(
     granted: Granted, request: rpc.TxnRequest
 ) -> None:
     checks, _, caller = permissions(granted)
@@ -133,7 +133,9 @@ puts = st.builds(
 
 @model_settings(max_examples=400)
 @given(granted=granted_lists, put=puts)
-def test_a_put_needs_its_key_its_lease_and_its_past(granted: Granted, put: rpc.PutRequest) -> None:
+def test_a_put_needs_permission_for_its_key_its_lease_and_prev_kv(
+    granted: Granted, put: rpc.PutRequest
+) -> None:
     checks, _, caller = permissions(granted)
     sets = sets_of(granted)
     expected = all(sets[kind].covers(key, end) for kind, key, end in _put_needs(put))
@@ -142,7 +144,9 @@ def test_a_put_needs_its_key_its_lease_and_its_past(granted: Granted, put: rpc.P
 
 @model_settings(max_examples=100)
 @given(request=txns(2))
-def test_root_may_do_everything_and_nobody_nothing(request: rpc.TxnRequest) -> None:
+def test_root_may_run_any_transaction_and_an_anonymous_caller_may_touch_no_key(
+    request: rpc.TxnRequest,
+) -> None:
     checks, store, _ = permissions([])
     checks.check_txn(Identity("root", store.revision), txn_of(request))
     if any(True for _ in needs(request)):
@@ -152,7 +156,7 @@ def test_root_may_do_everything_and_nobody_nothing(request: rpc.TxnRequest) -> N
         checks.check_txn(None, txn_of(request))
 
 
-def test_leases() -> None:
+def test_using_a_lease_needs_permission_for_all_its_keys() -> None:
     checks, store, caller = permissions([(WRITE, b"a", b""), (READ, b"b", b"c\x00")])
     checks.check_lease_writes(caller, 7)
     checks.check_lease_writes(caller, 9)
@@ -195,7 +199,7 @@ steps = st.lists(
 
 @model_settings(max_examples=300)
 @given(granted=granted_lists, steps=steps)
-def test_keys_of_a_lease_that_come_and_go(
+def test_cached_lease_permissions_stay_right_as_keys_are_attached_and_detached(
     granted: Granted, steps: list[tuple[str, str, bytes]]
 ) -> None:
     """What was looked at before is remembered of the right user, and of no other key."""
@@ -235,7 +239,7 @@ def test_a_large_lease_is_checked_by_grants_and_not_by_keys() -> None:
         checks.lessor.detach(7, key)
 
 
-def test_a_lease_of_many_keys_is_looked_at_once() -> None:
+def test_the_permission_check_of_a_leases_keys_is_cached() -> None:
     checks, _, caller = permissions([(WRITE, b"a", b"c")])
     lease = checks.lessor.leases[7]
     checks.check_lease_writes(caller, 7)

@@ -29,12 +29,14 @@ def refusal(store: AuthStore, caller: Identity | None, key: bytes = b"a") -> str
     return refused.value.message
 
 
-def test_a_caller_without_credentials(store: AuthStore) -> None:
+def test_a_caller_without_credentials_gets_user_name_is_empty(store: AuthStore) -> None:
     assert refusal(store, None) == Failure.USER_EMPTY.text
     assert refusal(store, Identity("u", 0)) == Failure.USER_EMPTY.text
 
 
-def test_credentials_of_before_a_change(store: AuthStore) -> None:
+def test_credentials_from_before_an_auth_change_get_the_old_revision_error(
+    store: AuthStore,
+) -> None:
     caller = Identity("u", store.revision)
     store.check_read(caller, b"a")
     store.add_role("another")
@@ -42,11 +44,11 @@ def test_credentials_of_before_a_change(store: AuthStore) -> None:
     assert refusal(store, Identity("root", store.revision - 1)) == Failure.AUTH_OLD_REVISION.text
 
 
-def test_the_old_revision_comes_before_the_right(store: AuthStore) -> None:
+def test_the_old_revision_error_takes_precedence_over_permission_denied(store: AuthStore) -> None:
     assert refusal(store, Identity("u", 1), b"b") == Failure.AUTH_OLD_REVISION.text
 
 
-def test_a_user_that_is_none(store: AuthStore) -> None:
+def test_an_unknown_user_gets_permission_denied_or_user_not_found(store: AuthStore) -> None:
     caller = Identity("nobody", store.revision)
     assert refusal(store, caller) == Failure.PERMISSION_DENIED.text
     with pytest.raises(RpcError, match="user name not found"):
@@ -68,25 +70,25 @@ def test_the_member_itself_may_do_all(store: AuthStore) -> None:
     store.check_write(ITSELF, b"a", b"\x00")
 
 
-def test_a_kind_outside_the_enum_grants_nothing(store: AuthStore) -> None:
+def test_an_unknown_permission_type_grants_nothing(store: AuthStore) -> None:
     store.grant_permission("r", Permission(key=b"b", permType=9))  # type: ignore[arg-type]
     assert refusal(store, Identity("u", store.revision), b"b") == Failure.PERMISSION_DENIED.text
 
 
-def test_granting_again_replaces_the_kind(store: AuthStore) -> None:
+def test_granting_a_key_again_replaces_its_permission_type(store: AuthStore) -> None:
     store.grant_permission("r", Permission(key=b"a", permType=Permission.WRITE))
     caller = Identity("u", store.revision)
     assert refusal(store, caller) == Failure.PERMISSION_DENIED.text
     store.check_write(caller, b"a")
 
 
-def test_a_grant_on_one_key_is_not_one_on_what_follows(store: AuthStore) -> None:
+def test_a_grant_on_one_key_does_not_cover_the_range_from_that_key(store: AuthStore) -> None:
     caller = Identity("u", store.revision)
     with pytest.raises(RpcError, match="permission denied"):
         store.check_read(caller, b"a", b"\x00")
 
 
-def test_a_hash_that_is_none(store: AuthStore) -> None:
+def test_changing_a_password_to_an_invalid_hash_is_refused(store: AuthStore) -> None:
     before = store.revision
     with pytest.raises(RpcError) as refused:
         store.change_password("u", "not base64!")
@@ -94,7 +96,7 @@ def test_a_hash_that_is_none(store: AuthStore) -> None:
     assert store.revision == before
 
 
-def test_a_user_without_password_gets_none(store: AuthStore) -> None:
+def test_a_no_password_user_never_gets_a_password_stored(store: AuthStore) -> None:
     store.add_user("n", "aGFzaA==", no_password=True)
     assert store.users["n"].password == b""
     store.change_password("n", "aGFzaA==")

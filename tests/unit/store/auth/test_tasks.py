@@ -13,7 +13,7 @@ class LocalCall:
     on_done: Callable[[], None] | None = None
 
 
-async def test_work_that_is_given_up_before_its_first_step_is_ended() -> None:
+async def test_work_cancelled_before_its_first_step_leaves_no_unawaited_coroutine() -> None:
     """There is no warning about coroutines that were never awaited."""
     call = LocalCall()
 

@@ -33,7 +33,7 @@ def tokens() -> tuple[SimpleTokens, Clock]:
     return SimpleTokens(TTL, clock), clock
 
 
-def test_a_token_says_who_at_the_present_revision() -> None:
+def test_a_simple_token_gives_its_user_at_the_current_auth_revision() -> None:
     store, _ = tokens()
     token = store.assign("u", "prefix", 7)
     assert token == "prefix.7"
@@ -66,7 +66,7 @@ def test_the_latest_use_at_any_member_renews_a_token() -> None:
     assert store.uses(10 * TTL) == [], "an expired token is not passed on"
 
 
-def test_a_use_at_another_member_brings_back_a_token_only_if_it_may() -> None:
+def test_a_token_used_at_another_member_is_added_only_if_allowed() -> None:
     store, clock = tokens()
     for may_add in (False, True):
         store.learn("prefix.7", "u", clock.now, may_add=may_add)
@@ -81,7 +81,7 @@ def test_no_ttl_means_the_default() -> None:
     assert store.find(token, 1)
 
 
-def test_forgetting() -> None:
+def test_tokens_can_be_invalidated_per_user_or_all_at_once() -> None:
     store, _ = tokens()
     one, other = store.assign("u", "one", 1), store.assign("v", "other", 2)
     store.find(one, 5)
@@ -92,7 +92,7 @@ def test_forgetting() -> None:
     assert store.find(other, 5) is None
 
 
-def test_logins_without_end_cost_only_the_users_own_unused_tokens() -> None:
+def test_excess_logins_evict_only_the_same_users_unused_tokens() -> None:
     store, _ = tokens()
     other = store.assign("v", "other", 1)
     kept = [store.assign("u", "kept", number) for number in range(9)]
@@ -117,7 +117,7 @@ def test_expired_tokens_do_not_pile_up() -> None:
     assert len(store._entries) <= 2 * SWEEP_FROM
 
 
-def test_what_has_to_be_waited_for() -> None:
+def test_only_an_unknown_well_formed_token_waits_for_its_log_index() -> None:
     store, _ = tokens()
     known = store.assign("u", "prefix", 900)
     assert store.awaits(known) == 0
@@ -130,7 +130,7 @@ def test_what_has_to_be_waited_for() -> None:
 @given(st.text())
 @example("a." + "9" * 5000)
 @example("a.18446744073709551615")
-def test_any_text_is_judged(text: str) -> None:
+def test_arbitrary_text_is_rejected_unless_it_is_an_issued_token(text: str) -> None:
     store, _ = tokens()
     store.assign("u", "prefix", 7)
     assert (store.find(text, 1) is not None) == (text == "prefix.7")
@@ -143,7 +143,7 @@ def test_prefixes_are_letters() -> None:
     assert set(prefix) <= set(string.ascii_letters)
 
 
-def test_no_tokens_at_all() -> None:
+def test_with_tokens_disabled_none_is_issued_or_accepted() -> None:
     store = NoTokens()
     assert store.assign("u", "prefix", 7) == ""
     assert store.find("prefix.7", 1) is None

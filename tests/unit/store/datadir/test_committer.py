@@ -41,12 +41,12 @@ def released(disk: Disk, *, entries: int, value_bytes: int, refused: bool = Fals
     return marks
 
 
-def test_small_entries_are_released_by_their_number(disk: Disk) -> None:
+def test_the_wal_is_released_after_a_number_of_small_entries(disk: Disk) -> None:
     assert released(disk, entries=25, value_bytes=1) == [10, 20]
 
 
 @pytest.mark.parametrize("refused", [False, True])
-def test_large_entries_are_released_by_their_size(disk: Disk, refused: bool) -> None:
+def test_the_wal_is_released_by_size_when_entries_are_large(disk: Disk, refused: bool) -> None:
     """An entry is a batch of requests, so ten thousand of them can be gigabytes."""
     assert released(disk, entries=5, value_bytes=RELEASE_BYTES // 2, refused=refused) == [2, 4]
 

@@ -61,7 +61,9 @@ def _ignore(_index: int, _term: int) -> None:
 @model_settings(max_examples=60)
 @given(st.lists(st.tuples(CHANGES, st.integers(0, 10), CHANGES), min_size=1, max_size=4))
 @example([([(b"a", True)], 0, []), ([(b"a", False)], 0, [])])  # nothing is kept
-def test_it_is_what_was_there(rounds: list[tuple[list[Change], int, list[Change]]]) -> None:
+def test_a_compactions_hash_equals_hash_kv_before_it_despite_concurrent_writes(
+    rounds: list[tuple[list[Change], int, list[Change]]],
+) -> None:
     async def run(disk: Disk) -> None:
         swept = Swept(disk)
         for before, back, meanwhile in rounds:
@@ -85,7 +87,7 @@ def test_it_is_what_was_there(rounds: list[tuple[list[Change], int, list[Change]
     on_disk(run)
 
 
-def test_a_compaction_whose_forerunner_is_not_swept_up_takes_none() -> None:
+def test_no_hash_is_taken_while_the_previous_compaction_is_unfinished() -> None:
     async def run(disk: Disk) -> None:
         swept = Swept(disk)
         swept.write([(b"a", True)] * 9)
@@ -100,7 +102,7 @@ def test_a_compaction_whose_forerunner_is_not_swept_up_takes_none() -> None:
     on_disk(run)
 
 
-def test_what_another_life_left_is_swept_up_before_one_is_taken() -> None:
+def test_no_hash_is_taken_while_a_compaction_from_before_a_restart_is_unfinished() -> None:
     async def run(disk: Disk) -> None:
         swept = Swept(disk)
         swept.write([(b"a", True)] * 9)
@@ -114,7 +116,7 @@ def test_what_another_life_left_is_swept_up_before_one_is_taken() -> None:
 
 
 @pytest.mark.parametrize("compactions", [10, 11])
-def test_the_last_ten_are_remembered(compactions: int) -> None:
+def test_only_the_last_ten_compaction_hashes_are_kept(compactions: int) -> None:
     async def run(disk: Disk) -> None:
         swept = Swept(disk)
         for _ in range(compactions):

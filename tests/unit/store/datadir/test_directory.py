@@ -46,7 +46,9 @@ def test_a_directory_without_files_is_empty(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(("lost", "left"), [("wal", "store"), ("db", "log")])
-def test_half_a_member_is_refused_and_left_as_it_is(data: Path, lost: str, left: str) -> None:
+def test_a_directory_with_only_the_wal_or_only_the_store_is_refused_and_unchanged(
+    data: Path, lost: str, left: str
+) -> None:
     shutil.rmtree(data / "member" / lost)
     before = contents(data)
     condition = Directory.of(data).examine()
@@ -59,7 +61,7 @@ def test_half_a_member_is_refused_and_left_as_it_is(data: Path, lost: str, left:
 
 
 @pytest.mark.parametrize("step", ["log", "name"])
-def test_an_interrupted_founding_is_finished_by_the_next(
+def test_an_interrupted_bootstrap_is_completed_at_the_next_start(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, step: str
 ) -> None:
     def interrupted(*_: object, **__: object) -> None:
@@ -120,7 +122,7 @@ def test_the_log_of_another_cluster_is_refused(data: Path, tmp_path: Path) -> No
         opened(data)
 
 
-def test_copies_that_an_earlier_life_left_are_removed(data: Path) -> None:
+def test_temporary_snapshot_copies_from_an_earlier_run_are_removed(data: Path) -> None:
     left = data / "member" / "snapshot-x1y2z3_4.pykvd-tmp"
     (left / "copy").mkdir(parents=True)
     (left / "copy" / "data.mdb").write_bytes(bytes(10_000))
@@ -140,7 +142,7 @@ def test_copies_that_an_earlier_life_left_are_removed(data: Path) -> None:
         "wal/other.wal",
     ],
 )
-def test_files_of_others_stay(data: Path, name: str) -> None:
+def test_foreign_files_in_the_member_directory_are_kept(data: Path, name: str) -> None:
     foreign = data / "member" / name
     foreign.parent.mkdir(exist_ok=True)
     foreign.write_text("text")
@@ -156,7 +158,7 @@ def zeroed(data: Path, size: int) -> None:
 
 
 @pytest.mark.parametrize("bootstrap", [BOOTSTRAP, BOOTSTRAP._replace(members=OTHERS)])
-def test_no_tail_is_cut_that_the_store_proves_to_have_existed(
+def test_a_wal_truncated_below_the_stores_applied_index_is_refused(
     tmp_path: Path, bootstrap: Bootstrap
 ) -> None:
     """However much of the log is lost, the member starts with all that it had, or not at all."""

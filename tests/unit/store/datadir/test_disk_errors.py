@@ -18,13 +18,13 @@ def test_a_file_system_without_fallocate_is_not_the_cause(tmp_path, monkeypatch)
     assert explained(error, tmp_path) is error
 
 
-def test_an_error_of_the_system_keeps_its_number(tmp_path):
+def test_an_lmdb_system_error_becomes_an_os_error_with_its_errno(tmp_path):
     with pytest.raises(FileNotFoundError), system_errors(tmp_path):
         lmdb.open(str(tmp_path / "a: b"), create=False)
 
 
 @pytest.mark.parametrize("number", [errno.EACCES, errno.ENOSPC, errno.EMFILE, None])
-def test_the_number_is_found_in_an_error_of_lmdb_2(tmp_path, number):
+def test_the_errno_is_recovered_from_the_error_text_of_lmdb_2(tmp_path, number):
     text = os.strerror(number) if number else "MDB_READERS_FULL: maxreaders limit reached"
     with pytest.raises(OSError, match=text) as raised, system_errors(tmp_path):
         raise lmdb.Error(f"mdb_txn_begin: {text}")

@@ -71,7 +71,9 @@ def with_table(data: Path) -> None:
 
 
 @pytest.mark.parametrize("change", [with_record, with_head, with_number, with_table])
-def test_what_a_newer_version_left_is_no_damage(tmp_path: Path, change: object) -> None:
+def test_files_of_a_newer_version_are_reported_as_newer_and_left_unchanged(
+    tmp_path: Path, change: object
+) -> None:
     closed(opened(tmp_path))
     change(tmp_path)  # type: ignore[operator]
     before = contents(tmp_path)
@@ -89,7 +91,7 @@ def test_what_a_newer_version_left_is_no_damage(tmp_path: Path, change: object) 
     assert contents(tmp_path) == before
 
 
-def test_a_command_of_a_newer_version_is_no_damage() -> None:
+def test_a_command_of_a_newer_version_raises_newer_format_error() -> None:
     entry = encode_batch(BatchId(1, 1), 0, [(77, b"")])
     with pytest.raises(NewerFormatError, match=rf"{WORDS} or later of its format \(command 77\)"):
         list(decode_commands(entry))
@@ -108,7 +110,7 @@ def test_every_file_says_which_format_it_has(tmp_path: Path) -> None:
     assert numbers[b"format"] == numbers[b"snapshot_format"] == b"1"
 
 
-def test_a_snapshot_of_a_newer_version_is_no_damage(tmp_path: Path) -> None:
+def test_a_snapshot_of_a_newer_version_is_refused_as_newer_not_damaged(tmp_path: Path) -> None:
     closed(opened(tmp_path / "data"))
     store = tmp_path / "data" / "member" / "db" / "1"
     environment = Environment(store, sync=False)
@@ -124,7 +126,7 @@ def test_a_snapshot_of_a_newer_version_is_no_damage(tmp_path: Path) -> None:
     closed(opened(tmp_path / "data"))
 
 
-def test_a_backup_of_a_newer_version_is_told_as_such(tmp_path: Path) -> None:
+def test_a_backup_of_a_newer_version_is_reported_as_newer(tmp_path: Path) -> None:
     history = tmp_path / f"3-{1:016x}-{2:08x}"
     history.mkdir()
     (history / "of a form that nobody knows").touch()

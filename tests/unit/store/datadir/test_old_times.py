@@ -5,7 +5,7 @@ import pytest
 from pykvd.store.datadir.old_times import OldTimes
 
 
-def test_format_1(tmp_path):
+def test_the_old_times_file_maps_times_to_revisions_and_drops_compacted_ones(tmp_path):
     (tmp_path / "old-times").write_text("1\n100 5\n200 9\n")
     times = OldTimes(tmp_path)
     assert [times.revision_at(at) for at in (99, 100, 199, 200)] == [0, 5, 5, 9]
@@ -14,6 +14,6 @@ def test_format_1(tmp_path):
 
 
 @pytest.mark.parametrize("content", [b"", b"2\n100 5\n", b"1\n100 5\n200", b"\xff\0"])
-def test_another_content_dates_nothing(tmp_path, content):
+def test_an_unrecognized_old_times_file_maps_every_time_to_revision_0(tmp_path, content):
     (tmp_path / "old-times").write_bytes(content)
     assert OldTimes(tmp_path).revision_at(1000) == 0

@@ -49,7 +49,9 @@ def check(environment: Environment, revision: int) -> None:
 
 
 @pytest.mark.parametrize("name", ["n1", "n2", "n3"])
-def test_a_directory_opens_whole(members: Path, name: str) -> None:
+def test_a_data_directory_of_the_released_version_opens_with_all_its_data(
+    members: Path, name: str
+) -> None:
     with stopped_member(members / name) as directory:
         found = verify(directory)
     assert found.sound, found.findings

@@ -21,7 +21,7 @@ async def node(tmp_path):
 
 
 @pytest.mark.parametrize("is_held", [False, True], ids=["whole", "up to a reader"])
-async def test_the_last_removals_are_committed(node, is_held):
+async def test_a_compaction_frees_its_space_without_further_writes(node, is_held):
     with node.store.pinning(20) if is_held else nullcontext():
         with node.store.pinning(1):
             await propose(node, rpc.CompactionRequest(revision=21))

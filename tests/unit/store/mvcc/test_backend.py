@@ -44,7 +44,7 @@ def break_data_file(disk: Disk) -> None:
     os.close(full)
 
 
-def test_a_failed_commit_is_told_once_and_ends_the_writing(disk: Disk) -> None:
+def test_a_failed_commit_is_reported_once_and_stops_further_commits(disk: Disk) -> None:
     put(disk, b"kept")
     disk.commit()
     done: list[str] = []
@@ -64,7 +64,7 @@ def test_a_failed_commit_is_told_once_and_ends_the_writing(disk: Disk) -> None:
     assert list(disk.store.index.live) == [b"kept"]
 
 
-def test_a_failed_read_is_told_to_its_caller_alone(disk: Disk) -> None:
+def test_a_failed_read_raises_only_in_its_caller(disk: Disk) -> None:
     put(disk, b"k")
     disk.commit()
 
@@ -134,7 +134,7 @@ def test_history_is_whole_at_every_stage_of_a_commit() -> None:
         disk.remove()
 
 
-def test_a_removal_does_not_reach_into_the_commit_under_way(disk: Disk) -> None:
+def test_a_compaction_does_not_alter_a_commit_in_progress(disk: Disk) -> None:
     """The file is the exact state at its applied index, and the compaction is not part of it."""
     store, backend = disk.store, disk.backend
     put(disk, b"k", b"1")
@@ -209,7 +209,7 @@ def test_a_copy_is_the_state_at_its_start(disk: Disk) -> None:
     assert len(since(disk.backend, 0, 10)) == 2
 
 
-def test_closing_while_a_defragmentation_waits_for_its_switch(disk: Disk) -> None:
+def test_closing_during_a_defragmentation_switch_does_not_deadlock(disk: Disk) -> None:
     """The loop that would run the switch is the one that closes: neither may wait for the other."""
     put(disk, b"k")
     disk.commit()

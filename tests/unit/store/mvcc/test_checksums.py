@@ -67,7 +67,9 @@ def test_a_changed_record_is_not_read(store: Environment, read: str, size: int) 
 
 
 @pytest.mark.parametrize("changed", [0x01, 0x44, 0xC4])
-def test_a_scan_does_not_pass_over_a_changed_id(store: Environment, changed: int) -> None:
+def test_a_corrupted_record_id_fails_the_scan_instead_of_being_skipped(
+    store: Environment, changed: int
+) -> None:
     raise_format(store)
     store.write([(0x4140 + n, b"value") for n in range(9)], [], {})
     change_in_place(file_of(store), bytes(10) + b"AEvalue", bytes(10) + b"A%c" % changed)
@@ -105,7 +107,9 @@ def test_older_records_get_their_checksums_from_a_defragmentation(store: Environ
 
 
 @pytest.mark.parametrize("raised", ["before", "after", "never"])
-def test_no_defragmentation_makes_a_changed_record_right(store: Environment, raised: str) -> None:
+def test_defragmentation_does_not_give_a_corrupt_record_a_valid_checksum(
+    store: Environment, raised: str
+) -> None:
     if raised == "before":
         raise_format(store)
     store.write([(1, RIGHT)], [], {})
@@ -124,7 +128,9 @@ STEPS = st.sampled_from(["put", "put", "remove", "remove", "scrub", "scrub", "ra
 
 @model_settings(max_examples=80)
 @given(st.lists(STEPS, max_size=40), st.randoms(use_true_random=False))
-def test_a_scrub_ends_beside_commits_and_finds_only_damage(steps: list[str], rng: Random) -> None:
+def test_a_scrub_finishes_during_commits_and_reports_only_real_damage(
+    steps: list[str], rng: Random
+) -> None:
     with (
         pytest.MonkeyPatch.context() as patch,
         memory_directory() as home,
@@ -201,7 +207,9 @@ def test_any_bytes_in_the_bookkeeping_give_a_clear_error(content: bytes, seed: i
 @pytest.mark.parametrize(
     "kind", ["meta", "table", "free list", "page head", "large value", "branch"]
 )
-def test_every_bit_of_the_bookkeeping_is_checked_or_unused(store: Environment, kind: str) -> None:
+def test_every_flipped_bit_of_lmdb_bookkeeping_is_detected_or_harmless(
+    store: Environment, kind: str
+) -> None:
     raise_format(store)
     store.write([(n, b"v" * (1000 if n % 9 else 5000)) for n in range(1, 13)], [], {})
     store.write([], [4], {("lease", b"a"): b"b"})

@@ -8,7 +8,7 @@ from tests.unit.store.mvcc.disk import Disk, put_alone
 
 
 @pytest.mark.slow
-def test_memory_levels_off():
+def test_memory_levels_off_under_key_churn_with_compactions():
     """The quick case is in test_growth.py: it patches a constant, which compiled code ignores."""
     assert_memory_levels_off(CHURN_KEPT)
 

@@ -39,7 +39,9 @@ def fields(event: KeyEvent) -> tuple[bytes, int, bytes]:
 
 
 @pytest.mark.parametrize("count", [1, 5, 40, 599, 600])
-def test_at_once_or_one_by_one(pair: tuple[Disk, Disk], count: int) -> None:
+def test_deleting_many_keys_at_once_equals_deleting_them_one_by_one(
+    pair: tuple[Disk, Disk], count: int
+) -> None:
     at_once, one_by_one = (disk.store for disk in pair)
     chosen = sorted(Random(count).sample(KEYS, count))
     before = at_once.revision

@@ -103,7 +103,7 @@ def test_a_scan_is_bounded_on_both_sides_and_reads_one_moment(tmp_path: Path) ->
     environment.close()
 
 
-def test_removals_and_records_of_one_batch(tmp_path: Path) -> None:
+def test_a_batch_can_remove_a_record_that_it_adds(tmp_path: Path) -> None:
     """A record may be removed by the batch that brings it."""
     environment = Environment.open_latest(tmp_path)
     write_one(environment, 5)
@@ -120,7 +120,7 @@ def test_a_closed_environment_refuses_to_write(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("seed", range(20))
-def test_20271_pages_torn_in_a_commit_that_did_not_end_are_never_met(
+def test_20271_torn_pages_of_an_unfinished_commit_do_not_affect_the_reopened_store(
     tmp_path: Path, seed: int
 ) -> None:
     """What a commit writes before its meta page may be lost or torn (etcd-io/etcd names the issue).

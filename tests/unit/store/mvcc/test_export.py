@@ -44,7 +44,7 @@ def directories(disk: Disk) -> list[str]:
     return sorted(path.name for path in disk.directory.iterdir())
 
 
-def test_it_has_the_promised_size_and_the_same_bytes_each_time(disk: Disk) -> None:
+def test_an_export_has_the_announced_size_and_the_same_bytes_on_each_read(disk: Disk) -> None:
     async def read() -> list[bytes]:
         async with disk.backend.export() as export:
             first = export.open().read()
@@ -58,7 +58,7 @@ def test_it_has_the_promised_size_and_the_same_bytes_each_time(disk: Disk) -> No
     assert first == second
 
 
-def test_a_defragmentation_does_not_disturb_it(disk: Disk) -> None:
+def test_a_defragmentation_does_not_disturb_a_running_export(disk: Disk) -> None:
     async def read() -> bytes:
         async with disk.backend.export() as export:
             file = export.open()
@@ -185,7 +185,7 @@ def test_a_damaged_spool_fails_the_receiver_and_not_the_store(disk, tmp_path, mo
     wait_until(lambda: directories(disk) == ["2"], "the old file to be removed")
 
 
-def test_closing_the_store_ends_it(disk: Disk) -> None:
+def test_closing_the_store_closes_its_open_exports(disk: Disk) -> None:
     async def leave_open() -> bytes:
         async with disk.backend.export() as export:
             file = export.open()
@@ -199,7 +199,7 @@ def test_closing_the_store_ends_it(disk: Disk) -> None:
     assert len(disk.store.index.live) == 50
 
 
-def test_one_that_is_cancelled_before_it_begins_holds_nothing(disk: Disk) -> None:
+def test_an_export_cancelled_before_it_begins_is_released(disk: Disk) -> None:
     async def cancel() -> None:
         async def use() -> None:
             async with disk.backend.export():
@@ -248,7 +248,9 @@ def writing(content: bytes, error: Exception | None) -> Pipe:
         (b"too many pages", None),
     ],
 )
-def test_the_end_of_a_failed_copy_is_never_read(content: bytes, error: Exception | None) -> None:
+def test_a_failed_copy_raises_before_its_last_bytes_are_read(
+    content: bytes, error: Exception | None
+) -> None:
     with writing(b"all pages", None) as pipe:
         assert [pipe.read(5), pipe.read(5), pipe.read(5)] == [b"all p", b"ages", b""]
     with writing(content, error) as pipe, pytest.raises(OSError, match="failed") as raised:
@@ -289,7 +291,7 @@ def test_an_lmdb_that_cannot_export_is_refused(tmp_path, monkeypatch, name, valu
     assert not list(tmp_path.iterdir())
 
 
-def test_it_does_not_keep_the_task_that_used_it(disk: Disk) -> None:
+def test_an_export_keeps_no_reference_to_the_task_that_used_it(disk: Disk) -> None:
     """A cancelled task keeps its frames, so the two would be a cycle."""
 
     async def use():

@@ -46,7 +46,7 @@ def fill(disk: Disk, size: int) -> int:
 
 
 @pytest.mark.parametrize("options", OPTIONS.values(), ids=OPTIONS)
-def test_ranges_at_any_revision(disk: Disk, options: dict[str, Any]) -> None:
+def test_a_range_at_any_revision_takes_linear_time(disk: Disk, options: dict[str, Any]) -> None:
     """As Range and RangeStream read them."""
     disk.store.step = 100
 
@@ -63,7 +63,7 @@ def test_ranges_at_any_revision(disk: Disk, options: dict[str, Any]) -> None:
         assert_linear(work(back), 1000)
 
 
-def test_a_compaction_grows_with_its_keys(disk: Disk) -> None:
+def test_a_compaction_takes_time_linear_in_its_keys(disk: Disk) -> None:
     def prepared(size: int) -> Callable[[], object]:
         disk.store.index.__init__()
         revision = fill(disk, size) + 1
@@ -79,7 +79,7 @@ def test_a_compaction_grows_with_its_keys(disk: Disk) -> None:
     assert_linear(prepared, 1000)
 
 
-def test_a_limit_bounds_the_work(disk: Disk) -> None:
+def test_the_cost_of_a_limited_range_does_not_grow_with_the_store(disk: Disk) -> None:
     def steps(size: int) -> int:
         disk.store.index.__init__()
         fill(disk, size)

@@ -36,7 +36,7 @@ def test_a_negative_revision_hashes_no_records(disk: Disk, revision: int) -> Non
     assert kv_hash(disk, revision) == NO_RECORDS
 
 
-def test_the_hash_sees_every_byte_and_the_bound(disk: Disk) -> None:
+def test_the_hash_changes_with_value_and_lease_and_matches_the_model(disk: Disk) -> None:
     model = Model()
     seen = {kv_hash(disk, 1)}
     for key, value, lease in ((b"k", b"v", 0), (b"k", b"w", 0), (b"l", b"", 5)):

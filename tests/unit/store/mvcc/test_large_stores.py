@@ -122,7 +122,7 @@ def test_a_commit_does_not_hold_all_removed_values_in_memory(disk):
     disk.run(back_up(disk))  # checks the checksum
 
 
-def test_a_start_holds_few_large_values_in_memory(disk):
+def test_loading_at_startup_keeps_few_large_values_in_memory_at_once(disk):
     sizes = [sum(map(len, records)) for _, records in disk.backend.environment.slices(1000)]
     assert sum(sizes) > 2 * KEYS * VALUE_BYTES
     assert max(sizes) < 600_000

@@ -82,7 +82,9 @@ def test_the_records_are_those_that_lmdb_reads(tmp_path: Path, sizes, options) -
 
 
 @pytest.mark.parametrize("sizes", [[901], [850, 901], [850, 901, 1200, 5000]])
-def test_a_flipped_bit_has_the_same_outcome(tmp_path: Path, sizes) -> None:
+def test_the_batch_reader_and_the_plain_reader_agree_on_every_flipped_bit(
+    tmp_path: Path, sizes
+) -> None:
     file = copied(tmp_path, sizes, 24)
     leaves = leaves_of(file)
     # A copy ends with the root of its records.
@@ -90,7 +92,9 @@ def test_a_flipped_bit_has_the_same_outcome(tmp_path: Path, sizes) -> None:
     assert sum(refused_flips(file, start) for start in starts) > 600
 
 
-def test_a_leaf_whose_entries_were_moved_is_checked_alike(tmp_path: Path) -> None:
+def test_both_readers_agree_on_flipped_bits_in_a_leaf_with_reordered_entries(
+    tmp_path: Path,
+) -> None:
     copied(tmp_path, [300, 401], 40)
     with closing(Environment(tmp_path, sync=False)) as store:
         # The second leaf runs low, and takes entries from the end of the first.
@@ -131,7 +135,7 @@ def test_a_branch_with_a_flipped_bit_is_refused(tmp_path: Path) -> None:
         assert outcome(file, in_batches) is None, flip
 
 
-def test_a_page_that_lies_elsewhere_does_not_stop_the_reading_ahead(tmp_path, monkeypatch) -> None:
+def test_pages_stored_out_of_order_are_still_read_in_few_large_reads(tmp_path, monkeypatch) -> None:
     """In a copy, large values lie before their leaf, and branches far behind it."""
     file, sizes, pread = copied(tmp_path, [100, 700] * 15 + [3000], 10_000), [], os.pread
     monkeypatch.setattr(os, "pread", lambda *given: sizes.append(given[1]) or pread(*given))

@@ -23,7 +23,7 @@ def reopened(disk: Disk) -> None:
 
 
 @pytest.mark.parametrize("together", [1, 3, 1000])
-def test_index_and_leases_come_back(
+def test_loading_rebuilds_the_same_index_and_lease_attachments(
     disk: Disk, monkeypatch: pytest.MonkeyPatch, together: int
 ) -> None:
     """Keys of all sizes: new, changed, leased, deleted, made again; in slices of any length."""
@@ -50,7 +50,7 @@ def test_index_and_leases_come_back(
 
 
 @pytest.mark.parametrize("versions", [1, 2])
-def test_twice_the_keys_take_twice_the_steps(disk: Disk, versions: int) -> None:
+def test_loading_the_store_takes_linear_time(disk: Disk, versions: int) -> None:
     """New ones, and ones that were overwritten."""
 
     def prepared(size: int) -> Callable[[], object]:

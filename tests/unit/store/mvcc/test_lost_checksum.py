@@ -9,7 +9,7 @@ from pykvd.store.mvcc.integrity.store_checksum import STORE_CHECKSUM_KEY
 from pykvd.store.mvcc.tables import META_TABLE
 
 
-def test_the_next_commit_does_not_sum_up_whatever_is_there(tmp_path):
+def test_a_commit_to_a_store_without_its_checksum_raises_corruption(tmp_path):
     with pykvd.serve(data_dir=tmp_path, port=None) as server:
         server.client().put("k", "v")
     environment = Environment.open_latest(tmp_path / "member" / "db", sync=False)

@@ -51,7 +51,7 @@ def test_a_full_map_grows_beside_reads(tmp_path: Path) -> None:
 
 
 @pytest.mark.usefixtures("small")
-def test_growing_ends_an_export_and_waits_for_it(tmp_path: Path) -> None:
+def test_growing_the_memory_map_ends_a_running_export(tmp_path: Path) -> None:
     disk = Disk()
 
     async def exported() -> None:
@@ -73,7 +73,7 @@ def test_growing_ends_an_export_and_waits_for_it(tmp_path: Path) -> None:
 
 
 @pytest.mark.usefixtures("small")
-def test_a_map_grows_while_the_store_is_closed(tmp_path: Path) -> None:
+def test_closing_the_store_finishes_a_commit_that_must_grow_the_map(tmp_path: Path) -> None:
     """The loop's thread waits for the writer then, and cannot help it."""
     disk = Disk()
     try:
@@ -113,7 +113,7 @@ def test_little_address_space_is_enough_to_start(tmp_path: Path) -> None:
     assert sound == "True"
 
 
-def test_too_little_address_space_is_told(tmp_path: Path) -> None:
+def test_too_little_address_space_gives_an_error_that_names_ulimit(tmp_path: Path) -> None:
     command = [sys.executable, "-c", LIMITED, str(tmp_path), "8"]
     child = subprocess.run(command, capture_output=True, text=True, check=False)
     assert "not enough address space for the store: raise `ulimit -v`" in child.stderr

@@ -18,7 +18,7 @@ print(offset_of(file, b"a\\0"))
 """
 
 
-def test_nothing_is_read_behind_the_file(tmp_path):
+def test_searching_for_a_record_reads_nothing_beyond_the_end_of_the_file(tmp_path):
     """`mmap.find` of early Python 3.11 does, and crashes (LONG_SEED=8600000)."""
     (file := tmp_path / "data.mdb").write_bytes(b"\0a".ljust(1 << 18, b"\0"))
     assert subprocess.check_output([sys.executable, "-c", SEARCH_BEFORE_A_GUARD, file]) == b"1\n"

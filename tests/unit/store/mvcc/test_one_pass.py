@@ -105,7 +105,9 @@ def test_a_changed_meta_page_gives_no_copy(tmp_path: Path, at: int) -> None:
             store.export()
 
 
-def test_a_copy_that_is_closed_blames_nothing_on_the_store(tmp_path: Path, monkeypatch) -> None:
+def test_closing_an_export_during_a_read_is_not_reported_as_store_damage(
+    tmp_path: Path, monkeypatch
+) -> None:
     with closing(filled(tmp_path / "store", 50)) as store:
         store.contents.on_damage = pytest.fail
         export = store.export()
@@ -138,7 +140,9 @@ def test_a_copy_of_a_flipped_bit_fails_or_is_right(tmp_path: Path) -> None:
     assert refused > 100
 
 
-def test_a_flipped_bit_is_refused_on_arrival_as_at_a_start(tmp_path: Path) -> None:
+def test_a_flipped_bit_that_startup_refuses_is_also_refused_in_a_received_snapshot(
+    tmp_path: Path,
+) -> None:
     with closing(filled(tmp_path / "store", 60)) as store:
         content = copy(store)
     file, refused = tmp_path / "copy", 0
@@ -170,7 +174,9 @@ def test_records_are_read_as_they_arrive(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("is_sound", [True, False])
-def test_installing_reads_a_file_again_only_to_refuse_it(monkeypatch, is_sound: bool) -> None:
+def test_a_received_snapshot_is_read_a_second_time_only_if_it_is_damaged(
+    monkeypatch, is_sound: bool
+) -> None:
     sender, receiver = Disk(), Disk()
     try:
         put_alone(sender.store, b"key", b"the right value")
@@ -196,7 +202,7 @@ def test_installing_reads_a_file_again_only_to_refuse_it(monkeypatch, is_sound: 
         receiver.remove()
 
 
-def test_the_reader_of_a_broken_transfer_ends(tmp_path: Path) -> None:
+def test_an_aborted_snapshot_transfer_ends_its_reader_without_a_result(tmp_path: Path) -> None:
     arriving = IncomingSnapshot(tmp_path / "missing", 1 << 20)
     arriving.close()
     assert arriving.result() is None

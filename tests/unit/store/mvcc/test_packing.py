@@ -46,7 +46,7 @@ def test_half_empty_pages_end_as_full_as_those_of_a_new_store(tmp_path):
         *([PAGESIZE // 3] * 2 * leaves for leaves in range(CHILDREN - 1, CHILDREN + 3)),
     ],
 )
-def test_records_at_the_bounds_of_pages(tmp_path, sizes):
+def test_records_at_page_size_boundaries_survive_defragmentation(tmp_path, sizes):
     records = records_of(sizes)
     with filled(tmp_path, records) as store, closing(store.successor(store.copy_to)) as copy:
         assert copy.sizes()[0] == store.sizes()[1]
@@ -58,7 +58,7 @@ def test_records_at_the_bounds_of_pages(tmp_path, sizes):
 
 
 @pytest.mark.parametrize("count", [1, 30, 200, 600])
-def test_tables_with_long_keys_and_many_levels(tmp_path, count):
+def test_deep_tables_with_long_keys_stay_writable_after_defragmentation(tmp_path, count):
     draw = Random(count)
     keys = [("alarm", draw.randbytes(draw.choice([8, 9, 510, 511]))) for _ in range(count)]
     tables = {key: bytes(draw.choice([0, 1, 900, 9000])) for key in keys}
@@ -69,7 +69,7 @@ def test_tables_with_long_keys_and_many_levels(tmp_path, count):
         check_file(data_file(copy.path))
 
 
-def test_the_file_can_be_read_like_one_that_arrives(tmp_path):
+def test_a_defragmented_file_can_be_read_as_an_incoming_snapshot(tmp_path):
     records = records_of([PAGESIZE // 3] * 3 * CHILDREN)
     with filled(tmp_path, records) as store:
         store.copy_to(tmp_path / "copy")

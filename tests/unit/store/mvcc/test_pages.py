@@ -57,7 +57,7 @@ def test_a_sound_file_passes(file: Path) -> None:
     check_file(file)
 
 
-def test_a_file_that_was_cut_short_is_told(file: Path, tmp_path: Path) -> None:
+def test_a_truncated_file_is_reported_as_damaged(file: Path, tmp_path: Path) -> None:
     content = file.read_bytes()
     cut = tmp_path / "cut.mdb"
     for size in (0, 10, 200, PAGE, 2 * PAGE, len(content) // 2, len(content) // 2 + 100):
@@ -66,7 +66,7 @@ def test_a_file_that_was_cut_short_is_told(file: Path, tmp_path: Path) -> None:
             check_file(cut)
 
 
-def test_no_flipped_bit_that_passes_ends_a_reader(file: Path, tmp_path: Path) -> None:
+def test_no_flipped_bit_that_passes_the_check_crashes_lmdb(file: Path, tmp_path: Path) -> None:
     """In the first bytes of a page stand its head and its pointers, in the last its records."""
     rng = random.Random(1)
     content = file.read_bytes()
@@ -91,7 +91,7 @@ def test_no_flipped_bit_that_passes_ends_a_reader(file: Path, tmp_path: Path) ->
     assert child.returncode == 0, child.stdout.splitlines()[-1] + child.stderr[-500:]
 
 
-def test_every_bit_of_the_kind_of_a_page_counts(file: Path, tmp_path: Path) -> None:
+def test_every_flipped_bit_of_a_page_type_is_detected(file: Path, tmp_path: Path) -> None:
     """Pages of a kind that stores have no use for are read as something else than they are."""
     content, flipped = file.read_bytes(), tmp_path / "flipped.mdb"
     leaves = [at for at in range(2 * PAGE, len(content), PAGE) if content[at + 10] == 2]
@@ -135,7 +135,7 @@ def test_the_records_are_those_that_lmdb_reads(file: Path) -> None:
     assert all(1000 <= len(ids) < 1200 for ids, _ in slices[:-1])
 
 
-def test_records_of_every_size_and_with_high_ids(tmp_path: Path) -> None:
+def test_records_of_every_size_and_with_high_ids_are_read_back(tmp_path: Path) -> None:
     """Around the sizes at which a value leaves its leaf, and needs a second page."""
     sizes = (0, 1, 255, 256, *range(2000, 2050), *range(4070, 4100), 70_000, 300_000)
     records = [

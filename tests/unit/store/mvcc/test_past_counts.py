@@ -55,7 +55,7 @@ def read_pages(rng, each, revision):
 
 
 @pytest.mark.parametrize("seed", range(12))
-def test_pages_agree_with_the_model(seed, monkeypatch):
+def test_paged_reads_of_old_revisions_agree_with_the_model(seed, monkeypatch):
     rng = Random(seed)
     monkeypatch.setattr(past_counts, "KEPT_BYTES", rng.choice([3000, 1 << 20]))
     monkeypatch.setattr("pykvd.store.mvcc.index.CHURN_KEPT", rng.choice([5, 1000]))
@@ -69,7 +69,7 @@ def test_pages_agree_with_the_model(seed, monkeypatch):
                 install(each, each)
 
 
-def test_a_snapshot_of_another_history_has_its_own_counts():
+def test_installing_a_snapshot_of_another_history_discards_cached_counts():
     request = RangeRequest(key=b"\0", range_end=b"\0", count_only=True)
     with world() as ours, world() as theirs:
         for each, count in ((ours, 30), (theirs, 20)):

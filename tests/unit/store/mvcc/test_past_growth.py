@@ -67,7 +67,7 @@ def pages(store, revision, size, way):
 
 @pytest.mark.parametrize("way", ["forwards", "backwards", "overlapping"])
 @pytest.mark.parametrize("event", ["deletion", "writes elsewhere", "restart"])
-def test_paging_is_linear(event, way):
+def test_paging_through_an_old_revision_takes_linear_time(event, way):
     def prepare(disk, size):
         revision = create(disk.store, b"p/", size)
         if event == "deletion":
@@ -82,7 +82,7 @@ def test_paging_is_linear(event, way):
     assert growth(prepare) < 1.2 * FACTOR
 
 
-def test_several_clients_page_at_once():
+def test_interleaved_paging_of_old_revisions_by_several_clients_takes_linear_time():
     def prepare(disk, size):
         sizes = {create(disk.store, b"p/", each): each for each in (size // 2, size)}
         delete(disk.store, b"p/")

@@ -60,7 +60,7 @@ events = st.one_of(writes, writes, st.integers(0, 8))
     coming=st.lists(events, max_size=8),
     held=st.booleans(),
 )
-def test_the_answer_is_of_one_revision_or_there_is_none(
+def test_a_stepped_range_returns_one_revision_or_fails_as_compacted(
     history: list[dict[bytes, bytes | None] | int],
     request: RangeRequest,
     step: int,
@@ -100,7 +100,7 @@ def test_the_answer_is_of_one_revision_or_there_is_none(
                 check_range(request, found, expected)
 
 
-def test_steps_are_bounded() -> None:
+def test_each_step_of_a_long_range_reads_a_bounded_number_of_keys() -> None:
     """However long the range and whatever is asked of it, a step does a step's work."""
     with world() as each:
         names = [b"%05d" % number for number in range(1200)]

@@ -10,7 +10,9 @@ from pykvd.store.mvcc.backend.environment import Environment
 
 
 @pytest.mark.parametrize(("below", "files"), [("", []), ("missing", ["lock.mdb"])])
-def test_the_table_is_on_the_disk_only_without_shared_memory(tmp_path, monkeypatch, below, files):
+def test_the_lmdb_reader_table_is_on_disk_only_without_shared_memory(
+    tmp_path, monkeypatch, below, files
+):
     monkeypatch.setattr(reader_table, "MEMORY", tmp_path / below)
     with closing(Environment.open_latest(tmp_path / "store")) as environment:
         assert environment.newest() == 0

@@ -37,7 +37,7 @@ def test_one_key_is_read_like_a_range_of_it(machine: Machine, key: bytes) -> Non
 
 
 @pytest.mark.parametrize(("revision", "succeeds"), [(6, True), (5, False), (0, False)])
-def test_a_long_read_compares_the_store_revision(
+def test_a_stepped_read_transaction_can_compare_the_store_revision(
     machine: Machine, revision: int, succeeds: bool
 ) -> None:
     compare = Compare(key=b"k", target=STORE_REVISION, mod_revision=revision)
@@ -46,7 +46,7 @@ def test_a_long_read_compares_the_store_revision(
     assert TxnResponse.FromString(b"".join(pieces)).succeeded == succeeds
 
 
-def test_a_put_takes_a_key_from_its_lease(machine: Machine) -> None:
+def test_a_put_without_a_lease_detaches_the_key_from_its_lease(machine: Machine) -> None:
     machine.grant(7)
     machine.put(b"k", lease=7)
     machine.put(b"k", b"2")
@@ -55,7 +55,7 @@ def test_a_put_takes_a_key_from_its_lease(machine: Machine) -> None:
 
 
 @pytest.mark.parametrize("end", [b"", b"l"])
-def test_a_read_takes_no_first_step_at_a_swept_revision(machine, end):
+def test_a_read_whose_revision_is_compacted_before_its_first_step_fails(machine, end):
     """It may wait for its turn while a snapshot is installed, or its hold runs out."""
     store = machine.disk.store
     steps = store.steps(RangeRequest(key=b"k", range_end=end), 2)

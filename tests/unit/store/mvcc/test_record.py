@@ -60,7 +60,7 @@ def test_a_deletion_is_what_protobuf_writes(key: bytes, mod: int) -> None:
 
 
 @given(number=int64, before=st.binary(max_size=3), behind=st.binary(max_size=3))
-def test_varints_come_back(number: int, before: bytes, behind: bytes) -> None:
+def test_varints_survive_encoding_and_decoding(number: int, before: bytes, behind: bytes) -> None:
     data = before + varint(number) + behind
     value, offset = read_varint(data, len(before))
     assert value == number & (1 << 64) - 1
@@ -77,7 +77,9 @@ def test_varints_change_length_at_powers_of_128(bits: int) -> None:
 
 @pytest.mark.parametrize("version", [1, 16_351, 16_384])
 @pytest.mark.parametrize("revision", [2, (1 << 63) - 1])
-def test_records_whose_size_needs_two_bytes_or_three(revision: int, version: int) -> None:
+def test_records_around_the_three_byte_length_boundary_match_protobuf(
+    revision: int, version: int
+) -> None:
     key = bytes(200)
     for value in map(bytes, range(16_140, 16_190)):
         kv = KeyValue(

@@ -37,7 +37,9 @@ CHECKSUMS = {("meta", b"format"): b"3"}
     limit=st.integers(1, 8),
     size=st.sampled_from([0, 200, 1 << 20]),
 )
-def test_runs_have_the_records_and_their_hash(sizes, unchecked, span, limit, size):
+def test_batched_record_reads_give_the_same_records_and_hash_as_single_reads(
+    sizes, unchecked, span, limit, size
+):
     bodies = {each: b"%c" % (each % 256) * sizes[each] for each in sorted(sizes)}
     records = [(each, delimited(KEY_VALUE, body)) for each, body in bodies.items()]
     with memory_directory() as home, closing(Environment(home, sync=False)) as store:
@@ -54,7 +56,7 @@ def test_runs_have_the_records_and_their_hash(sizes, unchecked, span, limit, siz
 
 @model_settings(max_examples=40)
 @given(ids=st.sets(IDS, min_size=3, max_size=6), size=SIZES)
-def test_records_of_one_size_have_the_same_hash(ids, size):
+def test_a_batch_of_equal_sized_records_hashes_like_single_records(ids, size):
     """Also if one of them is a deletion or has another size, and without checksums."""
     for flag, longer, checksums in product((0, TOMBSTONE), (0, 1), (True, False)):
         changed = [each & ~TOMBSTONE for each in sorted(ids)]

@@ -15,7 +15,7 @@ def stream(count: int, start: int = 2) -> tuple[list[int], list[bytes]]:
 
 
 @given(st.lists(st.integers(1, 3 * STEP), min_size=1, max_size=4))
-def test_cuts_do_not_matter(sizes: list[int]) -> None:
+def test_the_running_checksum_does_not_depend_on_commit_boundaries(sizes: list[int]) -> None:
     ids, records = stream(sum(sizes))
     whole, pieces = Digest(), Digest()
     whole.extend(ids, records)
@@ -37,7 +37,7 @@ def _reopened(digest: Digest) -> Digest:
 
 
 @given(st.integers(0, 2 * STEP - 1))
-def test_one_changed_record_shows_from_then_on(position: int) -> None:
+def test_one_changed_record_changes_all_later_checksums(position: int) -> None:
     ids, records = stream(2 * STEP)
     right, wrong = Digest(), Digest()
     right.extend(ids, records)
@@ -48,7 +48,7 @@ def test_one_changed_record_shows_from_then_on(position: int) -> None:
         )
 
 
-def test_only_so_many_are_remembered() -> None:
+def test_the_number_of_checksum_checkpoints_is_bounded() -> None:
     digest = Digest()
     for block in range(REMEMBERED + 3):
         ids, records = stream(STEP, 2 + block * STEP)
@@ -58,7 +58,7 @@ def test_only_so_many_are_remembered() -> None:
     assert len(digest._checkpoints) == REMEMBERED
 
 
-def test_what_a_compaction_removes_before_it_is_committed_counts_too() -> None:
+def test_records_compacted_before_their_commit_still_count_in_the_checksum() -> None:
     eager, lazy = Disk(), Disk()
     try:
         for disk in (eager, lazy):

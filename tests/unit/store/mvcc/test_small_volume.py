@@ -35,7 +35,7 @@ def spooled(disk, make=client_spool):
     return chunk
 
 
-def test_only_the_reserve_stays_free(disk, volume):
+def test_the_spool_uses_all_free_space_except_the_reserve(disk, volume):
     volume.free = RESERVE_BYTES + len(DATA)
     chunk = spooled(disk)
     volume.free -= len(DATA)
@@ -47,7 +47,7 @@ def test_only_the_reserve_stays_free(disk, volume):
 
 
 @pytest.mark.parametrize("job", [Disk.commit, lambda disk: disk.run(disk.backend.defragment())])
-def test_the_store_takes_what_it_needs_and_from_clients_first(disk, volume, job):
+def test_a_full_disk_drops_client_spool_files_before_those_of_the_archive(disk, volume, job):
     archived, listed = spooled(disk, Spool), spooled(disk)
     put_alone(disk.store, b"k", b"v")
     volume.free = RESERVE_BYTES // 2
@@ -58,7 +58,7 @@ def test_the_store_takes_what_it_needs_and_from_clients_first(disk, volume, job)
     assert archived.read() == DATA
 
 
-def test_the_spool_works_again_afterwards(disk, volume):
+def test_the_spool_works_again_after_its_files_were_dropped_for_space(disk, volume):
     spool = Spool(disk.directory, disk.backend, QUOTA)
     spool.take(lost := Chunk(DATA))
     volume.free = 0
@@ -68,7 +68,7 @@ def test_the_spool_works_again_afterwards(disk, volume):
     assert (lost.in_memory, kept.read()) == (False, DATA)
 
 
-def test_a_snapshot_that_has_lost_its_files_may_be_repeated(disk, volume):
+def test_a_snapshot_that_loses_its_files_to_a_full_disk_fails_with_a_retryable_error(disk, volume):
     async def read():
         spool = Spool(disk.directory, disk.backend, QUOTA)
         async with disk.backend.export(Receiver("client", spool)) as export:

@@ -26,7 +26,7 @@ def test_a_chunk_that_cannot_be_written_stays_in_memory(disk, monkeypatch):
     assert (chunk.in_memory, chunk.read()) == (True, b"data")
 
 
-def test_one_that_cannot_be_read(disk, monkeypatch):
+def test_a_failed_read_of_a_spooled_chunk_raises_and_can_be_retried(disk, monkeypatch):
     disk.take(chunk := Chunk(b"data"))
     with monkeypatch.context() as patch:
         patch.setattr(os, "pread", Mock(side_effect=OSError(errno.EIO, "")))

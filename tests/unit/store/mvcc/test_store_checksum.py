@@ -76,7 +76,9 @@ def change_on_disk(disk: Disk) -> None:
 @model_settings(max_examples=60)
 @given(st.lists(STEPS, max_size=25))
 @example(["put", "put", "put", "old"])
-def test_only_a_changed_value_is_refused(steps: list[str]) -> None:
+def test_copy_and_reopen_are_refused_only_after_a_value_is_corrupted_on_disk(
+    steps: list[str],
+) -> None:
     with opened() as disk:
         for step in (*steps, "put"):
             take(disk, step)
@@ -95,7 +97,9 @@ CHANGES = st.tuples(TABLES, st.sampled_from([b"a", b"b"]), st.sampled_from([b"",
 
 @model_settings(max_examples=40)
 @given(st.lists(st.tuples(CHANGES, st.sampled_from(["", "commit", "defragment", "old"]))), TABLES)
-def test_only_a_changed_lease_user_or_role_is_refused(steps, corrupt) -> None:
+def test_a_store_is_refused_only_after_a_lease_user_or_role_is_corrupted_on_disk(
+    steps, corrupt
+) -> None:
     with opened() as disk:
         for index, ((table, key, value), step) in enumerate(steps):
             applied = b"%d" % index

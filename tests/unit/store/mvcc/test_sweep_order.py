@@ -28,7 +28,7 @@ def disk():
     made.remove()
 
 
-def test_the_oldest_records_go_first(disk):
+def test_a_compaction_removes_the_oldest_records_first(disk):
     stored, removed = [each for each, _ in since(disk.backend, 0, 100)], []
     for _ in disk.store.sweep(2, records=lambda: 5):
         disk.commit()
@@ -40,7 +40,7 @@ def test_the_oldest_records_go_first(disk):
 
 @pytest.mark.parametrize("steps", [1, 4, 7, 10, 13])
 @pytest.mark.parametrize("restarts", [False, True])
-def test_the_next_sweep_removes_what_is_left(disk, steps, restarts):
+def test_an_interrupted_sweep_is_completed_by_the_next_sweep(disk, steps, restarts):
     list(islice(disk.store.sweep(2, records=lambda: 5), steps))
     if restarts:
         disk.commit()

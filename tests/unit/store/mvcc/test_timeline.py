@@ -57,7 +57,9 @@ def test_the_revision_at_a_time_is_right_within_the_resolution(
 
 
 @given(steps, st.integers(1, 80))
-def test_forgetting_keeps_all_that_can_still_be_read(deltas: list[int], revision: int) -> None:
+def test_compacting_keeps_the_times_of_all_readable_revisions(
+    deltas: list[int], revision: int
+) -> None:
     timeline, times = written(deltas)
     newest = EMPTY + len(times)
     before = {each: timeline.time_of(each, FUTURE) for each in range(revision + 1, newest + 1)}
@@ -68,7 +70,7 @@ def test_forgetting_keeps_all_that_can_still_be_read(deltas: list[int], revision
 
 
 @given(steps)
-def test_a_table_loads_what_was_noted(deltas: list[int]) -> None:
+def test_stored_time_samples_give_the_same_times_after_loading(deltas: list[int]) -> None:
     timeline, times = written(deltas)
     kept = RevisionTimes()
     again, now = RevisionTimes(), 100 * RESOLUTION_NS
@@ -82,7 +84,7 @@ def test_a_table_loads_what_was_noted(deltas: list[int]) -> None:
         assert again.time_of(revision, FUTURE) == timeline.time_of(revision, FUTURE)
 
 
-def test_clocks_that_differ_a_little_move_time_forward_only() -> None:
+def test_a_new_sample_is_due_after_one_interval_or_a_large_backward_jump() -> None:
     timeline = RevisionTimes()
     timeline.note(20 * RESOLUTION_NS, EMPTY)
     assert not timeline.is_due(11 * RESOLUTION_NS)
@@ -102,7 +104,7 @@ DAY = 86400 * RESOLUTION_NS
     tenths=st.integers(0, 2000),
 )
 @example(gaps=[1, 1, 10, *[1] * 9], wrong=1, length=2, error=-DAY, tenths=12)
-def test_one_wrong_clock_spoils_no_times(
+def test_one_wrong_clock_gives_right_or_uncertain_times_but_never_wrong_ones(
     gaps: list[int], wrong: int, length: int, error: int, tenths: int
 ) -> None:
     """Some changes are dated wrongly: all answers are right at any moment, or uncertain."""
@@ -166,7 +168,7 @@ def test_clocks_that_never_agree_cost_no_memory() -> None:
     assert len(timeline) < 4 * MAX_BREAKS
 
 
-def test_an_empty_store_was_always_empty() -> None:
+def test_without_samples_only_an_empty_store_has_a_revision_for_a_time() -> None:
     assert RevisionTimes().revision_at(1, EMPTY, FUTURE) == EMPTY
     assert RevisionTimes().revision_at(1, EMPTY + 1, FUTURE) is None
 

@@ -71,7 +71,7 @@ def test_every_truncation_opens_with_a_first_part_of_the_records() -> None:
     assert counts[-1] == 5
 
 
-def test_every_flip_is_told_with_its_place_or_cut_as_torn() -> None:
+def test_every_flipped_byte_is_reported_with_its_offset_or_cut_as_a_torn_tail() -> None:
     """Bytes that a later batch vouches for are damage; those of the last batch count as torn."""
     files, content, starts = written_log()
     path = only_segment(files)
@@ -118,7 +118,7 @@ def flipped(content: bytes, position: int) -> bytes:
     return content[:position] + bytes([content[position] ^ 0xFF]) + content[position + 1 :]
 
 
-def test_the_message_names_the_file_the_offset_and_the_way_out() -> None:
+def test_a_damage_error_names_the_file_the_offset_and_how_to_recover() -> None:
     files, content, starts = written_log()
     path = only_segment(files)
     files.replace_content(path, flipped(content, starts[0] + 30))

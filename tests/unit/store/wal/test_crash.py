@@ -150,7 +150,7 @@ def test_a_crash_while_the_log_is_made_leaves_none_or_a_whole_one(seed: int) -> 
         Wal.create(DIRECTORY, b"meta", salt=SALT, filesystem=files)
 
 
-def test_what_a_failed_sync_left_in_the_cache_is_written_anew_at_opening() -> None:
+def test_records_left_in_the_page_cache_by_a_failed_sync_are_rewritten_at_open() -> None:
     """The process dies of a failed sync and is started again; only then does the power go.
 
     The restarted process reads the batch from the cache though the disk never got it, and may vote

@@ -24,7 +24,9 @@ FLAG = 2
     ],
     ids=["usual", "not durable", "no flag", "ignored", "beside", "inner first", "mounted over"],
 )
-def test_the_system_calls_of_a_write(tmp_path, mounts, flag, durable, expected):
+def test_a_durable_write_uses_rwf_dsync_only_where_it_is_known_to_work(
+    tmp_path, mounts, flag, durable, expected
+):
     table = "".join(f"1 1 0:1 / {tmp_path / at} rw - {kind} none rw\n" for at, kind in mounts)
     calls = []
 

@@ -5,7 +5,7 @@ from pykvd.store.wal.log import segment_paths
 from tests.unit.store.wal.support import entries
 
 
-def test_a_start_gives_no_block_away(tmp_path):
+def test_opening_the_wal_keeps_its_preallocated_blocks(tmp_path):
     Wal.create(tmp_path, b"", sync=False).close()
     (segment,) = segment_paths(tmp_path)
     size = segment.stat().st_size
@@ -14,7 +14,7 @@ def test_a_start_gives_no_block_away(tmp_path):
     wal.close()
 
 
-def test_a_new_segment_waits_for_room(tmp_path):
+def test_a_new_segment_is_postponed_until_the_disk_has_room(tmp_path):
     wal = Wal.create(tmp_path, b"", segment_bytes=512, sync=False)
     wal.may_cut = lambda: False
     for term in range(100):

@@ -40,7 +40,7 @@ def test_a_second_process_is_refused_by_name(tmp_path: Path) -> None:
     assert lock_elsewhere(data_dir).returncode == 0
 
 
-def test_the_same_process_is_refused_as_well(tmp_path: Path) -> None:
+def test_a_second_lock_in_the_same_process_is_refused(tmp_path: Path) -> None:
     lock = DataDirLock(tmp_path)
     with pytest.raises(DataDirLocked) as caught:
         DataDirLock(tmp_path)

@@ -73,7 +73,7 @@ def test_a_log_is_not_made_over_another(tmp_path: Path) -> None:
         Wal.create(tmp_path, b"")
 
 
-def test_names_tell_sequence_and_first_index() -> None:
+def test_segment_names_contain_the_sequence_number_and_first_index() -> None:
     files = MemoryFileSystem()
     filled(files)
     first, second, *_ = names(files)
@@ -81,7 +81,7 @@ def test_names_tell_sequence_and_first_index() -> None:
     assert second == "0000000000000001-0000000000000007.wal"
 
 
-def test_a_cut_repeats_what_the_next_segment_has_to_know() -> None:
+def test_a_new_segment_repeats_the_metadata_and_hard_state() -> None:
     files = MemoryFileSystem()
     wal = filled(files)
     before = names(files)
@@ -155,7 +155,7 @@ def test_an_overwritten_index_does_not_release_the_segment_it_was_in() -> None:
     assert len(names(files)) == 2
 
 
-def test_the_mark_of_an_installed_snapshot_outlives_its_segment() -> None:
+def test_the_snapshot_record_of_an_installed_snapshot_outlives_its_segment() -> None:
     """The mark lies beyond all entries, so that nothing but the next head keeps it."""
     files = MemoryFileSystem()
     wal = create(files, segment_bytes=SMALL)
@@ -168,7 +168,7 @@ def test_the_mark_of_an_installed_snapshot_outlives_its_segment() -> None:
     assert (state.snapshot, state.entries[0].index) == (Snapshot(1000, 4), 1001)
 
 
-def test_a_mark_beyond_all_entries_does_not_release_the_segment_in_use() -> None:
+def test_a_snapshot_record_beyond_all_entries_does_not_release_the_segment_in_use() -> None:
     files = MemoryFileSystem()
     wal = create(files)
     wal.append([*entries(1, 2), Snapshot(1000, 4)])
@@ -187,7 +187,7 @@ def test_a_missing_segment_is_damage() -> None:
         Wal.open(DIRECTORY, filesystem=files)
 
 
-def test_missing_first_segments_without_a_mark_are_damage() -> None:
+def test_missing_first_segments_without_a_snapshot_record_are_damage() -> None:
     files = MemoryFileSystem()
     filled(files)
     files.unlink(DIRECTORY / names(files)[0])
@@ -266,7 +266,7 @@ def test_large_batches_are_written_once(monkeypatch: pytest.MonkeyPatch) -> None
 
 
 @pytest.mark.parametrize("operation", ["pwritev", "fdatasync"])
-def test_a_failure_is_final(operation: str) -> None:
+def test_after_an_io_error_every_wal_call_fails(operation: str) -> None:
     files = MemoryFileSystem()
     wal = create(files)
     wal.append(entries(1, 1))
@@ -279,7 +279,9 @@ def test_a_failure_is_final(operation: str) -> None:
     wal.close()
 
 
-def test_a_write_that_lacks_memory_is_final(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_after_running_out_of_memory_in_a_write_the_wal_refuses_commits(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     files = MemoryFileSystem()
     wal = create(files)
     wal.commit(entries(1, 1))

@@ -81,7 +81,7 @@ def test_any_changed_byte_of_a_frame_is_noticed(record: Record, data: st.DataObj
         decode_frame(bytes(whole), 0, 3)
 
 
-def test_a_frame_of_another_segment_is_not_one_of_this() -> None:
+def test_a_frame_from_another_segment_fails_its_checksum() -> None:
     data, seed = encode([HardState(1, 2, 3)])
     offset = decode_frame(data, 0, 0).end
     with pytest.raises(FrameError, match="checksum"):
@@ -118,7 +118,7 @@ def test_a_head_of_another_version_is_refused() -> None:
             decode_head(other)
 
 
-def test_numbers_out_of_range_add_nothing() -> None:
+def test_a_record_with_an_out_of_range_number_raises_and_encodes_nothing() -> None:
     buffers: list[bytes] = []
     encoder = FrameEncoder(0, 0)
     with pytest.raises(struct.error):

@@ -16,7 +16,9 @@ from tests.harness.files import contents, swap_for_copy
         lambda files, log: files.rename(log / "next.tmp", log / "2.wal"),
     ],
 )
-def test_the_next_segment(tmp_path, change):
+def test_no_new_segment_is_made_after_another_program_replaced_the_current_segment(
+    tmp_path, change
+):
     for name in ("1.wal", "next.tmp"):
         (tmp_path / name).touch()
     with closing(Pins()) as pins:

@@ -42,34 +42,34 @@ def test_the_first_index_may_be_written_again() -> None:
     assert replay(entry(1), entry(2), entry(1, term=2)).entries == [entry(1, term=2)]
 
 
-def test_a_mark_drops_what_the_store_holds() -> None:
+def test_a_snapshot_record_drops_the_entries_it_covers() -> None:
     state = replay(entry(1), entry(2), entry(3), Snapshot(2, 1))
     assert (state.snapshot, state.entries) == (Snapshot(2, 1), [entry(3)])
 
 
-def test_an_older_mark_changes_nothing() -> None:
+def test_an_older_snapshot_record_changes_nothing() -> None:
     state = replay(entry(1), entry(2), entry(3), Snapshot(2, 1), Snapshot(1, 1))
     assert (state.snapshot, state.entries) == (Snapshot(2, 1), [entry(3)])
 
 
-def test_a_mark_that_contradicts_the_log_drops_all_of_it() -> None:
+def test_a_snapshot_record_with_a_conflicting_term_drops_all_entries() -> None:
     state = replay(entry(1), entry(2), entry(3), Snapshot(2, 5))
     assert (state.entries, state.last_index) == ([], 2)
 
 
-def test_a_mark_beyond_the_log_drops_all_of_it_and_entries_go_on_behind_it() -> None:
+def test_a_snapshot_record_beyond_the_log_drops_all_entries_and_later_ones_follow_it() -> None:
     state = replay(entry(1), Snapshot(10, 3), entry(11, term=3))
     assert state.entries == [entry(11, term=3)]
     assert replay(entry(1), Snapshot(2, 1)).entries == []
 
 
-def test_entries_behind_released_ones_need_a_later_mark() -> None:
+def test_a_log_that_starts_after_released_entries_needs_a_snapshot_record() -> None:
     assert replay(entry(5), entry(6), Snapshot(5, 1)).entries == [entry(6)]
     with pytest.raises(ReplayError, match=r"begin at index 5.*up to 0"):
         replay(entry(5), entry(6))
 
 
-def test_a_mark_below_the_entries_that_are_left_waits_for_a_later_one() -> None:
+def test_a_snapshot_record_below_the_first_entry_is_superseded_by_a_later_record() -> None:
     """A release that a crash interrupted leaves marks older than the first entry."""
     state = replay(entry(5), Snapshot(3, 1), entry(6), entry(7), Snapshot(6, 1))
     assert (state.snapshot, state.entries) == (Snapshot(6, 1), [entry(7)])

@@ -49,7 +49,7 @@ def no_failure(error: BaseException) -> None:
     raise AssertionError from error
 
 
-def test_what_queues_up_behind_a_sync_shares_the_next_one() -> None:
+def test_batches_queued_during_a_sync_share_the_next_sync() -> None:
     files = GatedFileSystem()
     writer = WalWriter(create(files), no_failure)
     order: list[int] = []
@@ -111,7 +111,7 @@ def test_after_a_failure_nothing_is_reported_done(operation: str, kind: type[Wal
     assert [type(error) for error in failures] == [kind]
 
 
-def test_a_full_disk_is_told_apart() -> None:
+def test_a_full_disk_is_reported_as_wal_disk_full() -> None:
     files = MemoryFileSystem(capacity_bytes=(1 << 20) + 100)
     failures: list[BaseException] = []
     done: list[int] = []
@@ -145,7 +145,7 @@ def test_a_lone_batch_may_be_committed_by_its_caller() -> None:
     assert [entry.index for entry in replay.entries] == [1, 2]
 
 
-def test_only_a_write_that_closely_follows_another_holds_up_its_caller(monkeypatch) -> None:
+def test_only_a_write_that_closely_follows_another_is_committed_inline(monkeypatch) -> None:
     now = 100
     monkeypatch.setattr("pykvd.store.wal.writer.BURST_S", 1)
     monkeypatch.setattr("pykvd.store.wal.writer.perf_counter", lambda: now)
@@ -159,7 +159,7 @@ def test_only_a_write_that_closely_follows_another_holds_up_its_caller(monkeypat
     writer.stop()
 
 
-def test_nobody_commits_beside_the_thread() -> None:
+def test_an_inline_commit_is_refused_while_the_writer_thread_is_busy() -> None:
     files = GatedFileSystem()
     files.gate.release(100)
     wal = create(files)
@@ -174,7 +174,7 @@ def test_nobody_commits_beside_the_thread() -> None:
     writer.stop()
 
 
-def test_a_caller_does_not_wait_for_a_slow_disk() -> None:
+def test_inline_commits_stop_when_the_disk_is_slow() -> None:
     class SlowFileSystem(MemoryFileSystem):
         def pwritev(
             self, fd: int, buffers: Sequence[bytes], offset: int, *, durable: bool = False
@@ -195,7 +195,7 @@ def test_a_caller_does_not_wait_for_a_slow_disk() -> None:
     writer.stop()
 
 
-def test_a_failed_commit_of_the_caller_is_reported_by_the_thread() -> None:
+def test_a_failed_inline_commit_is_reported_by_the_writer_thread() -> None:
     files = MemoryFileSystem()
     failures: list[BaseException] = []
     failed = threading.Event()

@@ -82,7 +82,7 @@ def selector(kind: str, number: int) -> Selector:
 
 
 @pytest.mark.parametrize("kind", KINDS)
-def test_coming_and_going(disk: Disk, kind: str) -> None:
+def test_adding_and_removing_watchers_takes_nearly_linear_time(disk: Disk, kind: str) -> None:
     """Up to the logarithm of a tree's depth, which is no more than a tenth here."""
 
     def steps(size: int, what: str) -> int:
@@ -95,7 +95,9 @@ def test_coming_and_going(disk: Disk, kind: str) -> None:
 
 
 @pytest.mark.parametrize("kind", ["keys", "prefixes", "ranges"])
-def test_an_event_does_not_meet_those_that_watch_something_else(disk: Disk, kind: str) -> None:
+def test_the_cost_of_an_event_barely_grows_with_watchers_of_other_keys(
+    disk: Disk, kind: str
+) -> None:
     def steps(size: int) -> int:
         watched = Watched(disk, kind, size)
         watched.add()
@@ -105,7 +107,7 @@ def test_an_event_does_not_meet_those_that_watch_something_else(disk: Disk, kind
     assert steps(8 * SIZE) < 2 * steps(SIZE)
 
 
-def test_events(disk: Disk) -> None:
+def test_delivering_events_takes_linear_time(disk: Disk) -> None:
     def work(size: int) -> Callable[[], object]:
         watched = Watched(disk, "ranges", 50)
         watched.add()
@@ -114,7 +116,7 @@ def test_events(disk: Disk) -> None:
     assert_linear(work, SIZE)
 
 
-def test_catching_up(disk: Disk) -> None:
+def test_catching_up_many_watchers_takes_linear_time(disk: Disk) -> None:
     """With many more watchers than a slice serves."""
     put_alone(disk.store, b"000007", b"v")
 

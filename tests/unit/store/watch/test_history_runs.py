@@ -27,7 +27,9 @@ CHANGES = st.tuples(KEYS, st.sampled_from([None, 0, 100, 20_000]))
     previous_from=-1,
     step=1,
 )
-def test_a_run_equals_its_events(writes, selector, previous_from, step):
+def test_history_encoded_in_batches_equals_history_encoded_event_by_event(
+    writes, selector, previous_from, step
+):
     disk, events = Disk(recent_bytes=0), []
     store = disk.store
     try:

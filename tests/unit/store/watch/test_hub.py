@@ -114,7 +114,9 @@ def test_the_header_of_history_has_the_stores_revision(
     assert (revisions(session), session.responses[0].header.revision) == ([2], 3)
 
 
-def test_more_watchers_than_a_slice_serves(server: Server, session: RecordingSession) -> None:
+def test_watchers_beyond_the_catch_up_limit_are_served_in_the_next_round(
+    server: Server, session: RecordingSession
+) -> None:
     server.put(b"k")
     for _ in range(CATCH_UP_WATCHERS + 10):
         server.watch(session, start=1)
@@ -172,7 +174,7 @@ def test_a_watcher_that_lags_behind_a_compaction_is_ended(
     assert session.responses == []
 
 
-def test_a_watcher_that_loses_its_hold_behind_a_compaction_is_ended(
+def test_a_lagging_watcher_that_loses_its_revision_pin_is_ended_as_compacted(
     server: Server, session: RecordingSession
 ) -> None:
     for _ in range(5):
@@ -270,7 +272,7 @@ def test_a_response_of_exactly_the_limit_is_split() -> None:
         assert max(session.sizes) < limit
 
 
-def test_without_the_option_a_response_has_any_size(
+def test_without_the_fragment_option_a_large_response_is_not_split(
     server: Server, session: RecordingSession
 ) -> None:
     server.watch(session)

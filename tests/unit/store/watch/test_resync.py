@@ -48,7 +48,7 @@ def revisions_seen(disk: Disk, start: int) -> list[int]:
 
 
 @pytest.mark.parametrize("start", range(2, 8))
-def test_nothing_is_missed_when_the_store_jumps_past_what_a_watch_waits_for(
+def test_no_event_is_missed_when_a_snapshot_jumps_past_a_watchs_start_revision(
     disk: Disk, start: int
 ) -> None:
     assert revisions_seen(disk, start) == list(range(start, 8))

@@ -93,7 +93,7 @@ def test_watchers_of_old_and_of_recent_history_do_not_starve_each_other(with_his
 
 
 @pytest.mark.parametrize(("compacted", "held_until"), [(0, 9), (6, 6)])
-def test_a_hold_lasts_until_the_compacted_history_is_sent(
+def test_a_revision_pin_lasts_until_the_compacted_history_is_sent(
     with_history, session, compacted, held_until
 ):
     server = with_history

@@ -74,7 +74,7 @@ def test_each_watcher_of_a_key_is_found_once(chosen: list[Selector], removed: se
     assert bool(found) == bool(kept)
 
 
-def test_many_overlapping_ranges_leave_in_any_order() -> None:
+def test_matching_stays_right_as_overlapping_range_watchers_are_removed_in_any_order() -> None:
     keys = [bytes([letter]) for letter in b"acegikmoqs"]
     watchers = make(Selector(*bounds) for bounds in combinations(keys, 2))
     found = WatcherSet()
@@ -104,7 +104,9 @@ def test_watchers_of_the_same_thing_share_a_group() -> None:
         (True, True, [False, False]),
     ],
 )
-def test_filters(no_put: bool, no_delete: bool, wanted: list[bool]) -> None:
+def test_no_put_and_no_delete_filters_drop_their_event_types(
+    no_put: bool, no_delete: bool, wanted: list[bool]
+) -> None:
     found = WatcherSet()
     found.add(Watcher(SESSION, 1, (b"a", b"", no_put, no_delete, False), start=0))
     (group,) = found.match(b"a")

@@ -47,7 +47,9 @@ def read(data: bytes) -> Buckets:
 
 
 @given(BUCKETS, st.sampled_from(PAGE_SIZES), KEYS)
-def test_what_is_written_is_read(buckets: Buckets, page_size: int, start: bytes) -> None:
+def test_written_buckets_are_read_back_unchanged(
+    buckets: Buckets, page_size: int, start: bytes
+) -> None:
     data = written(buckets, page_size)
     check(data)
     assert is_bolt(data)
@@ -60,7 +62,7 @@ def test_what_is_written_is_read(buckets: Buckets, page_size: int, start: bytes)
         assert bucket.last() == (keys[-1] if keys else None)
 
 
-def test_a_tree_of_many_levels() -> None:
+def test_a_tree_of_many_levels_is_read_back_and_searchable() -> None:
     content = {b"%0400d" % n: b"%d" % n for n in range(3000)}
     data = written({b"deep": content}, 1024)
     ((_, bucket),) = open_root(data).buckets()
@@ -92,12 +94,12 @@ def test_every_number_of_leaves_gives_a_tree_that_bbolt_can_change(key_bytes: in
         pytest.param(range(122 * 123 - 3, 123 * 123 + 4), marks=pytest.mark.long),
     ],
 )
-def test_leaves_around_the_boundaries_of_etcds_levels(leaves: Sequence[int]) -> None:
+def test_a_tree_gains_a_level_at_the_leaf_counts_of_etcds_page_size(leaves: Sequence[int]) -> None:
     heights = [height_of(each, 17, 4096) for each in leaves]
     assert heights[-1] == heights[0] + 1
 
 
-def test_buckets_in_buckets() -> None:
+def test_nested_buckets_are_read_back() -> None:
     file = io.BytesIO()
     writer = BoltWriter(file)
     inner = TreeWriter(writer)
@@ -142,7 +144,7 @@ def test_the_other_meta_is_taken_when_one_is_damaged(page_size: int) -> None:
         assert read(bytes(damaged)) == SOME
 
 
-def test_what_is_no_whole_file() -> None:
+def test_a_truncated_or_foreign_file_is_refused() -> None:
     content = written(SOME)
     with pytest.raises(BoltError, match=r"^it is cut short: \d+ bytes of \d+ are there$"):
         open_root(content[:-1])
@@ -152,7 +154,7 @@ def test_what_is_no_whole_file() -> None:
             open_root(data)
 
 
-def test_pages_that_lead_in_a_cycle() -> None:
+def test_pages_that_form_a_cycle_raise_an_error() -> None:
     content = bytearray(written(SOME, 1024))
     pages = range(2048, len(content), 1024)
     root = max(at for at in pages if HEADER.unpack_from(content, at)[1] == BRANCH)
