@@ -191,7 +191,7 @@ def test_clients_may_choose_watch_ids(client: Client, watch_id: int) -> None:
         assert stream.events(watch_id)[0].kv.mod_revision == revision
 
 
-def test_negative_starts_are_refused(client: Client) -> None:
+def test_a_watch_with_a_negative_start_revision_is_refused(client: Client) -> None:
     with WatchStream(client) as stream:
         refused = stream.create(CREATE(key=b"11/b", start_revision=-1, watch_id=3))
         assert (refused.created, refused.canceled, refused.watch_id) == (True, True, -1)

@@ -26,7 +26,7 @@ def _more_reads(rng: random.Random, steps: list[Step]) -> list[Step]:
 
 @pytest.mark.one_in_ci
 @pytest.mark.parametrize("episode", range(3))
-def test_streams_equal_ranges(episode: int) -> None:
+def test_range_stream_returns_the_same_as_range(episode: int) -> None:
     rng = random.Random(f"{SEED}/{episode}")
     steps = _more_reads(rng, unary_episode(rng, 400))
     # A physical compaction would wait for its slow sweep.

@@ -73,7 +73,7 @@ def test_a_clone_that_stops_during_its_snapshot_removes_it_from_the_originals_ti
 
 
 @pytest.mark.quick
-def test_a_rollback_that_only_turns_authentication_off_is_a_loss():
+def test_a_rollback_that_only_turns_authentication_off_is_reported_as_data_loss():
     with site_of(0) as site:
         server, no_password = site.production, {"no_password": True}
         server.add_role("root")

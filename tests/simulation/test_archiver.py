@@ -261,7 +261,7 @@ PLANTED = (
 
 @pytest.mark.long
 @pytest.mark.parametrize("plant", PLANTED, ids=lambda each: each.__name__.strip("_"))
-def test_a_planted_fault_is_found(
+def test_the_archive_simulation_detects_each_planted_fault(
     plant: Callable[[pytest.MonkeyPatch], None], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     plant(monkeypatch)

@@ -76,7 +76,7 @@ def test_a_leader_with_a_hung_log_stays_if_no_other_member_could_be_elected() ->
         assert script.world.leader() is sick
 
 
-def test_a_much_slower_disk_costs_the_lead_after_a_while() -> None:
+def test_a_leader_with_a_much_slower_disk_hands_over_after_a_while() -> None:
     with Script() as script:
         slow, follower = script.leader, script.followers[0]
         slow.disk.speed = SLOW

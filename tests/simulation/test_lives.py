@@ -33,7 +33,7 @@ def test_the_startup_rules_are_safe_in_all_sequences_of_three_events(size, part)
         ("_has_removed", lambda *_: True, 2, "has lost nothing"),
     ],
 )
-def test_a_broken_rule_is_found(name, broken, size, shown, monkeypatch):
+def test_the_exploration_detects_each_broken_startup_rule(name, broken, size, shown, monkeypatch):
     monkeypatch.setattr(startup_policy, name, broken)
     with pytest.raises(AssertionError, match=shown):
         explore(size, 3)

@@ -27,6 +27,8 @@ def in_txn(request):
     ids=["range", "txn", "stream", "one key", "begun stream", "old range", "old txn"],
 )
 @pytest.mark.parametrize("callers", [2, 8])
-def test_a_read_outlives_a_snapshot(method, read, may_fail, callers):
+def test_a_long_read_during_a_snapshot_install_succeeds_or_fails_as_compacted(
+    method, read, may_fail, callers
+):
     reads = read_during_a_snapshot(method, read, callers)
     assert {each.error for each in reads} <= {"", Failure.COMPACTED.text if may_fail else ""}

@@ -54,7 +54,7 @@ def endings(monkeypatch):
     return counts
 
 
-def test_answers_that_have_begun_outlive_a_snapshot(endings):
+def test_range_responses_that_have_begun_are_completed_despite_a_snapshot_install(endings):
     read_during_a_snapshot(Method.RANGE, all_keys(), callers=4, head_start=1.0)
     assert endings.keys() == {"answered"}
 

@@ -148,7 +148,7 @@ def test_asking_an_added_member_that_was_never_started_is_refused() -> None:
         script.until(lambda: refusals)
 
 
-def test_an_emptied_member_waits_if_only_one_without_data_answers() -> None:
+def test_a_wiped_member_waits_if_only_a_peer_without_data_responds() -> None:
     """That one cannot say that it has run, and makes no majority (seed 7702045)."""
     members = tuple(Member(each, "", (peer_url(each),)) for each in (1, 2, 3))
     disk = startup_policy.Data(startup_policy.MemberState(1, members, member_id=2), is_blank=True)

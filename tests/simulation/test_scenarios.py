@@ -170,7 +170,7 @@ def test_15247_a_deposed_leader_ends_no_lease_that_its_successor_keeps() -> None
         assert script.get(new, b"k1").count == 1
 
 
-def test_raft_397_reads_are_not_confirmed_by_answers_to_an_earlier_life() -> None:
+def test_raft_397_reads_are_not_confirmed_by_responses_from_before_a_restart() -> None:
     """etcd-io/raft PR 397: contexts of ReadIndex that repeat."""
     with Script() as script:
         leader, (reader, _) = script.leader, script.followers

@@ -116,7 +116,7 @@ def test_lost_disk_simulations_pass_for_fresh_seeds_and_reach_the_rare_paths():
 @pytest.mark.long
 @pytest.mark.timeout(3600)
 @pytest.mark.parametrize("plant", PLANTED, ids=lambda plant: plant.__name__)
-def test_a_planted_fault_is_found(plant, monkeypatch):
+def test_the_lost_disk_simulation_detects_each_planted_fault(plant, monkeypatch):
     plant(monkeypatch)
     with pytest.raises(SeedFailed, match=PLANTED[plant]):
         list(map(run_site, range(SEEDS_MAX)))

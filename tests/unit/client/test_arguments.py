@@ -68,7 +68,9 @@ def test_large_requests_name_the_large_field() -> None:
         (lambda c: c.txn().when(version("k") == -1), "version"),
     ],
 )
-def test_impossible_values_name_the_field(client: Client, call: object, field: str) -> None:
+def test_an_invalid_argument_value_raises_value_error_naming_the_argument(
+    client: Client, call: object, field: str
+) -> None:
     with pytest.raises(ValueError, match=f"^{field}: "):
         call(client)  # type: ignore[operator]
 
@@ -95,7 +97,9 @@ def test_impossible_values_name_the_field(client: Client, call: object, field: s
         (lambda c: c.txn().when(create_revision("k") == "5"), "create_revision"),
     ],
 )
-def test_wrong_types_name_the_field(client: Client, call: object, field: str) -> None:
+def test_a_wrong_argument_type_raises_type_error_naming_the_argument(
+    client: Client, call: object, field: str
+) -> None:
     with pytest.raises(TypeError, match=f"^{field}: "):
         call(client)  # type: ignore[operator]
 

@@ -253,7 +253,7 @@ def test_a_search_at_an_old_etcd_does_not_take_a_lost_permission_for_its_end(per
 
 
 @pytest.mark.parametrize("kind", [Server, OldEtcd])
-def test_a_search_ends_when_the_server_answers_no_more(kind):
+def test_a_history_search_times_out_when_the_server_stops_responding(kind):
     server = kind(reading_s=20.0)
     server.answers = False
     with pytest.raises(DeadlineExceeded):

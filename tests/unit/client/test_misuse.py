@@ -382,7 +382,7 @@ def test_a_lost_claim_warns_at_its_block(world):
                 await queue.clear()
 
 
-def test_a_repeated_get_keeps_its_item_when_a_lock_appears():
+def test_a_retried_get_keeps_its_item_when_a_lock_appears():
     world = at_level(5)
 
     @running(world)

@@ -207,7 +207,7 @@ def test_a_timed_out_take_raises_queue_empty_only_if_the_server_responded(call, 
 
 
 @pytest.mark.parametrize("delay", [0, timedelta(seconds=5)])
-def test_put_many_keeps_the_order_across_transactions_and_lost_answers(make, delay):
+def test_put_many_keeps_the_order_across_transactions_and_lost_responses(make, delay):
     world, values = at_level(5), [b"%d" % number for number in range(40)]
 
     @running(world)

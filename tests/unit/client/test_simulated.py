@@ -111,7 +111,7 @@ def test_no_item_of_a_queue_is_lost_or_doubled_when_callers_give_up(
 
 @pytest.mark.in_ci("0-*")
 @pytest.mark.parametrize("ttl", [3, 5, 7])
-def test_one_frozen_member_costs_no_short_lease(world: World, ttl: int) -> None:
+def test_a_short_lease_survives_one_frozen_member(world: World, ttl: int) -> None:
     async def run() -> None:
         async with world.client() as client, client.lease(ttl) as lease:
             await asyncio.sleep(world.rng.uniform(0, ttl))

@@ -37,7 +37,9 @@ def test_an_encrypted_key_asks_for_no_passphrase_at_the_terminal(pair: Pair) -> 
     assert PASSPHRASE not in repr(tls)
 
 
-def test_wrong_files_are_named(authority: CertificateAuthority, pair: Pair) -> None:
+def test_an_unusable_tls_file_is_named_in_the_error_with_the_reason(
+    authority: CertificateAuthority, pair: Pair
+) -> None:
     other = authority.issue("other")
     cases = [
         (TLS(cert=pair.key, key=pair.cert), r"cert .*me\.key: it holds a private key, not a cert"),

@@ -200,7 +200,9 @@ def test_all_watches_share_one_stream_that_closes_with_the_last_watch() -> None:
 
 @pytest.mark.parametrize("is_etcds_proxy", [False, True])
 @pytest.mark.parametrize("position", range(4))
-def test_a_refused_watch_ends_alone(position: int, is_etcds_proxy: bool) -> None:
+def test_a_refused_watch_does_not_end_the_others_on_its_stream(
+    position: int, is_etcds_proxy: bool
+) -> None:
     bench = Bench()
     bench.server.is_etcds_proxy = is_etcds_proxy
     keys = [*KEYS[:position], b"forbidden", *KEYS[position:]]

@@ -149,7 +149,7 @@ def test_a_freshly_started_member_sends_the_fast_election_messages_of_each_story
     play(member, story)
 
 
-def test_a_poll_asks_for_the_next_term_and_raises_none():
+def test_a_fast_election_pre_vote_asks_for_the_next_term_without_raising_the_term():
     member = connected()
     (request,) = member.link(2, Link.REFUSED)
     assert (request.term, member.node.term, member.node.leader) == (3, 2, 2)
@@ -161,7 +161,7 @@ def test_a_member_asks_to_lead_only_once_it_has_applied_a_committed_change():
     play(member, ["refused 2 > offer 3", "ticks 1 > poll 3"])
 
 
-def test_a_leader_greets_a_member_that_connects_before_that_can_poll():
+def test_a_leader_sends_a_heartbeat_as_soon_as_a_member_connects():
     leader = leading(fast_elections=True)
     assert leader.link(3, Link.DOWN) == []
     assert 3 in receivers(Kind.HEARTBEAT, leader.link(3, Link.UP))

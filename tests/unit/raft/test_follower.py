@@ -67,7 +67,7 @@ def test_a_read_waits_for_the_next_leader():
     assert receivers(Kind.READ_INDEX, follower.hears(Kind.HEARTBEAT, 3)) == [3]
 
 
-def test_a_leader_that_does_not_answer_gets_a_limited_number_of_reads():
+def test_a_follower_sends_an_unresponsive_leader_a_limited_number_of_reads():
     follower = following()
     assert sum(len(follower.reads()) for _ in range(2 * MAX_ROUNDS)) == MAX_ROUNDS
 

@@ -98,7 +98,7 @@ def test_a_followers_read_index_response_is_for_its_latest_request():
     assert (answer.to, answer.context, answer.index) == (3, b"2", 3)
 
 
-def test_reads_beyond_the_rounds_in_flight_go_on_after_an_answer():
+def test_reads_beyond_the_rounds_in_flight_go_on_after_a_heartbeat_response():
     leader = leading(voters=(1, 2))
     sent = [each for _ in range(MAX_ROUNDS + 5) for each in leader.reads()]
     (last,) = leader.hears(Kind.HEARTBEAT_RESPONSE, 2, context=sent[-1].context)

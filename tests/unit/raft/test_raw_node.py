@@ -382,7 +382,7 @@ def test_rounds_of_reads_probe_a_follower_once_a_tick(streaming: bool) -> None:
     assert [probes_after_a_read() for _ in range(2)] == [1, 0]
 
 
-def test_an_answer_from_before_a_snapshot_causes_no_second_one() -> None:
+def test_a_late_acknowledgement_from_before_a_snapshot_causes_no_second_snapshot() -> None:
     """A slow disk acknowledges old entries after the transfer (seeds 7901177 and 7901890)."""
     node = in_role(Role.LEADER)
 

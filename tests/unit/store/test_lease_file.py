@@ -134,7 +134,9 @@ def test_a_file_that_cannot_be_written_is_removed_and_written_later(host, monkey
     assert host.start() == {TOKEN: DAY - 10, LOCK: 60}
 
 
-async def test_a_kill_during_a_stall_ends_no_answered_renewal_early(host, monkeypatch):
+async def test_a_kill_during_a_disk_stall_does_not_shorten_an_acknowledged_renewal(
+    host, monkeypatch
+):
     host.lessor.renew(LOCK, 0)
     host.file.flush()
     thawed = threading.Event()

@@ -59,7 +59,7 @@ def test_a_candidate_whose_log_has_begun_to_hang_is_passed_over() -> None:
     assert first_move([stalled, hanging, Report(sync=0.005)], 0).to == 2
 
 
-def test_a_log_that_delays_renewals_loses_the_lead_sooner_than_a_slow_one() -> None:
+def test_a_leader_whose_syncs_delay_renewals_hands_over_sooner_than_a_merely_slow_leader() -> None:
     """Renewing a new lease waits for up to two of the leader's syncs (seed 367659285)."""
 
     def moves(sync: float) -> list[int]:

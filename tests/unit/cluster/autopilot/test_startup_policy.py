@@ -365,7 +365,7 @@ def test_a_member_that_hears_a_second_cluster_serves_waits_or_stops_as_documente
     assert (decision.cause if isinstance(decision, Stop) else type(decision)) is expected
 
 
-def test_a_stranger_with_the_same_name_stops_no_restored_member():
+def test_a_foreign_cluster_with_the_same_member_name_does_not_stop_a_restored_member():
     alone = Data(blank("a", "a")._replace(token="t"), is_blank=True, name="a")
     other = MOVED_ON._replace(cluster_id=1, leader=1)
     assert decide(alone, heard(b=other)).cause is StopCause.RESTORED

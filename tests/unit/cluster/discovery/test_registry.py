@@ -17,7 +17,7 @@ from pykvd.cluster.discovery.registry import (
 from pykvd.config.urls import format_urls
 
 
-def test_keys_are_those_of_etcd() -> None:
+def test_discovery_keys_have_the_same_paths_as_in_etcd() -> None:
     assert size_key("T") == "/_etcd/registry/T/_config/size"
     assert members_prefix("T") == "/_etcd/registry/T/members/"
     assert member_key("T", 0xF96B36EF9C15ECEC) == "/_etcd/registry/T/members/f96b36ef9c15ecec"
@@ -90,7 +90,9 @@ def test_a_malformed_registry_entry_is_skipped_and_an_invalid_url_is_an_error() 
     size=st.integers(1, 6),
     data=st.data(),
 )
-def test_everyone_sees_the_same_cluster(count: int, size: int, data: st.DataObject) -> None:
+def test_all_members_read_the_same_cluster_from_the_registry_whenever_they_look(
+    count: int, size: int, data: st.DataObject
+) -> None:
     """Whatever was there when a member looked, and in whatever order keys come in a range."""
     texts = [f"n{number}=http://h:{number + 1}" for number in range(count)]
     seen_at_first = data.draw(st.integers(0, count))

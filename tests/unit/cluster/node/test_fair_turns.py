@@ -290,7 +290,7 @@ async def test_a_stop_finishes_the_backlog(node):
     assert all(each.done and not each.error for each in greedy)
 
 
-async def test_one_long_command_among_many_hardly_raises_their_cost(node, monkeypatch):
+async def test_the_apply_time_of_a_batch_is_charged_across_all_its_commands(node, monkeypatch):
     times = chain([0.0], repeat(0.1))  # the first command takes 0.1 s
     monkeypatch.setattr(request_timings, "perf_counter", lambda: next(times))
     charged = []

@@ -37,7 +37,7 @@ async def test_a_call_to_the_leader_is_retried_only_if_it_is_marked_retryable(co
         await follower(outcomes).ask_leader("kind", b"")
 
 
-async def test_a_refusal_reaches_the_caller():
+async def test_a_non_retryable_error_from_the_leader_reaches_the_caller():
     peers = follower([RpcError(Code.NOT_FOUND, Failure.NO_LEADER.text), b"answer"])
     with pytest.raises(RpcError, match="NOT_FOUND"):
         await peers.retry_at_leader("kind", b"")
@@ -101,7 +101,7 @@ async def test_the_leader_does_not_limit_its_own_calls(before):
     assert await asyncio.gather(*backlog.tasks) == PAYLOADS
 
 
-async def test_cancelled_calls_make_room():
+async def test_cancelled_calls_to_the_leader_free_slots_for_queued_calls():
     backlog = Backlog(2)
     await turn()
     for task in backlog.tasks[: 2 * AT_ONCE]:

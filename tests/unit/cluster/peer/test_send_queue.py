@@ -123,7 +123,7 @@ def test_the_largest_request_is_not_dropped_for_what_comes_after_it() -> None:
     assert queue.take(limits.max_batch_bytes) == [largest]
 
 
-def test_heartbeats_pass_large_appends() -> None:
+def test_heartbeats_overtake_queued_large_appends() -> None:
     queue = SendQueue(max_bytes=8 << 20, max_messages=10)
     appends = [make(MessageKind.APPEND, number, 1 << 20) for number in range(3)]
     beats = [make(MessageKind.HEARTBEAT, 4), make(MessageKind.HEARTBEAT_RESPONSE, 5)]

@@ -112,7 +112,7 @@ def test_writing_a_key_twice_is_refused_in_either_branch(
     assert verdict([], ops) is expected
 
 
-def test_the_two_branches_never_conflict() -> None:
+def test_the_same_key_in_both_branches_is_no_duplicate() -> None:
     assert verdict([put_op(b"k")], [put_op(b"k"), delete_op(b"x")]) is None
 
 

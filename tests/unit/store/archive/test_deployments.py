@@ -128,7 +128,7 @@ def test_retiring_a_trial_restore_makes_production_the_chosen_timeline():
     assert numbers(series.archive.catalog().choose()) == [1]
 
 
-def test_pruning_the_end_of_a_timeline_does_not_revive_the_links_of_a_rehearsal():
+def test_pruning_the_end_of_a_timeline_does_not_revive_the_links_of_a_trial_restore():
     series = Series(2, [LinkKind.RESTORED, LinkKind.RETIRED])
     series.names[1] = series.names[1]._replace(end=9)  # it went on, and that object is pruned
     series.begin(after=1)

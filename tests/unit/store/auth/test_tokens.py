@@ -137,7 +137,7 @@ def test_arbitrary_text_is_rejected_unless_it_is_an_issued_token(text: str) -> N
     assert 0 <= index_of(text) < 10**20
 
 
-def test_prefixes_are_letters() -> None:
+def test_token_prefixes_are_16_ascii_letters() -> None:
     prefix = make_prefix(random.Random(1).choice)
     assert len(prefix) == 16
     assert set(prefix) <= set(string.ascii_letters)

@@ -53,7 +53,7 @@ def file(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return folder / "data.mdb"
 
 
-def test_a_sound_file_passes(file: Path) -> None:
+def test_an_undamaged_file_passes_the_page_check(file: Path) -> None:
     check_file(file)
 
 

@@ -45,7 +45,7 @@ def test_a_durable_write_uses_rwf_dsync_only_where_it_is_known_to_work(
     assert calls == expected
 
 
-def test_a_failed_durable_write_is_not_repeated_without_the_flag(tmp_path):
+def test_a_failed_durable_write_is_not_retried_without_rwf_dsync(tmp_path):
     """After a failed sync Linux drops the dirty pages, so a later sync would report success."""
 
     def pwritev(_fd, _buffers, _offset, flags=0):

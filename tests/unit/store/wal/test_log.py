@@ -44,7 +44,7 @@ def names(files: MemoryFileSystem) -> list[str]:
     return sorted(files.list_dir(DIRECTORY))
 
 
-def test_a_real_directory_round_trips(tmp_path: Path) -> None:
+def test_a_wal_in_a_real_directory_reopens_with_its_state_and_entries(tmp_path: Path) -> None:
     directory = tmp_path / "member" / "wal"
     assert not Wal.exists(directory)
     with pytest.raises(WalNotFound):

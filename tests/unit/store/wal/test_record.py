@@ -51,7 +51,7 @@ def test_records_round_trip_in_order(items: list[Record | Synced], synced: int) 
     assert offset == len(data)
 
 
-def test_the_layout_is_the_documented_one() -> None:
+def test_an_encoded_entry_has_the_documented_byte_layout() -> None:
     buffers: list[bytes] = []
     size = FrameEncoder(seed=5, chain=0x01020304).encode(
         EntryRecord(2, 3, 4, b"value"), 16, buffers

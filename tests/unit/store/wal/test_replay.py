@@ -75,7 +75,7 @@ def test_a_snapshot_record_below_the_first_entry_is_superseded_by_a_later_record
     assert (state.snapshot, state.entries) == (Snapshot(6, 1), [entry(7)])
 
 
-def test_a_gap_is_refused() -> None:
+def test_a_gap_between_entry_indexes_is_refused() -> None:
     with pytest.raises(ReplayError, match="entry 3 follows entry 1"):
         replay(entry(1), entry(3))
 
