@@ -10,13 +10,14 @@ import os
 import signal
 import sys
 
-TYPE_CHECKING = False  # `typing` takes a while to import, too.
+# Defined here because importing it from `typing` would slow down the start.
+TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import NoReturn
 
 
 def main() -> NoReturn:
-    """Run as a process: signals end it as they end etcdctl, and the status is the command's."""
+    """Run pykvctl as a process: set up signals as etcdctl does, and exit with its status."""
     # Ctrl-C kills the process by the signal itself: nothing has to be undone, and shells and
     # `timeout` see the status they expect.
     signal.signal(signal.SIGINT, signal.SIG_DFL)
@@ -44,7 +45,8 @@ def main() -> NoReturn:
         code = run(sys.argv[1:], streams, environ)
     except BrokenPipeError:
         code = NO_READER
-        # The signal was ignored until now, so that a server closing a connection cannot kill us.
+        # SIGPIPE was ignored until now, so that a server that closes a connection cannot kill this
+        # process. Now that the output has no reader, end by SIGPIPE as etcdctl does.
         if hasattr(signal, "SIGPIPE"):
             signal.signal(signal.SIGPIPE, signal.SIG_DFL)
             signal.raise_signal(signal.SIGPIPE)

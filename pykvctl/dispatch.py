@@ -46,7 +46,8 @@ def _dispatch(words: Sequence[str], streams: Streams, environ: Mapping[str, str]
         words = ["version"]
     try:
         line = ROOT.read(list(words))
-        if isinstance(line.command, Group) and line.args:  # an empty word, or one behind `--`
+        # A group has arguments only if the subcommand is an empty word or stands behind `--`.
+        if isinstance(line.command, Group) and line.args:
             raise line.command.unknown_command(line, line.args[0])
     except CommandError as error:
         streams.error_line(f"Error: {error}")
@@ -80,7 +81,7 @@ def _run_command(line: Line, session: Session) -> int:
     try:
         return _run_and_explain(line, session)
     except UnicodeEncodeError:
-        # A name that is not valid UTF-8; keys and values may have any bytes.
+        # Some name in the request is not valid UTF-8; only keys and values may have any bytes.
         session.streams.error_line(f"Error: {NOT_UTF8}")
         return ExitCode.ERROR
     except KeyboardInterrupt:
@@ -90,7 +91,7 @@ def _run_command(line: Line, session: Session) -> int:
 
 
 def _run_and_explain(line: Line, session: Session) -> int:
-    """Run the command; after the error of a call without an answer print the reason."""
+    """Run a command and print its error; if a call got no response, also print the reason."""
     try:
         line.command.invoke(line)
     except CommandError as error:
@@ -104,7 +105,8 @@ def _run_and_explain(line: Line, session: Session) -> int:
 
         text = opening(error) if isinstance(error, OSError) else "out of memory"
         session.streams.error_line(f"Error: {text}")
-        # A full disk without a file's name is that of standard output, which the user has chosen.
+        # A "disk full" error without a file name comes from standard output. The user has chosen
+        # where that goes, so it needs no advice.
         if not (isinstance(error, OSError) and error.errno == ENOSPC and not error.filename):
             _advise(session, error)
         return ExitCode.ERROR
@@ -142,7 +144,8 @@ def show_usage(
     streams: Streams, environ: Mapping[str, str], line: Line, *, complete: bool = False
 ) -> None:
     """Write the help of a command to standard output; on a terminal it is short, or `complete`."""
-    from pykvctl.options.screens import help_screen  # noqa: PLC0415 - commands run without
+    # Import late, because running a command does not need the help modules.
+    from pykvctl.options.screens import help_screen  # noqa: PLC0415
     from pykvctl.options.usage import usage_text  # noqa: PLC0415
 
     if is_fancy(streams.stdout, environ):

@@ -30,7 +30,10 @@ class ExitCode(IntEnum):
 
 
 class CommandError(Exception):
-    """A failure shown as `Error: TEXT`; `hint` is for texts too general for `HINTS`."""
+    """A command's failure, printed as `Error: TEXT` with an optional hint below it.
+
+    `hint` is for errors whose text is too general for an entry in the table `HINTS`.
+    """
 
     def __init__(self, text: str, exit_code: int = ExitCode.ERROR, hint: str = "") -> None:
         super().__init__(text)
@@ -78,13 +81,14 @@ class RequestError(Exception):
         return self.code in {"DeadlineExceeded", "Unavailable"}
 
     def is_a(self, *kinds: type[Exception]) -> bool:
-        """Whether it is of one of these classes of `pykvd.client.errors`."""
+        """Whether this error corresponds to one of the given classes of `pykvd.client.errors`."""
         return issubclass(self.kind, kinds)
 
     @property
     def kind(self) -> "type[EtcdError]":
-        """Its class among those of `pykvd.client.errors`."""
-        from pykvd.client import errors  # noqa: PLC0415 - a start does without
+        """The class of `pykvd.client.errors` that corresponds to this error."""
+        # Import late, so that pykvctl starts without loading the client library.
+        from pykvd.client import errors  # noqa: PLC0415
         from pykvd.client.core.failures import kind_of  # noqa: PLC0415
 
         name = re.sub(r"\B(?=[A-Z][a-z])", "_", self.code).upper()
@@ -93,7 +97,7 @@ class RequestError(Exception):
 
     @property
     def grpc_text(self) -> str:
-        """The complete form with code and description."""
+        """The error in gRPC's full form: `rpc error: code = CODE desc = DESCRIPTION`."""
         return f"rpc error: code = {self.code} desc = {visible(self.details)}"
 
 
@@ -112,7 +116,8 @@ def needs_package(error: ImportError) -> str:
         return remedy(error) or str(error)
     if not (error.name or "").startswith("pykvd"):
         return f'{error}: in a checkout of pykvd, run `pip install "./packaging/client[pykvctl]"`'
-    # Where no server runs, installing pykvd helps only --discovery-srv.
+    # On a platform where the server cannot run, say so and do not advise to install pykvd. That
+    # would help only --discovery-srv, which needs `pykvd.cluster`.
     if (refusal := server_refusal("this command")) and error.name != "pykvd.cluster":
         return refusal
     return f"this needs {error.name}, which pykvd-client lacks: {REPLACE_CLIENT}"
@@ -120,7 +125,8 @@ def needs_package(error: ImportError) -> str:
 
 def _is_unmapped(text: str) -> bool:
     """Whether etcd's own client has no typed error for a text of the API."""
-    from pykvd.client import errors  # noqa: PLC0415 - a start does without
+    # Import late, so that pykvctl starts without loading the client library.
+    from pykvd.client import errors  # noqa: PLC0415
 
     return text in {
         errors.InvalidClientAPIVersion.text,

@@ -61,22 +61,22 @@ class Session:
         self.attachment: Attachment | None = None
         """To the directory that is an endpoint, if one is."""
         self._has_told = False
-        # The endpoints of the global flags, once the command uses them.
+        # The endpoints of the global flags; empty until the command connects to them.
         self._dialled: list[Endpoint] = []
         # The client of a call that timed out, until `why_unanswered` has looked for the reason.
         self._unanswered: Client | None = None
 
     @cached_property
     def timeout_s(self) -> float:
-        """Deadline of a short command.
+        """The timeout of a short command, in seconds, from --command-timeout alone.
 
-        etcdctl makes it before it reads variables, so ETCDCTL_COMMAND_TIMEOUT does not count here.
+        etcdctl sets it before it reads variables, so ETCDCTL_COMMAND_TIMEOUT does not count here.
         """
         return from_flags(self.given).command_timeout / SECOND
 
     @property
     def cluster_flags(self) -> tuple[str, ...]:
-        """The given flags that name the cluster, for advice with one of its revisions."""
+        """The user's flags that select the cluster, for suggested commands that name a revision."""
         values = {
             "--endpoints": ",".join(self.given.get("endpoints") or ()),
             "--discovery-srv": self.given.get("discovery_srv"),
@@ -137,7 +137,10 @@ class Session:
         return parse_endpoints([self._reach(text) for text in texts])
 
     def _reach(self, text: str) -> str:
-        """The socket for a directory of `pykvd.open`, whose server then runs until `close`."""
+        """Resolve a `pykvd.open` directory to its server's socket; return an address unchanged.
+
+        The directory's server then runs until `close`.
+        """
         if not (os.path.isdir(text) or os.path.isdir(text := os.path.expanduser(text))):
             return text
         from pykvctl.connection.directory import attach  # noqa: PLC0415  # seldom used
@@ -150,7 +153,8 @@ class Session:
     @cached_property
     def router(self) -> "Router":
         """Chooses between `HTTPS_PROXY` and direct connections, for all clients of the command."""
-        from pykvd.client.wire.proxy import Router  # noqa: PLC0415  # help does without
+        # Import late, so that printing the help does not load the client library.
+        from pykvd.client.wire.proxy import Router  # noqa: PLC0415
 
         try:
             return Router(self.flags.proxy, self.environ, partial(self.log, "warn"))
@@ -188,7 +192,7 @@ class Session:
     def _connect(
         self, endpoints: list[Endpoint], flags: GlobalFlags, credentials: tuple[str, str] | None
     ) -> "Client":
-        # Argument errors and help do not wait for these imports.
+        # Import late, so that argument errors and the help do not wait for the client library.
         from pykvctl.connection.client import Client  # noqa: PLC0415
 
         if not endpoints:
@@ -267,7 +271,7 @@ class Session:
         return no_server_hints(self._dialled, reasons, self.router, self._how_to_name("HOST:PORT"))
 
     def hint_at_endpoints(self, whom: str, example: str = "URL") -> None:
-        """Say how to name another endpoint."""
+        """Hint at the flag or variable with which the user can choose another endpoint."""
         hint(self.streams, f"name {whom}: {self._how_to_name(example)}")
 
     def _how_to_name(self, example: str) -> str:
@@ -325,7 +329,8 @@ class Session:
     def _tell_waiting(self, reasons: dict[str, str]) -> None:
         self._has_told = True
         hints = self._no_server_hints(reasons)
-        # The hints give the reason in plainer words.
+        # If there are hints, list the servers without their errors: the hints say why in plainer
+        # words.
         servers = visible(", ".join(reasons)) if hints else _listed(reasons)
         self.streams.error_line(f"Still waiting for an answer from {servers}")
         for text in hints:

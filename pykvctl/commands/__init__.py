@@ -13,7 +13,7 @@ ROOT = Group(
     "pykvctl",
     short_help="A command line client of the etcd v3 API.",
     params=[*GLOBAL_OPTIONS, HELP],
-    # The order is that of suggestions for unknown words.
+    # Suggestions for a mistyped command are listed in the order of these entries.
     lazy={
         "get": f"{_PACKAGE}.get:get",
         "increment": f"{_PACKAGE}.increment:increment",
@@ -76,6 +76,6 @@ ROOT = Group(
         "rmdir": f"{_PACKAGE}.retired:rmdir",
         "exec-watch": f"{_PACKAGE}.retired:exec_watch",
     },
-    # Scripts may use these beginnings, which were unique up to 0.8.0.
+    # Scripts may abbreviate `quota` to `q` or `qu`, which were unambiguous up to 0.8.0.
     aliases={"q": "quota", "qu": "quota"},
 )

@@ -1,6 +1,7 @@
-"""auth init, auth app: root, and an application's user, each in one command that can be repeated.
+"""auth init, auth app: set up root or an application's user; both are safe to rerun.
 
-A password is written to its file before its user is added, so that an interrupted run loses none.
+A password is written to its file before its user is added, so that an interrupted run loses no
+password.
 """
 
 import os
@@ -41,7 +42,7 @@ _EARLIER_CERTIFICATES = (
     "Safe to rerun: an existing root keeps its password.",
 )
 def init(session: Session, args: list[str]) -> None:
-    """Do what is missing for auth to be on."""
+    """Create root and its role where they are missing, and enable authentication."""
     if args:
         raise BadArgumentsError("auth init command does not accept any arguments")
     if _is_enabled(session, session.timeout_s if "command_timeout" in session.given else FORMING_S):
@@ -117,7 +118,10 @@ def warn_of_certificate(session: Session, name: str) -> None:
 
 
 def _check_unused(session: Session, name: str, prefix: str, password_file: Path | None) -> None:
-    """Refuse to revive a deleted application, whose role remains; warn of one that may be."""
+    """Refuse to recreate a deleted application's user, whose old credentials would work again.
+
+    A deletion shows in the role that has remained. If the signs are weaker, only warn.
+    """
     has_role = name in _roles(session)
     was_deleted = has_role and _permission(prefix) in _permissions(session, name)
     if password_file:
@@ -141,7 +145,10 @@ def _check_unused(session: Session, name: str, prefix: str, password_file: Path 
 
 
 def _replace(session: Session, old: str, new: str) -> None:
-    """Pass on a user's roles, then delete it; so an interrupted run can be repeated."""
+    """Give the user `new` the roles of the user `old`, and then delete `old`.
+
+    In this order an interrupted run can be rerun.
+    """
     client = session.client
     timeout = session.full_timeout_s
     for role in client.unary(methods.USER_GET, rpc.AuthUserGetRequest(name=old), timeout).roles:
@@ -175,7 +182,7 @@ def _is_enabled(session: Session, timeout_s: float) -> bool:
 
 
 def _admin_folder(session: Session) -> Path | None:
-    """The administrator's folder of `pykvctl init`, if the CA that we trust is the one there."""
+    """Return the `admin` folder of `pykvctl init` if --cacert names a file in it, else None."""
     folder = Path(session.flags.cacert).absolute().parent
     is_ours = folder.name == "admin" and (folder.parent / "hosts").is_dir()
     return folder if session.flags.cacert and is_ours else None
@@ -193,10 +200,11 @@ def _add_user(session: Session, name: str, password_file: Path | None) -> bool:
 
 
 def _password(file: Path) -> str:
-    """The password in a file, which is written if there is none."""
+    """Read the password from a file; if the file is missing, first write a random password."""
     try:
         if not os.path.lexists(file):
-            # In place: a rename could replace the password that a concurrent run has set.
+            # Create the password file in place: a rename could replace the password that a
+            # concurrent run has set.
             with open(file, "x", opener=partial(open_descriptor, mode=0o600)) as new:
                 owners.give_file(new.fileno(), owners.owner_for(file.parent))
                 print(os.urandom(16).hex(), file=new)
@@ -211,7 +219,7 @@ def _password(file: Path) -> str:
 
 
 def _add_role(session: Session, name: str) -> bool:
-    """Give a user the role of its own name; returns whether it lacked it."""
+    """Grant a user the role that has the user's name; return whether the grant was missing."""
     client = session.client
     timeout = session.full_timeout_s
     if name not in _roles(session):
@@ -226,12 +234,13 @@ def _add_role(session: Session, name: str) -> bool:
 
 
 def _grant(session: Session, role: str, prefix: str) -> bool:
-    """Give a role a prefix; returns whether it lacked it."""
+    """Let a role read and write a prefix; return whether that permission was missing."""
     client = session.client
     timeout = session.full_timeout_s
     wanted = _permission(prefix)
     granted = _permissions(session, role)
-    if wanted not in granted:  # each change of auth makes all JWTs invalid
+    # Skip a redundant grant, because each change of auth makes all JWTs invalid.
+    if wanted not in granted:
         request = rpc.AuthRoleGrantPermissionRequest(name=role, perm=wanted)
         client.unary(methods.ROLE_GRANT_PERMISSION, request, timeout)
     if any(each.key != wanted.key or each.range_end != wanted.range_end for each in granted):
@@ -242,7 +251,7 @@ def _grant(session: Session, role: str, prefix: str) -> bool:
 
 
 def _login(session: Session, name: str, password_file: Path | None) -> list[str]:
-    """The lines for a user with a password."""
+    """Return the shell lines that let an application log in with its user's password."""
     flags = session.flags
     endpoints = ",".join(map(session.client.url, session.endpoints))
     values = {"ENDPOINTS": endpoints, "CACERT": flags.cacert and os.path.abspath(flags.cacert)}

@@ -33,7 +33,7 @@ _HEADS = ("FROM", "TO", "REVISIONS", "SIZE", "WHAT")
 @contextmanager
 def explained() -> Iterator[None]:
     """Turn the errors of an unusable archive into a CommandError."""
-    # The server's parts take a while to import.
+    # Import late, because the server's modules take a while to load.
     from pykvd.offline.snapshot_file import RestoreError  # noqa: PLC0415
     from pykvd.store.archive import ArchiveError  # noqa: PLC0415
 
@@ -44,7 +44,7 @@ def explained() -> Iterator[None]:
 
 
 def describe(restored: "Restored") -> str:
-    """The revision of a restored state, and its label."""
+    """Describe a restored state for a message: its revision, and its write or object time."""
     how = "written at" if restored.time_ns else "labelled"
     return f"revision {restored.revision}, {how} {format_time(restored.label_ns)}"
 
@@ -56,12 +56,12 @@ def timeline_of(restored: "Restored") -> str:
 
 
 def tell_source(session: Session, restored: "Restored") -> None:
-    """Name the timeline and time of a state; on standard error, as scripts read the output."""
+    """Print the timeline and time of a restored state; to stderr, since scripts read stdout."""
     session.streams.error_line(f"Read {describe(restored)}, from timeline {timeline_of(restored)}")
 
 
 def archive_argument(args: list[str], command: str) -> str:
-    """The only argument, a directory or URL."""
+    """Return the archive's directory or URL, which must be the command's only argument."""
     if len(args) != 1 or not args[0]:
         raise BadArgumentsError(f"backup {command} takes one argument: the directory or URL")
     return args[0]
@@ -197,7 +197,7 @@ def retire(session: Session, args: list[str], timeline: str, successor: str) -> 
 @flag("history", "--timeline", "--history", type=STRING, default="", help=HISTORY_HELP)
 @flag("--dry-run", type=BOOL, default=False, help="Only show what would be removed")
 def prune(session: Session, args: list[str], keep: str, history: str, dry_run: bool) -> None:
-    """Remove old objects."""
+    """Delete the archive's objects that the retention policy does not keep."""
     url = archive_argument(args, "prune")
     if not keep:
         raise BadArgumentsError("backup prune needs --keep, such as --keep=7d")

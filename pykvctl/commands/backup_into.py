@@ -29,7 +29,10 @@ from pykvd.pb.kv_pb2 import KeyValue
 
 
 class _WithMarks(Selection):
-    """A selection and the marks of all queues, which lie outside the queues' prefixes."""
+    """Selects the user's keys plus the bookkeeping keys of all queues, such as job delays.
+
+    The bookkeeping keys lie outside the prefixes of their queues.
+    """
 
     def __init__(self, selection: Selection) -> None:
         super().__init__()
@@ -51,7 +54,11 @@ class WriteBack:
         *,
         only_missing: bool,
     ) -> None:
-        """Keys that exist beside `folders`, and below none of them, are left alone."""
+        """Connect to the cluster at the endpoints `into`, and note its revision.
+
+        An existing key that only begins like one of `folders`, as /app-prod/ begins like /app, and
+        is below none of them, is left alone.
+        """
         self._folders = folders
         self._neighbour = b""
         self._session = session
@@ -73,7 +80,7 @@ class WriteBack:
     def run(
         self, url: str, moment: Moment, key_file: str, *, dry_run: bool, keys_only: bool
     ) -> None:
-        """Print each difference after it is written; a dry run only prints."""
+        """Restore the selected keys, printing each change once written; a dry run only prints."""
         session = self._session
         cluster_id = self._start.cluster_id
         moment = replace(moment, cluster_id=cluster_id)
@@ -101,12 +108,16 @@ class WriteBack:
             try:
                 show_differences(session, self._noting_jobs(shown), heads, keys_only=keys_only)
             finally:
-                # Also after a failure: the next run finds these jobs in place.
+                # Warn of freed jobs also after a failure: a rerun finds the jobs in place and
+                # cannot warn.
                 warn_of_freed(session, self._added_jobs & self._delayed, dry_run=dry_run)
         self._sum_up(restored.revision, dry_run=dry_run)
 
     def _confirm_emptying(self, revision: int) -> None:
-        """Ask a person before a moment without keys, probably a wrong one, deletes all keys."""
+        """Ask the user before deleting all selected keys because the backup has none of them.
+
+        Such a restore point was probably chosen by mistake.
+        """
         streams = self._session.streams
         if can_ask(streams) and next(self._wanted([]), None):
             self._warn(f"the archive has no such keys at revision {revision}")
@@ -147,7 +158,7 @@ class WriteBack:
             yield from (each for each in pages if each.key in self._selection)
 
     def _survey(self, archived: Iterable[KeyValue]) -> None:
-        """Note the delayed jobs, and count the selected keys."""
+        """Note which jobs are delayed in the archive, and count the archive's selected keys."""
         for pair in archived:
             if pair.lease and (item := delayed_item(pair)):
                 self._delayed.add(item)
@@ -161,7 +172,7 @@ class WriteBack:
             yield change
 
     def _wanted(self, archived: Iterable[KeyValue]) -> Iterator[Difference]:
-        """Compare anew, and count the keys that this comparison leaves out."""
+        """Compare cluster and archive, yield the changes to make, and count the keys left out."""
         self._leased = self._neighbours = 0
         selected = (pair for pair in archived if pair.key in self._selection)
         for change in differences(self._present(), selected, lambda pair: pair.value):

@@ -32,7 +32,7 @@ class _Repeated(ListType):
     name = "stringArray"
 
     def parse(self, text: str) -> list[str]:
-        """The text as it is."""
+        """Return the flag's text as a single item, without splitting it at commas."""
         return [text]
 
 
@@ -97,7 +97,7 @@ def restore(
     if_missing: bool,
     **member: str,
 ) -> None:
-    """Restore a moment."""
+    """Restore an archived state into a new data directory, or into a running cluster."""
     url = archive_argument(args, "restore")
     time_ns = moment(session, at, revision, latest=latest or (if_missing and not (at or revision)))
     from pykvd.backup.restore_point import Moment  # noqa: PLC0415 - slow to import
@@ -113,7 +113,7 @@ def restore(
             )
         if not all((*prefix, *match)):
             raise BadArgumentsError("a --prefix or --match is empty; --match '*' selects all keys")
-        # The server's parts take a while to import.
+        # Import late, because the server's modules take a while to load.
         from pykvctl.commands.backup_into import WriteBack  # noqa: PLC0415
         from pykvd.backup.selection import Selection  # noqa: PLC0415
 

@@ -20,7 +20,7 @@ VALUE_BYTES = 512
 METRIC = "process_resident_memory_bytes"
 MEGABYTE = 1 << 20
 
-# Pairs, clients.
+# The number of key-value pairs and of clients, by the name of the workload.
 WORKLOADS = {"s": (10_000, 50), "m": (100_000, 200), "l": (1_000_000, 500), "xl": (3_000_000, 1000)}
 
 
@@ -50,7 +50,7 @@ def datascale(
     auto_compact: bool,
     auto_defrag: bool,
 ) -> None:
-    """Write, look at the memory before and after, clean up."""
+    """Write the workload, report how much the member's memory grew, and delete the keys."""
     pairs, clients = WORKLOADS[load_name(load)]
     refuse_keys(session, prefix, f"etcdctl del --prefix {prefix}")
     before = _memory(session, "before")
@@ -73,7 +73,7 @@ def datascale(
 
 
 def write(session: Session, prefix: str, pairs: int, clients: int) -> "Results":
-    """Put `pairs` pairs, as fast as they are answered."""
+    """Write the given number of key-value pairs as fast as the server accepts them."""
     from pykvctl.tasks.load import Load, Pace  # noqa: PLC0415  # slow to import
 
     load = Load(prefix.encode("utf-8", "surrogateescape"), KEY_BYTES, VALUE_BYTES, clients)
@@ -89,7 +89,7 @@ def write(session: Session, prefix: str, pairs: int, clients: int) -> "Results":
 
 
 def _memory(session: Session, when: str) -> float:
-    """Bytes of memory of the member that the client began with; raises ReportedError if unknown."""
+    """Return the resident bytes of the first endpoint's member; ReportedError if unknown."""
     from pykvctl.connection.metrics import read_metrics  # noqa: PLC0415  # loads HTTP
 
     timeout_s = session.flags.dial_timeout / SECOND

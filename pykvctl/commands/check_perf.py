@@ -29,7 +29,7 @@ BUSY = 0.85
 
 @dataclass(frozen=True)
 class Workload:
-    """Writes per second, clients, seconds."""
+    """A load of `check perf`: writes per second, number of clients, and duration."""
 
     rate: int
     clients: int

@@ -47,10 +47,10 @@ def cluster_health(session: Session, args: list[str], forever: bool, peers: list
 
 
 def _check(session: Session) -> tuple[int, int]:
-    """Check every member once; how many are healthy, and how many there are."""
+    """Check and print every member once; return the numbers of healthy and of all members."""
     timeout_s = session.full_timeout_s
     try:
-        # Any member can answer this, also without a majority.
+        # Any member can serve a non-linearizable member list, even without a majority.
         request = rpc.MemberListRequest(linearizable=False)
         answer = session.client.unary(MEMBER_LIST, request, timeout_s, quiet=True)
     except RequestError as error:
@@ -75,7 +75,10 @@ def _check(session: Session) -> tuple[int, int]:
 def _check_member(
     session: Session, listed: rpc.MemberListResponse, member: rpc.Member
 ) -> tuple[list[str], bool]:
-    """Lines about a member, and whether it is healthy; its first URL that answers decides."""
+    """Return the output lines about a member, and whether the member is healthy.
+
+    The first of its URLs that responds decides.
+    """
     name = f"member {member.ID:x}"
     if not member.clientURLs:
         return [f"{name} is unreachable: no available published client urls"], False
@@ -92,9 +95,9 @@ def _check_member(
 
 
 def _ask(session: Session, endpoint: Endpoint) -> tuple[str, bool]:
-    """Return why no server answers there, or whether it is healthy.
+    """Return why an endpoint is unreachable (empty if it responds), and whether it is healthy.
 
-    Healthy means, as for /health, that it answers a linearizable read and that no alarm is active.
+    Healthy means, as for /health, that it serves a linearizable read and that no alarm is active.
     """
     client = session.client
     timeout_s = session.full_timeout_s

@@ -5,7 +5,8 @@ from pykvctl.options.command import command
 from pykvctl.session import Session
 from pykvd.common.gotext.quoting import quote
 
-# Each script asks the program itself (options/completing.py), so that it never lags behind.
+# Each shell script asks pykvctl itself for the candidates (options/completing.py), so an installed
+# script never becomes outdated.
 _BASH = """\
 # bash completion for pykvctl; to load it: source <(pykvctl completion bash)
 _pykvctl() {

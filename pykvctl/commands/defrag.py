@@ -19,7 +19,7 @@ from pykvd.common.gotext.durations import format_duration
 from pykvd.pb import pykvd_pb2 as pb
 from pykvd.pb import rpc_pb2 as rpc
 
-#: A file that keeps this part of its size has not noticeably shrunk.
+#: A data file that keeps this fraction of its size after a defrag has not noticeably shrunk.
 KEPT = 0.9
 FREED_LITTLE = (
     "that freed little: deleted keys and old values keep their space until a compaction, such as "
@@ -44,7 +44,7 @@ def defrag(session: Session, args: list[str], cluster: bool, data_dir: str) -> N
         defragment_directory(session, data_dir)
         return
     endpoints = addressed_endpoints(session, cluster=cluster)
-    # Only hints need it, and scripts get none after a success.
+    # The sizes before the defrag serve only for hints, which after a success only terminals get.
     before = survey(session) if session.streams.stderr.isatty() else []
 
     failed = False
@@ -78,7 +78,7 @@ def defrag(session: Session, args: list[str], cluster: bool, data_dir: str) -> N
 def _hint_at_the_rest(
     session: Session, done: int, before: list[pb.MemberStatus], after: list[pb.MemberStatus]
 ) -> None:
-    """Say what else it takes to get the space back, and the writes."""
+    """Hint at the further steps that free the disk space and let the cluster accept writes."""
     started = sum(bool(each.member.name) for each in after)
     if done < started:
         text = f"that was {done} of {started} members; `pykvctl defrag --cluster` does all"

@@ -14,7 +14,8 @@ from pykvd.common.flags.values import BOOL
 from pykvd.common.gotext.quoting import quote
 from pykvd.pb import rpc_pb2 as rpc
 
-# Seconds to cancel a range delete that no flag asked for: the user may have meant two keys.
+# Seconds in which the user can cancel `del A B` without --range, which deletes a whole range: the
+# user may have meant just the two keys.
 SECOND_THOUGHTS_S = 2
 
 

@@ -53,7 +53,8 @@ def diff(
     bounds = key_range(key, end, prefix=prefix or not key, from_key=from_key)
     client = session.client
     timeout_s = session.timeout_s
-    # Scripts may read the last line of an error.
+    # Scripts may read the last line of an error, so only a terminal gets the extra hint that names
+    # the oldest available revision.
     with naming_oldest(session, key) if session.streams.stderr.isatty() else nullcontext():
         first, second = (
             each
@@ -77,7 +78,10 @@ def diff(
 
 
 def _moment(text: str, now_ns: int) -> int | str:
-    """A revision, or the text of a time; checked before a server is asked."""
+    """Parse an argument as a revision, or return it as text if it is a valid time.
+
+    This rejects a bad argument before a server is asked.
+    """
     try:
         return parse_int(text)
     except ValueError as error:

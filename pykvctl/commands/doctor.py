@@ -63,7 +63,7 @@ def doctor(session: Session, args: list[str], window: int) -> None:
 
 
 def _rows(verdict: Verdict, summary: str) -> Iterator[tuple[Severity, tuple[str, str, str, str]]]:
-    """Severity, check, text and advice; the summary comes first."""
+    """Yield the report's rows (severity, check, text, advice), beginning with the summary."""
     yield verdict.status, (verdict.status.name.lower(), "cluster", visible(summary), "")
     for check, (severity, text, advice) in verdict.findings:
         yield severity, (severity.name.lower(), check, visible(text), visible(advice))

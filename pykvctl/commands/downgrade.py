@@ -16,7 +16,7 @@ _ACTIONS = {
 
 
 def _target(args: list[str]) -> str:
-    """The version that is the only argument."""
+    """Return the target version, which must be the command's only argument."""
     if not args:
         raise BadArgumentsError("TARGET_VERSION not provided")
     if len(args) > 1:

@@ -25,7 +25,7 @@ EXPIRED = "elect: session expired"
 )
 @flag("-l", "--listen", type=BOOL, default=False, help="observation mode")
 def elect(session: Session, args: list[str], listen: bool) -> None:
-    """Campaign or observe."""
+    """Campaign in an election and lead until interrupted, or with --listen print its leaders."""
     if len(args) not in {1, 2}:
         raise BadArgumentsError(
             "elect takes one election name argument and an optional proposal argument"

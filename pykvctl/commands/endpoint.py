@@ -22,7 +22,7 @@ from pykvd.pb import rpc_pb2 as rpc
 
 endpoint = Group("endpoint", short_help="Endpoint related commands", params=[CLUSTER])
 
-# Health checks run at once; more than this many at a time gain nothing.
+# Endpoints are checked in parallel; more than this many checks at a time gain nothing.
 PARALLEL_CHECKS = 32
 
 

@@ -1,4 +1,4 @@
-"""Where `export` writes. A failed or an empty export must not cost the user a good one."""
+"""Opens the output of `export`, so that a failed or empty export destroys no earlier file."""
 
 import errno
 import filecmp
@@ -20,7 +20,8 @@ from pykvd.common.files import durable, owners
 from pykvd.common.files.oserrors import reason
 from pykvd.common.platforms import copy_mode
 
-#: Names of open descriptors. Behind one may be a log that the shell has opened with `>>`.
+#: Matches the paths of open descriptors. Such a path may lead to a log that the shell has opened
+#: with `>>`, which must be appended to and not replaced.
 _DESCRIPTOR = re.compile(r"/dev/stderr|(/dev|/proc/self)/fd/[0-9]+")
 #: What an export without keys writes, apart from its line end.
 _EMPTY_EXPORTS = (b"", b"{}")
@@ -38,7 +39,11 @@ class Output(NamedTuple):
 
 @contextmanager
 def export_output(session: Session, name: str) -> Iterator[Output]:
-    """Open the output. If the block fails, a file stays as it was, and a stream is marked."""
+    """Open the file or stream that `export` writes to.
+
+    If the block fails, a file stays as it was, and a stream ends with a line that no parser
+    accepts.
+    """
     with ending_by_hangup():
         if name == "-":
             with ending_by_signal(), _to_stream(session.streams.stdout) as output:
@@ -50,7 +55,8 @@ def export_output(session: Session, name: str) -> Iterator[Output]:
 
 @contextmanager
 def _to_name(session: Session, name: str) -> Iterator[Output]:
-    if is_stdout(session, name):  # opening it again would truncate a file behind it
+    # Use the open standard output: opening it again would truncate a file that it is redirected to.
+    if is_stdout(session, name):
         with _to_stream(session.streams.stdout) as output:
             yield output
     elif is_stream(session, name) or _DESCRIPTOR.fullmatch(name):
@@ -65,7 +71,8 @@ def _to_name(session: Session, name: str) -> Iterator[Output]:
         with durable.atomic_write(path, 0o600) as new:
             owners.keep_owner(new.fileno(), Path(name))
             yield Output(new.writelines, replaces=path)
-            with suppress(OSError):  # it is new, or the file system has no modes
+            # Copying the mode fails if there is no old file, or if the file system has no modes.
+            with suppress(OSError):
                 copy_mode(path, new.fileno())
 
 
@@ -112,7 +119,10 @@ def _has_keys(path: Path) -> bool:
 
 
 def _keep(path: Path) -> Path:
-    """Give the file a second name, which is returned; an earlier kept file is never replaced."""
+    """Keep a file as NAME.before-empty, numbered if that is taken; return the new path.
+
+    A file that was kept earlier is never replaced.
+    """
     first = kept = path.with_name(f"{path.name}.before-empty")
     numbers = count(2)
     while os.path.lexists(kept):

@@ -26,7 +26,7 @@ _TARGETS = {
 
 
 def check_range_flags(args: list[str], *, prefix: bool, from_key: bool) -> None:
-    """Refuse the combinations that get and del both refuse."""
+    """Refuse --prefix together with --from-key, or either with a range end; for get and del."""
     if prefix and from_key:
         raise BadArgumentsError(
             "`--prefix` and `--from-key` cannot be set at the same time, choose one"
@@ -89,7 +89,7 @@ def range_request(
 
 
 def _sorting(order: str, sort_by: str) -> tuple[str, str]:
-    """Names of order and target; a target without an order sorts ascending."""
+    """Convert --order and --sort-by to the API's names; --sort-by alone sorts ascending."""
     direction = _ORDERS.get(order.upper())
     if direction is None:
         raise CommandError(f"bad sort order {order}", ExitCode.BAD_FEATURE)
@@ -167,7 +167,8 @@ def get(
         if print_value_only and printer.name != "simple":
             raise BadArgumentsError("print-value-only is only for `--write-out=simple`")
         stdout = session.streams.stdout
-        if stdout.isatty() or not stdout.seekable():  # a pipe's reader may print to the terminal
+        # Hide the progress line also for a pipe, whose reader may print to the same terminal.
+        if stdout.isatty() or not stdout.seekable():
             progress.hide()
         else:
             progress.begin("writing")

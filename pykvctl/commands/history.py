@@ -78,7 +78,7 @@ def history(
 
 @dataclass(frozen=True)
 class _View:
-    """A history as text."""
+    """Formats the history of one key, as plain lines for a pipe or as a table for a terminal."""
 
     found: History
     keys_only: bool
@@ -130,7 +130,7 @@ class _View:
         ]
 
     def _value(self, change: KeyChange, *, decoded: bool) -> tuple[list[str], list[str]]:
-        """The cell of the value, if any, and the lines below it."""
+        """Return the cell for a change's value, if any, and the detail lines below the row."""
         if self.keys_only:
             return [], []
         if change.after is None:
@@ -155,7 +155,7 @@ def _time(change: KeyChange) -> str | None:
 
 
 def _changed(change: KeyChange) -> list[str]:
-    """`created`, `deleted`, or which of `value` and `lease` changed."""
+    """Name what a change did: `created`, `deleted`, or which of `value` and `lease` differ."""
     _, before, after, _ = change
     if after is None:
         return ["deleted"]

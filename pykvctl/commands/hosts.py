@@ -56,7 +56,7 @@ _WAIT = flag("--wait", type=DURATION, default=300 * SECOND, help="Timeout for a 
 def apply(
     session: Session, args: list[str], dry_run: bool, renew: bool, raise_level: bool, **common: Any
 ) -> None:
-    """Make the hosts equal to the folder."""
+    """Deploy the settings and certificates of the cluster's folder to the hosts."""
     if dry_run and (renew or raise_level):
         raise BadArgumentsError("--dry-run goes with neither --renew nor --raise-level")
     with _rollout(session, **common) as rollout:
@@ -92,7 +92,7 @@ def apply(
 @_DIR
 @_WAIT
 def install(session: Session, args: list[str], is_compiled: bool, **common: Any) -> None:
-    """Install, upgrade or roll back."""
+    """Install a release of pykvd on the hosts: for the first time, as an upgrade or a rollback."""
     if not args:
         raise BadArgumentsError("hosts install needs a wheel or a checkout of pykvd")
     with _rollout(session, **common) as rollout:
@@ -166,7 +166,8 @@ def restore(
     if snapshot and not os.path.isfile(snapshot):
         raise BadArgumentsError(f"{snapshot} is not a file")
     moment = "--latest" if latest else f"--revision={revision}"
-    if at:  # in this machine's time zone
+    # Read --at in this machine's time zone, and pass it to the host in UTC.
+    if at:
         seconds, rest = divmod(read_time(session, at, time.time_ns()), SECOND)
         try:
             moment = f"--at={datetime.fromtimestamp(seconds, UTC):%FT%T}.{rest // 1000:06}Z"
@@ -229,7 +230,7 @@ def remove(session: Session, args: list[str], **common: Any) -> None:
 )
 @_DIR
 def recover(session: Session, args: list[str], directory: str) -> None:
-    """Make the folder equal to the hosts."""
+    """Rebuild the cluster's local folder from the files on the hosts."""
     require_unix("pykvctl hosts")
     from pykvctl.provisioning import recovering  # noqa: PLC0415  # slow to import
 
@@ -257,7 +258,10 @@ def _chosen(rollout: "Rollout", words: list[str]) -> list[str]:
 def _rollout(
     session: Session, directory: str, wait: int, overwrite: bool = False, restores: bool = False
 ) -> Iterator["Rollout"]:
-    """Lock and refresh the folder; fails after the block if a host was left out."""
+    """Lock and refresh the cluster's folder, and yield the `Rollout` for its hosts.
+
+    Raises CommandError after the block if a host was skipped.
+    """
     require_unix("pykvctl hosts")
     from pykvctl.provisioning.health import Members  # noqa: PLC0415  # slow to import
     from pykvctl.provisioning.restoring import ABORT  # noqa: PLC0415
@@ -284,7 +288,7 @@ def _rollout(
 
 @contextmanager
 def _remote(session: Session, directory: str) -> Iterator["Remote"]:
-    """The hosts, for the one command that has locked the folder."""
+    """Lock the cluster's folder against other commands, and yield ssh access to its hosts."""
     from pykvctl.provisioning.remote import Remote  # noqa: PLC0415  # slow to import
 
     ask = partial(read_password, session.streams)

@@ -21,7 +21,7 @@ from pykvd.pb import rpc_pb2 as rpc
 @flag("--by", type=INT, default=1, help="The amount; it may be negative")
 @flag("--ttl", type=SECONDS, default=0, help="TTL of the key, if this command creates it")
 def increment(session: Session, args: list[str], by: int, ttl: int) -> None:
-    """Print the new number; the other formats show the pair, as for `get`."""
+    """Increment a counter and print its value; formats such as JSON print the whole pair."""
     if len(args) != 1 or not args[0]:
         raise BadArgumentsError("increment command needs one argument as key; --by sets the amount")
     check_ttl(ttl)

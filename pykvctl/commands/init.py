@@ -62,7 +62,7 @@ def init(
     drop_old_ca: bool,
     refresh: bool,
 ) -> None:
-    """Do one of the jobs, and print the next steps."""
+    """Create or change the cluster's folder as the flags say, and print the next steps."""
     require_unix("pykvctl init")
     jobs = [add, user_cert is not None, renew, rotate_ca, drop_old_ca, refresh]
     is_new = not any(jobs)
@@ -87,7 +87,8 @@ def init(
     hosts = parse_hosts(args)
 
     with cluster_folder(session, Path(directory), days) as folder, ExitStack() as stack:
-        # Two of these at once could leave the key of one beside the certificate of the other.
+        # Lock the folder: two concurrent renewals or CA rotations could leave the private key of
+        # the first beside the certificate of the second.
         if (renew or rotate_ca or drop_old_ca) and folder.path.is_dir():
             stack.enter_context(locked(directory))
         if is_new:
@@ -148,7 +149,7 @@ def locked(directory: str) -> Iterator[None]:
 
 @contextmanager
 def cluster_folder(session: Session, path: Path, days: int = DAYS) -> Iterator["ClusterFolder"]:
-    """The folder of a cluster; in the block, errors of the system name their file."""
+    """Yield a cluster's folder; an OSError in the block becomes a CommandError naming the file."""
     require_unix("a cluster's folder")
     from pykvctl.provisioning.folder import ClusterFolder  # noqa: PLC0415  # slow to import
 

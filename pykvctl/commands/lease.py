@@ -19,7 +19,7 @@ lease = Group("lease", short_help="Lease related commands")
 
 
 def _one_lease(args: list[str], complaint: str) -> int:
-    """The lease ID that is the only argument."""
+    """Return the hexadecimal lease ID that must be the command's only argument."""
     if len(args) != 1:
         raise BadArgumentsError(complaint)
     try:

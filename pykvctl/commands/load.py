@@ -166,7 +166,7 @@ def _slow_value(each: pb.SlowRequest) -> object:
 
 
 def _call(session: Session, method: Method[Req, Resp], request: Req, seconds: float = 0.0) -> Resp:
-    """Call a method that takes `seconds` beside the usual time."""
+    """Call a load-reporting method, with a timeout that is longer by the `seconds` it samples."""
     try:
         return session.client.unary(method, request, session.full_timeout_s + seconds)
     except RequestError as error:

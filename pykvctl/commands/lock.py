@@ -47,7 +47,9 @@ def lock(session: Session, args: list[str], ttl: int) -> None:
         held.wait_lost()
         raise CommandError(EXPIRED)
 
-    if session.attachment and len(args) == 1:  # a command may outlive this process
+    # Tell a directory's server that this process owns the lock only if no command runs under the
+    # lock, because the command may outlive this process.
+    if session.attachment and len(args) == 1:
         client.engine.on_owned = session.attachment.owned_locks.add
     hold(
         client,
@@ -61,7 +63,7 @@ def lock(session: Session, args: list[str], ttl: int) -> None:
 
 
 def _run(session: Session, program: list[str], held: "Held") -> None:
-    """Run the command until it ends or the lock is lost; its status becomes ours."""
+    """Run the command until it ends or the lock is lost; pykvctl exits with its status."""
     variables = {"ETCD_LOCK_KEY": os.fsdecode(held.key), "ETCD_LOCK_REV": str(held.revision)}
     with uninterrupted():
         status, reason = run_program(program, {**session.environ, **variables}, held.lost)

@@ -40,7 +40,7 @@ REPORT_INTERVAL_S = 30.0
 @flag("--dest-user", type=STRING, default="", help="username[:password] for the destination")
 @flag("--dest-password", type=STRING, default="", help="Password for the destination")
 def make_mirror(session: Session, /, args: list[str], **flags: object) -> None:
-    """Copy, then follow, and print the number of keys regularly."""
+    """Copy all keys, then mirror later changes, and regularly print how many keys were written."""
     if len(args) != 1:
         raise BadArgumentsError("make-mirror takes one destination argument")
     if flags["no_dest_prefix"] and flags["dest_prefix"]:
@@ -79,7 +79,8 @@ def make_mirror(session: Session, /, args: list[str], **flags: object) -> None:
             raise
         if bookmark and bookmark.origin:
             raise CommandError(str(error), hint=mirror.way_out(revision)) from None
-        # Scripts for etcdctl, or for bookmarks without an origin, expect only the error.
+        # Scripts written for etcdctl, or for bookmarks that record no origin, expect only the
+        # error. So only a terminal gets the hint.
         session.streams.error_line(f"Error: {error}")
         hint(session.streams, mirror.way_out(revision))
         raise ReportedError from None
@@ -88,7 +89,7 @@ def make_mirror(session: Session, /, args: list[str], **flags: object) -> None:
 
 
 def other_flags(flags: GlobalFlags, own: dict[str, object], side: str) -> GlobalFlags:
-    """Global flags for the other cluster of a command, whose own ones begin with `side`."""
+    """Return the global flags for a command's second cluster, from its `--SIDE-*` flags."""
     return flags._replace(
         cert=str(own[f"{side}_cert"]),
         key=str(own[f"{side}_key"]),
@@ -106,7 +107,8 @@ def _report(session: Session, mirror: "Mirror", ended: threading.Event) -> None:
         try:
             session.streams.line(str(mirror.written))
         except BrokenPipeError:
-            # The usual handling of signals can only be set up in the main thread.
+            # Exit directly with the status of SIGPIPE: only the main thread could restore that
+            # signal's default handling.
             os._exit(NO_READER)
         except OSError:
             pass  # Failing to print the counts (a full disk) must not stop the mirror.

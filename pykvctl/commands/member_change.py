@@ -42,7 +42,8 @@ def add(session: Session, args: list[str], peer_urls: str, learner: bool) -> Non
     request = rpc.MemberAddRequest(peerURLs=_checked(urls), isLearner=learner)
     with _changing(session, MEMBER_ADD, request, session.full_timeout_s) as answer:
         session.printer.member_add(args[0], peer_urls, answer)
-    # With the name of another member it cannot start, as a warning says.
+    # A new member that has the name of an existing member cannot start, so it gets the warning
+    # below and no start command.
     can_start = all(each.name != args[0] for each in answer.members)
     if can_start and session.streams.stderr.isatty() and not _is_etcd(session):
         _tell_start_command(session, args[0], answer)
@@ -65,7 +66,7 @@ def _is_etcd(session: Session) -> bool:
 
 
 def _tell_start_command(session: Session, name: str, answer: rpc.MemberAddResponse) -> None:
-    # Import late, for the reason in `_checked`.
+    # Import late: this module loads all options of the server, which is slow.
     from pykvctl.tasks import start_command  # noqa: PLC0415
 
     parts = [typed_name("pykvd"), *map(visible, start_command.start_flags(name, answer))]
@@ -93,7 +94,8 @@ def _tell_start_command(session: Session, name: str, answer: rpc.MemberAddRespon
 def remove(session: Session, args: list[str]) -> None:
     """Remove a member."""
     member_id = _named(session, args)
-    # Afterwards no member can tell whether it was running.
+    # Get the members' statuses first: after the removal no member can tell whether the removed
+    # member was running.
     before = survey(session, min(session.timeout_s, advice.SURVEY_S) / 2)
 
     request = rpc.MemberRemoveRequest(ID=member_id)
@@ -158,7 +160,10 @@ def _changing(
     request: advice.ChangeT,
     timeout_s: float,
 ) -> Iterator[Resp]:
-    """Make a change, and yield the answer for printing; a failure of either gets its hint."""
+    """Send a membership change, and yield the response for printing.
+
+    If the request or the printing fails, the error gets a fitting hint.
+    """
     try:
         answer = session.client.unary(method, request, timeout_s)
     except RequestError as error:
@@ -170,7 +175,8 @@ def _changing(
         raise CommandError(str(error), hint=hint) from None
     try:
         yield answer
-    except CommandError as error:  # as etcdctl, it refuses an output format only now
+    # As in etcdctl, an unsupported output format is refused only after the change was made.
+    except CommandError as error:
         error.hint = "the change was applied anyway; `pykvctl member list` shows it"
         raise
 
@@ -191,7 +197,8 @@ def _split_urls(text: str) -> list[str]:
 
 def _checked(urls: list[str]) -> list[str]:
     """Check the URLs, because the server's error does not say what is wrong with one."""
-    # Import late: it loads all options of the server, which other commands should not wait for.
+    # Import late: the URL module loads all options of the server, which other commands should not
+    # wait for.
     from pykvd.config.urls import URL  # noqa: PLC0415
 
     try:

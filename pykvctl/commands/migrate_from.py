@@ -34,13 +34,15 @@ if TYPE_CHECKING:
 _CALLER = "pykvctl/commands/migrate_from.py"
 #: The v3 keys in which pykvd keeps its v2 data.
 _V2_PREFIX = b"/_etcd/v2/"
-#: gRPC's limit for a message; the destination enforces its own.
+#: gRPC's largest message size. The destination enforces its own, lower request limit.
 _REQUEST_BYTES = (1 << 31) - 1
-#: Our file is up to this many times as large as etcd's (docs/reference/operating-details.md).
+#: pykvd's data file is up to this many times as large as etcd's for the same data
+#: (docs/reference/operating-details.md).
 _GROWTH = 1.4
 #: Seconds that a restore waits to see whether a server runs at the destination's address already.
 _FIRST_RESPONSE_S = 1.0
-#: Seconds for a status that only advice needs; the destination may have been stopped for a pause.
+#: Timeout in seconds for a status request that serves only for advice. It is short because the user
+#: may have stopped the destination to pause the migration.
 _STATUS_S = 3.0
 
 
@@ -76,14 +78,15 @@ def migrate_from(
     max_txn_ops: int,
     **flags: object,
 ) -> None:
-    """Restore if asked to, wait for the destination, then follow."""
+    """Restore the source's snapshot if asked to, wait for the destination, then replicate."""
     if len(args) != 1:
         raise BadArgumentsError("migrate-from takes the endpoints of the source as one argument")
     source_flags = other_flags(session.flags, flags, "source")
     source = session.connect(
         session.reach(args[0].split(",")), source_flags, prompt="Source Password: "
     )
-    source.direct_urls()  # refuse before anything is restored
+    # Raises for --proxy=always, which must be refused before anything is restored.
+    source.direct_urls()
     with interruptible():
         if not skip_v2 and _has_v2_keys(session, source, source_flags):
             raise CommandError(
@@ -115,7 +118,7 @@ def _has_v2_keys(session: Session, source: Client, flags: GlobalFlags) -> bool:
 
 
 def _restore(session: Session, source: Client, data_dir: Path, member: dict[str, str]) -> None:
-    # The server's parts take a while to import.
+    # Import late, because the server's modules take a while to load.
     from pykvd.offline.copies import restore_copy  # noqa: PLC0415
     from pykvd.offline.restore import RestoreError, Target  # noqa: PLC0415
 
@@ -136,7 +139,8 @@ def _restore(session: Session, source: Client, data_dir: Path, member: dict[str,
             with snapshot.open("wb") as file:
                 fetch(session, source.only(source.endpoints[0]), file)
             with progress_of_bytes(session, "restoring snapshot") as progress:
-                target = Target(data_dir=data_dir, **member)  # type: ignore[arg-type]  # texts
+                # `member` has only the fields of `Target` that are strings, which mypy cannot know.
+                target = Target(data_dir=data_dir, **member)  # type: ignore[arg-type]
                 restore_copy(snapshot, target, report, progress, session.warn)
     except RestoreError as error:
         raise CommandError(str(error)) from None
@@ -145,7 +149,10 @@ def _restore(session: Session, source: Client, data_dir: Path, member: dict[str,
 
 
 def _tell_of_members(session: Session, initial_cluster: str) -> None:
-    """Say how the restored member gets others, if --initial-cluster is missing or names them."""
+    """Explain how to add members to the restored one, if --initial-cluster suggests a mistake.
+
+    That is the case if the flag is missing, or names further members.
+    """
     from pykvd.config.urls import parse_members  # noqa: PLC0415
 
     how = (
@@ -168,7 +175,10 @@ def _tell_of_members(session: Session, initial_cluster: str) -> None:
 
 
 async def _check_destination(session: Session, source: Client) -> None:
-    """Refuse a destination that is the source. Usually none runs yet, and the check comes later."""
+    """Before the restore, refuse a running destination that is the source cluster itself.
+
+    Usually no destination runs yet; the migration checks again once one does.
+    """
     from pykvctl.tasks.clusters import check_distinct  # noqa: PLC0415
     from pykvctl.tasks.migration import responds  # noqa: PLC0415
     from pykvd.client import EtcdError  # noqa: PLC0415
@@ -177,12 +187,13 @@ async def _check_destination(session: Session, source: Client) -> None:
         if not await responds(anonymous, _FIRST_RESPONSE_S):
             return
     async with source.asynchronous() as old, session.client.asynchronous() as new:
-        with suppress(EtcdError):  # the later check reports it
+        # Ignore failures here: the migration runs this check again, and reports them then.
+        with suppress(EtcdError):
             await check_distinct(old, new)
 
 
 def _anonymous(session: Session) -> Client:
-    """A client of the destination without a login, which would fail while that does not run."""
+    """Return a client of the destination that does not log in, for use while it may be down."""
     flags = session.flags._replace(user="", password="")
     return session.connect(session.endpoints, flags, prompt="")
 

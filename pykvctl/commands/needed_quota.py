@@ -12,12 +12,16 @@ _STEP = 10_000_000
 
 
 def quota_flag(size: float) -> str:
-    """The flag that leaves room beside a store of `size` bytes."""
+    """Return a --quota-backend-bytes flag that leaves headroom above a store of `size` bytes."""
     return f"--quota-backend-bytes={math.ceil(size / SHORT / _STEP) * _STEP}"
 
 
 def tell_quota(session: Session, file: Path, *, is_converted: bool = True) -> None:
-    """Warn if a store outgrows the default quota. A converted one may outgrow a lower one, too."""
+    """Warn if a store file needs more than the default quota.
+
+    A store that was converted from another format may have outgrown a lower quota, so its need is
+    logged in any case.
+    """
     size = file.stat().st_size
     text = f"the store takes {human_bytes(size)}: every member needs {quota_flag(size)} or more"
     if size >= SHORT * DEFAULT_BYTES:
@@ -29,6 +33,6 @@ def tell_quota(session: Session, file: Path, *, is_converted: bool = True) -> No
 
 
 def tell_quota_of_member(session: Session, data_dir: Path, *, is_converted: bool = True) -> None:
-    """The same for a directory that was just restored."""
+    """Report the quota that the store in a newly restored data directory needs."""
     for file in data_dir.glob("member/db/*/data.mdb"):
         tell_quota(session, file, is_converted=is_converted)

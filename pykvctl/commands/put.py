@@ -61,7 +61,7 @@ def put_request(
 
 
 def read_value(session: Session) -> bytes:
-    """All of standard input; a terminal is told first, or the command would seem to hang."""
+    """Read a value from standard input; on a terminal say so first, or put would seem to hang."""
     streams = session.streams
     if streams.stdin.isatty():
         from pykvctl.terminal.platforms import END_OF_INPUT  # noqa: PLC0415 - slow to import

@@ -17,7 +17,7 @@ from pykvd.common.gotext.numbers import human_bytes
 from pykvd.common.gotext.quoting import quote, unquote
 from pykvd.common.terminals import is_fancy
 
-#: How much of a value a terminal gets.
+#: On a terminal, the value of a failed item is truncated to this many bytes.
 SHOWN_BYTES = 200
 
 queue = Group("queue", short_help="Shows the queues of the Python client, and retries failed items")
@@ -35,7 +35,7 @@ _namespace = flag(
 )
 @_namespace
 def status(session: Session, args: list[str], namespace: str) -> None:
-    """Print the counts."""
+    """Print the numbers of a queue's waiting, claimed, delayed and failed items."""
     named = _open(session, args, namespace)
     counts = named.counts()
     if session.printer.name == "table":
@@ -61,7 +61,7 @@ def failed(session: Session, args: list[str], namespace: str, limit: int) -> Non
     if limit < 0:
         raise BadArgumentsError("--limit must not be negative")
     named = _open(session, args, namespace)
-    # With the namespace, because `get` and `del` take whole keys.
+    # Print each key with its namespace, because `get` and `del` take whole keys.
     items = (
         item._replace(key=named.namespace + item.key)
         for item in islice(named.failed(), limit or None)
@@ -103,7 +103,8 @@ def _shown_value(session: Session, value: bytes) -> str:
 )
 @_namespace
 @flag("--all", type=BOOL, default=False, help="Requeue all failed items")
-def retry(session: Session, args: list[str], namespace: str, all: bool) -> None:  # noqa: A002  # the flag
+# The parameter `all` shadows a builtin because it is named after the flag --all.
+def retry(session: Session, args: list[str], namespace: str, all: bool) -> None:  # noqa: A002
     """Put items back, and print their number."""
     if len(args) != (1 if all else 2):
         raise BadArgumentsError("queue retry needs the name of a queue, and either a key or --all")
@@ -158,7 +159,7 @@ def _open(session: Session, args: list[str], namespace: str) -> NamedQueue:
 
 
 def _key(word: str) -> bytes:
-    """A key as it is, or in the quotes that `failed` prints."""
+    """Parse a key argument, either literal or in the quoted form that `queue failed` prints."""
     key = os.fsencode(word)
     try:
         return unquote(key[1:-1]) if key.startswith(b'"') and key.endswith(b'"') else key

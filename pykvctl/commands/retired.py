@@ -1,4 +1,4 @@
-"""Commands of etcd's v2 client that have no sound meaning on v3: each names what to type."""
+"""Commands of etcd's v2 client that make no sense on v3; each only prints its replacement."""
 
 import click
 

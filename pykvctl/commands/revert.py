@@ -107,7 +107,10 @@ def revert(
 
 
 def _confirm_neighbours(session: Session, trial: Revert) -> bool:
-    """Whether a dry run finds neighbours; raises CommandError unless the user then agrees."""
+    """Ask the user before a revert of a prefix such as /app also changes keys like /app-prod/.
+
+    Returns whether a dry run finds such keys. Raises CommandError unless the user then agrees.
+    """
     session.client.run(_explained(session, trial.begin()))
     with ProgressLine(session, "comparing") as progress:
         for _ in _steps(session, trial, progress):
@@ -145,7 +148,7 @@ def _revision(session: Session, prefix: bytes, rev: int, at: str) -> int:
 
 
 def _explained(session: Session, plan: Plan[T]) -> Plan[T]:
-    """Keep the client's own texts and hints, which a RequestError would drop."""
+    """Run a plan, keeping the client library's error texts and hints, which RequestError drops."""
     try:
         return (yield from plan)
     except (errors.OutOfRange, errors.ResourceExhausted, errors.RequestTooLarge) as error:

@@ -144,7 +144,7 @@ def revoke_permission(session: Session, args: list[str], prefix: bool, from_key:
 
 
 def _what(key: str, end: str) -> str:
-    """The key as it was typed, or the range."""
+    """Describe a permission's key, as it was typed, or its range for the output."""
     if not end:
         return f"key {key}"
     return f"range [{key}, <open ended>" if end == "\0" else f"range [{key}, {end})"

@@ -50,7 +50,7 @@ snapshot = Group(
 )
 
 _CALLER = "pykvctl/commands/snapshot.py"
-#: Bytes that are gathered for one write; a message has only 32 KiB.
+#: Received data is written in blocks of this size, since one gRPC message has only 32 KiB.
 _WRITE_BYTES = 1 << 20
 
 
@@ -87,17 +87,19 @@ def save(session: Session, /, args: list[str], format: str) -> None:  # noqa: A0
     if not is_stdout(session, name):
         session.streams.line(f"Snapshot saved at {name}")
         if version:
-            # People take etcdctl's words for the release of pykvd.
+            # People mistake etcdctl's "Server version" for the release of pykvd, so a terminal gets
+            # "etcd API version".
             is_terminal = is_fancy(session.streams.stdout, session.environ)
             session.streams.line(f"{'etcd API' if is_terminal else 'Server'} version {version}")
 
 
 def _save_file(session: Session, path: str, wanted: str) -> str:
-    """Download to a temporary file, sync it, and rename it; returns what `fetch` does."""
+    """Download a snapshot to a temporary file, sync and rename it; return the storage version."""
     from pykvd.client.services.saving import SnapshotFile  # noqa: PLC0415 - help needs no client
 
     with closing(SnapshotFile(path)) as output:
-        shown = f"{output.target}.part"  # errors keep etcdctl's words
+        # Error messages name the temporary file as etcdctl does, whatever its real name is.
+        shown = f"{output.target}.part"
         with _worded(lambda why: f"could not open {shown} (open {shown}: {why})"):
             file = output.open()
         with interruptible(), _worded(lambda why: f"write {shown}: {why}"):
@@ -144,7 +146,7 @@ def is_stdout(session: Session, name: str) -> bool:
 
 @contextmanager
 def stream_output(session: Session, name: str) -> Iterator[BinaryIO]:
-    """Open an output for which `is_stream` holds; errors end the command."""
+    """Open standard output, a FIFO or a device for writing; an OSError ends the command."""
     with interruptible(), _worded(lambda why: f"write {name}: {why}"):
         if not is_stdout(session, name):
             with open(name, "wb") as file:
@@ -158,7 +160,10 @@ def stream_output(session: Session, name: str) -> Iterator[BinaryIO]:
 
 @contextmanager
 def _worded(text: Callable[[str], str]) -> Iterator[None]:
-    """Turn an OSError into a CommandError; `text` words all but a failed rename."""
+    """Turn an OSError into a CommandError in etcdctl's words.
+
+    `text` makes the message from the reason, except for a failed rename.
+    """
     try:
         yield
     except (BrokenPipeError, owners.LinkError):
@@ -174,7 +179,7 @@ def _worded(text: Callable[[str], str]) -> Iterator[None]:
 
 def _convert(session: Session, part: str, wanted: str) -> None:
     """Convert the received snapshot to the other format, if requested."""
-    # The server's parts take a while to import.
+    # Import late, because the server's modules take a while to load.
     from pykvd.offline.convert import convert_snapshot, format_of  # noqa: PLC0415
     from pykvd.offline.snapshot_file import RestoreError  # noqa: PLC0415
 
@@ -194,7 +199,8 @@ def _log(session: Session, message: str, *, logger: str = "", **fields: object) 
 
 def fetch(session: Session, client: "Client", file: "SupportsWrite[bytes]") -> str:
     """Write a snapshot to `file`; returns the storage version from the server, if any."""
-    from pykvd.client.services.snapshots import Checksum, Freshness  # noqa: PLC0415 - as above
+    # Import late, so that printing the help does not load the client library.
+    from pykvd.client.services.snapshots import Checksum, Freshness  # noqa: PLC0415
 
     endpoint = client.endpoints[0]
     freshness = Freshness(client.engine)
@@ -210,11 +216,14 @@ def fetch(session: Session, client: "Client", file: "SupportsWrite[bytes]") -> s
         file.write(block)
         checksum.add(block)
 
-    # The file grows with the store, so only an explicit timeout applies.
+    # A snapshot of a large store takes long, so the download has a timeout only if the user has
+    # given --command-timeout.
     timeout_s = session.timeout_s if "command_timeout" in session.given else None
     try:
         with progress_of_bytes(session, "fetching snapshot") as progress:
-            progress(0, -1)  # the server may take long to begin
+            # Show the progress bar at once, because the server may take long to send the first
+            # bytes.
+            progress(0, -1)
             for piece in client.download(
                 SNAPSHOT,
                 rpc.SnapshotRequest(),

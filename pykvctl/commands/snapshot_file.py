@@ -37,7 +37,7 @@ def status(session: Session, args: list[str], max_unpacked_bytes: int) -> None:
     if len(args) != 1:
         raise BadArgumentsError("snapshot status requires exactly one argument")
     printer = session.printer
-    # The server's parts take a while to import.
+    # Import late, because the server's modules take a while to load.
     from pykvd.offline.snapshot_file import snapshot_status  # noqa: PLC0415
 
     with (
@@ -101,7 +101,7 @@ def restore(
         raise BadArgumentsError("snapshot restore takes a filename or --from-data-dir, not both")
     if len(args) != (0 if from_data_dir else 1):
         raise BadArgumentsError("snapshot restore requires exactly one argument")
-    # The server's parts take a while to import.
+    # Import late, because the server's modules take a while to load.
     from pykvd.offline.restore import Target, UsageError  # noqa: PLC0415
     from pykvd.offline.restore import restore as make_directory  # noqa: PLC0415
     from pykvd.store.etcdfiles.bolt.reader import is_etcd  # noqa: PLC0415
@@ -143,7 +143,8 @@ def hint_at_start(
     session: Session, member: dict[str, str], directory: Path, wal_dir: str, *, as_usual: bool
 ) -> None:
     """On a terminal, say what a restore has written and how to start it."""
-    from pykvd.offline.application import is_applications  # noqa: PLC0415 - as above
+    # Import late, because the server's modules take a while to load.
+    from pykvd.offline.application import is_applications  # noqa: PLC0415
 
     words = ["pykvd", "--name", member["name"], "--data-dir", str(directory)]
     words += ["--wal-dir", wal_dir] if wal_dir else []
@@ -155,14 +156,18 @@ def hint_at_start(
         if log_lone_member(session, member):
             made = f"{directory} as a cluster of one member"
             flags = ""
-        # A service cannot open the files that the command makes when root runs it.
+        # If the restore replaced a service's data, suggest no `pykvd` command line: run as root, it
+        # would create files that the service cannot open.
         how = "the server as usual" if as_usual else f"it with `{shlex.join(words)}`{flags}"
     text = f"wrote {made}, and changed no running server; start {how}"
     hint(session.streams, visible(text))
 
 
 def log_lone_member(session: Session, member: dict[str, str]) -> str:
-    """Log and return what a restore without --initial-cluster has made; empty for others."""
+    """Log and return a notice if a restore lacked --initial-cluster, and so made a lone member.
+
+    Returns an empty text otherwise.
+    """
     if member["initial_cluster"] != ALONE:
         return ""
     text = (
@@ -171,5 +176,6 @@ def log_lone_member(session: Session, member: dict[str, str]) -> str:
         "--initial-advertise-peer-urls, and all with the same --initial-cluster NAME=URL,NAME=URL,"
         "...; with --join, restore only one, and start the others without data"
     )
-    session.log("info", text, caller=_CALLER)  # as when ssh or a playbook runs it
+    # The log line is for runs without a terminal, as by ssh or a playbook, which get no hint.
+    session.log("info", text, caller=_CALLER)
     return text

@@ -26,11 +26,11 @@ unpack_limit = flag(
 def snapshot_input(
     session: Session, argument: str, limit: int, *, near: Path | None = None
 ) -> Iterator[Path]:
-    """A plain file with the snapshot, which no server is using; errors end the command.
+    """Yield the snapshot as an unpacked file that no server is using; errors end the command.
 
     A temporary copy is made on the disk of `near`, or else in the system's temporary directory.
     """
-    # The server's parts take a while to import.
+    # Import late, because the server's modules take a while to load.
     from pykvd.offline.snapshot_file import RestoreError  # noqa: PLC0415
     from pykvd.offline.source import plain_snapshot  # noqa: PLC0415
 
@@ -45,12 +45,12 @@ def snapshot_input(
 
 
 def display_name(argument: str) -> str:
-    """What messages call the file."""
+    """Return the name of a snapshot argument for messages; `-` is "standard input"."""
     return "standard input" if argument == "-" else argument
 
 
 def _stream(session: Session, argument: str, stack: ExitStack) -> IO[bytes] | None:
-    """Open what only this process can read; None for an ordinary file."""
+    """Open an argument that names standard input or a descriptor; None for an ordinary file."""
     if argument == "-":
         if session.streams.stdin.isatty():
             raise BadArgumentsError("standard input is a terminal, not a snapshot")

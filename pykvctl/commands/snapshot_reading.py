@@ -96,7 +96,7 @@ def verify(session: Session, args: list[str], max_unpacked_bytes: int) -> None:
 )
 @unpack_limit
 def salvage(session: Session, args: list[str], max_unpacked_bytes: int) -> None:
-    """Write a snapshot, and print what it lacks."""
+    """Write the intact data of a corrupt store to a new snapshot, and print what was lost."""
     if len(args) != 2:
         raise BadArgumentsError("snapshot salvage expects two arguments <filename> <new filename>")
     printer = session.printer

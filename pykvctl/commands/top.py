@@ -63,13 +63,13 @@ EXPENDABLE = (
     "latency",
     "lag",
 )
-#: Characters beside the text of a cell.
+#: The padding that the table adds to the text of each cell, in characters.
 MARGIN = 2
-#: Longer notes may be wrapped.
+#: The note column is counted with at most this width, because longer notes can be wrapped.
 NOTE_WIDTH = 20
-#: Counts every call that was answered, by etcd's name.
+#: The metric, named as in etcd, that counts every gRPC call a member has handled.
 REQUESTS = "grpc_server_handled_total"
-#: What each sample adds to that count: our own Status call.
+#: Each sample adds one Status call to the member's request count, which the rate leaves out.
 OWN_REQUESTS = 1
 PARALLEL = 16
 
@@ -86,7 +86,7 @@ class Release:
 
     @classmethod
     def of(cls, metrics: Samples, sums: dict[str, float]) -> "Release | None":
-        """Read it from /metrics and their sums; None for another server."""
+        """Read a member's release and feature level from its metrics; None if it is not pykvd."""
         version = metrics.label("pykvd_version", "version")
         if not version:
             return None
@@ -99,13 +99,16 @@ class Release:
         )
 
     def cells(self) -> list[str]:
-        """The release, and the agreed level with the higher one that the member could apply."""
+        """Return the table cells "release" and "level".
+
+        The level is the cluster's agreed one, followed by a higher one that the member could apply.
+        """
         highest = f" of {self.highest_level}" if self.highest_level > self.level else ""
         held = ", held" if self.holds_level else ""
         return [visible(f"{self.version} {self.build}".strip()), f"{self.level}{highest}{held}"]
 
     def value(self) -> dict[str, object]:
-        """The value for JSON output."""
+        """Return the release and the feature levels as fields for JSON output."""
         return {
             "release": self.version,
             "build": self.build,
@@ -147,7 +150,7 @@ class Row:
     latency_s: float | None = None
 
     def cells(self) -> list[str]:
-        """As texts, in the order of `TITLES`."""
+        """Return the row's table cells as texts, in the order of `TITLES`."""
         status = self.status
         name = visible(self.name or self.endpoint)
         if status is None:
@@ -178,7 +181,7 @@ class Row:
         ]
 
     def value(self) -> object:
-        """The value for JSON output."""
+        """Return the row as an object for JSON output."""
         status = self.status
         if status is None:
             return {"endpoint": self.endpoint, "error": self.note, "name": self.name}
@@ -200,7 +203,7 @@ class Row:
 
 
 def compare(before: list[Reading], now: list[Reading]) -> list[Row]:
-    """Rows of a reading, with rates since the one before it."""
+    """Return a table row for each endpoint's sample, with rates since the previous sample."""
     answered = [each.status for each in now if each.status is not None]
     newest = max((status.raftIndex for status in answered), default=0)
     earlier = {each.endpoint: each for each in before}
@@ -309,7 +312,7 @@ def _read_one(session: Session, endpoint: Endpoint, members: list[rpc.Member]) -
 
 
 def _refresh(session: Session, looks: Iterator[list[Row]], count: int) -> None:
-    """Draw rows in place until Ctrl-C, which is how this ends, or `count` times."""
+    """Redraw the table in place until Ctrl-C, which is no error, or `count` times."""
     from rich.live import Live  # noqa: PLC0415
 
     with (

@@ -69,7 +69,7 @@ def _check_format(form: str, known: tuple[str, ...]) -> None:
 def export(
     session: Session, args: list[str], form: str, rev: int, at: str, with_leased: bool
 ) -> None:
-    """Write a file."""
+    """Export the keys with a prefix to a file or to standard output."""
     if len(args) not in {1, 2}:
         raise BadArgumentsError("export command needs a prefix ('' for all) and an optional file")
     _check_format(form, FORMATS)
@@ -79,7 +79,8 @@ def export(
     name = path_meant(args[1]) if len(args) > 1 else "-"
     suffix = name.rpartition(".")[2].lower()
     form = form or next((f for f in (suffix, session.flags.write_out) if f in FORMATS), "yaml")
-    # The output comes first: its reader must also learn of a failure before the first key.
+    # Open the output first, so that the reader of a stream also learns of a failure that happens
+    # before the first key.
     with export_output(session, name) as output:
         with naming_oldest(session, prefix):
             if at:
@@ -97,7 +98,8 @@ def _write_keys(
     session: Session, output: Output, prefix: bytes, rev: int, form: str, with_leased: bool
 ) -> tuple[int, int]:
     """Write the keys, and warn of what a file cannot hold; returns their number and revision."""
-    client = session.client  # it may ask for a password
+    # Connect before the progress line starts, because connecting may prompt for a password.
+    client = session.client
     left_out = 0
     jobs = set[bytes]()
     with ProgressLine(session, "exporting") as progress:
@@ -168,7 +170,8 @@ def _import(
         session.printer.unsupported()
     dump = Dump(with_leased, named=bool(form))
     place = partial(moved, prefix=prefix, to=target, any_prefix=any_prefix)
-    client = session.client  # a password comes before the file on standard input
+    # Connect first: on standard input, a password comes before the content of the file.
+    client = session.client
     with (
         ending_by_signal(),
         closing(Wanted()) as wanted,
@@ -184,7 +187,8 @@ def _import(
         if prune and not wanted.count:
             text = f"{args[0]} has no keys; to delete all, use `pykvctl del --prefix`"
             raise CommandError(text, ExitCode.INVALID_INPUT)
-        if not wanted.count:  # as from a pipe whose first command has failed
+        # An empty input may come from a pipe whose first command has failed, so warn of it.
+        if not wanted.count:
             session.streams.error_line(f"Warning: {args[0]} has no keys")
         job = Import(client, wanted, session.full_timeout_s)
         _warn_of_jobs(session, job, dry_run=dry_run)
@@ -208,7 +212,7 @@ def _import(
 
 @contextmanager
 def _reporting_writes(session: Session, job: Import) -> Iterator[None]:
-    """Say how far the import came if the block ends early, and whose writes it replaced."""
+    """Report how far an import got if it stops early, and other clients' writes it replaced."""
 
     def outcome(advice: str = "") -> str:
         written = _keys(job.writer.written)
@@ -252,7 +256,7 @@ def _warn_of_jobs(session: Session, job: Import, *, dry_run: bool) -> None:
 def _prefixes(
     args: list[str], to: str | None, *, prune: bool, any_prefix: bool
 ) -> tuple[bytes, bytes]:
-    """The prefix of the keys in the file, and in the store."""
+    """Return the prefix that the imported keys have in the file, and their prefix in the store."""
     if prune and len(args) < 2:
         raise BadArgumentsError("--prune needs the prefix below which keys may be deleted")
     if to is not None and len(args) < 2:
@@ -283,7 +287,8 @@ def _load(
         naming_file(name),
         nullcontext(session.streams.stdin) if name == "-" else open(path_meant(name), "rb") as file,
     ):
-        if file.isatty():  # the user types there
+        # The user types the input on the terminal, where a progress line would be in the way.
+        if file.isatty():
             progress.hide()
 
         def pairs() -> Iterator[Pair]:
@@ -311,7 +316,7 @@ def _keys(count: int) -> str:
 
 
 class _ImportCommand(Command):
-    """v2 had a command of this name; its flags get the hint of retired commands."""
+    """The `import` command, which answers the flags of etcd v2's `import` with a replacement."""
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         if _V2_FLAGS & {word.partition("=")[0] for word in args} and not ctx.resilient_parsing:

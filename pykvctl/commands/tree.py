@@ -115,7 +115,7 @@ def _draw(console: "Console", root: TreeNode, levels: int) -> None:
         style = "bold blue" if node.children else ""
         return Text.assemble((quote(name)[1:-1], style), (text, "dim"))
 
-    # rich's own tree cuts long names.
+    # The branches are drawn by hand, because the Tree class of `rich` truncates long names.
     def hang(node: TreeNode, guides: str, levels: int) -> None:
         children = [*node.children.values()] if levels else []
         for child in children:

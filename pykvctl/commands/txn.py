@@ -26,7 +26,7 @@ T = TypeVar("T")
 )
 @flag("-i", "--interactive", type=BOOL, default=False, help="Print a prompt for each part")
 def txn(session: Session, args: list[str], interactive: bool) -> None:
-    """Read the three parts, send them, print the outcome."""
+    """Read the compares and both branches of a transaction, send it, and print the outcome."""
     if args:
         raise BadArgumentsError("txn command does not accept argument")
     client = session.client
@@ -64,7 +64,8 @@ def _read_part(
         if not text:
             return found, False
         found.append(parse(text))
-    if session.streams.stdin.isatty():  # Ctrl-D must not commit
+    # On a terminal, Ctrl-D aborts the transaction and must not commit it.
+    if session.streams.stdin.isatty():
         raise CommandError("EOF", ExitCode.INVALID_INPUT)
     return found, True
 

@@ -141,7 +141,7 @@ def _explained(
 
 
 def _with_revert(error: errors.EtcdError, text: str = "", separator: str = "\n") -> str:
-    """The text of a refusal, and the advice that the undo of a prefix has noted."""
+    """Return the text of a refused undo, plus any advice on `revert` in the error's notes."""
     advice = [note for note in getattr(error, "__notes__", ()) if note.startswith(GO_BACK)]
     return separator.join([text or str(error), *advice])
 
@@ -197,7 +197,7 @@ def _of_key(
 
 
 def _warn_of_value(session: Session, key: bytes, result: UndoResult, *, dry_run: bool) -> None:
-    """Say so if the undo leaves the value, and how to get the earlier one."""
+    """Warn if an undo changed only the key's expiry, and say how to restore its earlier value."""
     _, before, after, _ = result.changes[0]
     if not (before and after and is_touch(before, after)):
         return
@@ -217,7 +217,8 @@ def _of_prefix(
     keys = [change.before.key for change in result.changes if change.before]
     lines = [f"{head} {len(keys)} of {_total(result)} keys below {quote(prefix)} restored"]
     changed = set(result.skipped)
-    # Scripts may read these lines, so a pipe keeps one for each key.
+    # Scripts may read these lines, so only a terminal gets the already restored keys as a count; a
+    # pipe gets a line for each key.
     if result.already_restored and is_fancy(session.streams.stdout, session.environ):
         lines.append(f"skipped {counted(len(result.already_restored))}: already restored")
         changed.difference_update(result.already_restored)

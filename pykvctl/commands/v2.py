@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 #: Exit status if the server refuses a request; 1 is for wrong arguments.
 REFUSED = ExitCode.BAD_FEATURE
 
-#: Every command of v2 knew this flag.
+#: The flag --peers, which every command of etcd's v2 client accepted.
 PEERS = Option(["-C", "--peers"], type=LIST, default=[], help="Old name of --endpoints")
 
 _TTL = flag("--ttl", type=SECONDS, default=0, help="Seconds after which the key is deleted")
@@ -40,7 +40,7 @@ def use_peers(session: Session, peers: list[str]) -> None:
 
 
 def fail(session: Session, text: str, exit_code: ExitCode = ExitCode.ERROR) -> NoReturn:
-    """Write v2's error line, with its two blanks, and end."""
+    """Print an error as etcd's v2 client did, with two blanks after "Error:", and exit."""
     session.streams.error_line(f"Error:  {text}")
     raise ReportedError(exit_code)
 
@@ -70,7 +70,7 @@ def _exists(key: bytes) -> rpc.Compare:
 
 
 def _conditions(key: bytes, value: str, index: int) -> list[rpc.Compare]:
-    """What `--swap-with-*` and `--with-*` ask for."""
+    """Return the compares for the v2 flags --[swap-]with-value and --[swap-]with-index."""
     conditions = []
     if value:
         conditions.append(
@@ -93,7 +93,7 @@ def _conditions(key: bytes, value: str, index: int) -> list[rpc.Compare]:
 def _transact(
     session: Session, compare: list[rpc.Compare], *success: rpc.RequestOp
 ) -> tuple[rpc.TxnResponse, kvpb.KeyValue | None]:
-    """Run a transaction; if it failed, also the pair as it is now, if there is one."""
+    """Run a transaction; return its response and, if it failed, the compared key's present pair."""
     look = rpc.RequestOp(request_range=rpc.RangeRequest(key=compare[0].key)) if compare else None
     request = rpc.TxnRequest(compare=compare, success=success, failure=[look] if look else [])
     answer = session.client.unary(TXN, request, session.timeout_s)
@@ -297,11 +297,11 @@ def _list(
 
 
 def names_below(keys: Iterator[bytes], base: bytes, *, deep: bool, mark: bool) -> Iterator[bytes]:
-    """Paths that keys make below `base`, each once; with `mark` inner ones end with a slash."""
+    """Yield each distinct path below `base`; with `mark`, paths with children end with a slash."""
     seen: set[bytes] = set()
     for key in keys:
         rest = key[len(base) :]
-        # A slash in front of the first name separates nothing.
+        # A slash at the start of the remaining key is part of the first name, not a separator.
         root = base + b"/" if rest.startswith(b"/") else base
         parts = key[len(root) :].split(b"/")
         for depth in range(1, len(parts) + 1 if deep else 2):

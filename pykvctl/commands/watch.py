@@ -33,7 +33,7 @@ _NO_PROGRESS = "no progress report: etcd's grpc-proxy drops requests for progres
 
 
 class RangeConflictError(Exception):
-    """A range end together with --prefix."""
+    """A watch was given both a range end and --prefix, which exclude each other."""
 
 
 @dataclass(frozen=True)
@@ -121,7 +121,7 @@ def watch(
 
 
 def _print_updates(session: Session, watch: Watch, program: list[str]) -> None:
-    """Print what arrives until the watch ends."""
+    """Print a watch's updates, and run the user's program for each event, until the watch ends."""
     for update in watch:
         if update.response.canceled:
             session.streams.error_line(f"watch was canceled ({update.reason})")

@@ -1,1 +1,1 @@
-"""The way to the servers. Read `endpoints`, `client`, `attempts`, then `diagnosis`."""
+"""Connects to the servers. Read `endpoints`, `client`, `attempts`, then `diagnosis`."""

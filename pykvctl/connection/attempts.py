@@ -1,4 +1,4 @@
-"""Watches the attempts at a call: notices while no server answers, errors in etcdctl's words."""
+"""Observes a call's attempts, to report unreachable servers and give etcdctl's error texts."""
 
 import math
 import threading
@@ -23,9 +23,10 @@ Tell = Callable[[dict[str, str]], None]
 
 
 class Waiting:
-    """Calls `tell` when none of `servers` has answered for `patience_s`, with reasons by address.
+    """Tracks an outage, and calls `tell` once no server has responded for the timeout.
 
-    Used by all threads of a command: an answer to any of them ends the outage.
+    `tell` gets the reason for each server's address. All threads of a command share one instance: a
+    response to any of them ends the outage.
     """
 
     def __init__(self, servers: int, patience_s: float, tell: Tell) -> None:
@@ -56,12 +57,12 @@ class Waiting:
         self._tell(reasons)
 
     def reasons(self) -> dict[str, str]:
-        """Why each server was not reached since the last answer, by address."""
+        """Return why each server was unreachable since the last response, by address."""
         with self._lock:
             return dict(self._reasons)
 
     def end(self) -> None:
-        """Note that a server has answered."""
+        """End the outage, because a server has responded."""
         if self._since is None:
             return
         with self._lock:
@@ -71,7 +72,10 @@ class Waiting:
 
 
 class Attempts:
-    """The attempts that a plan of `pykvd.client` makes; `quiet` prints no notice about them."""
+    """Observes the attempts of one `pykvd.client` plan, and reports their failures to `Waiting`.
+
+    With `quiet`, failures lead to no notice.
+    """
 
     def __init__(
         self, waiting: Waiting, deadline: float = math.inf, *, quiet: bool = False
@@ -102,7 +106,7 @@ class Attempts:
             except BaseException as failure:  # noqa: BLE001 - the plan decides
                 if isinstance(failure, CallError):
                     self.failure = failure
-                    # A member without a leader has been reached.
+                    # A "no leader" error is no outage: the member that sent it was reached.
                     self._unreported = None if kind_of(failure) is NoLeader else failure
                 advance = partial(plan.throw, failure)
             else:
@@ -121,19 +125,21 @@ class Attempts:
             self.address = step.stream.endpoint.address
 
     def explain(self, error: EtcdError) -> RequestError:
-        """Convert an error of the plan to that of etcd's client."""
+        """Convert an error of `pykvd.client` to the error that etcd's Go client would give."""
         if error.timed_out and error.code != Code.DEADLINE_EXCEEDED:
             self.address = ""
             return UnreachedError(error.message)
-        # At the deadline the server's answer may arrive before the transport gives up by itself.
+        # At the deadline the server's own error may arrive before the transport times out. Report
+        # both cases as the same timeout.
         if time.monotonic() >= self._deadline:
             return RequestError("DeadlineExceeded", DEADLINE)
-        # The failure may be an earlier one, such as the refusal of a ticket.
+        # Use the last recorded failure only if it caused this error: it may stem from an earlier
+        # attempt, such as the refusal of a ticket.
         is_cause = self.failure is not None and self.failure.message in error.message
         return request_error(self.failure if self.failure and is_cause else error)
 
 
 def request_error(failure: CallError | EtcdError) -> RequestError:
-    """A failure with the name of its code as Go writes it."""
+    """Convert a failed call to a RequestError, with the gRPC code spelled as in Go."""
     name = Code(failure.code).name.title().replace("_", "")
     return RequestError("Canceled" if name == "Cancelled" else name, failure.message)

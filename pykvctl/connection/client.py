@@ -38,7 +38,7 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
-#: The shortest timeout that a flag can name. It expires before a call is sent.
+#: The shortest timeout that a flag can name, in seconds; it expires before a call is sent.
 NANOSECOND = 1e-9
 SEND_LIMIT_BYTES = 2 * 1024 * 1024
 
@@ -89,8 +89,9 @@ class Client:
         return FlagTransport(parse_endpoint(text), self.flags, self._router, self.out_of_space)
 
     def only(self, endpoint: Endpoint) -> "Client":
-        """The same client for calls of one endpoint."""
-        endpoint.text.encode()  # raises UnicodeEncodeError, which ends the command
+        """Return a copy of this client that sends all its calls to one endpoint."""
+        # Raises UnicodeEncodeError, which ends the command, if the endpoint is not valid UTF-8.
+        endpoint.text.encode()
         client = copy(self)
         client.endpoints = [endpoint]
         client._only = endpoint.text
@@ -156,7 +157,7 @@ class Client:
         self.runner.close(self.engine.shut_watches)
 
     def skip_silent(self, timeout_s: float) -> None:
-        """Rotate `endpoints`, so that all calls begin with one that answers."""
+        """Rotate `endpoints`, so that all calls begin at an endpoint that responds."""
         if len(self.endpoints) > 1:
             from pykvctl.connection.racing import first_to_answer  # noqa: PLC0415
 
@@ -186,10 +187,11 @@ class Client:
         quiet: bool = False,
         may_refuse: bool = False,
     ) -> Resp:
-        """Return the answer; raises RequestError. `timeout_s` None waits for a server for ever.
+        """Make a unary call and return its response; raises RequestError.
 
-        `quiet` logs no failure and prints no notice, for callers that expect failures.
-        With `may_refuse` only the server's refusals are left to the caller.
+        With `timeout_s` None it waits for a server for ever. `quiet` logs no failure and prints no
+        notice, for callers that expect failures. With `may_refuse` only the server's refusals are
+        left to the caller.
         """
         timeout = seconds(timeout_s)
         attempts = Attempts(self._waiting, self.engine.deadline(timeout), quiet=quiet)
@@ -209,13 +211,16 @@ class Client:
             return answer
 
     def check_readable(self, key: bytes, timeout_s: float | None) -> None:
-        """Fail as `get` would, with its log line, before a plan whose calls log nothing."""
+        """Check that a key can be read, and else fail with the error and log line of `get`.
+
+        Commands call this before a plan whose own calls log nothing.
+        """
         self.unary(RANGE, rpc.RangeRequest(key=key, count_only=True), timeout_s)
 
     def ask_once(
         self, method: Method[Req, Resp], request: Req, timeout_s: float, extra: Metadata = ()
     ) -> Resp:
-        """Try the first endpoint once, unless it refuses the token.
+        """Send a request to the first endpoint, and retry only if the auth token is refused.
 
         Raises RequestError, which is not logged.
         """
@@ -249,10 +254,10 @@ class Client:
         reach_s: float,
         before: Callable[[str, Metadata, float], Plan[None]] | None = None,
     ) -> Iterator[Resp]:
-        """The answers of a server stream; raises RequestError.
+        """Yield the responses of a server stream; raises RequestError.
 
-        `timeout_s` is for all of them, `reach_s` for finding an endpoint that can be reached.
-        For `before` see `Engine.download`.
+        `timeout_s` limits the whole stream, `reach_s` the search for an endpoint that can be
+        reached. For `before` see `Engine.download`.
         """
         timeout = seconds(timeout_s)
         deadline = self.engine.deadline(timeout)
@@ -287,7 +292,10 @@ class Client:
         return self._run(plan, Attempts(self._waiting, deadline))
 
     def run_logged(self, plan: Plan[T], path: str, *, may_refuse: bool = False) -> T:
-        """Like `run`, and log a failure under the method `path`; see `unary` for `may_refuse`."""
+        """Run a plan, and log its failure under the gRPC method `path`.
+
+        See `unary` for `may_refuse`.
+        """
         attempts = Attempts(self._waiting)
         with self._reported(path, attempts, may_refuse=may_refuse):
             return self._run(plan, attempts)
@@ -316,7 +324,7 @@ def seconds(timeout_s: float | None) -> float | None:
 
 
 def _check_answer(request: Message, answer: Message) -> None:
-    """Reject an answer that does not match its transaction: callers rely on its shape."""
+    """Reject a transaction's response whose operations differ from those that were requested."""
     if isinstance(request, rpc.TxnRequest) and isinstance(answer, rpc.TxnResponse):
         holds = answer.succeeded or not request.compare
         branch = request.success if holds else request.failure

@@ -22,9 +22,9 @@ CLUSTER = Option(
 
 
 def fall_back(session: Session, error: str) -> "Leaderless":
-    """Show the local state of one member after a call was not answered.
+    """After a call failed for lack of a leader, return one member's local view of the cluster.
 
-    Writes the error, the reason, and that the following is only from that member. Raises
+    Writes the error, the reason, and that the following output is only from that member. Raises
     CommandError with the error if the reason is not a missing leader.
     """
     found = session.why_unanswered()

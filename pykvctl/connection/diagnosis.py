@@ -14,9 +14,10 @@ from pykvd.common.etcd.methods import MEMBER_LIST, STATUS
 from pykvd.common.gotext.quoting import visible
 from pykvd.pb import rpc_pb2 as rpc
 
-#: How long a member is given to answer; the command has waited already.
+#: Timeout in seconds for probing a member; short, because the command has waited already.
 PROBE_S = 1.0
-#: The same through another member, which waits 2 s for the silent ones.
+#: Timeout in seconds for probing a member through a peer, which itself waits 2 s for members that
+#: do not respond.
 RELAYED_S = 3.0
 PARALLEL = 16
 
@@ -41,7 +42,7 @@ class Leaderless:
 
 
 def find_out(client: Client) -> Leaderless | None:
-    """Ask all members; returns None if there is a leader, or if none answers."""
+    """Ask all members, and describe the cluster if it has no leader; None if none responds."""
     with ThreadPoolExecutor(PARALLEL) as pool:
         clients = [client.only(endpoint) for endpoint in client.endpoints]
         told = zip(clients, pool.map(_list, clients), strict=True)
@@ -60,7 +61,7 @@ def find_out(client: Client) -> Leaderless | None:
 
 
 def _from_health(client: Client) -> Leaderless | None:
-    """Read the reason from /health, which needs no login."""
+    """Describe a leaderless cluster from the endpoints' /health pages, which need no login."""
     with ThreadPoolExecutor(PARALLEL) as pool:
         answers = pool.map(lambda each: read_health(each, client.flags, PROBE_S), client.endpoints)
     for answer in answers:
@@ -72,7 +73,7 @@ def _from_health(client: Client) -> Leaderless | None:
 
 
 def _list(client: Client) -> rpc.MemberListResponse | None:
-    """The members as one of them knows them; also without a majority."""
+    """Return one member's own member list, which needs no majority; None on failure."""
     with suppress(RequestError):
         return client.ask_once(MEMBER_LIST, rpc.MemberListRequest(linearizable=False), PROBE_S)
     return None
@@ -93,7 +94,8 @@ def _probe(
             return client.only(endpoint).ask_once(STATUS, rpc.StatusRequest(), PROBE_S)
         except RequestError as error:
             if not error.is_a(Unavailable):
-                return rpc.StatusResponse()  # It answers, if only with a refusal.
+                # The member has refused the request, so it is up: count it as responding.
+                return rpc.StatusResponse()
             reason = reason_of(error.details).rpartition("connect: ")[2]
             if error.is_a(DeadlineExceeded):
                 reason = f"silent for {PROBE_S:g}s"

@@ -12,7 +12,8 @@ _PROXIED = "; through HTTPS_PROXY: "
 _DIAL = "transport: Error while dialing: dial {network}"
 _HANDSHAKE = "transport: authentication handshake failed: "
 _UNTRUSTED = _HANDSHAKE + "tls: failed to verify certificate: x509: "
-#: Patterns for the reasons of both transports, and etcd's texts; the first that matches counts.
+#: Maps patterns of the connection errors of both transports to etcd's texts for them. The first
+#: pattern that matches is used.
 _TEXTS = (
     (r"^lookup \S+: (?!no such host)", _DIAL + ": {reason}"),
     ("Connection refused", _DIAL + " {address}: connect: connection refused"),

@@ -10,7 +10,10 @@ from pykvd.daemon.protocol import Hello
 
 
 def attach(directory: str, timeout_s: float) -> Attachment:
-    """Become a user of its server, and start that if need be. Raises CommandError."""
+    """Attach to the server of a `pykvd.open` directory, starting it if needed.
+
+    Raises CommandError.
+    """
     attachment = Attachment(directory, Hello("tool", VERSION))
     if os.access(directory, os.X_OK) and not os.path.exists(attachment.files.lock):
         from pykvd.offline.application import is_restored_alone  # noqa: PLC0415 - slow

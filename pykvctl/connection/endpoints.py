@@ -38,5 +38,5 @@ def parse_endpoint(text: str) -> Endpoint:
 
 
 def parse_endpoints(texts: list[str]) -> list[Endpoint]:
-    """All endpoints of the flag."""
+    """Parse each of the addresses in a list such as that of --endpoints."""
     return [parse_endpoint(text) for text in texts]

@@ -28,7 +28,10 @@ def enforced_quotas(client: "Client") -> list[Quota]:
 
 
 def full_prefixes(client: "Client") -> list[Quota]:
-    """The quotas without room for a client's refused puts; else those whose usage is hidden."""
+    """Return the prefix quotas that have no room for the client's refused puts.
+
+    If none is known to be full, return the matching quotas whose usage the user may not see.
+    """
     refused = client.out_of_space
     puts = list(puts_of(rpc.TxnRequest.FromString(refused.get(TXN.path, b""))))
     if PUT.path in refused:

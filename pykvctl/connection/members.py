@@ -1,4 +1,4 @@
-"""Finds members: those that answer, and by name."""
+"""Finds the members that respond, and the member that a user names by ID or name."""
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
@@ -18,7 +18,8 @@ from pykvd.common.gotext.quoting import quote, visible
 from pykvd.pb import pykvd_pb2 as pb
 from pykvd.pb import rpc_pb2 as rpc
 
-#: Shorter hexadecimal words, such as `db1`, may be names.
+#: A hexadecimal argument with fewer digits than this, such as `db1`, may be a member's name and not
+#: its ID.
 ID_DIGITS = 13
 NEEDS_ID = (
     "scripts must give the ID, from `pykvctl member list`; names work only on a terminal, and "
@@ -60,7 +61,8 @@ def find_member(session: Session, word: str, refusal: Callable[[ValueError], str
         spelt: int | ValueError = parse_uint(word, 16)
     except ValueError as error:
         spelt = error
-    takes_names = session.streams.stdout.isatty()  # scripts keep etcdctl's refusal
+    # Member names work only on a terminal; scripts get etcdctl's error for anything but an ID.
+    takes_names = session.streams.stdout.isatty()
     if isinstance(spelt, int) and (len(word) >= ID_DIGITS or not takes_names):
         return spelt
     if isinstance(spelt, ValueError) and not takes_names:
@@ -87,7 +89,7 @@ def _listing(members: list[rpc.Member]) -> str:
 
 
 def member_names(environ: Mapping[str, str], given: Mapping[str, Any]) -> list[tuple[str, str]]:
-    """For completion: names with their IDs. It never prompts, prints or waits for long."""
+    """Return member names and IDs for shell completion, without prompts, output or long waits."""
     limit = {"dial_timeout": SECOND} if "ETCDCTL_DIAL_TIMEOUT" not in environ else {}
     session = Session(Streams(BytesIO(), BytesIO(), BytesIO()), environ, limit | dict(given))
     try:

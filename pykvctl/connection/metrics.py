@@ -45,7 +45,7 @@ def read_history(
 
 
 def is_listening(endpoint: Endpoint, flags: GlobalFlags, timeout_s: float) -> bool:
-    """Whether its port accepts a connection; only a direct connection shows that."""
+    """Whether an endpoint's port accepts a direct connection; False if only a proxy is allowed."""
     address = endpoint.locate()
     if "" not in _routes(endpoint, flags):
         return False
@@ -81,7 +81,10 @@ def http_get(
 
 
 def _routes(endpoint: Endpoint, flags: GlobalFlags) -> list[str]:
-    """The usable routes to an endpoint; the command's calls warn of the others."""
+    """Return the valid proxy URLs for an endpoint, with "" for a direct connection.
+
+    The command's gRPC calls warn of the invalid ones.
+    """
     with suppress(ValueError):  # a malformed address fails when it is dialled
         routes = Router(flags.proxy).routes(endpoint.locate())
         return [url for url in routes if not url or re.fullmatch(URL_PATTERN, url)]

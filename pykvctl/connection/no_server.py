@@ -22,11 +22,13 @@ def no_server_hints(
     for endpoint in endpoints:
         if not reasons.get(endpoint.address, "").endswith(_NO_LISTENER):
             return []
-        if any(router.routes(endpoint.locate())):  # it may be the proxy that has refused
+        # If a proxy is in use, it may be the proxy and not the server that refused the connection.
+        if any(router.routes(endpoint.locate())):
             return []
     addresses = dict.fromkeys(endpoint.address for endpoint in endpoints)
     errors = dict.fromkeys(reasons[address].rpartition(": ")[2] for address in addresses)
-    can_serve = find_spec("pykvd.server") and not server_refusal("")  # not in pykvd-client
+    # The package pykvd-client has no server that the hint could tell the user to start.
+    can_serve = find_spec("pykvd.server") and not server_refusal("")
     if can_serve and not _DEFAULT_ADDRESSES.isdisjoint(addresses):
         start = f"start a server with `{typed_name('pykvd')}`"
     else:

@@ -8,7 +8,7 @@ from pykvd.common.etcd.methods import RANGE
 from pykvd.pb import kv_pb2 as kvpb
 from pykvd.pb import rpc_pb2 as rpc
 
-#: Pairs in one answer at most; with values of 1.5 MiB that stays below gRPC's 2 GiB.
+#: The most pairs in one page; with values of 1.5 MiB a response stays below gRPC's 2 GiB.
 PAGE = 1000
 
 

@@ -1,4 +1,4 @@
-"""The deadline of a call that works through a member's whole store."""
+"""Chooses the timeout of a call, such as a defrag, that works through a member's whole store."""
 
 import time
 from collections.abc import Iterable
@@ -10,18 +10,19 @@ from pykvd.client.errors import Unavailable
 from pykvd.common.etcd.methods import STATUS
 from pykvd.pb import rpc_pb2 as rpc
 
-#: Even a busy member with small keys gets through this much of its store in a second.
+#: Even a busy member with small keys processes this many bytes of its store per second.
 BYTES_PER_S = 2_000_000
-#: Between two rounds of asking for the store's size.
+#: Seconds between two rounds of asking the endpoints for the store's size.
 PAUSE_S = 0.1
 
 
 def store_timeout_s(
     session: Session, endpoints: Iterable[Endpoint], *, needs_leader: bool = False
 ) -> float:
-    """The user's timeout; else the default, plus time for the store of a member that answers.
+    """Return the timeout for a call whose duration grows with the store, such as a defrag.
 
-    Waits for such a member for the default timeout.
+    A timeout that the user has set is kept. Otherwise the default is extended by the size that a
+    member reports; the wait for such a member lasts up to the default timeout.
     """
     usual = session.full_timeout_s
     if "command_timeout" in session.given or session.environ.get("ETCDCTL_COMMAND_TIMEOUT"):
@@ -34,7 +35,8 @@ def store_timeout_s(
                 status = session.client.only(endpoint).ask_once(STATUS, rpc.StatusRequest(), usual)
             except RequestError as error:
                 if not error.is_a(Unavailable):
-                    return usual  # it answers, but does not tell its size
+                    # The member responds but does not tell its size, so keep the default timeout.
+                    return usual
             else:
                 if status.leader or not needs_leader:
                     return usual + status.dbSize // BYTES_PER_S

@@ -21,13 +21,14 @@ HEAD_START_S = 0.25
 
 
 def first_to_answer(runner: Runner, endpoints: Sequence[str], timeout_s: float) -> int:
-    """The position of that endpoint; 0 if none answers in time. Its connection stays open."""
+    """Return the index of the first endpoint to respond, or 0; its connection stays open."""
     deadline = time.monotonic() + timeout_s
     outcomes: SimpleQueue[int | None] = SimpleQueue()
 
     def ask(position: int) -> None:
         answers = False
-        with suppress(Exception):  # the command's own call reports wrong flags and addresses
+        # Ignore errors here: the command's own call will report wrong flags and addresses.
+        with suppress(Exception):
             answers = runner.run(_answers(endpoints[position], deadline))
         outcomes.put(position if answers else None)
 
@@ -39,7 +40,7 @@ def first_to_answer(runner: Runner, endpoints: Sequence[str], timeout_s: float) 
             if (found := outcomes.get(timeout=head_start_s)) is not None:
                 return found
             failed += 1
-    # Each call ends at the deadline.
+    # Waiting for the remaining probes needs no timeout, because each ends at the deadline.
     return next((found for _ in endpoints[failed:] if (found := outcomes.get()) is not None), 0)
 
 

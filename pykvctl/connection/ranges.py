@@ -6,7 +6,7 @@ from pykvd.common.gotext.quoting import quote
 
 __all__ = ["ZERO", "check_bounded", "is_beside", "key_range", "prefix_end"]
 
-#: As a range end: no upper bound. As a key together with it: all keys.
+#: The zero byte. As a range end it means no upper bound; as both key and range end, all keys.
 ZERO = FROM_KEY
 
 
@@ -22,7 +22,10 @@ def key_range(
 
 
 def check_bounded(prefix: str) -> None:
-    """Refuse to prune below an unset variable, or below `/app`, which includes `/app-prod/`."""
+    """Refuse --prune for an empty prefix, or for one like `/app` that includes `/app-prod/`.
+
+    An empty prefix often comes from a shell variable that is not set.
+    """
     if not prefix:
         raise BadArgumentsError(
             "--prune with an empty prefix deletes from the whole store; --any-prefix allows that"

@@ -22,12 +22,14 @@ _SOCKET = "/daemon/socket"
 def endpoints_of(
     client: Client, listed: rpc.MemberListResponse, member: rpc.Member
 ) -> list[Endpoint]:
-    """Where to ask a member of the list that `client` got."""
+    """Return the endpoints at which a member of the cluster's member list can be asked."""
     found = parse_endpoints(list(member.clientURLs))
     if len(found) != 1 or not found[0].text.endswith(_SOCKET):
         return found
     if listed.header.member_id == member.ID and len(client.endpoints) == 1:
-        return list(client.endpoints)  # a container may see it at another path
+        # This is the member that sent the list. Keep the endpoint that reached it, because a
+        # container may see its socket at another path.
+        return list(client.endpoints)
     is_unique = sum(each.clientURLs == member.clientURLs for each in listed.members) == 1
     if is_unique and os.path.exists(found[0].address):
         return found
@@ -43,7 +45,10 @@ def ask(
     *,
     quiet: bool = False,
 ) -> Resp:
-    """Call one endpoint; a remote one tells only its status. Raises RequestError."""
+    """Call one endpoint; a member that is reached through a peer supports only Status.
+
+    Raises RequestError.
+    """
     if not endpoint.remote:
         return client.only(endpoint).unary(method, request, timeout_s, quiet=quiet)
     if method.path != STATUS.path:
@@ -52,10 +57,11 @@ def ask(
 
 
 def remote_status(client: Client, endpoint: Endpoint, timeout_s: float) -> rpc.StatusResponse:
-    """What a remote member tells its peer. Raises RequestError."""
+    """Get the status of a member without a client port through a peer. Raises RequestError."""
     try:
         members = client.unary(MEMBERS, pb.MembersRequest(), timeout_s, quiet=True).members
-    except RequestError as error:  # a refusal here says nothing of that member
+    # The peer's refusal says nothing about the remote member, so report it as Unavailable.
+    except RequestError as error:
         raise RequestError("Unavailable", f"cannot ask its peer: {error}") from None
     found = next((each for each in members if endpoint.remote == each.member.ID), None)
     if not found or found.error:

@@ -21,7 +21,9 @@ def check_files(flags: GlobalFlags) -> None:
         if flags.cacert:
             load_ca(context, flags.cacert)
         if flags.cert:
-            os.stat(flags.key)  # of two missing files etcdctl names the key
+            # Check the key file first: if both key and certificate are missing, etcdctl names the
+            # key.
+            os.stat(flags.key)
             load_key_pair(context, flags.cert, flags.key)
     except OSError as error:
         raise BadArgumentsError(opening(error)) from None

@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from pykvd.client.transport import Metadata, Stream, Transport
     from pykvd.client.wire.proxy import Router
 
-#: The API level spoken; servers may refuse clients that are too old.
+#: Metadata with the API version of this client; servers may refuse clients that are too old.
 API_VERSION = ("client-api-version", "3.6.0")
 #: Servers close connections that are probed more often than every five seconds, and etcd's own
 #: client never probes more often than this, whatever the flag is.
@@ -34,7 +34,7 @@ KEEPALIVE_MIN_S = 10.0
 
 
 def uses_tls(endpoint: Endpoint, flags: GlobalFlags) -> bool:
-    """The scheme decides; without one, any TLS flag turns TLS on."""
+    """Whether to use TLS for an endpoint: its scheme decides, or else any TLS flag enables it."""
     if endpoint.tls is not None:
         return endpoint.tls
     files = flags.cacert or flags.cert or flags.key
@@ -42,7 +42,7 @@ def uses_tls(endpoint: Endpoint, flags: GlobalFlags) -> bool:
 
 
 class FlagTransport:
-    """See `pykvd.client.transport.Transport`.
+    """A `pykvd.client` transport that applies the global flags and gives etcdctl's error texts.
 
     A request that fails with "database space exceeded" is stored in `out_of_space`, by its path.
     """
@@ -104,7 +104,7 @@ class FlagTransport:
 
 
 class FlagStream:
-    """See `pykvd.client.transport.Stream`."""
+    """A `pykvd.client` stream that enforces --max-recv-bytes and gives etcdctl's error texts."""
 
     def __init__(
         self,

@@ -25,7 +25,7 @@ class WatchUpdate:
 
     @property
     def is_progress(self) -> bool:
-        """A progress notification without events."""
+        """Whether this update is a progress notification, which has no events."""
         response = self.response
         return not (response.events or response.canceled or response.created) and bool(
             response.header.revision
@@ -71,7 +71,8 @@ class Watch(BaseWatcher[WatchUpdate]):
     def read(self, response: rpc.WatchResponse) -> list[WatchUpdate]:
         """Return the message, without events that were already delivered."""
         if response.watch_id >= FIRST_WATCH_ID and not self._watches.is_behind_etcds_proxy:
-            response.watch_id -= FIRST_WATCH_ID  # `-w protobuf` prints ids, which count from 0
+            # `-w protobuf` prints watch IDs, which count from 0 in etcdctl.
+            response.watch_id -= FIRST_WATCH_ID
         if response.canceled:
             reason = Compacted.text if response.compact_revision else response.cancel_reason
             self._end = WatchUpdate(response, reason or FutureRevision.text)
@@ -85,13 +86,13 @@ class Watch(BaseWatcher[WatchUpdate]):
         return [WatchUpdate(response)]
 
     def end(self, failure: EtcdError | None) -> None:
-        """Report a rollback like a compaction, with a reason of its own."""
+        """End the watch; a rollback of the store is reported like a compaction, with its reason."""
         if isinstance(failure, StoreRolledBack):
             response = rpc.WatchResponse(canceled=True, compact_revision=failure.compact_revision)
             self._end = WatchUpdate(response, failure.message)
         super().end(failure)
 
     def gives_up(self, failure: CallError, seconds: float) -> bool:
-        """End also without a leader, as etcdctl's watches do, if there is no member to go to."""
+        """Whether to end the watch; as in etcdctl, also if no endpoint has a leader."""
         stranded = kind_of(failure) is NoLeader and self._client.engine.pool.all_failed
         return stranded or super().gives_up(failure, seconds)

@@ -2,7 +2,7 @@
 
 from typing import NamedTuple
 
-#: Topics in the order in which they are shown.
+#: The topics by which the help groups the commands, in the order in which they are shown.
 TOPICS = (
     "Keys",
     "Key history",
@@ -23,7 +23,7 @@ class CatalogEntry(NamedTuple):
 
     topic: str
     example: str
-    #: Left out of `pykvctl --help`.
+    #: Whether `pykvctl --help` leaves the command out.
     hidden: bool = False
 
 

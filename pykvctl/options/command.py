@@ -14,7 +14,8 @@ from pykvd.common.flags.values import DURATION, Option
 
 #: Characters that look like a dash, but are not in Unicode's category of dashes.
 _LIKE_DASHES = "\xad\u02d7\u2212\u2796\u2043\u2500\u2501\u30fc\uff70"
-#: What may follow a short flag at once: a format or an address. Other text is a word of prose.
+#: Matches a value that may be attached to a short flag, as in `-wjson`: an output format or an
+#: address. With any other text the argument is an ordinary word and no flag.
 _ATTACHED = "|".join((*FORMATS, r"\S*[.:/]\w\S*", ""))
 
 
@@ -32,14 +33,17 @@ class Command(commands.Command):
         self.usage = usage
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
-        """Also raises BadArgumentsError, for a flag behind a typographic dash."""
+        """Parse the arguments; raises BadArgumentsError for a flag with a typographic dash."""
         arguments = super().parse_args(ctx, args)
         if not ctx.resilient_parsing:
             refuse_pasted_flags(cast("commands.Line", ctx))
         return arguments
 
     def invoke(self, ctx: click.Context) -> None:
-        """Call the function with the session in `ctx.obj`; the global flags are in that."""
+        """Call the command's function with the session, the arguments and its own flags.
+
+        The session is in `ctx.obj`, and has the global flags.
+        """
         assert self.callback
         everywhere = {option.name for option in ctx.find_root().command.params}
         own = {name: value for name, value in ctx.params.items() if name not in everywhere}
@@ -54,7 +58,7 @@ class Group(commands.Group):
 
     @property
     def usage(self) -> str:
-        """The synopsis."""
+        """The group's synopsis for the usage text."""
         return f"{self.name} <subcommand>"
 
 
@@ -68,7 +72,8 @@ def flag(*names: str, **attributes: Any) -> Callable[[Any], Any]:
     return click.option(*names, cls=Option, **attributes)
 
 
-#: etcdutl waits this long for the lock of a file; our commands never wait for one.
+#: The flag --timeout, which is accepted and ignored: etcdutl waits this long for the lock of a
+#: file, but pykvctl never waits for such a lock.
 lock_timeout = flag(
     "--timeout", type=DURATION, default=0, expose_value=False, help="Ignored, for compatibility"
 )
@@ -96,7 +101,7 @@ def _is_dash(letter: str) -> bool:
 
 
 def _meant(name: str, flags: Mapping[str, Option]) -> str:
-    """The word with plain dashes if that is a long flag or short ones, else empty."""
+    """Return a word with plain dashes if that spells a long flag or short flags, else ""."""
     body = "".join("-" if _is_dash(letter) else letter for letter in name).lstrip("-")
     if f"--{body}" in flags:
         return f"--{body}"

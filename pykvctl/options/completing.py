@@ -49,7 +49,8 @@ def candidates(
     line = root.read(before, resilient_parsing=True)
     if line.open_flag is not None:
         return _starting(last, _values(line.open_flag))
-    # What follows `help` is what would follow the program, except for its own flags.
+    # The arguments of `help` are completed like those of pykvctl itself, except for help's own
+    # flags.
     while line.command.name == "help" and (line.args or not last.startswith("-")):
         line = root.read(line.args, resilient_parsing=True)
     node = line.command
@@ -89,13 +90,13 @@ def _arguments(node: Command | Group, line: Line) -> Iterable[Candidate]:
 
 
 def _flags(line: Line, last: str) -> list[Candidate]:
-    """Flags that begin like `last`; behind a `=`, values."""
+    """Return the flags that complete the word `last`, or after `--flag=` the flag's values."""
     name, has_value, start = last[2:].partition("=")
     if has_value:
         option = line.flags.get(f"--{name}")
         found = _starting(start, _values(option) if option is not None else ())
         return [(text if text[0] == ":" else f"--{name}={text}", "") for text, _ in found]
-    # Those of the command first; the global ones are many.
+    # List the command's own flags before the global flags, of which there are many.
     shared = line.find_root().command.params
     ordered = sorted(line.options, key=lambda option: (option in shared, option.long))
     return [(each.long, each.help or "") for each in ordered if each.long.startswith(last)]

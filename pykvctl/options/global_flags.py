@@ -56,7 +56,7 @@ def _switch(name: str, text: str, *, default: bool) -> Option:
     return _flag(name, BOOL, default, text)
 
 
-# Sorted by name: this is the order of usage texts and of the --debug listing.
+# The global flags, sorted by name: usage texts and the --debug listing keep this order.
 GLOBAL_OPTIONS: list[Option] = [
     _flag(
         "--auth-jwt-token", STRING, "", "JWT to authenticate with, instead of --user and --password"

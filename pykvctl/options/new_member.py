@@ -31,7 +31,7 @@ _FLAGS = (
 
 
 def new_member(function: Callable[..., Any]) -> Callable[..., Any]:
-    """Declare these flags for a command."""
+    """Add --name and the --initial-* flags of a new cluster's member to a command."""
     for declare in _FLAGS:
         function = declare(function)
     return function

@@ -72,7 +72,7 @@ def _list_all_commands(screen: HelpScreen) -> None:
 
 
 def _describe(screen: HelpScreen, line: Line, node: Command | Group) -> None:
-    """Add what a command or a group has of its own."""
+    """Add the usage, description and flags of one command or group to the help screen."""
     *above, _ = line.command_path.split()
     name = line.command_path.partition(" ")[2]
     # A group borrows the example of its first command.
@@ -80,7 +80,8 @@ def _describe(screen: HelpScreen, line: Line, node: Command | Group) -> None:
     screen.usage(" ".join([*above, node.usage]), entry.example)
     if isinstance(node, Group):
         screen.table("Commands", sorted(leaves(node)))
-    # Without a text for users, click takes the function's docstring, which repeats the summary.
+    # For a command without `help=`, click takes the function's docstring as the description. Leave
+    # that out, because it only repeats the summary.
     elif node.help and node.help != inspect.getdoc(node.callback):
         screen.text(node.help)
     screen.flags("Flags", (each for each in line.options if each not in {HELP, *GLOBAL_OPTIONS}))

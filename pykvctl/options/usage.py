@@ -47,7 +47,7 @@ def global_flags_text() -> str:
 
 
 def _command_sections(group: Group, path: list[str]) -> list[tuple[str, list[str]]]:
-    """The commands of a group in one section; those of the program under their topics."""
+    """Return the help's lists of commands: one for a group, one per topic for pykvctl itself."""
     if path:
         return [("COMMANDS:", [f"\t{row}" for row in _columns(sorted(leaves(group)))])]
     topics: dict[str, list[tuple[str, str]]] = {topic: [] for topic in TOPICS}

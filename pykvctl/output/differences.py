@@ -20,13 +20,13 @@ INDENT = "    "
 
 
 def _cells(difference: Difference, *, keys_only: bool) -> list[str]:
-    """Sign, key, and the values that exist."""
+    """Return the cells of a difference for a pipe: its sign, its key, and old and new value."""
     values = [quote(pair.value) for pair in difference if pair and not keys_only]
     return [difference.sign, quote(difference.key), *values]
 
 
 def _lines(difference: Difference, *, keys_only: bool, decode: bool) -> list[str]:
-    """For people: sign, key and a summary, and below it the lines that changed."""
+    """Format a difference for people: sign, key and summary, then the lines that changed."""
     head = f"{difference.sign} {quote(difference.key)}"
     if keys_only:
         return [head]
@@ -45,7 +45,7 @@ def show_differences(
     decode: bool = False,
     totals: Callable[[], Mapping[str, object]] = dict,
 ) -> None:
-    """Print them as they come, in JSON between `heads` and `totals`.
+    """Print differences of keys as they come; in JSON between the fields `heads` and `totals`.
 
     A pipe gets quoted values unless `readable` or `decode` is set; see `described` for the latter.
     """
@@ -61,7 +61,8 @@ def show_differences(
     present(
         session,
         lines=lambda: paragraphs if readable or decode else map("\t".join, rows),
-        value=lambda: list(found),  # other formats refuse it, after the work like etcdctl
+        # The other formats are refused, but as in etcdctl only after the work is done.
+        value=lambda: list(found),
         draw=lambda console: draw_lines(console, lines),
     )
 
@@ -86,7 +87,8 @@ def draw_lines(console: "Console", lines: Iterable[str]) -> None:
         style = STYLES.get(line.removeprefix(INDENT)[:1], "")
         bold = "" if line.startswith(INDENT) else "bold "
         if line.isprintable() and not line.endswith(" "):
-            # Laying it out as a `Text` would change nothing, and takes most of a long import.
+            # Print a plain line as a `Segment`: rich's `Text` layout would give the same output,
+            # and takes most of the time of a long import.
             segment = Segment(line, console.get_style(bold + style))
             console.print(Segments([segment], new_lines=True), soft_wrap=True)
         else:

@@ -40,7 +40,7 @@ def _pair(pair: "kvpb.KeyValue", prefix: str = "") -> str:
 
 
 class FieldsPrinter(Printer):
-    """For reading and for grep."""
+    """Prints responses as one `"Name" : value` line per field, for reading and for grep."""
 
     def _print(self, lines: Lines) -> None:
         self.streams.line("\n".join(lines))
@@ -61,7 +61,7 @@ class FieldsPrinter(Printer):
         return [*lines, _field("RaftTerm", header.raft_term)]
 
     def put(self, answer: "rpc.PutResponse") -> None:
-        """The header, then the previous pair."""
+        """Print the response header, then the previous pair if there is one."""
         self._print(self._put(answer))
 
     def _put(self, answer: "rpc.PutResponse") -> Lines:
@@ -69,7 +69,7 @@ class FieldsPrinter(Printer):
         return lines + ([_pair(answer.prev_kv, "Prev")] if answer.HasField("prev_kv") else [])
 
     def get(self, answer: "rpc.RangeResponse", *, value_only: bool = False) -> None:  # noqa: ARG002
-        """The header, the pairs, and whether there are more."""
+        """Print the response header, the pairs, whether there are more, and their count."""
         self._print_many(self._get(answer))
 
     def _get(self, answer: "rpc.RangeResponse") -> Iterator[str]:
@@ -79,7 +79,7 @@ class FieldsPrinter(Printer):
         yield _field("Count", answer.count)
 
     def delete(self, answer: "rpc.DeleteRangeResponse") -> None:
-        """The header, the number of deleted pairs, and the pairs."""
+        """Print the response header, the number of deleted pairs, and the pairs."""
         self._print_many(self._delete(answer))
 
     def _delete(self, answer: "rpc.DeleteRangeResponse") -> Iterator[str]:
@@ -89,7 +89,7 @@ class FieldsPrinter(Printer):
             yield _pair(pair, "Prev")
 
     def txn(self, answer: "rpc.TxnResponse") -> None:
-        """The header, the outcome, and the fields of each answer."""
+        """Print the response header, whether the compares held, and each operation's fields."""
         self._print_many(self._txn(answer))
 
     def _txn(self, answer: "rpc.TxnResponse") -> Iterator[str]:
@@ -105,7 +105,7 @@ class FieldsPrinter(Printer):
                 yield from self._delete(op.response_delete_range)
 
     def watch(self, update: "WatchUpdate") -> None:
-        """The header, then kind and pairs of each event."""
+        """Print the response header, then the type and the pairs of each event."""
         lines = self._header(update.response.header)
         for event in update.response.events:
             lines.append(f'"Type" : {"DELETE" if event.type else "PUT"}')
@@ -115,23 +115,23 @@ class FieldsPrinter(Printer):
         self._print(lines)
 
     def lease_grant(self, answer: "rpc.LeaseGrantResponse") -> None:
-        """The header and the lease."""
+        """Print the response header, and the new lease's ID and TTL."""
         self._print(
             [*self._header(answer.header), self._lease_id(answer.ID), _field("TTL", answer.TTL)]
         )
 
     def lease_revoke(self, lease_id: int, answer: "rpc.LeaseRevokeResponse") -> None:  # noqa: ARG002
-        """The header."""
+        """Print only the response header."""
         self._print(self._header(answer.header))
 
     def lease_keep_alive(self, answer: "rpc.LeaseKeepAliveResponse") -> None:
-        """The header and the lease."""
+        """Print the response header, and the renewed lease's ID and TTL."""
         self._print(
             [*self._header(answer.header), self._lease_id(answer.ID), _field("TTL", answer.TTL)]
         )
 
     def lease_time_to_live(self, answer: "rpc.LeaseTimeToLiveResponse", *, keys: bool) -> None:  # noqa: ARG002
-        """The header, the lease and its keys."""
+        """Print the response header, the lease's ID and TTLs, and its keys."""
         lines = [
             *self._header(answer.header),
             self._lease_id(answer.ID),
@@ -141,13 +141,13 @@ class FieldsPrinter(Printer):
         self._print(lines + [_field("Key", key) for key in answer.keys])
 
     def lease_list(self, answer: "rpc.LeaseLeasesResponse") -> None:
-        """The header and the IDs."""
+        """Print the response header and the ID of each lease."""
         self._print(
             self._header(answer.header) + [self._lease_id(lease.ID) for lease in answer.leases]
         )
 
     def member_list(self, answer: "rpc.MemberListResponse") -> None:
-        """The header, then a paragraph per member."""
+        """Print the response header, then a paragraph per member."""
         lines = self._header(answer.header)
         for member in answer.members:
             lines += [self._id("ID", member.ID), _field("Name", member.name)]
@@ -157,7 +157,7 @@ class FieldsPrinter(Printer):
         self._print(lines)
 
     def alarm(self, answer: "rpc.AlarmResponse") -> None:
-        """The header, then a paragraph per alarm."""
+        """Print the response header, then a paragraph per alarm."""
         lines = self._header(answer.header)
         for item in answer.alarms:
             lines += [self._id("MemberID", item.memberID)]
@@ -165,7 +165,7 @@ class FieldsPrinter(Printer):
         self._print(lines)
 
     def endpoint_health(self, items: Sequence[EndpointHealth]) -> None:
-        """A paragraph per endpoint; took and error are not quoted."""
+        """Print a paragraph per endpoint; its duration and error are not quoted."""
         for item in items:
             self._print(
                 [
@@ -178,7 +178,7 @@ class FieldsPrinter(Printer):
             )
 
     def endpoint_status(self, items: Sequence[EndpointStatus]) -> None:
-        """A paragraph per endpoint."""
+        """Print a paragraph of status fields per endpoint."""
         for item in items:
             self._print(self._status(item))
 
@@ -204,7 +204,7 @@ class FieldsPrinter(Printer):
         ]
 
     def endpoint_hash(self, items: Sequence[EndpointHash]) -> None:
-        """A paragraph per endpoint."""
+        """Print a paragraph per endpoint with its hash and the hashed revision."""
         for item in items:
             self._print(
                 [
@@ -217,7 +217,7 @@ class FieldsPrinter(Printer):
             )
 
     def snapshot_status(self, status: "SnapshotStatus") -> None:
-        """Five lines without a header; the version has no quotes."""
+        """Print a snapshot's hash, revision, key count, size and (unquoted) version."""
         self._print(
             [
                 _field("Hash", status.hash),
@@ -229,7 +229,7 @@ class FieldsPrinter(Printer):
         )
 
     def snapshot_hash(self, answer: "SnapshotHash") -> None:
-        """Three lines."""
+        """Print a snapshot's hash, the hashed revision and the compact revision."""
         self._print(
             [
                 _field("Hash", answer.hash),
@@ -239,11 +239,11 @@ class FieldsPrinter(Printer):
         )
 
     def auth_change(self, done: str, answer: "AuthChange") -> None:  # noqa: ARG002
-        """The header."""
+        """Print only the response header."""
         self._print(self._header(answer.header))
 
     def role_get(self, name: str, answer: "rpc.AuthRoleGetResponse") -> None:  # noqa: ARG002
-        """The header, then three lines per permission."""
+        """Print the response header, then the type, key and range end of each permission."""
         lines = self._header(answer.header)
         for permission in answer.perm:
             lines += [
@@ -254,7 +254,7 @@ class FieldsPrinter(Printer):
         self._print(lines)
 
     def role_list(self, answer: "rpc.AuthRoleListResponse") -> None:
-        """The header, then all names on one line."""
+        """Print the response header, then all role names on one line."""
         self._print(
             [*self._header(answer.header), " ".join(['"Roles" :', *map(quote, answer.roles)])]
         )

@@ -26,10 +26,12 @@ if TYPE_CHECKING:
 
 Json = dict[str, Any]
 
-# Go escapes what could end a script element, and the two separators that JavaScript refuses.
+# Escape as Go's JSON encoder does: the characters that could end an HTML script element, and the
+# two line separators that JavaScript refuses.
 _ESCAPES = str.maketrans(
     {"<": "\\u003c", ">": "\\u003e", "&": "\\u0026", "\u2028": "\\u2028", "\u2029": "\\u2029"}
-    # Not Go: terminals obey these control characters, which JSON allows in strings.
+    # Unlike Go, also escape U+007F to U+009F: JSON allows these control characters in strings, but
+    # terminals obey them.
     | {chr(code): f"\\u{code:04x}" for code in range(0x7F, 0xA0)}
 )
 _ENCODER = json.JSONEncoder(ensure_ascii=False, separators=(",", ":"))
@@ -41,12 +43,12 @@ _PAIR_FIELDS = (
     b'"value":"%b"',
     b'"lease":%d',
 )
-#: A pair with all fields but the lease.
+#: The JSON template of the most common key-value pair, which has every field but a lease.
 _USUAL_PAIR = b"{%b}" % b",".join(_PAIR_FIELDS[:-1])
 
 
 def dumps(value: object) -> str:
-    """One line of JSON."""
+    """Encode a value as one line of compact JSON, with Go's escapes."""
     return _ENCODER.encode(value).translate(_ESCAPES)
 
 
@@ -149,20 +151,21 @@ def _encode_event(event: kv_pb2.Event) -> bytes:
 
 
 class JsonPrinter(Printer):
-    """One line per answer."""
+    """Prints each response as one line of JSON."""
 
     def _print(self, value: object) -> None:
         self.streams.line(dumps(value))
 
     def message(self, message: "Message") -> None:
-        """Any answer."""
+        """Print any protobuf message as one line of JSON."""
         self.streams.write_pieces(chain(_message_pieces(message), [b"\n"]))
 
     def watch(self, update: "WatchUpdate") -> None:
-        """Capitalised keys, zero values kept at the top."""
+        """Print a watch update in etcdctl's shape: capitalised top-level keys, with zero values."""
         response = update.response
         events = b",".join(map(_encode_event, response.events)).decode()
-        # One write, because the watches of `watch -i` print from their own threads.
+        # Print the update in one write, because the watches of `watch -i` print from their own
+        # threads.
         self.streams.line(
             f'{{"Header":{dumps(to_json(response.header))},"Events":[{events}],'
             f'"CompactRevision":{response.compact_revision},'
@@ -170,16 +173,16 @@ class JsonPrinter(Printer):
         )
 
     def lease_grant(self, answer: "rpc.LeaseGrantResponse") -> None:
-        """The header's fields, then the lease, zero values kept."""
+        """Print the header's fields and the new lease, zero values included, as one object."""
         lease = {"ID": answer.ID, "TTL": answer.TTL, "Error": answer.error}
         self._print(to_json(answer.header) | lease)
 
     def lease_keep_alive(self, answer: "rpc.LeaseKeepAliveResponse") -> None:
-        """The header's fields, then the lease."""
+        """Print the header's fields and the lease's ID and TTL in one object."""
         self._print(to_json(answer.header) | {"ID": answer.ID, "TTL": answer.TTL})
 
     def lease_time_to_live(self, answer: "rpc.LeaseTimeToLiveResponse", *, keys: bool) -> None:  # noqa: ARG002
-        """The header's fields, then the lease with lower-case keys."""
+        """Print the header's fields and the lease, under lower-case names, in one object."""
         lease = {
             "id": answer.ID,
             "ttl": answer.TTL,
@@ -189,12 +192,12 @@ class JsonPrinter(Printer):
         self._print(to_json(answer.header) | lease)
 
     def lease_list(self, answer: "rpc.LeaseLeasesResponse") -> None:
-        """The header's fields, then the IDs."""
+        """Print the header's fields and the list of lease IDs in one object."""
         leases = {"leases": [{"id": lease.ID} for lease in answer.leases]}
         self._print(to_json(answer.header) | leases)
 
     def member_list(self, answer: "rpc.MemberListResponse | MemberChange") -> None:
-        """With `--hex` the identifiers are hexadecimal strings and the shape differs."""
+        """Print the member list; with `--hex` in another shape, with IDs as hexadecimal strings."""
         if not self.hex:
             self.message(answer)
             return
@@ -203,7 +206,7 @@ class JsonPrinter(Printer):
         )
 
     def member_add(self, name: str, peer_urls: str, answer: "rpc.MemberAddResponse") -> None:
-        """With `--hex` in the shape of the list, and the new member beside it."""
+        """Print the response; with `--hex` in the shape of the member list, plus the new member."""
         if not self.hex:
             super().member_add(name, peer_urls, answer)
             return
@@ -212,28 +215,28 @@ class JsonPrinter(Printer):
         self._print({"header": _hex_header(answer), "member": member, "members": members})
 
     def member_change(self, member_id: int, done: str, answer: "MemberChange") -> None:
-        """With `--hex` in the shape of the list."""
+        """Print the response; with `--hex` in the shape of the member list."""
         if self.hex:
             self.member_list(answer)
         else:
             super().member_change(member_id, done, answer)
 
     def endpoint_health(self, items: Sequence[EndpointHealth]) -> None:
-        """A list with an object per endpoint."""
+        """Print a JSON list with the health of each endpoint."""
         self._print([_health(item) for item in items])
 
     def endpoint_status(self, items: Sequence[EndpointStatus]) -> None:
-        """A list with an object per endpoint; `null` if none answered."""
+        """Print a JSON list with the status of each endpoint, or `null` if none responded."""
         self._print(
             [{"Endpoint": item.endpoint, "Status": to_json(item.status)} for item in items] or None
         )
 
     def endpoint_hash(self, items: Sequence[EndpointHash]) -> None:
-        """A list with an object per endpoint."""
+        """Print a JSON list with the hash of each endpoint."""
         self._print([{"Endpoint": item.endpoint, "HashKV": to_json(item.answer)} for item in items])
 
     def snapshot_status(self, status: "SnapshotStatus") -> None:
-        """Zero values kept."""
+        """Print a snapshot's status as one object that includes zero values."""
         self._print(
             {
                 "hash": status.hash,
@@ -245,7 +248,7 @@ class JsonPrinter(Printer):
         )
 
     def snapshot_hash(self, answer: "SnapshotHash") -> None:
-        """Zero values kept."""
+        """Print a snapshot's hash and revisions as one object that includes zero values."""
         self._print(
             {
                 "hash": answer.hash,
@@ -255,7 +258,7 @@ class JsonPrinter(Printer):
         )
 
     def report(self, lines: Iterable[str], value: object) -> None:  # noqa: ARG002
-        """The value, on one line."""
+        """Print `value` as one line of JSON; the text `lines` are for the simple format."""
         self._print(value)
 
 
@@ -280,7 +283,7 @@ def _health(item: EndpointHealth) -> Json:
 
 
 def pair_to_json(pair: "KeyValue | None", *, keys_only: bool) -> object:
-    """As `to_json`, for a result of `pykvd.client`."""
+    """Convert a `KeyValue` of `pykvd.client` to the JSON shape of the protobuf message."""
     if pair is None:
         return None
     return to_json(kv_pb2.KeyValue(**(pair._replace(value=b"") if keys_only else pair)._asdict()))

@@ -17,7 +17,7 @@ _TITLES = ["REVISION", "TIME", "CREATED", "UPDATED", "DELETED", "KEYS"]
 
 
 def show_prefix_history(session: Session, prefix: bytes, found: PrefixHistory) -> None:
-    """One line for each revision."""
+    """Print a line for each revision that changed keys below the prefix."""
     present(
         session,
         lines=lambda: _lines(found),

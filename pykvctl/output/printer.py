@@ -56,7 +56,7 @@ class EndpointHash(NamedTuple):
 
 
 class Printer:
-    """Base of all formats; refuses everything."""
+    """The base class of the output formats; it refuses each response that a subclass omits."""
 
     def __init__(self, name: str, streams: Streams, *, hex_bytes: bool) -> None:
         self.name = name
@@ -64,7 +64,7 @@ class Printer:
         self.hex = hex_bytes
 
     def message(self, message: "Message") -> None:  # noqa: ARG002
-        """Any answer without a form of its own."""
+        """Print a response for which this format has no special layout."""
         self.unsupported()
 
     def unsupported(self) -> None:
@@ -72,113 +72,113 @@ class Printer:
         raise CommandError(f"{self.name} not supported as output format", ExitCode.BAD_FEATURE)
 
     def put(self, answer: "rpc.PutResponse") -> None:
-        """A pair was written."""
+        """Print the response to a put."""
         self.message(answer)
 
     def get(self, answer: "rpc.RangeResponse", *, value_only: bool = False) -> None:  # noqa: ARG002
-        """Pairs; `value_only` leaves the keys out and is for the simple format."""
+        """Print the pairs of a range; in the simple format `value_only` leaves the keys out."""
         self.message(answer)
 
     def delete(self, answer: "rpc.DeleteRangeResponse") -> None:
-        """Pairs were deleted."""
+        """Print the response to a deletion of keys."""
         self.message(answer)
 
     def txn(self, answer: "rpc.TxnResponse") -> None:
-        """A transaction took one of its branches."""
+        """Print which branch a transaction took, and the responses of its operations."""
         self.message(answer)
 
     def watch(self, update: "WatchUpdate") -> None:
-        """Events, progress, or the end of a watch."""
+        """Print a watch update: events, a progress notification, or the end of the watch."""
         self.message(update.response)
 
     def lease_grant(self, answer: "rpc.LeaseGrantResponse") -> None:
-        """A lease was granted."""
+        """Print a lease that was just granted."""
         self.message(answer)
 
     def lease_revoke(self, lease_id: int, answer: "rpc.LeaseRevokeResponse") -> None:  # noqa: ARG002
-        """A lease was revoked."""
+        """Print that a lease was revoked."""
         self.message(answer)
 
     def lease_keep_alive(self, answer: "rpc.LeaseKeepAliveResponse") -> None:
-        """A lease was renewed."""
+        """Print that a lease was renewed."""
         self.message(answer)
 
     def lease_time_to_live(self, answer: "rpc.LeaseTimeToLiveResponse", *, keys: bool) -> None:  # noqa: ARG002
-        """A lease's remaining time; `keys`: whether its keys were requested."""
+        """Print a lease's remaining time; `keys` says whether its keys were requested."""
         self.message(answer)
 
     def lease_list(self, answer: "rpc.LeaseLeasesResponse") -> None:
-        """All leases."""
+        """Print the list of all leases."""
         self.message(answer)
 
     def member_list(self, answer: "rpc.MemberListResponse") -> None:
-        """All members."""
+        """Print the list of the cluster's members."""
         self.message(answer)
 
     def member_add(self, name: str, peer_urls: str, answer: "rpc.MemberAddResponse") -> None:  # noqa: ARG002
-        """A member was added; it will be started as `name` with `peer_urls`."""
+        """Print that a member was added, which will be started as `name` with `peer_urls`."""
         self.message(answer)
 
     def member_change(self, member_id: int, done: str, answer: "MemberChange") -> None:  # noqa: ARG002
-        """A change of a member; `done` is "removed", "updated" or "promoted"."""
+        """Print a member's change; `done` is "removed from", "updated in" or "promoted in"."""
         self.message(answer)
 
     def snapshot_status(self, status: "SnapshotStatus") -> None:  # noqa: ARG002
-        """The content of a snapshot file."""
+        """Print the hash, revision, key count and size of a snapshot file."""
         self.unsupported()
 
     def snapshot_hash(self, answer: "SnapshotHash") -> None:  # noqa: ARG002
-        """Hash of the keys in a snapshot file."""
+        """Print the hash of the keys in a snapshot file."""
         self.unsupported()
 
     def report(self, lines: Iterable[str], value: object) -> None:  # noqa: ARG002
-        """The result of a command that etcdctl lacks: lines of text, or a value for programs."""
+        """Print the result of a command that etcdctl lacks, as `lines` or as a JSON `value`."""
         self.unsupported()
 
     def move_leader(self, leader: int, target: int, answer: "rpc.MoveLeaderResponse") -> None:  # noqa: ARG002
-        """The leadership went from one member to another."""
+        """Print that the leadership has moved from `leader` to `target`."""
         self.message(answer)
 
     def alarm(self, answer: "rpc.AlarmResponse") -> None:
-        """Alarms that are active or were disarmed."""
+        """Print the alarms that are active or were disarmed."""
         self.message(answer)
 
     def endpoint_health(self, items: Sequence[EndpointHealth]) -> None:  # noqa: ARG002
-        """Health of each endpoint."""
+        """Print the result of each endpoint's health check."""
         self.unsupported()
 
     def endpoint_status(self, items: Sequence[EndpointStatus]) -> None:  # noqa: ARG002
-        """Status of each endpoint."""
+        """Print the status of each endpoint's member."""
         self.unsupported()
 
     def endpoint_hash(self, items: Sequence[EndpointHash]) -> None:  # noqa: ARG002
-        """Hash of each endpoint."""
+        """Print the hash of each endpoint's key-value store."""
         self.unsupported()
 
     def auth_change(self, done: str, answer: "AuthChange") -> None:  # noqa: ARG002
-        """A change of a user or a role; `done` describes it."""
+        """Print the response to a change of a user or a role, which `done` describes."""
         self.message(answer)
 
     def auth_status(self, answer: "rpc.AuthStatusResponse") -> None:
-        """Whether authentication is on."""
+        """Print whether authentication is on."""
         self.message(answer)
 
     def user_get(self, name: str, answer: "rpc.AuthUserGetResponse") -> None:  # noqa: ARG002
-        """The roles of a user."""
+        """Print the roles of a user."""
         self.message(answer)
 
     def user_list(self, answer: "rpc.AuthUserListResponse") -> None:
-        """All users."""
+        """Print the names of all users."""
         self.message(answer)
 
     def role_get(self, name: str, answer: "rpc.AuthRoleGetResponse") -> None:  # noqa: ARG002
-        """The permissions of a role."""
+        """Print the permissions of a role."""
         self.message(answer)
 
     def role_list(self, answer: "rpc.AuthRoleListResponse") -> None:
-        """All roles."""
+        """Print the names of all roles."""
         self.message(answer)
 
     def downgrade(self, action: str, answer: "rpc.DowngradeResponse") -> None:  # noqa: ARG002
-        """A downgrade; `action` says whether it was validated, started or cancelled."""
+        """Print that a downgrade was validated, started or cancelled, as `action` says."""
         self.message(answer)

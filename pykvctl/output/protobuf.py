@@ -11,24 +11,24 @@ if TYPE_CHECKING:
 
 
 class ProtobufPrinter(Printer):
-    """Bytes for other programs."""
+    """Prints responses as serialised protobuf messages, for other programs to read."""
 
     def message(self, message: "Message") -> None:
-        """Any answer."""
+        """Write any response as serialised protobuf, without newline or framing."""
         self.streams.write(message.SerializeToString())
 
     def lease_grant(self, answer: "rpc.LeaseGrantResponse") -> None:
-        """The header only, like etcdctl for leases."""
+        """Write only the response header, as etcdctl does for leases."""
         self.message(answer.header)
 
     def lease_keep_alive(self, answer: "rpc.LeaseKeepAliveResponse") -> None:
-        """The header only."""
+        """Write only the response header, as etcdctl does for leases."""
         self.message(answer.header)
 
     def lease_time_to_live(self, answer: "rpc.LeaseTimeToLiveResponse", *, keys: bool) -> None:  # noqa: ARG002
-        """The header only."""
+        """Write only the response header, as etcdctl does for leases."""
         self.message(answer.header)
 
     def lease_list(self, answer: "rpc.LeaseLeasesResponse") -> None:
-        """The header only."""
+        """Write only the response header, as etcdctl does for leases."""
         self.message(answer.header)

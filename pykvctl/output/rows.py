@@ -47,7 +47,7 @@ def alarm_name(alarm: int) -> str:
 
 
 def yes_no(value: bool) -> str:
-    """`true` or `false`."""
+    """Spell a boolean as Go prints it: `true` or `false`."""
     return "true" if value else "false"
 
 
@@ -67,7 +67,7 @@ def member_rows(answer: "rpc.MemberListResponse") -> Rows:
 
 
 def health_rows(items: Sequence[EndpointHealth]) -> Rows:
-    """One row per endpoint."""
+    """Return a table row with the health of each endpoint."""
     return [
         [item.endpoint, yes_no(item.healthy), format_duration(item.took), item.error]
         for item in items
@@ -75,7 +75,7 @@ def health_rows(items: Sequence[EndpointHealth]) -> Rows:
 
 
 def status_rows(items: Sequence[EndpointStatus]) -> Rows:
-    """One row per endpoint."""
+    """Return a table row with the status of each endpoint."""
     return [_status_row(item) for item in items]
 
 
@@ -103,19 +103,19 @@ def _status_row(item: EndpointStatus) -> list[str]:
 
 
 def hash_rows(items: Sequence[EndpointHash]) -> Rows:
-    """One row per endpoint."""
+    """Return a table row with the hash of each endpoint."""
     return [
         [item.endpoint, str(item.answer.hash), str(item.answer.hash_revision)] for item in items
     ]
 
 
 def snapshot_rows(status: "SnapshotStatus") -> Rows:
-    """One row."""
+    """Return the single table row of `snapshot status`."""
     keys = str(status.total_keys)
     size = human_bytes(status.total_size)
     return [[f"{status.hash:x}", str(status.revision), keys, size, status.version]]
 
 
 def snapshot_hash_rows(answer: "SnapshotHash") -> Rows:
-    """One row."""
+    """Return the single table row of `hashkv` for a snapshot file."""
     return [[str(answer.hash), str(answer.revision), str(answer.compact_revision)]]

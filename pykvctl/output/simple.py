@@ -29,7 +29,8 @@ if TYPE_CHECKING:
     from pykvd.pb import rpc_pb2 as rpc
 
 ROOT_ROLE = "root"
-# authpb.Permission.Type: READ 0, WRITE 1, READWRITE 2.
+# The values of authpb.Permission.Type (READ 0, WRITE 1, READWRITE 2) that allow reading, and those
+# that allow writing.
 READING = (0, 2)
 WRITING = (1, 2)
 
@@ -43,7 +44,7 @@ def _hexadecimal(data: bytes) -> bytes:
 
 
 class SimplePrinter(Printer):
-    """The default format."""
+    """Prints responses in etcdctl's default format, as plain lines of text."""
 
     def _data(self, data: bytes) -> bytes:
         return (_hexadecimal(data) if self.hex else data) + b"\n"
@@ -54,21 +55,21 @@ class SimplePrinter(Printer):
         return b"%b\n%b\n" % (pair.key, pair.value)
 
     def put(self, answer: "rpc.PutResponse") -> None:
-        """`OK`, then the previous pair."""
+        """Print `OK`, then the previous pair if there is one."""
         self.streams.write(self._put(answer))
 
     def _put(self, answer: "rpc.PutResponse") -> bytes:
         return b"OK\n" + (self._pair(answer.prev_kv) if answer.HasField("prev_kv") else b"")
 
     def get(self, answer: "rpc.RangeResponse", *, value_only: bool = False) -> None:
-        """Key and value of each pair."""
+        """Print the key and the value of each pair on lines of their own."""
         if value_only:
             self.streams.write_pieces(self._data(pair.value) for pair in answer.kvs)
         else:
             self.streams.write_pieces(map(self._pair, answer.kvs))
 
     def delete(self, answer: "rpc.DeleteRangeResponse") -> None:
-        """The number of deleted pairs, then the pairs."""
+        """Print the number of deleted pairs, then the pairs."""
         self.streams.write_pieces(self._delete(answer))
 
     def _delete(self, answer: "rpc.DeleteRangeResponse") -> Iterator[bytes]:
@@ -76,7 +77,7 @@ class SimplePrinter(Printer):
         yield from map(self._pair, answer.prev_kvs)
 
     def txn(self, answer: "rpc.TxnResponse") -> None:
-        """The branch taken, then an empty line and the output of each request."""
+        """Print SUCCESS or FAILURE, then the output of each operation after an empty line."""
         self.streams.write_pieces(self._txn(answer))
 
     def _txn(self, answer: "rpc.TxnResponse") -> Iterator[bytes]:
@@ -92,7 +93,7 @@ class SimplePrinter(Printer):
                 yield from self._delete(op.response_delete_range)
 
     def watch(self, update: "WatchUpdate") -> None:
-        """Kind, previous pair and pair of each event."""
+        """Print the type, the previous pair and the new pair of each event."""
         parts: list[bytes] = []
         for event in update.response.events:
             parts.append(b"DELETE\n" if event.type else b"PUT\n")
@@ -102,22 +103,22 @@ class SimplePrinter(Printer):
         self.streams.write(b"".join(parts))
 
     def lease_grant(self, answer: "rpc.LeaseGrantResponse") -> None:
-        """The ID and the granted time."""
+        """Print the new lease's ID and TTL."""
         self.streams.line(f"lease {answer.ID:016x} granted with TTL({answer.TTL}s)")
 
     def lease_revoke(self, lease_id: int, answer: "rpc.LeaseRevokeResponse") -> None:  # noqa: ARG002
-        """The ID."""
+        """Print the ID of the revoked lease."""
         self.streams.line(f"lease {lease_id & (1 << 64) - 1:016x} revoked")
 
     def lease_keep_alive(self, answer: "rpc.LeaseKeepAliveResponse") -> None:
-        """The ID and the time, or that it is gone."""
+        """Print the renewed lease's ID and TTL, or that the lease is gone."""
         if answer.TTL > 0:
             self.streams.line(f"lease {answer.ID:016x} keepalived with TTL({answer.TTL})")
         else:
             self.streams.line(f"lease {answer.ID:016x} expired or revoked.")
 
     def lease_time_to_live(self, answer: "rpc.LeaseTimeToLiveResponse", *, keys: bool) -> None:
-        """Time granted and left, and the keys if asked for."""
+        """Print a lease's granted and remaining time, and its keys if they were requested."""
         if answer.grantedTTL == 0 or answer.TTL < 0:
             self.streams.line(f"lease {answer.ID:016x} already expired")
             return
@@ -130,17 +131,17 @@ class SimplePrinter(Printer):
         self.streams.write(text + b"\n")
 
     def lease_list(self, answer: "rpc.LeaseLeasesResponse") -> None:
-        """The number of leases, then their IDs."""
+        """Print the number of leases, then their IDs."""
         lines = [f"found {len(answer.leases)} leases"]
         lines += [f"{lease.ID:016x}" for lease in answer.leases]
         self.streams.line("\n".join(lines))
 
     def member_list(self, answer: "rpc.MemberListResponse") -> None:
-        """One line per member."""
+        """Print one comma-separated line per member."""
         self._rows(member_rows(answer))
 
     def member_add(self, name: str, peer_urls: str, answer: "rpc.MemberAddResponse") -> None:
-        """The ID, and the settings that the new member is to be started with."""
+        """Print the new member's ID, and the variables to start the member with."""
         kind = "as learner " if answer.member.isLearner else ""
         cluster = ",".join(
             f"{name if member.ID == answer.member.ID else member.name}={url}"
@@ -156,33 +157,33 @@ class SimplePrinter(Printer):
         )
 
     def member_change(self, member_id: int, done: str, answer: "MemberChange") -> None:
-        """The ID and the cluster."""
+        """Print what was done to a member, with the IDs of the member and the cluster."""
         self.streams.line(f"Member {member_id:16x} {done} cluster {answer.header.cluster_id:16x}")
 
     def snapshot_status(self, status: "SnapshotStatus") -> None:
-        """One line."""
+        """Print a snapshot's status as one comma-separated line."""
         self._rows(snapshot_rows(status))
 
     def snapshot_hash(self, answer: "SnapshotHash") -> None:
-        """One line."""
+        """Print a snapshot's hash and revisions as one comma-separated line."""
         self._rows(snapshot_hash_rows(answer))
 
     def report(self, lines: Iterable[str], value: object) -> None:  # noqa: ARG002
-        """The lines."""
+        """Print the text `lines`; `value` is for the JSON format."""
         for line in lines:
             self.streams.line(line)
 
     def move_leader(self, leader: int, target: int, answer: "rpc.MoveLeaderResponse") -> None:  # noqa: ARG002
-        """The old and the new leader."""
+        """Print the IDs of the old and the new leader."""
         self.streams.line(f"Leadership transferred from {leader:x} to {target:x}")
 
     def alarm(self, answer: "rpc.AlarmResponse") -> None:
-        """One line per alarm, with a trailing blank as in etcdctl."""
+        """Print one line per alarm, with a trailing blank as in etcdctl."""
         for item in answer.alarms:
             self.streams.line(f"memberID:{item.memberID} alarm:{alarm_name(item.alarm)} ")
 
     def endpoint_health(self, items: Sequence[EndpointHealth]) -> None:
-        """Healthy endpoints on standard output, the others on standard error."""
+        """Print healthy endpoints to standard output, and unhealthy ones to standard error."""
         for item in items:
             if item.healthy:
                 took = format_duration(item.took)
@@ -195,33 +196,33 @@ class SimplePrinter(Printer):
                 )
 
     def endpoint_status(self, items: Sequence[EndpointStatus]) -> None:
-        """One line per endpoint."""
+        """Print one comma-separated line of status per endpoint."""
         self._rows(status_rows(items))
 
     def endpoint_hash(self, items: Sequence[EndpointHash]) -> None:
-        """One line per endpoint."""
+        """Print one comma-separated line per endpoint with its hash."""
         self._rows(hash_rows(items))
 
     def auth_change(self, done: str, answer: "AuthChange") -> None:  # noqa: ARG002
-        """Print the kind of change."""
+        """Print the sentence `done`, which describes the change of a user or a role."""
         self.streams.line(done)
 
     def auth_status(self, answer: "rpc.AuthStatusResponse") -> None:
-        """Two lines."""
+        """Print whether authentication is on, and the auth revision."""
         self.streams.line(
             f"Authentication Status: {yes_no(answer.enabled)}\nAuthRevision: {answer.authRevision}"
         )
 
     def user_get(self, name: str, answer: "rpc.AuthUserGetResponse") -> None:
-        """The name, and the roles on one line."""
+        """Print the user's name, then its roles on one line."""
         self.streams.line(f"User: {name}\n" + " ".join(["Roles:", *answer.roles]))
 
     def user_list(self, answer: "rpc.AuthUserListResponse") -> None:
-        """One name per line."""
+        """Print one user name per line."""
         self._rows([[user] for user in answer.users])
 
     def role_get(self, name: str, answer: "rpc.AuthRoleGetResponse") -> None:
-        """The readable ranges, then the writable ones."""
+        """Print the key ranges that a role may read, then those that it may write."""
         lines = [encode(f"Role {name}")]
         for kind, allowing in (("Read", READING), ("Write", WRITING)):
             lines.append(f"KV {kind}:".encode())
@@ -231,11 +232,11 @@ class SimplePrinter(Printer):
         self.streams.write(b"\n".join(lines) + b"\n")
 
     def role_list(self, answer: "rpc.AuthRoleListResponse") -> None:
-        """One name per line."""
+        """Print one role name per line."""
         self._rows([[role] for role in answer.roles])
 
     def downgrade(self, action: str, answer: "rpc.DowngradeResponse") -> None:
-        """A confirmation, and the version of the cluster."""
+        """Print that the downgrade action succeeded, and the cluster's version."""
         self.streams.line(f"Downgrade {action} success, cluster version {answer.version}")
 
     def _rows(self, rows: Rows) -> None:
@@ -244,7 +245,7 @@ class SimplePrinter(Printer):
 
 
 def _permission(permission: "authpb.Permission") -> bytes:
-    """A key or a range, with a note if it equals a prefix."""
+    """Format a permission's key or range, with a note if the range equals a prefix."""
     key = permission.key
     end = permission.range_end
     if not end:

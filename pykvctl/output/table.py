@@ -86,7 +86,8 @@ def fitted(columns: Sequence[str], rows: Rows, width: int) -> tuple[list[str], R
     left_out = [name for name in columns if name not in cells and name not in empty]
     if fits():
         return *table(), left_out
-    # A broken URL or name could not be copied.
+    # Even the reduced table is too wide. Give each cell a row of its own, because a URL or name
+    # that is broken across lines could not be copied.
     fields = [[n.upper(), t] for row in table()[1] for n, t in zip(cells, row, strict=True)]
     return ["field", "value"], fields, left_out
 
@@ -96,7 +97,7 @@ def _line(parts: list[str]) -> str:
 
 
 def _center(text: str, width: int) -> str:
-    """Centred; the odd blank goes to the right."""
+    """Centre a text within a width; an odd blank goes to the right."""
     left = (width - len(text)) // 2
     return " " * left + text + " " * (width - len(text) - left)
 
@@ -118,7 +119,7 @@ def _width(cell: str, lines: list[str]) -> int:
 
 
 class TablePrinter(Printer):
-    """For the answers that are lists of members or endpoints."""
+    """Prints lists of members or endpoints, and facts about snapshots, as ASCII tables."""
 
     def _draw(self, columns: Sequence[str], rows: Rows) -> None:
         left_out: list[str] = []
@@ -129,25 +130,25 @@ class TablePrinter(Printer):
             hint(self.streams, f"{len(left_out)} more columns do not fit; add `| cat` to see all")
 
     def member_list(self, answer: "rpc.MemberListResponse") -> None:
-        """One row per member."""
+        """Print a table with one row per member."""
         self._draw(MEMBER_COLUMNS, member_rows(answer))
 
     def endpoint_health(self, items: Sequence[EndpointHealth]) -> None:
-        """One row per endpoint."""
+        """Print a table with the health of each endpoint."""
         self._draw(HEALTH_COLUMNS, health_rows(items))
 
     def endpoint_status(self, items: Sequence[EndpointStatus]) -> None:
-        """One row per endpoint."""
+        """Print a table with the status of each endpoint."""
         self._draw(STATUS_COLUMNS, status_rows(items))
 
     def endpoint_hash(self, items: Sequence[EndpointHash]) -> None:
-        """One row per endpoint."""
+        """Print a table with the hash of each endpoint."""
         self._draw(HASH_COLUMNS, hash_rows(items))
 
     def snapshot_status(self, status: "SnapshotStatus") -> None:
-        """One row."""
+        """Print a snapshot's status as a table of one row."""
         self._draw(SNAPSHOT_COLUMNS, snapshot_rows(status))
 
     def snapshot_hash(self, answer: "SnapshotHash") -> None:
-        """One row."""
+        """Print a snapshot's hash and revisions as a table of one row."""
         self._draw(SNAPSHOT_HASH_COLUMNS, snapshot_hash_rows(answer))

@@ -15,13 +15,15 @@ from pykvd.common.gotext.quoting import is_plain, quote, visible
 #: Values up to this length are shown in quotes, unless they have several lines.
 SHORT_BYTES = 60
 MAX_DEPTH = 32
-#: With more differing lines the search for common ones would take too long.
+#: If two values differ in more lines than this, all are shown as removed and added, because a line
+#: diff would take too long.
 MAX_COMPARED_LINES = 2000
 
 _KUBERNETES = b"k8s\0"
 _ENCRYPTED = re.compile(rb"k8s:enc:([a-z]+):v\d+:")
 _JSON_TOKEN = re.compile(r'"[^"\\]*(?:\\.[^"\\]*)*"|\{\s*\}|\[\s*\]|[\w.+-]+|\S')
-#: What `json.loads` may accept. Its refusal of other text takes much longer than this match.
+#: Matches the start of any text that `json.loads` may accept. This test is much faster than letting
+#: `json.loads` refuse other text.
 _JSON_START = re.compile(r'\s*+(?:[{["]|(?:true|false|null|NaN|-?Infinity|[\d.eE+-]++)\s*+\Z)')
 _CONTROL = re.compile("[\x00-\x08\x0b\x0c\x0e-\x1a\x1c-\x1f]")
 #: Fields of ObjectMeta, field 1 of every kind. Naming other fields would need the kind's schema.
@@ -132,7 +134,8 @@ def _json(text: str, size: str) -> Readable | None:
         parsed = json.loads(text)
     except (ValueError, RecursionError):
         return None
-    # Indent the original tokens: printing `parsed` would round numbers.
+    # Indent the value's original JSON tokens, because printing the parsed value would round
+    # numbers.
     lines = []
     line = ""
     depth = 0
@@ -217,14 +220,18 @@ def _message_lines(fields: _Fields, path: str, depth: int) -> Iterator[str]:
         here = "metadata" if (path, number) == ("", 1) else f"{path}{name}"
         if isinstance(content, int):
             yield from [f"{here}: {content}"] * bool(content)
-        elif name == "managedFields":  # long, and about other fields
+        # Show only the size of managedFields, which is long and merely describes the other fields.
+        elif name == "managedFields":
             yield f"{here}: {len(content)} bytes"
         elif content:
             yield from _field_lines(content, here, depth)
 
 
 def _field_lines(content: bytes, path: str, depth: int) -> Iterator[str]:
-    """The wire format does not tell strings from messages: printable text counts as a string."""
+    """Yield the lines for a protobuf field that may be a string, bytes or a nested message.
+
+    The wire format does not tell these apart, so printable text counts as a string.
+    """
     text = _text(content)
     is_string = text is not None and text.isprintable()
     match None if is_string or depth >= MAX_DEPTH else _fields(content):
@@ -236,7 +243,8 @@ def _field_lines(content: bytes, path: str, depth: int) -> Iterator[str]:
             yield from (f"{path}| {line}" for line in _text_lines(str(text)))
         case [(1, int(seconds)), *_] if path.endswith("Timestamp") and 0 < seconds < 1 << 33:
             yield f"{path}: {datetime.fromtimestamp(seconds, UTC):%Y-%m-%dT%H:%M:%SZ}"
-        case [(1, bytes(key)), (2, bytes(value))] if re.fullmatch(rb"[\w./-]+", key):  # a map
+        # A message with a name in field 1 and bytes in field 2 is shown as the entry of a map.
+        case [(1, bytes(key)), (2, bytes(value))] if re.fullmatch(rb"[\w./-]+", key):
             yield from _field_lines(value, f"{path}[{key.decode()}]", depth + 1)
         case fields:
             yield from _message_lines(fields or [], f"{path}.", depth + 1)

@@ -19,7 +19,7 @@ from pykvd.net.tls.issuing import certificate_pem, draft, key_pem, new_key
 CA_LIFE = timedelta(days=3650)
 #: Certificates begin in the past, for machines whose clocks are behind.
 BACKDATE = timedelta(hours=1)
-#: Members refuse smaller keys.
+#: The smallest RSA key, in bits, that members accept.
 MIN_RSA_BITS = 2048
 
 
@@ -28,7 +28,10 @@ class ExpiredError(CommandError):
 
 
 class Authority(NamedTuple):
-    """A CA. `key_file` is its key as it is stored: an encrypted one stays so."""
+    """A certificate authority: its certificate, its private key, and the key's file content.
+
+    `key_file` is the key as it is stored, so an encrypted key stays encrypted.
+    """
 
     certificate: x509.Certificate
     key: ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey
@@ -36,7 +39,7 @@ class Authority(NamedTuple):
 
     @classmethod
     def new(cls) -> Self:
-        """A new CA, with a name of its own: during a rotation two share a file."""
+        """Create a CA with a unique name, because during a rotation two CAs share one file."""
         key = new_key()
         now = datetime.now(UTC)
         name = _name(f"pykvd-ca-{secrets.token_hex(4)}")
@@ -45,7 +48,7 @@ class Authority(NamedTuple):
 
     @classmethod
     def load(cls, certificates: Path, key: Path, ask: Callable[[str], str]) -> Self:
-        """The CA in a file that belongs to `key`; `ask` prompts for a passphrase.
+        """Load the CA whose certificate matches the key file; `ask` prompts for a passphrase.
 
         Raises CommandError, OSError.
         """
@@ -90,7 +93,7 @@ class Authority(NamedTuple):
         return {"tls.key": key_pem(key), "tls.crt": certificate_pem(signed)}
 
     def has_issued(self, certificate: x509.Certificate) -> bool:
-        """Whether it has signed this certificate."""
+        """Whether this CA has signed the given certificate."""
         return is_issuer(self.certificate, certificate)
 
 

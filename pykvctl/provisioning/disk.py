@@ -7,12 +7,13 @@ from pathlib import Path
 
 from pykvd.common.files import durable, owners
 
-#: By suffix. Other files are for their owner alone: settings, too, may get credentials.
+#: File modes by suffix. All other files are readable by their owner alone, because even settings
+#: may contain credentials.
 _MODES = {".crt": 0o644, ".service": 0o644, ".sh": 0o755}
 
 
 def packaged(name: str) -> bytes:
-    """A file of `files/`."""
+    """Return the content of a file that is shipped in this package's directory `files/`."""
     return (files("pykvctl.provisioning") / "files" / name).read_bytes()
 
 
@@ -27,7 +28,7 @@ def content(path: Path) -> bytes:
 
 
 def update(path: Path, data: bytes) -> None:
-    """Write a file, unless it has these bytes."""
+    """Write a file, unless it has exactly this content already."""
     if content(path) != data:
         write(path, data)
 

@@ -27,7 +27,10 @@ class Hosts(NamedTuple):
     ever: Collection[str]
 
     def update(self, endpoints: str) -> str:
-        """Give the present hosts to a list that had all hosts, or that loses a former host."""
+        """Return a list of endpoints without former hosts, and with the present hosts added.
+
+        Only a list that had all hosts, or that loses a former host, is changed.
+        """
         listed = endpoints.split(",")
         former = _urls({*self.ever} - {*self.present})
         kept = [each for each in listed if each not in former]
@@ -38,7 +41,7 @@ class Hosts(NamedTuple):
 
 
 def new(holder: Path, hosts: Sequence[str]) -> bytes:
-    """The file for the certificate in the folder `holder`."""
+    """Return a new `env` file that names the hosts and the certificate in the folder `holder`."""
     values = {"ENDPOINTS": ",".join(_urls(hosts))}
     values |= {name: str(holder.resolve() / file) for name, file in _FILES.items()}
     lines = (f"export ETCDCTL_{name}={shlex.quote(each)}\n" for name, each in values.items())
@@ -70,7 +73,10 @@ def other_endpoints(folder: Path, hosts: Sequence[str]) -> set[str]:
 
 
 def _files(folder: Path) -> list[Path]:
-    """The administrator's last, because it tells where the folder was."""
+    """Return the readable `env` files of a cluster's folder, the administrator's last.
+
+    That file must be updated last, because its paths tell where the folder was before a move.
+    """
     files = [*sorted(folder.glob("users/[!.]*/env")), folder / "admin/env"]
     return [each for each in files if os.access(each, os.R_OK)]
 
@@ -80,7 +86,10 @@ def _urls(hosts: Collection[str]) -> list[str]:
 
 
 def _relocated(folder: Path, file: Path) -> str:
-    """A file's text, without paths into the folder's earlier place or into another copy."""
+    """Return an `env` file's text with its certificate paths pointing into this folder.
+
+    Only paths into the folder's earlier place, or into another copy of it, are replaced.
+    """
     earlier = {Path(each).parent.parent for each in _values(folder / "admin/env", _FILES)}
     holder = re.escape(str(file.parent.relative_to(folder)))
 

@@ -62,7 +62,10 @@ def _holders(folder: ClusterFolder, hosts: Iterable[str]) -> list[Path]:
 
 
 def _end(holder: Path) -> datetime:
-    """The end of a holder's certificate. A damaged one counts as expired: a renewal replaces it."""
+    """Return when the certificate in a folder expires.
+
+    A damaged certificate counts as expired, because a renewal replaces it.
+    """
     try:
         return read_certificates(holder / "tls.crt")[0].not_valid_after_utc
     except (CommandError, FileNotFoundError):

@@ -38,14 +38,17 @@ from pykvctl.provisioning.settings import Settings
 from pykvd.common.files import durable, owners
 from pykvd.net.tls.issuing import certificate_pem
 
-#: Members' certificates also serve clients on the same machine.
+#: Further names in each member's certificate, so that clients on the same machine accept it.
 _LOCAL = ("localhost", "127.0.0.1", "::1")
 _SETTINGS = ("pykvd.conf", *settings.FILES)
 HOST_FILES = (*_SETTINGS, "ca.crt", "tls.crt", "tls.key")
 
 
 class ClusterFolder:
-    """The folder at `path`. `ask` prompts for the passphrase of an encrypted CA."""
+    """The local folder with a cluster's CA, certificates and settings, made by `pykvctl init`.
+
+    `ask` prompts for the passphrase of an encrypted CA.
+    """
 
     def __init__(
         self,
@@ -54,14 +57,14 @@ class ClusterFolder:
         days: int,
         warn: Callable[[str], None] = lambda _: None,
     ) -> None:
-        """New certificates last for `days`.
+        """Use the folder at `path`; the certificates that it issues are valid for `days`.
 
         `warn` is told when an env has lost an endpoint, or the CA's end shortens a certificate.
         """
         self.path = path
         self.admin = path / "admin"
         self.shared = path / "shared.conf"
-        #: Exists while a restore is unfinished.
+        #: A file that exists while a restore of the cluster is unfinished.
         self.restoring = path / "restoring"
         self._old = path / "replaced" / "0.4"
         self._ask = ask
@@ -71,7 +74,7 @@ class ClusterFolder:
 
     @cached_property
     def authority(self) -> Authority:
-        """The CA that signs; during a rotation the new one."""
+        """The CA that signs new certificates; during a CA rotation this is the new CA."""
         try:
             return Authority.load(self.admin / "ca.crt", self.admin / "ca.key", self._ask)
         except ExpiredError as error:
@@ -180,7 +183,7 @@ class ClusterFolder:
         self.update_environments(known)
         for host in set(known) - homes.keys():
             self.remove_host(host)
-        # Last, so that the hosts refuse a folder that is half rebuilt.
+        # Write the history last, so that the hosts refuse a folder that is only half rebuilt.
         disk.write(self.admin / "history", admin["history"])
         self.refresh()
         return has_new_ca
@@ -207,11 +210,12 @@ class ClusterFolder:
         self.refresh()
 
     def update_environments(self, before: Sequence[str] = ()) -> None:
-        """Give each env the folder's present place and hosts; it had `before` until now."""
+        """Update the paths and endpoints in each `env` file; `before` are the earlier hosts."""
         ever = set(self.removed)
         with suppress(CommandError):  # a damaged history must not stop `auth app`
             ever |= {host for state in self.history for host in state.hosts.split(",")}
-        for home in self._folders("hosts"):  # up to 0.5.0 a folder had no history
+        # Up to 0.5.0 a folder had no history, so also take former hosts from each ETCD_JOIN.
+        for home in self._folders("hosts"):
             ever |= settings.joined_hosts(settings.decode(disk.content(home / "pykvd.conf")))
         environment.update(self.path, environment.Hosts(self.hosts, before, ever), self._warn)
 
@@ -220,7 +224,7 @@ class ClusterFolder:
         return self.path / ("hosts" if host in self.hosts else "removed") / host
 
     def missed_restore(self, host: str) -> Path:
-        """A file that exists while a host has data from before a restore."""
+        """Return the path of the file that exists while a host has data from before a restore."""
         return self.home(host) / "missed-restore"
 
     def missed_abort(self, host: str) -> Path:
@@ -228,21 +232,21 @@ class ClusterFolder:
         return self.home(host) / "missed-abort"
 
     def files(self, host: str) -> dict[str, bytes]:
-        """What goes to a host, by name."""
+        """Return the contents of the files that are deployed to a host, by file name."""
         own = {name: (self.home(host) / name).read_bytes() for name in HOST_FILES}
         return own | {"history": disk.content(self.admin / "history")}
 
     def settings(self, host: str) -> Settings:
-        """What a host should run with."""
+        """Return the settings that a host should run with, according to this folder."""
         return settings.of_files(self.files(host), self.home(host))
 
     def place(self, host: str, name: str) -> str:
-        """The file and line that give a host a variable."""
+        """Return the file and line number that set a variable for a host."""
         lines = _typed(self.shared) | _typed(self.home(host) / "pykvd.conf")
         return lines[name][1]
 
     def warnings(self) -> list[str]:
-        """A warning for each line that will not have the intended effect."""
+        """Return a warning for each line of settings that will not have the intended effect."""
         shared = _typed(self.shared)
         own = [_typed(each / "pykvd.conf") for each in self._folders("hosts")]
         found = [
@@ -260,11 +264,12 @@ class ClusterFolder:
         """A warning if root has left files of its own in a user's folder."""
         try:
             return owners.not_given(self.path.rglob("*"), owners.owner_for(self.path), self.path)
-        except OSError:  # another command is changing it
+        # Another command is changing the folder, so skip the check of the files' owners.
+        except OSError:
             return ""
 
     def old_settings(self, host: str) -> Settings:
-        """What 0.4.0 gave a host; for other hosts, the present settings."""
+        """Return the settings that release 0.4.0 gave a host, or else the host's present ones."""
         found = {each.name: each.read_bytes() for each in (self._old / host).glob("*")}
         return settings.of_files(self.files(host) | found, self._old / host)
 
@@ -301,7 +306,10 @@ class ClusterFolder:
             disk.update(each / "history", data)
 
     def _convert(self) -> None:
-        """Give a folder of 0.4.0 its shared.conf; last, so that this can be repeated."""
+        """Convert a folder written by 0.4.0, which has no shared.conf, to the present layout.
+
+        shared.conf is written last, so that an interrupted conversion can be rerun.
+        """
         homes = self._folders("hosts")
         if not homes or any(settings.has_copy(disk.read(each / "pykvd.conf")) for each in homes):
             raise CommandError(f"{self.shared} is missing; each host's pykvd.conf has a copy")
@@ -309,7 +317,8 @@ class ClusterFolder:
             if not (self._old / home.name).exists():
                 settings.parse(disk.read(home / "pykvd.conf"), home / "pykvd.conf")
                 kept = {name: (home / name).read_bytes() for name in _SETTINGS}
-                # So that a key which only the hosts have counts as their edit.
+                # Save the administrator's backup key with the old settings, so that a key which
+                # only the hosts have counts as an edit made on the hosts.
                 disk.write_folder(self._old / home.name, kept | self._copies("backup.key"))
         shared, own = settings.split_old(
             {x: disk.read(self._old / x / "pykvd.conf") for x in self.hosts}
@@ -333,11 +342,12 @@ class ClusterFolder:
         return folder
 
     def renew(self) -> list[Path]:
-        """Give every holder a new key and certificate; returns their folders."""
+        """Renew the key and certificate of every host, user and the admin; return their folders."""
         holders = self.holders()
         signer = self.authority.certificate
         new = {}
-        # A reissued CA that was copied to admin/ca.crt by hand has not reached the other holders.
+        # Add the signing CA to each ca.crt that lacks it: a reissued CA that was copied to
+        # admin/ca.crt by hand has not reached the folders of hosts and users.
         for file in filter(Path.exists, (each / "ca.crt" for each in holders)):
             if signer not in (trusted := read_certificates(file)):
                 new[file] = certificate_pem(*trusted, signer)
@@ -347,7 +357,7 @@ class ClusterFolder:
         return holders
 
     def begin_rotation(self, new: Authority) -> None:
-        """Have all trust a new CA beside the old one, and sign with it from now on.
+        """Add a new CA to every ca.crt beside the old CA, and sign with the new CA from now on.
 
         The new CA may be the old one, reissued with the same key and a later end.
         """
@@ -360,12 +370,13 @@ class ClusterFolder:
                 raise CommandError(
                     "the new CA has the key of the present one, and does not end later"
                 )
-        # The key last: nothing is signed by a CA that some folder does not trust.
+        # Write the new CA's key last, so that nothing is signed by a CA that some folder does not
+        # trust yet.
         bundle = self._trusting(certificate_pem(*trusted, new.certificate))
         self._replace(bundle | {self.admin / "ca.key": new.key_file})
 
     def end_rotation(self) -> None:
-        """Have all trust only the CA that signs."""
+        """Finish a CA rotation: remove every CA but the signing one from each ca.crt."""
         if not self.is_rotating:
             raise CommandError("there is no old CA: --rotate-ca begins a rotation")
         for each in self.holders():
@@ -419,7 +430,8 @@ class ClusterFolder:
         return own | {name: disk.packaged(name) for name in ("pykvd.service", "install.sh")}
 
     def _make_directory(self, path: Path) -> None:
-        # A new folder stays root's, whoever owns its parent: it has the key of the CA.
+        # A cluster folder that root creates stays root's, whoever owns its parent, because it has
+        # the key of the CA.
         owner = owners.owner_for(self.path) if self.path.exists() else None
         durable.make_directory(path.absolute(), 0o700, 0o700, owner=owner)
 

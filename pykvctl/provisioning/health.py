@@ -24,7 +24,7 @@ OTHER_CLUSTER = "it is in another cluster"
 
 
 class Health(NamedTuple):
-    """The cluster at one moment; members go by their hosts."""
+    """The health of a cluster at one moment; members are identified by their host names."""
 
     healthy: frozenset[str]
     """The voters that answer a linearizable read. Alarms do not count: a restart may end them."""
@@ -40,7 +40,10 @@ class Health(NamedTuple):
     """Each alarm's kind and member ID. A store that has reached its quota counts as NOSPACE."""
 
     def can_spare(self, host: str) -> bool:
-        """Whether a majority stays while a member restarts. One or two voters never have that."""
+        """Whether the host's member can be restarted without losing the quorum.
+
+        One or two voters always lose it, so there it is enough that all are healthy.
+        """
         if len(self.healthy) == self.voters in {1, 2}:
             return True
         return 2 * len(self.healthy - {host}) > self.voters
@@ -57,7 +60,7 @@ class Members:
         self._flags = from_flags(paths | {"proxy": proxy})
 
     def health(self) -> Health:
-        """Ask all members. Of several clusters, that with the most healthy members counts."""
+        """Ask all members for their health; if they form several clusters, use the largest."""
         answers = {}
         faults = {}
         with ThreadPoolExecutor() as pool:
@@ -107,31 +110,31 @@ class Members:
             return client.ask_once(methods.AUTH_STATUS, rpc.AuthStatusRequest(), TIMEOUT_S).enabled
 
     def users(self, host: str) -> list[str]:
-        """The names of the users."""
+        """Return the names of the cluster's users, as the member on `host` lists them."""
         with self._client(host) as client:
             return [*client.ask_once(methods.USER_LIST, rpc.AuthUserListRequest(), TIMEOUT_S).users]
 
     def count_keys(self, host: str) -> int:
-        """The number of keys."""
+        """Return the number of keys in the cluster, as the member on `host` counts them."""
         request = rpc.RangeRequest(key=b"\0", range_end=b"\0", count_only=True)
         with self._client(host) as client:
             return client.ask_once(methods.RANGE, request, TIMEOUT_S).count
 
     def disarm(self, host: str, member: int) -> None:
-        """Lift a member's NOSPACE."""
+        """Disarm the NOSPACE alarm of the member with the given ID."""
         request = rpc.AlarmRequest(action="DEACTIVATE", memberID=member, alarm=rpc.NOSPACE)
         with self._client(host) as client:
             client.ask_once(methods.ALARM, request, TIMEOUT_S)
 
     def remove(self, host: str, member: int) -> None:
-        """Have the member on `host` remove another."""
+        """Remove the member with the given ID, by a request to the member on `host`."""
         with self._client(host) as client:
             client.ask_once(methods.MEMBER_REMOVE, rpc.MemberRemoveRequest(ID=member), TIMEOUT_S)
 
     @contextmanager
     def _client(self, host: str) -> Iterator[Client]:
         def ignore(*_: object) -> None:
-            """Callers report failures."""
+            """Ignore the client's failure notices, because the callers report failures."""
 
         endpoints = parse_endpoints([url(host, 2379)])
         with closing(Client(endpoints, self._flags, self._router, None, ignore, ignore)) as client:

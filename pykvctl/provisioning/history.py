@@ -14,7 +14,7 @@ _HEAD = "pykvd folder history 1"
 
 
 class State(NamedTuple):
-    """One line."""
+    """One state of a cluster's folder, which is one line of the file `history`."""
 
     id: str
     digest: str
@@ -33,7 +33,7 @@ def parse(data: bytes, source: object) -> list[State]:
 
 
 def encode(states: Iterable[State]) -> bytes:
-    """The content of the file."""
+    """Return the content of the file `history` for these states."""
     return "\n".join([_HEAD, *map(" ".join, states), ""]).encode()
 
 

@@ -14,11 +14,12 @@ MEMBER = "pykvd-member"
 SSH_USER = "To choose the ssh user, give the host a line `User NAME` in ~/.ssh/config"
 
 _LABEL = r"(?!-)[a-z0-9-]{1,63}(?<!-)"
-# A last label of digits is a mistyped address.
+# Matches a DNS name. A name whose last label has only digits is refused as a mistyped IP address.
 _DNS_NAME = re.compile(rf"(?=.{{1,253}}$)({_LABEL}\.)*(?!\d+$){_LABEL}")
-# A Common Name has 64 characters at most, and the name is also that of a folder.
+# Matches a user name, which must be valid both as a certificate's Common Name (64 characters at
+# most) and as the name of a folder.
 _USER = re.compile(r"\w[\w.@-]{0,63}", re.ASCII)
-# Nothing that systemd or a shell would read as more than text.
+# Matches a backup location without characters that systemd or a shell would interpret.
 _PLACE = re.compile(r"(/|(s3|gs|az)://)[\w.+=@/-]+", re.ASCII)
 
 REQUIRE_AUTH = """\
@@ -55,7 +56,7 @@ ETCD_BACKUP_KEY_FILE=/etc/pykvd/backup.key
 
 
 def parse_hosts(words: Sequence[str]) -> list[str]:
-    """Names and IP addresses, each in one spelling. Raises BadArgumentsError."""
+    """Validate host names and IP addresses, and normalise them. Raises BadArgumentsError."""
     hosts = [_parse_host(word) for word in words]
     for host in hosts:
         if hosts.count(host) > 1:
@@ -95,7 +96,7 @@ def url(host: str, port: int, scheme: str = "https") -> str:
 
 
 def shared_settings(backup_to: str) -> str:
-    """The first shared.conf. Raises BadArgumentsError."""
+    """Return the text of shared.conf for a new cluster. Raises BadArgumentsError."""
     if not backup_to:
         return f"{_SHARED}#ETCD_BACKUP_TO=s3://bucket/path\n"
     if not _PLACE.fullmatch(backup_to):
@@ -107,9 +108,12 @@ def shared_settings(backup_to: str) -> str:
 
 
 def own_settings(host: str, expected: int = 0) -> str:
-    """A host's own lines. It bootstraps a cluster of `expected` members, or else only joins."""
-    # A name may stand for 127.0.1.1 on its own machine, so members listen on all addresses.
-    # Those on loopback share a machine, and each keeps to its own.
+    """Return the lines of pykvd.conf that are specific to a host.
+
+    The host bootstraps a cluster of `expected` members, or with 0 only joins one.
+    """
+    # A host's name may resolve to 127.0.1.1 on the host itself, so members listen on all addresses.
+    # Members with loopback addresses share a machine, so each listens only on its own address.
     is_loopback = re.fullmatch(r"127[\d.]+|::1", host)
     listen, local = (host, host) if is_loopback else ("0.0.0.0", "127.0.0.1")  # noqa: S104
     expect = f"ETCD_BOOTSTRAP_EXPECT={expected}\n" if expected else ""

@@ -20,7 +20,10 @@ FORCE = "ETCD_FORCE_NEW_CLUSTER"
 
 @dataclass
 class Inspection:
-    """One run of a command. A member gets `wait_s` to become healthy."""
+    """Reads the hosts and checks them against the cluster's folder, for one `hosts` command.
+
+    A member gets `wait_s` to become healthy.
+    """
 
     folder: ClusterFolder
     remote: Remote
@@ -61,7 +64,7 @@ class Inspection:
         return witnesses
 
     def compare_users(self) -> None:
-        """Warn of users that get no new certificate, the first time that a member answers."""
+        """Warn of the cluster's users that get no new certificate; once, when a member responds."""
         if not self._has_compared_users and (healthy := self.members.health().healthy):
             with suppress(RequestError):
                 for warning in mismatches.users(self.folder, self.members.users(min(healthy))):
@@ -82,7 +85,8 @@ class Inspection:
         for host, state in self.states.items():
             wanted = self.folder.settings(host)
             changes = sorted(self._changes(host))
-            # Even if the host has it already: its next start would obey.
+            # Refuse ETCD_FORCE_NEW_CLUSTER even if the host has it already, because the member's
+            # next start would obey it.
             if FORCE in wanted:
                 raise CommandError(
                     f"{FORCE} on {host} would expel the other members: delete that line in "
@@ -145,7 +149,7 @@ class Inspection:
         return sorted(self._edited(host) & self._changes(host))
 
     def step(self, host: str, *words: str, extra: Files | None = None) -> str:
-        """Run a step with the host's files, and its variables in `env`."""
+        """Run a step of steps.sh on a host, with the host's files and its variables in `env`."""
         pairs = self.folder.settings(host).items()
         lines = (f"export {k}={shlex.quote(v)}\n" for k, v in pairs if k not in settings.FILES)
         files = {**self.folder.files(host), "env": os.fsencode("".join(lines)), **(extra or {})}

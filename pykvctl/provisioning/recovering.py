@@ -28,7 +28,10 @@ Next, `pykvctl hosts apply --dry-run` shows where the hosts differ."""
 def recover(
     folder: ClusterFolder, remote: Remote, named: Sequence[str], say: Callable[[str], None]
 ) -> list[str]:
-    """Read the named hosts and those they know; returns the skipped ones. Raises CommandError."""
+    """Rebuild the folder from the named hosts and the hosts they know; return those skipped.
+
+    Raises CommandError.
+    """
     found = _read_hosts(remote, named, say)
     if not found:
         raise CommandError("no host has given its files: name another host of the cluster")

@@ -7,7 +7,8 @@ from typing import NamedTuple
 
 from pykvctl.errors import BadArgumentsError
 
-#: Only these leave a checkout, which may also hold the cluster's folder with its CA.
+#: Only these files of a checkout are sent to the hosts, because the checkout may also contain the
+#: cluster's folder with the key of its CA.
 _SOURCES = (
     *("pyproject.toml", "setup.py", "constraints.txt", "README.md", "LICENSE"),
     *("packaging/*.py", "pykvd/**/*", "pykvctl/**/*"),
@@ -15,7 +16,10 @@ _SOURCES = (
 
 
 class Release(NamedTuple):
-    """What pip installs: `target` is a path among `files`. Equal content has an equal `name`."""
+    """A wheel or checkout of pykvd that pip installs on the hosts.
+
+    `target` is a path among `files`. Equal content has an equal `name`.
+    """
 
     name: str
     target: str
@@ -23,7 +27,10 @@ class Release(NamedTuple):
     is_compiled: bool
 
     def with_extras(self, variables: Iterable[str]) -> "Release":
-        """With the extras that members need for these settings; tracing makes another release."""
+        """Return this release with the pip extras that the given settings need.
+
+        With tracing it also gets another name, and so counts as another release.
+        """
         if any(each.endswith("_ENABLE_DISTRIBUTED_TRACING") for each in variables):
             name = f"{self.name}-tracing"
             return self._replace(name=name, target=f"{self.target}[backup,tracing]")
@@ -31,7 +38,7 @@ class Release(NamedTuple):
 
 
 def read_release(source: Path, *, is_compiled: bool) -> Release:
-    """Raises BadArgumentsError, OSError."""
+    """Describe the wheel or checkout at `source`. Raises BadArgumentsError, OSError."""
     if source.match("pykvd-*.whl"):
         if is_compiled:
             raise BadArgumentsError("--compile needs a checkout: a wheel is installed as it is")

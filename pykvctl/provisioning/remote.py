@@ -22,16 +22,18 @@ from pykvctl.provisioning.settings import Settings
 Files = Mapping[str, bytes | Path]
 
 _SSH = ("ssh", "-T", "-oConnectTimeout=10", "-oServerAliveInterval=10")
-#: A shared connection ends by itself after five idle minutes, in case this command is killed.
+#: Options that share one ssh connection among the steps. It closes by itself after five idle
+#: minutes, in case this command is killed.
 _SHARING = ("-oControlMaster=auto", "-oControlPersist=300")
 _SSH_FAILED = 255
-#: If the connection breaks, a step that has all its files still runs to its end.
+#: The shell command that unpacks a step's files on the host and runs the step. If the connection
+#: breaks, a step that has all its files still runs to its end.
 _UNPACK = (
     'work=$(mktemp -d -p /var/tmp) && cd "$work" || exit; trap "" HUP PIPE; '
     'tar -xmof - && flock -o /run/pykvd-steps.lock sh steps.sh "$@"; '
     'status=$?; rm -rf "$work"; exit $status'
 )
-#: Precedes the output of a step, because login scripts may print too.
+#: The line that precedes a step's output and separates it from what login scripts print.
 _MARK = "== pykvd\n"
 
 
@@ -40,7 +42,7 @@ class HostError(CommandError):
 
 
 class HostState(NamedTuple):
-    """What a host has."""
+    """The state of a host as read over ssh: its service, release, settings and files."""
 
     service: str
     """The unit's SubState: running, start, auto-restart, dead and others."""
@@ -57,7 +59,7 @@ class HostState(NamedTuple):
 
     @property
     def version(self) -> str:
-        """The version of its pykvd, if `inspect` got "version" before the names of files."""
+        """The host's pykvd version; known only if `Remote.inspect` got "version" first."""
         return self.files.get("version", b"").decode(errors="replace").strip()
 
     @property
@@ -67,16 +69,20 @@ class HostState(NamedTuple):
 
 
 class Remote:
-    """The hosts. `ask` prompts for sudo's password; `warn` gets each warning of a step once."""
+    """Runs steps on the hosts, as root, through ssh and sudo.
+
+    `ask` prompts for sudo's password; `warn` gets each warning of a step once.
+    """
 
     def __init__(self, ask: Callable[[str], str], warn: Callable[[str], None]) -> None:
         self._ask = ask
         self._warn = warn
         self._warned: set[tuple[str, str]] = set()
-        #: The line that sudo reads on each host; empty if it asks for none.
+        #: The password line that sudo reads on each host; empty if sudo asks for no password there.
         self._passwords: dict[str, bytes] = {}
         self._commands: dict[str, list[str]] = {}
-        # Not in TMPDIR, which may be too long for the path of a socket.
+        # The directory for ssh's control sockets is in /tmp, because TMPDIR may be too long for the
+        # path of a socket.
         self._sockets = tempfile.TemporaryDirectory(prefix="pykvctl-", dir="/tmp")
 
     def close(self) -> None:
@@ -105,7 +111,8 @@ class Remote:
         """Run a step in a directory with `files`; returns its output. Raises HostError."""
         if host not in self._passwords:
             self._passwords[host] = self._find_password(host)
-        # The script last, so that it does not run after half of the files.
+        # Pack steps.sh last, so that a transfer that breaks off cannot run it with half of the
+        # files.
         scripts = {name: packaged(name) for name in ("install.sh", "steps.sh")}
         words = ["sh", "-c", _UNPACK, "-", *step]
         status, output, errors = self._sudo(
@@ -138,7 +145,8 @@ class Remote:
         command = [*self._ssh(host), shlex.join(["sudo", *options, *words])]
         with tempfile.TemporaryFile() as out, tempfile.TemporaryFile() as err:
             with (
-                suppress(BrokenPipeError),  # its status says why
+                # If ssh exits before it has read its input, its exit status tells why.
+                suppress(BrokenPipeError),
                 subprocess.Popen(command, stdin=subprocess.PIPE, stdout=out, stderr=err) as ssh,
             ):
                 assert ssh.stdin
@@ -163,7 +171,7 @@ class Remote:
 
 
 def _ask_ssh(*words: str) -> bytes:
-    """The output of a call that opens no connection."""
+    """Run ssh with options that open no new connection, and return its output."""
     return subprocess.run([*_SSH, *words], input=b"", capture_output=True, check=False).stdout
 
 

@@ -25,7 +25,8 @@ from pykvd.common.files import durable
 from pykvd.common.formats import BUMP_REVISION
 
 ABORT = "`pykvctl hosts restore --abort`"
-#: Seconds in which the same command counts as a retry. Later it may answer another accident.
+#: Rerunning a restore within this many seconds counts as a retry of it. A later run may be the
+#: user's response to another accident.
 RETRY_S = 3600
 
 
@@ -38,7 +39,7 @@ class Backup(NamedTuple):
     words: list[str]
 
     def digest(self) -> str:
-        """Tells snapshot files of one name apart; empty for an archive."""
+        """Return a hash that tells snapshot files of one name apart; empty for an archive."""
         if not self.snapshot:
             return ""
         with open(self.snapshot, "rb") as file:
@@ -46,7 +47,10 @@ class Backup(NamedTuple):
 
 
 class Unfinished(NamedTuple):
-    """The file `restoring`. Releases up to 0.10.0 wrote only the first three fields."""
+    """The record of an unfinished restore, kept in the file `restoring` of the cluster's folder.
+
+    Releases up to 0.10.0 wrote only the first three fields.
+    """
 
     name: str
     first: str
@@ -59,7 +63,7 @@ class Unfinished(NamedTuple):
 
     @classmethod
     def read(cls, folder: ClusterFolder) -> "Unfinished | None":
-        """None if no restore is unfinished."""
+        """Read the record of the folder's unfinished restore; None if there is none."""
         with suppress(FileNotFoundError, ValueError, TypeError):
             found = cls(*json.loads(folder.restoring.read_bytes()))
             return found._replace(
@@ -68,17 +72,17 @@ class Unfinished(NamedTuple):
         return None
 
     def save(self, folder: ClusterFolder) -> None:
-        """Write the file."""
+        """Write this record, with the present time, to the folder's file `restoring`."""
         disk.write(folder.restoring, json.dumps(self._replace(saved_at=time.time())).encode())
 
     @property
     def is_recent(self) -> bool:
-        """Whether a repeated command is a retry."""
+        """Whether this restore is so recent that running the same command again is a retry."""
         return abs(time.time() - self.saved_at) < RETRY_S
 
     @property
     def labels(self) -> list[str]:
-        """Its label, and then those of the unfinished restores that it has replaced."""
+        """The label of this restore, then those of the unfinished restores it has replaced."""
         return list(accumulate(self.label.split("+"), "{}+{}".format))[::-1]
 
 
@@ -96,10 +100,12 @@ def restore(rollout: Rollout, backup: Backup, confirm: Callable[[str], None]) ->
     else:
         job = _begin(rollout, earlier, backup, health, confirm)
     for note in filter(Path.exists, map(rollout.folder.missed_restore, health.healthy)):
-        _delete(note)  # that host has the cluster's present data
+        # A healthy host has the cluster's present data, so its note of a missed restore is
+        # obsolete.
+        _delete(note)
 
     if rollout.step(job.first, "is_prepared", job.label):
-        # The leader last: it archives the last changes when it stops.
+        # Stop the leader last, because it archives the final changes when it stops.
         for host in sorted(rollout.states, key=lambda each: each == health.leader):
             rollout.step(host, "stop")
         if "--latest" in backup.words and (job is earlier or health.healthy):
@@ -131,7 +137,8 @@ def _continues(rollout: Rollout, earlier: Unfinished, backup: Backup, health: He
     revision = health.revision if health.healthy else _revision(rollout, first)
     if earlier.is_recent and (is_joining or revision == earlier.revision):
         return True
-    # A retry must keep the writes since then, and a new restore must drop them.
+    # The earlier restore took effect, and the user's intent is unclear: a retry must keep the
+    # writes since then, and a new restore must drop them. So do neither.
     _delete(folder.restoring)
     raise CommandError(
         f"nothing was restored now: the restore {earlier.label} took effect earlier, and the "
@@ -167,7 +174,7 @@ def _begin(
 
 
 def _is_over(rollout: Rollout, earlier: Unfinished, health: Health) -> bool:
-    """Whether the cluster has gone on, so that aborting a later restore must not undo this one."""
+    """Whether an earlier restore is in effect, so that aborting a later one must not undo it."""
     if earlier.is_recent:
         return health.healthy >= rollout.states.keys()
     if health.healthy or earlier.first not in rollout.states:
@@ -219,7 +226,10 @@ def abort(rollout: Rollout, confirm: Callable[[str], None]) -> None:
 
 
 def _running(rollout: Rollout) -> list[str]:
-    """By systemd, because a member that does not answer this machine may serve others."""
+    """Return the hosts whose service runs according to systemd.
+
+    Health checks would not do: a member that does not respond to this machine may serve others.
+    """
     return [host for host, state in rollout.states.items() if state.service == "running"]
 
 
@@ -252,7 +262,10 @@ def _delete(file: Path) -> None:
 
 
 def _revision(rollout: Rollout, host: str, label: str = "") -> int:
-    """That of a stopped member, or of the data prepared under `label`; 0 if it is unreadable."""
+    """Return the revision of a stopped member, or of the data prepared under `label`.
+
+    Returns 0 if the data are unreadable.
+    """
     return int(rollout.step(host, "revision", label) or 0)
 
 

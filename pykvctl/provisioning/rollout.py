@@ -16,14 +16,15 @@ from pykvctl.provisioning.remote import HostState, Remote
 from pykvctl.provisioning.settings import WITHOUT_RESTART
 from pykvd.common.files import durable
 
-#: Seconds between two looks at the members.
+#: Seconds between two polls of the members' health.
 PAUSE_S = 1.0
 
 
 class Trials:
-    """The hosts whose change can still be undone. `due` always means those not yet restarted.
+    """Tracks the hosts whose new settings or release can still be rolled back.
 
-    A host keeps its earlier settings and release until the rollout ends, so a rerun can go back.
+    A host keeps its earlier settings and release until the rollout ends, so a rerun can go back. In
+    all methods, `due` are the hosts that are not yet restarted.
     """
 
     def __init__(
@@ -43,7 +44,8 @@ class Trials:
     def begin(self, host: str, health: Health) -> None:
         """Have a host save its present settings and release. Raises HostError."""
         if host not in self._alarms_before:
-            # If the cluster does not answer, assume that it had every alarm already.
+            # If the cluster does not respond, assume that it had every alarm already, so that no
+            # alarm is blamed on the change.
             kinds = (
                 {kind for kind, _ in health.alarms} if health.healthy else {"NOSPACE", "CORRUPT"}
             )
@@ -51,7 +53,7 @@ class Trials:
             self._alarms_before[host] = " ".join(kinds)
 
     def end(self) -> None:
-        """Keep all changes. Raises HostError."""
+        """Make the changes final on all hosts, giving up their rollback. Raises HostError."""
         for host in self._alarms_before:
             self._remote.run(host, {}, "end_trial")
 
@@ -61,7 +63,10 @@ class Trials:
         return {each for each in health.alarms if any(each[0] not in kinds for kinds in before)}
 
     def put_back(self, due: Collection[str]) -> Iterator[str]:
-        """Put the harmed hosts back, and keep the change on the others; yields what to report."""
+        """Roll back the hosts that failed or raised an alarm; yields lines for the user.
+
+        The other hosts keep the change.
+        """
         started = [host for host in self._alarms_before if host not in due]
         health = self._members.health()
         alarms = self.new_alarms(health, due)
@@ -78,7 +83,8 @@ class Trials:
                     self._remote.run(host, {}, "put_back")
                     yield f"{host} was rolled back to its earlier settings and release."
                 health = self._wait_healthy(group)
-            # Lift NOSPACE; if the change was not its cause, the next write raises it again.
+            # Disarm NOSPACE; if the rolled back change was not its cause, the next write raises it
+            # again.
             for member in (member for kind, member in alarms if kind == "NOSPACE"):
                 self._members.disarm(min(health.healthy), member)
             for host in started:
@@ -90,7 +96,7 @@ class Trials:
 
 
 class Rollout(Inspection):
-    """The changes of one run."""
+    """Carries out a `hosts` command: deploys settings or a release, or removes a host."""
 
     def apply(self, hosts: Sequence[str], *, dry_run: bool = False, aborts: bool = False) -> None:
         """Give hosts what the folder has, and start or restart the members that need it.
@@ -134,8 +140,9 @@ class Rollout(Inspection):
                     f"{highest}: no member was changed"
                 )
             self.say(f"{host}: has pykvd {version}")
-        self.inspect(list(self.states), needs_pykvd=False)  # again, since builds take minutes
-        # No start on a new host, because a restore may be next.
+        # Inspect the hosts again, because the builds take minutes and their state may have changed.
+        self.inspect(list(self.states), needs_pykvd=False)
+        # On a new host, switch to the release but start no member, because a restore may be next.
         for host in [host for host, state in self.states.items() if not state.present]:
             self.remote.run(host, {}, "switch", release.name)
             del self.states[host]
@@ -184,7 +191,8 @@ class Rollout(Inspection):
             try:
                 self.members.remove(min(others), health.ids[host])
                 break
-            except RequestError as error:  # usual for some seconds after a restart
+            # The cluster usually refuses a removal for some seconds after a restart, so retry.
+            except RequestError as error:
                 refusal = error
         else:
             raise CommandError(f"{host} was not removed: {refusal}")
@@ -212,7 +220,9 @@ class Rollout(Inspection):
         except CommandError as error:
             raise CommandError("\n".join([str(error), *trials.put_back(due)])) from None
         trials.end()
-        self._compare_users_if_renewing()  # members may answer only with their new certificates
+        # Try the check of users again: members may respond only now that they have new
+        # certificates.
+        self._compare_users_if_renewing()
 
     def _restart(self, due: set[str], release: str, health: Health, trials: Trials) -> None:
         """Start or restart the hosts in `due`, and remove each from that set."""
@@ -230,7 +240,8 @@ class Rollout(Inspection):
         for host in sorted(x for x in due - health.healthy if self.states[x].service != "running"):
             start(host)
         while True:
-            # Also for members of an earlier run, so that a bad change spreads no further.
+            # Also wait for the members that an earlier run has restarted, so that a bad change
+            # spreads no further.
             health = self.wait_healthy(self.states.keys() - due)
             if alarms := trials.new_alarms(health, due):
                 kind = min(alarms)[0]
@@ -247,7 +258,7 @@ class Rollout(Inspection):
             start(host)
 
     def _certify(self) -> None:
-        """First, because members may be unhealthy until they have new certificates."""
+        """Deploy new certificates before all else, since members may be unhealthy without them."""
         for host in [host for host, state in self.states.items() if state.present]:
             with self._skipping(host):
                 if self.step(host, "certify"):
@@ -305,7 +316,8 @@ class Rollout(Inspection):
             state.needs_restart
             or state.service not in {"running", "start"}
             or release not in {"", state.release}
-            # The member may not have been restarted since an edit.
+            # A setting that was edited on the host also needs a restart, because the member may not
+            # have been restarted since the edit.
             or bool((self._changes(host) | self._edited(host)) - WITHOUT_RESTART)
         )
 
@@ -322,7 +334,7 @@ class Rollout(Inspection):
         self.step(host, "restart", release)
 
     def wait_healthy(self, hosts: Collection[str]) -> Health:
-        """Wait for members; the error has the log of one that fails."""
+        """Wait until the hosts' members are healthy; else raise CommandError with one's log."""
         for _ in self._attempts():
             health = self.members.health()
             if not (waiting := set(hosts) - health.healthy):

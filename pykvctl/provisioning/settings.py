@@ -17,15 +17,15 @@ from pykvd.config.options import variable_of
 Settings = Mapping[str, str]
 """Variables by name; when hosts are compared, also the content of `FILES`."""
 
-#: The other files that a member reads only at its start.
+#: The files besides pykvd.conf whose changes take effect only when a member starts.
 FILES = ("pykvd.service", "backup.key")
-#: A running member knows its peers, so these can wait for its next start.
+#: Settings whose change needs no restart, because a running member already knows its peers.
 WITHOUT_RESTART = frozenset({"ETCD_JOIN", "ETCD_BOOTSTRAP_EXPECT"})
 
 _BEGIN = "# BEGIN of a copy of shared.conf: edit that file.\n"
 _END = "# END of the copy ({}). This host's own lines follow, and override it.\n"
 _COPY = re.compile(r"# BEGIN of a copy.*?\n(.*?)# END of the copy \((\w+)\).*?\n", re.DOTALL)
-# The part of systemd's syntax that needs no unescaping.
+# Matches NAME=VALUE in the subset of systemd's syntax that needs no unescaping.
 _LINE = re.compile(
     r"""([A-Za-z_]\w*)[ \t]*=[ \t]*+(?:'([^']*)'|"([^"\\]*)"|((?!["'])[^\\]*))""", re.ASCII
 )
@@ -36,7 +36,8 @@ _COMMENT = re.compile(
 )
 #: The blanks at both ends of a line and around its first `=`.
 _EDGES = re.compile(r"^\s*(?:export\s+)?(?:\w+\s*=\s*)?|(?<!\s)\s+$")
-#: Before version 254 systemd takes the line after such a comment for a part of it.
+#: Matches a comment that ends with a backslash. Before version 254, systemd takes the next line for
+#: a part of such a comment.
 _CONTINUED = re.compile(r"(?m)^[ \t]*[#;].*\\$")
 _WHOLE_COMMENT = re.compile(r"(?m)^[ \t]*[#;](?:[^\\\n]|\\[\s\S])*")
 _OLD_LINES = re.compile(
@@ -75,7 +76,7 @@ def typed(text: str, source: object) -> dict[str, tuple[str, str]]:
         raise CommandError(f"{source}, line {number}: it has a zero byte: save the file as UTF-8")
     found = {}
     for name, value, at in _lines(_COMMENT.sub(r"\1", own), source):
-        # For one such character systemd refuses the whole file.
+        # systemd refuses the whole file if a value has a surrogate or a Unicode noncharacter.
         if any(
             "\ud800" <= x <= "\udfff" or "\ufdd0" <= x <= "\ufdef" or ord(x) & 0xFFFF >= 0xFFFE
             for x in value
@@ -97,25 +98,26 @@ def _lines(text: str, source: object) -> Iterator[tuple[str, str, str]]:
         bare = _with_plain_blanks(line).strip()
         if found := _LINE.fullmatch(line.strip(" \t\r")):
             yield found[1], found[2] or found[3] or found[4] or "", place
-        # Earlier releases gave hosts lines with other blanks, which systemd drops.
+        # Tolerate lines with unusual blanks, such as no-break spaces: earlier releases deployed
+        # such lines, and systemd ignores them.
         elif bare and bare[0] not in "#;" and not _LINE.fullmatch(bare):
             cause = next((why for sign, why in _CAUSES.items() if re.search(sign, bare)), "")
             raise CommandError(f"{place}: expected NAME=VALUE or NAME='VALUE'{cause}")
 
 
 def of_files(files: Mapping[str, bytes], source: object) -> Settings:
-    """All that a member is started with, from its files by name."""
+    """Return a member's settings, which are its variables and the contents of `FILES`."""
     variables = parse(os.fsdecode(files.get("pykvd.conf", b"")), f"{source}/pykvd.conf")
     return variables | {name: os.fsdecode(files[name]) for name in FILES if name in files}
 
 
 def differing(one: Settings, other: Settings) -> set[str]:
-    """The names whose values differ."""
+    """Return the names of the settings whose values differ between the two mappings."""
     return {name for name, _ in one.items() ^ other.items()}
 
 
 def describe(name: str, old: Settings, new: Settings) -> str:
-    """A difference, without values that may be secret."""
+    """Describe the change of one setting, leaving out values that may be secret."""
     if not name.startswith("ETCD_") or re.search("PASSWORD|USER|TOKEN$|DISCOVERY", name):
         return f"{name} differs"
     return f"{name}: {old.get(name, '(not set)')} -> {new.get(name, '(not set)')}"
@@ -124,7 +126,8 @@ def describe(name: str, old: Settings, new: Settings) -> str:
 def with_shared(data: bytes, shared: str, source: object) -> bytes:
     """A host's file with a new copy of the shared lines; refuses to drop an edit of the copy."""
     text = decode(data)
-    # In 0.5.0 the checksum covered the line ends of shared.conf.
+    # In 0.5.0 the checksum covered the original line ends of shared.conf, so also try the text
+    # without normalising it.
     copies = [found for each in (text, os.fsdecode(data)) if (found := _COPY.search(each))]
     if copies and all(found[2] != _checksum(found[1]) for found in copies):
         raise CommandError(
@@ -132,7 +135,7 @@ def with_shared(data: bytes, shared: str, source: object) -> bytes:
             "below END, and delete the lines from BEGIN to END"
         )
     typed(text, source)
-    # For systemd a comment needs a line of its own.
+    # Move trailing comments to lines of their own, because systemd would read them as values.
     shared, own = (_COMMENT.sub(r"\2\n\1", each) for each in (shared, _COPY.sub("", text)))
     shared, own = (_CONTINUED.sub(r"\g<0> #", each) for each in (shared, own))
     shared = shared.removesuffix("\n") + "\n"
@@ -169,7 +172,8 @@ def split_old(texts: Mapping[str, str]) -> tuple[str, dict[str, str]]:
         host: _OLD_LINES.sub("", text).partition("# The same on all members.\n")
         for host, text in texts.items()
     }
-    # A line that overrides one of a host's own must stay behind it.
+    # A variable that overrides one of a host's own lines must stay behind that line, so it cannot
+    # move to shared.conf.
     uneven |= {name for head, _, _ in parts.values() for name in parse(head, "")}
     lines = next(iter(parts.values()))[2].splitlines()
     shared = [line for line in lines if uneven.isdisjoint(parse(line, ""))]

@@ -10,7 +10,7 @@ from pykvd.client.errors import Compacted
 from pykvd.common.etcd.methods import LEASE_TIME_TO_LIVE, Method, Req, Resp
 from pykvd.pb import rpc_pb2 as rpc
 
-#: Concurrent calls about leases.
+#: The most lease requests that are in flight at once.
 WINDOW = 64
 #: Seconds for a call whose work grows with the store.
 LONG_S = 600.0
@@ -47,22 +47,28 @@ async def check_distinct(source: AsyncClient, copy: AsyncClient) -> None:
 
 
 async def _share_a_cluster(source: AsyncClient, copy: AsyncClient) -> bool:
-    """Two clusters can have the same ID, and the same data, but only one has the same Raft log."""
+    """Whether both clients reach one cluster, judged by cluster IDs and Raft log lengths.
+
+    Two clusters can have the same ID and the same data, but they do not share a Raft log.
+    """
     theirs = await _cluster_ids(source)
     ours = await _cluster_ids(copy)
     if theirs.isdisjoint(ours):
         return False
     if theirs != ours:
-        return True  # a list of endpoints names members of both
+        # The cluster IDs overlap without being equal, so one list of endpoints names members of
+        # both clusters.
+        return True
     if not await _logs_are_level(source, copy):
         return False
-    # Two idle logs may be equally long. Listing the alarms adds an entry, and changes no data.
+    # The logs of two idle clusters may be equally long by chance. Listing the alarms adds an entry
+    # to one log and changes no data, so compare again after that.
     await copy.maintenance.alarms()
     return await _logs_are_level(source, copy)
 
 
 async def _cluster_ids(client: AsyncClient) -> set[int]:
-    """The clusters of all endpoints, which take turns."""
+    """Return the cluster IDs of all endpoints, to which the client sends calls in rotation."""
     return {(await client.maintenance.status()).cluster_id for _ in client.endpoints}
 
 
@@ -80,7 +86,8 @@ async def _has_reached(client: AsyncClient, other: AsyncClient) -> bool:
 
 
 async def _log_index(client: AsyncClient) -> int:
-    await revision_of(client)  # lets the members catch up
+    # A linearizable read on each endpoint makes lagging members catch up first.
+    await revision_of(client)
     return (await client.maintenance.status()).raft_index
 
 

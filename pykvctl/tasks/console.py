@@ -43,12 +43,13 @@ HOST: Final = "127.0.0.1"
 CALL_TIMEOUT_S: Final = 600.0
 #: Largest request, in bytes; the server has a limit of its own.
 MESSAGE_BYTES: Final = 16 << 20
-#: Marks that the certificate does not belong to the user (as in grpc-gateway).
+#: Metadata that tells the server, as grpc-gateway does, not to take the client certificate for the
+#: identity of the user.
 _MARK: Final = ("grpcgateway-accept", "*/*")
 
 
 class Relay:
-    """Handlers for all methods of the gateway that pass calls on to the first server reached."""
+    """Handles the JSON gateway's methods by forwarding each call to the first reachable server."""
 
     def __init__(self, transports: Sequence[AsyncTransport]) -> None:
         self._transports = list(transports)
@@ -91,7 +92,8 @@ class Relay:
     async def _stream(self, path: str, near: AsyncStream) -> None:
         deadline = time.monotonic() + CALL_TIMEOUT_S
         far = await self._transports[0].stream(path, deadline, _metadata(near.metadata))
-        # The gateway has all requests before it starts a stream.
+        # The gateway has received all of a stream's requests before it starts the stream, so the
+        # sender can read ahead to find the last request.
         sending = asyncio.get_running_loop().create_task(_send(near, far))
         try:
             while (message := await far.receive()) is not None:
@@ -145,7 +147,7 @@ class LocalConsole:
         return f"http://{HOST}:{number}{self._path}"
 
     async def close(self) -> None:
-        """End everything."""
+        """Close the console's port, its connections and its gateway."""
         await self._listener.close()
         await self._http.close()
         self._gateway.close()

@@ -18,7 +18,7 @@ _DELETED = Method(TIMELINE_DELETED, pb.DeletedRequest, pb.DeletedResponse, repea
 
 
 def warn_of_freed(session: Session, keys: Iterable[bytes], *, dry_run: bool) -> None:
-    """A line on standard error for each job."""
+    """Warn of each delayed queue job that the command makes available to workers at once."""
     verb = "would be" if dry_run else "is"
     for key in sorted(keys):
         session.streams.error_line(f"Warning: the delayed job {quote(key)} {verb} free at once")
@@ -27,12 +27,15 @@ def warn_of_freed(session: Session, keys: Iterable[bytes], *, dry_run: bool) -> 
 def delayed_at(
     client: Client, items: Collection[bytes], revision: int, timeout_s: float
 ) -> set[bytes]:
-    """Those of the items that have a delay at a revision; 0 is the newest."""
+    """Return the given queue items that have a delay at a revision; 0 is the newest revision."""
     return client.run(delays.delayed(client.engine, items, revision, seconds(timeout_s)))
 
 
 def deleted_while_delayed(client: Client, items: Collection[bytes], timeout_s: float) -> set[bytes]:
-    """Those of the absent items whose delay was deleted together with them; only pykvd can tell."""
+    """Return the given queue items that were deleted together with their delay.
+
+    Only pykvd can tell; with another server the result is empty.
+    """
     places = [prefix for prefix in delays.bookkeeping_prefixes_of(items) if DELAYS in prefix]
     marks = chain.from_iterable(_deleted(client, prefix, timeout_s) for prefix in places)
     ends = {mark.key.replace(DELAYS, b"", 1): mark.revision for mark in marks}

@@ -40,7 +40,10 @@ class Batch:
 
 
 class FilledDestination:
-    """A pykvd, which freezes its leases and takes revisions of any size."""
+    """Writes a migration to a pykvd through its Fill call.
+
+    Such a destination freezes its leases, and takes revisions of any size.
+    """
 
     def __init__(self, client: AsyncClient) -> None:
         self._client = client
@@ -69,7 +72,7 @@ class FilledDestination:
             await self._fill(request)
 
     async def restart_leases(self) -> None:
-        """Nothing to do: each frozen lease gets its whole TTL when the migration ends."""
+        """Do nothing, because each frozen lease gets its whole TTL when the migration ends."""
 
     async def finish(self, revision: int) -> None:
         """Let leases expire again."""
@@ -77,7 +80,8 @@ class FilledDestination:
 
     async def _fill(self, request: FillRequest) -> FillResponse:
         request.session = self._session
-        # A batch of the usual size is applied within the usual time.
+        # Only a batch of several parts needs the long timeout; one of a single part is applied
+        # within the default timeout.
         return await call(self._client, FILL, request, LONG_S if request.offset else None)
 
 
@@ -101,7 +105,7 @@ class PlainDestination:
         self._compares = compares
 
     async def begin(self, _revision: int) -> None:
-        """There is nothing to freeze."""
+        """Do nothing, because this kind of destination cannot freeze its leases."""
 
     async def renew(self) -> None:
         """Keep all leases alive until cancelled, also while either side cannot be reached."""
@@ -129,7 +133,7 @@ class PlainDestination:
             self._renewed[lease_id] = lease
 
     async def repeat(self, batch: Batch, _revision: int) -> None:
-        """Apply changes. Raises MovedOnError."""
+        """Apply a batch of changes; raises MovedOnError if a change gets another revision."""
         grants = list(batch.grants.items())
         for start in range(0, len(grants), WINDOW):
             await asyncio.gather(*(self._grant(*each) for each in grants[start : start + WINDOW]))
@@ -146,7 +150,7 @@ class PlainDestination:
                 await self._client.compact(batch.compact_revision)
 
     async def finish(self, _revision: int) -> None:
-        """Nothing is frozen."""
+        """Do nothing, because this kind of destination has no frozen leases to release."""
 
     async def _grant(self, lease_id: int, ttl: int) -> None:
         with suppress(errors.LeaseExists):
@@ -165,7 +169,8 @@ class PlainDestination:
         try:
             done = await self._client.txn().when(*conditions).then(*operations).commit()
         except errors.LeaseNotFound:
-            # The next attempt grants it again, unless its end has used up a revision.
+            # Raise a retryable error: the next attempt grants the lease again, unless its expiry
+            # has used up a revision of the destination.
             raise errors.Unavailable("a lease has expired at the destination") from None
         except (errors.NoSpace, errors.TooManyRequests):
             raise
@@ -186,7 +191,8 @@ class PlainDestination:
         if sorted(lease.keys) != [event.key for event in events]:
             return 0
         ended = await call(self._client, LEASE_REVOKE, rpc.LeaseRevokeRequest(ID=lease.ID), LONG_S)
-        # The source may have deleted only the keys, and use the lease again.
+        # Grant the revoked lease again: the source may have deleted only its keys, and may use the
+        # lease later.
         await self._grant(lease.ID, lease.grantedTTL)
         return ended.header.revision
 
@@ -232,7 +238,8 @@ def _store_is_at(revision: int) -> rpc.Compare:
     """The condition that the store is at a revision."""
     return rpc.Compare(
         key=b"\0",
-        target=STORE_REVISION,  # type: ignore[arg-type]  # an open enum
+        # STORE_REVISION is pykvd's own compare target, which protobuf's open enum accepts.
+        target=STORE_REVISION,  # type: ignore[arg-type]
         result=rpc.Compare.EQUAL,
         mod_revision=revision,
     )

@@ -6,7 +6,8 @@ from dataclasses import dataclass, field
 
 from pykvctl.tasks.filetext import KeyFileError, Pair, Tokens, from_base64
 
-#: In our own JSON a key may be called `header` too. `jq --sort-keys` puts `count` first.
+#: Matches the start of etcdctl's JSON, but not a JSON export of pykvctl that has a key named
+#: `header`. `count` comes first in a file that went through `jq --sort-keys`.
 ETCDCTL = re.compile(
     r'\{\s*("count"\s*:\s*\d+\s*,\s*)?("header"\s*:\s*\{(?!\s*"base64")|"kvs"\s*:\s*\[)'
 )
@@ -14,16 +15,17 @@ ETCDCTL = re.compile(
 
 @dataclass
 class Dump:
-    """Reads one such file, and notes what an import of it lacks."""
+    """Reads a dump made by etcdctl or Consul, and notes what the import leaves out."""
 
     with_leased: bool = False
-    #: Whether the user has named the format, so that a file that looks odd is believed.
+    #: Whether the user has given --format, in which case a file that looks suspicious is accepted.
     named: bool = False
     leased: int = 0
     flagged: int = 0
-    #: Whether the answer was cut, as by `--limit`.
+    #: Whether etcdctl's response had only a part of the keys, as with `--limit`.
     partial: bool = False
-    #: The lines in which YAML takes a sign for syntax that may be meant as text, by warning.
+    #: For each warning, the lines where YAML reads a character such as `&` as syntax although it
+    #: may be meant as text.
     doubts: dict[str, list[int]] = field(default_factory=dict)
 
     def note(self, doubt: str, line: int) -> None:
@@ -31,7 +33,7 @@ class Dump:
         self.doubts.setdefault(doubt, []).append(line)
 
     def warnings(self) -> Iterator[str]:
-        """What was left out, once all is read."""
+        """Yield warnings about what the import left out; call this after reading the whole file."""
         if self.leased:
             yield f"keys with a lease were left out: {self.leased}; --with-leased imports them"
         if self.flagged:
@@ -43,7 +45,7 @@ class Dump:
             yield f"line {first}{more}: {doubt}; if it is text, put the value into quotes"
 
     def etcdctl(self, tokens: Tokens) -> Iterator[Pair]:
-        """The pairs of one answer, or of several that were appended to one file."""
+        """Yield the pairs of etcdctl's JSON response, or of several appended to one file."""
         while first := tokens.take():
             if first != "{":
                 raise tokens.unexpected(first, "{")
@@ -74,19 +76,24 @@ class Dump:
             else:
                 raise tokens.unexpected(name, "header, kvs, more or count")
         self.partial |= count not in {b"", b"%d" % seen}
-        # etcdctl leaves out an empty value, so only the user can tell the two apart.
+        # etcdctl omits empty values, so only the user can tell a dump of empty values from one made
+        # with --keys-only.
         if seen and not values and not self.named:
             text = "no key has a value, as after --keys-only; --format etcdctl imports empty values"
             raise KeyFileError(tokens.line, text)
 
     def consul(self, tokens: Tokens) -> Iterator[Pair]:
-        """The pairs of an export, or of Consul's `/v1/kv/?recurse`, which has capitals."""
+        """Yield the pairs of `consul kv export`, or of Consul's `/v1/kv/?recurse`.
+
+        The latter writes its field names with capitals.
+        """
         tokens.expect("[")
         for first in tokens.items("]"):
             record = {name.lower(): each for name, each in tokens.record(first).items()}
             key = record.get("key")
             line = tokens.line
-            # Without `flags` it may be a list of plain text, and `blue` is valid base64.
+            # Require the fields of Consul's export. Without `flags` the file may be a list of plain
+            # text values, which would be garbled: `blue` is valid base64.
             if not (isinstance(key, str) and "value" in record):
                 raise KeyFileError(line, 'expected "key" and "value", as in Consul\'s export')
             if not ("flags" in record or self.named):

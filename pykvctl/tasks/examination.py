@@ -50,7 +50,10 @@ def _names_proxies(listed: list[rpc.Member]) -> bool:
 
 
 class Examination:
-    """Asks every member once, each call within the dial timeout. `client` must not log in."""
+    """Collects the facts for `doctor`, asking every member once within the dial timeout.
+
+    `client` must not log in.
+    """
 
     def __init__(
         self, client: Client, flags: GlobalFlags, token: str = "", window_s: float = WINDOW_S
@@ -141,7 +144,7 @@ class Examination:
             return {}
 
     def _examine(self, endpoint: Endpoint) -> MemberFacts:
-        """Ask one endpoint, which also names the member until the member list does."""
+        """Collect the facts of one endpoint; its address serves as the member's name for now."""
         status = None
         error = ""
         try:
@@ -166,7 +169,10 @@ class Examination:
         return facts if facts.answers else replace(facts, error=error)
 
     def _windows(self, endpoint: Endpoint, scrape: str) -> list[Window]:
-        """What it has counted lately; without a history, what it counts after `scrape`."""
+        """Return the recent changes of an endpoint's metrics, from the server's metrics history.
+
+        For a server without that history, scrape again after a pause and compare with `scrape`.
+        """
         started = time.monotonic()
         snapshots = read_history(endpoint, self._flags, self._timeout_s, self._window_s)
         if not snapshots:
@@ -206,6 +212,8 @@ class Examination:
             return None if error.is_a(Unavailable) else True
         if not (flags.cert or flags.auth_jwt_token):
             return False
-        with suppress(RequestError):  # the read was not anonymous
+        # The read succeeded with a certificate or a token, which says nothing about anonymous
+        # clients. So ask whether auth is on.
+        with suppress(RequestError):
             return client.ask_once(AUTH_STATUS, rpc.AuthStatusRequest(), self._timeout_s).enabled
         return None

@@ -12,13 +12,14 @@ from pykvctl.terminal.export_stream import FAILURE_LINE
 from pykvd.common.gotext.quoting import quote
 
 CHUNK_BYTES = 1 << 16
-#: What servers accept by default.
+#: The largest request that servers accept by default.
 MAX_REQUEST_BYTES = 1536 << 10
-#: The characters that a byte can take in a file, as in `\u0001`.
+#: The most characters that one byte of a value can take in a file, as in `\u0001`.
 CHARS_PER_BYTE = 6
 NESTED = "a value must be text; put a nested document into quotes"
 
-# Possessive, since otherwise each escape takes memory for backtracking.
+# Matches a JSON token. The quantifiers are possessive, since otherwise each escape in a string
+# would take memory for backtracking.
 _TOKEN = re.compile(r'"[^"\\\n]*+(?:\\.[^"\\\n]*+)*+"|[\w.+-]+|\S')
 _BARE = re.compile(r"true|false|-?[0-9][0-9.eE+-]*")
 _DECODER = json.JSONDecoder()
@@ -56,7 +57,10 @@ def from_base64(text: object, line: int) -> bytes:
 
 
 def pieces_of(file: BinaryIO) -> Iterator[str]:
-    """Lines, long ones in parts. UTF-8, or UTF-16 with a byte order mark, as from PowerShell."""
+    """Yield a file's lines, long lines in parts.
+
+    The file is UTF-8, or UTF-16 with a byte order mark, as PowerShell writes it.
+    """
     data = file.read(CHUNK_BYTES)
     encoding = "utf-16" if data[:2] in {BOM_UTF16_LE, BOM_UTF16_BE} else "utf-8-sig"
     decoder = io.IncrementalNewlineDecoder(
@@ -97,7 +101,7 @@ class Tokens:
 
     def take(self) -> str:
         """The next token; empty at the end."""
-        # Most tokens are followed by more text, so that they are whole.
+        # Fast path: a token that is followed by more buffered text cannot have been cut off.
         text = self._text
         found = _TOKEN.search(text, self._end)
         if found and found[0] != '"' and found.end() < len(text):
@@ -138,7 +142,9 @@ class Tokens:
         return strings
 
     def _is_whole(self, token: re.Match[str]) -> bool:
-        if token[0] == '"':  # a string without its end, which must be in the same line
+        # A lone quote begins a string whose end is not in the buffer. A string must end on its own
+        # line, so reading more helps only until that line is complete.
+        if token[0] == '"':
             return self._text.find("\n", token.end()) >= 0
         return token.end() < len(self._text)
 
@@ -147,7 +153,7 @@ class Tokens:
         self._start = self._end = start
 
     def _read_more(self) -> bool:
-        """At least double the text from the present token on; False at the end of the file."""
+        """At least double the buffered text by reading on; False at the end of the file."""
         kept = self._text[self._start :]
         more = io.StringIO()
         if len(kept) > CHARS_PER_BYTE * self._max_bytes:
@@ -168,7 +174,7 @@ class Tokens:
         return KeyFileError(self.line, f"expected {wanted}, found {found}")
 
     def expect(self, wanted: str) -> None:
-        """Take a token, which must be this one; empty for the end."""
+        """Consume the next token, and raise unless it is `wanted`; "" is the end of the file."""
         if (token := self.take()) != wanted:
             raise self.unexpected(token, wanted or "the end of the file")
 
@@ -206,7 +212,7 @@ class Tokens:
         return text
 
     def data(self) -> bytes:
-        """A value; numbers and booleans are taken as they are written."""
+        """Read the next JSON value as bytes; numbers and booleans are taken as they are written."""
         if usual := self.strings_between(" "):
             return usual[0]
         token = self.take()
@@ -229,7 +235,8 @@ class Tokens:
                 found: dict[str, object]
                 found, self._end = _DECODER.raw_decode(self._text, self._start)
             except json.JSONDecodeError as error:
-                # Only an error in the last token, such as `\u12` or `fals`, may be a cut.
+                # Only an error in the last token, such as `\u12` or `fals`, may mean that the
+                # buffer ends within the object, so that reading more helps.
                 cut = error.msg.startswith("Unterminated") or len(self._text) - error.pos < 12
                 if not (cut and self._read_more()):
                     line = self.line + self._text.count("\n", self._start, error.pos)

@@ -27,7 +27,10 @@ class GuardedWriter(GuardedWrites):
         timeout_s: float | None,
         on_skip: Callable[[Difference, RequestError | None], None] | None = None,
     ) -> None:
-        """`on_skip` gets each key that has changed or is too large; without it those raise."""
+        """Create a writer that passes `on_skip` each key that has changed or is too large.
+
+        Without `on_skip`, such a key raises an error.
+        """
 
         def skip(difference: Difference, refusal: EtcdError | None) -> None:
             if on_skip:
@@ -54,7 +57,7 @@ def is_too_large(error: RequestError) -> bool:
 
 
 def how_to_finish(error: RequestError | CommandError) -> str:
-    """What writes the remaining keys after an error; empty if a second run may be enough."""
+    """Return advice on writing the remaining keys after an error; empty if a rerun may do."""
     if isinstance(error, RequestError):
         if error.is_a(PermissionDenied, UserEmpty):
             return "run the command again as a user who may read and write all these keys (--user)"

@@ -86,7 +86,10 @@ class Wanted:
 
 
 class Import:
-    """Finds and writes the differences; `spared` counts the leased keys that were not pruned."""
+    """Finds the differences between a file and the store, and writes them to the store.
+
+    `spared` counts the leased keys that were not pruned.
+    """
 
     def __init__(self, client: Client, wanted: Wanted, timeout_s: float) -> None:
         self._client = client

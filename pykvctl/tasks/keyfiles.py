@@ -43,7 +43,7 @@ _UNICODE_JSON = json.JSONEncoder(ensure_ascii=False)
 
 
 def write_pairs(pairs: Iterable[Pair], form: str) -> Iterator[str]:
-    """The pieces of a file."""
+    """Yield the text of an export in the format `form`, a piece for each pair."""
     count = 0
     for count, (key, value, _) in enumerate(pairs, 1):
         if form == "jsonl":
@@ -79,7 +79,7 @@ def _json(data: bytes) -> str:
 
 
 def _yaml_scalar(data: bytes) -> str:
-    """Always quoted, so that every parser takes `no` or `007` as text."""
+    """Format bytes as a YAML scalar, always quoted so that parsers take `no` or `007` as text."""
     if is_plain(data):
         return f'"{data.decode()}"'
     text = _text(data)
@@ -99,7 +99,7 @@ def _yaml_key(key: bytes) -> str:
 
 
 def _yaml_value(value: bytes) -> str:
-    """Several lines are a block, unless an editor that trims blanks would change them."""
+    """Format a value for YAML; several lines become a block unless trimming would alter them."""
     if b"\n" not in value:
         return _yaml_scalar(value)
     text = _text(value) or ""
@@ -187,7 +187,10 @@ class _YamlSource:
         self.commented: set[int] = set()
 
     def parsed(self, line: int) -> None:
-        """Note an event: the parser holds all text since the last one in memory."""
+        """Reset the count of buffered text, because the YAML parser has produced an event.
+
+        The parser keeps all text since its last event in memory.
+        """
         self._event_line = line
         self._unparsed = 0
 
@@ -217,7 +220,9 @@ def _read_yaml(source: _YamlSource, dump: Dump) -> Iterator[Pair]:
             raise KeyFileError(line, "# begins a comment; put the value into quotes")
         if event.anchor and not (event.value or event.style or event.tag):
             raise KeyFileError(line, "& begins an anchor; put the value into quotes")
-        if event.anchor:  # no alias uses it, so it may be the first word of the value
+        # Aliases are refused, so an anchor has no use. Warn, because `&word` may be meant as the
+        # start of the value.
+        if event.anchor:
             dump.note("& begins an anchor, which is not stored", line)
         if event.style in {"|", ">"} and not event.value:
             dump.note("| or > begins a block, which is empty", line)

@@ -16,7 +16,7 @@ from pykvd.common.status import Code
 
 NEW_LOOP = fastest_loop()
 REQUEST_TIMEOUT_S = 30.0
-# Clients that share a connection.
+# The number of simulated clients that share one connection.
 SHARING = 10
 
 
@@ -64,7 +64,7 @@ class Pace:
             self._left -= 1
         if self._interval:
             now = time.monotonic()
-            # Slots for which no worker was free are lost.
+            # Do not catch up on requests that were due while no client was free to send them.
             start = max(now, self._next)
             self._next = start + self._interval
             await asyncio.sleep(start - now)

@@ -31,7 +31,7 @@ RELEASE_TIMEOUT_S = 5.0
 
 @dataclass(frozen=True)
 class Held:
-    """A name that is held: the key, its pair, and the fencing revision.
+    """A lock or leadership that this process holds: its key, its pair, and the fencing revision.
 
     `lost` is set when the key is deleted, or its lease was not renewed in time.
     """
@@ -42,7 +42,7 @@ class Held:
     lost: threading.Event
 
     def wait_lost(self) -> None:
-        """Return when it is lost."""
+        """Block until the lock or the leadership is lost."""
         while not self.lost.wait(LOOK_UP_S):
             pass
 
@@ -67,8 +67,8 @@ def hold(
     make = partial(Lease, runner, engine, Renewer(runner, Keeper(engine)))
     session = Session(engine, ttl, None, make)
     held = None
-    # Signals come twice (from the terminal, and from a wrapper that passes them on): the release
-    # is not interrupted, but bounded.
+    # A signal may come twice, from the terminal and from a wrapper that passes it on. So the
+    # release of the lock ignores signals, and has a timeout instead.
     with uninterrupted():
         try:
             with interruptible():
@@ -124,12 +124,15 @@ def _win(
         raise CommandError(lost)
 
     def notice_deletion() -> Plan[None]:
-        with suppress(PermissionDenied):  # it would no longer notice a deletion
+        # Without permission to watch the key, its deletion would go unnoticed, so the lock counts
+        # as lost.
+        with suppress(PermissionDenied):
             yield from until_deleted(client.engine, key, found.header.revision + 1, None)
         lease.lost.set()
 
-    client.runner.spawn(notice_deletion(), stop=lambda: None)  # closing the client ends watches
-    # As in etcdctl: the revision at which the key became the first.
+    # The task needs no stop function, because closing the client ends its watch.
+    client.runner.spawn(notice_deletion(), stop=lambda: None)
+    # As in etcdctl, the fencing revision is that at which the key became the first in line.
     return Held(
         key, found, found.header.revision if candidacy.line.has_waited else created, lease.lost
     )

@@ -17,11 +17,12 @@ from pykvd.common.etcd.errors import MIGRATION_NOTICE
 from pykvd.common.status import Code
 from pykvd.pb.migration_pb2 import FillRequest
 
-#: Seconds before following is tried again.
+#: Seconds before replication is retried after a lost connection.
 PAUSE_S = 1.0
-#: Seconds between attempts to reach the destination, whose leases may run from its start on.
+#: Seconds between attempts to reach the destination; short, because its leases may begin to run out
+#: as soon as it starts.
 POLL_S = 0.1
-#: A signal this soon after the first is the same one, forwarded by a wrapper.
+#: A second signal within this many seconds is taken for a duplicate that a wrapper forwarded.
 SAME_SIGNAL_S = 1.0
 
 _TRANSIENT = (errors.Unavailable, errors.TooManyRequests, errors.FutureRevision)
@@ -49,7 +50,8 @@ async def await_destination(client: AsyncClient, tell: Tell) -> bool:
         return True
     tell("waiting for the destination")
     try:
-        while not await responds(client):  # noqa: ASYNC110  # another process
+        # Poll, because the destination is another process and offers no event to wait for.
+        while not await responds(client):  # noqa: ASYNC110
             await asyncio.sleep(POLL_S)
     except (asyncio.CancelledError, KeyboardInterrupt):
         tell(_NOT_COMPARED)
@@ -59,7 +61,10 @@ async def await_destination(client: AsyncClient, tell: Tell) -> bool:
 
 @dataclass(kw_only=True)
 class Migration:
-    """One run. `tell` prints a line, `warn` logs a message with an error."""
+    """One run of `migrate-from`: replicates the source to the destination, then compares them.
+
+    `tell` prints a line, `warn` logs a message with an error.
+    """
 
     source: AsyncClient
     copy: AsyncClient
@@ -72,7 +77,10 @@ class Migration:
     """Whether the destination ran before this command, so that clients may have moved there."""
 
     async def run(self) -> bool:
-        """Follow and compare; returns whether a signal ended it. Raises CommandError, EtcdError."""
+        """Replicate, then compare both sides; return whether a signal ended the run.
+
+        Raises CommandError, EtcdError.
+        """
         stop = asyncio.Event()
         work = asyncio.ensure_future(self._move(stop))
         first = 0.0
@@ -129,7 +137,8 @@ class Migration:
         """Refuse a destination that must not be written to; None while a side does not respond."""
         try:
             if not self.was_running:
-                # Its leases may be running out, so their renewal must not wait for the source.
+                # The destination has just started and its leases may be running out, so their
+                # renewal must not wait for checks that need the source.
                 return await self._destination()
             await check_distinct(self.source, self.copy)
             destination = await self._destination()
@@ -160,7 +169,7 @@ class Migration:
     async def _destination(self) -> Destination:
         """Find out how the destination can be written to."""
         try:
-            # No store is at revision 0, so this changes nothing.
+            # Probe for the Fill call. No store is at revision 0, so this request changes nothing.
             await call(self.copy, FILL, FillRequest(action=FillRequest.BEGIN))
         except errors.Unimplemented:
             return PlainDestination(self.copy, self.ops_max, compares=True)
@@ -188,11 +197,13 @@ class Migration:
             if stop.is_set():
                 self.tell(_NOT_COMPARED)
                 return
-            # The destination's revision shows which of the last changes were made.
+            # Retrying is safe: the destination's revision shows which of the last changes were
+            # applied.
             await asyncio.sleep(PAUSE_S)
 
     async def _conclude(self, follower: Replicator, destination: Destination) -> None:
-        # The source's address may lead to the destination by now.
+        # Check again that the clusters differ: the source's address may lead to the destination by
+        # now.
         await check_distinct(self.source, self.copy)
         different = await follower.compare()
         await destination.restart_leases()

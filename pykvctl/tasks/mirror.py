@@ -28,10 +28,11 @@ BATCH_BYTES = 512 * 1024
 
 @dataclass
 class Mirror:
-    """A mirror along a route; a transaction of the destination has `ops_max` operations at most.
+    """Copies the keys of a prefix from one cluster to another, and keeps the copy up to date.
 
-    `written` counts keys. Methods raise RequestError, the compaction of what was not copied yet
-    among others, and CommandError for a write that the mirror must not make.
+    A transaction of the destination has `ops_max` operations at most. `written` counts keys.
+    Methods raise RequestError, the compaction of what was not copied yet among others, and
+    CommandError for a write that the mirror must not make.
     """
 
     route: Route
@@ -66,7 +67,7 @@ class Mirror:
             advice += "; that also deletes the copied keys that the source no longer has"
         return f"to copy all keys anew, {advice}"
 
-    # The start with a bookmark
+    # Starting or resuming a mirror that has a bookmark
 
     def _resume(self, bookmark: Bookmark, revision: int) -> Mark:
         """Returns the position from which to follow, after a copy if one is needed."""
@@ -114,9 +115,14 @@ class Mirror:
         return mark
 
     def _pages_after(self, bookmark: Bookmark, earlier: Origin) -> Pages:
-        """What to copy over the keys that an earlier run of this mirror has written."""
+        """Return the source's pairs to copy over the keys of an earlier run of this mirror.
+
+        Unless that run's unfinished copy can be resumed, first delete the keys that the source has
+        lost.
+        """
         if earlier.copy_revision:
-            # Following from that run's revision deletes the keys that have gone since.
+            # Resume the unfinished copy at its own revision: following the changes from there
+            # deletes the keys that the source has lost since.
             try:
                 return self._pages(earlier.copy_revision)
             except RequestError as error:
@@ -125,12 +131,13 @@ class Mirror:
             self.warn("the source has compacted the revision of the unfinished copy; copying anew")
         pages = self._pages()
         ops = deletions(self.route, bookmark, pages.revision, self.warn)
-        # Each deletion is a nested transaction, for which the server wants one operation left.
+        # Each deletion is a nested transaction, for which the server wants room for one more
+        # operation below its limit.
         for batch in _batches(ops, max(1, self.ops_max - 1)):
             bookmark.write(batch, Mark())
         return pages
 
-    # Copying and following
+    # Copying all keys, and following later changes
 
     def _pages(self, revision: int = 0) -> Pages:
         bounds = key_range(self.route.prefix, prefix=True)
@@ -143,7 +150,7 @@ class Mirror:
         return Mark(pages.revision + 1)
 
     def _follow(self, start: Mark) -> None:
-        """Repeat all changes from a position on, without end."""
+        """Watch the source from a position on, and apply every change to the destination."""
         key, range_end = key_range(self.route.prefix, prefix=True)
         request = rpc.WatchCreateRequest(
             key=key,
@@ -202,7 +209,7 @@ class Mirror:
 
 
 def _batches(ops: Iterable[rpc.RequestOp], ops_max: int) -> Iterator[list[rpc.RequestOp]]:
-    """As many operations at once as a request may hold."""
+    """Group operations into batches that stay within a request's limits of count and size."""
     batch: list[rpc.RequestOp] = []
     size = 0
     for op in ops:

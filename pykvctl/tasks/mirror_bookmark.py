@@ -76,7 +76,10 @@ class Origin:
 
 
 class Bookmark:
-    """The two keys in a destination; `read` them first. Methods raise RequestError."""
+    """The two keys in which a mirror records its position and its origin in the destination.
+
+    Call `read` first. Methods raise RequestError.
+    """
 
     def __init__(self, destination: Client, key: bytes) -> None:
         self._destination = destination
@@ -86,11 +89,15 @@ class Bookmark:
         self.origin: Origin | None = None
         #: False if the user may use the bookmark, but not the origin's key.
         self.keeps_origin = True
-        #: Both keys as they were last read or written; None for a missing one.
+        #: The values of the bookmark's and the origin's key as last read or written; None for a
+        #: missing key.
         self._values: dict[bytes, bytes | None] = {}
 
     def read(self) -> int:
-        """Returns the destination's revision. Raises CommandError for a key of another program."""
+        """Read the bookmark and its origin, and return the destination's revision.
+
+        Raises CommandError for a key of another program.
+        """
         answer = self._destination.unary(RANGE, rpc.RangeRequest(key=self.key), None)
         position = self._values[self.key] = _value(answer)
         with suppress(TypeError, ValueError):
@@ -104,7 +111,8 @@ class Bookmark:
         return CommandError(f"{quote(self.key)} is not a bookmark of make-mirror")
 
     def _read_origin(self) -> None:
-        # The branch that is never taken makes the server check the permission to write.
+        # The put in the failure branch never runs; it makes the server check the permission to
+        # write.
         request = rpc.TxnRequest(
             success=[_get(self.origin_key)], failure=[_set(self.origin_key, b"")]
         )
@@ -126,7 +134,8 @@ class Bookmark:
 
     def record(self, origin: Origin, mark: Mark) -> None:
         """Write the origin and the position; an empty `mark` removes the bookmark."""
-        # A lone number serves as a position, but it may be another program's value.
+        # A value that is a lone number is read as a position, but it may belong to another program.
+        # Overwrite only a value in the mirror's exact format.
         if self._values[self.key] not in (None, self.mark.encode()):
             raise self._foreign()
         values = {self.key: mark.encode() if mark.revision else None}
@@ -142,12 +151,17 @@ class Bookmark:
         if mark != self.mark:
             values[self.key] = mark.encode()
         elif self.origin and ops:
-            values[self.origin_key] = self.origin.encode()  # for `source_revision_at`
+            # Rewrite the origin, so that `source_revision_at` can recognise this revision as the
+            # mirror's.
+            values[self.origin_key] = self.origin.encode()
         self._commit(ops, values)
         self.mark = mark
 
     def _commit(self, ops: list[rpc.RequestOp], values: dict[bytes, bytes | None]) -> None:
-        """Raises CommandError if another writer has changed one of the keys."""
+        """Apply operations and update the bookmark's keys in one transaction.
+
+        Raises CommandError if another writer has changed one of these keys.
+        """
         wanted = self._values | values
         request = rpc.TxnRequest(
             compare=[_is(*each) for each in self._values.items()],
@@ -175,7 +189,8 @@ class Bookmark:
             pair for each in answer.responses for pair in each.response_range.kvs
         ]
         for pair in pairs:
-            # An import or an undo may have created this key together with those of other programs.
+            # Version 1 proves nothing: an import or an undo may have created the bookmark's key in
+            # one revision with the keys of other programs.
             if pair.mod_revision == revision and pair.version > 1:
                 with suppress(TypeError, ValueError):
                     if pair.key == self.origin_key:

@@ -58,7 +58,8 @@ def deletions(
             own.append(pair)
             newest_copied = max(newest_copied, copied)
 
-    # A source that has lost its data must not take the last copy of that data with it.
+    # Delete nothing if the source seems to have lost its data: the destination may be the last
+    # copy.
     if not source.count:
         _warn_of_kept(own + in_doubt, "the source has no keys at all", warn)
     elif newest_copied > revision:
@@ -80,7 +81,7 @@ def _warn_of_kept(kept: list[kvpb.KeyValue], reason: str, warn: Callable[[str], 
 
 
 def _surplus(pairs: Pages, wanted: Iterator[bytes]) -> Iterator[kvpb.KeyValue]:
-    """The pairs whose keys are not wanted; both are in the order of keys."""
+    """Yield the pairs whose keys are not in `wanted`; both inputs must be sorted by key."""
     key = next(wanted, None)
     for pair in pairs:
         while key is not None and key < pair.key:

@@ -16,7 +16,7 @@ from pykvd.pb import rpc_pb2 as rpc
 
 #: The TTL of the lease that tells two clusters apart, in case it cannot be revoked.
 PROBE_TTL_S = 600
-#: Keys of the source by which a destination is judged.
+#: How many of the source's keys are looked up to judge whether the destination has a copy.
 SAMPLE_KEYS = 16
 
 
@@ -66,7 +66,11 @@ class Route:
 
     @cached_property
     def _is_one_store(self) -> bool:
-        """Two clusters may have the same ID and keys, and two namespaces the same leases."""
+        """Whether source and destination are one store, judged by their keys and their leases.
+
+        Neither test is enough alone: two clusters may have the same ID and keys, and two namespaces
+        the same leases.
+        """
         theirs = self.source.unary(RANGE, self._first(1), None)
         try:
             ours = self._ask_destination(self._first(1, theirs.header.revision))
@@ -81,16 +85,21 @@ class Route:
         return self._share_leases()
 
     def _share_leases(self) -> bool:
-        """Unlike the comparison in `clusters`, a lease needs no permission of an administrator."""
+        """Whether a lease that is granted in the destination shows up in the source.
+
+        Unlike the comparison in `clusters`, this test needs no permission of an administrator.
+        """
         lease_id = secrets.randbits(62) + 1
         grant = rpc.LeaseGrantRequest(ID=lease_id, TTL=PROBE_TTL_S)
         try:
             self.destination.unary(LEASE_GRANT.repeated(), grant, None, may_refuse=True)
         except RequestError as error:
-            if not error.is_a(LeaseExists):  # by an attempt whose answer was lost
+            # If the lease exists, an earlier attempt whose response was lost has granted it.
+            if not error.is_a(LeaseExists):
                 raise
         found = self.source.unary(LEASE_TIME_TO_LIVE, rpc.LeaseTimeToLiveRequest(ID=lease_id), None)
-        with suppress(RequestError):  # it expires
+        # If the probe lease cannot be revoked, it expires by itself.
+        with suppress(RequestError):
             revoke = rpc.LeaseRevokeRequest(ID=lease_id)
             self.destination.unary(LEASE_REVOKE, revoke, None, may_refuse=True)
         return found.grantedTTL > 0
@@ -100,7 +109,7 @@ class Route:
         return rpc.RangeRequest(key=key, range_end=range_end, limit=limit, revision=revision)
 
     def _ask_destination(self, request: rpc.RangeRequest) -> rpc.RangeResponse | None:
-        """None if the user may not read there: a mirror needs only to write."""
+        """Read from the destination; None if that is denied, since a mirror needs only to write."""
         try:
             return self.destination.unary(RANGE, request, None, may_refuse=True)
         except RequestError as error:

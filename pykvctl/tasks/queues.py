@@ -22,7 +22,10 @@ T = TypeVar("T")
 
 
 class NamedQueue:
-    """A queue of either kind. Its calls raise RequestError or CommandError."""
+    """A queue or priority queue of the Python client, as the `queue` commands use it.
+
+    Its calls raise RequestError or CommandError.
+    """
 
     def __init__(self, session: Session, name: bytes, namespace: bytes) -> None:
         self._session = session
@@ -37,7 +40,8 @@ class NamedQueue:
 
     def counts(self) -> QueueCounts:
         """The numbers of items in each state."""
-        # The library warns of another namespace at a line of Python; `warn_of_wrong_name` says it.
+        # Silence the library's Python warning about a wrong namespace; `warn_of_wrong_name` says
+        # the same in the command line's terms.
         with warnings.catch_warnings(action="ignore"):
             return self._run(self._queue.counts(), TXN.path)
 
@@ -50,11 +54,11 @@ class NamedQueue:
             yield from page
 
     def retry(self, item: KeyValue) -> bool:
-        """Put back an item of `failed`; False if it is gone."""
+        """Requeue an item that `failed` has yielded; return False if the item is gone."""
         return self._put_back(inspection.retry(self._queue, item), item.key)
 
     def retry_key(self, key: bytes) -> bool:
-        """As `retry`, by a key with or without the namespace."""
+        """Requeue a failed item by its key, with or without the namespace; False if it is gone."""
         if key.startswith(self.namespace + self._queue.aside):
             key = key.removeprefix(self.namespace)
         return self._put_back(inspection.retry_key(self._queue, key), key)
@@ -81,7 +85,9 @@ class NamedQueue:
         session = self._session
         client = self._session.client
         prefix = self.namespace + self._queue.prefix
-        with suppress(RequestError):  # the command has its result already
+        # Ignore failures: the command has its result already, and these calls serve only for a
+        # warning.
+        with suppress(RequestError):
             used = client.run(inspection.namespaces_in_use(client.engine, prefix))
             for other in used:
                 if other != self.namespace:

@@ -39,14 +39,15 @@ AT_ONCE = 1e-6
 LEVEL_S = 1.0
 #: A batch ends with the revision in which it reaches this many events, or `PART_BYTES`.
 BATCH_EVENTS = 1000
-#: The TTL for a lease that has already ended at the source; the deletion of its keys follows.
+#: The TTL to grant at the destination for a lease that has already ended at the source. The
+#: replicated deletion of its keys follows soon.
 SHORT_TTL = 60
 
 Destination = FilledDestination | PlainDestination
 Tell = Callable[[str], object]
 
 START_AGAIN = "start again from a new snapshot, with an empty data directory"
-#: The name of that part of the comparison.
+#: The name under which the final comparison reports users and roles.
 ACCOUNTS = "users and roles"
 _PAGE = 200
 _NAMED = 5
@@ -76,7 +77,10 @@ class Replicator:
         self._ahead: list[Event] = []
 
     async def run(self, stop: asyncio.Event, *, until_level: bool) -> bool:
-        """Follow until a round after `stop`, or until the copy is level; returns whether it is."""
+        """Replicate until one round after `stop` is set, or with `until_level` until caught up.
+
+        Returns whether the destination has caught up with the source.
+        """
         try:
             await self._check_history()
             self._tell(f"following from revision {self.applied + 1}")
@@ -152,7 +156,8 @@ class Replicator:
         self._listed = set(await self._source.leases())
         missing = self._leases - self._listed
         self._ended = missing - (await granted_ttls(self._source, missing)).keys()
-        # Read last: it includes the deletion of the ended leases' keys.
+        # Read the source's revision after its leases, so that the revision includes the deletion of
+        # the ended leases' keys.
         newest = await revision_of(self._source)
         deadline = time.monotonic() + seconds
         while self.applied < newest and (left := deadline - time.monotonic()) > 0:
@@ -172,7 +177,8 @@ class Replicator:
         size = 0
         with suppress(TimeoutError):
             while not self._ahead:
-                # All events of a revision come together.
+                # All events of a revision arrive together, so stopping at a timeout cannot split a
+                # revision.
                 event = await watch.get(AT_ONCE if events else seconds)
                 size += len(event.key) + len(event.value)
                 is_full = size > PART_BYTES // 2 or len(events) >= BATCH_EVENTS
@@ -187,7 +193,8 @@ class Replicator:
             return
         revisions = {event.revision for event in events}
         if revisions != set(range(self.applied + 1, self.applied + 1 + len(revisions))):
-            # Older etcds leave out the deletions of the revision that they are compacted at.
+            # A missing revision means a compaction: older etcds omit the deletions of the revision
+            # that they are compacted at, without an error.
             raise Compacted
         new = {event.kv.lease for event in events} - self._leases - {0}
         ttls = dict.fromkeys(new, SHORT_TTL) | await granted_ttls(self._source, new)
@@ -210,7 +217,7 @@ class Replicator:
         return not await self.compare()
 
     async def compare(self) -> list[str]:
-        """Print a comparison after a round that ended level; returns the parts that differ."""
+        """Print a comparison once the destination has caught up; return the differing parts."""
         await revision_of(self._copy)
         try:
             keys = await compare_keys(self._source, self._copy, self.applied)
@@ -249,11 +256,13 @@ async def compare_keys(source: AsyncClient, copy: AsyncClient, revision: int) ->
     """Whether both have the same keys at a revision, and how that is known. Raises Compacted."""
     there = await _hash(source, revision)
     here = await _hash(copy, revision)
-    # A hash covers the history since the last compaction.
+    # A hash covers the history since the last compaction, so two hashes are comparable only if both
+    # sides are compacted at the same revision.
     if there and here and max(there.compact_revision, 1) == max(here.compact_revision, 1):
         if there.hash == here.hash:
             return True, f"hash {there.hash}"
-        # While no key exists, the hash depends on how far a compaction has got.
+        # Different hashes prove nothing while no key exists: the hash then depends on how far a
+        # compaction has got.
         if await source.count("", prefix=True, revision=revision):
             return False, f"hash {there.hash} at the source, {here.hash} at the destination"
     theirs, ours = (
@@ -267,7 +276,10 @@ async def compare_keys(source: AsyncClient, copy: AsyncClient, revision: int) ->
 
 
 async def _hash(client: AsyncClient, revision: int) -> HashResult | None:
-    """None if a server only hashes later revisions: etcd 3.4 refuses the one it is compacted at."""
+    """Return a store's hash at a revision; None if the server refuses it as compacted.
+
+    etcd 3.4 refuses even the revision that it is compacted at.
+    """
     with suppress(Compacted):
         return await client.maintenance.hash_kv(revision, timeout=LONG_S)
     return None
@@ -282,7 +294,8 @@ async def accounts(client: AsyncClient) -> dict[str, object]:
             found[f"user {user}"] = sorted(await auth.user_roles(user))
     for role in await auth.roles():
         with suppress(RoleNotFound):
-            # Root may do everything, which etcd lists from 3.5 on.
+            # Skip the permissions of the role root: it may do everything, which only etcd 3.5 and
+            # later list.
             found[f"role {role}"] = role == "root" or sorted(await auth.permissions(role))
     return found
 
@@ -294,13 +307,15 @@ async def compare_auth(source: AsyncClient, copy: AsyncClient) -> tuple[bool, st
     different = sorted(each for each in theirs | ours if theirs.get(each) != ours.get(each))
     users = sum(each.startswith("user ") for each in theirs)
     text = f"users: {users}, roles: {len(theirs) - users}"
-    with suppress(Unimplemented):  # etcd 3.4
+    # etcd 3.4 has no AuthStatus call.
+    with suppress(Unimplemented):
         there = await source.auth.status()
         here = await copy.auth.status()
         if there.enabled != here.enabled:
             different.append("whether authentication is on")
         elif users and not different and there.revision > here.revision:
-            # No call returns the hash of a password, but each change raises this revision.
+            # No call returns the hash of a password, but each change of a password raises the auth
+            # revision.
             lacking = there.revision - here.revision
             different.append(f"changes that only the source has: {lacking}, perhaps of passwords")
     return (False, some_of(different)) if different else (True, text)

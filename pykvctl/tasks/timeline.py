@@ -1,4 +1,4 @@
-"""Times on the command line, the revision that was the newest at one, and searches of the past."""
+"""Parses times on the command line, finds their revisions, and shows a search's progress."""
 
 import re
 import time
@@ -20,9 +20,11 @@ from pykvd.common.gotext.quoting import quote
 from pykvd.common.hints import FROM_BACKUP
 
 _NS = 1_000_000_000
-#: Seconds before a search shows a bar; the shortest at a quiet prefix takes 0.3.
+#: Seconds before a search of the history shows a progress bar. Even the shortest search, at a
+#: prefix without writes, takes 0.3 s.
 QUIET_S = 0.5
-# `fromisoformat` alone takes too much: 14.20 as 14:00:00.2, and 14-05 as 14:00 in the zone -05.
+# The accepted forms of a time. `fromisoformat` alone accepts too much: it reads 14.20 as
+# 14:00:00.2, and 14-05 as 14:00 in the zone -05.
 _TIME = re.compile(
     r"""
     (?P<date> \d{4} (-\d\d-\d\d | \d{4} | -?W\d\d(-?\d)?) )?
@@ -74,7 +76,7 @@ def _nanoseconds(found: re.Match[str], now_ns: int) -> int:
 
 
 def read_time(session: Session, text: str, now_ns: int) -> int:
-    """As `parse_time`, and show on a terminal what was understood."""
+    """Parse a time or an age, and show on a terminal which local time it was taken for."""
     time_ns = parse_time(text, now_ns)
     if session.streams.stderr.isatty():
         with suppress(ValueError, OverflowError, OSError):  # outside the years 1 to 9999
@@ -115,7 +117,7 @@ def _explained(client: Client, time_ns: int, timeout_s: float | None, instead: s
 
 @contextmanager
 def naming_oldest(session: Session, prefix: bytes) -> Iterator[None]:
-    """If the revision is compacted, say which can still be read."""
+    """Add a hint with the oldest available revision to a "compacted" error from the block."""
     try:
         yield
     except (CompactedError, RequestError) as error:

@@ -42,7 +42,7 @@ _TARGETS = {
 
 
 class TxnTextError(CommandError):
-    """A line that is not in the language."""
+    """A line of `txn` input that is neither a valid compare nor a valid request."""
 
     def __init__(self, text: str) -> None:
         super().__init__(text, ExitCode.INVALID_INPUT)
@@ -106,7 +106,7 @@ def _operands(line: str, name: str, rest: str) -> tuple[bytes, str, bytes]:
 
 
 def _set_value(compare: rpc.Compare, value: bytes) -> None:
-    """Fill the member of the union that belongs to the target; ValueError for a bad number."""
+    """Set the compare's value field that fits its target; raises ValueError for a bad number."""
     text = value.decode("utf-8", "surrogateescape")
     if compare.target == rpc.Compare.VALUE:
         compare.value = value

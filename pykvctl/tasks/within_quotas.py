@@ -19,7 +19,7 @@ from pykvd.common.etcd.quota import HEADROOM_STEP
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.pb.quota_pb2 import Quota
 
-#: Compares the store with the wanted keys anew at each call.
+#: A function that compares the store with the wanted keys anew at each call.
 Compare = Callable[[], Iterable[Difference]]
 
 
@@ -51,13 +51,17 @@ def write_within_quotas(
         if not all(each.fits for each in _forecasts(client, writer, compare, prefixes)):
             raise
         writer.pending.clear()
-        client.out_of_space.clear()  # a later error must not be explained by this one
+        # Forget the refused request, so that a later error is not blamed on a full prefix.
+        client.out_of_space.clear()
         yield from writer.write(each for each in compare() if each.frees_space)
         yield from writer.write(compare())
 
 
 def _is_prefix_full(client: Client, timeout_s: float) -> bool:
-    """Whether a prefix is full, and not the store, where deleted keys stay in the history."""
+    """Whether a write failed on a prefix quota and not on the store's NOSPACE alarm.
+
+    Deleting keys first helps only a prefix: in the store, deleted keys stay in the history.
+    """
     if not full_prefixes(client):
         return False
     alarms = client.unary(ALARM, rpc.AlarmRequest(action=rpc.AlarmRequest.GET), timeout_s).alarms
@@ -112,7 +116,10 @@ class _Forecast:
 def _forecasts(
     client: Client, writer: GuardedWriter, compare: Compare, prefixes: Sequence[bytes]
 ) -> list[_Forecast]:
-    """One for each quota that overlaps the prefixes; without such a quota nothing is compared."""
+    """Forecast the changes' effect on each quota that overlaps the prefixes.
+
+    Without such a quota nothing is compared.
+    """
     forecasts = [
         _Forecast(quota)
         for quota in enforced_quotas(client)

@@ -19,7 +19,10 @@ ATOMIC_BYTES = 4096
 
 
 class ExportStream:
-    """Call `write` once, and `mark_failed` if the export fails before, during or after that."""
+    """Writes an export to a stream so that an incomplete export is a syntax error.
+
+    Call `write` once, and `mark_failed` if the export fails before, during or after that.
+    """
 
     def __init__(self, file: BinaryIO) -> None:
         self._file = file
@@ -49,12 +52,15 @@ class ExportStream:
 
     def mark_failed(self) -> None:
         """End the stream with FAILURE_LINE; never raises OSError, which would hide the cause."""
-        enlarge_pipe(self._file)  # or a signal could not end an export whose reader has paused
+        # Make room in the pipe first. Otherwise this write could block, and a signal could not end
+        # an export whose reader has paused.
+        enlarge_pipe(self._file)
         try:
             self._file.write(b"\n" + FAILURE_LINE.encode())
             self._file.flush()
         except OSError:
-            # A full disk may have cut the last write between two records.
+            # A full disk may have cut the last write between two records, which would parse.
+            # Truncate the file to the last complete write, which ends within a record.
             if self._offset:
                 with suppress(OSError):
                     os.ftruncate(self._file.fileno(), self._offset)

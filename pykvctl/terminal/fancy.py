@@ -33,7 +33,7 @@ def console_on(stream: BinaryIO) -> Iterator["Console"]:
         raise
     finally:
         text.flush()
-        # Otherwise it would close the stream.
+        # Detach the text wrapper, which would otherwise close the underlying stream.
         text.detach()
 
 

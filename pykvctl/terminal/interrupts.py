@@ -51,11 +51,12 @@ def _handle(handler: _Handler) -> list[signal.Handlers | _Handler | int | None]:
 
 
 def _ignore(_number: int, _frame: FrameType | None) -> None:
-    """Unlike SIG_IGN this is not passed on to programs that are run."""
+    """Ignore a signal; unlike SIG_IGN, a handler is not inherited by child programs."""
 
 
 def _remember(number: int, _frame: FrameType | None) -> None:
-    global _early, _taken  # noqa: PLW0603 - as signal handlers are the process's
+    # The state is global because signal handlers belong to the whole process.
+    global _early, _taken  # noqa: PLW0603
     _early = _taken = number
 
 
@@ -80,11 +81,12 @@ def interruptible() -> Iterator[None]:
 
 @contextmanager
 def ending_by_signal() -> Iterator[None]:
-    """As `interruptible`, but after the block the signal ends the process as it would have.
+    """Let a signal raise KeyboardInterrupt in the block, and then end the process by it.
 
     A shell stops its script at Ctrl-C only if the command ends by the signal, not with 130.
     """
-    if not _ending:  # another program owns the process and its signals
+    # pykvctl runs inside another program, which owns the process and its signals.
+    if not _ending:
         yield
         return
     before = {int(number): signal.getsignal(number) for number in _SIGNALS}
@@ -101,7 +103,10 @@ def ending_by_signal() -> Iterator[None]:
 
 @contextmanager
 def ending_by_hangup() -> Iterator[None]:
-    """As `ending_by_signal`, for SIGHUP and SIGQUIT unless they are ignored, as under nohup."""
+    """Let SIGHUP or SIGQUIT interrupt the block, and then end the process by that signal.
+
+    A signal that is ignored, as under nohup, stays ignored.
+    """
     numbers = [getattr(signal, name) for name in ("SIGHUP", "SIGQUIT") if hasattr(signal, name)]
     before = {number: signal.getsignal(number) for number in numbers if _ending}
 
@@ -123,7 +128,10 @@ def ending_by_hangup() -> Iterator[None]:
 
 @contextmanager
 def uninterrupted() -> Iterator[None]:
-    """Ignore both signals in this process inside the block; child programs still get them."""
+    """Defer SIGINT and SIGTERM inside the block to a nested `interruptible`, or drop them.
+
+    Child programs still get the signals.
+    """
     with _handled(_remember):
         try:
             yield

@@ -7,7 +7,7 @@ from datetime import UTC, datetime
 def log_line(
     level: str, message: str, *, logger: str = "", caller: str = "", **fields: object
 ) -> str:
-    """One line: level, ts, logger, caller, msg, then `fields` in their order (`_` becomes `-`)."""
+    """Format a JSON log line: level, ts, logger, caller, msg, then `fields` with `-` for `_`."""
     stamp = datetime.now(UTC).strftime("%Y-%m-%dT%H:%M:%S.%fZ")
     line: dict[str, object] = {"level": level, "ts": stamp}
     if logger:

@@ -34,7 +34,9 @@ _READ_S = 0.1
 @contextmanager
 def without_echo(terminal: int) -> Iterator[None]:
     """Hide what is typed inside the block."""
-    if sys.platform == "win32":  # `NUL` counts as a terminal too, and has no mode
+    # On Windows `NUL` counts as a terminal too but has no console mode, so failures of these calls
+    # are ignored.
+    if sys.platform == "win32":
         kernel = ctypes.WinDLL("kernel32")
         handle = wintypes.HANDLE(msvcrt.get_osfhandle(terminal))
         mode = wintypes.DWORD()
@@ -109,7 +111,7 @@ def find_program(name: str) -> str:
 
 
 def own_status(status: int) -> int:
-    """The argument of `os._exit` that hands on a command's status; Windows has 32 bits."""
+    """Convert a child's exit status to the argument for `os._exit`; Windows has 32 bits."""
     if sys.platform == "win32":
         return ctypes.c_int32(status).value
     return status % 256

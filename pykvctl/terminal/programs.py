@@ -30,7 +30,8 @@ def run_program(
     """
     words = [find_program(program[0]), *program[1:]]
     try:
-        # It gets the shell's descriptors, as for `<(...)`. Python makes ours close at the exec.
+        # The program inherits the descriptors that the shell gave pykvctl, as for `<(...)`. Those
+        # that Python has opened are closed at the exec.
         with subprocess.Popen(
             words, stdin=subprocess.DEVNULL, env=environ, close_fds=False
         ) as process:
@@ -54,13 +55,20 @@ def _wait(process: "subprocess.Popen[bytes]", stop: threading.Event | None) -> i
 
 
 def _forward(process: "subprocess.Popen[bytes]", number: int) -> None:
-    """Pass on a container's signal: only its first process gets it, except a terminal's Ctrl-C."""
+    """Forward a signal to the child when pykvctl is a container's first process.
+
+    Only that process gets the container's signals, but a terminal's Ctrl-C reaches the child too.
+    """
     if number != signal.SIGINT or not os.isatty(0):
         process.send_signal(number)
 
 
 def _terminate(process: "subprocess.Popen[bytes]") -> None:
-    """End the whole tree. A process group of its own would take the command off the terminal."""
+    """End a child process and all its descendants, by SIGTERM and then SIGKILL.
+
+    They are signalled one by one: a process group of its own would take the command off the
+    terminal.
+    """
     if end_without_signals(process):
         return
     family = _family([process.pid])
@@ -77,12 +85,13 @@ def _terminate(process: "subprocess.Popen[bytes]") -> None:
 
 def _signal(pids: list[int], number: int) -> None:
     for pid in pids:
-        with suppress(OSError):  # it has ended, or runs as another user
+        # The kill fails if the process has ended, or runs as another user.
+        with suppress(OSError):
             os.kill(pid, number)
 
 
 def _family(roots: list[int]) -> list[int]:
-    """Those of the processes that still run, and their descendants.
+    """Return the IDs of the given processes that still run, and of their descendants.
 
     Parents come first: a shell whose child ends before it would run its next command.
     """

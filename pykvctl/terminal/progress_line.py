@@ -16,7 +16,8 @@ from pykvd.common.terminals import is_fancy
 
 T = TypeVar("T")
 
-#: With the start of the program, the line appears within two seconds.
+#: Seconds before the progress line appears. Together with the program's start-up time this stays
+#: within two seconds.
 QUIET_S = 1.5
 REFRESH_S = 0.2
 
@@ -55,7 +56,7 @@ class ProgressLine:
             self._is_hidden = False
 
     def reach(self, done: int) -> None:
-        """Set `done`, as a callback."""
+        """Set the number of keys done so far; for use as a progress callback."""
         self.done = done
 
     def hide(self) -> None:
@@ -65,7 +66,7 @@ class ProgressLine:
             self._session.streams.status("")
 
     def between(self, items: Iterable[T]) -> Iterator[T]:
-        """For items that are printed as whole lines: the line appears only in long pauses."""
+        """Yield items that the caller prints as lines; show the progress only in long pauses."""
         for item in items:
             self.hide()
             yield item
@@ -73,10 +74,11 @@ class ProgressLine:
             self._is_hidden = False
 
     def beside_output(self, items: Iterator[T]) -> Iterator[T]:
-        """For items that go to standard output, which may be the same terminal."""
+        """Pass on items for standard output, keeping the progress line out of their way."""
         if not self._session.streams.stdout.isatty():
             return items
-        if self._session.printer.name == "json":  # all of it is one line
+        # JSON output is a single line, which leaves no place for a progress line in between.
+        if self._session.printer.name == "json":
             self.hide()
             return items
         return self.between(items)
@@ -92,13 +94,15 @@ class ProgressLine:
             while not self._ended.wait(REFRESH_S):
                 self.refresh()
 
-        with suppress(RuntimeError):  # the command also works without a further thread
+        # If no thread can be started, the command runs without a progress line.
+        with suppress(RuntimeError):
             threading.Thread(target=run, daemon=True).start()
 
     def _is_due(self) -> bool:
         if self._is_hidden or time.monotonic() - self._quiet_since < QUIET_S:
             return False
-        from pykvctl.terminal.platforms import is_taken  # noqa: PLC0415 - quick calls do without
+        # Import late, because a command that ends quickly never gets here.
+        from pykvctl.terminal.platforms import is_taken  # noqa: PLC0415
 
         with suppress(OSError):
             return not is_taken(self._session.streams.stderr.fileno())

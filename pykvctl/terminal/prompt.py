@@ -15,7 +15,10 @@ def read_line(streams: Streams) -> str:
 
 
 def can_ask(streams: Streams) -> bool:
-    """Whether a person can answer. Any redirection may be that of a script, which must not wait."""
+    """Whether a person can be asked: all three standard streams must be terminals.
+
+    Any redirection may be that of a script, which must not wait.
+    """
     return all(each.isatty() for each in (streams.stdin, streams.stdout, streams.stderr))
 
 
@@ -29,7 +32,7 @@ def confirm(streams: Streams, question: str) -> None:
 def read_password(streams: Streams, prompt: str) -> str:
     """Ask on standard output and read a line, unseen if standard input is a terminal."""
     at_terminal = streams.stdin.isatty()
-    # Input before the echo is off is dropped, so the prompt comes afterwards.
+    # Turning the echo off drops earlier input, so print the prompt only afterwards.
     with _silenced(streams.stdin.fileno()) if at_terminal else nullcontext():
         streams.write(prompt.encode("utf-8", "surrogateescape"))
         try:

@@ -81,7 +81,8 @@ class Streams:
 
     def _replace_status(self, text: str, columns: int = 0) -> None:
         if text or self._has_status:
-            # A row of blanks wraps only if another program has begun a line, which then stays.
+            # Before the first status line, write a row of blanks. If another program has left an
+            # unfinished line, the blanks wrap to a new line, so that its text is not erased.
             blanks = b"" if self._has_status else b" " * columns
             self._has_status = bool(text)
             with suppress(OSError):  # the command goes on without its terminal
