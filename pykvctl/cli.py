@@ -25,7 +25,8 @@ def main() -> NoReturn:
         # The first process of a container gets only the signals that it handles.
         for number in (signal.SIGHUP, signal.SIGINT, signal.SIGQUIT, signal.SIGTERM):
             signal.signal(number, lambda number, _: os._exit(128 + number))
-    # Imported objects are permanent: scanning them for garbage repeatedly is 5 % of a short run.
+    # Run the garbage collector rarely: imported objects are permanent, and scanning them again and
+    # again is 5 % of a short run.
     gc.set_threshold(50_000)
     try:
         from pykvctl.dispatch import run  # noqa: PLC0415
@@ -39,7 +40,7 @@ def main() -> NoReturn:
     streams = standard_streams()
     end_after_signals()
     environ = dict(os.environ)
-    # Behind a proxy, grpcio would repeat our error line on standard error.
+    # Silence grpcio's log: behind a proxy it would repeat pykvctl's error line on standard error.
     os.environ.setdefault("GRPC_VERBOSITY", "NONE")
     try:
         code = run(sys.argv[1:], streams, environ)

@@ -110,7 +110,8 @@ class UnreachedError(RequestError):
 
 def needs_package(error: ImportError) -> str:
     """The error text for a command that needs a module which Python or `pykvd-client` lacks."""
-    from pykvd.common.optional import remedy  # noqa: PLC0415 - brings logging along
+    # Import late, because this module loads `logging`, which would slow down every start.
+    from pykvd.common.optional import remedy  # noqa: PLC0415
 
     if not isinstance(error, ModuleNotFoundError) or remedy(error):
         return remedy(error) or str(error)

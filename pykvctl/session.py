@@ -59,7 +59,7 @@ class Session:
         self._clients: list[Client] = []
         self._attachments = ExitStack()
         self.attachment: Attachment | None = None
-        """To the directory that is an endpoint, if one is."""
+        """The attachment to a `pykvd.open` directory, if the user named one as an endpoint."""
         self._has_told = False
         # The endpoints of the global flags; empty until the command connects to them.
         self._dialled: list[Endpoint] = []
@@ -275,7 +275,10 @@ class Session:
         hint(self.streams, f"name {whom}: {self._how_to_name(example)}")
 
     def _how_to_name(self, example: str) -> str:
-        """What to type for another endpoint: the flag is refused while its variable is set."""
+        """Return what to type to choose another endpoint: the flag, or its variable if set.
+
+        The flag is refused while its variable is set.
+        """
         how = f"--endpoints={example}"
         if self.environ.get("ETCDCTL_ENDPOINTS"):
             how = f"put ETCDCTL_ENDPOINTS={example} before the command"
@@ -338,7 +341,7 @@ class Session:
         hint_about(self.streams, reasons.values())
 
     def close(self) -> None:
-        """Release connections."""
+        """Close all clients of the command, and detach from any `pykvd.open` directory."""
         for client in self._clients:
             client.close()
         self._attachments.close()

@@ -42,7 +42,7 @@ ROOT = Group(
         "downgrade": f"{_PACKAGE}.downgrade:downgrade",
         "help": f"{_PACKAGE}.help:help_command",
     },
-    # What etcdctl 3.6 does not have: our own commands, etcdutl's, and those of v2.
+    # The commands that etcdctl 3.6 does not have: pykvctl's own, etcdutl's, and those of etcd v2.
     extra={
         "history": f"{_PACKAGE}.history:history",
         "diff": f"{_PACKAGE}.diff:diff",

@@ -69,7 +69,7 @@ def init(session: Session, args: list[str]) -> None:
 )
 @flag("--replace", type=STRING, default=None, help="Take over this user's roles, and delete it")
 def app(session: Session, args: list[str], replace: str | None) -> None:
-    """Let a user read and write below a prefix."""
+    """Create an application's user, with a role that may read and write below a prefix."""
     if len(args) != 2 or not args[1]:
         raise BadArgumentsError("auth app command requires a name and a prefix that is not empty")
     name, prefix = args

@@ -76,7 +76,7 @@ def archive_argument(args: list[str], command: str) -> str:
     "and does not detect corruption; `backup verify` does.",
 )
 def list_(session: Session, args: list[str]) -> None:
-    """List what can be restored."""
+    """List the archive's restorable ranges of revisions, and the gaps between them."""
     url = archive_argument(args, "list")
     from pykvd.backup import list as stretches_of  # noqa: PLC0415
 
@@ -131,7 +131,7 @@ def _draw(console: "Console", found: "list[Stretch]") -> None:
 )
 @flag("--key-file", type=PATH, default="", help="File with the archive's encryption keys")
 def verify(session: Session, args: list[str], key_file: str) -> None:
-    """Check an archive."""
+    """Check an archive's objects, run a test restore, and report what cannot be restored."""
     url = archive_argument(args, "verify")
     from pykvd.backup import verify as check  # noqa: PLC0415
 
@@ -149,7 +149,8 @@ def verify(session: Session, args: list[str], key_file: str) -> None:
             )
     if found.problems:
         raise ReportedError
-    state = "intact" if session.streams.stdout.isatty() else "whole"  # scripts match "whole"
+    # A pipe keeps the released word "whole", because scripts match it.
+    state = "intact" if session.streams.stdout.isatty() else "whole"
     text = f"{found.objects} objects ({human_bytes(found.size)}) are {state}"
     if found.objects:
         text += f", and revision {found.revision} was restored from them"
@@ -172,7 +173,7 @@ def verify(session: Session, args: list[str], key_file: str) -> None:
 @flag("--timeline", type=STRING, default="", help="The timeline whose store is gone")
 @flag("--successor", type=STRING, default="", help="The timeline of the store that is in use")
 def retire(session: Session, args: list[str], timeline: str, successor: str) -> None:
-    """Retire a timeline."""
+    """Record that an archive's timeline is retired, and which timeline succeeds it."""
     url = archive_argument(args, "retire")
     if not (timeline and successor):
         raise BadArgumentsError("backup retire needs --timeline and --successor; see `backup list`")

@@ -175,7 +175,7 @@ def restore(
 
 
 def moment(session: Session, at: str, revision: int, *, latest: bool) -> int | None:
-    """The requested time, if any; BadArgumentsError unless exactly one moment is specified."""
+    """Return the time of --at, if given; exactly one of --at, --revision, --latest is required."""
     if bool(at) + bool(revision) + latest != 1:
         raise BadArgumentsError("backup restore needs one of --at, --revision and --latest")
     return read_time(session, at, time.time_ns()) if at else None

@@ -90,7 +90,8 @@ def write(session: Session, prefix: str, pairs: int, clients: int) -> "Results":
 
 def _memory(session: Session, when: str) -> float:
     """Return the resident bytes of the first endpoint's member; ReportedError if unknown."""
-    from pykvctl.connection.metrics import read_metrics  # noqa: PLC0415  # loads HTTP
+    # Import late, because this loads the HTTP modules, which is slow.
+    from pykvctl.connection.metrics import read_metrics  # noqa: PLC0415
 
     timeout_s = session.flags.dial_timeout / SECOND
     size = read_metrics(session.client.endpoints[0], session.flags, timeout_s).get(METRIC, 0.0)

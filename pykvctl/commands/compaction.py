@@ -32,7 +32,7 @@ _DONE_ALREADY = (
 @flag("--keep", type=STRING, default="", help="Instead of a revision: keep the last 10m, 1h or 1d")
 @flag("--physical", type=BOOL, default=False, help="Wait until the data is physically removed")
 def compaction(session: Session, args: list[str], keep: str, physical: bool) -> None:
-    """Compact up to a revision, or to that of a time."""
+    """Compact the history up to a revision, or up to the age given with --keep."""
     if keep and args:
         raise BadArgumentsError("compaction takes a revision or --keep, not both")
     if keep:

@@ -80,7 +80,7 @@ def defragment_directory(session: Session, data_dir: str) -> None:
 @flag("--data-dir", type=DATA_DIR, default="", help="Data directory of the member")
 @flag("--wal-dir", type=PATH, default="", help="WAL directory (default in --data-dir)")
 def verify(session: Session, args: list[str], data_dir: str, wal_dir: str) -> None:
-    """Check a directory and print what was found."""
+    """Check the WAL and the store of a stopped member, and print the findings."""
     if args:
         raise BadArgumentsError("verify command accepts no arguments")
     require_flags(data_dir=data_dir)

@@ -41,7 +41,7 @@ _BY_REVISION = "name a revision"
 def diff(
     session: Session, args: list[str], prefix: bool, from_key: bool, keys_only: bool, decode: bool
 ) -> None:
-    """Compare two revisions."""
+    """Print the keys that differ between two revisions or times."""
     if not 2 <= len(args) <= 4:
         raise BadArgumentsError("diff command needs two revisions, an optional key and range_end")
     now_ns = time.time_ns()

@@ -26,7 +26,7 @@ STYLES = {
     Severity.WARNING: "yellow",
     Severity.CRITICAL: "bold red",
 }
-#: Exit statuses, by the convention of monitoring plugins.
+#: The exit status for each severity of the verdict, by the convention of monitoring plugins.
 STATUSES = {Severity.WARNING: ExitCode.ERROR, Severity.CRITICAL: ExitCode.BAD_CONNECTION}
 
 

@@ -57,7 +57,7 @@ def _check(client: Client, endpoint: Endpoint, timeout_s: float) -> EndpointHeal
             client = client.only(endpoint)
             client.unary(RANGE, rpc.RangeRequest(key=b"health"), timeout_s)
     except RequestError as failure:
-        # A permission error comes after consensus, so the cluster works.
+        # "Permission denied" counts as healthy: the server checks permissions only after consensus.
         if not failure.is_a(PermissionDenied):
             error = str(failure)
     if not error:

@@ -29,7 +29,7 @@ _EMPTY_EXPORT_BYTES = len(b"{}\r\n")
 
 
 class Output(NamedTuple):
-    """An open output of `export`."""
+    """The open file or stream that `export` writes to."""
 
     write: Callable[[Iterable[bytes]], None]
     is_terminal: bool = False
@@ -64,7 +64,8 @@ def _to_name(session: Session, name: str) -> Iterator[Output]:
         with open(name, mode) as file, _to_stream(file) as output:
             yield output
     elif not os.path.basename(name):
-        # `realpath` drops a final slash, so swapped arguments would make the prefix a file's name.
+        # Refuse a file name that ends with a slash, which is probably the prefix in the wrong
+        # place. `realpath` would drop the slash, and a file of that name would be written.
         raise OSError(errno.EISDIR, os.strerror(errno.EISDIR))
     else:
         path = Path(os.path.realpath(name))
@@ -131,9 +132,11 @@ def _keep(path: Path) -> Path:
         kept = first.with_name(f"{first.name}.{next(numbers)}")
     try:
         os.link(path, kept)
-    except FileExistsError:  # another export has just taken the name
+    # Another export has just taken this backup name, so look for the next free name.
+    except FileExistsError:
         return _keep(path)
-    except OSError:  # the file system has no hard links
+    # The file system has no hard links, so move the old file to the backup name instead.
+    except OSError:
         durable.rename(path, kept)
     durable.sync(path.parent)
     return kept

@@ -153,7 +153,7 @@ def restore(
     yes: bool,
     **common: Any,
 ) -> None:
-    """Restore the whole cluster."""
+    """Replace the data of the whole cluster with a backup, or abort such a restore."""
     require_unix("pykvctl hosts")
     from pykvctl.provisioning import environment, restoring  # noqa: PLC0415  # slow to import
 
@@ -190,7 +190,7 @@ def restore(
         if not (archive or snapshot):
             raise BadArgumentsError("ETCD_BACKUP_TO is not set: name an archive")
         name = os.path.abspath(snapshot) if snapshot else f"{archive} {history} {at or moment}"
-        # Hosts may run a release that knows --timeline only by its older name.
+        # Pass --history, the older name of --timeline, because the hosts may run an older release.
         words = [archive, moment, f"--history={history}", *["--later-auth"] * later_auth]
         if others := environment.other_endpoints(rollout.folder.path, rollout.folder.hosts):
             session.warn(
@@ -210,7 +210,7 @@ def restore(
 @_DIR
 @_WAIT
 def remove(session: Session, args: list[str], **common: Any) -> None:
-    """Remove a host, which may be dead."""
+    """Remove a host, which may be dead, from the cluster and from the cluster's folder."""
     if len(args) != 1:
         raise BadArgumentsError("hosts remove needs one host")
     (host,) = parse_hosts(args)

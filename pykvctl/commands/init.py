@@ -124,7 +124,7 @@ def init(
 
 
 def no_folder(directory: str) -> CommandError:
-    """The error for a missing folder."""
+    """Return the error for a --dir that is not a cluster folder written by `init`."""
     return CommandError(
         f"{directory} is not a folder that init has written: see --dir. "
         "If it is lost, `pykvctl hosts recover HOST` rebuilds it"
@@ -134,7 +134,8 @@ def no_folder(directory: str) -> CommandError:
 @contextmanager
 def locked(directory: str) -> Iterator[None]:
     """Lock a cluster's folder; raises CommandError if another command has locked it."""
-    import fcntl  # noqa: PLC0415 - the help is also shown on Windows
+    # Import late: Windows has no fcntl, but must be able to show this command's help.
+    import fcntl  # noqa: PLC0415
 
     with ExitStack() as stack:
         stack.callback(os.close, lock := open_descriptor(directory, os.O_RDONLY))
@@ -143,7 +144,8 @@ def locked(directory: str) -> Iterator[None]:
         except BlockingIOError:
             raise CommandError(f"another command is using {directory}") from None
         except OSError:
-            pass  # some file systems have no locks
+            # Some file systems have no locks; go on without a lock there.
+            pass
         yield
 
 

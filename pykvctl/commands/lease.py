@@ -12,7 +12,7 @@ from pykvd.common.gotext.durations import SECOND, as_count
 from pykvd.common.gotext.numbers import parse_int
 from pykvd.pb import rpc_pb2 as rpc
 
-#: How often a lease is renewed within its time to live.
+#: How many times `lease keep-alive` renews a lease within one time to live.
 RENEWALS = 3
 
 lease = Group("lease", short_help="Lease related commands")

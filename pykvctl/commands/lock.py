@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from pykvctl.tasks.locking import Held
 
 DEFAULT_TTL_S = 10
-# The session's TTL if none is given, or the given one is invalid.
+# The TTL of the lock's lease, in seconds, if --ttl is zero or negative.
 SESSION_TTL_S = 60
 EXPIRED = "session expired"
 
@@ -31,7 +31,7 @@ EXPIRED = "session expired"
 )
 @flag("--ttl", type=SECONDS, default=DEFAULT_TTL_S, help="timeout for session")
 def lock(session: Session, args: list[str], ttl: int) -> None:
-    """Take a lock, use it, release it."""
+    """Acquire a lock, keep it while a command runs or until Ctrl-C, and release it."""
     if not args:
         raise BadArgumentsError(
             "lock takes a lock name argument and an optional command to execute"

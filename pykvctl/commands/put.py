@@ -97,7 +97,7 @@ def check_ttl(ttl: int) -> None:
 @flag("--ignore-value", type=BOOL, default=False, help="Keep the current value")
 @flag("--ignore-lease", type=BOOL, default=False, help="Keep the current lease")
 def put(session: Session, /, args: list[str], **flags: object) -> None:
-    """Write a pair."""
+    """Write a key and its value to the store."""
     request = put_request(args, lambda: read_value(session), **flags)  # type: ignore[arg-type]
     client = session.client
 

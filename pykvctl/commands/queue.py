@@ -57,7 +57,7 @@ def status(session: Session, args: list[str], namespace: str) -> None:
 @_namespace
 @flag("--limit", type=INT, default=0, help="Maximum number of items (0: all)")
 def failed(session: Session, args: list[str], namespace: str, limit: int) -> None:
-    """Print the failed items."""
+    """Print the keys and values of a queue's failed items."""
     if limit < 0:
         raise BadArgumentsError("--limit must not be negative")
     named = _open(session, args, namespace)
@@ -105,7 +105,7 @@ def _shown_value(session: Session, value: bytes) -> str:
 @flag("--all", type=BOOL, default=False, help="Requeue all failed items")
 # The parameter `all` shadows a builtin because it is named after the flag --all.
 def retry(session: Session, args: list[str], namespace: str, all: bool) -> None:  # noqa: A002
-    """Put items back, and print their number."""
+    """Requeue one or all failed items of a queue, and print their number."""
     if len(args) != (1 if all else 2):
         raise BadArgumentsError("queue retry needs the name of a queue, and either a key or --all")
     if all:

@@ -57,8 +57,9 @@ quota = Group("quota", short_help="Limits the keys and bytes under a prefix")
 @flag("--bytes", type=_SizeType(), default=0, help="Size limit, as in 500MB or 2GiB; 0: none")
 @flag("--keys", type=INT, default=0, help="Maximum number of keys; 0: no limit")
 @flag("--warn", type=BOOL, default=False, help="Only log and count writes beyond the limits")
-def set_quota(session: Session, args: list[str], bytes: int, keys: int, warn: bool) -> None:  # noqa: A002  # the flag
-    """Set a quota, wait until it is counted, and print it."""
+# The parameter `bytes` shadows a builtin because it is named after the flag --bytes.
+def set_quota(session: Session, args: list[str], bytes: int, keys: int, warn: bool) -> None:  # noqa: A002
+    """Set a prefix's quota, wait until the existing keys are counted, and print the quota."""
     prefix = _prefix(args, "set")
     if keys < 0 or not (bytes or keys):
         raise BadArgumentsError("quota set needs --bytes or --keys, above 0")

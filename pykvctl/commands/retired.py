@@ -7,7 +7,7 @@ from pykvctl.options.command import Command
 
 _FLAT = "v3 has no directories: a key a/b/c needs no a or a/b"
 
-#: What to type instead of each command.
+#: For each retired command of etcd v2, the advice on what to type instead.
 INSTEAD = {
     "mkdir": f"{_FLAT}; write it directly with `pykvctl put a/b/c VALUE`",
     "setdir": f"{_FLAT}; write it directly with `pykvctl put a/b/c VALUE`",

@@ -68,7 +68,7 @@ def revert(
     keys_only: bool,
     any_prefix: bool,
 ) -> None:
-    """Revert a prefix."""
+    """Give the keys under a prefix the values that they had at an earlier revision or time."""
     if not is_prefix:
         raise BadArgumentsError("revert takes only a prefix", "`undo` takes a single key")
     prefix = _prefix(args, prune=prune, any_prefix=any_prefix)
@@ -199,7 +199,8 @@ def _summary(session: Session, done: RevertResult, *, dry_run: bool) -> Iterator
         f"{'would revert' if dry_run else 'reverted'} to revision {done.revision}: {done.added} "
         f"added, {done.changed} changed, {done.deleted} deleted, {done.unchanged} unchanged"
     )
-    # Scripts may read these lines, so a pipe keeps their released wording.
+    # Scripts may read the summary, so only a terminal gets the plainer wording; a pipe keeps the
+    # released one.
     is_for_people = is_fancy(session.streams.stdout, session.environ)
     if kept := done.newer - done.deleted:
         yield (

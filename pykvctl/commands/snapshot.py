@@ -61,7 +61,8 @@ _WRITE_BYTES = 1 << 20
     help="The file ends with a SHA-256 checksum. `-` is standard output.",
 )
 @flag("--format", type=STRING, default="", help="pykvd or etcd; default is the server's own")
-def save(session: Session, /, args: list[str], format: str) -> None:  # noqa: A002  # the flag
+# The parameter `format` shadows a builtin because it is named after the flag --format.
+def save(session: Session, /, args: list[str], format: str) -> None:  # noqa: A002
     """Write a snapshot to a file, a FIFO, a device or standard output."""
     if len(args) != 1:
         raise BadArgumentsError("snapshot save expects one argument <filename>")
@@ -95,7 +96,8 @@ def save(session: Session, /, args: list[str], format: str) -> None:  # noqa: A0
 
 def _save_file(session: Session, path: str, wanted: str) -> str:
     """Download a snapshot to a temporary file, sync and rename it; return the storage version."""
-    from pykvd.client.services.saving import SnapshotFile  # noqa: PLC0415 - help needs no client
+    # Import late, so that printing the help does not load the client library.
+    from pykvd.client.services.saving import SnapshotFile  # noqa: PLC0415
 
     with closing(SnapshotFile(path)) as output:
         # Error messages name the temporary file as etcdctl does, whatever its real name is.
@@ -125,8 +127,9 @@ def _save_stream(session: Session, out: BinaryIO, wanted: str) -> str:
 
 
 def is_stream(session: Session, name: str) -> bool:
-    """Whether an output is written in place, because a rename would replace it with a file."""
-    from pykvd.client.services.saving import is_special  # noqa: PLC0415 - help needs no client
+    """Whether an output is stdout, a FIFO or a device, which a rename must not replace."""
+    # Import late, so that printing the help does not load the client library.
+    from pykvd.client.services.saving import is_special  # noqa: PLC0415
 
     if is_stdout(session, name):
         return True

@@ -23,7 +23,7 @@ from pykvd.common.files.directories import path_meant
 )
 @unpack_limit
 def convert(session: Session, args: list[str], max_unpacked_bytes: int) -> None:
-    """Write FILE in the other format."""
+    """Convert a snapshot file from pykvd's format to etcd's, or the other way."""
     if len(args) != 2:
         raise BadArgumentsError("snapshot convert expects two arguments <filename> <new filename>")
     from pykvd.offline.convert import convert_snapshot  # noqa: PLC0415

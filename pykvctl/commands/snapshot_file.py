@@ -33,7 +33,7 @@ _READING = "reading the snapshot"
 @unpack_limit
 @lock_timeout
 def status(session: Session, args: list[str], max_unpacked_bytes: int) -> None:
-    """Print the content of a snapshot file."""
+    """Print the hash, revision, key count and size of a snapshot file."""
     if len(args) != 1:
         raise BadArgumentsError("snapshot status requires exactly one argument")
     printer = session.printer

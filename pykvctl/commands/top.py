@@ -120,7 +120,7 @@ class Release:
 
 @dataclass(frozen=True)
 class Reading:
-    """One sample of one endpoint; if it did not answer, `status` is None and `error` the reason.
+    """One sample of one endpoint; without a response, `status` is None and `error` the reason.
 
     `requests` is the number of calls answered since its start, None if it is unknown.
     """
@@ -215,7 +215,7 @@ def _row(now: Reading, before: Reading | None, newest: int) -> Row:
         return Row(now.endpoint, None, None, None, now.error, name=now.name)
     rate = None
     if before is not None and before.requests is not None and now.requests is not None:
-        # A count that falls means that the member has restarted.
+        # The request count falls when the member restarts; show a rate of 0 then.
         answered = max(0.0, now.requests - before.requests - OWN_REQUESTS)
         rate = answered / max(now.at - before.at, 1e-9)
     note = " ".join([*(["learner"] if now.status.isLearner else []), *now.status.errors]).strip()
@@ -251,7 +251,7 @@ def top(
     limit: int,
     depth: int,
 ) -> None:
-    """Watch the members."""
+    """Show the members' status and request rates, refreshing in place on a terminal."""
     if args:
         raise BadArgumentsError("top command accepts no arguments")
     if interval <= 0:

@@ -280,7 +280,8 @@ def _load(
     progress: ProgressLine,
 ) -> None:
     """Read and check the whole file; `place` gives a pair its key in the store."""
-    import sqlite3  # noqa: PLC0415 - a Python may lack it
+    # Import late, because some builds of Python lack sqlite3 and only `import` needs it.
+    import sqlite3  # noqa: PLC0415
 
     limit = session.flags.max_request_bytes or MAX_REQUEST_BYTES
     with (
@@ -316,7 +317,7 @@ def _keys(count: int) -> str:
 
 
 class _ImportCommand(Command):
-    """The `import` command, which answers the flags of etcd v2's `import` with a replacement."""
+    """The `import` command, which names a replacement if it gets flags of etcd v2's `import`."""
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         if _V2_FLAGS & {word.partition("=")[0] for word in args} and not ctx.resilient_parsing:

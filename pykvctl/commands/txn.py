@@ -55,7 +55,7 @@ def txn(session: Session, args: list[str], interactive: bool) -> None:
 def _read_part(
     session: Session, prompt: str, parse: Callable[[str], T], *, interactive: bool
 ) -> tuple[list[T], bool]:
-    """The lines up to the next empty one, and whether the input ended before that."""
+    """Parse the input's lines up to an empty line; also return whether the input ended first."""
     if interactive:
         session.streams.line(prompt)
     found: list[T] = []

@@ -205,7 +205,7 @@ def _warn_of_value(session: Session, key: bytes, result: UndoResult, *, dry_run:
     if earlier := result.earlier:
         put = command_line("put", key)
         get = command_line("get", key, f"--rev {earlier.mod_revision} --print-value-only")
-        # `head` drops the newline that `get` adds.
+        # In the suggested pipeline, `head` drops the newline that `get` adds to the value.
         step = f"{get} | head -c {len(earlier.value)} | {put}" if earlier.value else f"{put} ''"
         text += f"; a second step takes back its value: `{step}`"
     session.streams.error_line(text)

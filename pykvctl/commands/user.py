@@ -51,7 +51,7 @@ def _read_new_password(session: Session, name: str, *, interactive: bool) -> str
 def add(
     session: Session, args: list[str], interactive: bool, new_user_password: str, no_password: bool
 ) -> None:
-    """Make a user."""
+    """Create a user, with a password from the argument, a flag or a prompt, or with none."""
     if len(args) != 1:
         raise BadArgumentsError("user add command requires user name as its argument")
     name = args[0]

@@ -38,7 +38,7 @@ class RangeConflictError(Exception):
 
 @dataclass(frozen=True)
 class WatchOrder:
-    """What to watch and what to run for each event."""
+    """The keys that a `watch` command watches, and the program that it runs for each event."""
 
     keys: list[str]
     command: list[str] = field(default_factory=list)

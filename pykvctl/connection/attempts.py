@@ -86,7 +86,7 @@ class Attempts:
         self.failure: CallError | None = None
         """How the last failed attempt ended."""
         self._unreported: CallError | None = None
-        """That failure, until the plan continues: only then does the command wait for a server."""
+        """The last failure, reported only if the plan retries: then the command is waiting."""
         self.address = ""
         """The server of the last attempt."""
 
@@ -103,7 +103,8 @@ class Attempts:
                 step = step._replace(plan=self.follow(step.plan))
             try:
                 result = yield step
-            except BaseException as failure:  # noqa: BLE001 - the plan decides
+            # Catch every exception, to throw it into the plan, which decides how to handle it.
+            except BaseException as failure:  # noqa: BLE001
                 if isinstance(failure, CallError):
                     self.failure = failure
                     # A "no leader" error is no outage: the member that sent it was reached.

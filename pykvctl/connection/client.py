@@ -1,7 +1,7 @@
 """The client of the commands: the plans of `pykvd.client`, with etcdctl's errors.
 
 `pykvd.client` chooses the endpoint, retries, logs in and resumes watches. A call goes to the
-endpoint that answered last; while none can be reached, all are tried in turn until its deadline.
+endpoint that responded last; while none can be reached, all are tried in turn until its deadline.
 """
 
 import math
@@ -44,7 +44,7 @@ SEND_LIMIT_BYTES = 2 * 1024 * 1024
 
 
 class Client:
-    """Calls the API through the first endpoint that answers.
+    """Calls the API through the first endpoint that responds.
 
     `on_failure` is called with the method, the peer or "", and the error of each unary call that
     failed, `on_waiting` once in each outage that lasts longer than the dial timeout.
@@ -140,7 +140,10 @@ class Client:
         return [AsyncioTransport(*address) for address in found]
 
     def direct_urls(self) -> list[str]:
-        """The endpoints for an event loop, which takes no proxy; raises CommandError if it must."""
+        """Return the endpoints' URLs for an asyncio client, which cannot use a proxy.
+
+        Raises CommandError for --proxy=always.
+        """
         if self.flags.proxy == "always":
             raise CommandError("--proxy=always: this command can only connect directly")
         return [self.url(endpoint) for endpoint in self.endpoints]
@@ -174,7 +177,8 @@ class Client:
         attempts = Attempts(self._waiting, deadline)
         with self._reported(AUTHENTICATE.path, attempts):
             if not self._run(self.engine.metadata(deadline), attempts) and attempts.failure:
-                # Auth is off. Calls work without a token, but etcdctl logs the refusal, too.
+                # The login was refused because auth is off. Calls work without a token, but etcdctl
+                # logs the refusal, so do the same.
                 error = request_error(attempts.failure)
                 self._on_failure(AUTHENTICATE.path, attempts.address, error)
 

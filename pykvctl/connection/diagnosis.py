@@ -1,4 +1,4 @@
-"""Finds out from the remaining members why a cluster does not answer."""
+"""Finds out from the remaining members why a cluster does not respond."""
 
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
@@ -35,7 +35,7 @@ class Leaderless:
 
     @property
     def source(self) -> str:
-        """The member that returned the list."""
+        """The name, or else the ID, of the member that returned the member list."""
         source = self.members.header.member_id
         names = [member.name for member in self.members.members if source == member.ID]
         return visible(next(filter(None, names), f"{source:x}"))
@@ -82,7 +82,7 @@ def _list(client: Client) -> rpc.MemberListResponse | None:
 def _probe(
     client: Client, listed: rpc.MemberListResponse, member: rpc.Member
 ) -> rpc.StatusResponse | str:
-    """The status of a member, or why it gives none."""
+    """Return a member's status, or a text that says why the member does not respond."""
     name = visible(member.name or f"{member.ID:x}")
     if not member.clientURLs:
         return f"{name} ({visible(', '.join(member.peerURLs))}) was never started"

@@ -6,7 +6,7 @@ from pykvctl.connection.endpoints import Endpoint
 from pykvd.client.transport import CallError
 from pykvd.common.status import CANNOT_CONNECT, DEADLINE, Code
 
-#: The error when plain text is sent to a TLS port.
+#: The error text of etcd's client when plain text is sent to a TLS port.
 HUNG_UP = "error reading server preface: EOF"
 _PROXIED = "; through HTTPS_PROXY: "
 _DIAL = "transport: Error while dialing: dial {network}"

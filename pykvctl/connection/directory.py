@@ -16,7 +16,8 @@ def attach(directory: str, timeout_s: float) -> Attachment:
     """
     attachment = Attachment(directory, Hello("tool", VERSION))
     if os.access(directory, os.X_OK) and not os.path.exists(attachment.files.lock):
-        from pykvd.offline.application import is_restored_alone  # noqa: PLC0415 - slow
+        # Import late, because the server's modules take a while to load.
+        from pykvd.offline.application import is_restored_alone  # noqa: PLC0415
 
         if not is_restored_alone(Path(directory)):
             text = f"{directory} is no directory of pykvd.open: name the server's address"

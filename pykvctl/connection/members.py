@@ -41,7 +41,7 @@ def answers(
 
 
 def known_members(client: Client, timeout_s: float) -> list[rpc.Member]:
-    """The member list of the first endpoint that answers; empty if none does."""
+    """The member list of the first endpoint that responds; empty if none does."""
     found = answers(client, client.endpoints, MEMBER_LIST, rpc.MemberListRequest(), timeout_s)
     return list(next(found, rpc.MemberListResponse()).members)
 

@@ -25,7 +25,7 @@ def parse_metrics(text: str) -> dict[str, float]:
 
 
 def read_health(endpoint: Endpoint, flags: GlobalFlags, timeout_s: float) -> dict[str, object]:
-    """The answer of `/health?verbose`; empty if it cannot be read."""
+    """Return the parsed JSON of `/health?verbose`; empty if it cannot be read."""
     try:
         answer = json.loads(http_get(endpoint, flags, timeout_s, "/health?verbose")[1])
     except ValueError:
@@ -66,7 +66,7 @@ def fetch_metrics(endpoint: Endpoint, flags: GlobalFlags, timeout_s: float) -> s
 def http_get(
     endpoint: Endpoint, flags: GlobalFlags, timeout_s: float, path: str
 ) -> tuple[int, str]:
-    """Status and text of a page of the client port; 0 if there is no answer."""
+    """Return the HTTP status and text of a page on the client port; status 0 on failure."""
     routes = _routes(endpoint, flags)
     for proxy in routes:
         with (
@@ -85,7 +85,8 @@ def _routes(endpoint: Endpoint, flags: GlobalFlags) -> list[str]:
 
     The command's gRPC calls warn of the invalid ones.
     """
-    with suppress(ValueError):  # a malformed address fails when it is dialled
+    # Ignore a malformed address here; it fails later, when it is dialled.
+    with suppress(ValueError):
         routes = Router(flags.proxy).routes(endpoint.locate())
         return [url for url in routes if not url or re.fullmatch(URL_PATTERN, url)]
     return [""]

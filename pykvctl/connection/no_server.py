@@ -9,9 +9,10 @@ from pykvd.common.gotext.quoting import visible
 from pykvd.common.platforms import server_refusal
 from pykvd.common.terminals import typed_name
 
-#: Only these errors prove that nothing listens. A silent server may be slow, or behind a firewall.
+#: Only these connection errors prove that nothing listens. After a timeout, a server may be slow or
+#: behind a firewall.
 _NO_LISTENER = ("connect: connection refused", "connect: no such file or directory")
-#: Where a server without flags listens.
+#: The client addresses at which a server listens if it is started without flags.
 _DEFAULT_ADDRESSES = frozenset({"127.0.0.1:2379", "localhost:2379"})
 
 

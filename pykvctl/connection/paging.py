@@ -1,4 +1,4 @@
-"""Long ranges, read a page at a time so that no answer is ever large."""
+"""Long ranges, read a page at a time so that no response is ever large."""
 
 from collections.abc import Iterator
 

@@ -1,4 +1,4 @@
-"""Finds an endpoint that answers, before a command begins.
+"""Finds an endpoint that responds, before a command begins.
 
 etcdctl connects to all endpoints at once. Tried in turn, each silent one would cost the command a
 dial timeout, and a few of them all its time.
@@ -16,7 +16,7 @@ from pykvd.client.sync.runner import Runner
 from pykvd.client.transport import CallError
 from pykvd.common.etcd.methods import HEALTH_CHECK
 
-#: Seconds that an endpoint has before the next one is asked too.
+#: Seconds that an endpoint has to respond before the next endpoint is asked too.
 HEAD_START_S = 0.25
 
 

@@ -13,7 +13,7 @@ ZERO = FROM_KEY
 def key_range(
     key: bytes, range_end: bytes = b"", *, prefix: bool = False, from_key: bool = False
 ) -> tuple[bytes, bytes]:
-    """Key and range end of a request."""
+    """Return the key and range end of a request, applying --prefix or --from-key."""
     if prefix:
         return key or ZERO, prefix_end(key)
     if from_key:

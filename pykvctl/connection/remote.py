@@ -1,6 +1,6 @@
 """Members that have only a unix socket on their own host, as under `pykvd.open` with `join`.
 
-Here that path leads to another member, or nowhere. The member that answers asks them instead.
+Here that path leads to another member, or nowhere. The member that responds asks them instead.
 """
 
 import os
@@ -70,6 +70,6 @@ def remote_status(client: Client, endpoint: Endpoint, timeout_s: float) -> rpc.S
 
 
 def check_remote(client: Client, endpoint: Endpoint, timeout_s: float) -> None:
-    """Raise RequestError unless a remote member answers and has a leader."""
+    """Raise RequestError unless a remote member responds and has a leader."""
     if not remote_status(client, endpoint, timeout_s).leader:
         raise RequestError("Unavailable", NoLeader.text)

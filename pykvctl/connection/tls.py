@@ -34,7 +34,7 @@ def check_files(flags: GlobalFlags) -> None:
 
 
 def tls_settings(flags: GlobalFlags) -> TLS:
-    """The settings for connections with TLS."""
+    """Convert the global flags to the TLS settings of `pykvd.client`."""
     return TLS(
         ca=flags.cacert or None,
         cert=flags.cert or None,

@@ -28,8 +28,8 @@ if TYPE_CHECKING:
 
 #: Metadata with the API version of this client; servers may refuse clients that are too old.
 API_VERSION = ("client-api-version", "3.6.0")
-#: Servers close connections that are probed more often than every five seconds, and etcd's own
-#: client never probes more often than this, whatever the flag is.
+#: The shortest interval of keepalive probes, in seconds, whatever --keepalive-time says, as in
+#: etcd's client. Servers close connections that are probed more often than every five seconds.
 KEEPALIVE_MIN_S = 10.0
 
 
@@ -60,7 +60,7 @@ class FlagTransport:
         self._inner = _transport(endpoint, flags, router)
 
     def unary(self, path: str, request: bytes, deadline: float, metadata: Metadata) -> bytes:
-        """Return the reply; raises CallError."""
+        """Send a unary request and return the serialised response; raises CallError."""
         try:
             reply = self._usable().unary(
                 path, request, _finite(deadline), self._metadata + metadata
@@ -88,7 +88,7 @@ class FlagTransport:
             reconnect(self._inner)
 
     def close(self) -> None:
-        """End all calls."""
+        """Close the connection, which ends all calls on it."""
         if not isinstance(self._inner, str):
             self._inner.close()
 

@@ -84,7 +84,8 @@ def refuse_pasted_flags(line: Line) -> None:
 
     They would count as arguments: as the end of a range, one makes `del` delete all later keys.
     """
-    # The lines of `txn` and `watch -i` lack the global flags, but may be pasted with them.
+    # Also check for the global flags: the lines of `txn` and `watch -i` do not accept them, but
+    # users may paste commands that have them.
     flags = {name: option for option in GLOBAL_OPTIONS for name in option.opts} | line.flags
     for word in line.args[: line.dash]:
         name = word.partition("=")[0].strip()
@@ -95,7 +96,8 @@ def refuse_pasted_flags(line: Line) -> None:
 
 
 def _is_dash(letter: str) -> bool:
-    import unicodedata  # noqa: PLC0415 - for words that are not ASCII
+    # Import late, because only arguments that are not ASCII need this check.
+    import unicodedata  # noqa: PLC0415
 
     return letter in _LIKE_DASHES or unicodedata.category(letter) == "Pd"
 

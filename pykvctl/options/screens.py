@@ -11,7 +11,7 @@ from pykvctl.options.usage import GLOBAL_FLAGS_NOTE, leaves
 from pykvd.common.flags.commands import HELP, Line
 from pykvd.common.flags.screen import HelpScreen
 
-#: The commands that the overview names, by task.
+#: The commands that the short help on a terminal lists, grouped by task.
 COMMON = {
     "Read and write": ("get", "put", "del", "watch", "txn", "tree"),
     "Look back, undo": ("history", "diff", "undo", "revert"),
@@ -75,7 +75,7 @@ def _describe(screen: HelpScreen, line: Line, node: Command | Group) -> None:
     """Add the usage, description and flags of one command or group to the help screen."""
     *above, _ = line.command_path.split()
     name = line.command_path.partition(" ")[2]
-    # A group borrows the example of its first command.
+    # A command group has no example of its own, so show that of its first command.
     entry = next(entry for path, entry in CATALOG.items() if f"{path} ".startswith(f"{name} "))
     screen.usage(" ".join([*above, node.usage]), entry.example)
     if isinstance(node, Group):

@@ -66,7 +66,7 @@ def to_json(message: "Message") -> Json:
     for field, content in _set_fields(message):
         value = _value(field, content)
         if field.containing_oneof is not None:
-            # Go wraps the member of a union in a struct named after the union.
+            # Go's encoder wraps the field of a protobuf oneof in an object named after the oneof.
             result[field.containing_oneof.name.title()] = {field.name: value}
         else:
             result[field.name] = value
@@ -88,7 +88,7 @@ def _scalar(field: Any, value: Any) -> Any:
 
 
 def base64(data: bytes) -> str:
-    """Standard base64 with padding."""
+    """Encode bytes as standard base64 text with padding."""
     return b2a_base64(data, newline=False).decode()
 
 

@@ -1,6 +1,6 @@
 """The interface of the output formats.
 
-Each method prints one kind of answer. Formats that treat all messages the same (json, protobuf)
+Each method prints one kind of response. Formats that treat all messages alike (json, protobuf)
 override `message`; the others override the kinds that they support. Unsupported kinds are refused
 after the request was carried out, as by etcdctl.
 """
@@ -68,7 +68,7 @@ class Printer:
         self.unsupported()
 
     def unsupported(self) -> None:
-        """Raise the error for an answer that this format cannot print."""
+        """Raise the error for a response that this format cannot print."""
         raise CommandError(f"{self.name} not supported as output format", ExitCode.BAD_FEATURE)
 
     def put(self, answer: "rpc.PutResponse") -> None:

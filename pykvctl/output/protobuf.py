@@ -1,4 +1,4 @@
-"""Protobuf output: the serialised answer on standard output, no newline, no framing."""
+"""Protobuf output: the serialised response on standard output, no newline, no framing."""
 
 from typing import TYPE_CHECKING
 

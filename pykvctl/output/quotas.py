@@ -10,7 +10,7 @@ COLUMNS = ("prefix", "bytes", "max bytes", "keys", "max keys", "state")
 
 
 def describe(quota: Quota) -> str:
-    """One line, such as `"/a/": bytes 12 kB of 500 MB, keys 3 of 100, enforced`."""
+    """Describe a quota, as in `"/a/": bytes 12 kB of 500 MB, keys 3 of 100, enforced`."""
     prefix, size, max_size, keys, max_keys, state = row(quota)
     parts = (
         f"bytes {size}" + (f" of {max_size}" if max_size else ""),

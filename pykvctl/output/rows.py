@@ -1,4 +1,4 @@
-"""Rows of the answers that come as tables; the simple format joins their cells by commas."""
+"""Rows of the responses that come as tables; the simple format joins their cells by commas."""
 
 from collections.abc import Sequence
 from typing import TYPE_CHECKING

@@ -28,7 +28,8 @@ if TYPE_CHECKING:
     from pykvd.offline.snapshot_file import SnapshotHash, SnapshotStatus
     from pykvd.pb import rpc_pb2 as rpc
 
-# A longer cell is broken at blanks and takes this width, or that of its longest word.
+# A table cell that is longer than this is wrapped at blanks to this width, or to that of its
+# longest word.
 CELL_WIDTH_MAX = 30
 #: Columns that are left out on a narrow terminal, in this order.
 EXPENDABLE = (
@@ -39,7 +40,7 @@ EXPENDABLE = (
 
 
 def draw_table(columns: Sequence[str], rows: Rows) -> str:
-    """The table, with a newline at its end; no cell can break it, whatever its text is."""
+    """Return an ASCII table with a final newline; control characters in cells are escaped."""
     rows = [[visible(cell) for cell in row] for row in rows]
     titles = [column.upper() for column in columns]
     cells = [[_wrap(cell) for cell in row] for row in rows]

@@ -12,7 +12,7 @@ from zlib import crc32
 from pykvd.common.gotext.numbers import human_bytes
 from pykvd.common.gotext.quoting import is_plain, quote, visible
 
-#: Values up to this length are shown in quotes, unless they have several lines.
+#: Values of up to this many bytes are shown whole and in quotes, unless they have several lines.
 SHORT_BYTES = 60
 MAX_DEPTH = 32
 #: If two values differ in more lines than this, all are shown as removed and added, because a line
@@ -26,7 +26,8 @@ _JSON_TOKEN = re.compile(r'"[^"\\]*(?:\\.[^"\\]*)*"|\{\s*\}|\[\s*\]|[\w.+-]+|\S'
 #: `json.loads` refuse other text.
 _JSON_START = re.compile(r'\s*+(?:[{["]|(?:true|false|null|NaN|-?Infinity|[\d.eE+-]++)\s*+\Z)')
 _CONTROL = re.compile("[\x00-\x08\x0b\x0c\x0e-\x1a\x1c-\x1f]")
-#: Fields of ObjectMeta, field 1 of every kind. Naming other fields would need the kind's schema.
+#: The field names of Kubernetes' ObjectMeta, which is field 1 of every kind of object. Naming the
+#: other fields would need each kind's schema.
 _METADATA = {
     1: "name",
     2: "generateName",

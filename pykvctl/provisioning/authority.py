@@ -17,7 +17,7 @@ from pykvctl.errors import CommandError
 from pykvd.net.tls.issuing import certificate_pem, draft, key_pem, new_key
 
 CA_LIFE = timedelta(days=3650)
-#: Certificates begin in the past, for machines whose clocks are behind.
+#: New certificates are valid from this long ago, for machines whose clocks are behind.
 BACKDATE = timedelta(hours=1)
 #: The smallest RSA key, in bits, that members accept.
 MIN_RSA_BITS = 2048
@@ -76,7 +76,7 @@ class Authority(NamedTuple):
         return cls(certificate, private, stored)
 
     def issue(self, name: str, hosts: Sequence[str], days: int) -> dict[str, bytes]:
-        """The files of a new key and its certificate, which ends with the CA at the latest.
+        """Return the files of a new key and certificate, which expires no later than the CA.
 
         `name` is the Common Name. Without `hosts` it is for a client only.
         """
@@ -103,7 +103,8 @@ def is_issuer(ca: x509.Certificate, certificate: x509.Certificate) -> bool:
         certificate.verify_directly_issued_by(ca)
     except (ValueError, TypeError, InvalidSignature):
         return False
-    # OpenSSL also compares key identifiers, and a reissued CA may have a new one for its old key.
+    # OpenSSL also compares key identifiers, and a reissued CA may have a new identifier for its old
+    # key.
     try:
         wanted = certificate.extensions.get_extension_for_class(x509.AuthorityKeyIdentifier)
         present = ca.extensions.get_extension_for_class(x509.SubjectKeyIdentifier)
@@ -118,7 +119,7 @@ def has_expired(certificate: x509.Certificate) -> bool:
 
 
 def shown(moment: datetime) -> str:
-    """A certificate's date as messages show it."""
+    """Format a certificate's date for a message, in UTC and to the minute."""
     return f"{moment:%Y-%m-%d %H:%M} UTC"
 
 

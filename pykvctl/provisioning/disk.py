@@ -18,7 +18,7 @@ def packaged(name: str) -> bytes:
 
 
 def read(path: Path) -> str:
-    """The text of a file."""
+    """Return the text of a file, decoded as file names are, so that any bytes are kept."""
     return os.fsdecode(path.read_bytes())
 
 

@@ -39,8 +39,8 @@ def refuse_invalid(folder: ClusterFolder, hosts: list[str], *, is_restore: bool 
     Deploying such certificates would only end in a long wait for members that cannot be healthy.
     """
     if fault := expired(folder, hosts):
-        # `hosts apply` would start an empty cluster on the new hosts of a restore, and it is
-        # refused while a restore is unfinished.
+        # During a restore, advise `init --renew`: `hosts apply --renew` would start an empty
+        # cluster on new hosts, and is refused while a restore is unfinished.
         steps = [("init", "--renew") if is_restore else ("hosts", "apply", "--renew")]
         if has_expired(read_certificates(folder.admin / "ca.crt")[-1]):
             steps.insert(0, ("init", "--rotate-ca"))

@@ -92,7 +92,7 @@ class ClusterFolder:
 
     @property
     def hosts(self) -> list[str]:
-        """The hosts that have a folder."""
+        """The names of the cluster's present hosts, which are those with a folder in `hosts/`."""
         return [each.name for each in self._folders("hosts")]
 
     @property
@@ -102,12 +102,12 @@ class ClusterFolder:
 
     @property
     def users(self) -> list[str]:
-        """The users that have a folder."""
+        """The names of the users that have a certificate in `users/`."""
         return [each.name for each in self._folders("users")]
 
     @property
     def is_rotating(self) -> bool:
-        """Whether an old CA is still trusted."""
+        """Whether a CA rotation is under way, so that an old CA is still trusted."""
         return len(read_certificates(self.admin / "ca.crt")) > 1
 
     @property
@@ -212,7 +212,8 @@ class ClusterFolder:
     def update_environments(self, before: Sequence[str] = ()) -> None:
         """Update the paths and endpoints in each `env` file; `before` are the earlier hosts."""
         ever = set(self.removed)
-        with suppress(CommandError):  # a damaged history must not stop `auth app`
+        # Ignore a damaged history file, which must not stop `auth app` from adding a user.
+        with suppress(CommandError):
             ever |= {host for state in self.history for host in state.hosts.split(",")}
         # Up to 0.5.0 a folder had no history, so also take former hosts from each ETCD_JOIN.
         for home in self._folders("hosts"):
@@ -261,7 +262,7 @@ class ClusterFolder:
         return found
 
     def not_given(self) -> str:
-        """A warning if root has left files of its own in a user's folder."""
+        """Return a warning if root has left root-owned files in another user's cluster folder."""
         try:
             return owners.not_given(self.path.rglob("*"), owners.owner_for(self.path), self.path)
         # Another command is changing the folder, so skip the check of the files' owners.
@@ -333,7 +334,7 @@ class ClusterFolder:
         self._replace(new | {self.shared: os.fsencode(shared)})
 
     def add_user(self, name: str) -> Path:
-        """The folder of a user; written unless it exists."""
+        """Return a user's folder, first creating it with a new certificate if it is missing."""
         folder = self.path / "users" / name
         if not folder.exists():
             own = {"env": environment.new(folder, self.hosts)} | self._issue(folder)

@@ -18,7 +18,7 @@ from pykvd.client.wire.proxy import Router
 from pykvd.common.etcd import methods
 from pykvd.pb import rpc_pb2 as rpc
 
-#: Seconds in which a healthy member answers.
+#: The timeout of a health check, in seconds; a healthy member responds within it.
 TIMEOUT_S = 5.0
 OTHER_CLUSTER = "it is in another cluster"
 
@@ -27,10 +27,11 @@ class Health(NamedTuple):
     """The health of a cluster at one moment; members are identified by their host names."""
 
     healthy: frozenset[str]
-    """The voters that answer a linearizable read. Alarms do not count: a restart may end them."""
+    """The voters that serve a linearizable read. Alarms do not count: a restart may end them."""
     faults: dict[str, str]
     """Why the other hosts are not healthy."""
-    ids: dict[str, int] = {}  # noqa: RUF012 - never changed
+    # The mutable default is safe, because the dictionary is never changed.
+    ids: dict[str, int] = {}  # noqa: RUF012
     voters: int = 0
     leader: str = ""
     revision: int = 0

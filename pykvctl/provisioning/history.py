@@ -19,7 +19,7 @@ class State(NamedTuple):
     id: str
     digest: str
     hosts: str
-    """Separated by commas."""
+    """The cluster's hosts in this state, separated by commas."""
 
 
 def parse(data: bytes, source: object) -> list[State]:

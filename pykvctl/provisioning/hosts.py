@@ -7,7 +7,7 @@ from ipaddress import ip_address
 from pykvctl.errors import BadArgumentsError
 from pykvd.common.gotext.quoting import quote
 
-#: The cluster's folder, unless --dir names another.
+#: The default name of the cluster's folder; --dir overrides it.
 DIRECTORY = "pykvd-cluster"
 #: The Common Name of members' certificates; the peer port accepts no other.
 MEMBER = "pykvd-member"
@@ -91,7 +91,7 @@ def check_user(name: str) -> None:
 
 
 def url(host: str, port: int, scheme: str = "https") -> str:
-    """The URL of a port."""
+    """Return the URL of a host and port, with brackets around an IPv6 address."""
     return f"{scheme}://[{host}]:{port}" if ":" in host else f"{scheme}://{host}:{port}"
 
 

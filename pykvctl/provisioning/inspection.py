@@ -34,7 +34,7 @@ class Inspection:
     overwrite: bool = False
     """Whether edits on the hosts may be replaced."""
     states: dict[str, HostState] = field(default_factory=dict)
-    """The hosts that take part."""
+    """The state of each host that this command works on."""
     skipped: list[str] = field(default_factory=list)
     _has_compared_users: bool = False
 
@@ -46,8 +46,8 @@ class Inspection:
                 if needs_pykvd and not self.states[host].release:
                     raise HostError(f"{host}: it has no /opt/pykvd: see `pykvctl hosts install`")
         witnesses = dict(self.states)
-        # A host without a running member may have been removed, and then has an old history. So
-        # check the histories of the other hosts too.
+        # A host without a running member may have been removed, and then its copy of the folder's
+        # history is too old to show a stale folder. So check the other hosts' copies too.
         if any(state.service != "running" for state in self.states.values()):
             for other in sorted(set(self.folder.hosts) - {*hosts, *self.skipped}):
                 with suppress(CommandError):

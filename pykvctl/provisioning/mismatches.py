@@ -9,7 +9,7 @@ from pykvctl.provisioning.remote import HostState
 
 
 def members(folder: ClusterFolder, health: Health) -> Iterator[str]:
-    """One warning for each member without a folder."""
+    """Yield a warning for each member of the cluster that has no folder in `hosts/`."""
     for member in sorted({*health.ids.values()} - {health.ids.get(x) for x in folder.hosts}):
         host = next(name for name, each in health.ids.items() if each == member)
         if host in folder.removed:

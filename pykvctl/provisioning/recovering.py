@@ -43,8 +43,8 @@ def recover(
     homes = {host: _given(found[host]) for host in ordered}
     if not homes:
         raise CommandError(f"none of {', '.join(hosts)} has given its files")
-    # Merge the histories of all hosts, so that each accepts the new folder even if two copies of
-    # the old one were in use.
+    # Merge the histories of all hosts, so that each host accepts the new folder even if two copies
+    # of the old folder were in use.
     states = dict.fromkeys(state for each in found.values() for state in each.history)
     copies = {host: settings.shared_of(os.fsdecode(homes[host]["pykvd.conf"])) for host in homes}
     recent = [x for x in homes if len(found[x].history) == len(found[ordered[0]].history)]

@@ -50,12 +50,12 @@ class HostState(NamedTuple):
     """The name of the directory that /opt/pykvd leads to; empty without pykvd."""
     present: Settings
     installed: Settings
-    """What the folder gave it last; 0.4.0 did not record that."""
+    """The settings that were last deployed to the host; 0.4.0 did not record them."""
     needs_restart: bool
     files: Mapping[str, bytes]
-    """The contents of its files, by their names below /etc/pykvd."""
+    """The contents of the host's files, by their names below /etc/pykvd."""
     trial: str | None
-    """The kinds of alarms from before its last change; None once that change is final."""
+    """The kinds of alarms before the host's last change; None once that change is final."""
 
     @property
     def version(self) -> str:
@@ -86,7 +86,7 @@ class Remote:
         self._sockets = tempfile.TemporaryDirectory(prefix="pykvctl-", dir="/tmp")
 
     def close(self) -> None:
-        """End the connections."""
+        """Close the shared ssh connections to the hosts."""
         with self._sockets as sockets:
             for number, host in enumerate(self._commands):
                 if (socket := Path(sockets, str(number))).exists():

@@ -34,7 +34,7 @@ class Backup(NamedTuple):
     """A snapshot file on this machine, or else the arguments of `backup restore` on a host."""
 
     name: str
-    """The same when the command is repeated, unlike the time that `--at 10m` stands for."""
+    """Identifies the backup across reruns, unlike the time that `--at 10m` stands for."""
     snapshot: str
     words: list[str]
 
@@ -193,7 +193,8 @@ def _switch(rollout: Rollout, job: Unfinished) -> None:
     for group in ([job.first], sorted(hosts.keys() - {job.first})):
         for host in group:
             if hosts[host].service == "running":
-                # An earlier attempt started this member, perhaps with expired certificates.
+                # An earlier attempt at the restore started this member, perhaps with expired
+                # certificates, so deploy the present ones.
                 rollout.step(host, "certify")
             else:
                 rollout.start(host)

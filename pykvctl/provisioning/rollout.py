@@ -74,7 +74,7 @@ class Trials:
         failed = [host for host in started if host not in health.healthy]
         alarmed = [host for host in named or started[-1:] if alarms and host not in failed]
         try:
-            # The failed hosts are put back together, because they may need each other to start.
+            # The failed hosts are rolled back together, because they may need each other to start.
             for group in filter(None, (failed, *([host] for host in alarmed))):
                 for host in group:
                     if host in alarmed and not health.can_spare(host):
@@ -322,7 +322,7 @@ class Rollout(Inspection):
         )
 
     def set_aside(self, host: str, label: str) -> None:
-        """Stop a member, and rename its data."""
+        """Stop a host's member, and move its data to a directory named after `label`."""
         self._follow_abort(host)
         if kept := self.step(host, "set_aside", label):
             self.say(f"{host}: the old data are in {kept}")

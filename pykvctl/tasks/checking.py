@@ -25,7 +25,7 @@ Done = Callable[[], int]
 
 
 def load_name(name: str) -> str:
-    """The short name of a load; CommandError for an unknown one."""
+    """Convert a --load such as `small` to its short name; CommandError if it is unknown."""
     short = ALIASES.get(name, name)
     if short not in ALIASES.values():
         raise CommandError(f"unknown load option {name}", ExitCode.BAD_FEATURE)

@@ -12,25 +12,25 @@ from pykvd.pb import rpc_pb2 as rpc
 
 #: The most lease requests that are in flight at once.
 WINDOW = 64
-#: Seconds for a call whose work grows with the store.
+#: The timeout, in seconds, of a call whose work grows with the size of the store.
 LONG_S = 600.0
-#: How often a cluster is asked for its log's index. Behind a load balancer, a status can come from
-#: a member that lags.
+#: How many times a cluster is asked for its Raft index. Behind a load balancer, one status can come
+#: from a member that lags.
 INDEX_TRIES = 5
 
 
 async def call(
     client: AsyncClient, method: Method[Req, Resp], request: Req, seconds: float | None = None
 ) -> Resp:
-    """Call a method for which the client has no function."""
+    """Call a gRPC method for which `AsyncClient` has no public function."""
     return await client._runner.run(client._engine.call(method, request, seconds))
 
 
 async def revision_of(client: AsyncClient) -> int:
-    """The newest revision.
+    """Return the cluster's newest revision, by a linearizable read on each endpoint.
 
-    The endpoints take turns, and each is asked: hashes and lists of leases come from a member's own
-    state, which is current after a linearizable read.
+    The client rotates through its endpoints. Each is asked because hashes and lists of leases come
+    from a member's own state, which is current after a linearizable read.
     """
     return max([(await client.range("\0")).revision for _ in client.endpoints])
 

@@ -41,7 +41,7 @@ if TYPE_CHECKING:
 HOST: Final = "127.0.0.1"
 #: Longest time that a unary call may take, in seconds; a defragmentation may take as long.
 CALL_TIMEOUT_S: Final = 600.0
-#: Largest request, in bytes; the server has a limit of its own.
+#: The largest request that the console forwards, in bytes; the server has a limit of its own.
 MESSAGE_BYTES: Final = 16 << 20
 #: Metadata that tells the server, as grpc-gateway does, not to take the client certificate for the
 #: identity of the user.

@@ -22,9 +22,9 @@ if TYPE_CHECKING:
     from pykvd.client.aio.lease import Lease
 
 FILL = Method(methods.MIGRATION_FILL, FillRequest, FillResponse)
-#: Most bytes of changes in one request: larger log entries delay heartbeats.
+#: The most bytes of changes in one Fill request, because larger log entries delay heartbeats.
 PART_BYTES = 1 << 20
-#: Seconds between two searches for leases to renew; etcd's shortest TTL is 2.
+#: Seconds between two searches for leases to renew; etcd's shortest TTL is 2 seconds.
 RENEWAL_S = 0.5
 
 
@@ -75,7 +75,7 @@ class FilledDestination:
         """Do nothing, because each frozen lease gets its whole TTL when the migration ends."""
 
     async def finish(self, revision: int) -> None:
-        """Let leases expire again."""
+        """End the migration, so that the destination's leases can expire again."""
         await self._fill(FillRequest(action=FillRequest.FINISH, revision=revision))
 
     async def _fill(self, request: FillRequest) -> FillResponse:
@@ -110,7 +110,9 @@ class PlainDestination:
     async def renew(self) -> None:
         """Keep all leases alive until cancelled, also while either side cannot be reached."""
         while True:
-            with suppress(EtcdError):  # the replicator reports errors
+            # Ignore failed renewals and try again; the `Replicator` reports an unreachable
+            # destination.
+            with suppress(EtcdError):
                 present = await self._client.leases()
                 alive = {each for each, lease in self._renewed.items() if lease.alive}
                 self._renewed = {each: self._renewed[each] for each in alive}

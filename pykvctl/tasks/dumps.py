@@ -29,7 +29,7 @@ class Dump:
     doubts: dict[str, list[int]] = field(default_factory=dict)
 
     def note(self, doubt: str, line: int) -> None:
-        """Record a line for a warning."""
+        """Record that the warning `doubt` applies to a line of the imported file."""
         self.doubts.setdefault(doubt, []).append(line)
 
     def warnings(self) -> Iterator[str]:

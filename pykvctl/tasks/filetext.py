@@ -34,7 +34,7 @@ class Pair(NamedTuple):
 
 
 class KeyFileError(Exception):
-    """A file that cannot be read."""
+    """A file of keys that cannot be imported; the message names the line of the fault."""
 
     def __init__(self, line: int, text: str) -> None:
         super().__init__(f"line {line}: {text}")
@@ -100,7 +100,7 @@ class Tokens:
         self._lines_before = 0
 
     def take(self) -> str:
-        """The next token; empty at the end."""
+        """Consume and return the next JSON token; empty at the end of the file."""
         # Fast path: a token that is followed by more buffered text cannot have been cut off.
         text = self._text
         found = _TOKEN.search(text, self._end)
@@ -200,7 +200,7 @@ class Tokens:
             yield name
 
     def string(self, token: str) -> str:
-        """The text of a token in quotes."""
+        """Decode a JSON string token; raises KeyFileError for any other token."""
         if not token.startswith('"'):
             raise self.unexpected(token, "text in double quotes")
         try:

@@ -52,7 +52,7 @@ class GuardedWriter(GuardedWrites):
 
 
 def is_too_large(error: RequestError) -> bool:
-    """Whether a smaller request may be accepted."""
+    """Whether a request was refused for its size, so that a smaller one may be accepted."""
     return error.is_a(TooManyOps, RequestTooLarge)
 
 

@@ -18,7 +18,7 @@ from pykvd.common.gotext.quoting import quote
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.pb.kv_pb2 import KeyValue
 
-#: Bytes that a server adds to a Put before it compares it with its limit.
+#: The bytes that a server adds to a Put before it checks the size against its request limit.
 ENVELOPE_BYTES = 18
 
 
@@ -39,7 +39,8 @@ class Wanted:
     """The checked pairs of a file, in a temporary database: sorted, and not all in memory."""
 
     def __init__(self) -> None:
-        import sqlite3  # noqa: PLC0415 - a Python may lack it
+        # Import late, because some builds of Python lack sqlite3 and only `import` needs it.
+        import sqlite3  # noqa: PLC0415
 
         self._db = sqlite3.connect("")
         self._db.execute("create table pairs (key blob primary key, value blob, line integer)")
@@ -63,7 +64,7 @@ class Wanted:
             self.count += 1
 
     def line_of(self, key: bytes) -> int:
-        """The line of a key; 0 if the file does not have it."""
+        """Return the line number of a key in the imported file; 0 if the file lacks the key."""
         row = self._db.execute("select line from pairs where key = ?", (key,)).fetchone()
         return int(row[0]) if row else 0
 
@@ -81,7 +82,7 @@ class Wanted:
             yield KeyValue(key=key, value=value)
 
     def close(self) -> None:
-        """Remove the database."""
+        """Close and thereby delete the temporary database."""
         self._db.close()
 
 

@@ -28,10 +28,10 @@ from pykvd.common.gotext.quoting import is_plain, quote
 
 FORMATS = ("json", "jsonl", "yaml")
 READ_FORMATS = ("consul", "etcdctl", *FORMATS)
-#: The characters at the start of a file by which its format is recognised.
+#: How many characters at the start of a file are read to recognise its format.
 HEAD_CHARS = 1000
 BINARY_KEY = "base64:"
-#: YAML needs a `?` before keys of more than 1024 characters.
+#: Longer keys are written behind a `?`, which YAML needs for keys of more than 1024 characters.
 SIMPLE_KEY_CHARS = 250
 
 _PATH = re.compile(r"/[\w./-]*", re.ASCII)
@@ -86,7 +86,8 @@ def _yaml_scalar(data: bytes) -> str:
     if text is None:
         return f'!!binary "{b64encode(data).decode()}"'
     if not text.isprintable():
-        return quote(text)  # YAML has all of Go's escapes
+        # Go's quoting is valid here, because YAML's double quotes know all of Go's escapes.
+        return quote(text)
     if '"' in text or "\\" in text:
         return "'" + text.replace("'", "''") + "'"
     return f'"{text}"'
@@ -242,7 +243,8 @@ def _read_yaml(source: _YamlSource, dump: Dump) -> Iterator[Pair]:
             source.parsed(line)
             if not isinstance(event, yaml.NodeEvent):
                 is_second = opened and isinstance(event, yaml.DocumentStartEvent)
-                # A closing `---` begins a document too, but an empty one.
+                # A `---` at the end of the file begins a second document too, but an empty one,
+                # which is allowed.
                 if is_second and getattr(next(events), "value", None) != "":
                     raise KeyFileError(line, "a second document begins")
             elif opened:

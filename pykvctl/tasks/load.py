@@ -1,4 +1,4 @@
-"""Writing pairs as many clients at once, at a given rate or as fast as they are answered."""
+"""Writing pairs as many clients at once, at a given rate or as fast as the server responds."""
 
 import asyncio
 import random
@@ -85,9 +85,9 @@ class Load:
     clients: int
 
     def run(self, client: Client, pace: Pace, wait: Callable[[Callable[[], int]], None]) -> Results:
-        """Put until the pace ends, in another thread.
+        """Send puts from another thread until `pace` allows no more, and return the results.
 
-        `wait` is called with a function that tells the number of answers; when it returns, the
+        `wait` is called with a function that tells the number of responses; when it returns, the
         pace is stopped.
         """
         results = Results()
@@ -135,5 +135,5 @@ class Load:
             results.took = time.monotonic() - began
 
     def _key(self) -> bytes:
-        """The prefix, then eight random bytes, zero-padded."""
+        """Return a random key: the prefix, then eight random bytes padded with zeros."""
         return self.prefix + random.randbytes(8).ljust(self.key_size, b"\0")

@@ -25,7 +25,7 @@ from pykvd.common.etcd.methods import LEASE_GRANT, RANGE, TXN
 from pykvd.pb import kv_pb2 as kvpb
 from pykvd.pb import rpc_pb2 as rpc
 
-#: Seconds to try revoking the lease; after that it is left to expire.
+#: Seconds to try revoking the lock's lease; after that the lease is left to expire.
 RELEASE_TIMEOUT_S = 5.0
 
 
@@ -57,7 +57,9 @@ def hold(
     lost: str,
     tell: Callable[[str], None],
 ) -> None:
-    """Wait for `name`, call `use`, and release it. `tell` gets a line about a long wait.
+    """Acquire the lock or leadership `name`, call `use`, and release it again.
+
+    `tell` gets a line about a long wait.
 
     A signal while `use` runs ends it and is not an error. Raises CommandError with `lost` if the
     lease ends before `use` begins, or is found to be gone afterwards; and RequestError.

@@ -148,9 +148,12 @@ class Migration:
         return destination
 
     async def _check_unused(self) -> None:
-        """Refuse to end leases that clients may hold at a destination that keeps no record of them.
+        """Refuse a destination with leases that the source lacks, since clients may hold them.
 
-        That is etcd, or a pykvd that was not being filled. A lease whose holder has moved there
+        This is for a destination that keeps no record of whether clients have moved there: etcd,
+        or a pykvd that was not being filled.
+
+        A lease whose holder has moved there
         expires at the source, and looks like one that has ended while this command did not run.
         """
         if MIGRATION_NOTICE in (await self.copy.maintenance.status()).errors:

@@ -22,7 +22,7 @@ from pykvd.common.gotext.quoting import quote
 from pykvd.pb import kv_pb2 as kvpb
 from pykvd.pb import rpc_pb2 as rpc
 
-# Bytes in one request of the initial copy; servers accept 1.5 MiB unless set otherwise.
+# The most bytes in one request of the initial copy; by default servers accept 1.5 MiB.
 BATCH_BYTES = 512 * 1024
 
 
@@ -43,7 +43,7 @@ class Mirror:
 
     def __post_init__(self) -> None:
         if self.bookmark:
-            # The bookmark takes one operation of each transaction.
+            # Updating the bookmark takes one operation of each transaction.
             self.ops_max = max(1, self.ops_max - 1)
 
     def run(self, revision: int) -> None:
@@ -165,8 +165,9 @@ class Mirror:
                     raise RequestError(code, update.reason)
                 self._repeat(update.response.events, start)
                 if update.is_progress:
-                    # While only other keys change, the bookmark must advance too, or a compaction
-                    # could pass it.
+                    # Advance the bookmark also while only unmirrored keys change. Otherwise a
+                    # compaction of the source could pass its revision, and the mirror could not
+                    # resume.
                     self._write([], Mark(update.response.header.revision + 1))
 
     def _repeat(self, events: Iterable[kvpb.Event], start: Mark) -> None:

@@ -20,7 +20,7 @@ from pykvd.common.gotext.quoting import quote
 from pykvd.pb import kv_pb2 as kvpb
 from pykvd.pb import rpc_pb2 as rpc
 
-#: The origin's key is the bookmark's with this ending.
+#: The key that records what is mirrored (the origin) is the bookmark's key plus this suffix.
 ORIGIN_SUFFIX = b".origin"
 ORIGIN_FORMAT = 1
 REPEATABLE_TXN = TXN.repeated()
@@ -34,7 +34,7 @@ class Mark:
     made: int = 0
 
     def encode(self) -> bytes:
-        """The value of a bookmark."""
+        """Return this position as the value to store in the bookmark's key."""
         return f"{self.revision} {self.made}".encode()
 
     @classmethod
@@ -56,7 +56,7 @@ class Origin:
     """The source's revision that is being copied; 0 once the copy is whole."""
 
     def encode(self) -> bytes:
-        """The value of the origin's key."""
+        """Return this origin as the JSON value to store in the origin's key."""
         return json.dumps({"format": ORIGIN_FORMAT, **asdict(self)}).encode()
 
     @classmethod
@@ -171,7 +171,8 @@ class Bookmark:
         answer = self._destination.unary(REPEATABLE_TXN, request, None)
         if not answer.succeeded:
             found = [_value(each.response_range) for each in answer.responses]
-            # If the values are already there, an attempt whose answer was lost has succeeded.
+            # If the keys have the new values already, an earlier attempt succeeded and its response
+            # was lost.
             if found != list(wanted.values()):
                 raise CommandError(f"the bookmark {quote(self.key)} was moved by another writer")
         self._values = wanted

@@ -14,7 +14,7 @@ from pykvd.common.gotext.quoting import quote
 from pykvd.pb import kv_pb2 as kvpb
 from pykvd.pb import rpc_pb2 as rpc
 
-#: The TTL of the lease that tells two clusters apart, in case it cannot be revoked.
+#: The TTL of the probe lease that tells two clusters apart; it matters only if revoking fails.
 PROBE_TTL_S = 600
 #: How many of the source's keys are looked up to judge whether the destination has a copy.
 SAMPLE_KEYS = 16
@@ -33,7 +33,7 @@ class Route:
     new_prefix: bytes
 
     def new_key(self, key: bytes) -> bytes:
-        """The destination's key for one of the source."""
+        """Return the key in the destination that a key of the source is mirrored to."""
         return self.new_prefix + key[len(self.prefix) :]
 
     def sample(self) -> rpc.RangeResponse:

@@ -101,7 +101,8 @@ class NamedQueue:
     def _run(self, plan: Plan[T], path: str) -> T:
         try:
             return self._session.client.run_logged(plan, path)
-        except ValueError as error:  # the request is too large to be sent
+        # The client library raises ValueError for a request that is too large to be sent.
+        except ValueError as error:
             raise CommandError(str(error), hint="raise --max-request-bytes") from None
         except RequestError as error:
             if not error.is_a(PermissionDenied):

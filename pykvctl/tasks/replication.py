@@ -33,9 +33,10 @@ from pykvd.client.values import HashResult
 if TYPE_CHECKING:
     from pykvd.client.aio.watch import Watch
 
-#: A timeout so short that `get` returns only buffered events.
+#: A timeout so short that a watch's `get` returns only events that have arrived already.
 AT_ONCE = 1e-6
-#: Seconds per round. A copy has caught up if it reaches the source's revision within one round.
+#: Seconds per round of replication. The destination has caught up if it reaches the source's
+#: revision within one round.
 LEVEL_S = 1.0
 #: A batch ends with the revision in which it reaches this many events, or `PART_BYTES`.
 BATCH_EVENTS = 1000
@@ -54,9 +55,11 @@ _NAMED = 5
 
 
 class Replicator:
-    """Keeps `copy` at the revision of `source`; `destination` writes to it.
+    """Applies each change of the source cluster to its copy, at the same revision.
 
-    Its methods raise CommandError where the revisions cannot be kept, and EtcdError.
+    `copy` is the client that reads the copy, and `destination` writes to it.
+
+    The methods raise CommandError where the revisions cannot be kept, and EtcdError.
     """
 
     def __init__(
@@ -73,7 +76,7 @@ class Replicator:
         #: The source's leases at the start of the last round, and the known leases that had ended.
         self._listed: set[int] = set()
         self._ended: set[int] = set()
-        #: The first event of the next batch.
+        #: An event that was already taken from the watch, and that begins the next batch.
         self._ahead: list[Event] = []
 
     async def run(self, stop: asyncio.Event, *, until_level: bool) -> bool:

@@ -9,8 +9,9 @@ from pykvd.common.sockets.hostport import is_ip, join_host_port
 from pykvd.config.urls import URL
 from pykvd.pb import rpc_pb2 as rpc
 
-_ALL_ADDRESSES = "0.0.0.0"  # noqa: S104 - a server cannot listen on a host name
-#: Client ports for a member that cannot have the port below its peer port.
+# The listen address for a URL with a host name, because a server can bind only to an IP address.
+_ALL_ADDRESSES = "0.0.0.0"  # noqa: S104
+#: Fallback client ports for a new member, if the port just below its peer port is taken.
 _SPARE_PORTS = range(12379, 65536, 1000)
 
 
@@ -69,7 +70,7 @@ def _client_url(peer_url: URL, members: Iterable[rpc.Member]) -> URL:
         for url in (*others, *_parsed(url for member in members for url in member.peerURLs))
         if url.host == host or (_is_loopback(url.host) and _is_loopback(host))
     }
-    # By convention clients have the port below the peers': 2379 and 2380.
+    # By convention the client port is one below the peer port, as with 2379 and 2380.
     port = next(each for each in ((peer_url.port or 2380) - 1, *_SPARE_PORTS) if each not in taken)
     return URL.parse(f"{scheme}://{join_host_port(host, port)}")
 
@@ -89,6 +90,7 @@ def _is_loopback(host: str) -> bool:
 def _parsed(texts: Iterable[str]) -> list[URL]:
     urls = []
     for text in texts:
-        with suppress(ValueError):  # `member update` of other clients accepts invalid URLs
+        # Skip invalid URLs, which other clients can store with `member update`.
+        with suppress(ValueError):
             urls.append(URL.parse(text.strip()))
     return urls

@@ -43,7 +43,7 @@ _TIME = re.compile(
 
 
 class CompactedError(CommandError):
-    """A time is older than the kept history."""
+    """The requested time lies in the part of the history that has been compacted."""
 
 
 def parse_time(text: str, now_ns: int) -> int:
@@ -79,7 +79,8 @@ def read_time(session: Session, text: str, now_ns: int) -> int:
     """Parse a time or an age, and show on a terminal which local time it was taken for."""
     time_ns = parse_time(text, now_ns)
     if session.streams.stderr.isatty():
-        with suppress(ValueError, OverflowError, OSError):  # outside the years 1 to 9999
+        # Print nothing for a time outside the years 1 to 9999, which `datetime` cannot represent.
+        with suppress(ValueError, OverflowError, OSError):
             local = datetime.fromtimestamp(time_ns // _NS, UTC).astimezone()
             session.streams.error_line(f"{quote(text)} is {local:%Y-%m-%d %H:%M:%S %z}")
     return time_ns
@@ -141,7 +142,8 @@ def progress_of_search(session: Session) -> Iterator[Callable[[int, int], None]]
             if show is None and time.monotonic() - began >= QUIET_S:
                 show = stack.enter_context(progress_of_keys(session, "searching", unit="revisions"))
             if show:
-                # Until it has found a change, a server does not tell how far it has come.
+                # Show no total while `done` is 0: until it has found a change, a server does not
+                # tell how far its search has come.
                 show(done, total if done else 0)
 
         yield update

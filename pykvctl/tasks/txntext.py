@@ -49,7 +49,7 @@ class TxnTextError(CommandError):
 
 
 class UnknownOperatorError(CommandError):
-    """An unknown operator; etcdctl crashes on it, with this exit status."""
+    """A compare with an unknown operator; the exit status is that of etcdctl's crash on it."""
 
     def __init__(self, line: str, operator: str) -> None:
         text = f"malformed comparison: {line} (unknown operator {operator})"

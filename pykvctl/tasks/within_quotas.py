@@ -69,14 +69,14 @@ def _is_prefix_full(client: Client, timeout_s: float) -> bool:
 
 
 class _Forecast:
-    """What a series of transactions would do to one quota; `quota` has the usage after them.
+    """Predicts whether transactions fit one prefix quota; `quota` has the usage after them.
 
     Usage that the user may not see counts as 0, so that the forecast errs towards fitting.
     """
 
     def __init__(self, quota: Quota) -> None:
         self.quota = quota
-        #: Whether the server is sure to refuse one of the transactions in their present order.
+        #: Whether this quota is sure to refuse one of the transactions in their present order.
         self.is_refused = False
         self._adds_keys = False
         self._adds_bytes = False

@@ -11,10 +11,11 @@ from typing import BinaryIO
 
 from pykvctl.terminal.platforms import enlarge_pipe
 
-#: The last line of an export that has failed. No token of YAML or JSON begins with `@`. After a
-#: key without quotes that was cut, YAML would continue the key here, and then rejects the `: `.
+#: The last line of a failed export, which no parser accepts: no token of YAML or JSON begins with
+#: `@`. If the export broke off within an unquoted key, YAML continues that key here, and then
+#: rejects the `: `.
 FAILURE_LINE = "@ incomplete: pykvctl export has failed\n"
-#: Linux puts a write of up to this size into a pipe completely or not at all.
+#: Linux writes up to this many bytes to a pipe atomically: completely or not at all.
 ATOMIC_BYTES = 4096
 
 

@@ -28,7 +28,8 @@ def console_on(stream: BinaryIO) -> Iterator["Console"]:
     try:
         yield console
     except KeyboardInterrupt:
-        # A bar that is interrupted while it starts has hidden the cursor and is never stopped.
+        # Show the cursor again: a progress bar that is interrupted while it starts has hidden the
+        # cursor, and is never stopped.
         console.show_cursor()
         raise
     finally:

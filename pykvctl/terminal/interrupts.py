@@ -20,7 +20,7 @@ _Handler = Callable[[int, FrameType | None], object]
 
 # The signal that came in an `uninterrupted` block; a nested `interruptible` then raises at once.
 _early = 0
-# The last signal that was handled, and whether the process ends after one.
+# The last signal that was handled, and whether `end_after_signals` was called.
 _taken = 0
 _ending = False
 

@@ -25,7 +25,7 @@ else:
     import fcntl
     import termios
 
-#: The keys that end the input on a terminal.
+#: The keystrokes that end the input on a terminal, for use in hints.
 END_OF_INPUT = "Ctrl-Z and Enter" if sys.platform == "win32" else "Ctrl-D"
 _ENABLE_ECHO_INPUT = 0x4
 _READ_S = 0.1
@@ -68,7 +68,8 @@ def is_taken(terminal: int) -> bool:
 
 def wait_for_line(terminal: BinaryIO) -> None:
     """Wait until a line is typed: a blocking read would miss a Ctrl-C that came just before it."""
-    if sys.platform != "win32":  # Windows can select only sockets
+    # Skip the wait on Windows, where `select` works only on sockets.
+    if sys.platform != "win32":
         while not select.select([terminal], [], [], LOOK_UP_S)[0]:
             pass
 
@@ -76,7 +77,8 @@ def wait_for_line(terminal: BinaryIO) -> None:
 def available(stream: BinaryIO) -> bytes:
     """What a file or a pipe has now, without waiting for its writer to end."""
     if sys.platform == "win32":
-        # Before Python 3.12 a pipe cannot be read without blocking, so a thread tries it.
+        # On Windows before Python 3.12 a pipe cannot be read without blocking, so a thread reads
+        # it.
         found: list[bytes] = []
         reader = threading.Thread(target=lambda: found.extend(stream), daemon=True)
         reader.start()

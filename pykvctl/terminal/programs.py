@@ -15,7 +15,7 @@ from pykvd.common.gotext.quoting import quote
 
 #: Go names the signals up to SIGTERM as the C library does, in lower case, and numbers the others.
 LAST_NAMED = signal.SIGTERM
-#: Seconds between SIGTERM and SIGKILL.
+#: Seconds that a child program gets to exit after SIGTERM, before it gets SIGKILL.
 GRACE_S = 5.0
 POLL_S = 0.02
 

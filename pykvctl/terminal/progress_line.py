@@ -23,7 +23,7 @@ REFRESH_S = 0.2
 
 
 class ProgressLine:
-    """A context manager that shows the line on standard error, and erases it in the end.
+    """A context manager that shows a progress line on standard error, and then erases it.
 
     The caller may count keys in `done` and `total` (0: not known). It calls `hide` before its
     output reaches the terminal; lines of errors need no care.
@@ -48,7 +48,7 @@ class ProgressLine:
         self._ended.set()
 
     def begin(self, text: str, total: int = 0) -> None:
-        """Show the next step of the command."""
+        """Switch the progress line to the command's next step, and reset its count."""
         with self._lock:
             self._text = text
             self.done = 0
@@ -60,7 +60,7 @@ class ProgressLine:
         self.done = done
 
     def hide(self) -> None:
-        """Erase the line until the next step."""
+        """Erase the progress line until the next step begins."""
         with self._lock:
             self._is_hidden = True
             self._session.streams.status("")
@@ -84,7 +84,7 @@ class ProgressLine:
         return self.between(items)
 
     def refresh(self) -> None:
-        """Draw the line if it is due."""
+        """Draw the progress line, unless it is hidden, too early, or the terminal is in use."""
         with self._lock:
             if self._is_due():
                 self._session.streams.status(self._line(), self._columns())
@@ -114,7 +114,8 @@ class ProgressLine:
             figures = f"{self.done} of {self.total} keys, {figures}"
         elif self.done:
             figures = f"{self.done} keys, {figures}"
-        # A line that wraps cannot be erased. Other characters than ASCII may take two columns.
+        # Keep the progress line narrower than the terminal, because a wrapped line cannot be
+        # erased. Use only ASCII, because other characters may take two columns.
         text = visible(self._text).encode("ascii", "replace").decode()
         width = self._columns() - 1
         return f"{text[: max(width - len(figures) - 2, 0)]}: {figures}".lstrip(": ")[:width]

@@ -28,7 +28,7 @@ class Streams:
         self.stdin = stdin
         self.stdout = stdout
         self.stderr = stderr
-        #: The last lines of standard error, by which a failure gets its hint.
+        #: The last lines written to standard error, from which the hint after a failure is chosen.
         self.last_errors: deque[str] = deque(maxlen=8)
         self._lock = threading.Lock()
         self._has_status = False
@@ -85,7 +85,8 @@ class Streams:
             # unfinished line, the blanks wrap to a new line, so that its text is not erased.
             blanks = b"" if self._has_status else b" " * columns
             self._has_status = bool(text)
-            with suppress(OSError):  # the command goes on without its terminal
+            # If the terminal is gone, the command goes on without its status line.
+            with suppress(OSError):
                 self.stderr.write(blanks + _ERASE_LINE + encode(text))
                 self.stderr.flush()
 
