@@ -34,9 +34,9 @@ def disarm(session: Session, args: list[str]) -> None:
         request = rpc.AlarmRequest(
             action=rpc.AlarmRequest.DEACTIVATE, memberID=member.memberID, alarm=member.alarm
         )
-        answer = client.unary(ALARM, request, session.timeout_s)
-        disarmed.header.CopyFrom(answer.header)
-        disarmed.alarms.extend(answer.alarms)
+        response = client.unary(ALARM, request, session.timeout_s)
+        disarmed.header.CopyFrom(response.header)
+        disarmed.alarms.extend(response.alarms)
     session.printer.alarm(disarmed)
     for text in advice.after_disarming(disarmed.alarms, survey(session)):
         session.warn(text)

@@ -64,5 +64,5 @@ def status(session: Session, args: list[str]) -> None:
     _no_arguments("status", args)
     client = session.client
 
-    answer = client.unary(AUTH_STATUS, rpc.AuthStatusRequest(), session.full_timeout_s)
-    session.printer.auth_status(answer)
+    response = client.unary(AUTH_STATUS, rpc.AuthStatusRequest(), session.full_timeout_s)
+    session.printer.auth_status(response)

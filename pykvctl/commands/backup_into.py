@@ -28,7 +28,7 @@ from pykvd.pb import rpc_pb2 as rpc
 from pykvd.pb.kv_pb2 import KeyValue
 
 
-class _WithMarks(Selection):
+class _WithQueueBookkeeping(Selection):
     """Selects the user's keys plus the bookkeeping keys of all queues, such as job delays.
 
     The bookkeeping keys lie outside the prefixes of their queues.
@@ -84,7 +84,7 @@ class WriteBack:
         session = self._session
         cluster_id = self._start.cluster_id
         moment = replace(moment, cluster_id=cluster_id)
-        selection = _WithMarks(self._selection)
+        selection = _WithQueueBookkeeping(self._selection)
         with (
             explained(),
             progress_of_objects(session, "reading") as progress,

@@ -52,14 +52,14 @@ def _check(session: Session) -> tuple[int, int]:
     try:
         # Any member can serve a non-linearizable member list, even without a majority.
         request = rpc.MemberListRequest(linearizable=False)
-        answer = session.client.unary(MEMBER_LIST, request, timeout_s, quiet=True)
+        response = session.client.unary(MEMBER_LIST, request, timeout_s, quiet=True)
     except RequestError as error:
         session.streams.line("cluster may be unhealthy: failed to list members")
         text = f"etcd cluster is unavailable or misconfigured; error #0: {reason_of(error.details)}"
         fail(session, f"client: {text}", LIST_FAILED)
-    members = sorted(answer.members, key=lambda member: member.ID)
+    members = sorted(response.members, key=lambda member: member.ID)
     with ThreadPoolExecutor(PARALLEL_CHECKS) as pool:
-        checks = list(pool.map(lambda member: _check_member(session, answer, member), members))
+        checks = list(pool.map(lambda member: _check_member(session, response, member), members))
     for lines, _ in checks:
         for line in lines:
             session.streams.line(line)

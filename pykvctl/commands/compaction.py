@@ -2,8 +2,8 @@
 
 import time
 
-from pykvctl.connection.members import answers
-from pykvctl.connection.patience import store_timeout_s
+from pykvctl.connection.members import responses
+from pykvctl.connection.store_timeout import store_timeout_s
 from pykvctl.errors import BadArgumentsError, CommandError, RequestError
 from pykvctl.options.command import command, flag
 from pykvctl.session import Session
@@ -56,7 +56,9 @@ def compaction(session: Session, args: list[str], keep: str, physical: bool) -> 
 
 def _hint_at_newest(session: Session) -> str:
     client = session.client
-    for status in answers(client, client.endpoints, STATUS, rpc.StatusRequest(), session.timeout_s):
+    for status in responses(
+        client, client.endpoints, STATUS, rpc.StatusRequest(), session.timeout_s
+    ):
         return f"the newest revision is {status.header.revision}: {_BY_TIME}"
     return _BY_TIME
 

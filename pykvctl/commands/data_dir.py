@@ -195,8 +195,8 @@ def hashkv(session: Session, args: list[str], rev: int, max_unpacked_bytes: int)
     from pykvd.offline.snapshot_file import snapshot_hash  # noqa: PLC0415
 
     with snapshot_input(session, args[0], max_unpacked_bytes) as file:
-        answer = snapshot_hash(file, rev)
-    printer.snapshot_hash(answer)
+        result = snapshot_hash(file, rev)
+    printer.snapshot_hash(result)
 
 
 @command(

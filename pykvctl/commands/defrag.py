@@ -5,8 +5,8 @@ import time
 from pykvctl.commands.data_dir import defragment_directory
 from pykvctl.connection.cluster import CLUSTER, addressed_endpoints
 from pykvctl.connection.members import survey
-from pykvctl.connection.patience import store_timeout_s
 from pykvctl.connection.remote import ask
+from pykvctl.connection.store_timeout import store_timeout_s
 from pykvctl.errors import ReportedError, RequestError
 from pykvctl.options.command import command, flag, lock_timeout
 from pykvctl.session import Session

@@ -61,7 +61,7 @@ def delete(
         time.sleep(SECOND_THOUGHTS_S)
     client = session.client
 
-    answer = client.unary(DELETE_RANGE, request, session.timeout_s)
-    session.printer.delete(answer)
-    if not answer.deleted:
+    response = client.unary(DELETE_RANGE, request, session.timeout_s)
+    session.printer.delete(response)
+    if not response.deleted:
         hint_at_prefix(session.streams, "del", args[0], is_range=bool(request.range_end))

@@ -6,8 +6,8 @@ from concurrent.futures import ThreadPoolExecutor, as_completed
 from pykvctl.connection.client import Client
 from pykvctl.connection.cluster import CLUSTER, addressed_endpoints
 from pykvctl.connection.endpoints import Endpoint
-from pykvctl.connection.patience import store_timeout_s
 from pykvctl.connection.remote import ask, check_remote
+from pykvctl.connection.store_timeout import store_timeout_s
 from pykvctl.errors import CommandError, ReportedError, RequestError
 from pykvctl.options.command import Group, flag
 from pykvctl.output.printer import EndpointHash, EndpointHealth, EndpointStatus
@@ -68,12 +68,12 @@ def _check(client: Client, endpoint: Endpoint, timeout_s: float) -> EndpointHeal
 def _alarms(client: Client, timeout_s: float) -> str:
 
     try:
-        answer = client.unary(ALARM, rpc.AlarmRequest(), timeout_s)
+        response = client.unary(ALARM, rpc.AlarmRequest(), timeout_s)
     except RequestError:
         return "Unable to fetch the alarm list"
-    if not answer.alarms:
+    if not response.alarms:
         return ""
-    return "Active Alarm(s): " + "".join(f"{alarm_name(item.alarm)} " for item in answer.alarms)
+    return "Active Alarm(s): " + "".join(f"{alarm_name(item.alarm)} " for item in response.alarms)
 
 
 @endpoint.command(
@@ -88,13 +88,15 @@ def status(session: Session, args: list[str], cluster: bool) -> None:  # noqa: A
     results = []
     for item in endpoints:
         try:
-            answer = ask(session.client, item, STATUS, rpc.StatusRequest(), session.full_timeout_s)
+            response = ask(
+                session.client, item, STATUS, rpc.StatusRequest(), session.full_timeout_s
+            )
         except RequestError as error:
             session.streams.error_line(
                 f"Failed to get the status of endpoint {item.text} ({error})"
             )
         else:
-            results.append(EndpointStatus(item.text, answer))
+            results.append(EndpointStatus(item.text, response))
     session.printer.endpoint_status(results)
     hint_about(session.streams, (text for result in results for text in result.status.errors))
     if len(results) < len(endpoints):
@@ -119,13 +121,13 @@ def hashkv(session: Session, args: list[str], rev: int, cluster: bool) -> None: 
         for item in endpoints:
             progress.begin(f"hashing {item.text}")
             try:
-                answer = ask(client, item, HASH_KV, request, store_timeout_s(session, [item]))
+                response = ask(client, item, HASH_KV, request, store_timeout_s(session, [item]))
             except RequestError as error:
                 text = f"Failed to get the hash of endpoint {item.text} ({error})"
                 session.streams.error_line(text)
                 failure = failure or error
             else:
-                results.append(EndpointHash(item.text, answer))
+                results.append(EndpointHash(item.text, response))
     if results:
         session.printer.endpoint_hash(results)
     if failure:

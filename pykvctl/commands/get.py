@@ -153,14 +153,14 @@ def get(
 
     with ProgressLine(session, "reading") as progress:
         if stream:
-            answer = rpc.RangeResponse()
+            response = rpc.RangeResponse()
             for piece in client.download(
                 RANGE_STREAM, request, session.timeout_s, reach_s=session.timeout_s
             ):
-                answer.MergeFrom(piece.range_response)
-                progress.done = len(answer.kvs)
+                response.MergeFrom(piece.range_response)
+                progress.done = len(response.kvs)
         else:
-            answer = client.unary(RANGE, request, session.timeout_s)
+            response = client.unary(RANGE, request, session.timeout_s)
         printer = session.printer
         if request.count_only and printer.name != "fields":
             raise BadArgumentsError("--count-only is only for `--write-out=fields`")
@@ -172,6 +172,6 @@ def get(
             progress.hide()
         else:
             progress.begin("writing")
-        printer.get(answer, value_only=print_value_only)
-    if not answer.count:
+        printer.get(response, value_only=print_value_only)
+    if not response.count:
         hint_at_prefix(session.streams, "get", args[0], is_range=bool(request.range_end))

@@ -32,6 +32,6 @@ def increment(session: Session, args: list[str], by: int, ttl: int) -> None:
     if session.printer.name in {"simple", "table"}:
         session.streams.line(str(count.value))
         return
-    answer = rpc.RangeResponse(header=count.header, count=1)
-    answer.kvs.add(key=key, value=b"%d" % count.value, mod_revision=count.header.revision)
-    session.printer.get(answer)
+    response = rpc.RangeResponse(header=count.header, count=1)
+    response.kvs.add(key=key, value=b"%d" % count.value, mod_revision=count.header.revision)
+    session.printer.get(response)

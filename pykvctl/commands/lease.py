@@ -45,10 +45,10 @@ def grant(session: Session, args: list[str]) -> None:
     client = session.client
 
     try:
-        answer = client.unary(LEASE_GRANT, rpc.LeaseGrantRequest(TTL=ttl), session.timeout_s)
+        response = client.unary(LEASE_GRANT, rpc.LeaseGrantRequest(TTL=ttl), session.timeout_s)
     except RequestError as error:
         raise CommandError(f"failed to grant lease ({error})") from None
-    session.printer.lease_grant(answer)
+    session.printer.lease_grant(response)
 
 
 @lease.command("revoke", usage="revoke <leaseID>", short_help="Revokes leases")
@@ -58,10 +58,12 @@ def revoke(session: Session, args: list[str]) -> None:
     client = session.client
 
     try:
-        answer = client.unary(LEASE_REVOKE, rpc.LeaseRevokeRequest(ID=lease_id), session.timeout_s)
+        response = client.unary(
+            LEASE_REVOKE, rpc.LeaseRevokeRequest(ID=lease_id), session.timeout_s
+        )
     except RequestError as error:
         raise CommandError(f"failed to revoke lease ({error})") from None
-    session.printer.lease_revoke(lease_id, answer)
+    session.printer.lease_revoke(lease_id, response)
 
 
 @lease.command(
@@ -75,10 +77,10 @@ def timetolive(session: Session, args: list[str], keys: bool) -> None:
 
     request = rpc.LeaseTimeToLiveRequest(ID=lease_id, keys=keys)
     try:
-        answer = client.unary(LEASE_TIME_TO_LIVE, request, session.timeout_s)
+        response = client.unary(LEASE_TIME_TO_LIVE, request, session.timeout_s)
     except RequestError as error:
         raise CommandError(str(error), ExitCode.BAD_CONNECTION) from None
-    session.printer.lease_time_to_live(answer, keys=keys)
+    session.printer.lease_time_to_live(response, keys=keys)
 
 
 @lease.command("list", usage="list", short_help="List all active leases")
@@ -87,10 +89,10 @@ def list_leases(session: Session, args: list[str]) -> None:  # noqa: ARG001
     client = session.client
 
     try:
-        answer = client.unary(LEASE_LEASES, rpc.LeaseLeasesRequest(), session.full_timeout_s)
+        response = client.unary(LEASE_LEASES, rpc.LeaseLeasesRequest(), session.full_timeout_s)
     except RequestError as error:
         raise CommandError(str(error), ExitCode.BAD_CONNECTION) from None
-    session.printer.lease_list(answer)
+    session.printer.lease_list(response)
 
 
 @lease.command(
@@ -103,17 +105,17 @@ def keep_alive(session: Session, args: list[str], once: bool) -> None:
     client = session.client
 
     if not once:
-        answer = client.renew(lease_id, None)
-        while answer.TTL > 0:
-            session.printer.lease_keep_alive(answer)
-            time.sleep(answer.TTL / RENEWALS)
-            answer = client.renew(lease_id, None, answer.TTL)
+        response = client.renew(lease_id, None)
+        while response.TTL > 0:
+            session.printer.lease_keep_alive(response)
+            time.sleep(response.TTL / RENEWALS)
+            response = client.renew(lease_id, None, response.TTL)
         session.streams.line(f"lease {lease_id:016x} expired or revoked.")
         return
     try:
-        answer = client.renew(lease_id, session.full_timeout_s)
+        response = client.renew(lease_id, session.full_timeout_s)
     except RequestError as error:
         raise CommandError(str(error), ExitCode.BAD_CONNECTION) from None
-    if answer.TTL <= 0:
+    if response.TTL <= 0:
         raise CommandError(LeaseNotFound.text, ExitCode.BAD_CONNECTION)
-    session.printer.lease_keep_alive(answer)
+    session.printer.lease_keep_alive(response)

@@ -137,10 +137,10 @@ def slow(session: Session, args: list[str], limit: int) -> None:
     if args:
         raise BadArgumentsError("slow command accepts no arguments")
     _check_range("--limit", limit, 1000)
-    answer = _call(session, SLOW, pb.SlowRequestsRequest(limit=limit))
-    rows = [_slow_cells(each) for each in answer.requests]
-    values = [_slow_value(each) for each in answer.requests]
-    _print(session, SLOW_TITLES, rows, values, answer.silent)
+    response = _call(session, SLOW, pb.SlowRequestsRequest(limit=limit))
+    rows = [_slow_cells(each) for each in response.requests]
+    values = [_slow_value(each) for each in response.requests]
+    _print(session, SLOW_TITLES, rows, values, response.silent)
 
 
 def _slow_cells(each: pb.SlowRequest) -> list[str]:

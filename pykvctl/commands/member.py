@@ -29,8 +29,8 @@ def list_members(session: Session, args: list[str], consistency: str) -> None:  
 
     request = rpc.MemberListRequest(linearizable=consistency == "l")
     try:
-        answer = client.unary(MEMBER_LIST, request, session.timeout_s)
+        response = client.unary(MEMBER_LIST, request, session.timeout_s)
     except RequestError as error:
         session.printer.member_list(fall_back(session, str(error)).members)
         raise ReportedError from None
-    session.printer.member_list(answer)
+    session.printer.member_list(response)

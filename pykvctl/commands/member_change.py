@@ -40,14 +40,14 @@ def add(session: Session, args: list[str], peer_urls: str, learner: bool) -> Non
     urls = _split_urls(peer_urls)
 
     request = rpc.MemberAddRequest(peerURLs=_checked(urls), isLearner=learner)
-    with _changing(session, MEMBER_ADD, request, session.full_timeout_s) as answer:
-        session.printer.member_add(args[0], peer_urls, answer)
+    with _changing(session, MEMBER_ADD, request, session.full_timeout_s) as response:
+        session.printer.member_add(args[0], peer_urls, response)
     # A new member that has the name of an existing member cannot start, so it gets the warning
     # below and no start command.
-    can_start = all(each.name != args[0] for each in answer.members)
+    can_start = all(each.name != args[0] for each in response.members)
     if can_start and session.streams.stderr.isatty() and not _is_etcd(session):
-        _tell_start_command(session, args[0], answer)
-    for text in advice.after_adding(answer, args[0]):
+        _tell_start_command(session, args[0], response)
+    for text in advice.after_adding(response, args[0]):
         session.warn(text)
 
 
@@ -56,7 +56,7 @@ def _is_etcd(session: Session) -> bool:
     from pykvd.client.errors import Unimplemented  # noqa: PLC0415 - slow to import
     from pykvd.pb import pykvd_pb2 as pb  # noqa: PLC0415
 
-    # A member answers this call alone, also while the new member has cost it the quorum.
+    # One member serves this call alone, even if adding the member has cost the quorum.
     method = Method(OVERVIEW_RECENT, pb.RecentRequest, pb.RecentResponse)
     try:
         session.client.unary(method, pb.RecentRequest(), session.timeout_s, may_refuse=True)
@@ -65,22 +65,22 @@ def _is_etcd(session: Session) -> bool:
     return False
 
 
-def _tell_start_command(session: Session, name: str, answer: rpc.MemberAddResponse) -> None:
+def _tell_start_command(session: Session, name: str, response: rpc.MemberAddResponse) -> None:
     # Import late: this module loads all options of the server, which is slow.
     from pykvctl.tasks import start_command  # noqa: PLC0415
 
-    parts = [typed_name("pykvd"), *map(visible, start_command.start_flags(name, answer))]
+    parts = [typed_name("pykvd"), *map(visible, start_command.start_flags(name, response))]
     command_lines = continued(parts, get_terminal_size().columns - 2)
     lines = ["", "Start the new member on its host:", *(f"  {each}" for each in command_lines)]
-    if start_command.uses_tls(answer):
+    if start_command.uses_tls(response):
         lines.append("Add the TLS flags of the other members, with this member's certificates.")
-    if unreachable := visible(", ".join(start_command.unreachable_members(answer))):
+    if unreachable := visible(", ".join(start_command.unreachable_members(response))):
         lines.append(
             f"Another host cannot reach the loopback peer URL of {unreachable}: first change that "
             "URL with `member update` and --listen-peer-urls."
         )
-    if answer.member.isLearner:
-        promote = " ".join(["member promote", f"{answer.member.ID:x}", *session.cluster_flags])
+    if response.member.isLearner:
+        promote = " ".join(["member promote", f"{response.member.ID:x}", *session.cluster_flags])
         lines += ["Once it has caught up, let it vote:", f"  {typed_name('pykvctl')} {promote}"]
     session.streams.error_line("\n".join(lines))
 
@@ -99,8 +99,8 @@ def remove(session: Session, args: list[str]) -> None:
     before = survey(session, min(session.timeout_s, advice.SURVEY_S) / 2)
 
     request = rpc.MemberRemoveRequest(ID=member_id)
-    with _changing(session, MEMBER_REMOVE, request, session.timeout_s) as answer:
-        session.printer.member_change(member_id, "removed from", answer)
+    with _changing(session, MEMBER_REMOVE, request, session.timeout_s) as response:
+        session.printer.member_change(member_id, "removed from", response)
     for text in advice.after_removing(member_id, before):
         session.warn(text)
 
@@ -121,8 +121,8 @@ def leave(session: Session, args: list[str]) -> None:
     if [member.ID for member in known] == [member_id]:
         raise BadArgumentsError("this is the only member of its cluster: stop it instead")
     request = rpc.MemberRemoveRequest(ID=member_id)
-    with _changing(session, MEMBER_REMOVE, request, session.timeout_s) as answer:
-        session.printer.member_change(member_id, "removed from", answer)
+    with _changing(session, MEMBER_REMOVE, request, session.timeout_s) as response:
+        session.printer.member_change(member_id, "removed from", response)
 
 
 @command(
@@ -135,8 +135,8 @@ def update(session: Session, args: list[str], peer_urls: str) -> None:
     urls = _split_urls(peer_urls)
 
     request = rpc.MemberUpdateRequest(ID=member_id, peerURLs=_checked(urls))
-    with _changing(session, MEMBER_UPDATE, request, session.timeout_s) as answer:
-        session.printer.member_change(member_id, "updated in", answer)
+    with _changing(session, MEMBER_UPDATE, request, session.timeout_s) as response:
+        session.printer.member_change(member_id, "updated in", response)
 
 
 @command(
@@ -149,8 +149,8 @@ def promote(session: Session, args: list[str]) -> None:
     member_id = _named(session, args)
 
     request = rpc.MemberPromoteRequest(ID=member_id)
-    with _changing(session, MEMBER_PROMOTE, request, session.timeout_s) as answer:
-        session.printer.member_change(member_id, "promoted in", answer)
+    with _changing(session, MEMBER_PROMOTE, request, session.timeout_s) as response:
+        session.printer.member_change(member_id, "promoted in", response)
 
 
 @contextmanager
@@ -165,7 +165,7 @@ def _changing(
     If the request or the printing fails, the error gets a fitting hint.
     """
     try:
-        answer = session.client.unary(method, request, timeout_s)
+        response = session.client.unary(method, request, timeout_s)
     except RequestError as error:
         if leaderless := session.why_unanswered():
             raise CommandError(f"{error}\n{leaderless.text}", hint=advice.NO_MAJORITY) from None
@@ -174,7 +174,7 @@ def _changing(
         hint = advice.why_refused(error.kind, request, survey(session))
         raise CommandError(str(error), hint=hint) from None
     try:
-        yield answer
+        yield response
     # As in etcdctl, an unsupported output format is refused only after the change was made.
     except CommandError as error:
         error.hint = "the change was applied anyway; `pykvctl member list` shows it"

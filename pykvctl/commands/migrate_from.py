@@ -110,8 +110,8 @@ def _has_v2_keys(session: Session, source: Client, flags: GlobalFlags) -> bool:
     for endpoint in source.endpoints:
         status, text = http_get(endpoint, flags, session.timeout_s, "/v2/keys/")
         with suppress(ValueError, KeyError, TypeError):
-            answer = json.loads(text)
-            if answer["errorCode"] if status == 401 else "nodes" in answer["node"]:
+            response = json.loads(text)
+            if response["errorCode"] if status == 401 else "nodes" in response["node"]:
                 own = rpc.RangeRequest(key=_V2_PREFIX, range_end=prefix_end(_V2_PREFIX), limit=1)
                 return not source.unary(RANGE, own, session.timeout_s).count
     return False

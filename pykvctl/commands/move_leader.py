@@ -31,8 +31,8 @@ def move_leader(session: Session, args: list[str]) -> None:
             continue
         if status.header.member_id == status.leader:
             request = rpc.MoveLeaderRequest(targetID=target)
-            answer = member.unary(MOVE_LEADER, request, session.full_timeout_s)
-            session.printer.move_leader(status.leader, target, answer)
+            response = member.unary(MOVE_LEADER, request, session.full_timeout_s)
+            session.printer.move_leader(status.leader, target, response)
             return
         leader = status.leader or leader
     if leader:

@@ -64,15 +64,15 @@ def set_quota(session: Session, args: list[str], bytes: int, keys: int, warn: bo
     if keys < 0 or not (bytes or keys):
         raise BadArgumentsError("quota set needs --bytes or --keys, above 0")
     request = pb.QuotaSetRequest(prefix=prefix, max_bytes=bytes, max_keys=keys, warn=warn)
-    answer = _call(session, QUOTA_SET, request)
-    while answer.quota.counting:
+    response = _call(session, QUOTA_SET, request)
+    while response.quota.counting:
         time.sleep(_POLL_S)
         quotas = _call(session, QUOTA_LIST, pb.QuotaListRequest()).quotas
         found = next((each for each in quotas if each.prefix == prefix), None)
         if found is None:
             raise CommandError(f"the quota of {quote(prefix)} was deleted meanwhile")
-        answer.quota.CopyFrom(found)
-    _show(session, answer, [answer.quota])
+        response.quota.CopyFrom(found)
+    _show(session, response, [response.quota])
 
 
 @quota.command(
@@ -86,19 +86,19 @@ def list_quotas(session: Session, args: list[str]) -> None:
     """Print the quotas."""
     if args:
         raise BadArgumentsError("quota list command accepts no arguments")
-    answer = _call(session, QUOTA_LIST, pb.QuotaListRequest())
-    _show(session, answer, answer.quotas)
+    response = _call(session, QUOTA_LIST, pb.QuotaListRequest())
+    _show(session, response, response.quotas)
 
 
 @quota.command("delete", usage="delete <prefix>", short_help="Removes the quota of a prefix")
 def delete_quota(session: Session, args: list[str]) -> None:
     """Remove a quota."""
     prefix = _prefix(args, "delete")
-    answer = _call(session, QUOTA_DELETE, pb.QuotaDeleteRequest(prefix=prefix))
+    response = _call(session, QUOTA_DELETE, pb.QuotaDeleteRequest(prefix=prefix))
     if session.printer.name in {"simple", "table"}:
         session.streams.line(f"Quota of {quote(prefix)} deleted")
     else:
-        session.printer.message(answer)
+        session.printer.message(response)
 
 
 def _prefix(args: list[str], name: str) -> bytes:
@@ -120,7 +120,7 @@ def _call(session: Session, method: Method[Req, Resp], request: Req) -> Resp:
         raise
 
 
-def _show(session: Session, answer: Message, quotas: Sequence[pb.Quota]) -> None:
+def _show(session: Session, response: Message, quotas: Sequence[pb.Quota]) -> None:
     match session.printer.name:
         case "simple":
             for each in quotas:
@@ -128,4 +128,4 @@ def _show(session: Session, answer: Message, quotas: Sequence[pb.Quota]) -> None
         case "table":
             session.streams.write(draw_table(COLUMNS, [row(each) for each in quotas]).encode())
         case _:
-            session.printer.message(answer)
+            session.printer.message(response)

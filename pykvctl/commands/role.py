@@ -51,8 +51,8 @@ def add(session: Session, args: list[str]) -> None:
         raise BadArgumentsError("role add command requires role name as its argument")
     client = session.client
 
-    answer = client.unary(ROLE_ADD, rpc.AuthRoleAddRequest(name=args[0]), session.full_timeout_s)
-    session.printer.auth_change(f"Role {args[0]} created", answer)
+    response = client.unary(ROLE_ADD, rpc.AuthRoleAddRequest(name=args[0]), session.full_timeout_s)
+    session.printer.auth_change(f"Role {args[0]} created", response)
 
 
 @role.command("delete", usage="delete <role name>", short_help="Deletes a role")
@@ -62,10 +62,10 @@ def delete(session: Session, args: list[str]) -> None:
         raise BadArgumentsError("role delete command requires role name as its argument")
     client = session.client
 
-    answer = client.unary(
+    response = client.unary(
         ROLE_DELETE, rpc.AuthRoleDeleteRequest(role=args[0]), session.full_timeout_s
     )
-    session.printer.auth_change(f"Role {args[0]} deleted", answer)
+    session.printer.auth_change(f"Role {args[0]} deleted", response)
 
 
 @role.command("get", usage="get <role name>", short_help="Gets detailed information of a role")
@@ -75,8 +75,8 @@ def get(session: Session, args: list[str]) -> None:
         raise BadArgumentsError("role get command requires role name as its argument")
     client = session.client
 
-    answer = client.unary(ROLE_GET, rpc.AuthRoleGetRequest(role=args[0]), session.full_timeout_s)
-    session.printer.role_get(args[0], answer)
+    response = client.unary(ROLE_GET, rpc.AuthRoleGetRequest(role=args[0]), session.full_timeout_s)
+    session.printer.role_get(args[0], response)
 
 
 @role.command("list", usage="list", short_help="Lists all roles")
@@ -115,8 +115,8 @@ def grant_permission(session: Session, args: list[str], prefix: bool, from_key: 
 
     permission = authpb.Permission(permType=_TYPES[kind.lower()], key=key, range_end=range_end)
     request = rpc.AuthRoleGrantPermissionRequest(name=name, perm=permission)
-    answer = client.unary(ROLE_GRANT_PERMISSION, request, session.full_timeout_s)
-    session.printer.auth_change(f"Role {name} updated", answer)
+    response = client.unary(ROLE_GRANT_PERMISSION, request, session.full_timeout_s)
+    session.printer.auth_change(f"Role {name} updated", response)
 
 
 @role.command(
@@ -138,9 +138,9 @@ def revoke_permission(session: Session, args: list[str], prefix: bool, from_key:
     client = session.client
 
     request = rpc.AuthRoleRevokePermissionRequest(role=name, key=key, range_end=range_end)
-    answer = client.unary(ROLE_REVOKE_PERMISSION, request, session.full_timeout_s)
+    response = client.unary(ROLE_REVOKE_PERMISSION, request, session.full_timeout_s)
     what = _what(args[1], range_end.decode(errors="surrogateescape"))
-    session.printer.auth_change(f"Permission of {what} is revoked from role {name}", answer)
+    session.printer.auth_change(f"Permission of {what} is revoked from role {name}", response)
 
 
 def _what(key: str, end: str) -> str:

@@ -61,8 +61,8 @@ def get(
         key=key, range_end=end, revision=rev, limit=limit, keys_only=keys_only
     )
     with snapshot_input(session, args[0], max_unpacked_bytes) as file:
-        answer = snapshot_range(file, request)
-    printer.get(answer, value_only=print_value_only)
+        response = snapshot_range(file, request)
+    printer.get(response, value_only=print_value_only)
 
 
 @command(

@@ -75,7 +75,7 @@ PARALLEL = 16
 
 
 @dataclass(frozen=True)
-class Release:
+class RunningRelease:
     """The pykvd that a member runs; 0.1.0 and 0.2.0 report no build, and have level 1."""
 
     version: str
@@ -85,7 +85,7 @@ class Release:
     holds_level: bool
 
     @classmethod
-    def of(cls, metrics: Samples, sums: dict[str, float]) -> "Release | None":
+    def of(cls, metrics: Samples, sums: dict[str, float]) -> "RunningRelease | None":
         """Read a member's release and feature level from its metrics; None if it is not pykvd."""
         version = metrics.label("pykvd_version", "version")
         if not version:
@@ -130,7 +130,7 @@ class Reading:
     status: rpc.StatusResponse | None
     requests: float | None
     error: str
-    release: Release | None = None
+    release: RunningRelease | None = None
     name: str = ""
     latency_s: float | None = None
     """The latency of the Status call."""
@@ -145,7 +145,7 @@ class Row:
     lag: int | None
     requests_per_s: float | None
     note: str
-    release: Release | None = None
+    release: RunningRelease | None = None
     name: str = ""
     latency_s: float | None = None
 
@@ -261,18 +261,18 @@ def top(
         return
     endpoints = addressed_endpoints(session, cluster=cluster)
     members = known_members(session.client, session.flags.dial_timeout / SECOND)
-    looks = _looks(lambda: _read(session, endpoints, members), interval / SECOND)
+    updates = _sample_rows(lambda: _read(session, endpoints, members), interval / SECOND)
     stdout = session.streams.stdout
     printer = session.printer
     if printer.name == "simple" and is_fancy(stdout, session.environ):
-        _refresh(session, looks, count)
+        _refresh(session, updates, count)
         return
-    for _, rows in zip(range(count or 1), looks, strict=False):
+    for _, rows in zip(range(count or 1), updates, strict=False):
         lines = ["\t".join(TITLES), *("\t".join(row.cells()) for row in rows)]
         printer.report(lines, [row.value() for row in rows])
 
 
-def _looks(read: Callable[[], list[Reading]], interval_s: float) -> Iterator[list[Row]]:
+def _sample_rows(read: Callable[[], list[Reading]], interval_s: float) -> Iterator[list[Row]]:
     """Yield rows at each interval; the first after one interval, as rates need two samples."""
     before = read()
     while True:
@@ -305,13 +305,13 @@ def _read_one(session: Session, endpoint: Endpoint, members: list[rpc.Member]) -
     name = next((each.name for each in members if status.header.member_id == each.ID), "")
     metrics = Samples("" if endpoint.remote else fetch_metrics(endpoint, session.flags, timeout_s))
     sums = metrics.sums()
-    release = Release.of(metrics, sums)
+    release = RunningRelease.of(metrics, sums)
     return Reading(
         endpoint.text, time.monotonic(), status, sums.get(REQUESTS), "", release, name, latency_s
     )
 
 
-def _refresh(session: Session, looks: Iterator[list[Row]], count: int) -> None:
+def _refresh(session: Session, updates: Iterator[list[Row]], count: int) -> None:
     """Redraw the table in place until Ctrl-C, which is no error, or `count` times."""
     from rich.live import Live  # noqa: PLC0415
 
@@ -321,7 +321,7 @@ def _refresh(session: Session, looks: Iterator[list[Row]], count: int) -> None:
         Live(_table([], console.width), console=console, auto_refresh=False) as live,
         suppress(KeyboardInterrupt),
     ):
-        for number, rows in enumerate(looks, 1):
+        for number, rows in enumerate(updates, 1):
             live.update(_table(rows, console.width), refresh=True)
             if number == count:
                 return

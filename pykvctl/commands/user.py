@@ -69,8 +69,8 @@ def add(
 
     options = authpb.UserAddOptions(no_password=no_password)
     request = rpc.AuthUserAddRequest(name=name, password=password, options=options)
-    answer = client.unary(USER_ADD, request, session.full_timeout_s)
-    session.printer.auth_change(f"User {name} created", answer)
+    response = client.unary(USER_ADD, request, session.full_timeout_s)
+    session.printer.auth_change(f"User {name} created", response)
     warn_of_certificate(session, name)
 
 
@@ -81,10 +81,10 @@ def delete(session: Session, args: list[str]) -> None:
         raise BadArgumentsError("user delete command requires user name as its argument")
     client = session.client
 
-    answer = client.unary(
+    response = client.unary(
         USER_DELETE, rpc.AuthUserDeleteRequest(name=args[0]), session.full_timeout_s
     )
-    session.printer.auth_change(f"User {args[0]} deleted", answer)
+    session.printer.auth_change(f"User {args[0]} deleted", response)
 
 
 @user.command(
@@ -97,12 +97,12 @@ def get(session: Session, args: list[str], detail: bool) -> None:
         raise BadArgumentsError("user get command requires user name as its argument")
     client = session.client
 
-    answer = client.unary(USER_GET, rpc.AuthUserGetRequest(name=args[0]), session.full_timeout_s)
+    response = client.unary(USER_GET, rpc.AuthUserGetRequest(name=args[0]), session.full_timeout_s)
     if not detail:
-        session.printer.user_get(args[0], answer)
+        session.printer.user_get(args[0], response)
         return
     session.streams.line(f"User: {args[0]}")
-    for role in answer.roles:
+    for role in response.roles:
         session.streams.line("")
         found = client.unary(ROLE_GET, rpc.AuthRoleGetRequest(role=role), session.full_timeout_s)
         session.printer.role_get(role, found)
@@ -130,8 +130,8 @@ def passwd(session: Session, args: list[str], interactive: bool) -> None:
     client = session.client
 
     request = rpc.AuthUserChangePasswordRequest(name=args[0], password=password)
-    answer = client.unary(USER_CHANGE_PASSWORD, request, session.full_timeout_s)
-    session.printer.auth_change("Password updated", answer)
+    response = client.unary(USER_CHANGE_PASSWORD, request, session.full_timeout_s)
+    session.printer.auth_change("Password updated", response)
 
 
 @user.command(
@@ -147,8 +147,8 @@ def grant_role(session: Session, args: list[str]) -> None:
     client = session.client
 
     request = rpc.AuthUserGrantRoleRequest(user=name, role=role)
-    answer = client.unary(USER_GRANT_ROLE, request, session.full_timeout_s)
-    session.printer.auth_change(f"Role {role} is granted to user {name}", answer)
+    response = client.unary(USER_GRANT_ROLE, request, session.full_timeout_s)
+    session.printer.auth_change(f"Role {role} is granted to user {name}", response)
 
 
 @user.command(
@@ -164,5 +164,5 @@ def revoke_role(session: Session, args: list[str]) -> None:
     client = session.client
 
     request = rpc.AuthUserRevokeRoleRequest(name=name, role=role)
-    answer = client.unary(USER_REVOKE_ROLE, request, session.full_timeout_s)
-    session.printer.auth_change(f"Role {role} is revoked from user {name}", answer)
+    response = client.unary(USER_REVOKE_ROLE, request, session.full_timeout_s)
+    session.printer.auth_change(f"Role {role} is revoked from user {name}", response)

@@ -94,13 +94,13 @@ def _transact(
     session: Session, compare: list[rpc.Compare], *success: rpc.RequestOp
 ) -> tuple[rpc.TxnResponse, kvpb.KeyValue | None]:
     """Run a transaction; return its response and, if it failed, the compared key's present pair."""
-    look = rpc.RequestOp(request_range=rpc.RangeRequest(key=compare[0].key)) if compare else None
-    request = rpc.TxnRequest(compare=compare, success=success, failure=[look] if look else [])
-    answer = session.client.unary(TXN, request, session.timeout_s)
-    if answer.succeeded:
-        return answer, None
-    found = answer.responses[0].response_range.kvs
-    return answer, found[0] if found else None
+    read = rpc.RequestOp(request_range=rpc.RangeRequest(key=compare[0].key)) if compare else None
+    request = rpc.TxnRequest(compare=compare, success=success, failure=[read] if read else [])
+    response = session.client.unary(TXN, request, session.timeout_s)
+    if response.succeeded:
+        return response, None
+    found = response.responses[0].response_range.kvs
+    return response, found[0] if found else None
 
 
 def _write(
@@ -113,10 +113,10 @@ def _write(
     if ttl > 0:
         check_ttl(ttl)
         set_ttl(put.request_put, ttl)
-    answer, present = _transact(session, compare, put)
-    if answer.succeeded:
+    response, present = _transact(session, compare, put)
+    if response.succeeded:
         session.streams.write(value + b"\n")
-    return answer, present
+    return response, present
 
 
 def _compare_failed(
@@ -146,10 +146,10 @@ def set_key(
     use_peers(session, peers)
     key = _key(session, args)
     compare = _conditions(key, swap_with_value, swap_with_index)
-    answer, present = _write(session, args, compare, ttl)
-    if answer.succeeded:
+    response, present = _write(session, args, compare, ttl)
+    if response.succeeded:
         return
-    revision = answer.header.revision
+    revision = response.header.revision
     if present is None:
         _refuse(session, 100, "Key not found", key, revision)
     _compare_failed(session, present, swap_with_value, swap_with_index, revision)
@@ -164,9 +164,9 @@ def make_key(session: Session, args: list[str], ttl: int, peers: list[str]) -> N
     absent = rpc.Compare(
         key=key, target=rpc.Compare.CREATE, result=rpc.Compare.EQUAL, create_revision=0
     )
-    answer, _ = _write(session, args, [absent], ttl)
-    if not answer.succeeded:
-        _refuse(session, 105, "Key already exists", key, answer.header.revision)
+    response, _ = _write(session, args, [absent], ttl)
+    if not response.succeeded:
+        _refuse(session, 105, "Key already exists", key, response.header.revision)
 
 
 @command(
@@ -180,9 +180,9 @@ def update_key(session: Session, args: list[str], ttl: int, peers: list[str]) ->
     """Put a pair whose key exists, and print its value."""
     use_peers(session, peers)
     key = _key(session, args)
-    answer, _ = _write(session, args, [_exists(key)], ttl)
-    if not answer.succeeded:
-        _refuse(session, 100, "Key not found", key, answer.header.revision)
+    response, _ = _write(session, args, [_exists(key)], ttl)
+    if not response.succeeded:
+        _refuse(session, 100, "Key not found", key, response.header.revision)
 
 
 @command("rm", usage="rm [options] <key>", short_help="v2: removes a key", params=[PEERS])
@@ -205,10 +205,10 @@ def remove(
         return
     delete = rpc.RequestOp(request_delete_range=rpc.DeleteRangeRequest(key=key, prev_kv=True))
     conditions = _conditions(key, with_value, with_index)
-    answer, present = _transact(session, [_exists(key), *conditions], delete)
-    revision = answer.header.revision
-    if answer.succeeded:
-        before = answer.responses[0].response_delete_range.prev_kvs[0].value
+    response, present = _transact(session, [_exists(key), *conditions], delete)
+    revision = response.header.revision
+    if response.succeeded:
+        before = response.responses[0].response_delete_range.prev_kvs[0].value
         session.streams.write(b"\n" if conditions else b"PrevNode.Value: %b\n" % before)
     elif present is not None:
         _compare_failed(session, present, with_value, with_index, revision)
@@ -227,9 +227,9 @@ def _remove_below(session: Session, key: bytes) -> None:
         rpc.DeleteRangeRequest(key=base, range_end=prefix_end(base)),
     ]
     operations = [rpc.RequestOp(request_delete_range=request) for request in requests]
-    answer, _ = _transact(session, [], *operations)
-    if not any(each.response_delete_range.deleted for each in answer.responses):
-        _refuse(session, 100, "Key not found", key, answer.header.revision)
+    response, _ = _transact(session, [], *operations)
+    if not any(each.response_delete_range.deleted for each in response.responses):
+        _refuse(session, 100, "Key not found", key, response.header.revision)
 
 
 def _base(key: bytes) -> bytes:

@@ -22,16 +22,16 @@ T = TypeVar("T")
 Tell = Callable[[dict[str, str]], None]
 
 
-class Waiting:
+class OutageTracker:
     """Tracks an outage, and calls `tell` once no server has responded for the timeout.
 
     `tell` gets the reason for each server's address. All threads of a command share one instance: a
     response to any of them ends the outage.
     """
 
-    def __init__(self, servers: int, patience_s: float, tell: Tell) -> None:
+    def __init__(self, servers: int, timeout_s: float, tell: Tell) -> None:
         self._servers = servers
-        self._patience_s = patience_s
+        self._timeout_s = timeout_s
         self._tell = tell
         self._lock = threading.Lock()
         self._since: float | None = None
@@ -50,7 +50,7 @@ class Waiting:
             self._reasons[address] = reason
             waited = 0.0 if self._since is None else time.monotonic() - self._since
             untried = len(self._reasons) < self._servers
-            if self._told or untried or waited < self._patience_s:
+            if self._told or untried or waited < self._timeout_s:
                 return
             self._told = True
             reasons = dict(self._reasons)
@@ -72,15 +72,15 @@ class Waiting:
 
 
 class Attempts:
-    """Observes the attempts of one `pykvd.client` plan, and reports their failures to `Waiting`.
+    """Observes the attempts of one `pykvd.client` plan, and reports failures to `outage`.
 
     With `quiet`, failures lead to no notice.
     """
 
     def __init__(
-        self, waiting: Waiting, deadline: float = math.inf, *, quiet: bool = False
+        self, outage: OutageTracker, deadline: float = math.inf, *, quiet: bool = False
     ) -> None:
-        self._waiting = waiting
+        self._outage = outage
         self._deadline = deadline
         self._quiet = quiet
         self.failure: CallError | None = None
@@ -112,15 +112,15 @@ class Attempts:
                 advance = partial(plan.throw, failure)
             else:
                 if isinstance(step, Send | Receive):
-                    self._waiting.end()
+                    self._outage.end()
                 advance = partial(plan.send, result)
 
     def _begin(self, step: Step) -> None:
         failure, self._unreported = self._unreported, None
         if failure is not None and failure.code == Code.UNAVAILABLE and not self._quiet:
-            self._waiting.fail(self.address, reason_of(failure.message))
+            self._outage.fail(self.address, reason_of(failure.message))
         if isinstance(step, Send | Open):
-            self._waiting.begin()
+            self._outage.begin()
             self.address = parse_endpoint(step.endpoint).address
         elif isinstance(step, Receive) and isinstance(step.stream, FlagStream):
             self.address = step.stream.endpoint.address

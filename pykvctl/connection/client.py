@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, TypeVar
 
 from google.protobuf.message import Message
 
-from pykvctl.connection.attempts import Attempts, Tell, Waiting, request_error
+from pykvctl.connection.attempts import Attempts, OutageTracker, Tell, request_error
 from pykvctl.connection.endpoints import Endpoint, parse_endpoint
 from pykvctl.connection.transport import FlagTransport, uses_tls
 from pykvctl.errors import CommandError, RequestError
@@ -70,9 +70,9 @@ class Client:
         self._on_failure = on_failure
         self._on_waiting = on_waiting
         self._only: str | None = None
-        self._waiting = self._wait()
-        self._waits = {"": self._waiting}
-        """This client's `Waiting`, and per endpoint that of the latest client made by `only`."""
+        self._outage = self._track_outages()
+        self._outages = {"": self._outage}
+        """This client's tracker, and per endpoint that of the latest client made by `only`."""
         self._send_limit = flags.max_request_bytes or SEND_LIMIT_BYTES
         self.engine = Engine(
             Pool([endpoint.text for endpoint in endpoints], waits=True, stays=True),
@@ -95,16 +95,16 @@ class Client:
         client = copy(self)
         client.endpoints = [endpoint]
         client._only = endpoint.text
-        client._waiting = self._waits[endpoint.text] = client._wait()
+        client._outage = self._outages[endpoint.text] = client._track_outages()
         return client
 
-    def _wait(self) -> Waiting:
+    def _track_outages(self) -> OutageTracker:
         addresses = {endpoint.address for endpoint in self.endpoints}
-        return Waiting(len(addresses), self.flags.dial_timeout / SECOND, self._on_waiting)
+        return OutageTracker(len(addresses), self.flags.dial_timeout / SECOND, self._on_waiting)
 
     def unreachable(self) -> dict[str, str]:
         """Why servers could not be reached at the last attempts, by address."""
-        return {k: v for each in list(self._waits.values()) for k, v in each.reasons().items()}
+        return {k: v for each in list(self._outages.values()) for k, v in each.reasons().items()}
 
     def asynchronous(self, max_request_bytes: int = MAX_REQUEST_BYTES) -> "AsyncClient":
         """A client of the same endpoints for an event loop: for thousands of calls a second.
@@ -162,10 +162,10 @@ class Client:
     def skip_silent(self, timeout_s: float) -> None:
         """Rotate `endpoints`, so that all calls begin at an endpoint that responds."""
         if len(self.endpoints) > 1:
-            from pykvctl.connection.racing import first_to_answer  # noqa: PLC0415
+            from pykvctl.connection.racing import first_to_respond  # noqa: PLC0415
 
             texts = [endpoint.text for endpoint in self.endpoints]
-            first = first_to_answer(self.runner, texts, min(max(timeout_s, 0), MAX_SECONDS))
+            first = first_to_respond(self.runner, texts, min(max(timeout_s, 0), MAX_SECONDS))
             self.endpoints = self.endpoints[first:] + self.endpoints[:first]
             self.engine.pool.replace(endpoint.text for endpoint in self.endpoints)
 
@@ -174,7 +174,7 @@ class Client:
         if not self.engine.has_login:
             return
         deadline = self.engine.deadline(seconds(timeout_s))
-        attempts = Attempts(self._waiting, deadline)
+        attempts = Attempts(self._outage, deadline)
         with self._reported(AUTHENTICATE.path, attempts):
             if not self._run(self.engine.metadata(deadline), attempts) and attempts.failure:
                 # The login was refused because auth is off. Calls work without a token, but etcdctl
@@ -198,7 +198,7 @@ class Client:
         left to the caller.
         """
         timeout = seconds(timeout_s)
-        attempts = Attempts(self._waiting, self.engine.deadline(timeout), quiet=quiet)
+        attempts = Attempts(self._outage, self.engine.deadline(timeout), quiet=quiet)
         with self._reported(method.path, attempts, quiet=quiet, may_refuse=may_refuse):
             size = request.ByteSize()
             if size > self._send_limit:
@@ -210,9 +210,9 @@ class Client:
                 plan = expiring.write(self.engine, method, request, timeout)
             else:
                 plan = self.engine.call(method, request, timeout, self._only)
-            answer = self._run(plan, attempts)
-            _check_answer(request, answer)
-            return answer
+            response = self._run(plan, attempts)
+            _check_response(request, response)
+            return response
 
     def check_readable(self, key: bytes, timeout_s: float | None) -> None:
         """Check that a key can be read, and else fail with the error and log line of `get`.
@@ -293,14 +293,14 @@ class Client:
 
     def run(self, plan: Plan[T], deadline: float = math.inf) -> T:
         """The result of a plan of `pykvd.client`; raises RequestError."""
-        return self._run(plan, Attempts(self._waiting, deadline))
+        return self._run(plan, Attempts(self._outage, deadline))
 
     def run_logged(self, plan: Plan[T], path: str, *, may_refuse: bool = False) -> T:
         """Run a plan, and log its failure under the gRPC method `path`.
 
         See `unary` for `may_refuse`.
         """
-        attempts = Attempts(self._waiting)
+        attempts = Attempts(self._outage)
         with self._reported(path, attempts, may_refuse=may_refuse):
             return self._run(plan, attempts)
 
@@ -327,13 +327,13 @@ def seconds(timeout_s: float | None) -> float | None:
     return None if timeout_s is None else min(max(timeout_s, NANOSECOND), MAX_SECONDS)
 
 
-def _check_answer(request: Message, answer: Message) -> None:
+def _check_response(request: Message, response: Message) -> None:
     """Reject a transaction's response whose operations differ from those that were requested."""
-    if isinstance(request, rpc.TxnRequest) and isinstance(answer, rpc.TxnResponse):
-        holds = answer.succeeded or not request.compare
+    if isinstance(request, rpc.TxnRequest) and isinstance(response, rpc.TxnResponse):
+        holds = response.succeeded or not request.compare
         branch = request.success if holds else request.failure
         asked = [_kind(op.WhichOneof("request")) for op in branch]
-        if asked != [_kind(op.WhichOneof("response")) for op in answer.responses]:
+        if asked != [_kind(op.WhichOneof("response")) for op in response.responses]:
             raise RequestError("Internal", "the response does not match the request")
 
 

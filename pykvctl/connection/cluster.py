@@ -46,8 +46,8 @@ def addressed_endpoints(session: Session, *, cluster: bool) -> list[Endpoint]:
 
     request = rpc.MemberListRequest(linearizable=True)
     try:
-        answer = client.unary(MEMBER_LIST, request, session.full_timeout_s)
+        response = client.unary(MEMBER_LIST, request, session.full_timeout_s)
     except RequestError as error:
         text = f"failed to fetch endpoints from etcd cluster member list: {error}"
-        answer = fall_back(session, text).members
-    return [each for member in answer.members for each in endpoints_of(client, answer, member)]
+        response = fall_back(session, text).members
+    return [each for member in response.members for each in endpoints_of(client, response, member)]

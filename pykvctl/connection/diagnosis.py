@@ -50,24 +50,28 @@ def find_out(client: Client) -> Leaderless | None:
         if known is None:
             return _from_health(client)
         members = sorted(known.members, key=lambda member: member.name)
-        answers = list(pool.map(lambda member: _probe(source, known, member), members))
-    if any(answer.leader for answer in answers if isinstance(answer, rpc.StatusResponse)):
+        responses = list(pool.map(lambda member: _probe(source, known, member), members))
+    if any(response.leader for response in responses if isinstance(response, rpc.StatusResponse)):
         return None
-    silent = [answer for answer in answers if isinstance(answer, str)]
-    count = len(answers) - len(silent)
+    silent = [response for response in responses if isinstance(response, str)]
+    count = len(responses) - len(silent)
     verb = "answers" if count == 1 else "answer"
-    text = f"no leader: {count} of {len(answers)} members {verb}"
+    text = f"no leader: {count} of {len(responses)} members {verb}"
     return Leaderless(source, known, "; ".join([text, *silent]))
 
 
 def _from_health(client: Client) -> Leaderless | None:
     """Describe a leaderless cluster from the endpoints' /health pages, which need no login."""
     with ThreadPoolExecutor(PARALLEL) as pool:
-        answers = pool.map(lambda each: read_health(each, client.flags, PROBE_S), client.endpoints)
-    for answer in answers:
-        if answer.get("reason") == "RAFT NO LEADER":
+        responses = pool.map(
+            lambda each: read_health(each, client.flags, PROBE_S), client.endpoints
+        )
+    for response in responses:
+        if response.get("reason") == "RAFT NO LEADER":
             return Leaderless(
-                client, rpc.MemberListResponse(), visible(str(answer.get("detail") or "no leader"))
+                client,
+                rpc.MemberListResponse(),
+                visible(str(response.get("detail") or "no leader")),
             )
     return None
 

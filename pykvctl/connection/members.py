@@ -27,7 +27,7 @@ NEEDS_ID = (
 )
 
 
-def answers(
+def responses(
     client: Client,
     endpoints: Iterable[Endpoint],
     method: Method[Req, Resp],
@@ -42,7 +42,7 @@ def answers(
 
 def known_members(client: Client, timeout_s: float) -> list[rpc.Member]:
     """The member list of the first endpoint that responds; empty if none does."""
-    found = answers(client, client.endpoints, MEMBER_LIST, rpc.MemberListRequest(), timeout_s)
+    found = responses(client, client.endpoints, MEMBER_LIST, rpc.MemberListRequest(), timeout_s)
     return list(next(found, rpc.MemberListResponse()).members)
 
 

@@ -27,10 +27,10 @@ def parse_metrics(text: str) -> dict[str, float]:
 def read_health(endpoint: Endpoint, flags: GlobalFlags, timeout_s: float) -> dict[str, object]:
     """Return the parsed JSON of `/health?verbose`; empty if it cannot be read."""
     try:
-        answer = json.loads(http_get(endpoint, flags, timeout_s, "/health?verbose")[1])
+        response = json.loads(http_get(endpoint, flags, timeout_s, "/health?verbose")[1])
     except ValueError:
         return {}
-    return answer if isinstance(answer, dict) and "health" in answer else {}
+    return response if isinstance(response, dict) and "health" in response else {}
 
 
 def read_history(
@@ -75,8 +75,8 @@ def http_get(
         ):
             connection.request("GET", path)
             connection.sock.settimeout(timeout_s)
-            answer = connection.getresponse()
-            return answer.status, answer.read().decode("utf-8", "replace")
+            response = connection.getresponse()
+            return response.status, response.read().decode("utf-8", "replace")
     return 0, ""
 
 

@@ -20,17 +20,17 @@ from pykvd.common.etcd.methods import HEALTH_CHECK
 HEAD_START_S = 0.25
 
 
-def first_to_answer(runner: Runner, endpoints: Sequence[str], timeout_s: float) -> int:
+def first_to_respond(runner: Runner, endpoints: Sequence[str], timeout_s: float) -> int:
     """Return the index of the first endpoint to respond, or 0; its connection stays open."""
     deadline = time.monotonic() + timeout_s
     outcomes: SimpleQueue[int | None] = SimpleQueue()
 
     def ask(position: int) -> None:
-        answers = False
+        responds = False
         # Ignore errors here: the command's own call will report wrong flags and addresses.
         with suppress(Exception):
-            answers = runner.run(_answers(endpoints[position], deadline))
-        outcomes.put(position if answers else None)
+            responds = runner.run(_responds(endpoints[position], deadline))
+        outcomes.put(position if responds else None)
 
     failed = 0
     head_start_s = min(HEAD_START_S, timeout_s / len(endpoints))
@@ -40,11 +40,11 @@ def first_to_answer(runner: Runner, endpoints: Sequence[str], timeout_s: float) 
             if (found := outcomes.get(timeout=head_start_s)) is not None:
                 return found
             failed += 1
-    # Waiting for the remaining probes needs no timeout, because each ends at the deadline.
+    # OutageTracker for the remaining probes needs no timeout, because each ends at the deadline.
     return next((found for _ in endpoints[failed:] if (found := outcomes.get()) is not None), 0)
 
 
-def _answers(endpoint: str, deadline: float) -> Plan[bool]:
+def _responds(endpoint: str, deadline: float) -> Plan[bool]:
     try:
         yield Send(endpoint, HEALTH_CHECK, b"", deadline, ())
     except CallError as failure:

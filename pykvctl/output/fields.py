@@ -60,42 +60,42 @@ class FieldsPrinter(Printer):
             lines.append(_field("Revision", header.revision))
         return [*lines, _field("RaftTerm", header.raft_term)]
 
-    def put(self, answer: "rpc.PutResponse") -> None:
+    def put(self, response: "rpc.PutResponse") -> None:
         """Print the response header, then the previous pair if there is one."""
-        self._print(self._put(answer))
+        self._print(self._put(response))
 
-    def _put(self, answer: "rpc.PutResponse") -> Lines:
-        lines = self._header(answer.header)
-        return lines + ([_pair(answer.prev_kv, "Prev")] if answer.HasField("prev_kv") else [])
+    def _put(self, response: "rpc.PutResponse") -> Lines:
+        lines = self._header(response.header)
+        return lines + ([_pair(response.prev_kv, "Prev")] if response.HasField("prev_kv") else [])
 
-    def get(self, answer: "rpc.RangeResponse", *, value_only: bool = False) -> None:  # noqa: ARG002
+    def get(self, response: "rpc.RangeResponse", *, value_only: bool = False) -> None:  # noqa: ARG002
         """Print the response header, the pairs, whether there are more, and their count."""
-        self._print_many(self._get(answer))
+        self._print_many(self._get(response))
 
-    def _get(self, answer: "rpc.RangeResponse") -> Iterator[str]:
-        yield from self._header(answer.header)
-        yield from map(_pair, answer.kvs)
-        yield _field("More", answer.more)
-        yield _field("Count", answer.count)
+    def _get(self, response: "rpc.RangeResponse") -> Iterator[str]:
+        yield from self._header(response.header)
+        yield from map(_pair, response.kvs)
+        yield _field("More", response.more)
+        yield _field("Count", response.count)
 
-    def delete(self, answer: "rpc.DeleteRangeResponse") -> None:
+    def delete(self, response: "rpc.DeleteRangeResponse") -> None:
         """Print the response header, the number of deleted pairs, and the pairs."""
-        self._print_many(self._delete(answer))
+        self._print_many(self._delete(response))
 
-    def _delete(self, answer: "rpc.DeleteRangeResponse") -> Iterator[str]:
-        yield from self._header(answer.header)
-        yield _field("Deleted", answer.deleted)
-        for pair in answer.prev_kvs:
+    def _delete(self, response: "rpc.DeleteRangeResponse") -> Iterator[str]:
+        yield from self._header(response.header)
+        yield _field("Deleted", response.deleted)
+        for pair in response.prev_kvs:
             yield _pair(pair, "Prev")
 
-    def txn(self, answer: "rpc.TxnResponse") -> None:
+    def txn(self, response: "rpc.TxnResponse") -> None:
         """Print the response header, whether the compares held, and each operation's fields."""
-        self._print_many(self._txn(answer))
+        self._print_many(self._txn(response))
 
-    def _txn(self, answer: "rpc.TxnResponse") -> Iterator[str]:
-        yield from self._header(answer.header)
-        yield _field("Succeeded", answer.succeeded)
-        for op in answer.responses:
+    def _txn(self, response: "rpc.TxnResponse") -> Iterator[str]:
+        yield from self._header(response.header)
+        yield _field("Succeeded", response.succeeded)
+        for op in response.responses:
             kind = op.WhichOneof("response")
             if kind == "response_put":
                 yield from self._put(op.response_put)
@@ -114,52 +114,60 @@ class FieldsPrinter(Printer):
             lines.append(_pair(event.kv))
         self._print(lines)
 
-    def lease_grant(self, answer: "rpc.LeaseGrantResponse") -> None:
+    def lease_grant(self, response: "rpc.LeaseGrantResponse") -> None:
         """Print the response header, and the new lease's ID and TTL."""
         self._print(
-            [*self._header(answer.header), self._lease_id(answer.ID), _field("TTL", answer.TTL)]
+            [
+                *self._header(response.header),
+                self._lease_id(response.ID),
+                _field("TTL", response.TTL),
+            ]
         )
 
-    def lease_revoke(self, lease_id: int, answer: "rpc.LeaseRevokeResponse") -> None:  # noqa: ARG002
+    def lease_revoke(self, lease_id: int, response: "rpc.LeaseRevokeResponse") -> None:  # noqa: ARG002
         """Print only the response header."""
-        self._print(self._header(answer.header))
+        self._print(self._header(response.header))
 
-    def lease_keep_alive(self, answer: "rpc.LeaseKeepAliveResponse") -> None:
+    def lease_keep_alive(self, response: "rpc.LeaseKeepAliveResponse") -> None:
         """Print the response header, and the renewed lease's ID and TTL."""
         self._print(
-            [*self._header(answer.header), self._lease_id(answer.ID), _field("TTL", answer.TTL)]
+            [
+                *self._header(response.header),
+                self._lease_id(response.ID),
+                _field("TTL", response.TTL),
+            ]
         )
 
-    def lease_time_to_live(self, answer: "rpc.LeaseTimeToLiveResponse", *, keys: bool) -> None:  # noqa: ARG002
+    def lease_time_to_live(self, response: "rpc.LeaseTimeToLiveResponse", *, keys: bool) -> None:  # noqa: ARG002
         """Print the response header, the lease's ID and TTLs, and its keys."""
         lines = [
-            *self._header(answer.header),
-            self._lease_id(answer.ID),
-            _field("TTL", answer.TTL),
-            _field("GrantedTTL", answer.grantedTTL),
+            *self._header(response.header),
+            self._lease_id(response.ID),
+            _field("TTL", response.TTL),
+            _field("GrantedTTL", response.grantedTTL),
         ]
-        self._print(lines + [_field("Key", key) for key in answer.keys])
+        self._print(lines + [_field("Key", key) for key in response.keys])
 
-    def lease_list(self, answer: "rpc.LeaseLeasesResponse") -> None:
+    def lease_list(self, response: "rpc.LeaseLeasesResponse") -> None:
         """Print the response header and the ID of each lease."""
         self._print(
-            self._header(answer.header) + [self._lease_id(lease.ID) for lease in answer.leases]
+            self._header(response.header) + [self._lease_id(lease.ID) for lease in response.leases]
         )
 
-    def member_list(self, answer: "rpc.MemberListResponse") -> None:
+    def member_list(self, response: "rpc.MemberListResponse") -> None:
         """Print the response header, then a paragraph per member."""
-        lines = self._header(answer.header)
-        for member in answer.members:
+        lines = self._header(response.header)
+        for member in response.members:
             lines += [self._id("ID", member.ID), _field("Name", member.name)]
             lines += [_field("PeerURL", url) for url in member.peerURLs]
             lines += [_field("ClientURL", url) for url in member.clientURLs]
             lines += [_field("IsLearner", member.isLearner), ""]
         self._print(lines)
 
-    def alarm(self, answer: "rpc.AlarmResponse") -> None:
+    def alarm(self, response: "rpc.AlarmResponse") -> None:
         """Print the response header, then a paragraph per alarm."""
-        lines = self._header(answer.header)
-        for item in answer.alarms:
+        lines = self._header(response.header)
+        for item in response.alarms:
             lines += [self._id("MemberID", item.memberID)]
             lines += [f'"AlarmType" : {alarm_name(item.alarm)}', ""]
         self._print(lines)
@@ -208,10 +216,10 @@ class FieldsPrinter(Printer):
         for item in items:
             self._print(
                 [
-                    *self._header(item.answer.header),
+                    *self._header(item.response.header),
                     _field("Endpoint", item.endpoint),
-                    _field("Hash", item.answer.hash),
-                    _field("HashRevision", item.answer.hash_revision),
+                    _field("Hash", item.response.hash),
+                    _field("HashRevision", item.response.hash_revision),
                     "",
                 ]
             )
@@ -228,24 +236,24 @@ class FieldsPrinter(Printer):
             ]
         )
 
-    def snapshot_hash(self, answer: "SnapshotHash") -> None:
+    def snapshot_hash(self, result: "SnapshotHash") -> None:
         """Print a snapshot's hash, the hashed revision and the compact revision."""
         self._print(
             [
-                _field("Hash", answer.hash),
-                _field("Hash revision", answer.revision),
-                _field("Compact revision", answer.compact_revision),
+                _field("Hash", result.hash),
+                _field("Hash revision", result.revision),
+                _field("Compact revision", result.compact_revision),
             ]
         )
 
-    def auth_change(self, done: str, answer: "AuthChange") -> None:  # noqa: ARG002
+    def auth_change(self, done: str, response: "AuthChange") -> None:  # noqa: ARG002
         """Print only the response header."""
-        self._print(self._header(answer.header))
+        self._print(self._header(response.header))
 
-    def role_get(self, name: str, answer: "rpc.AuthRoleGetResponse") -> None:  # noqa: ARG002
+    def role_get(self, name: str, response: "rpc.AuthRoleGetResponse") -> None:  # noqa: ARG002
         """Print the response header, then the type, key and range end of each permission."""
-        lines = self._header(answer.header)
-        for permission in answer.perm:
+        lines = self._header(response.header)
+        for permission in response.perm:
             lines += [
                 f'"PermType" :  {PERMISSION_TYPES[permission.permType]}',
                 _field("Key", permission.key),
@@ -253,8 +261,8 @@ class FieldsPrinter(Printer):
             ]
         self._print(lines)
 
-    def role_list(self, answer: "rpc.AuthRoleListResponse") -> None:
+    def role_list(self, response: "rpc.AuthRoleListResponse") -> None:
         """Print the response header, then all role names on one line."""
         self._print(
-            [*self._header(answer.header), " ".join(['"Roles" :', *map(quote, answer.roles)])]
+            [*self._header(response.header), " ".join(['"Roles" :', *map(quote, response.roles)])]
         )

@@ -172,54 +172,54 @@ class JsonPrinter(Printer):
             f'"Canceled":{dumps(response.canceled)},"Created":false}}'
         )
 
-    def lease_grant(self, answer: "rpc.LeaseGrantResponse") -> None:
+    def lease_grant(self, response: "rpc.LeaseGrantResponse") -> None:
         """Print the header's fields and the new lease, zero values included, as one object."""
-        lease = {"ID": answer.ID, "TTL": answer.TTL, "Error": answer.error}
-        self._print(to_json(answer.header) | lease)
+        lease = {"ID": response.ID, "TTL": response.TTL, "Error": response.error}
+        self._print(to_json(response.header) | lease)
 
-    def lease_keep_alive(self, answer: "rpc.LeaseKeepAliveResponse") -> None:
+    def lease_keep_alive(self, response: "rpc.LeaseKeepAliveResponse") -> None:
         """Print the header's fields and the lease's ID and TTL in one object."""
-        self._print(to_json(answer.header) | {"ID": answer.ID, "TTL": answer.TTL})
+        self._print(to_json(response.header) | {"ID": response.ID, "TTL": response.TTL})
 
-    def lease_time_to_live(self, answer: "rpc.LeaseTimeToLiveResponse", *, keys: bool) -> None:  # noqa: ARG002
+    def lease_time_to_live(self, response: "rpc.LeaseTimeToLiveResponse", *, keys: bool) -> None:  # noqa: ARG002
         """Print the header's fields and the lease, under lower-case names, in one object."""
         lease = {
-            "id": answer.ID,
-            "ttl": answer.TTL,
-            "granted-ttl": answer.grantedTTL,
-            "keys": [base64(key) for key in answer.keys] or None,
+            "id": response.ID,
+            "ttl": response.TTL,
+            "granted-ttl": response.grantedTTL,
+            "keys": [base64(key) for key in response.keys] or None,
         }
-        self._print(to_json(answer.header) | lease)
+        self._print(to_json(response.header) | lease)
 
-    def lease_list(self, answer: "rpc.LeaseLeasesResponse") -> None:
+    def lease_list(self, response: "rpc.LeaseLeasesResponse") -> None:
         """Print the header's fields and the list of lease IDs in one object."""
-        leases = {"leases": [{"id": lease.ID} for lease in answer.leases]}
-        self._print(to_json(answer.header) | leases)
+        leases = {"leases": [{"id": lease.ID} for lease in response.leases]}
+        self._print(to_json(response.header) | leases)
 
-    def member_list(self, answer: "rpc.MemberListResponse | MemberChange") -> None:
+    def member_list(self, response: "rpc.MemberListResponse | MemberChange") -> None:
         """Print the member list; with `--hex` in another shape, with IDs as hexadecimal strings."""
         if not self.hex:
-            self.message(answer)
+            self.message(response)
             return
         self._print(
-            {"header": _hex_header(answer), "members": list(map(_hex_member, answer.members))}
+            {"header": _hex_header(response), "members": list(map(_hex_member, response.members))}
         )
 
-    def member_add(self, name: str, peer_urls: str, answer: "rpc.MemberAddResponse") -> None:
+    def member_add(self, name: str, peer_urls: str, response: "rpc.MemberAddResponse") -> None:
         """Print the response; with `--hex` in the shape of the member list, plus the new member."""
         if not self.hex:
-            super().member_add(name, peer_urls, answer)
+            super().member_add(name, peer_urls, response)
             return
-        member = _hex_member(answer.member)
-        members = list(map(_hex_member, answer.members))
-        self._print({"header": _hex_header(answer), "member": member, "members": members})
+        member = _hex_member(response.member)
+        members = list(map(_hex_member, response.members))
+        self._print({"header": _hex_header(response), "member": member, "members": members})
 
-    def member_change(self, member_id: int, done: str, answer: "MemberChange") -> None:
+    def member_change(self, member_id: int, done: str, response: "MemberChange") -> None:
         """Print the response; with `--hex` in the shape of the member list."""
         if self.hex:
-            self.member_list(answer)
+            self.member_list(response)
         else:
-            super().member_change(member_id, done, answer)
+            super().member_change(member_id, done, response)
 
     def endpoint_health(self, items: Sequence[EndpointHealth]) -> None:
         """Print a JSON list with the health of each endpoint."""
@@ -233,7 +233,9 @@ class JsonPrinter(Printer):
 
     def endpoint_hash(self, items: Sequence[EndpointHash]) -> None:
         """Print a JSON list with the hash of each endpoint."""
-        self._print([{"Endpoint": item.endpoint, "HashKV": to_json(item.answer)} for item in items])
+        self._print(
+            [{"Endpoint": item.endpoint, "HashKV": to_json(item.response)} for item in items]
+        )
 
     def snapshot_status(self, status: "SnapshotStatus") -> None:
         """Print a snapshot's status as one object that includes zero values."""
@@ -247,13 +249,13 @@ class JsonPrinter(Printer):
             }
         )
 
-    def snapshot_hash(self, answer: "SnapshotHash") -> None:
+    def snapshot_hash(self, result: "SnapshotHash") -> None:
         """Print a snapshot's hash and revisions as one object that includes zero values."""
         self._print(
             {
-                "hash": answer.hash,
-                "hashRevision": answer.revision,
-                "compactRevision": answer.compact_revision,
+                "hash": result.hash,
+                "hashRevision": result.revision,
+                "compactRevision": result.compact_revision,
             }
         )
 
@@ -262,8 +264,8 @@ class JsonPrinter(Printer):
         self._print(value)
 
 
-def _hex_header(answer: "MemberChange | rpc.MemberListResponse | rpc.MemberAddResponse") -> Json:
-    header = to_json(answer.header)
+def _hex_header(response: "MemberChange | rpc.MemberListResponse | rpc.MemberAddResponse") -> Json:
+    header = to_json(response.header)
     return header | {name: f"{header.get(name, 0):x}" for name in ("cluster_id", "member_id")}
 
 

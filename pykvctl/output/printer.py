@@ -52,7 +52,7 @@ class EndpointHash(NamedTuple):
     """Hash of the key-value store behind one endpoint."""
 
     endpoint: str
-    answer: "rpc.HashKVResponse"
+    response: "rpc.HashKVResponse"
 
 
 class Printer:
@@ -71,63 +71,63 @@ class Printer:
         """Raise the error for a response that this format cannot print."""
         raise CommandError(f"{self.name} not supported as output format", ExitCode.BAD_FEATURE)
 
-    def put(self, answer: "rpc.PutResponse") -> None:
+    def put(self, response: "rpc.PutResponse") -> None:
         """Print the response to a put."""
-        self.message(answer)
+        self.message(response)
 
-    def get(self, answer: "rpc.RangeResponse", *, value_only: bool = False) -> None:  # noqa: ARG002
+    def get(self, response: "rpc.RangeResponse", *, value_only: bool = False) -> None:  # noqa: ARG002
         """Print the pairs of a range; in the simple format `value_only` leaves the keys out."""
-        self.message(answer)
+        self.message(response)
 
-    def delete(self, answer: "rpc.DeleteRangeResponse") -> None:
+    def delete(self, response: "rpc.DeleteRangeResponse") -> None:
         """Print the response to a deletion of keys."""
-        self.message(answer)
+        self.message(response)
 
-    def txn(self, answer: "rpc.TxnResponse") -> None:
+    def txn(self, response: "rpc.TxnResponse") -> None:
         """Print which branch a transaction took, and the responses of its operations."""
-        self.message(answer)
+        self.message(response)
 
     def watch(self, update: "WatchUpdate") -> None:
         """Print a watch update: events, a progress notification, or the end of the watch."""
         self.message(update.response)
 
-    def lease_grant(self, answer: "rpc.LeaseGrantResponse") -> None:
+    def lease_grant(self, response: "rpc.LeaseGrantResponse") -> None:
         """Print a lease that was just granted."""
-        self.message(answer)
+        self.message(response)
 
-    def lease_revoke(self, lease_id: int, answer: "rpc.LeaseRevokeResponse") -> None:  # noqa: ARG002
+    def lease_revoke(self, lease_id: int, response: "rpc.LeaseRevokeResponse") -> None:  # noqa: ARG002
         """Print that a lease was revoked."""
-        self.message(answer)
+        self.message(response)
 
-    def lease_keep_alive(self, answer: "rpc.LeaseKeepAliveResponse") -> None:
+    def lease_keep_alive(self, response: "rpc.LeaseKeepAliveResponse") -> None:
         """Print that a lease was renewed."""
-        self.message(answer)
+        self.message(response)
 
-    def lease_time_to_live(self, answer: "rpc.LeaseTimeToLiveResponse", *, keys: bool) -> None:  # noqa: ARG002
+    def lease_time_to_live(self, response: "rpc.LeaseTimeToLiveResponse", *, keys: bool) -> None:  # noqa: ARG002
         """Print a lease's remaining time; `keys` says whether its keys were requested."""
-        self.message(answer)
+        self.message(response)
 
-    def lease_list(self, answer: "rpc.LeaseLeasesResponse") -> None:
+    def lease_list(self, response: "rpc.LeaseLeasesResponse") -> None:
         """Print the list of all leases."""
-        self.message(answer)
+        self.message(response)
 
-    def member_list(self, answer: "rpc.MemberListResponse") -> None:
+    def member_list(self, response: "rpc.MemberListResponse") -> None:
         """Print the list of the cluster's members."""
-        self.message(answer)
+        self.message(response)
 
-    def member_add(self, name: str, peer_urls: str, answer: "rpc.MemberAddResponse") -> None:  # noqa: ARG002
+    def member_add(self, name: str, peer_urls: str, response: "rpc.MemberAddResponse") -> None:  # noqa: ARG002
         """Print that a member was added, which will be started as `name` with `peer_urls`."""
-        self.message(answer)
+        self.message(response)
 
-    def member_change(self, member_id: int, done: str, answer: "MemberChange") -> None:  # noqa: ARG002
+    def member_change(self, member_id: int, done: str, response: "MemberChange") -> None:  # noqa: ARG002
         """Print a member's change; `done` is "removed from", "updated in" or "promoted in"."""
-        self.message(answer)
+        self.message(response)
 
     def snapshot_status(self, status: "SnapshotStatus") -> None:  # noqa: ARG002
         """Print the hash, revision, key count and size of a snapshot file."""
         self.unsupported()
 
-    def snapshot_hash(self, answer: "SnapshotHash") -> None:  # noqa: ARG002
+    def snapshot_hash(self, result: "SnapshotHash") -> None:  # noqa: ARG002
         """Print the hash of the keys in a snapshot file."""
         self.unsupported()
 
@@ -135,13 +135,13 @@ class Printer:
         """Print the result of a command that etcdctl lacks, as `lines` or as a JSON `value`."""
         self.unsupported()
 
-    def move_leader(self, leader: int, target: int, answer: "rpc.MoveLeaderResponse") -> None:  # noqa: ARG002
+    def move_leader(self, leader: int, target: int, response: "rpc.MoveLeaderResponse") -> None:  # noqa: ARG002
         """Print that the leadership has moved from `leader` to `target`."""
-        self.message(answer)
+        self.message(response)
 
-    def alarm(self, answer: "rpc.AlarmResponse") -> None:
+    def alarm(self, response: "rpc.AlarmResponse") -> None:
         """Print the alarms that are active or were disarmed."""
-        self.message(answer)
+        self.message(response)
 
     def endpoint_health(self, items: Sequence[EndpointHealth]) -> None:  # noqa: ARG002
         """Print the result of each endpoint's health check."""
@@ -155,30 +155,30 @@ class Printer:
         """Print the hash of each endpoint's key-value store."""
         self.unsupported()
 
-    def auth_change(self, done: str, answer: "AuthChange") -> None:  # noqa: ARG002
+    def auth_change(self, done: str, response: "AuthChange") -> None:  # noqa: ARG002
         """Print the response to a change of a user or a role, which `done` describes."""
-        self.message(answer)
+        self.message(response)
 
-    def auth_status(self, answer: "rpc.AuthStatusResponse") -> None:
+    def auth_status(self, response: "rpc.AuthStatusResponse") -> None:
         """Print whether authentication is on."""
-        self.message(answer)
+        self.message(response)
 
-    def user_get(self, name: str, answer: "rpc.AuthUserGetResponse") -> None:  # noqa: ARG002
+    def user_get(self, name: str, response: "rpc.AuthUserGetResponse") -> None:  # noqa: ARG002
         """Print the roles of a user."""
-        self.message(answer)
+        self.message(response)
 
-    def user_list(self, answer: "rpc.AuthUserListResponse") -> None:
+    def user_list(self, response: "rpc.AuthUserListResponse") -> None:
         """Print the names of all users."""
-        self.message(answer)
+        self.message(response)
 
-    def role_get(self, name: str, answer: "rpc.AuthRoleGetResponse") -> None:  # noqa: ARG002
+    def role_get(self, name: str, response: "rpc.AuthRoleGetResponse") -> None:  # noqa: ARG002
         """Print the permissions of a role."""
-        self.message(answer)
+        self.message(response)
 
-    def role_list(self, answer: "rpc.AuthRoleListResponse") -> None:
+    def role_list(self, response: "rpc.AuthRoleListResponse") -> None:
         """Print the names of all roles."""
-        self.message(answer)
+        self.message(response)
 
-    def downgrade(self, action: str, answer: "rpc.DowngradeResponse") -> None:  # noqa: ARG002
+    def downgrade(self, action: str, response: "rpc.DowngradeResponse") -> None:  # noqa: ARG002
         """Print that a downgrade was validated, started or cancelled, as `action` says."""
-        self.message(answer)
+        self.message(response)

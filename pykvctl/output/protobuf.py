@@ -17,18 +17,18 @@ class ProtobufPrinter(Printer):
         """Write any response as serialised protobuf, without newline or framing."""
         self.streams.write(message.SerializeToString())
 
-    def lease_grant(self, answer: "rpc.LeaseGrantResponse") -> None:
+    def lease_grant(self, response: "rpc.LeaseGrantResponse") -> None:
         """Write only the response header, as etcdctl does for leases."""
-        self.message(answer.header)
+        self.message(response.header)
 
-    def lease_keep_alive(self, answer: "rpc.LeaseKeepAliveResponse") -> None:
+    def lease_keep_alive(self, response: "rpc.LeaseKeepAliveResponse") -> None:
         """Write only the response header, as etcdctl does for leases."""
-        self.message(answer.header)
+        self.message(response.header)
 
-    def lease_time_to_live(self, answer: "rpc.LeaseTimeToLiveResponse", *, keys: bool) -> None:  # noqa: ARG002
+    def lease_time_to_live(self, response: "rpc.LeaseTimeToLiveResponse", *, keys: bool) -> None:  # noqa: ARG002
         """Write only the response header, as etcdctl does for leases."""
-        self.message(answer.header)
+        self.message(response.header)
 
-    def lease_list(self, answer: "rpc.LeaseLeasesResponse") -> None:
+    def lease_list(self, response: "rpc.LeaseLeasesResponse") -> None:
         """Write only the response header, as etcdctl does for leases."""
-        self.message(answer.header)
+        self.message(response.header)

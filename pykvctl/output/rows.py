@@ -51,7 +51,7 @@ def yes_no(value: bool) -> str:
     return "true" if value else "false"
 
 
-def member_rows(answer: "rpc.MemberListResponse") -> Rows:
+def member_rows(response: "rpc.MemberListResponse") -> Rows:
     """One row per member; a member that never started has no name."""
     return [
         [
@@ -62,7 +62,7 @@ def member_rows(answer: "rpc.MemberListResponse") -> Rows:
             ",".join(member.clientURLs),
             yes_no(member.isLearner),
         ]
-        for member in answer.members
+        for member in response.members
     ]
 
 
@@ -105,7 +105,7 @@ def _status_row(item: EndpointStatus) -> list[str]:
 def hash_rows(items: Sequence[EndpointHash]) -> Rows:
     """Return a table row with the hash of each endpoint."""
     return [
-        [item.endpoint, str(item.answer.hash), str(item.answer.hash_revision)] for item in items
+        [item.endpoint, str(item.response.hash), str(item.response.hash_revision)] for item in items
     ]
 
 
@@ -116,6 +116,6 @@ def snapshot_rows(status: "SnapshotStatus") -> Rows:
     return [[f"{status.hash:x}", str(status.revision), keys, size, status.version]]
 
 
-def snapshot_hash_rows(answer: "SnapshotHash") -> Rows:
+def snapshot_hash_rows(result: "SnapshotHash") -> Rows:
     """Return the single table row of `hashkv` for a snapshot file."""
-    return [[str(answer.hash), str(answer.revision), str(answer.compact_revision)]]
+    return [[str(result.hash), str(result.revision), str(result.compact_revision)]]

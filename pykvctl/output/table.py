@@ -130,9 +130,9 @@ class TablePrinter(Printer):
         if left_out:
             hint(self.streams, f"{len(left_out)} more columns do not fit; add `| cat` to see all")
 
-    def member_list(self, answer: "rpc.MemberListResponse") -> None:
+    def member_list(self, response: "rpc.MemberListResponse") -> None:
         """Print a table with one row per member."""
-        self._draw(MEMBER_COLUMNS, member_rows(answer))
+        self._draw(MEMBER_COLUMNS, member_rows(response))
 
     def endpoint_health(self, items: Sequence[EndpointHealth]) -> None:
         """Print a table with the health of each endpoint."""
@@ -150,6 +150,6 @@ class TablePrinter(Printer):
         """Print a snapshot's status as a table of one row."""
         self._draw(SNAPSHOT_COLUMNS, snapshot_rows(status))
 
-    def snapshot_hash(self, answer: "SnapshotHash") -> None:
+    def snapshot_hash(self, result: "SnapshotHash") -> None:
         """Print a snapshot's hash and revisions as a table of one row."""
-        self._draw(SNAPSHOT_HASH_COLUMNS, snapshot_hash_rows(answer))
+        self._draw(SNAPSHOT_HASH_COLUMNS, snapshot_hash_rows(result))

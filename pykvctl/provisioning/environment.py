@@ -19,7 +19,7 @@ _LITERAL = r"""(?:'[^']*'|"[^"$`\\]*"|[\w@%+=:,./\[\]-])+"""
 _LINE = re.compile(rf"(?m)^([ \t]*(?:export[ \t]+)?ETCDCTL_(\w+)=)({_LITERAL})(?![^\s;])")
 
 
-class Hosts(NamedTuple):
+class HostLists(NamedTuple):
     """The hosts of a folder: now, before the present change, and at any time."""
 
     present: Sequence[str]
@@ -48,7 +48,7 @@ def new(holder: Path, hosts: Sequence[str]) -> bytes:
     return os.fsencode("".join(lines))
 
 
-def update(folder: Path, hosts: Hosts, warn: Callable[[str], None]) -> None:
+def update(folder: Path, hosts: HostLists, warn: Callable[[str], None]) -> None:
     """Make each env of a cluster's folder name that folder and its hosts. Raises OSError."""
     listed = other_endpoints(folder, hosts.present)
     for file in _files(folder):

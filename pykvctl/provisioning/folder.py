@@ -111,7 +111,7 @@ class ClusterFolder:
         return len(read_certificates(self.admin / "ca.crt")) > 1
 
     @property
-    def history(self) -> list[history.State]:
+    def history(self) -> list[history.FolderState]:
         """The folder's recorded states, oldest first."""
         return history.parse(disk.content(self.admin / "history"), self.admin / "history")
 
@@ -218,7 +218,7 @@ class ClusterFolder:
         # Up to 0.5.0 a folder had no history, so also take former hosts from each ETCD_JOIN.
         for home in self._folders("hosts"):
             ever |= settings.joined_hosts(settings.decode(disk.content(home / "pykvd.conf")))
-        environment.update(self.path, environment.Hosts(self.hosts, before, ever), self._warn)
+        environment.update(self.path, environment.HostLists(self.hosts, before, ever), self._warn)
 
     def home(self, host: str) -> Path:
         """The folder of a present or a removed host."""

@@ -62,23 +62,23 @@ class Members:
 
     def health(self) -> Health:
         """Ask all members for their health; if they form several clusters, use the largest."""
-        answers = {}
+        responses = {}
         faults = {}
         with ThreadPoolExecutor() as pool:
             asked = {host: pool.submit(self._ask, host) for host in self._folder.hosts}
         for host, future in asked.items():
             try:
-                answers[host] = future.result()
+                responses[host] = future.result()
             except RequestError as error:
                 faults[host] = error.details
-        if not answers:
+        if not responses:
             return Health(frozenset(), faults)
-        clusters = [status.header.cluster_id for status, _ in answers.values()]
+        clusters = [status.header.cluster_id for status, _ in responses.values()]
         largest = max(clusters, key=clusters.count)
         ours = {
-            host: each for host, each in answers.items() if each[0].header.cluster_id == largest
+            host: each for host, each in responses.items() if each[0].header.cluster_id == largest
         }
-        faults |= dict.fromkeys(answers.keys() - ours.keys(), OTHER_CLUSTER)
+        faults |= dict.fromkeys(responses.keys() - ours.keys(), OTHER_CLUSTER)
         status, members = next(iter(ours.values()))
         ids = {urlsplit(at).hostname or at: each.ID for each in members for at in each.peerURLs}
         ids |= {each.name: each.ID for each in members}

@@ -13,7 +13,7 @@ from pykvctl.errors import CommandError
 _HEAD = "pykvd folder history 1"
 
 
-class State(NamedTuple):
+class FolderState(NamedTuple):
     """One state of a cluster's folder, which is one line of the file `history`."""
 
     id: str
@@ -22,26 +22,29 @@ class State(NamedTuple):
     """The cluster's hosts in this state, separated by commas."""
 
 
-def parse(data: bytes, source: object) -> list[State]:
+def parse(data: bytes, source: object) -> list[FolderState]:
     """The states, oldest first; folders and hosts of 0.5.0 have none. `source` is for errors."""
     head, *lines = data.decode(errors="replace").splitlines() or [_HEAD]
     if head != _HEAD and head.startswith(_HEAD[:-1]):
         raise CommandError(f"{source} has format {head.split()[-1]}: it needs a newer pykvctl")
-    if head != _HEAD or any(len(line.split()) != len(State._fields) for line in lines):
+    if head != _HEAD or any(len(line.split()) != len(FolderState._fields) for line in lines):
         raise CommandError(f"{source} is damaged: delete it, and run `pykvctl hosts recover`")
-    return [State(*line.split()) for line in lines]
+    return [FolderState(*line.split()) for line in lines]
 
 
-def encode(states: Iterable[State]) -> bytes:
+def encode(states: Iterable[FolderState]) -> bytes:
     """Return the content of the file `history` for these states."""
     return "\n".join([_HEAD, *map(" ".join, states), ""]).encode()
 
 
-def extended(states: list[State], content: bytes, hosts: Sequence[str]) -> list[State]:
+def extended(states: list[FolderState], content: bytes, hosts: Sequence[str]) -> list[FolderState]:
     """Append a state for `content`, unless it is already the newest."""
     if states and states[-1].digest == _digest(content):
         return states
-    return [*states, State(_digest(encode(states) + content), _digest(content), ",".join(hosts))]
+    return [
+        *states,
+        FolderState(_digest(encode(states) + content), _digest(content), ",".join(hosts)),
+    ]
 
 
 def _digest(data: bytes) -> str:

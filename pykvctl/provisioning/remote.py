@@ -34,7 +34,7 @@ _UNPACK = (
     'status=$?; rm -rf "$work"; exit $status'
 )
 #: The line that precedes a step's output and separates it from what login scripts print.
-_MARK = "== pykvd\n"
+_OUTPUT_BEGINS = "== pykvd\n"
 
 
 class HostError(CommandError):
@@ -63,7 +63,7 @@ class HostState(NamedTuple):
         return self.files.get("version", b"").decode(errors="replace").strip()
 
     @property
-    def history(self) -> list[history.State]:
+    def history(self) -> list[history.FolderState]:
         """The folder's history as it was when this host was last updated."""
         return history.parse(self.files.get("history", b""), "a host's /etc/pykvd/history")
 
@@ -125,7 +125,7 @@ class Remote:
             if line.startswith("Warning: ") and (host, line) not in self._warned:
                 self._warned.add((host, line))
                 self._warn(f"{host}: {line.removeprefix('Warning: ')}")
-        return output.partition(_MARK)[2].strip()
+        return output.partition(_OUTPUT_BEGINS)[2].strip()
 
     def _find_password(self, host: str) -> bytes:
         for known in sorted({b"", *self._passwords.values()}):

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
 ALIASES = {"small": "s", "medium": "m", "large": "l", "xLarge": "xl"}
 CLEANUP_TIMEOUT_S = 30.0
-LOOK_INTERVAL_S = 0.05
+POLL_INTERVAL_S = 0.05
 
 Done = Callable[[], int]
 
@@ -77,7 +77,7 @@ def wait_until(session: Session, over: Callable[[], bool], total: int, position:
     stderr = session.streams.stderr
     if not is_fancy(stderr, session.environ):
         while not over():
-            time.sleep(LOOK_INTERVAL_S)
+            time.sleep(POLL_INTERVAL_S)
         return
     from rich.progress import (  # noqa: PLC0415
         BarColumn,
@@ -91,5 +91,5 @@ def wait_until(session: Session, over: Callable[[], bool], total: int, position:
         task = progress.add_task("", total=total)
         while not over():
             progress.update(task, completed=position())
-            time.sleep(LOOK_INTERVAL_S)
+            time.sleep(POLL_INTERVAL_S)
         progress.update(task, completed=position())

@@ -119,6 +119,6 @@ async def granted_ttls(client: AsyncClient, lease_ids: Iterable[int]) -> dict[in
     remaining = iter(lease_ids)
     while some := list(islice(remaining, WINDOW)):
         requests = (rpc.LeaseTimeToLiveRequest(ID=each) for each in some)
-        answers = await asyncio.gather(*(call(client, LEASE_TIME_TO_LIVE, r) for r in requests))
-        ttls |= {each.ID: each.grantedTTL for each in answers if each.grantedTTL}
+        responses = await asyncio.gather(*(call(client, LEASE_TIME_TO_LIVE, r) for r in requests))
+        ttls |= {each.ID: each.grantedTTL for each in responses if each.grantedTTL}
     return ttls

@@ -45,7 +45,7 @@ CALL_TIMEOUT_S: Final = 600.0
 MESSAGE_BYTES: Final = 16 << 20
 #: Metadata that tells the server, as grpc-gateway does, not to take the client certificate for the
 #: identity of the user.
-_MARK: Final = ("grpcgateway-accept", "*/*")
+_VIA_GATEWAY: Final = ("grpcgateway-accept", "*/*")
 
 
 class Relay:
@@ -114,7 +114,7 @@ async def _send(near: AsyncStream, far: FarStream) -> None:
 
 def _metadata(given: Mapping[str, str | bytes]) -> Metadata:
     token = given.get("authorization")
-    return (("token", token), _MARK) if isinstance(token, str) else (_MARK,)
+    return (("token", token), _VIA_GATEWAY) if isinstance(token, str) else (_VIA_GATEWAY,)
 
 
 class LocalConsole:

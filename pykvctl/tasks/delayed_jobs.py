@@ -37,8 +37,8 @@ def deleted_while_delayed(client: Client, items: Collection[bytes], timeout_s: f
     Only pykvd can tell; with another server the result is empty.
     """
     places = [prefix for prefix in delays.bookkeeping_prefixes_of(items) if DELAYS in prefix]
-    marks = chain.from_iterable(_deleted(client, prefix, timeout_s) for prefix in places)
-    ends = {mark.key.replace(DELAYS, b"", 1): mark.revision for mark in marks}
+    delay_keys = chain.from_iterable(_deleted(client, prefix, timeout_s) for prefix in places)
+    ends = {each.key.replace(DELAYS, b"", 1): each.revision for each in delay_keys}
     queues = {queue_of(key) for key in items if key in ends}
     gone = chain.from_iterable(_deleted(client, queue, timeout_s) for queue in queues)
     return {item.key for item in gone if ends.get(item.key) == item.revision}.intersection(items)
@@ -49,10 +49,10 @@ def _deleted(client: Client, prefix: bytes, timeout_s: float) -> Iterator[pb.Del
     request = pb.DeletedRequest(key=key, range_end=end)
     while request.key:
         try:
-            answer = client.unary(_DELETED, request, timeout_s, may_refuse=True)
+            response = client.unary(_DELETED, request, timeout_s, may_refuse=True)
         except RequestError as error:
             if error.is_a(errors.Unimplemented, errors.PermissionDenied):
                 return
             raise
-        yield from answer.keys
-        request.key = answer.next
+        yield from response.keys
+        request.key = response.next

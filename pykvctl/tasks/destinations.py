@@ -53,10 +53,10 @@ class FilledDestination:
     async def begin(self, revision: int) -> None:
         """Start a new session, so that late requests of earlier ones are refused."""
         self._session = secrets.randbits(64)
-        answer = await self._fill(FillRequest(action=FillRequest.BEGIN, revision=revision))
-        self._part_bytes = min(PART_BYTES, answer.max_data_bytes)
+        response = await self._fill(FillRequest(action=FillRequest.BEGIN, revision=revision))
+        self._part_bytes = min(PART_BYTES, response.max_data_bytes)
 
-    async def repeat(self, batch: Batch, revision: int) -> None:
+    async def apply(self, batch: Batch, revision: int) -> None:
         """Apply changes to a destination that must be at `revision`."""
         data = Changes(
             grants=[rpc.LeaseGrantRequest(ID=each, TTL=ttl) for each, ttl in batch.grants.items()],
@@ -134,7 +134,7 @@ class PlainDestination:
             lease.keep_alive()
             self._renewed[lease_id] = lease
 
-    async def repeat(self, batch: Batch, _revision: int) -> None:
+    async def apply(self, batch: Batch, _revision: int) -> None:
         """Apply a batch of changes; raises MovedOnError if a change gets another revision."""
         grants = list(batch.grants.items())
         for start in range(0, len(grants), WINDOW):

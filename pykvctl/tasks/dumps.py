@@ -49,9 +49,9 @@ class Dump:
         while first := tokens.take():
             if first != "{":
                 raise tokens.unexpected(first, "{")
-            yield from self._answer(tokens)
+            yield from self._response(tokens)
 
-    def _answer(self, tokens: Tokens) -> Iterator[Pair]:
+    def _response(self, tokens: Tokens) -> Iterator[Pair]:
         seen = values = 0
         count = b""
         for name in tokens.names():

@@ -125,12 +125,12 @@ class Examination:
 
     def _list(self, endpoint: Endpoint) -> list[rpc.Member]:
         try:
-            answer = self._ask(endpoint, MEMBER_LIST, rpc.MemberListRequest(linearizable=False))
+            response = self._ask(endpoint, MEMBER_LIST, rpc.MemberListRequest(linearizable=False))
         except RequestError as error:
             why = "the others take a login" if error.is_a(UserEmpty) else str(error)
             self._obstacle = self._obstacle or why
             return []
-        return sorted(answer.members, key=lambda member: member.name)
+        return sorted(response.members, key=lambda member: member.name)
 
     def _sample(self, pool: ThreadPoolExecutor, endpoint: Endpoint) -> dict[str, list[pb.Usage]]:
         """The load by client and by user; empty without the root role, and from etcd."""

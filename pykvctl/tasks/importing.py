@@ -126,19 +126,19 @@ class Import:
         client = self._client
         timeout_s = self._timeout_s
         items = list[Difference]()
-        marked = set[bytes]()
+        with_delay = set[bytes]()
         for key in self._wanted.sorted_keys():
             if queue_of(key):
                 items.append(Difference(None, KeyValue(key=key)))
             elif is_bookkeeping(key) and (item := delayed_item(self._wanted.pair_of(key))):
-                marked.add(item)
+                with_delay.add(item)
         added = {
             each.key
             for batch in self.writer.batches(items)
             for each, present in zip(batch, self._read(batch), strict=True)
             if not present
         }
-        delayed = (added & marked) | delayed_at(client, added, 0, timeout_s)
+        delayed = (added & with_delay) | delayed_at(client, added, 0, timeout_s)
         delayed |= deleted_while_delayed(client, added, timeout_s)
         return delayed, added - delayed
 
@@ -148,14 +148,14 @@ class Import:
         for each in batch:
             add().request_range.key = each.key
         try:
-            answer = self._client.unary(TXN.repeated(), request, self._timeout_s, may_refuse=True)
+            response = self._client.unary(TXN.repeated(), request, self._timeout_s, may_refuse=True)
         except RequestError as error:
             if len(batch) == 1 or not is_too_large(error):
                 raise
             half = self.writer.keys_at_once = (len(batch) + 1) // 2
             return self._read(batch[:half]) + self._read(batch[half:])
-        self._first_revision = self._first_revision or answer.header.revision
-        found = (each.response_range.kvs for each in answer.responses)
+        self._first_revision = self._first_revision or response.header.revision
+        found = (each.response_range.kvs for each in response.responses)
         return [pairs[0] if pairs else None for pairs in found]
 
     def surplus(self, prefix: bytes) -> Iterator[Difference]:

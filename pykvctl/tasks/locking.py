@@ -11,7 +11,7 @@ from functools import partial
 
 from pykvctl.connection.client import Client
 from pykvctl.errors import CommandError, RequestError
-from pykvctl.terminal.interrupts import LOOK_UP_S, interruptible, uninterrupted
+from pykvctl.terminal.interrupts import SIGNAL_POLL_S, interruptible, uninterrupted
 from pykvd.client.core.steps import Plan
 from pykvd.client.errors import PermissionDenied, SessionExpired
 from pykvd.client.recipes.election import Candidacy, Observation
@@ -43,7 +43,7 @@ class Held:
 
     def wait_lost(self) -> None:
         """Block until the lock or the leadership is lost."""
-        while not self.lost.wait(LOOK_UP_S):
+        while not self.lost.wait(SIGNAL_POLL_S):
             pass
 
 

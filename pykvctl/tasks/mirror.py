@@ -14,7 +14,7 @@ from pykvctl.connection.paging import Pages
 from pykvctl.connection.ranges import key_range
 from pykvctl.connection.watcher import Watch
 from pykvctl.errors import CommandError, RequestError
-from pykvctl.tasks.mirror_bookmark import REPEATABLE_TXN, Bookmark, Mark, Origin
+from pykvctl.tasks.mirror_bookmark import REPEATABLE_TXN, Bookmark, MirrorPosition, Origin
 from pykvctl.tasks.mirror_leftovers import deletions
 from pykvctl.tasks.mirror_route import Route
 from pykvd.client.errors import Compacted
@@ -53,23 +53,23 @@ class Mirror:
             self.route.check_outside_source(self.bookmark.origin_key)
             self._follow(self._resume(self.bookmark, revision))
         else:
-            self._follow(Mark(revision) if revision else self._copy(self._pages()))
+            self._follow(MirrorPosition(revision) if revision else self._copy(self._pages()))
 
     def way_out(self, revision: int) -> str:
         """What the user can do if `run(revision)` has met a compaction of the source."""
         bookmark = self.bookmark
         advice = "run the command again" + (" without --rev" if revision else "")
-        if bookmark and bookmark.mark.revision:
+        if bookmark and bookmark.position.revision:
             advice = f"delete the key {quote(bookmark.key)} in the destination and {advice}"
         if not (bookmark and bookmark.origin):
             advice += "; keys that the source has deleted meanwhile stay until you delete them"
-        elif bookmark.mark.revision:
+        elif bookmark.position.revision:
             advice += "; that also deletes the copied keys that the source no longer has"
         return f"to copy all keys anew, {advice}"
 
     # Starting or resuming a mirror that has a bookmark
 
-    def _resume(self, bookmark: Bookmark, revision: int) -> Mark:
+    def _resume(self, bookmark: Bookmark, revision: int) -> MirrorPosition:
         """Returns the position from which to follow, after a copy if one is needed."""
         dest_revision = bookmark.read()
         sample = self.route.sample()
@@ -92,13 +92,13 @@ class Mirror:
             action = f"starting at revision {revision}" if revision else "copying all keys anew"
             self.warn(f"the bookmark {name} {mismatch}; {action}, and leaving the other keys")
             earlier = None
-        elif bookmark.mark.revision:
-            if not revision and self.route.lacks(sample, bookmark.mark.revision):
+        elif bookmark.position.revision:
+            if not revision and self.route.lacks(sample, bookmark.position.revision):
                 self.warn(
                     f"the destination lacks keys that are older than the bookmark {name}; if that "
                     "bookmark is another mirror's, delete it to copy all keys anew"
                 )
-            return bookmark.mark
+            return bookmark.position
         if not bookmark.keeps_origin:
             self.warn(
                 f"without permission to read and write {quote(bookmark.origin_key)}, the mirror "
@@ -106,13 +106,13 @@ class Mirror:
             )
         origin = replace(earlier or own, copy_revision=0)
         if revision:
-            bookmark.record(origin, Mark())
-            return Mark(revision)
+            bookmark.record(origin, MirrorPosition())
+            return MirrorPosition(revision)
         pages = self._pages_after(bookmark, earlier) if earlier else self._pages()
-        bookmark.record(replace(origin, copy_revision=pages.revision), Mark())
-        mark = self._copy(pages)
-        bookmark.record(origin, mark)
-        return mark
+        bookmark.record(replace(origin, copy_revision=pages.revision), MirrorPosition())
+        position = self._copy(pages)
+        bookmark.record(origin, position)
+        return position
 
     def _pages_after(self, bookmark: Bookmark, earlier: Origin) -> Pages:
         """Return the source's pairs to copy over the keys of an earlier run of this mirror.
@@ -134,7 +134,7 @@ class Mirror:
         # Each deletion is a nested transaction, for which the server wants room for one more
         # operation below its limit.
         for batch in _batches(ops, max(1, self.ops_max - 1)):
-            bookmark.write(batch, Mark())
+            bookmark.write(batch, MirrorPosition())
         return pages
 
     # Copying all keys, and following later changes
@@ -143,13 +143,13 @@ class Mirror:
         bounds = key_range(self.route.prefix, prefix=True)
         return Pages(self.route.source, bounds, None, revision=revision)
 
-    def _copy(self, pages: Pages) -> Mark:
+    def _copy(self, pages: Pages) -> MirrorPosition:
         """Copy all keys as of one revision; returns the position after it."""
         for batch in _batches(map(self._put, pages), self.ops_max):
-            self._write(batch, Mark())
-        return Mark(pages.revision + 1)
+            self._write(batch, MirrorPosition())
+        return MirrorPosition(pages.revision + 1)
 
-    def _follow(self, start: Mark) -> None:
+    def _follow(self, start: MirrorPosition) -> None:
         """Watch the source from a position on, and apply every change to the destination."""
         key, range_end = key_range(self.route.prefix, prefix=True)
         request = rpc.WatchCreateRequest(
@@ -163,26 +163,31 @@ class Mirror:
                 if update.response.canceled:
                     code = "OutOfRange" if update.response.compact_revision else "Canceled"
                     raise RequestError(code, update.reason)
-                self._repeat(update.response.events, start)
+                self._replay(update.response.events, start)
                 if update.is_progress:
                     # Advance the bookmark also while only unmirrored keys change. Otherwise a
                     # compaction of the source could pass its revision, and the mirror could not
                     # resume.
-                    self._write([], Mark(update.response.header.revision + 1))
+                    self._write([], MirrorPosition(update.response.header.revision + 1))
 
-    def _repeat(self, events: Iterable[kvpb.Event], start: Mark) -> None:
+    def _replay(self, events: Iterable[kvpb.Event], start: MirrorPosition) -> None:
         for revision, group in groupby(events, key=lambda event: event.kv.mod_revision):
             ops = [self._op(event) for event in group]
             made = start.made if start.revision == revision else 0
             while made < len(ops):
                 batch = ops[made : made + self.ops_max]
                 made += len(batch)
-                self._write(batch, Mark(revision, made) if made < len(ops) else Mark(revision + 1))
+                self._write(
+                    batch,
+                    MirrorPosition(revision, made)
+                    if made < len(ops)
+                    else MirrorPosition(revision + 1),
+                )
 
-    def _write(self, ops: list[rpc.RequestOp], mark: Mark) -> None:
-        """Apply operations in one transaction, which advances the bookmark to `mark`."""
+    def _write(self, ops: list[rpc.RequestOp], position: MirrorPosition) -> None:
+        """Apply operations in one transaction, which advances the bookmark to `position`."""
         if self.bookmark:
-            self.bookmark.write(ops, mark)
+            self.bookmark.write(ops, position)
         elif ops:
             self.route.destination.unary(REPEATABLE_TXN, rpc.TxnRequest(success=ops), None)
         self.written += len(ops)
@@ -231,7 +236,7 @@ def _mismatch(bookmark: Bookmark, own: Origin, source_revision: int) -> str:
         return f"is of another source, the cluster {quote(found.cluster_id)}"
     if (found.prefix, found.dest_prefix) != (own.prefix, own.dest_prefix):
         return f"is of a mirror from {quote(found.prefix)} to {quote(found.dest_prefix)}"
-    reached = max(bookmark.mark.revision - 1, found.copy_revision)
+    reached = max(bookmark.position.revision - 1, found.copy_revision)
     if reached > source_revision:
         return f"is at revision {reached}, but the source only at {source_revision}"
     return ""

@@ -27,7 +27,7 @@ REPEATABLE_TXN = TXN.repeated()
 
 
 @dataclass(frozen=True)
-class Mark:
+class MirrorPosition:
     """A mirror's position: the next revision, and how many of its changes are applied."""
 
     revision: int = 0
@@ -38,7 +38,7 @@ class Mark:
         return f"{self.revision} {self.made}".encode()
 
     @classmethod
-    def decode(cls, value: bytes) -> "Mark":
+    def decode(cls, value: bytes) -> "MirrorPosition":
         """Read back what `encode` wrote. Raises TypeError or ValueError."""
         return cls(*map(int, value.split()))
 
@@ -85,7 +85,7 @@ class Bookmark:
         self._destination = destination
         self.key = key
         self.origin_key = key + ORIGIN_SUFFIX
-        self.mark = Mark()
+        self.position = MirrorPosition()
         self.origin: Origin | None = None
         #: False if the user may use the bookmark, but not the origin's key.
         self.keeps_origin = True
@@ -98,14 +98,14 @@ class Bookmark:
 
         Raises CommandError for a key of another program.
         """
-        answer = self._destination.unary(RANGE, rpc.RangeRequest(key=self.key), None)
-        position = self._values[self.key] = _value(answer)
+        response = self._destination.unary(RANGE, rpc.RangeRequest(key=self.key), None)
+        stored = self._values[self.key] = _value(response)
         with suppress(TypeError, ValueError):
-            self.mark = Mark.decode(position or b"")
-        if position is not None and not self.mark.revision:
+            self.position = MirrorPosition.decode(stored or b"")
+        if stored is not None and not self.position.revision:
             raise self._foreign()
         self._read_origin()
-        return answer.header.revision
+        return response.header.revision
 
     def _foreign(self) -> CommandError:
         return CommandError(f"{quote(self.key)} is not a bookmark of make-mirror")
@@ -117,13 +117,13 @@ class Bookmark:
             success=[_get(self.origin_key)], failure=[_set(self.origin_key, b"")]
         )
         try:
-            answer = self._destination.unary(REPEATABLE_TXN, request, None, may_refuse=True)
+            response = self._destination.unary(REPEATABLE_TXN, request, None, may_refuse=True)
         except RequestError as error:
             if not error.is_a(PermissionDenied):
                 raise
             self.keeps_origin = False
             return
-        value = self._values[self.origin_key] = _value(answer.responses[0].response_range)
+        value = self._values[self.origin_key] = _value(response.responses[0].response_range)
         try:
             self.origin = None if value is None else Origin.decode(value)
         except ValueError:
@@ -132,30 +132,30 @@ class Bookmark:
                 hint="choose another --bookmark",
             ) from None
 
-    def record(self, origin: Origin, mark: Mark) -> None:
-        """Write the origin and the position; an empty `mark` removes the bookmark."""
+    def record(self, origin: Origin, position: MirrorPosition) -> None:
+        """Write the origin and the position; an empty `position` removes the bookmark."""
         # A value that is a lone number is read as a position, but it may belong to another program.
         # Overwrite only a value in the mirror's exact format.
-        if self._values[self.key] not in (None, self.mark.encode()):
+        if self._values[self.key] not in (None, self.position.encode()):
             raise self._foreign()
-        values = {self.key: mark.encode() if mark.revision else None}
+        values = {self.key: position.encode() if position.revision else None}
         if self.keeps_origin:
             values[self.origin_key] = origin.encode()
             self.origin = origin
         self._commit([], values)
-        self.mark = mark
+        self.position = position
 
-    def write(self, ops: list[rpc.RequestOp], mark: Mark) -> None:
-        """Apply operations in one transaction, which advances the mirror to `mark`."""
+    def write(self, ops: list[rpc.RequestOp], position: MirrorPosition) -> None:
+        """Apply operations in one transaction, which advances the mirror to `position`."""
         values: dict[bytes, bytes | None] = {}
-        if mark != self.mark:
-            values[self.key] = mark.encode()
+        if position != self.position:
+            values[self.key] = position.encode()
         elif self.origin and ops:
             # Rewrite the origin, so that `source_revision_at` can recognise this revision as the
             # mirror's.
             values[self.origin_key] = self.origin.encode()
         self._commit(ops, values)
-        self.mark = mark
+        self.position = position
 
     def _commit(self, ops: list[rpc.RequestOp], values: dict[bytes, bytes | None]) -> None:
         """Apply operations and update the bookmark's keys in one transaction.
@@ -168,9 +168,9 @@ class Bookmark:
             success=[*ops, *(_set(*each) for each in values.items())],
             failure=map(_get, wanted),
         )
-        answer = self._destination.unary(REPEATABLE_TXN, request, None)
-        if not answer.succeeded:
-            found = [_value(each.response_range) for each in answer.responses]
+        response = self._destination.unary(REPEATABLE_TXN, request, None)
+        if not response.succeeded:
+            found = [_value(each.response_range) for each in response.responses]
             # If the keys have the new values already, an earlier attempt succeeded and its response
             # was lost.
             if found != list(wanted.values()):
@@ -185,9 +185,9 @@ class Bookmark:
         if self.origin is None or revision <= self.origin.dest_revision:
             return 0
         request = rpc.TxnRequest(success=[_get(key, revision) for key in self._values])
-        answer = self._destination.unary(REPEATABLE_TXN, request, None, may_refuse=True)
+        response = self._destination.unary(REPEATABLE_TXN, request, None, may_refuse=True)
         pairs: list[kvpb.KeyValue] = [
-            pair for each in answer.responses for pair in each.response_range.kvs
+            pair for each in response.responses for pair in each.response_range.kvs
         ]
         for pair in pairs:
             # Version 1 proves nothing: an import or an undo may have created the bookmark's key in
@@ -196,13 +196,13 @@ class Bookmark:
                 with suppress(TypeError, ValueError):
                     if pair.key == self.origin_key:
                         return Origin.decode(pair.value).copy_revision
-                    mark = Mark.decode(pair.value)
-                    return mark.revision if mark.made else mark.revision - 1
+                    position = MirrorPosition.decode(pair.value)
+                    return position.revision if position.made else position.revision - 1
         return 0
 
 
-def _value(answer: rpc.RangeResponse) -> bytes | None:
-    return answer.kvs[0].value if answer.kvs else None
+def _value(response: rpc.RangeResponse) -> bytes | None:
+    return response.kvs[0].value if response.kvs else None
 
 
 def _get(key: bytes, revision: int = 0) -> rpc.RequestOp:

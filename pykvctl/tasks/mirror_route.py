@@ -45,10 +45,12 @@ class Route:
         if all(pair.mod_revision >= revision for pair in sample.kvs):
             return False
         for pair in sample.kvs:
-            answer = self._ask_destination(rpc.RangeRequest(key=self.new_key(pair.key)))
-            if answer is None:
+            response = self._ask_destination(rpc.RangeRequest(key=self.new_key(pair.key)))
+            if response is None:
                 return False
-            if answer.kvs and (pair.mod_revision >= revision or answer.kvs[0].value == pair.value):
+            if response.kvs and (
+                pair.mod_revision >= revision or response.kvs[0].value == pair.value
+            ):
                 return False
         return True
 
@@ -118,5 +120,5 @@ class Route:
             raise
 
 
-def _view(answer: rpc.RangeResponse) -> tuple[int, list[kvpb.KeyValue]]:
-    return answer.header.cluster_id, list(answer.kvs)
+def _view(response: rpc.RangeResponse) -> tuple[int, list[kvpb.KeyValue]]:
+    return response.header.cluster_id, list(response.kvs)

@@ -151,7 +151,7 @@ class Replicator:
                 self._tell(f"behind: at revision {self.applied} of {newest}")
             was_level = is_level
             while not stop.is_set() and (left := started + LEVEL_S - time.monotonic()) > 0:
-                await self._repeat(await self._receive(watch, left))
+                await self._replay(await self._receive(watch, left))
 
     async def _round(self, watch: "Watch", seconds: float) -> int:
         """Try to catch up with the source's present state; returns its revision."""
@@ -164,7 +164,7 @@ class Replicator:
         newest = await revision_of(self._source)
         deadline = time.monotonic() + seconds
         while self.applied < newest and (left := deadline - time.monotonic()) > 0:
-            await self._repeat(await self._receive(watch, left))
+            await self._replay(await self._receive(watch, left))
         batch = Batch(grants=await granted_ttls(self._source, self._listed - self._leases))
         if self.applied >= newest:
             batch.revokes = self._ended
@@ -191,7 +191,7 @@ class Replicator:
                     events.append(event)
         return events
 
-    async def _repeat(self, events: list[Event]) -> None:
+    async def _replay(self, events: list[Event]) -> None:
         if not events:
             return
         revisions = {event.revision for event in events}
@@ -205,7 +205,7 @@ class Replicator:
         self.applied = events[-1].revision
 
     async def _apply(self, batch: Batch) -> None:
-        await self._destination.repeat(batch, self.applied)
+        await self._destination.apply(batch, self.applied)
         self._leases.update(batch.grants)
         self._leases -= batch.revokes
 

@@ -15,13 +15,13 @@ _ALL_ADDRESSES = "0.0.0.0"  # noqa: S104
 _SPARE_PORTS = range(12379, 65536, 1000)
 
 
-def start_flags(name: str, answer: rpc.MemberAddResponse) -> list[str]:
+def start_flags(name: str, response: rpc.MemberAddResponse) -> list[str]:
     """All flags but those of TLS for the member that was added, each with its quoted value."""
-    peer_urls = _parsed(answer.member.peerURLs)
-    client_url = _client_url(peer_urls[0], answer.members)
+    peer_urls = _parsed(response.member.peerURLs)
+    client_url = _client_url(peer_urls[0], response.members)
     cluster = [
-        f"{name if member.ID == answer.member.ID else member.name}={url}"
-        for member in answer.members
+        f"{name if member.ID == response.member.ID else member.name}={url}"
+        for member in response.members
         for url in member.peerURLs
     ]
     values = {
@@ -39,21 +39,21 @@ def start_flags(name: str, answer: rpc.MemberAddResponse) -> list[str]:
     ]
 
 
-def uses_tls(answer: rpc.MemberAddResponse) -> bool:
+def uses_tls(response: rpc.MemberAddResponse) -> bool:
     """Whether any member has a URL that needs certificates."""
-    urls = (url for member in answer.members for url in (*member.peerURLs, *member.clientURLs))
+    urls = (url for member in response.members for url in (*member.peerURLs, *member.clientURLs))
     return any(url.is_secure for url in _parsed(urls))
 
 
-def unreachable_members(answer: rpc.MemberAddResponse) -> list[str]:
+def unreachable_members(response: rpc.MemberAddResponse) -> list[str]:
     """The names of the members on loopback addresses, if the added member is on another host."""
 
     def is_local(member: rpc.Member) -> bool:
         return all(url.is_unix or _is_loopback(url.host) for url in _parsed(member.peerURLs))
 
-    if is_local(answer.member):
+    if is_local(response.member):
         return []
-    return [each.name for each in answer.members if each.name and is_local(each)]
+    return [each.name for each in response.members if each.name and is_local(each)]
 
 
 def _client_url(peer_url: URL, members: Iterable[rpc.Member]) -> URL:

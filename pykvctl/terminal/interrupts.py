@@ -12,7 +12,7 @@ from typing import NoReturn
 
 #: A signal that comes just before the main thread blocks on a lock does not wake it, so
 #: interruptible waits poll at this interval.
-LOOK_UP_S = 0.5
+SIGNAL_POLL_S = 0.5
 
 _SIGNALS = (signal.SIGINT, signal.SIGTERM)
 _Handler = Callable[[int, FrameType | None], object]

@@ -11,7 +11,7 @@ import threading
 from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, BinaryIO
 
-from pykvctl.terminal.interrupts import LOOK_UP_S
+from pykvctl.terminal.interrupts import SIGNAL_POLL_S
 
 if TYPE_CHECKING:
     from asyncio import AbstractEventLoop
@@ -70,7 +70,7 @@ def wait_for_line(terminal: BinaryIO) -> None:
     """Wait until a line is typed: a blocking read would miss a Ctrl-C that came just before it."""
     # Skip the wait on Windows, where `select` works only on sockets.
     if sys.platform != "win32":
-        while not select.select([terminal], [], [], LOOK_UP_S)[0]:
+        while not select.select([terminal], [], [], SIGNAL_POLL_S)[0]:
             pass
 
 

@@ -371,9 +371,9 @@ def a_release_is_too_old_for_a_cluster_at_level_3(level):
 # Commands
 
 
-@gate("Release.cells", outcomes={3: "3 of 4", 4: "4"})
+@gate("RunningRelease.cells", outcomes={3: "3 of 4", 4: "4"})
 def top_shows_that_a_member_could_rise(level):
-    return top.Release("0.6.0", "", level, 4, holds_level=False).cells()[1]
+    return top.RunningRelease("0.6.0", "", level, 4, holds_level=False).cells()[1]
 
 
 TOO_OLD = "the cluster is at feature level 3, and pykvd ancient knows only 2: no member was changed"
