@@ -91,8 +91,9 @@ def app(session: Session, args: list[str], replace: str | None) -> None:
             raise CommandError(f"there is no user {quote(replace)} to replace")
         _check_unused(session, name, prefix, file)
     is_new = _add_user(session, name, file)
-    gained = _add_role(session, name) | _grant(session, name, prefix)
-    if gained and not is_new:
+    gained_role = _add_role(session, name)
+    gained_prefix = _grant(session, name, prefix)
+    if (gained_role or gained_prefix) and not is_new:
         session.warn(f"user {name} existed: whoever has its certificate or password gains access")
     lines = [f"# User {name} may read and write the keys that begin with {quote(prefix)}."]
     if admin:

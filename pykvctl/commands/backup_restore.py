@@ -176,6 +176,6 @@ def restore(
 
 def moment(session: Session, at: str, revision: int, *, latest: bool) -> int | None:
     """Return the time of --at, if given; exactly one of --at, --revision, --latest is required."""
-    if bool(at) + bool(revision) + latest != 1:
+    if [bool(at), bool(revision), latest].count(True) != 1:
         raise BadArgumentsError("backup restore needs one of --at, --revision and --latest")
     return read_time(session, at, time.time_ns()) if at else None

@@ -54,7 +54,7 @@ def history(
     key = os.fsencode(args[0])
     client = session.client
     timeout = seconds(session.timeout_s)
-    client.check_readable(key or FROM_KEY * prefix, session.timeout_s)
+    client.check_readable(FROM_KEY if prefix and not key else key, session.timeout_s)
     if prefix:
         with progress_of_search(session) as progress:
             below = client.run(prefix_history(client.engine, key, max(limit, 0), timeout, progress))
@@ -101,7 +101,9 @@ class _View:
         rows = [titles, *map(self._cells, self.found.changes)]
         widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
         title, *heads = ("  ".join(map(str.ljust, row, widths)) for row in rows)
-        console.print(Text(title + "  VALUE" * (not self.keys_only), "bold"), soft_wrap=True)
+        if not self.keys_only:
+            title += "  VALUE"
+        console.print(Text(title, "bold"), soft_wrap=True)
         for head, change in zip(heads, self.found.changes, strict=True):
             sign = "-" if change.after is None else "+" if change.before is None else "~"
             value, details = self._value(change, decoded=True)

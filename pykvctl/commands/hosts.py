@@ -159,7 +159,7 @@ def restore(
 
     if abort and any((args, latest, at, revision, history, later_auth, snapshot)):
         raise BadArgumentsError("--abort takes no backup")
-    if abort + latest + bool(at) + bool(revision) + bool(snapshot) != 1:
+    if [abort, latest, bool(at), bool(revision), bool(snapshot)].count(True) != 1:
         raise BadArgumentsError("give one of --latest, --at, --revision and --snapshot")
     if len(args) > 1 or (snapshot and (args or history or later_auth)):
         raise BadArgumentsError("hosts restore takes one archive with its flags, or --snapshot")
@@ -191,7 +191,9 @@ def restore(
             raise BadArgumentsError("ETCD_BACKUP_TO is not set: name an archive")
         name = os.path.abspath(snapshot) if snapshot else f"{archive} {history} {at or moment}"
         # Pass --history, the older name of --timeline, because the hosts may run an older release.
-        words = [archive, moment, f"--history={history}", *["--later-auth"] * later_auth]
+        words = [archive, moment, f"--history={history}"]
+        if later_auth:
+            words.append("--later-auth")
         if others := environment.other_endpoints(rollout.folder.path, rollout.folder.hosts):
             session.warn(
                 f"the env files keep {', '.join(sorted(others))}: check that this leads to "

@@ -127,7 +127,8 @@ def _retry_all(session: Session, named: NamedQueue) -> None:
     try:
         with interruptible(), progress_of_keys(session, "putting back", unit="items") as progress:
             for item in named.failed():
-                retried += named.retry(item)
+                if named.retry(item):
+                    retried += 1
                 progress(retried, named.failed_count)
     except KeyboardInterrupt:
         _report_retried(session, named, retried)

@@ -313,7 +313,7 @@ def _counted(found: Iterable[Difference], signs: Counter[str]) -> Iterator[Diffe
 
 
 def _keys(count: int) -> str:
-    return f"{count} key{'s' * (count != 1)}"
+    return "1 key" if count == 1 else f"{count} keys"
 
 
 class _ImportCommand(Command):

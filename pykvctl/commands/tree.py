@@ -39,10 +39,12 @@ class TreeNode:
         """Insert a pair below this node."""
         node = self
         size = len(pair.key) + len(pair.value)
-        node.keys, node.size = node.keys + 1, node.size + size
+        node.keys += 1
+        node.size += size
         for path in _steps(pair.key, len(self.path)):
             node = node.children.setdefault(path, TreeNode(path))
-            node.keys, node.size = node.keys + 1, node.size + size
+            node.keys += 1
+            node.size += size
 
     def walk(self, depth: int) -> Iterator["TreeNode"]:
         """Yield the node and its descendants, down to `depth` levels; negative for all."""

@@ -58,7 +58,7 @@ def undo(
     if rev < 0 or (rev and not prefix):
         raise BadArgumentsError("`--rev` needs `--prefix`, and the revision of a deletion")
     key = os.fsencode(args[0])
-    session.client.check_readable(key or FROM_KEY * prefix, session.timeout_s)
+    session.client.check_readable(FROM_KEY if prefix and not key else key, session.timeout_s)
     undoing = Undo(session.client.engine, without_lease, dry_run, seconds(session.timeout_s))
     shortfalls: list[Shortfall] = []
     undoing = undoing._replace(on_shortfall=shortfalls.append, flags=session.cluster_flags)
@@ -96,7 +96,8 @@ def _run(session: Session, undoing: Undo, key: bytes, revision: int, *, prefix: 
     hints: list[str] = []
 
     def on_stop(_error: BaseException, stop: PartialUndo) -> None:
-        command = _command(key, stop.revision, *["--without-lease"] * undoing.without_lease)
+        flags = ["--without-lease"] if undoing.without_lease else []
+        command = _command(key, stop.revision, *flags)
         hints.append(f"{stop}; `{command}` does the rest")
 
     try:

@@ -93,7 +93,8 @@ class FlagTransport:
             self._inner.close()
 
     def _translate(self, failure: CallError) -> CallError:
-        failure.permanent |= self._has_fixed_token and kind_of(failure) is AuthOldRevision
+        if self._has_fixed_token and kind_of(failure) is AuthOldRevision:
+            failure.permanent = True
         return reworded(failure, self._endpoint)
 
     def _usable(self) -> Transport:

@@ -55,7 +55,8 @@ def show_differences(
     if session.printer.name == "json":
         session.streams.write(dumps({**heads, "changes": []}).removesuffix("]}").encode())
         for number, each in enumerate(found):
-            session.streams.write(b"," * bool(number) + _json(each, keys_only=keys_only))
+            separator = b"," if number else b""
+            session.streams.write(separator + _json(each, keys_only=keys_only))
         session.streams.line(dumps({"changes": [], **totals()}).partition("[")[2])
         return
     present(

@@ -58,7 +58,9 @@ def _time(change: PrefixChange) -> str | None:
 
 def _cells(change: PrefixChange) -> list[str]:
     counts = change.created, change.updated, change.deleted
-    keys = quote(change.common_prefix) + "*" * (sum(counts) > 1)
+    keys = quote(change.common_prefix)
+    if sum(counts) > 1:
+        keys += "*"
     return [str(change.revision), _time(change) or "-", *map(str, counts), keys]
 
 

@@ -145,8 +145,9 @@ def _json(text: str, size: str) -> Readable | None:
             lines.append(line)
             depth -= 1
             line = "  " * min(depth, MAX_DEPTH)
-        line += token + " " * (token == ":")  # noqa: S105
-        depth += token in {"{", "["}
+        line += ": " if token == ":" else token  # noqa: S105
+        if token in {"{", "["}:
+            depth += 1
         if token in {"{", "[", ","}:
             lines.append(line)
             line = "  " * min(depth, MAX_DEPTH)
@@ -220,7 +221,8 @@ def _message_lines(fields: _Fields, path: str, depth: int) -> Iterator[str]:
         name = _METADATA.get(number, number) if path == "metadata." else number
         here = "metadata" if (path, number) == ("", 1) else f"{path}{name}"
         if isinstance(content, int):
-            yield from [f"{here}: {content}"] * bool(content)
+            if content:
+                yield f"{here}: {content}"
         # Show only the size of managedFields, which is long and merely describes the other fields.
         elif name == "managedFields":
             yield f"{here}: {len(content)} bytes"

@@ -278,7 +278,9 @@ class ClusterFolder:
         """Set or remove ETCD_HOLD_LEVEL in shared.conf."""
         text = settings.decode(self.shared.read_bytes())
         text = re.sub(r"(?m)^[ \t]*ETCD_HOLD_LEVEL[ \t]*=.*\n?", "", text).removesuffix("\n")
-        disk.write(self.shared, os.fsencode(f"{text}\n" + "ETCD_HOLD_LEVEL=true\n" * is_held))
+        if is_held:
+            text += "\nETCD_HOLD_LEVEL=true"
+        disk.write(self.shared, os.fsencode(f"{text}\n"))
         self.refresh()
 
     def refresh(self) -> None:

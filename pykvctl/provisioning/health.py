@@ -45,7 +45,7 @@ class Health(NamedTuple):
 
         One or two voters always lose it, so there it is enough that all are healthy.
         """
-        if len(self.healthy) == self.voters in {1, 2}:
+        if self.voters in {1, 2} and len(self.healthy) == self.voters:
             return True
         return 2 * len(self.healthy - {host}) > self.voters
 

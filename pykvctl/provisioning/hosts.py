@@ -74,10 +74,10 @@ def _parse_host(word: str) -> str:
     else:
         if not (address.is_unspecified or address.is_multicast or "%" in word):
             return str(getattr(address, "ipv4_mapped", None) or address)
-    raise BadArgumentsError(
-        f"{quote(word)} is not the name or IP address of one host (without scheme and port)"
-        + f". {SSH_USER}" * ("@" in word)
-    )
+    text = f"{quote(word)} is not the name or IP address of one host (without scheme and port)"
+    if "@" in word:
+        text += f". {SSH_USER}"
+    raise BadArgumentsError(text)
 
 
 def check_user(name: str) -> None:

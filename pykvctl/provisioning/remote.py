@@ -156,7 +156,7 @@ class Remote:
             output = _read(out)
             errors = _read(err).strip()
         if ssh.returncode == _SSH_FAILED:
-            hint = f" {SSH_USER}." * ("Permission denied" in errors)
+            hint = f" {SSH_USER}." if "Permission denied" in errors else ""
             raise HostError(f"{host}: {errors or 'the connection has ended'}{hint}")
         return ssh.returncode, output, errors
 

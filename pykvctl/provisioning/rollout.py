@@ -168,13 +168,14 @@ class Rollout(Inspection):
                 "First rerun this command when ssh works, or run `sudo systemctl disable --now "
                 "pykvd` there. Only then delete its secrets, /etc/pykvd before the data"
             )
-        self.say(
+        secrets = (
             f"{host}: keeps secrets until you delete them: backup.key and any credentials of "
             "pykvd.conf, with their copies, in /etc/pykvd; all keys and password hashes in "
             + self.folder.settings(host).get("ETCD_DATA_DIR", "its data directory")
-            + "; and tls.key, which admits it as a member until you rotate the CA"
-            * (host in self.skipped)
         )
+        if host in self.skipped:
+            secrets += "; and tls.key, which admits it as a member until you rotate the CA"
+        self.say(secrets)
         self.folder.remove_host(host)
         for each in [each for each, state in self.states.items() if state.present]:
             is_quiet = self._changes(each) <= WITHOUT_RESTART and not self._edits(each)
@@ -330,7 +331,8 @@ class Rollout(Inspection):
 
     def start(self, host: str, release: str = "") -> None:
         """Start or restart a member with the folder's settings."""
-        self.say(f"{host}: {'re' * (self.states[host].service == 'running')}starting")
+        verb = "restarting" if self.states[host].service == "running" else "starting"
+        self.say(f"{host}: {verb}")
         self.step(host, "restart", release)
 
     def wait_healthy(self, hosts: Collection[str]) -> Health:

@@ -58,7 +58,8 @@ class Dump:
             if name == "header":
                 tokens.record(tokens.take())
             elif name == "more":
-                self.partial |= tokens.data() == b"true"
+                if tokens.data() == b"true":
+                    self.partial = True
             elif name == "count":
                 count = tokens.data()
             elif name == "kvs":
@@ -66,7 +67,9 @@ class Dump:
                 for first in tokens.items("]"):
                     record = tokens.record(first)
                     line = tokens.line
-                    seen, values = seen + 1, values + ("value" in record)
+                    seen += 1
+                    if "value" in record:
+                        values += 1
                     key = record.get("key", "")
                     value = record.get("value", "")
                     if record.get("lease", 0) in (0, "0") or self.with_leased:
@@ -75,7 +78,8 @@ class Dump:
                         self.leased += 1
             else:
                 raise tokens.unexpected(name, "header, kvs, more or count")
-        self.partial |= count not in {b"", b"%d" % seen}
+        if count not in {b"", b"%d" % seen}:
+            self.partial = True
         # etcdctl omits empty values, so only the user can tell a dump of empty values from one made
         # with --keys-only.
         if seen and not values and not self.named:
@@ -99,7 +103,8 @@ class Dump:
             if not ("flags" in record or self.named):
                 text = 'Consul\'s export has "flags"; if the values are base64, add --format consul'
                 raise KeyFileError(line, text)
-            self.flagged += bool(record.get("flags"))
+            if record.get("flags"):
+                self.flagged += 1
             value = b"" if record["value"] is None else from_base64(record["value"], line)
             try:
                 name = key.encode()

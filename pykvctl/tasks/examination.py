@@ -194,7 +194,7 @@ class Examination:
             if facts.answers and facts.member.ID in {0, member.ID}:
                 return replace(facts, member=member)
             error = f"{url}: {facts.error or 'another member answers there'}"
-            frozen |= facts.frozen
+            frozen = frozen or facts.frozen
         return MemberFacts(member, error=error, frozen=frozen)
 
     def _is_protected(self, endpoint: Endpoint) -> bool | None:

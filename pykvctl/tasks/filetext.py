@@ -77,7 +77,9 @@ def pieces_of(file: BinaryIO) -> Iterator[str]:
                     raise KeyFileError(number, "the export that wrote this has failed")
                 if piece.endswith("\n") or len(begun) > CHUNK_BYTES:
                     yield begun
-                    number, begun = number + piece.endswith("\n"), ""
+                    begun = ""
+                    if piece.endswith("\n"):
+                        number += 1
             if not data:
                 break
             data = file.read(CHUNK_BYTES)

@@ -200,7 +200,8 @@ class _YamlSource:
             raise too_large(self._event_line, self._max_bytes)
         if text := next(self._pieces, ""):
             self.line = self._next_line
-            self._next_line += text.endswith("\n")
+            if text.endswith("\n"):
+                self._next_line += 1
             self._unparsed += len(text)
         if found := _NOT_YAML.search(text):
             raise KeyFileError(self.line, f"the character {quote(found[0])} needs an escape")

@@ -84,8 +84,10 @@ class _Forecast:
     def add(self, transaction: list[Difference]) -> None:
         """Count the next transaction, by the server's rules."""
         changes = [each for each in transaction if each.key.startswith(self.quota.prefix)]
-        self._adds_keys |= any(each.added_keys > 0 for each in changes)
-        self._adds_bytes |= any(each.added_bytes > 0 for each in changes)
+        if any(each.added_keys > 0 for each in changes):
+            self._adds_keys = True
+        if any(each.added_bytes > 0 for each in changes):
+            self._adds_bytes = True
         more_keys = sum(each.added_keys for each in changes)
         more_bytes = sum(each.added_bytes for each in changes)
         self.quota.used_keys += more_keys

@@ -106,7 +106,8 @@ def find_program(name: str) -> str:
     if sys.platform != "win32":
         return name
     endings = os.environ.get("PATHEXT", ".COM;.EXE;.BAT;.CMD").split(";")
-    names = [name] * bool(os.path.splitext(name)[1]) + [name + each for each in endings if each]
+    names = [name] if os.path.splitext(name)[1] else []
+    names += [name + each for each in endings if each]
     folders = [""] if os.path.dirname(name) else filter(None, os.get_exec_path())
     files = (os.path.join(folder.strip('"'), each) for folder in folders for each in names)
     return next(map(os.path.normpath, filter(os.path.isfile, files)), name)
