@@ -12,7 +12,7 @@ from pykvd.common.logs import get_logger
 from pykvd.common.optional import warn_once
 from pykvd.config.urls import URL
 
-#: Connections that the kernel queues while the loop is busy.
+#: The most new connections that the kernel queues while the event loop is too busy to accept.
 BACKLOG = 1024
 
 _log = get_logger("server")
@@ -33,7 +33,8 @@ def bind(host: str, port: int, *, reuse_port: bool = False) -> list[socket.socke
 
     Event loops get the sockets, never the host: `pykvd.common.sockets.dialling.resolve` says why.
     """
-    # As bytes, because text is encoded with the codec `idna`, which takes milliseconds to load.
+    # Pass the host as bytes: Python would encode text with the codec `idna`, which takes
+    # milliseconds to load.
     name = host.encode() or None
     found = socket.getaddrinfo(name, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)
     bound = []
@@ -44,7 +45,8 @@ def bind(host: str, port: int, *, reuse_port: bool = False) -> list[socket.socke
             one = undo.enter_context(socket.socket(family, kind, protocol))
             if family == socket.AF_INET6:
                 one.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
-            # Always, as in Go: a restart must not wait for old connections to end.
+            # Always set SO_REUSEADDR, as Go does: a restart must not wait for old connections to
+            # end.
             one.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
             if reuse_port:
                 one.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
@@ -65,7 +67,8 @@ async def accept(
     """Accept connections on the sockets of `bind`, adding to `listeners`; returns the address."""
     address: tuple[str, int] = sockets[0].getsockname()[:2]
     loop = asyncio.get_running_loop()
-    # This does not wait, so the caller has all listeners even if it is cancelled.
+    # With start_serving=False, create_server never suspends. So every listener reaches the caller's
+    # list, even if the caller is cancelled.
     made = [
         await loop.create_server(factory, sock=each, backlog=BACKLOG, start_serving=False)
         for each in sockets
@@ -85,7 +88,7 @@ def _has_ipv6(address: str) -> bool:
 
 
 def other_wildcard(host: str, port: int, beside: Iterable[URL] = ()) -> str:
-    """The wildcard of the other IP family if `host` is a wildcard: as in etcd, either means both.
+    """If `host` is a wildcard, return the other IP family's wildcard: etcd listens on both.
 
     Empty for other hosts, without IPv6, and if a URL in `beside` has the same port and may need
     that family.
@@ -144,5 +147,5 @@ def listen_error(url: URL, error: OSError) -> OSError:
 
 def _reason(error: OSError) -> str:
     """The system's error text, in lower case as in Go."""
-    # uvloop and asyncio add their own text around it.
+    # uvloop and asyncio put their own words before the system's error text, so keep only the end.
     return reason(error).rpartition(": ")[2]

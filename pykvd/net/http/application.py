@@ -13,7 +13,7 @@ from pykvd.net.http.hosts import ANY, Hosts
 from pykvd.net.http.message import Head, Headers, Response, not_found, text_response
 
 Handler = Callable[[Exchange], None]
-"""Begins the answer of an exchange, which may be finished later."""
+"""Begins the response to an HTTP request; the response may be finished later."""
 
 _ALLOWED: Final = (
     ("Access-Control-Allow-Headers", "accept, content-type, authorization"),
@@ -28,7 +28,7 @@ class Application:
     """The handlers of a listener, by path.
 
     `routes` maps whole paths, and prefixes that end in a slash, to handlers; the longest prefix
-    wins. `cors` are the origins that may read answers, None for a listener without CORS; `hosts`
+    wins. `cors` are the origins that may read responses, or None for no CORS; `hosts`
     are the names by which plain HTTP may address the server (against DNS rebinding). Browsers
     that ask for `/` are redirected to `home`, if that is one of the routes.
     """
@@ -48,7 +48,7 @@ class Application:
         self._hosts = hosts or Hosts()
 
     def __call__(self, exchange: Exchange) -> None:
-        """Answer the request, or call the path's handler."""
+        """Respond to the request directly, or call the handler of its path."""
         head = exchange.head
         if not exchange.secure and (refusal := self._hosts.refusal(head)):
             exchange.respond(refusal)
@@ -68,10 +68,10 @@ class Application:
             exchange.respond(self._elsewhere(head))
 
     def _is_foreign(self, head: Head) -> bool:
-        """Whether this is a cross-origin write from a page that may not read the answers.
+        """Whether this is a cross-origin write from a page that may not read the responses.
 
-        Browsers send some requests before they look at the CORS headers, which then is too late.
-        For a WebSocket they never look.
+        The server must refuse such a request itself. Browsers send some requests before they check
+        the CORS headers, which is too late for a write, and for a WebSocket they never check.
         """
         origin = head.headers.get("origin")
         if origin is None or (head.method in _HARMLESS and "upgrade" not in head.headers):
@@ -90,7 +90,7 @@ class Application:
         return (*_ALLOWED, ("Access-Control-Allow-Origin", origin))
 
     def _find(self, path: str) -> Handler | None:
-        """The handler of the longest prefix; None for a path that is not in clean form."""
+        """Return the handler of the path's longest prefix; None if the path is not normalized."""
         if _clean(path) != path:
             return None
         for prefix in self._prefixes:
@@ -99,7 +99,7 @@ class Application:
         return None
 
     def _elsewhere(self, head: Head) -> Response:
-        """The redirection for a path without a handler: its clean form, a prefix, or none."""
+        """Respond to a path without a handler: redirect to a similar path, or return 404."""
         path = _clean(head.path)
         is_browser = head.method == "GET" and "text/html" in head.headers.get("accept", "")
         if path == "/" and is_browser and self._home in self._routes:

@@ -23,11 +23,11 @@ _PORTS: Final = {"http": 80, "https": 443}
 
 
 class WebError(Exception):
-    """The request failed or the answer was not HTTP; the text says why."""
+    """An HTTP request failed, or its response was not HTTP; the text says why."""
 
 
 class Page(NamedTuple):
-    """An answer; header names are in lower case."""
+    """An HTTP response; header names are in lower case."""
 
     status: int
     headers: Mapping[str, str]
@@ -42,16 +42,17 @@ async def fetch(
     tls: ssl.SSLContext,
     proxy: str = "",
 ) -> Page:
-    """Send a request and return the answer, following redirects. Raises WebError.
+    """Send a request and return the response, following redirects. Raises WebError.
 
     `proxy` is the URL of an HTTP proxy, `tls` verifies https servers. There is no timeout, because
-    some answers take long.
+    some responses take long.
     """
     for _ in range(MAX_REDIRECTS):
         try:
             page = await _fetch(method, urlsplit(url), form, urlsplit(proxy), tls)
         except (OSError, EOFError, ValueError, h11.ProtocolError) as error:
-            drop_traceback(error)  # a frame of h11 holds the error
+            # A stack frame of h11 refers to the error, so the traceback is a reference cycle.
+            drop_traceback(error)
             raise WebError(f"{method} {url}: {error or type(error).__name__}") from None
         location = page.headers.get("location")
         if not 300 <= page.status < 400 or not location:

@@ -1,4 +1,4 @@
-"""One socket that speaks HTTP/1.1: requests are answered one after the other, in order."""
+"""One socket that speaks HTTP/1.1: requests are served one after the other, in order."""
 
 from __future__ import annotations
 
@@ -20,12 +20,12 @@ if TYPE_CHECKING:
 
 _CONTINUE = b"HTTP/1.1 100 Continue\r\n\r\n"
 _BODILESS = frozenset({204, 304})
-#: The limits behind the statuses of refused requests.
+#: Maps the HTTP status of a refused request to the limit that the request has exceeded.
 _LIMITS = {408: Limit.SLOW_REQUEST, 413: Limit.BODY, 431: Limit.HEADERS, 503: Limit.MEMORY}
 
 
 class ConnectionOwner(Site, Protocol):
-    """The server, as one of its connections needs it."""
+    """The methods and attributes of the HTTP server that its connections use."""
 
     draining: bool
     budget: MemoryBudget
@@ -40,7 +40,7 @@ class ConnectionOwner(Site, Protocol):
 
 
 class HttpConnection(asyncio.Protocol):
-    """The state of one socket.
+    """Serves the HTTP/1.1 requests of one client socket, and enforces their timeouts.
 
     Invariant: while `_exchange` is set no further request is begun; input that comes early waits in
     the parser, and above a bound in the kernel.
@@ -70,15 +70,15 @@ class HttpConnection(asyncio.Protocol):
         self._deadline: float | None = None
         self._expected: tuple[bool, bool] | None = None
         self._unsent_before = 0
-        #: During a stop: whether the client was still to get an answer that ends by itself.
+        #: While the server stops: whether this client was still owed a response of finite length.
         self._owes = False
 
     @property
     def unsent(self) -> int:
-        """Bytes that the kernel has not taken."""
+        """The number of written bytes that the kernel has not accepted yet."""
         return self._transport.get_write_buffer_size()
 
-    # asyncio.Protocol.
+    # The methods of asyncio.Protocol, which the event loop calls.
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Register the new socket with the server."""
@@ -91,7 +91,7 @@ class HttpConnection(asyncio.Protocol):
         self._watch_input()
 
     def data_received(self, data: bytes) -> None:
-        """Feed the parser and serve what is complete."""
+        """Pass received bytes to the parser, and serve the requests that are complete."""
         if self._closing:
             return
         self._parser.feed(data)
@@ -106,25 +106,25 @@ class HttpConnection(asyncio.Protocol):
 
     @property
     def held(self) -> int:
-        """Bytes of an incomplete request, and of answers that the client has not read."""
+        """The bytes of an incomplete request, and of responses that the client has not read."""
         if self._closing:
             return 0
         return self._parser.held + self.unsent + self._kept
 
     @property
     def progress(self) -> int:
-        """As `Holder.progress`."""
+        """A number that changes whenever the client reads bytes of a long response."""
         return self._passed_on - self.unsent
 
     def let_go(self, reason: str) -> None:
-        """Refuse an incomplete request; cut a client that does not read its answer."""
+        """Free memory: refuse an incomplete request, or disconnect a client in mid-response."""
         if self._busy:
             self._cut_for(Limit.MEMORY, reason)
         else:
             self._refuse(BadRequestError(503, reason))
 
     def eof_received(self) -> bool:
-        """Handle the client's half-close: answer its requests, but end streams."""
+        """Handle the client's half-close: respond to its requests, but end streamed responses."""
         self._half_closed = True
         exchange = self._exchange
         if not (self._busy or self._serving) or self._closing or self.secure:
@@ -143,7 +143,7 @@ class HttpConnection(asyncio.Protocol):
         self._set_deadline(self._limits.write_timeout)
 
     def resume_writing(self) -> None:
-        """Resume: the client has caught up."""
+        """Resume sending and serving: the client has read enough of its buffered output."""
         self.congested = False
         if self._closing:
             return
@@ -158,7 +158,7 @@ class HttpConnection(asyncio.Protocol):
             self._exchange.on_writable()
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """The socket is closed: abandon the current answer."""
+        """Abandon the current response, because the socket is closed."""
         del exc
         self._closing = True
         self._server.budget.forget(self)
@@ -169,13 +169,13 @@ class HttpConnection(asyncio.Protocol):
         if exchange is not None:
             exchange.gone()
 
-    # Requests.
+    # Reading and serving requests.
 
     def _serve(self) -> None:
-        """Begin the next requests, as long as their answers come at once.
+        """Serve the buffered requests, for as long as each gets its response immediately.
 
-        Clients take turns when the server is busy. None is begun while the client does not read its
-        answers.
+        When the server is busy, the scheduler shares its time among the clients. No request is
+        begun while the client does not read its responses.
         """
         if self._serving:
             return
@@ -189,7 +189,7 @@ class HttpConnection(asyncio.Protocol):
             scheduler.submit(self, self._take_turn)
 
     def _take_turn(self, until: float) -> bool:
-        """Serve waiting requests (`scheduler.Job`)."""
+        """Serve buffered requests until the time `until`; returns whether work is left."""
         while not self._busy and not self._closing and self._serve_one():
             if not self._busy and self._server.scheduler.clock() > until:
                 return True
@@ -233,7 +233,7 @@ class HttpConnection(asyncio.Protocol):
         self._server.serve(self._exchange)
 
     def _refuse(self, error: BadRequestError) -> None:
-        """Answer an invalid request, if the client speaks HTTP at all, and close."""
+        """Send an error for an invalid request, if the client speaks HTTP at all, and close."""
         if limit := _LIMITS.get(error.status):
             self.note_cutoff(limit, error.message)
         if error.head is None and not self._answered and not self._parser.speaks_http:
@@ -244,10 +244,10 @@ class HttpConnection(asyncio.Protocol):
         self._write_response(response)
         self._close()
 
-    # Answers, for the exchange.
+    # The methods through which an `Exchange` sends its response.
 
     def answer(self, response: Response, extra: Headers) -> None:
-        """Send a whole answer, with `extra` headers first, and continue with the next request."""
+        """Send a whole response, `extra` headers first, and continue with the next request."""
         exchange = self._exchange
         assert exchange is not None
         self._write_response(response, extra, head_only=exchange.head.method == "HEAD")
@@ -265,24 +265,25 @@ class HttpConnection(asyncio.Protocol):
         self._transport.write(data if head_only else data + body)
 
     def hold(self, size: int) -> None:
-        """As `Exchange.hold`."""
+        """Count `size` bytes that the handler keeps for the response as this client's memory."""
         self._kept = size
         self._server.budget.note(self)
 
     def begin(self, status: int, headers: Headers) -> None:
-        """Send the head of a long answer."""
+        """Send the status line and headers of a streamed response."""
         assert self._exchange is not None
         if self._exchange.head.version == "1.0":
-            self._keep_alive = False  # the body ends with the connection
+            # HTTP/1.0 has no chunked encoding, so only closing the connection can end the body.
+            self._keep_alive = False
         self._transport.write(render_head(status, headers) + self._common_headers() + b"\r\n")
 
     def send(self, data: bytes) -> None:
-        """Send a part of a long answer."""
+        """Send a part of a streamed response."""
         self._passed_on += len(data)
         self._transport.write(data)
 
     def end(self, last: bytes) -> None:
-        """End a long answer and continue with the next request."""
+        """End a streamed response and continue with the next request."""
         if last:
             self._transport.write(last)
         self._finish()
@@ -315,15 +316,18 @@ class HttpConnection(asyncio.Protocol):
             self._reading_paused = False
             self._transport.resume_reading()
 
-    # Another protocol, which lasts as long as the exchange that asked for it.
+    # Support for an upgraded protocol (WebSocket), which lasts as long as the upgrade request.
 
     @property
     def max_body_bytes(self) -> int:
-        """The limit of a request, which also holds for a message of the other protocol."""
+        """The size limit of a request body, which also applies to a WebSocket message."""
         return self._limits.max_body_bytes
 
     def switch(self, headers: Headers, on_input: Callable[[], bool]) -> None:
-        """Answer with 101. In this client's turns `on_input` is called until it returns False."""
+        """Switch the protocol with a 101 response, and let `on_input` read all further input.
+
+        Whenever this client is served, `on_input` is called until it returns False.
+        """
         self._transport.write(render_head(101, headers) + b"\r\n")
         self._keep_alive = False
         self._on_input = on_input
@@ -339,13 +343,13 @@ class HttpConnection(asyncio.Protocol):
         """Call `on_input` again, although no more input has come."""
         self._serve()
 
-    # Closing.
+    # Closing the connection.
 
     def _close(self) -> None:
-        """Close once the client has got the answer, or after `linger` in any case.
+        """Close the socket once the client has the response, or after `linger` in any case.
 
         Our side is closed first, and further input is read and dropped: closing a socket with
-        unread input resets it, and the client might lose the answer.
+        unread input resets it, and the client might lose the response.
         """
         self._closing = True
         if self._half_closed or not self._transport.can_write_eof():
@@ -358,7 +362,7 @@ class HttpConnection(asyncio.Protocol):
 
     @property
     def answering(self) -> bool:
-        """During a stop: whether an answer has not reached the client yet."""
+        """While the server stops: whether a response has not reached the client yet."""
         if self._exchange is not None and not self._exchange.done:
             return True
         return self._owes and undelivered(self._transport) > 0
@@ -377,7 +381,7 @@ class HttpConnection(asyncio.Protocol):
         self.cut()
 
     def drain(self) -> None:
-        """Close now if idle, else after the current answer: the server stops."""
+        """Prepare for the server's stop: close now if idle, else after the current response."""
         if self._exchange is None:
             self._owes = undelivered(self._transport) > 0
             if not self._closing:
@@ -387,13 +391,14 @@ class HttpConnection(asyncio.Protocol):
         else:
             self._exchange.on_drain()
 
-    # Timeouts.
+    # Timeouts for clients that send or read too slowly.
 
     def _watch_input(self) -> None:
         """Set the timeout for the next input: a request, its headers or its body."""
         state = (self._parser.idle, self._parser.in_body)
         if state == self._expected and not state[0]:
-            return  # more bytes of the same part do not extend the limit
+            # More bytes of the same headers or body do not extend the timeout.
+            return
         self._expected = state
         idle, in_body = state
         limits = self._limits
@@ -411,7 +416,8 @@ class HttpConnection(asyncio.Protocol):
             return
         unsent = self.unsent
         if unsent and unsent < self._unsent_before:
-            self._unsent_before = unsent  # slow, but still reading
+            # The client is slow but still reads, so the write timeout starts again.
+            self._unsent_before = unsent
             self._set_deadline(self._limits.write_timeout)
         elif unsent:
             self._cut_for(Limit.UNREAD_ANSWER, "the client does not read its answer")

@@ -1,4 +1,4 @@
-"""One request and its answer, as a handler sees them."""
+"""One HTTP request and its response, as a handler sees them."""
 
 from __future__ import annotations
 
@@ -15,41 +15,41 @@ _CHUNKED = ("Transfer-Encoding", "chunked")
 
 
 class Channel(Protocol):
-    """The HTTP/1.1 connection or HTTP/2 stream that carries an exchange's answer."""
+    """The HTTP/1.1 connection or HTTP/2 stream that carries an exchange's response."""
 
     @property
     def congested(self) -> bool:
-        """As `Exchange.congested`."""
+        """Whether the client reads so slowly that the handler should pause sending."""
 
     @property
     def peer(self) -> str:
-        """As `Exchange.peer`."""
+        """The client's address."""
 
     @property
     def secure(self) -> bool:
-        """As `Exchange.secure`."""
+        """Whether the request came through TLS."""
 
     @property
     def unsent(self) -> int:
-        """As `Exchange.buffered`."""
+        """The bytes of the response that the kernel has not accepted yet."""
 
     def answer(self, response: Response, extra: Headers) -> None:
-        """Send a whole answer, with more headers in front."""
+        """Send a whole response, with the `extra` headers in front of its own."""
 
     def hold(self, size: int) -> None:
-        """As `Exchange.hold`."""
+        """Count `size` bytes that the handler keeps for the response as this client's memory."""
 
     def begin(self, status: int, headers: Headers) -> None:
-        """Send the head of a long answer."""
+        """Send the status and headers of a streamed response."""
 
     def send(self, data: bytes) -> None:
-        """Send a part of a long answer."""
+        """Send a part of a streamed response."""
 
     def end(self, last: bytes) -> None:
-        """End a long answer with these bytes of framing."""
+        """End a streamed response; `last` has the final bytes of the chunked encoding, if any."""
 
     def cut(self) -> None:
-        """Abort an answer that has begun."""
+        """Abort a response that has begun."""
 
 
 class Site(Protocol):
@@ -64,16 +64,18 @@ class Site(Protocol):
         """The text of the `Date` header."""
 
     def serve(self, exchange: Exchange) -> None:
-        """Begin the answer of an exchange."""
+        """Pass a request to the application, which begins the response."""
 
 
 class Exchange:
-    """A request in progress. Its methods do nothing once it is answered or the client has left.
+    """An HTTP request in progress, through which its handler sends the response.
 
-    Answer with one `respond`, or with `begin`, any number of `write` and `end`.
-    on_gone: called once if the client leaves before the answer's end.
-    on_writable: called when a slow client reads again (see `congested`).
-    on_drain: called when the server stops; endless answers should end then.
+    Respond with one `respond`, or with `begin`, any number of `write` and `end`. The methods do
+    nothing once the response is complete or the client has left. The handler may assign:
+
+    - on_gone: called once if the client leaves before the response's end.
+    - on_writable: called when a slow client reads again (see `congested`).
+    - on_drain: called when the server stops; endless responses should end then.
     """
 
     __slots__ = (
@@ -103,7 +105,7 @@ class Exchange:
 
     @property
     def channel(self) -> Channel:
-        """What carries the answer."""
+        """The connection or stream that carries the response."""
         return self._channel
 
     @property
@@ -118,7 +120,7 @@ class Exchange:
 
     @property
     def buffered(self) -> int:
-        """Bytes of the answer that the kernel has not taken."""
+        """The bytes of the response that the kernel has not accepted yet."""
         return self._channel.unsent
 
     @property
@@ -127,18 +129,18 @@ class Exchange:
         return self._channel.congested
 
     def add_headers(self, headers: Headers) -> None:
-        """Add headers to the answer."""
+        """Add headers to the response."""
         self._extra += headers
 
     def respond(self, response: Response) -> None:
-        """Answer in one piece."""
+        """Send the whole response in one piece."""
         if not self.done and not self.started:
             self.started = True
             self._finish()
             self._channel.answer(response, self._extra)
 
     def begin(self, status: int, headers: Headers) -> None:
-        """Send the head of an answer of unknown length."""
+        """Send the status and headers of a response of unknown length."""
         if self.done or self.started:
             return
         self.started = True
@@ -147,7 +149,7 @@ class Exchange:
         self._channel.begin(status, self._extra + headers + framing)
 
     def hold(self, size: int) -> None:
-        """Count `size` bytes that the handler keeps for the answer as this client's memory."""
+        """Count `size` bytes that the handler keeps for the response as this client's memory."""
         if not self.done:
             self._channel.hold(size)
 
@@ -165,7 +167,7 @@ class Exchange:
             self._channel.end(last)
 
     def abort(self) -> None:
-        """Abort an answer that has begun."""
+        """Abort a response that has begun."""
         self._channel.cut()
 
     def gone(self) -> None:
@@ -178,4 +180,5 @@ class Exchange:
 
     def _finish(self) -> None:
         self.done = True
-        self.on_gone = self.on_writable = self.on_drain = None  # they refer to this exchange
+        # The callbacks refer back to this exchange, so dropping them breaks a reference cycle.
+        self.on_gone = self.on_writable = self.on_drain = None

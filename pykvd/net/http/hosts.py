@@ -38,7 +38,7 @@ def host_of(head: Head) -> str:
 
 
 class Hosts:
-    """The host names that a listener answers to.
+    """The host names that a listener accepts in the Host header, against DNS rebinding.
 
     A `whitelist` without `*` binds all clients. Otherwise programs may use any name, and browsers
     an address, `localhost`, or a name in `whitelist` or `own`.
@@ -50,7 +50,7 @@ class Hosts:
         self._names = frozenset(name.lower() for name in names) - {ANY}
 
     def refusal(self, head: Head) -> Response | None:
-        """The answer to a request that may not use its host name; None if it may."""
+        """Return the error response if the request's host name is not allowed, else None."""
         if not (self._binds_all or _is_from_browser(head)):
             return None
         host = host_of(head)
@@ -68,18 +68,22 @@ def _is_from_browser(head: Head) -> bool:
     agent = headers.get("user-agent", "")
     if agent.startswith("Mozilla/") and "PowerShell" not in agent:
         return True
-    # Some browsers let a page replace User-Agent. None lets it remove the headers below.
-    if "origin" in headers and "upgrade" not in headers:  # WebSocket libraries send Origin too
+    # Some browsers let a page replace User-Agent, but no browser lets a page remove the Origin or
+    # Accept-Language header.
+    # Origin shows a browser, except in an upgrade request: WebSocket libraries send it too.
+    if "origin" in headers and "upgrade" not in headers:
         return True
-    # A GET of the page's own origin has no Origin.
+    # A browser's same-origin GET has no Origin header, so recognize it by Accept-Language.
     if head.method not in {"GET", "HEAD"} or "accept-language" not in headers:
         return False
-    # Programs' fetch sends Accept-Language too, but Node's with Sec-Fetch-Mode and Deno's with
-    # Brotli. Browsers send those only with TLS or to localhost, and no page can set them.
+    # The fetch() of Node and Deno sends Accept-Language too, but Node adds Sec-Fetch-Mode and Deno
+    # accepts Brotli. Browsers send these two only with TLS or to localhost, and no page can set
+    # them.
     encodings = headers.get("accept-encoding", "identity")
     if "sec-fetch-mode" in headers or "br" in encodings:
         return False
-    # A page can call itself Deno, but it turns compression off only by asking for a range.
+    # A web page can fake Deno's User-Agent, but it can turn compression off only by sending a Range
+    # header. So an uncompressed request without Range really comes from Deno.
     return not (agent.startswith("Deno/") and encodings == "identity" and "range" not in headers)
 
 

@@ -15,7 +15,7 @@ class HttpLimits:
     max_body_bytes: int = 3 << 20
     """One request body, decoded from its chunks."""
     max_pipelined_bytes: int = 64 << 10
-    """Bytes read ahead of the request that is being answered; more waits in the kernel."""
+    """Bytes read ahead of the request that is being served; more waits in the kernel."""
     head_timeout: float = 30.0
     """From the first byte of a request to the end of its headers: slow senders are cut."""
     body_timeout: float = 60.0
@@ -23,11 +23,11 @@ class HttpLimits:
     idle_timeout: float = 300.0
     """Time between two requests; longer than the usual client pools keep a connection."""
     write_timeout: float = 60.0
-    """Time after which a client is cut that reads nothing of its answer."""
+    """Time after which a client that reads nothing of its response is disconnected."""
     half_closed_timeout: float = 5.0
-    """Time for an answer after the client has closed its side, as it may have left."""
+    """Time for a response after the client has closed its side, as the client may have left."""
     linger: float = 1.0
-    """After an answer that ends the connection, time for the client to read it."""
+    """After a response that ends the connection, time for the client to read it."""
     high_water: int = 1 << 20
     """Unsent bytes above which a stream counts as slow."""
     low_water: int = 256 << 10

@@ -16,7 +16,7 @@ Headers = tuple[tuple[str, str], ...]
 
 @dataclass(frozen=True)
 class Head:
-    """Request line and headers. Equal requests share one, so it must not be changed.
+    """The request line and headers of a request. Immutable, as equal requests share the object.
 
     It does not include the `Content-Length`, in which such requests may differ.
 
@@ -80,7 +80,7 @@ def _tokens(value: str) -> list[str]:
 
 
 class Response(NamedTuple):
-    """A whole answer; its length is added when it is sent."""
+    """A whole HTTP response; its Content-Length is added when it is sent."""
 
     status: int
     headers: Headers = ()
@@ -88,18 +88,18 @@ class Response(NamedTuple):
 
 
 def text_response(status: int, body: str, extra: Headers = ()) -> Response:
-    """An answer in plain text, which browsers must not interpret as another type."""
+    """Return a plain-text response, which browsers must not interpret as another type."""
     headers = (("Content-Type", TEXT), ("X-Content-Type-Options", "nosniff"))
     return Response(status, extra + headers, body.encode())
 
 
 def not_found() -> Response:
-    """The answer for an unknown path."""
+    """Return the 404 response for an unknown path."""
     return text_response(404, "404 page not found\n")
 
 
 def method_not_allowed(*allowed: str) -> Response:
-    """The answer for a method that the path does not support."""
+    """Return the 405 response for a method that the path does not support."""
     return text_response(405, "Method Not Allowed\n", (("Allow", ", ".join(allowed)),))
 
 
@@ -113,7 +113,7 @@ def takes_gzip(accept: str) -> bool:
 
 
 def reason(status: int) -> str:
-    """The phrase of a status; gRPC gateways answer a cancelled call with nginx's 499."""
+    """Return the reason phrase of an HTTP status, including nginx's 499 for a cancelled call."""
     try:
         return HTTPStatus(status).phrase
     except ValueError:

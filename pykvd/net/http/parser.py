@@ -20,21 +20,25 @@ if TYPE_CHECKING:
 
 _VERSIONS: Final = frozenset({"1.0", "1.1"})
 _END_OF_HEAD: Final = b"\r\n\r\n"
-#: Heads remembered, and the longest of them: at most a few megabytes.
+#: The number of parsed request heads to cache, and the size of the longest head that is cached.
+#: Together they keep the cache within a few megabytes.
 _MAX_KNOWN: Final = 1024
 _MAX_KNOWN_BYTES: Final = 2048
-#: The beginning of a request line: a method and a space.
+#: Matches the beginning of an HTTP request line: a method and a space.
 _METHOD: Final = re.compile(rb"[A-Za-z-]+ \S")
 _START_BYTES: Final = 64
-#: A first line of another protocol: three or more words, the last of which is not an HTTP version.
+#: Matches the first line of a protocol other than HTTP: three or more words, the last of which is
+#: not an HTTP version.
 _FOREIGN: Final = re.compile(rb"[^ \r\n]+ [^\r\n]* (?!HTTP/)[^ \r\n]*\r?\n")
 _NO_BODY: Final = -1
-#: A body in more parts than this must have parts of this size on average.
+#: A body may come in `_FREE_PARTS` chunks of any size. With more chunks, their average size must be
+#: at least `_MIN_PART_BYTES`, because each chunk costs parsing time.
 _FREE_PARTS: Final = 500
 _MIN_PART_BYTES: Final = 512
-#: The only header in which requests of a client usually differ.
+#: Matches Content-Length, the only header in which the requests of a client usually differ.
 _LENGTH: Final = re.compile(rb"\r\n[Cc]ontent-[Ll]ength: ([0-9]{1,10})\r\n")
-#: Heads without a body by their bytes, and those with one by their bytes without the length.
+#: Caches of parsed request heads. `_plain` is for requests without a body, keyed by the head's
+#: bytes. `_sized` is for requests with a body, keyed by those bytes without the length.
 _plain: dict[bytes, Head] = {}
 _sized: dict[bytes, Head] = {}
 
@@ -53,7 +57,7 @@ class BadRequestError(Exception):
 
 
 class RequestParser:
-    """The requests of one connection, in order.
+    """Parses the bytes of one HTTP/1.1 connection into requests, in order.
 
     `feed` bytes, then call `next` until it returns None.
     """
@@ -126,7 +130,8 @@ class RequestParser:
         try:
             return self._read(self._h11, start)
         except h11.RemoteProtocolError as error:
-            drop_traceback(error)  # a frame of h11 holds the error
+            # A stack frame of h11 refers to the error, so the traceback is a reference cycle.
+            drop_traceback(error)
             if error.error_status_hint == 431:
                 raise self._head_too_large() from None
             raise BadRequestError(error.error_status_hint, str(error), self._head) from None
@@ -138,14 +143,14 @@ class RequestParser:
         return data
 
     def take_continue(self) -> bool:
-        """Whether the client waits for a 100 now; true at most once per request."""
+        """Whether the client now waits for `100 Continue`; true at most once per request."""
         if self._continued or self._head is None or not self._head.expects_continue:
             return False
         self._continued = True
         return self._body_bytes == 0
 
     def _known_request(self) -> tuple[Head, bytes] | None:
-        """The next request if its head is known; sets `_head` while its body is incomplete."""
+        """Return the next request if its head is cached; sets `_head` until the body is whole."""
         buffer = self._buffer
         end = buffer.find(_END_OF_HEAD, 0, _MAX_KNOWN_BYTES) + len(_END_OF_HEAD)
         if end < len(_END_OF_HEAD):
@@ -181,7 +186,7 @@ class RequestParser:
             del self._buffer[:count]
 
     def _read(self, connection: h11.Connection, start: bytes) -> tuple[Head, bytes] | None:
-        """Parse with h11; `start` has the beginning of the input, or is empty if h11 has it."""
+        """Parse the buffered input with h11; `start` has the first bytes of a new request only."""
         fed, self._buffer = self._buffer, b""
         if fed:
             self._start = (self._start + fed[:_START_BYTES])[:_START_BYTES]
@@ -213,7 +218,8 @@ class RequestParser:
         self._body_bytes += len(data)
         parts = len(self._body)
         if parts > _FREE_PARTS and self._body_bytes < parts * _MIN_PART_BYTES:
-            # h11 takes about fifteen microseconds for each, whatever its size.
+            # h11 takes about fifteen microseconds for each chunk, however small, so a flood of tiny
+            # chunks would block the event loop.
             raise BadRequestError(400, "the body comes in too small chunks", self._head)
         if self._body_bytes > self._limits.max_body_bytes:
             assert self._head is not None
@@ -238,7 +244,7 @@ class RequestParser:
 
 
 def _remember(start: bytes, head: Head, length: int | None) -> None:
-    """Remember this head by its bytes, if `start` has all of them.
+    """Cache a parsed head under its raw bytes, if `start` contains the whole head.
 
     This is only done if every proxy sees the same end of head and body as this parser: without bare
     line feeds, blank lines in front or a chunked body, and with one length that `_LENGTH` finds.
@@ -285,7 +291,8 @@ def _make_head(event: h11.Request) -> Head:
         value = raw_value.decode("latin-1")
         headers[name] = f"{headers[name]}, {value}" if name in headers else value
     if headers.pop("content-length", None) is not None and "transfer-encoding" in headers:
-        # The two disagree about where the next request begins (RFC 9112 6.3).
+        # Content-Length and Transfer-Encoding can disagree about where the next request begins (RFC
+        # 9112 6.3).
         raise BadRequestError(400, "both Content-Length and Transfer-Encoding")
     version = event.http_version.decode("latin-1")
     if version not in _VERSIONS:

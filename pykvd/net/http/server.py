@@ -33,7 +33,7 @@ MAX_TICK_S = 1.0
 class HttpServer:
     """Serves one application on the sockets that `transport.Server` gives it (`transport.Http`).
 
-    `application` begins the answer of an exchange; `refusal` makes the answer to an invalid or
+    `application` begins the response of an exchange; `refusal` makes the response to an invalid or
     failed request from a status, a text, and the head if there is one.
     """
 
@@ -85,7 +85,7 @@ class HttpServer:
         return self._date
 
     def make_protocol(self, peer: str) -> asyncio.Protocol:
-        """The protocol of one socket."""
+        """Make the asyncio protocol that serves HTTP/1.1 on one client socket."""
         return HttpConnection(self, peer)
 
     def open_stream(self, head: RequestHead) -> None:
@@ -94,7 +94,7 @@ class HttpServer:
         head.target = self
 
     def serve(self, exchange: Exchange) -> None:
-        """Begin the answer of an exchange; errors of the handler are answered and logged."""
+        """Pass a request to the application; a handler's exception is logged and becomes a 500."""
         try:
             self.application(exchange)
         except Exception:  # noqa: BLE001 - `explain` logs it
@@ -106,9 +106,10 @@ class HttpServer:
                 exchange.respond(self.refusal(500, text, head))
 
     async def drain(self, timeout: float) -> None:  # noqa: ASYNC109 - the contract's name
-        """Close idle connections, end endless streams, give answers `timeout` seconds, then cut.
+        """Stop gracefully: end idle connections and endless streams, and wait `timeout` at most.
 
-        Clients without a request have `FAREWELL_S` seconds to disconnect.
+        Responses that are unfinished after `timeout` seconds are aborted. Clients without a request
+        have `FAREWELL_S` seconds to disconnect.
         """
         self.draining = True
         for connection in list(self._connections):
@@ -123,13 +124,13 @@ class HttpServer:
         await self.close()
 
     async def close(self) -> None:
-        """Cut all connections; returns when they are gone."""
+        """Abort all connections, and return when they are closed."""
         self.draining = True
         for connection in list(self._connections):
             connection.cut()
         await self._empty.wait()
 
-    # For the connections.
+    # The methods that each `HttpConnection` calls on its server.
 
     def admit(self, connection: HttpConnection) -> None:
         """Register a connection."""

@@ -1,6 +1,6 @@
 """Requests on HTTP/2 that are not gRPC calls, as from browsers over TLS and `curl --http2`.
 
-The same application answers them as those of HTTP/1.1; `pykvd.net.transport` handles frames,
+The same application serves them as those of HTTP/1.1; `pykvd.net.transport` handles frames,
 windows and header compression.
 """
 
@@ -21,13 +21,14 @@ if TYPE_CHECKING:
     from pykvd.net.transport.request import RequestHead
 
 _MAX_BLOCK_BYTES: Final = 16_384
-#: A body that is too large is still read up to this multiple of the limit.
+#: A body that is too large is still read, up to this multiple of the limit, before it is refused:
+#: clients treat the early end of a stream as a failed connection.
 _DRAIN_FACTOR: Final = 16
 _BODILESS: Final = frozenset({204, 304})
 
 
 class HttpStream(Http2Stream):
-    """One request and its answer; `head.target` is the HTTP server."""
+    """One non-gRPC request on HTTP/2, and its response; `head.target` is the HTTP server."""
 
     __slots__ = (
         "_body",
@@ -50,11 +51,12 @@ class HttpStream(Http2Stream):
         self._request = _make_head(head, timeout)
         self._body = bytearray()
         self._received = self._kept = 0
-        #: Until its answer is complete: it refers to this stream.
+        #: The exchange is kept only until its response is complete, because the exchange refers
+        #: back to this stream.
         self._exchange: Exchange | None = None
         self._served = self._is_endless = False
 
-    # For the exchange.
+    # The methods through which an `Exchange` sends its response.
 
     @property
     def peer(self) -> str:
@@ -72,7 +74,7 @@ class HttpStream(Http2Stream):
         return self.queued_bytes
 
     def answer(self, response: Response, extra: Headers) -> None:
-        """Send a whole answer."""
+        """Send a whole response, with the `extra` headers in front of its own."""
         self._exchange = None
         status, headers, body = response
         if status not in _BODILESS:
@@ -84,16 +86,16 @@ class HttpStream(Http2Stream):
             self.send_trailers(b"")
 
     def hold(self, size: int) -> None:
-        """As `Exchange.hold`."""
+        """Count `size` bytes that the handler keeps for the response as this client's memory."""
         self.connection.queued_bytes += size - self._kept
         self._kept = size
 
     def begin(self, status: int, headers: Headers) -> None:
-        """Send the head of a long answer."""
+        """Send the status and headers of a streamed response."""
         self._send_head(status, headers, end=False)
 
     def send(self, data: bytes) -> None:
-        """Send a part of a long answer."""
+        """Send a part of a streamed response."""
         if self._kept:
             self.connection.passed_on += len(data)
         self.send_data(b"", data)
@@ -101,14 +103,14 @@ class HttpStream(Http2Stream):
             self.congested = True
 
     def end(self, last: bytes) -> None:
-        """End a long answer."""
+        """End a streamed response."""
         self._exchange = None
         del last
         self.hold(0)
         self.send_trailers(b"")
 
     def cut(self) -> None:
-        """Abort the answer."""
+        """Abort the response by resetting the stream."""
         self.hold(0)
         if not self.released:
             self.connection.reset_stream(self, ErrorCode.INTERNAL_ERROR)
@@ -127,13 +129,13 @@ class HttpStream(Http2Stream):
         return True
 
     def _end(self) -> None:
-        """END_STREAM on an empty DATA frame: there are no trailers."""
+        """End the response with END_STREAM on an empty DATA frame, as there are no trailers."""
         self.connection.append(
             frames.frame_header(0, frames.DATA, frames.END_STREAM, self.stream_id)
         )
         self.connection.finish_stream(self)
 
-    # Called by the connection.
+    # The hooks that the HTTP/2 connection calls on its streams.
 
     def data_received(self, buffer: bytes, start: int, stop: int, ended: bool) -> None:
         """Gather the body; serve the request when it is complete.
@@ -181,17 +183,17 @@ class HttpStream(Http2Stream):
 
     @property
     def held(self) -> int:
-        """As `Http2Stream.held`, with the beginning of a body and what the handler holds."""
+        """The bytes of queued output, of an incomplete body, and of what the handler keeps."""
         return super().held + len(self._body) + self._kept
 
     @property
     def has_begun(self) -> bool:
-        """As `Http2Stream.has_begun`; nothing is held of a body that is too large."""
+        """Whether a part of the body has arrived, even if it was dropped as too large."""
         return self._received > 0
 
     @property
     def missing(self) -> int:
-        """As `Http2Stream.missing`, by the length in the headers."""
+        """The bytes of the body that have yet to arrive, according to Content-Length."""
         length = self._request.headers.get("content-length", "")
         if not (length.isascii() and length.isdigit() and len(length) < 10):
             return super().missing
@@ -199,11 +201,11 @@ class HttpStream(Http2Stream):
 
     @property
     def answered(self) -> bool:
-        """As `Http2Stream.answered`."""
+        """Whether the response has begun."""
         return self._served and (self._exchange is None or self._exchange.started)
 
     def give_up(self, reason: str) -> None:
-        """Refuse a request that is not complete; cut an answer."""
+        """Free memory: refuse an incomplete request, or reset a stream that is being served."""
         if not self._served:
             refusal = self._server.refusal(503, reason, self._request)
             self._make_exchange(b"").respond(refusal)
@@ -219,7 +221,7 @@ class HttpStream(Http2Stream):
                 self._exchange.on_writable()
 
     def server_stops(self) -> bool:
-        """As `Http2Stream.server_stops`."""
+        """End the response if it is endless; returns whether the stopping server must wait."""
         exchange = self._exchange
         if exchange is not None and exchange.on_drain is not None:
             self._is_endless = True
@@ -227,7 +229,7 @@ class HttpStream(Http2Stream):
         return not self._is_endless
 
     def deadline_passed(self) -> None:
-        """Do nothing: the handler enforces the deadline of such requests."""
+        """Do nothing: the handler enforces the deadline of a request that is not gRPC."""
 
     def aborted(self) -> None:
         """Handle a reset by the client, or a lost connection."""

@@ -14,9 +14,9 @@ _tasks = Tasks()
 
 
 def async_handler(answer: Callable[[Exchange], Awaitable[Response | None]]) -> Handler:
-    """A handler that runs this coroutine function in a task; a client that leaves cancels it.
+    """Make a handler that runs a coroutine function in a task, cancelled if the client leaves.
 
-    Without a response the function has begun an answer that others will end.
+    If the function returns None, it has begun a response that other code will end.
     """
 
     async def run(exchange: Exchange) -> None:

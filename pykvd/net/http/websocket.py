@@ -20,16 +20,18 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
 VERSION: Final = "13"
-#: Input that is decoded at once; the rest stays with the connection, which bounds it.
+#: The most bytes of input that are decoded at once. The rest stays in the HTTP connection's buffer,
+#: which is bounded.
 READ_BYTES: Final = 16 << 10
-#: Sixteen bytes in base64.
+#: A valid Sec-WebSocket-Key header: sixteen bytes in base64.
 _KEY: Final = re.compile(r"[A-Za-z0-9+/]{22}==")
-#: Browsers cannot set headers, so they offer the subprotocols `Bearer` and the token, as with etcd.
+#: Browsers cannot set headers on a WebSocket. So, as with etcd, they send the auth token by
+#: offering two subprotocols: `Bearer` and the token.
 _BEARER: Final = "Bearer"
 
 
 def accept(request: Exchange) -> WebSocket | None:
-    """Complete the opening handshake; a wrong one is answered with 400, and gives None."""
+    """Complete a WebSocket handshake; for an invalid handshake, send 400 and return None."""
     head = request.head
     connection = request.channel
     options = {each.strip() for each in head.headers.get("connection", "").lower().split(",")}
@@ -47,10 +49,12 @@ def accept(request: Exchange) -> WebSocket | None:
 
 
 class WebSocket:
-    """An open socket, and the `Channel` of `exchange`: each line of its answer is a text message.
+    """An open WebSocket, which sends each line of `exchange`'s response as a text message.
 
-    on_message: gets each whole message of the client.
-    waits: says whether no message is wanted now; call `wake` when that changes.
+    It is the `Channel` of `exchange`. The handler assigns:
+
+    - on_message: gets each whole message of the client.
+    - waits: says whether no message is wanted now; call `wake` when that changes.
     """
 
     def __init__(self, request: Exchange, connection: HttpConnection) -> None:
@@ -74,7 +78,7 @@ class WebSocket:
         request.on_drain = self._drain
 
     def _open(self, head: Head) -> Head:
-        """Answer the handshake; returns the head of the request inside."""
+        """Accept the handshake, and return the head of the POST that the WebSocket stands for."""
         proof = generate_accept_token(head.headers["sec-websocket-key"].encode()).decode()
         answer: Headers = (
             ("Upgrade", "websocket"),
@@ -90,7 +94,7 @@ class WebSocket:
         self._connection.switch(answer, self._take_event)
         return replace(head, method="POST", version="websocket", headers=headers)
 
-    # Input
+    # Handling the frames that the client sends.
 
     def _take_event(self) -> bool:
         """Handle one frame or a part of it; returns whether more may follow."""
@@ -106,7 +110,8 @@ class WebSocket:
                 self._take_part(part.data, last=part.message_finished)
             case events.Ping() as ping:
                 self._write(ping.response())
-            case events.CloseConnection() as close:  # also stands for a broken frame
+            case events.CloseConnection() as close:
+                # wsproto also reports a broken frame as a CloseConnection event.
                 self._close(close.response())
         return True
 
@@ -130,16 +135,16 @@ class WebSocket:
         if self.exchange.on_drain is not None:
             self.exchange.on_drain()
 
-    # Channel
+    # The `Channel` methods, through which the exchange sends its response.
 
     @property
     def congested(self) -> bool:
-        """As `Exchange.congested`."""
+        """Whether the client reads so slowly that the handler should pause sending."""
         return self._connection.congested
 
     @property
     def unsent(self) -> int:
-        """As `Exchange.buffered`."""
+        """The bytes of the response that the kernel has not accepted yet."""
         return self._connection.unsent
 
     def answer(self, response: Response, extra: Headers) -> None:
@@ -150,12 +155,12 @@ class WebSocket:
         self.end(b"")
 
     def hold(self, size: int) -> None:
-        """As `Exchange.hold`; an incomplete message counts too."""
+        """Count `size` bytes of the handler, and an incomplete message, as this client's memory."""
         self._held = size
         self._request.hold(size + len(self._message))
 
     def begin(self, status: int, headers: Headers) -> None:
-        """Do nothing: the handshake was the head."""
+        """Do nothing: the WebSocket handshake has already sent the status and headers."""
 
     def send(self, data: bytes) -> None:
         """Send a line, or a part of one that ends between two characters."""

@@ -50,7 +50,7 @@ class Handshakes:
     def __init__(
         self, limit: int, timeout: float, may_keep: Callable[[TlsLayer, int], bool]
     ) -> None:
-        """`timeout`: seconds from the connection to the end of the handshake."""
+        """Allow `limit` handshakes at a time, each for `timeout` seconds after its connect."""
         self._may_keep = may_keep
         self._limit = limit
         self._timeout = timeout
@@ -60,7 +60,8 @@ class Handshakes:
         self._queue: deque[TlsLayer] = deque()
         self._timer: asyncio.TimerHandle | None = None
         self._closed = False
-        #: Called for each handshake that is dropped because of the limit or the timeout.
+        #: Called for each handshake that is dropped because of the limit or the timeout. The gRPC
+        #: `Server` assigns it, to count these handshakes.
         self.exceeded: Callable[[], None] = lambda: None
 
     def __len__(self) -> int:
@@ -92,7 +93,7 @@ class Handshakes:
         self._queue.append(layer)
 
     def wait_for(self, layer: TlsLayer, task: asyncio.Task[None]) -> None:
-        """Run a check of the connection in a task, which ends with the handshake."""
+        """Record the task that checks the connection; it is cancelled when the handshake ends."""
         self._open[layer].look_up = task
 
     def done(self, layer: TlsLayer) -> None:
@@ -152,7 +153,7 @@ class Handshakes:
 
 
 class Acceptor:
-    """Makes TLS connections of one listener's sockets. `make` is the factory of `create_server`."""
+    """Runs the TLS handshakes of one listener. Pass `make` to `create_server` as the factory."""
 
     def __init__(
         self,
@@ -161,7 +162,7 @@ class Acceptor:
         handshakes: Handshakes,
         on_certificate: Callable[[str, float, bytes], Callable[[], None]],
     ) -> None:
-        """`make_protocol` makes the protocol of each accepted connection.
+        """Accept TLS with `tls`; `make_protocol` makes the protocol of each accepted connection.
 
         `on_certificate` gets a client's name, its expiry and the DER of the CA that was trusted,
         and returns what to call when the client is gone.
@@ -176,7 +177,7 @@ class Acceptor:
         """The protocol for a new socket."""
         return TlsLayer(self)
 
-    # Handshaker.
+    # The `Handshaker` methods, which a connection's `TlsLayer` calls.
 
     def connected(self, layer: TlsLayer) -> None:
         """Start the handshake of a new socket."""
@@ -247,7 +248,7 @@ class _Journal:
         self._suppressed = 0
 
     def note(self, layer: TlsLayer, error: str) -> None:
-        """Write one line, in etcd's words."""
+        """Log one rejected connection, in the words of etcd's log."""
         second = int(asyncio.get_running_loop().time())
         if second != self._second:
             self._second = second

@@ -17,9 +17,11 @@ if TYPE_CHECKING:
 
     from pykvd.net.tls.certificate import PeerCertificate
 
-#: Seconds after which the reverse look-up begins even if a forward one has not ended.
+#: Seconds after which the reverse DNS lookup of a peer begins, even if the forward lookups have not
+#: ended.
 FORWARD_FIRST_S = 0.5
-#: Seconds for a look-up: less than for the handshake, whose timeout would not name DNS.
+#: The timeout of a DNS lookup, in seconds. It is shorter than the handshake's timeout, whose error
+#: would not show that DNS was the cause.
 LOOKUP_S = 8.0
 
 
@@ -54,7 +56,7 @@ async def check_names(names: Iterable[str], address: str) -> None:
 
 
 async def _any_matches(names: list[str], address: str, errors: list[DnsError]) -> bool:
-    """Look all names up at once, so that one without an answer delays no other."""
+    """Whether any name matches the address; all resolve at once, so none delays another."""
     exact = (name for name in names if name and not name.startswith("*."))
     forwards = [asyncio.create_task(_leads_to(name, address, errors)) for name in exact]
     checks = [*forwards, asyncio.create_task(_leads_back(names, address, errors, forwards))]

@@ -56,7 +56,8 @@ def _read(fields: Any, chain: tuple[bytes, ...]) -> PeerCertificate:
             if key == "commonName":
                 common_name = value
     names = fields.get("subjectAltName", ())
-    # The chain ends at the first trusted CA, so the other end has sent all CAs before that one.
+    # The chain ends at the first trusted CA, so all CAs before it are intermediates that the other
+    # end has sent. Their expiry counts too.
     ends = [each.expires for each in parse_all(chain[1:-1])]
     ends.append(ssl.cert_time_to_seconds(fields["notAfter"]))
     return PeerCertificate(
@@ -73,6 +74,6 @@ def _read(fields: Any, chain: tuple[bytes, ...]) -> PeerCertificate:
 
 
 def _check_dates(connection: ssl.SSLObject, fields: Any) -> None:
-    """Check the expiry: a resumed session was verified long ago."""
+    """Reject a resumed session whose certificate has expired since it was verified."""
     if connection.session_reused and ssl.cert_time_to_seconds(fields["notAfter"]) < time.time():
         raise ValueError("x509: certificate has expired or is not yet valid")

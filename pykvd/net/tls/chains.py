@@ -1,4 +1,4 @@
-"""Finds the CAs of a file on which connections depend; a rotation may have left others in it."""
+"""Finds which CAs of a trusted-CA file are in use; a rotation may have left unused CAs there."""
 
 from __future__ import annotations
 
@@ -38,12 +38,13 @@ def _issuer(certificate: Certificate, cas: Sequence[Certificate]) -> Certificate
 
 
 def _present_form(anchor: Certificate, cas: Sequence[Certificate]) -> Certificate | None:
-    """The CA with this name and key, which may have been reissued; None if it was dropped."""
+    """Return the CA with the anchor's name and key, maybe reissued; None if it was removed."""
     named = (each for each in cas if each.subject == anchor.subject)
     return next((each for each in named if each.key == anchor.key), None)
 
 
-@lru_cache(maxsize=256)  # each scrape of the metrics asks again
+# The result is cached, because each scrape of the metrics checks the same signatures again.
+@lru_cache(maxsize=256)
 def _is_signed_by(certificate: Certificate, issuer: Certificate) -> bool:
     from cryptography import exceptions, x509  # noqa: PLC0415 - heavy, and only with TLS
 

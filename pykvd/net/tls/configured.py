@@ -22,9 +22,10 @@ _log = get_logger("tls")
 
 
 class MemberTls(NamedTuple):
-    """TLS of one member: for both kinds of listeners, None without a certificate, and as client.
+    """A member's TLS: for client listeners, for peer listeners, and for dialling its peers.
 
-    The listeners for clients include those for HTTP and for metrics.
+    `clients` and `peers` are None without a certificate. The listeners for clients include those
+    for HTTP and for metrics.
     """
 
     clients: TlsServer | None
@@ -32,13 +33,13 @@ class MemberTls(NamedTuple):
     dialler: TlsClient
 
     def loaded_files(self) -> list[LoadedFile]:
-        """What the next connections of this process would use."""
+        """Return the state of the TLS files that the next connections of this process would use."""
         ends = (self.clients, self.peers, self.dialler)
         return [file for end in ends if end for file in end.loaded_files()]
 
 
 def member_tls(config: Config, data_dir: Path | None = None) -> MemberTls:
-    """Set up TLS from the options; `data_dir` is the held path of --data-dir.
+    """Set up TLS from the options; `data_dir` is the pinned path of --data-dir.
 
     Raises TlsError if a file cannot be read or generated, or a URL needs one that is missing.
     """
@@ -72,7 +73,8 @@ def _client_server(config: Config, fixtures: Path) -> TlsServer | None:
     _warn_of_plain("client", settings, urls)
     _check_urls(settings, urls, config.listen_metrics_urls)
     if settings.client_cert_file:
-        # The JSON gateway opens no TLS connection, but bad files are reported as etcd reports them.
+        # The JSON gateway opens no TLS connection. Load the client certificate anyway, so that bad
+        # files are reported as etcd reports them.
         TlsClient(settings)
     return _server(settings, "client")
 
@@ -88,7 +90,8 @@ def _peer_settings(config: Config, fixtures: Path) -> TlsSettings:
         crl_file=config.peer_crl_file,
         allowed_cns=config.peer_cert_allowed_cn,
         allowed_hostnames=config.peer_cert_allowed_hostname,
-        # A public CA would sign anyone's certificate for the hosts named by DNS.
+        # Without a private CA, require the discovery domain in a peer's certificate. A public CA
+        # would sign anyone's certificate for the hosts that the DNS records name.
         server_name="" if config.peer_trusted_ca_file else config.discovery_srv.rstrip("."),
         check_client_address=not config.peer_skip_client_san_verification,
         cipher_suites=config.cipher_suites,

@@ -28,15 +28,15 @@ _log = get_logger("tls")
 
 
 class RevocationList:
-    """The lists in a file. The issuer of a certificate and a list's signature are ignored."""
+    """The revoked serial numbers of a CRL file. Issuers and the list's signature are ignored."""
 
     def __init__(self, path: str) -> None:
         """Read the file, PEM or DER. Raises TlsError."""
-        # Every certificate is refused while the list cannot be read.
+        # Fail closed: every certificate is refused while the revocation list cannot be read.
         self._revoked = Reloaded((path,), lambda: _read_revoked(path), keep_last_good=False)
 
     def file(self, flag: str) -> LoadedFile:
-        """What the next connection would be checked against."""
+        """Return the state of the CRL file against which the next connection would be checked."""
         try:
             return LoadedFile(flag, fingerprint=self._revoked.get().fingerprint)
         except TlsError:
@@ -82,7 +82,8 @@ def _pem_lists(data: bytes) -> list[bytes]:
     lists = [_PEM_BEGIN + rest for rest in data.split(_PEM_BEGIN)[1:]]
     if len(lists) != data.count(_PEM_END):
         raise ValueError("a list lacks its BEGIN or END line")
-    return lists or [data]  # the parser says what such a file has instead
+    # If the file has no list, pass all of it on, so that the parser's error says what it contains.
+    return lists or [data]
 
 
 def serial_number(certificate: bytes) -> int:
@@ -120,7 +121,7 @@ class _End:
 
 
 class TlsServer(_End):
-    """TLS of listeners. `kind`, `client` or `peer`, is used in log lines."""
+    """The TLS context and client checks of listeners. `kind` (`client`, `peer`) is for logs."""
 
     def __init__(self, settings: TlsSettings, kind: str) -> None:
         """Read the files. Raises TlsError."""
@@ -131,7 +132,7 @@ class TlsServer(_End):
         )
 
     def loaded_files(self) -> list[LoadedFile]:
-        """What the next connection would use."""
+        """Return the state of the TLS files that the next accepted connection would use."""
         files = self._context.files()
         if self._revoked and self.settings.verifies_clients:
             files.append(self._revoked.file(f"{self.kind}-crl-file"))
@@ -160,7 +161,7 @@ class TlsServer(_End):
 
 
 class TlsClient(_End):
-    """TLS of outgoing connections."""
+    """The TLS context and server checks of outgoing connections."""
 
     def __init__(self, settings: TlsSettings) -> None:
         """Read the files. Raises TlsError."""
@@ -172,7 +173,8 @@ class TlsClient(_End):
     def context(self) -> ssl.SSLContext:
         """The context for the next connection, with the present content of the files."""
         if self._context is None:
-            # Reading the system's CAs takes a while, so wait for the first connection.
+            # Reading the system's CAs takes a while, so the context is not made until a connection
+            # needs it.
             settings = self.settings
             self._context = _reloaded_context(
                 lambda: client_context(settings), settings, "peer-", as_client=True
@@ -180,7 +182,7 @@ class TlsClient(_End):
         return self._context.get()
 
     def loaded_files(self) -> list[LoadedFile]:
-        """What the next connection to a peer would use."""
+        """Return the state of the TLS files that the next connection to a peer would use."""
         files = self._context.files() if self._context else []
         if self._revoked and not self.settings.self_signed:
             files.append(self._revoked.file("peer-crl-file"))
@@ -200,7 +202,7 @@ def _reloaded_context(
     *,
     as_client: bool = False,
 ) -> ReloadedContext:
-    """A context whose files are named by their flags, which begin with `prefix`."""
+    """Make a reloading context that reports its files by flag name, beginning with `prefix`."""
     if as_client and settings.client_cert_file:
         certificate = {f"{prefix}client-cert-file": settings.client_cert_file}
         key = {f"{prefix}client-key-file": settings.client_key_file}
@@ -215,7 +217,7 @@ def _reloaded_context(
 
 
 class Dialler:
-    """Runs one handshake. Connect with a `TlsLayer` of it, then await `handshake`."""
+    """Runs a client's TLS handshake. Connect with `TlsLayer(dialler)`, then await `handshake`."""
 
     def __init__(self, tls: TlsClient, hostname: str) -> None:
         """The certificate must be valid for `hostname`, unless `tls` has another name."""
@@ -237,7 +239,7 @@ class Dialler:
             raise TlsError("tls: handshake failed: EOF")
         layer.attach(protocol)
 
-    # Handshaker.
+    # The `Handshaker` methods, which the connection's `TlsLayer` calls.
 
     def connected(self, layer: TlsLayer) -> None:
         """Start the handshake on the connected socket."""
@@ -268,4 +270,6 @@ class Dialler:
         if not self._done.done():
             drop_traceback(error)
             self._done.set_exception(error)
-            self._done.exception()  # the caller may have given up already
+            # Mark the exception as retrieved: the caller may have given up, and asyncio would log
+            # it.
+            self._done.exception()

@@ -21,7 +21,7 @@ _REASONS = {
     "TLSV1_ALERT_PROTOCOL_VERSION": "remote error: tls: protocol version not supported",
     "TLSV13_ALERT_CERTIFICATE_REQUIRED": "remote error: tls: certificate required",
 }
-#: Numbers of the same alerts, without names in OpenSSL before 3.2.
+#: Another name under which OpenSSL before 3.2 may report an alert of `_REASONS`.
 _ALERTS = {
     "TLSV1_ALERT_CERTIFICATE_REQUIRED": _REASONS["TLSV13_ALERT_CERTIFICATE_REQUIRED"],
 }
@@ -54,7 +54,8 @@ def reason(error: BaseException) -> str:
         text = _VERIFICATION.get(error.verify_code) or f"x509: {error.verify_message}"
         return f"tls: failed to verify certificate: {text}"
     if isinstance(error, ssl.SSLZeroReturnError):
-        return "EOF"  # Python 3.11.2 raises it for an abrupt end too
+        # Python 3.11.2 raises SSLZeroReturnError for an abrupt end of the connection too.
+        return "EOF"
     if isinstance(error, ssl.SSLError):
         name = error.reason or ""
         return _REASONS.get(name) or _ALERTS.get(name) or f"tls: {error.reason or error.strerror}"

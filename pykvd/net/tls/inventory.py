@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
     from pykvd.config import Config
 
-#: OpenSSL's security level 2, which Python sets, refuses shorter keys.
+#: The shortest usable RSA key. OpenSSL's security level 2, which Python sets, refuses shorter keys.
 MIN_RSA_BITS: Final = 2048
 _OPTIONS: Final = ("cert_file", "client_cert_file", "trusted_ca_file")
 
@@ -35,7 +35,8 @@ class Certificate(NamedTuple):
     serial: str
     expires: float
     key: bytes
-    #: Why connections that depend on it fail; empty if they do not.
+    #: Why OpenSSL refuses connections that depend on this certificate; empty if it is strong
+    #: enough.
     weakness: str
 
 
@@ -50,17 +51,19 @@ def member_files(config: Config) -> dict[str, str]:
 
 
 def parse_all(certificates: Iterable[bytes]) -> list[Certificate]:
-    """Parse certificates in DER. Skips malformed ones: loading reports those."""
+    """Parse certificates in DER. Malformed certificates are skipped: loading them reports them."""
     return [each for each in map(_parse, certificates) if each is not None]
 
 
-@lru_cache(maxsize=1024)  # each scrape of the metrics asks again
+# The result is cached, because each scrape of the metrics parses the same certificates again.
+@lru_cache(maxsize=1024)
 def _parse(der: bytes) -> Certificate | None:
     from cryptography import exceptions, x509  # noqa: PLC0415 - heavy, and only with TLS
     from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat  # noqa: PLC0415
 
     try:
-        # Bundles of public CAs have certificates whose form the library warns of.
+        # Bundles of public CAs contain irregular certificates, for which `cryptography` would print
+        # warnings.
         with warnings.catch_warnings(action="ignore"):
             found = x509.load_der_x509_certificate(der)
             return Certificate(
@@ -91,7 +94,7 @@ def _weakness(certificate: x509.Certificate) -> str:
 
 
 def check_strength(files: Mapping[str, str]) -> None:
-    """Log weak certificates; raises TlsError if the server itself would present one."""
+    """Log a warning for a weak CA; raise TlsError if the server's own certificate is weak."""
     for flag, path in files.items():
         for each in parse_all(read_certificates(path)):
             if each.weakness:

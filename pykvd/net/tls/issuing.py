@@ -40,7 +40,7 @@ def draft(
     purposes: list[x509.ObjectIdentifier],
     hosts: Iterable[str] = (),
 ) -> x509.CertificateBuilder:
-    """A certificate that lacks only its issuer; without `purposes` that of a CA.
+    """Build a certificate that lacks only its issuer; without `purposes` it is a CA certificate.
 
     `hosts` are the names and IP addresses for which it is valid. Raises ValueError.
     """

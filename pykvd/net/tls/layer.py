@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 RECORD_BYTES = 16 << 10
 """Most bytes in one record (RFC 8446 5.1)."""
 UNASKED_BYTES = 1 << 10
-"""Most bytes of answers to key updates (about forty answers) for a client that sends no data.
+"""Most bytes of responses to key updates (about forty) for a client that sends no data.
 
 They would fill memory if the client does not read them.
 """
@@ -43,7 +43,7 @@ class Handshaker(Protocol):
 
 
 class TlsLayer(asyncio.Transport, asyncio.Protocol):
-    """A connection: the protocol of its socket, and the transport of the attached protocol.
+    """Encrypts a connection: it is the socket's protocol, and the attached protocol's transport.
 
     Invariant: encrypted data is passed to the socket before a method returns, so there is no other
     write buffer.
@@ -75,7 +75,7 @@ class TlsLayer(asyncio.Transport, asyncio.Protocol):
         self._ended = False
         self._cut: asyncio.TimerHandle | None = None
 
-    # For the handshaker.
+    # The methods that the `Handshaker` calls to run the handshake.
 
     @property
     def ssl_object(self) -> ssl.SSLObject:
@@ -83,7 +83,7 @@ class TlsLayer(asyncio.Transport, asyncio.Protocol):
         return self._object
 
     def wrap(self, context: ssl.SSLContext, *, server_side: bool, hostname: str = "") -> None:
-        """Choose the context and the side. Raises TlsError for an impossible host name."""
+        """Set up TLS as a server or a client. Raises TlsError for an invalid host name."""
         try:
             self._object = context.wrap_bio(
                 self._incoming, self._outgoing, server_side, hostname or None
@@ -103,8 +103,10 @@ class TlsLayer(asyncio.Transport, asyncio.Protocol):
         except (OSError, ValueError) as error:
             raise TlsError(reason(error)) from error
         finally:
-            self._flush()  # OpenSSL may have an alert to send
-        # The certificate has passed our checks, so records can skip two wrappers in Python.
+            # Flush even after a failure, because OpenSSL may have an alert to send.
+            self._flush()
+        # The handshake is complete, so for speed read and write through the C object directly,
+        # without the two Python wrappers of `ssl.SSLObject`.
         native = cast("Any", self._object)._sslobj
         self._encrypt = native.write
         self._decrypt = native.read
@@ -133,7 +135,7 @@ class TlsLayer(asyncio.Transport, asyncio.Protocol):
         self._error = error
         self.abort()
 
-    # asyncio.Protocol, towards the socket.
+    # The methods of asyncio.Protocol, which the underlying socket calls.
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Keep the socket and notify the handshaker."""
@@ -192,7 +194,7 @@ class TlsLayer(asyncio.Transport, asyncio.Protocol):
             del self._object, self._encrypt, self._decrypt
         self._incoming = self._outgoing = ssl.MemoryBIO()
 
-    # Records.
+    # Decrypting TLS records and sending OpenSSL's own messages.
 
     def _read(self) -> None:
         """Decrypt all complete records and pass them on together."""
@@ -201,8 +203,8 @@ class TlsLayer(asyncio.Transport, asyncio.Protocol):
         chunks = []
         closed = False
         try:
-            # Each read returns a whole record, so no decrypted data remains. One more read without
-            # pending data would raise, which costs more than a read.
+            # Each read returns a whole TLS record, so no decrypted data stays behind in OpenSSL.
+            # Stop when no input is pending: another read would raise, which costs more than a read.
             while incoming.pending:
                 chunk = decrypt(RECORD_BYTES)
                 if not chunk:
@@ -226,7 +228,7 @@ class TlsLayer(asyncio.Transport, asyncio.Protocol):
             self.close()
 
     def _answer(self) -> None:
-        """Send OpenSSL's own messages, which are answers to key updates, in a limited number."""
+        """Send OpenSSL's responses to key updates; drop a client that causes too many of them."""
         self._unasked += self._outgoing.pending
         self._flush()
         if self._unasked > UNASKED_BYTES:
@@ -243,7 +245,7 @@ class TlsLayer(asyncio.Transport, asyncio.Protocol):
         self._flush()
         self._socket.close()
 
-    # asyncio.Transport, towards the protocol.
+    # The methods of asyncio.Transport, which the attached protocol calls.
 
     def write(self, data: bytes | bytearray | memoryview) -> None:
         """Encrypt and send."""
@@ -251,7 +253,8 @@ class TlsLayer(asyncio.Transport, asyncio.Protocol):
             return
         try:
             size = self._encrypt(data)
-            if size < len(data):  # one record a call
+            # OpenSSL may encrypt only one record per call, so loop until all data is written.
+            if size < len(data):
                 view = memoryview(data)
                 while size < len(view):
                     size += self._encrypt(view[size:])
@@ -276,7 +279,8 @@ class TlsLayer(asyncio.Transport, asyncio.Protocol):
     def _end_output(self) -> None:
         try:
             self._socket.write_eof()
-        except OSError:  # the other end has reset the connection
+        except OSError:
+            # Closing our direction fails if the other end has already reset the connection.
             self._socket.abort()
 
     def close(self) -> None:
@@ -292,7 +296,8 @@ class TlsLayer(asyncio.Transport, asyncio.Protocol):
         self._socket.abort()
 
     def _say_goodbye(self) -> None:
-        # The other end has not sent its close_notify yet, or never will.
+        # `unwrap` sends our close_notify, and then raises because the other end's close_notify has
+        # not arrived, and may never arrive. That error is harmless.
         with contextlib.suppress(OSError, ValueError):
             self._object.unwrap()
         self._flush()

@@ -1,4 +1,4 @@
-"""What a process has loaded from its TLS files. After a failed renewal the files differ from it."""
+"""Tracks what a process has loaded from its TLS files, which differs after a failed renewal."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ _BLOCK: Final = re.compile(rb"-----BEGIN CERTIFICATE-----(.+?)-----END CERTIFICA
 
 
 class LoadedFile(NamedTuple):
-    """What is in use from the file of a flag. It has nothing of a private key.
+    """What a process has loaded from the TLS file of one flag. It never includes a private key.
 
     flag: the flag's name, without the leading dashes.
     reload_failed: the file has changed, and its new content is not in use.
@@ -35,7 +35,7 @@ class LoadedFile(NamedTuple):
 
 
 class ReloadedContext:
-    """A TLS context that follows its files, and remembers the certificates that it was made of."""
+    """A TLS context that is rebuilt when its files change, and remembers its certificates."""
 
     def __init__(
         self,
@@ -57,7 +57,7 @@ class ReloadedContext:
         return context
 
     def files(self) -> list[LoadedFile]:
-        """What the next connection would use; like a connection, this loads changed files."""
+        """Return the state of the files for the next connection, after loading changed files."""
         _, files = self._reloaded.get()
         failed = self._reloaded.failed_paths
         return [
@@ -72,7 +72,8 @@ class ReloadedContext:
 def _load(
     make: Callable[[], ssl.SSLContext], certificate_paths: Mapping[str, str]
 ) -> tuple[ssl.SSLContext, list[LoadedFile]]:
-    # Read before OpenSSL does, so that a renewal in between is not reported too early.
+    # Read the certificates before OpenSSL does. If they are renewed in between, the report then
+    # shows the old certificates, rather than new ones that are not in use.
     files = []
     for flag, path in certificate_paths.items():
         found = read_certificates(path)
@@ -91,5 +92,5 @@ def read_certificates(path: str) -> tuple[bytes, ...]:
 
 
 def fingerprint(items: Iterable[bytes]) -> str:
-    """A short name for a set of public items, whatever their order."""
+    """Return a short hash of a set of public items, independent of their order."""
     return sha256(b"\n".join(sorted(items))).hexdigest()[:12]

@@ -19,7 +19,7 @@ _log = get_logger("tls")
 
 
 class Reloaded(Generic[T]):
-    """Checks its files with `stat` in every `get`, so that no signal or watcher is needed."""
+    """A value loaded from files. Each `get` checks them with `stat`, and reloads after a change."""
 
     def __init__(
         self, paths: tuple[str, ...], load: Callable[[], T], *, keep_last_good: bool
@@ -40,11 +40,14 @@ class Reloaded(Generic[T]):
 
     def get(self) -> T:
         """Return the value for the present files. Raises TlsError."""
-        # Taken before reading: if the files change in between, they are read again next time.
+        # Stat the files before reading them: if they change in between, the next call reads them
+        # again.
         stamp = list(map(pem.stamp, self._paths))
         self.failed_paths = ()
         if stamp == self._stamp:
-            self._complaint = ""  # a link may point to the former files again
+            # The files match the loaded value, perhaps because a symbolic link was switched back.
+            # Forget the last error, so that it is logged again if it recurs.
+            self._complaint = ""
             return self._value
         try:
             self._value = self._load()
@@ -90,5 +93,6 @@ def file_errors(path: str) -> Iterator[None]:
         raise TlsError(f"read {error.filename}: is a directory") from None
     except OSError as error:
         raise TlsError(f"open {error.filename or path}: {reason(error)}") from None
-    except ValueError as error:  # a null byte
+    except ValueError as error:
+        # Opening a path that contains a null byte raises ValueError.
         raise TlsError(f"open {path}: {error}") from None

@@ -21,8 +21,8 @@ if TYPE_CHECKING:
     from pathlib import Path
 
 _DAYS_A_YEAR = 365
-#: A start replaces a pair that ends within this time. It is a day more than the doctor's warning,
-#: so that the restart which the doctor advises clears the finding although clocks differ.
+#: At startup, a generated certificate that expires within this time is replaced. The doctor warns a
+#: day later than this, so the restart that it advises renews the certificate even if clocks differ.
 RENEW_BEFORE = timedelta(days=15)
 _ORGANIZATION = "etcd"
 _END = re.compile(rb"-----END [A-Z ]+-----")
@@ -55,8 +55,10 @@ def self_signed(directory: Path, hosts: Sequence[str], years: int) -> KeyPair:
         if _is_complete(certificate) and _is_complete(key) and not _is_due(certificate):
             return pair
         with contextlib.ExitStack() as stack:
-            # Two starts at once must not leave the key of one beside the certificate of the other.
-            with contextlib.suppress(OSError):  # some file systems have no locks
+            # Lock the directory: two processes that start at once must not leave the key of one
+            # beside the certificate of the other.
+            # Some file systems have no locks; then continue without the lock.
+            with contextlib.suppress(OSError):
                 stack.callback(os.close, lock := open_descriptor(directory, os.O_RDONLY))
                 fcntl.flock(lock, fcntl.LOCK_EX)
             if _is_complete(certificate) and _is_complete(key):
@@ -83,7 +85,7 @@ def _is_complete(path: Path) -> bool:
 
 
 def _is_due(path: Path) -> bool:
-    """Whether pykvd generated the certificate and it ends soon. Any other is the operator's."""
+    """Whether pykvd generated this certificate and it expires soon; others are never renewed."""
     from cryptography import exceptions, x509  # noqa: PLC0415 - heavy
     from cryptography.hazmat.primitives.asymmetric import ec  # noqa: PLC0415
 
@@ -151,7 +153,7 @@ def _write_new_pair(
 
 
 def _use_new_pair(certificate: Path, key: Path) -> None:
-    # The key comes first, so that an existing certificate implies an existing key.
+    # Rename the key first, so that an existing certificate implies an existing key.
     durable.rename(_new(key), key)
     _log.info("created key file", path=str(key.absolute()))
     durable.rename(_new(certificate), certificate)

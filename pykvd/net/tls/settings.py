@@ -9,7 +9,7 @@ LATEST = ""
 
 
 class TlsSettings(NamedTuple):
-    """Files are paths of PEM files, read when TLS is set up and again when they change.
+    """TLS settings of one side. Files are PEM paths, read at setup and again when they change.
 
     cert_file, key_file: this end's certificate as a server.
     client_cert_file, client_key_file: its certificate as a client; by default the former two.

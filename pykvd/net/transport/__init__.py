@@ -73,7 +73,8 @@ def _load(name: str) -> object:
     return value
 
 
-if not TYPE_CHECKING:  # type checkers that see it accept any name
+# Hide `__getattr__` from type checkers, which would otherwise accept any name in this module.
+if not TYPE_CHECKING:
     __getattr__ = _load
 
 

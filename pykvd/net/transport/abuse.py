@@ -10,9 +10,11 @@ from pykvd.net.transport.cutoffs import Limit
 from pykvd.net.transport.frames import ErrorCode, Http2ConnectionError
 from pykvd.net.transport.limits import Limits
 
-#: Frames without content that each stream may cause, as when all are read or closed at once.
+#: The allowance of frames without content for each open stream. Honest clients send such bursts
+#: when they read or close all their streams at once.
 IDLE_FRAMES_PER_STREAM: Final = 4
-#: Those that are forgotten at each tick, so that the pings of days do not add up.
+#: The count of frames without content falls by this much at each tick, so that the pings of several
+#: days do not add up to the limit.
 IDLE_FRAMES_PER_TICK: Final = 10
 
 
@@ -25,7 +27,7 @@ class LimitExceededError(Http2ConnectionError):
 
 
 class AbuseGuard:
-    """The budgets of one connection. An exceeded budget raises LimitExceededError."""
+    """Counts a connection's pings, resets and empty frames; too many raise LimitExceededError."""
 
     __slots__ = (
         "_last_ping_at",
@@ -59,7 +61,7 @@ class AbuseGuard:
             raise LimitExceededError(Limit.IDLE_FRAMES, "too many frames without work")
 
     def tick(self) -> None:
-        """Forget a few frames without content."""
+        """Lower the count of frames without content a little, so that rare frames never add up."""
         self.idle_frames = max(0, self.idle_frames - IDLE_FRAMES_PER_TICK)
 
     def count_reset(self, now: float) -> None:

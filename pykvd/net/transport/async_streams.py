@@ -26,7 +26,7 @@ _logger = logging.getLogger("pykvd.transport")
 
 
 class AsyncStream:
-    """One stream as seen by its coroutine.
+    """A streaming gRPC call with async methods, for a handler that is a coroutine.
 
     Iterating gives the client's messages until it half-closes.
     """
@@ -41,7 +41,7 @@ class AsyncStream:
 
     @property
     def metadata(self) -> Mapping[str, str | bytes]:
-        """As `Call.metadata`."""
+        """The request's metadata, by lower-case name."""
         return self._stream.metadata
 
     @property
@@ -51,27 +51,27 @@ class AsyncStream:
 
     @property
     def buffered(self) -> int:
-        """As `Stream.buffered`."""
+        """The bytes of output that wait for the client's windows or a full socket."""
         return self._stream.buffered
 
     @property
     def congested(self) -> bool:
-        """As `Stream.congested`."""
+        """Whether so much output is queued that the handler should pause sending."""
         return self._stream.congested and not self._stream.done
 
     @property
     def deadline(self) -> float | None:
-        """As `Call.deadline`."""
+        """When the client stops waiting, in seconds on the loop's clock; None for never."""
         return self._stream.deadline
 
     @property
     def peer(self) -> str:
-        """As `Call.peer`."""
+        """The client's address."""
         return self._stream.peer
 
     @property
     def common_name(self) -> str:
-        """As `Call.common_name`."""
+        """The common name of the client's verified certificate; empty without a certificate."""
         return self._stream.common_name
 
     def send_headers(self) -> None:
@@ -86,7 +86,9 @@ class AsyncStream:
         """Queue one message; waits while the client is slow."""
         self._stream.send(message)
         if self._stream.done:
-            await asyncio.sleep(0)  # a loop of sends needs a point where it can be cancelled
+            # The stream has ended, so nothing below suspends. Yield here, or a handler that sends
+            # in a loop could never be cancelled.
+            await asyncio.sleep(0)
         while self.congested:
             self.drained.clear()
             await self.drained.wait()

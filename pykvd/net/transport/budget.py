@@ -22,13 +22,13 @@ if TYPE_CHECKING:
 DEFAULT_BYTES: Final = 1 << 30
 """The limit of servers without a configured one."""
 LENT_BYTES_MAX: Final = 64 << 20
-"""Connection windows of all clients: what may still arrive after they were told to wait."""
+"""The total of all clients' connection windows: what may still arrive after they must wait."""
 
 _logger = logging.getLogger("pykvd.transport")
 
 
 class Holder(Protocol):
-    """A connection, as the budget sees it."""
+    """A connection whose buffers count against the memory budget."""
 
     noted: bool
     """Whether the budget counts it; it must then notify the budget when its buffers are empty."""
@@ -43,10 +43,10 @@ class Holder(Protocol):
 
     @property
     def progress(self) -> int:
-        """A number that changes when the client takes bytes of a long answer."""
+        """A number that changes whenever the client reads bytes of a long response."""
 
     def let_go(self, reason: str) -> None:
-        """End the calls that hold these bytes, with this reason for the client."""
+        """Free the buffers by ending the calls that use them; the client is told `reason`."""
 
 
 class MemoryBudget:
@@ -61,15 +61,17 @@ class MemoryBudget:
         self.reason = f"{BUFFERS_FULL}: --connection-memory-bytes is {limit}"
         self._known: dict[Holder, int] = {}
         self._freeing = False
-        #: The connections that any limit has ended; here, because all listeners share the budget.
+        #: Counts the connections that any limit has ended. The counter is kept here because all
+        #: listeners share the budget.
         self.cutoffs = Cutoffs()
         self._lendable = min(limit // 4, LENT_BYTES_MAX)
         self._promised = 0
-        #: The connections that wait for a promise, in order.
+        #: The wake-up callbacks of the connections that wait for `promise` to succeed, oldest
+        #: first.
         self._asking: dict[Callable[[], None], None] = {}
 
     def lend(self, lent: int, wanted: int) -> int:
-        """Exchange `lent` bytes of a connection window for up to `wanted`; returns how many.
+        """Resize a connection's window loan from `lent` to at most `wanted`; returns the new loan.
 
         A connection gets at most half of what is left. A window that the client has cannot be taken
         back, so a loan is at most halved, unless none is wanted.
@@ -80,7 +82,7 @@ class MemoryBudget:
         return lent
 
     def promise(self, size: int, wake: Callable[[], None], *, urgent: bool = False) -> bool:
-        """Keep room for a request. If there is none, `wake` is called when it may ask again."""
+        """Reserve memory for a request; if none is free, return False and call `wake` later."""
         fits = not self._promised or self.used + self._promised + size <= self.limit // 2
         if not (urgent or (fits and next(iter(self._asking), wake) == wake)):
             self._asking[wake] = None
@@ -90,12 +92,12 @@ class MemoryBudget:
         return True
 
     def release(self, size: int) -> None:
-        """Take back a promise."""
+        """Free memory that `promise` has reserved, and wake the first waiting connection."""
         self._promised -= size
         self._wake_first()
 
     def withdraw(self, wake: Callable[[], None]) -> None:
-        """Stop asking for a promise."""
+        """Remove a connection from the queue of those that wait to reserve memory."""
         if wake in self._asking:
             del self._asking[wake]
             self._wake_first()

@@ -1,6 +1,6 @@
 """gRPC calls on HTTP/2 streams: the implementations of `Call` and `Stream`.
 
-`UnaryCall` answers the usual case (one DATA frame in, one reply that fits the windows) without any
+`UnaryCall` handles the usual case (one DATA frame in, one reply that fits the windows) without any
 intermediate object; everything else goes through the queue of `Http2Stream`. A handler's exception
 never leaves this module.
 """
@@ -28,8 +28,8 @@ if TYPE_CHECKING:
     from pykvd.net.transport.request import RequestHead
     from pykvd.net.transport.service import EndListener
 
-#: A timeout below this, in seconds, has passed before the request is read, so the call never
-#: begins.
+#: A call with a timeout below this many seconds has expired before its request is read, so it is
+#: never begun.
 INSTANT_S: Final = 1e-6
 
 _logger = logging.getLogger("pykvd.transport")
@@ -37,8 +37,9 @@ _logger = logging.getLogger("pykvd.transport")
 _unpack_prefix: Final = grpc.unpack_prefix
 _pack_uint32: Final = Struct(">L").pack
 
-# All bytes before the message: the HEADERS frame with RESPONSE_BLOCK, the header of the DATA frame,
-# and the message prefix. The frame's type and flags, and the prefix's flag, are zeros.
+# Prebuilt bytes that precede a unary reply's message: the HEADERS frame with RESPONSE_BLOCK, the
+# header of the DATA frame, and the gRPC message prefix. The DATA frame's type and flags, and the
+# prefix's flag, are zeros.
 _HEAD_START: Final = frames.frame_header(
     len(grpc.RESPONSE_BLOCK), frames.HEADERS, frames.END_HEADERS, 0
 )[:5]
@@ -71,13 +72,15 @@ class GrpcStream(Http2Stream):
         "slot",
     )
 
-    #: Set only when a call fails, so that the others do not pay for it.
+    #: The service's error text. It is assigned only when a call fails, to save successful calls the
+    #: time.
     failure: str | None
 
     def __init__(
         self, connection: ServerConnection, stream_id: int, head: RequestHead, timeout: str | None
     ) -> None:
-        # Http2Stream's fields, and those of unary calls, are set here: this runs for every call.
+        # This runs for every call, so for speed the fields of `Http2Stream` and of unary calls are
+        # set here, without calling another constructor.
         self.connection = connection
         self.stream_id = stream_id
         self.send_window = connection.initial_send_window
@@ -121,24 +124,25 @@ class GrpcStream(Http2Stream):
 
     @property
     def metadata(self) -> Mapping[str, str | bytes]:
-        """As `Call.metadata`."""
+        """The request's metadata, by lower-case name."""
         return self.head.metadata
 
     @property
     def common_name(self) -> str:
-        """As `Call.common_name`."""
+        """The common name of the client's verified certificate; empty without a certificate."""
         return self.connection.common_name
 
     @property
     def buffered(self) -> int:
-        """As `Stream.buffered`."""
+        """The bytes of output that wait for the client's windows or a full socket."""
         return self.queued_bytes
 
     def deadline_passed(self) -> None:
         """End the call: the client has stopped waiting."""
         if self.done:
-            # The answer is queued but the client's window is full, so it will be too late. Clients
-            # that repeat calls after DEADLINE_EXCEEDED also repeat cancelled ones.
+            # The response is queued but the client's window is full, so it would arrive too late:
+            # reset the stream. Use CANCEL only if the call is safe to retry, because clients that
+            # retry after DEADLINE_EXCEEDED also retry cancelled calls.
             if not self.released:
                 known = self.head.overdue == OVERDUE
                 code = ErrorCode.CANCEL if known else ErrorCode.INTERNAL_ERROR
@@ -148,7 +152,7 @@ class GrpcStream(Http2Stream):
         self._abandoned()
 
     def refuse(self) -> None:
-        """End the call as not processed (RFC 9113 8.7), so that clients may repeat any request."""
+        """End the call as not processed (RFC 9113 8.7), so that clients may retry any request."""
         self.connection.reset_stream(self, ErrorCode.REFUSED_STREAM)
         self.aborted()
 
@@ -167,7 +171,7 @@ class GrpcStream(Http2Stream):
             self.on_end(self, code, 0)
 
     def _abandoned(self) -> None:
-        """Notify the service that the call has ended without its answer."""
+        """Notify the service that the call has ended before the service responded."""
         raise NotImplementedError
 
     def _forget(self) -> None:
@@ -179,7 +183,7 @@ class GrpcStream(Http2Stream):
             self._partial = None
 
     def fail(self, code: int, message: str) -> None:
-        """As `Call.fail`."""
+        """End the call with the service's error status, unless the call has already ended."""
         if not self.done:
             self._end_with(code, message, by_service=True)
 
@@ -199,12 +203,12 @@ class GrpcStream(Http2Stream):
 
     @property
     def held(self) -> int:
-        """As `Http2Stream.held`, with the beginning of a message."""
+        """The bytes of queued output, plus the received part of an incomplete message."""
         return super().held + len(self._partial or b"")
 
     @property
     def missing(self) -> int:
-        """As `Http2Stream.missing`, by the prefix of the message."""
+        """The bytes of the current message that have yet to arrive, according to its prefix."""
         partial = self._partial
         if partial is None or len(partial) < grpc.PREFIX_BYTES:
             return super().missing
@@ -213,11 +217,11 @@ class GrpcStream(Http2Stream):
 
     @property
     def answered(self) -> bool:
-        """As `Http2Stream.answered`."""
+        """Whether the response has begun."""
         return self._headers_sent or self.done
 
     def give_up(self, reason: str) -> None:
-        """End the call, if necessary in the middle of a message."""
+        """Free memory by ending the call, if necessary in the middle of a message."""
         self.drop_queue()
         if self.done:
             self.send_trailers(grpc.trailer_block(Code.RESOURCE_EXHAUSTED, reason))
@@ -239,7 +243,7 @@ class GrpcStream(Http2Stream):
     def _fail_from_handler(self, code: int, text: str) -> None:
         self.fail(code, text)
 
-    # Message assembly.
+    # Assembling gRPC messages from the bytes of DATA frames.
 
     def data_received(self, buffer: bytes, start: int, stop: int, ended: bool) -> None:
         """Cut the byte stream into messages."""
@@ -289,7 +293,7 @@ class GrpcStream(Http2Stream):
         self._keep(source, start, stop)
 
     def _keep(self, source: bytes | bytearray, start: int, stop: int) -> None:
-        """Keep the incomplete rest for the next frame."""
+        """Keep the bytes of an incomplete message until the next frame arrives."""
         connection = self.connection
         if isinstance(source, bytearray):
             if start:
@@ -314,7 +318,7 @@ class GrpcStream(Http2Stream):
         raise NotImplementedError
 
     def _reject_input(self, error: RpcError) -> None:
-        """Answer invalid data with an error, and notify the service if it has begun the call."""
+        """End the call with an error for invalid input; a streaming call also tells its service."""
         if not self.done:
             self._end_with(error.code, error.message)
 
@@ -324,7 +328,7 @@ class UnaryCall(GrpcStream):
 
     __slots__ = ("_size", "_writable")
 
-    #: Set by `begin_reply` only, so that other calls do not pay for them.
+    #: Only `begin_reply` assigns these two fields, to save calls with ordinary replies the time.
     _size: int
     _writable: Callable[[], None]
 
@@ -355,7 +359,7 @@ class UnaryCall(GrpcStream):
 
     @property
     def held(self) -> int:
-        """As `GrpcStream.held`, with a message that waits for the request's end."""
+        """The bytes of queued output and buffered input, including a request before END_STREAM."""
         return super().held + len(self._request or b"")
 
     def _request_begun(self) -> None:
@@ -366,7 +370,8 @@ class UnaryCall(GrpcStream):
         if self._request is not None:
             raise RpcError(Code.INTERNAL, "grpc: second message in a unary request")
         self._request = message
-        # It has to wait for END_STREAM, so it counts as an incomplete message.
+        # A unary request is not handled before END_STREAM, so until then its bytes count as
+        # buffered.
         self.connection.buffered_request_bytes += len(message)
 
     def _input_ended(self) -> None:
@@ -386,7 +391,7 @@ class UnaryCall(GrpcStream):
         super()._forget()
 
     def reply(self, message: bytes) -> None:
-        """As `Call.reply`."""
+        """End the call successfully with one message, unless the call has already ended."""
         if self.done:
             return
         self.done = True
@@ -418,7 +423,7 @@ class UnaryCall(GrpcStream):
             self.slot.pop(self, None)
 
     def begin_reply(self, size: int, writable: Callable[[], None]) -> None:
-        """As `PartedCall.begin_reply`."""
+        """Begin a reply of `size` bytes in parts; `writable` is called when more may be sent."""
         self._begin_reply(grpc.RESPONSE_BLOCK, size, writable)
 
     def _begin_reply(self, headers: bytes, size: int, writable: Callable[[], None]) -> None:
@@ -430,12 +435,12 @@ class UnaryCall(GrpcStream):
             self.send_pieces([b"\x00" + _pack_uint32(size)])
 
     def send_parts(self, parts: list[bytes]) -> None:
-        """As `PartedCall.send_parts`."""
+        """Queue the next bytes of a reply that is sent in parts."""
         if not self.done:
             self.send_pieces(parts)
 
     def end_reply(self) -> None:
-        """As `PartedCall.end_reply`."""
+        """End a reply that was sent in parts, with the status OK."""
         if not self.done:
             self.done = True
             self.head.counts.ok += 1
@@ -446,16 +451,18 @@ class UnaryCall(GrpcStream):
                 self._forget()
 
     def _end_with(self, code: int, text: str, *, by_service: bool = False) -> None:
-        self.drop_queue()  # parts of a reply would only delay the status
+        # Drop the queued parts of the reply, which would only delay the error status.
+        self.drop_queue()
         if self._headers_sent and code == Code.UNAVAILABLE and self.head.path == RANGE.path:
-            # Go's client takes a status in the middle of a message for INTERNAL, and gives up. All
-            # clients take this reset for UNAVAILABLE; it says "not processed", so only for a read.
+            # Go's client reports a status in the middle of a message as INTERNAL, and does not
+            # retry. All clients report REFUSED_STREAM as UNAVAILABLE, so send that instead. It
+            # means "not processed", so it is only safe for a read.
             self.connection.reset_stream(self, ErrorCode.REFUSED_STREAM)
             self._forget()
         super()._end_with(code, text, by_service=by_service)
 
     def _reply_slowly(self, message: bytes) -> None:
-        """Reply by way of the queue, if the three prepared frames cannot be used now."""
+        """Send the reply through the stream's queue, when the prebuilt frames cannot be used."""
         self._send_reply(grpc.RESPONSE_BLOCK, b"\x00" + _pack_uint32(len(message)), message)
 
     def _send_reply(self, headers: bytes, prefix: bytes, message: bytes) -> None:
@@ -481,7 +488,7 @@ class UnaryCall(GrpcStream):
 
 
 class Refusal(Http2Stream):
-    """A request that is answered because of its headers alone.
+    """A request that is refused because of its headers alone, without calling a handler.
 
     `head.target` is the whole response block.
     """
@@ -496,7 +503,7 @@ class Refusal(Http2Stream):
         self.send_trailers(head.target)
 
     def data_received(self, buffer: bytes, start: int, stop: int, ended: bool) -> None:
-        """Do nothing: the request is answered."""
+        """Ignore the data, because the request has already been refused."""
 
     def aborted(self) -> None:
-        """Do nothing: the request is answered."""
+        """Ignore the reset, because the request has already been refused."""

@@ -12,14 +12,15 @@ from pykvd.net.transport.frames import ErrorCode
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
-#: Any other reset counts as a lost connection, where gRPC's own mapping has INTERNAL: that is how a
-#: reverse proxy ends a response when it loses the server, or when its timeout is over.
+#: Maps RST_STREAM codes to gRPC codes. Any other reset counts as a lost connection (UNAVAILABLE),
+#: although gRPC's own mapping has INTERNAL: a reverse proxy sends such resets when it loses the
+#: server, or when its timeout is over.
 _RESETS: Final = {
     ErrorCode.CANCEL: Code.CANCELLED,
     ErrorCode.ENHANCE_YOUR_CALM: Code.RESOURCE_EXHAUSTED,
     ErrorCode.INADEQUATE_SECURITY: Code.PERMISSION_DENIED,
 }
-# grpc/grpc doc/http-grpc-status-mapping.md
+# Maps HTTP statuses to gRPC codes, as doc/http-grpc-status-mapping.md of grpc/grpc specifies.
 _HTTP_STATUS: Final = {
     "400": Code.INTERNAL,
     "401": Code.UNAUTHENTICATED,
@@ -30,7 +31,8 @@ _HTTP_STATUS: Final = {
     "503": Code.UNAVAILABLE,
     "504": Code.UNAVAILABLE,
 }
-#: A reverse proxy that loses the server may also end the response as if it were complete.
+#: The error text for a response that ends without a gRPC status. A reverse proxy that loses the
+#: server may end the response in this way, as if it were complete.
 NO_STATUS: Final = "stream ended without a gRPC status"
 
 
@@ -39,7 +41,7 @@ def no_listener() -> None:
 
 
 class Call:
-    """One request. It has ended once `code` is set: 0 for OK, else `text` has the error.
+    """The state of a client's gRPC call. It has ended once `code` is set; `text` has any error.
 
     It is *opened* as soon as the server allows another stream; nothing is sent before. It is
     `accepted` once response headers have arrived. `refused` means that the server did not process
@@ -85,12 +87,12 @@ class Call:
 
     @property
     def opened(self) -> bool:
-        """Whether it has a stream."""
+        """Whether the call has been given an HTTP/2 stream."""
         return self.stream_id > 0
 
 
 def _unquote(text: str) -> str:
-    """As `urllib.parse.unquote`, whose import takes two milliseconds of each command."""
+    """Decode percent escapes without `urllib.parse`, whose import costs two milliseconds."""
     if "%" not in text:
         return text
     return re.sub(
@@ -101,7 +103,7 @@ def _unquote(text: str) -> str:
 
 
 def status_of_trailers(headers: Mapping[str, str]) -> tuple[int, str]:
-    """The code and text with which a server ended a call, or else those for the HTTP status."""
+    """Return the gRPC code and text of the trailers, or derive them from the HTTP status."""
     try:
         return int(headers["grpc-status"]), _unquote(headers.get("grpc-message", ""))
     except (KeyError, ValueError):
@@ -121,7 +123,7 @@ def status_of_reset(number: int) -> int:
 
 
 def timeout_text(seconds: float) -> str:
-    """`grpc-timeout`, rounded up to a tenth of a second.
+    """Format seconds as a `grpc-timeout` header, rounded up to a tenth of a second.
 
     Servers cache header blocks, so few different values are better than exact ones; the client
     enforces the exact deadline itself.

@@ -6,9 +6,10 @@ from collections.abc import Callable, Sequence
 from functools import lru_cache
 from typing import NamedTuple
 
-#: Seconds for which a certificate counts after its last connection began: a daily job's does.
+#: Seconds for which a certificate counts as in use after its last connection began. This is just
+#: over a day, so that the certificate of a daily job always counts.
 REMEMBERED_S = 25 * 3600
-#: Most names whose last connection is remembered.
+#: The most client names for which the last connection is remembered.
 NAMES_MAX = 1000
 
 
@@ -21,15 +22,15 @@ class Shown(NamedTuple):
 
 
 class ClientCertificates:
-    """Those of one listener. Times are in seconds since the epoch."""
+    """Tracks the certificates of one listener's clients. Times are seconds since the epoch."""
 
     def __init__(self) -> None:
         self.connections: Counter[Shown] = Counter()
-        #: By name, the oldest first: when it last connected, and with which certificate.
+        #: For each client name: when it last connected, and with which certificate. Oldest first.
         self.last: dict[str, tuple[float, Shown]] = {}
 
     def connected(self, name: str, expires: float, anchor: bytes = b"") -> Callable[[], None]:
-        """Note a connection; returns what to call at its end."""
+        """Record a client's connection; returns the function to call when the connection closes."""
         shown = Shown(name, expires, _interned(anchor))
         self.connections[shown] += 1
         self.last.pop(name, None)
@@ -47,12 +48,12 @@ class ClientCertificates:
 
 @lru_cache(maxsize=64)
 def _interned(anchor: bytes) -> bytes:
-    """One object for all clients of a CA, so that a worker's pickled counters have it once."""
+    """Return one shared object for equal CAs, so that a worker's pickled counters stay small."""
     return anchor
 
 
 def expiries(listeners: Sequence[ClientCertificates], now: float) -> dict[str, float]:
-    """By name, the first expiry among its open connections and its last one."""
+    """For each client name, return the earliest expiry of its open and latest connections."""
     found: dict[str, float] = {}
     for name, expires, _ in _in_use(listeners, now):
         found[name] = min(expires, found.get(name, expires))

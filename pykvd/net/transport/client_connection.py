@@ -74,7 +74,8 @@ class ClientConnection:
         """Whether the server offers WebSockets over HTTP/2, as HAProxy does and no member."""
         self._limits = limits
         self._writable = True
-        self._max_streams = frames.MAX_STREAM_ID  # 6.5.2: until the server sends a limit
+        # Streams are unlimited until the server's SETTINGS give a limit (RFC 9113 6.5.2).
+        self._max_streams = frames.MAX_STREAM_ID
         self._waiting: OrderedDict[Call, bytes] = OrderedDict()
         """Calls that are not opened yet, with their header blocks, oldest first."""
         self._authority = authority
@@ -93,7 +94,7 @@ class ClientConnection:
         self._block_stream = self._block_flags = self._block_bytes = 0
         self._out: list[bytes | memoryview] = [_opening(limits)]
 
-    # Output.
+    # Starting calls and producing output for the server.
 
     def start(self, path: str, metadata: Metadata, timeout: str) -> Call:
         """Make a call, unless `lost`; `timeout` is the text of `grpc-timeout`, empty for none.
@@ -131,7 +132,7 @@ class ClientConnection:
             self._drop_unwanted_tail()
 
     def take(self, call: Call) -> bytes:
-        """Take the oldest message, of which there must be one, so that the server may send more."""
+        """Remove and return a call's oldest message, which must exist, so that more may be sent."""
         message = call.messages.popleft()
         call.unread_bytes -= len(message)
         self._open_window(call)
@@ -173,7 +174,8 @@ class ClientConnection:
         """The connection is lost: end all calls as UNAVAILABLE."""
         self.retire(reason)
         self.closed = True
-        while self.calls:  # a callback may end others
+        # Take one call at a time, because the callback of an ended call may end other calls.
+        while self.calls:
             self._end(next(iter(self.calls.values())), Code.UNAVAILABLE, reason)
 
     def _append(self, frame: bytes) -> None:
@@ -277,10 +279,11 @@ class ClientConnection:
         call.refused = refused
         call.queue.clear()
         call.queued_bytes = 0
-        changed, call.changed = call.changed, no_listener  # a listener refers back to its call
+        # Drop the listener, which refers back to its call, to break the reference cycle.
+        changed, call.changed = call.changed, no_listener
         changed()
 
-    # Input.
+    # Parsing the frames that the server sends.
 
     def receive(self, data: bytes) -> None:
         """Process received data."""
@@ -297,7 +300,7 @@ class ClientConnection:
             self.terminate(ErrorCode.COMPRESSION_ERROR, str(error), f"{_FAULT}: {error}")
 
     def _drop_unwanted_tail(self) -> None:
-        """Keep no part of a DATA frame of an ended call: its rest may not be read for long."""
+        """Discard a partial DATA frame of an ended call, as the socket may not be read for long."""
         received = len(self._tail) - frames.HEADER_BYTES
         if received <= 0:
             return
@@ -314,7 +317,7 @@ class ClientConnection:
             high, low, kind, flags, stream_id = frames.unpack_header(data, position)
             length = high << 8 | low
             if length > frames.MIN_MAX_FRAME_SIZE:
-                # An HTTP/1.1 answer or a TLS alert looks like this too.
+                # An HTTP/1.1 response or a TLS alert also looks like an oversized frame.
                 raise Http2ConnectionError(ErrorCode.FRAME_SIZE_ERROR, f"frame of {length} bytes")
             start = position + frames.HEADER_BYTES
             if start + length > end:
@@ -325,14 +328,17 @@ class ClientConnection:
 
     def _on_frame(self, kind: int, flags: int, stream_id: int, payload: bytes) -> None:
         if not self.greeted and (kind != frames.SETTINGS or flags & frames.ACK):
-            if kind == frames.GOAWAY and len(payload) > 8:  # see `frames.refusal`
+            # A server that refuses the connection sends GOAWAY with a reason instead of SETTINGS
+            # (see `frames.refusal`).
+            if kind == frames.GOAWAY and len(payload) > 8:
                 self.close(payload[8:].decode("utf-8", "replace"))
                 return
             raise Http2ConnectionError(ErrorCode.PROTOCOL_ERROR, "no SETTINGS at the start")
         if self._block is not None and kind != frames.CONTINUATION:
             raise Http2ConnectionError(ErrorCode.PROTOCOL_ERROR, "header block interrupted")
         handler = _HANDLERS.get(kind)
-        if handler is not None:  # 5.5: unknown types are ignored
+        # Frames of unknown types are ignored (RFC 9113 5.5).
+        if handler is not None:
             handler(self, flags, stream_id, payload)
 
     def _on_data(self, flags: int, stream_id: int, payload: bytes) -> None:
@@ -403,7 +409,9 @@ class ClientConnection:
         if self._block_bytes > MAX_HEADER_BLOCK_BYTES or not payload:
             raise Http2ConnectionError(ErrorCode.ENHANCE_YOUR_CALM, "header block too large")
         if len(self._block) > self._limits.max_header_list_bytes:
-            self._decoded.clear()  # the block's end may look like a cached block
+            # Clear the cache, because the remainder of this oversized header block could equal a
+            # cached block.
+            self._decoded.clear()
             del self._block[: self._hpack.skip(bytes(self._block))]
         if flags & frames.END_HEADERS:
             block, self._block = bytes(self._block), None
@@ -433,7 +441,7 @@ class ClientConnection:
             call.changed()
 
     def _decode(self, block: bytes) -> dict[str, str]:
-        """Decode a block; one that did not change the decoder's table can be cached."""
+        """Decode a header block, and cache the result if the HPACK table did not change."""
         changes = self._hpack.changes
         headers = {name: value for name, value, _ in self._hpack.decode(block)}
         if self._hpack.changes != changes or len(self._decoded) >= MAX_BLOCKS:
@@ -449,11 +457,13 @@ class ClientConnection:
         if call is None:
             return
         number = frames.read_uint32(payload, 0)
-        # 8.7: a refused stream was not processed at all. But HAProxy in HTTP mode also refuses a
-        # request that it has passed on, if it loses the member before the response.
+        # REFUSED_STREAM means that the request was not processed (RFC 9113 8.7). But HAProxy in
+        # HTTP mode also sends it for a request that it has forwarded, if it loses the member before
+        # the response.
         refused = number == ErrorCode.REFUSED_STREAM and not self._is_reverse_proxy
         text = f"stream reset by the server ({number})"
-        if refused:  # a reset cannot carry a reason
+        # RST_STREAM cannot carry a reason, so add the likely causes to the error text.
+        if refused:
             text += ": it may have started without a majority, or be overloaded"
         self._end(call, status_of_reset(number), text, refused=refused)
 
@@ -561,7 +571,7 @@ def _check_length(payload: bytes, size: int) -> None:
 
 
 def _unpadded(payload: bytes, flags: int) -> bytes:
-    """Remove the padding (6.1)."""
+    """Return a frame's payload without its padding (RFC 9113 6.1)."""
     if not flags & frames.PADDED:
         return payload
     if not payload or payload[0] >= len(payload):

@@ -21,10 +21,10 @@ if TYPE_CHECKING:
 
 
 class ClientDriver(asyncio.Protocol):
-    """The driver of one socket; belongs to the running loop.
+    """Connects a `ClientConnection` to one asyncio socket; belongs to the running loop.
 
-    It asks `keepalive` every `pause` seconds, with the time of `clock`. Calls end with the text
-    `silent` if a ping gets no answer, and with that of `explain_loss` if the socket is lost.
+    It polls `keepalive` every `pause` seconds, with the time of `clock`. Calls end with the text
+    `silent` if a ping gets no response, and with the text of `explain_loss` if the socket is lost.
     """
 
     def __init__(
@@ -132,7 +132,7 @@ class ClientDriver(asyncio.Protocol):
             self.handshake.set_result(None)
 
     def _may_ping(self) -> bool:
-        """Not without calls: gRPC servers end a connection for that."""
+        """Whether calls are open: gRPC servers close a connection that pings without calls."""
         return bool(self._connection.calls)
 
     def _tick(self) -> None:
@@ -149,7 +149,7 @@ class ClientDriver(asyncio.Protocol):
             self._connection.close(self._silent)
             self._transport.abort()
 
-    # asyncio.Protocol.
+    # The methods of asyncio.Protocol, which the event loop calls.
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Set socket options and send the HTTP/2 preface."""
@@ -161,11 +161,12 @@ class ClientDriver(asyncio.Protocol):
     def data_received(self, data: bytes) -> None:
         """Pass received bytes to the HTTP/2 connection."""
         self._last_received = self._clock()
-        self._receive(bytes(data))  # Windows' loop passes a bytearray before Python 3.12
+        # Convert to bytes, because Windows' event loop passes a bytearray before Python 3.12.
+        self._receive(bytes(data))
         self.flush()
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """End all calls; their listeners find the socket `gone`."""
+        """End all calls, after completing `gone`, so that their listeners see the closed socket."""
         if self._timer is not None:
             self._timer.cancel()
         for future in (self.handshake, self.gone):

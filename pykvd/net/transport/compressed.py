@@ -1,7 +1,7 @@
-"""Calls with compressed answers, because their requests have `grpc-encoding: gzip`.
+"""Calls with compressed responses, because their requests have `grpc-encoding: gzip`.
 
-etcd answers in the encoding of the request since 3.5. They are always timed, which costs little
-beside compressing.
+Since 3.5, etcd responds in the encoding of the request. These calls are always timed, which costs
+little beside compressing.
 """
 
 from collections.abc import Callable
@@ -16,7 +16,7 @@ class GzipUnaryCall(TimedUnaryCall):
     __slots__ = ()
 
     def reply(self, message: bytes) -> None:
-        """As `Call.reply`."""
+        """End the call successfully with one compressed message, unless it has already ended."""
         if not self.done:
             self.done = True
             self.observe()
@@ -26,7 +26,7 @@ class GzipUnaryCall(TimedUnaryCall):
             self._send_reply(grpc.GZIP_RESPONSE_BLOCK, *grpc.compress(message))
 
     def begin_reply(self, size: int, writable: Callable[[], None]) -> None:
-        """As `PartedCall.begin_reply`; such replies are too long to be compressed."""
+        """Begin a reply in parts, which is sent uncompressed because it is too long."""
         self._begin_reply(grpc.GZIP_RESPONSE_BLOCK, size, writable)
 
 
@@ -36,14 +36,14 @@ class GzipStreamCall(TimedStreamCall):
     __slots__ = ()
 
     def send_headers(self) -> None:
-        """As `Stream.send_headers`."""
+        """Send the response headers now, announcing gzip."""
         self._send_headers(grpc.GZIP_RESPONSE_BLOCK)
 
     def send(self, message: bytes) -> None:
-        """As `Stream.send`."""
+        """Compress one message and queue it."""
         super().send_shared(b"".join(grpc.compress(message)))
 
     def send_shared(self, framed: bytes, count: int = 1) -> None:
-        """As `Stream.send_shared`."""
+        """Split `framed` into its `count` messages, then compress and queue each."""
         for message in grpc.unframed(framed, count):
             self.send(message)

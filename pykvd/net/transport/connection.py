@@ -97,7 +97,7 @@ class ServerConnection(ControlFrames):
         clock: Callable[[], float] = float,
         lend: Callable[[int, int], int] | None = None,
     ) -> None:
-        """`clock` gives the time that `receive` compares with its `until`."""
+        """Start the connection; `clock` gives the time that `receive` compares with `until`."""
         super().__init__(limits, wake, now, lend)
         self._clock = clock
         self.interrupted = False
@@ -140,7 +140,7 @@ class ServerConnection(ControlFrames):
         except ValueError:
             return {}
 
-    # Input.
+    # Parsing the frames that the client sends.
 
     def receive(self, data: bytes, now: float, until: float = inf) -> None:
         """Process data received at time `now`; the output is in `take_output`.
@@ -224,11 +224,13 @@ class ServerConnection(ControlFrames):
             stream_id &= frames.MAX_STREAM_ID
             if self._continuing:
                 self._on_continuation(data, start, stop, kind, flags, stream_id)
-            elif kind == 1 and flags | 1 == 5:  # HEADERS: END_HEADERS, no padding, no priority
+            elif kind == 1 and flags | 1 == 5:
+                # The usual HEADERS frame: it has END_HEADERS, and neither padding nor priority.
                 stream = self._on_header_block(stream_id, data[start:stop], flags)
                 if stream is not None and end - stop >= 14:
                     position = self._take_message(stream, data, stop, end)
-            elif kind == 0 and flags <= 1 and length:  # DATA without padding
+            elif kind == 0 and flags <= 1 and length:
+                # The usual DATA frame: it is not empty and has no padding.
                 self.receive_window -= length
                 if self.receive_window < self._window_floor:
                     self.replenish_connection()
@@ -256,10 +258,10 @@ class ServerConnection(ControlFrames):
         return position
 
     def _take_message(self, stream: Http2Stream, data: bytes, position: int, end: int) -> int:
-        """Also process the frame after the headers, if it is that of a usual call.
+        """Fast path: handle the frame after the headers, if it is a whole unary request.
 
-        That is one complete message in a DATA frame that ends the stream. Returns the position
-        after it.
+        Such a request is one complete message in a DATA frame that ends the stream. Returns the
+        position after the frame, or `position` if the frame is of another kind.
         """
         length_and_kind, flags, stream_id, compressed, size = _unpack_message_header(data, position)
         start = position + 14
@@ -291,10 +293,10 @@ class ServerConnection(ControlFrames):
         else:
             self.on_control(data, start, stop, kind, flags, stream_id)
 
-    # Header blocks.
+    # Handling header blocks: new requests and trailers.
 
     def _on_headers(self, data: bytes, start: int, stop: int, flags: int, stream_id: int) -> None:
-        """HEADERS with padding or priority, or the first part of a block in several frames."""
+        """Process a HEADERS frame that has padding or priority, or that CONTINUATION follows."""
         start, stop = _strip_padding(data, start, stop, flags)
         if flags & frames.PRIORITY_FLAG:
             if start + 5 > stop:
@@ -316,7 +318,7 @@ class ServerConnection(ControlFrames):
     def _on_continuation(
         self, data: bytes, start: int, stop: int, kind: int, flags: int, stream_id: int
     ) -> None:
-        """The next part of a block; nothing may come between (6.10)."""
+        """Process the next frame of a header block, which must be CONTINUATION (RFC 9113 6.10)."""
         if kind != frames.CONTINUATION or stream_id != self._block_stream_id:
             raise Http2ConnectionError(ErrorCode.PROTOCOL_ERROR, "header block interrupted")
         self._block_frames += 1
@@ -353,7 +355,9 @@ class ServerConnection(ControlFrames):
             self._refuse_large_headers(stream_id, flags)
             return None
         if self._goaway_sent:
-            self._remember_cut(stream_id)  # the peer knows from GOAWAY that it is dropped
+            # Ignore the new stream without a reset: our GOAWAY has told the client that it is
+            # dropped.
+            self._remember_cut(stream_id)
             return None
         if len(self.streams) >= self.guard.most_streams:
             if len(self.streams) >= self._streams_allowed:
@@ -402,7 +406,7 @@ class ServerConnection(ControlFrames):
             self.guard.count_reset(self.now)
 
     def _refuse_large_headers(self, stream_id: int, flags: int) -> None:
-        """RFC 9113 10.5.1: 431, with a status that gRPC clients understand."""
+        """Refuse oversized headers with HTTP 431 and a gRPC status (RFC 9113 10.5.1)."""
         text = f"request headers are larger than {self.limits.max_header_list_bytes} bytes"
         block = grpc.trailers_only_block(Code.RESOURCE_EXHAUSTED, text, http_status=431)
         self.append_headers(stream_id, block, end_stream=True)
@@ -411,14 +415,15 @@ class ServerConnection(ControlFrames):
         else:
             self._refuse(stream_id, ErrorCode.NO_ERROR)
 
-    # Data.
+    # Handling unusual DATA frames, and the memory that requests use.
 
     def _on_unusual_data(
         self, data: bytes, start: int, stop: int, flags: int, stream_id: int
     ) -> None:
-        """DATA that is empty or padded, or has undefined flags."""
+        """Process a DATA frame that is empty or padded, or has undefined flags."""
         length = stop - start
-        self.receive_window -= length  # padding counts too (6.1)
+        # Padding counts against the flow-control window too (RFC 9113 6.1).
+        self.receive_window -= length
         if self.receive_window < self._window_floor:
             self.replenish_connection()
         start, stop = _strip_padding(data, start, stop, flags)
@@ -448,7 +453,7 @@ class ServerConnection(ControlFrames):
                 self._refuse(stream_id, ErrorCode.STREAM_CLOSED)
 
     def note_begun(self, stream: Http2Stream) -> None:
-        """Note a stream that will need more than a narrowed window."""
+        """While `Pacing` narrows the windows, record a stream that will need a wider window."""
         if self.begun is not None:
             self.begun.append(stream)
 
@@ -469,10 +474,10 @@ class ServerConnection(ControlFrames):
             if stream.held:
                 stream.give_up(reason)
 
-    # Timeouts.
+    # Graceful shutdown and timeouts.
 
     def drain(self, now: float) -> None:
-        """As `FrameSender.drain`; closes at once if the client has not sent anything yet."""
+        """Stop accepting streams; close at once if the client has not sent its preface yet."""
         if self._preface_done:
             super().drain(now)
         else:

@@ -21,13 +21,16 @@ MAX_SENT_FRAME_SIZE: Final = 64 << 10
 """The largest payload that is sent, even if the peer accepts more: streams alternate by frames."""
 
 WINDOW_S: Final = 0.1
-"""A connection's window holds about so many seconds of its input, which a renewal may wait for."""
+"""A connection's window holds about this many seconds of input.
+
+A lease renewal may have to wait behind that input.
+"""
 WINDOW_GROWTH: Final = 4
-"""The most by which it grows at a time."""
+"""The largest factor by which a connection's window grows at a time."""
 
 
 class ControlFrames(FrameSender):
-    """The part of a connection that both sides use to control it.
+    """The part of a server connection that handles windows, settings, pings and resets.
 
     An error of the peer raises Http2ConnectionError, or resets its stream.
     """
@@ -57,10 +60,10 @@ class ControlFrames(FrameSender):
         self._lend = lend
         self.connection_window = frames.DEFAULT_WINDOW if lend else limits.connection_window_bytes
         self.receive_window = self.connection_window
-        #: Streams up to this one have been open for a tick or more.
+        #: Streams with IDs up to this ID have been open for at least one timer tick.
         self._old_stream_id = 0
         self.stream_window = limits.stream_window_bytes
-        # Below these the windows are opened again.
+        # When a receive window falls below its floor (half its size), a WINDOW_UPDATE refills it.
         self._window_floor = self.connection_window >> 1
         self._stream_floor = limits.stream_window_bytes >> 1
 
@@ -79,10 +82,12 @@ class ControlFrames(FrameSender):
         elif kind == frames.GOAWAY:
             if stream_id or stop - start < 8:
                 raise Http2ConnectionError(ErrorCode.PROTOCOL_ERROR, "bad GOAWAY")
-            # The peer will open no more streams; the existing ones continue.
+            # A GOAWAY from the client needs no action: the client will open no more streams, and
+            # the existing streams continue.
             self.guard.count_idle_frame()
         elif kind == frames.PRIORITY:
-            # RFC 9113 5.3.2: deprecated; only checked.
+            # PRIORITY frames are deprecated (RFC 9113 5.3.2), so they are validated and then
+            # ignored.
             self.guard.count_idle_frame()
             if not stream_id:
                 raise Http2ConnectionError(ErrorCode.PROTOCOL_ERROR, "PRIORITY on stream 0")
@@ -92,12 +97,13 @@ class ControlFrames(FrameSender):
         elif kind in (frames.PUSH_PROMISE, frames.CONTINUATION):
             raise Http2ConnectionError(ErrorCode.PROTOCOL_ERROR, f"unexpected frame of type {kind}")
         else:
-            self.guard.count_idle_frame()  # 5.5: unknown types are ignored
+            # Frames of unknown types are ignored (RFC 9113 5.5), but count against the abuse limit.
+            self.guard.count_idle_frame()
 
-    # Windows.
+    # Flow-control windows of the connection and its streams.
 
     def replenish_connection(self) -> None:
-        """Return the whole connection window.
+        """Refill the connection's receive window by sending WINDOW_UPDATE.
 
         This is done at once, so that a slow stream does not block the others. The stream windows
         and `max_buffered_request_bytes` bound the memory.
@@ -115,13 +121,13 @@ class ControlFrames(FrameSender):
         self.receive_window = full
 
     def return_window(self) -> None:
-        """Return what was lent for the window of a closed connection."""
+        """Give a closed connection's window back to the memory budget that lent it."""
         if self._lend is not None:
             self._lend(self.connection_window - frames.DEFAULT_WINDOW, 0)
             self._lend = None
 
     def replenish_stream(self, stream: Http2Stream) -> None:
-        """Return a stream's window when half of it is used, unless reading is paused."""
+        """Refill a stream's receive window when half is used, unless reading is paused."""
         window = stream.receive_window
         if window < 0:
             self.fault_stream(stream, ErrorCode.FLOW_CONTROL_ERROR)
@@ -159,7 +165,7 @@ class ControlFrames(FrameSender):
                 ErrorCode.PROTOCOL_ERROR, f"frame on idle stream {stream_id}"
             )
 
-    # Streams, pings and settings.
+    # Handling RST_STREAM, PING and SETTINGS frames.
 
     def _on_rst_stream(self, start: int, stop: int, stream_id: int) -> None:
         if stop - start != 4:
@@ -169,7 +175,8 @@ class ControlFrames(FrameSender):
         if stream is None:
             self.guard.count_idle_frame()
             return
-        # Old streams are bounded by their limit, and answered ones are calls like any other.
+        # Only the reset of a new stream without a response counts as abuse. Old streams are bounded
+        # by the stream limit, and a stream with a response was an ordinary call.
         if stream_id > self._old_stream_id and not stream.answered:
             self.guard.count_reset(self.now)
         self._release(stream)

@@ -6,7 +6,7 @@ from typing import Final
 from pykvd.common.clocks import monotonic
 from pykvd.common.logs import get_logger
 
-#: Further connections of the same second are only counted.
+#: The most ended connections that are logged per second; further connections are only counted.
 LINES_PER_SECOND: Final = 100
 
 _log = get_logger("transport")
@@ -30,7 +30,7 @@ class Limit(StrEnum):
 
 
 class Cutoffs:
-    """The connections of one process that limits have ended."""
+    """Logs and counts the connections of one process that were ended for exceeding a limit."""
 
     def __init__(self) -> None:
         self.counts: dict[str, int] = {each.value: 0 for each in Limit}

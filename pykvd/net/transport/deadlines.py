@@ -12,7 +12,7 @@ from collections.abc import Callable
 from typing import Protocol
 
 TICKS_PER_SECOND = 1000
-#: Ticks per second for deadlines further away than NEAR seconds.
+#: The coarser timer resolution, in ticks per second, for deadlines more than NEAR seconds away.
 COARSE_PER_SECOND = 100
 NEAR = 0.1
 HORIZON = 10.0
@@ -45,18 +45,20 @@ class DeadlineWheel:
         self._slots: dict[int, Slot] = {}
         self._ticks: list[int] = []
         self._arm = arm
-        # The coarse slot that was used last, and its times: many calls in a row have the same one.
+        # Remember the coarse slot that was used last, and its time range, because consecutive calls
+        # often have deadlines in the same slot.
         self._last: Slot = {}
         self._last_begin = self._last_end = 0.0
 
     def add(self, call: Expiring, deadline: float, now: float) -> None:
-        """Add a call."""
+        """Add a call, whose `deadline_passed` is called if it is still here at `deadline`."""
         ahead = deadline - now
         if self._last_begin <= deadline < self._last_end and ahead > NEAR:
             self._last[call] = None
             call.slot = self._last
             return
-        # Round up, so that a slot is never due before its calls.
+        # Round the deadline up to the next tick, so that a slot never expires before its calls'
+        # deadlines.
         if ahead <= NEAR:
             tick = int(deadline * TICKS_PER_SECOND) + 1
         else:
@@ -78,7 +80,8 @@ class DeadlineWheel:
     def expire(self, now: float) -> float | None:
         """Notify every call whose deadline has passed; returns when to call this next, or None."""
         late: list[Expiring] = []
-        self._last_end = 0.0  # its slot may be one that ends now
+        # Forget the slot that was used last, because it may be among those that expire now.
+        self._last_end = 0.0
         while self._ticks and self._ticks[0] / TICKS_PER_SECOND <= now:
             for call in self._slots.pop(heapq.heappop(self._ticks)):
                 if call.deadline is None or call.deadline <= now:
@@ -88,7 +91,8 @@ class DeadlineWheel:
                     self.add(call, call.deadline, now)
         for call in late:
             call.deadline_passed()
-        # Most calls end in time, and their slots need no wake-up.
+        # Most calls end in time and leave their slots empty. Drop empty slots, so that the timer
+        # does not fire for them.
         while self._ticks and not self._slots[self._ticks[0]]:
             del self._slots[heapq.heappop(self._ticks)]
             self._last_end = 0.0

@@ -1,19 +1,21 @@
-"""What the kernel holds of a connection's output, which hides how far a client has got."""
+"""Limits and measures output in the kernel's buffers, which hides how much a client has read."""
 
 import asyncio
 import socket
 import sys
 from contextlib import suppress
 
-#: Bytes that the kernel keeps before it sends them. By default that is megabytes, and it asks for
-#: more only when a third is gone. Bytes in flight do not count, so fast links lose nothing.
+#: The limit of bytes that the kernel buffers before sending them (TCP_NOTSENT_LOWAT). By default it
+#: buffers megabytes, and asks for more only when a third is gone. Bytes in flight do not count, so
+#: fast links lose no throughput.
 UNSENT_BYTES = 128 << 10
 
 
 def limit_unsent(sock: socket.socket | None) -> None:
-    """Keep output in our own queues until the client can take it, so they show its progress."""
+    """Limit the kernel's unsent bytes, so that our own queues show the client's progress."""
     if sock is not None and _is_tcp(sock) and hasattr(socket, "TCP_NOTSENT_LOWAT"):
-        with suppress(OSError):  # a sandbox may not know the option
+        # A sandbox may not support this socket option, which is only an optimization.
+        with suppress(OSError):
             sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, UNSENT_BYTES)
 
 
@@ -25,7 +27,8 @@ def undelivered(transport: asyncio.WriteTransport) -> int:
         import fcntl  # noqa: PLC0415 - clients import this package on Windows too
         import termios  # noqa: PLC0415
 
-        with suppress(OSError, ValueError):  # it is closed
+        # The ioctl fails if the socket is already closed; then the kernel's part is not counted.
+        with suppress(OSError, ValueError):
             queued = fcntl.ioctl(sock.fileno(), termios.TIOCOUTQ, bytes(4))
             size += int.from_bytes(queued, sys.byteorder)
     return size

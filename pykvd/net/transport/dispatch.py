@@ -17,7 +17,8 @@ from pykvd.net.transport.stream_calls import StreamCall
 from pykvd.net.transport.timed import TimedStreamCall, TimedUnaryCall
 
 _CallTypes = tuple[type[UnaryCall], type[StreamCall]]
-#: The classes of calls: usual ones, those with a measured duration, and those of gzip requests.
+#: The pairs of unary and streaming call classes: for ordinary calls, for calls whose duration is
+#: measured, and for gzip requests.
 _PLAIN: _CallTypes = UnaryCall, StreamCall
 _TIMED: _CallTypes = TimedUnaryCall, TimedStreamCall
 _GZIP: _CallTypes = GzipUnaryCall, GzipStreamCall
@@ -25,7 +26,7 @@ SUPPORTED_ENCODINGS = frozenset({"", "identity", "gzip"})
 
 
 class Dispatcher:
-    """The methods of a server, by full path."""
+    """Routes gRPC requests to their handlers by full path, and refuses invalid requests."""
 
     def __init__(
         self,
@@ -36,10 +37,11 @@ class Dispatcher:
         timed: bool = False,
         overdue: Mapping[str, tuple[int, str]] | None = None,
     ) -> None:
-        """`overdue` has the code and text for calls that time out, by method; others get `OVERDUE`.
+        """Route to `unary` and `streams`; `overdue` has the status after a timeout, by method.
 
-        A client that gets DEADLINE_EXCEEDED before its own deadline may repeat the call, as etcd's
-        Go client does. Methods that change something need another answer.
+        Other methods get `OVERDUE`. A client that gets DEADLINE_EXCEEDED before its own deadline
+        may retry the call, as etcd's Go client does. So methods that change something need another
+        status.
         """
         self._unary = dict(unary)
         self._streams = dict(streams)
@@ -52,7 +54,7 @@ class Dispatcher:
         self._plain = _TIMED if timed else _PLAIN
 
     def route(self, head: RequestHead) -> None:
-        """Set how requests with this head are opened."""
+        """Store in `head` the call class and the handler for all requests with these headers."""
         refusal = self._refusal(head)
         if refusal is not None:
             head.open = Refusal
@@ -111,13 +113,13 @@ class Dispatcher:
 
 
 def _refuse(code: int, text: str, *, http_status: int = 200, extra: bytes = b"") -> bytes:
-    """The response for an error text that quotes a header with its original bytes."""
+    """Build an error response; a header that `text` quotes keeps its original bytes."""
     text = grpc.received_text(text)
     return grpc.trailers_only_block(code, text, http_status=http_status, extra=extra)
 
 
 def is_grpc(content_type: str) -> bool:
-    """`application/grpc`, alone or followed by `+codec` or parameters."""
+    """Whether the content type is `application/grpc`, alone or with `+codec` or parameters."""
     base = content_type[: len(grpc.CONTENT_TYPE)]
     rest = content_type[len(grpc.CONTENT_TYPE) :]
     return base.lower() == grpc.CONTENT_TYPE and (not rest or rest[0] in "+;")

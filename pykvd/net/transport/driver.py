@@ -31,7 +31,8 @@ if TYPE_CHECKING:
     from pykvd.net.transport.scheduler import Scheduler
     from pykvd.net.transport.statistics import Counters
 
-# The shortest beginning of the preface that no HTTP/1.1 request shares ("PRI " could be a method).
+# The shortest prefix of the HTTP/2 client preface with which no HTTP/1.1 request can begin ("PRI "
+# alone could be a method).
 _HTTP2_MARK = CLIENT_PREFACE[:14]
 #: The first byte of a TLS handshake record (RFC 8446 5.1).
 _TLS_MARK = b"\x16"
@@ -70,7 +71,7 @@ class SocketOwner(Protocol):
 
 
 class Http2Protocol(asyncio.Protocol):
-    """The driver of one socket."""
+    """Connects one client socket to a `ServerConnection`, or passes it to another protocol."""
 
     def __init__(self, server: SocketOwner, acceptor: Acceptor | None = None) -> None:
         """`acceptor` takes the socket if the client begins a TLS handshake."""
@@ -81,17 +82,18 @@ class Http2Protocol(asyncio.Protocol):
         self._head = b""
         self._speaking = False
         self._lost = False
-        #: Whether input waits for its turn in the scheduler.
+        #: Whether received input waits in the scheduler's queue to be processed.
         self._waiting = False
-        #: The part of it that the connection does not have yet.
+        #: The waiting input that has not been passed to the HTTP/2 connection yet.
         self._rest = b""
-        #: Reading stops while input waits and more has come, and while the client does not read.
+        #: The two reasons to stop reading the socket. `_backed_up`: more input came while earlier
+        #: input waits in the scheduler. `_reading_paused`: the client does not read its responses.
         self._backed_up = self._reading_paused = False
         self._pacing: Pacing | None = None
         self._client_queue = ClientQueue()
         self._cut_handle: asyncio.TimerHandle | None = None
         self.noted = False
-        #: During a stop: whether an answer has not reached the client yet.
+        #: While the server stops: whether a response has not reached the client yet.
         self._owes = False
 
     @property
@@ -99,7 +101,7 @@ class Http2Protocol(asyncio.Protocol):
         """The protocol state behind this socket."""
         return self._connection
 
-    # asyncio.Protocol.
+    # The methods of asyncio.Protocol, which the event loop calls.
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Set socket options and make the connection's state."""
@@ -148,7 +150,8 @@ class Http2Protocol(asyncio.Protocol):
     def _handle(self, data: bytes, until: float) -> None:
         connection = self._connection
         server = self._server
-        connection.dirty = True  # no wake-up for output that leaves right below
+        # Setting `dirty` suppresses the wake-up call, as this method flushes the output itself.
+        connection.dirty = True
         try:
             connection.receive(data, server.time(), until)
         except Exception:  # noqa: BLE001 - `explain` logs it
@@ -159,7 +162,7 @@ class Http2Protocol(asyncio.Protocol):
         self.flush()
 
     def _take_turn(self, until: float) -> bool:
-        """Handle waiting input (`scheduler.Job`)."""
+        """Process waiting input until the time `until`; returns whether input is left."""
         if self._lost:
             return False
         data, self._rest = self._rest, b""
@@ -172,9 +175,10 @@ class Http2Protocol(asyncio.Protocol):
         return self._waiting
 
     def eof_received(self) -> bool:
-        """Close: gRPC connections need both directions."""
+        """Close the socket at the client's EOF, because gRPC needs both directions."""
         if self._waiting:
-            # The last messages of a stream count even if their sender has left.
+            # Process the waiting input first: a stream's last messages count even if the client has
+            # left.
             self._take_turn(self._server.scheduler.clock() + REQUESTS_SLICE_S)
         return False
 
@@ -198,7 +202,7 @@ class Http2Protocol(asyncio.Protocol):
         self._let_go()
         self._rest = b""
 
-    # Called by the server.
+    # The methods that the gRPC `Server` calls on its connections.
 
     def flush(self) -> None:
         """Write all pending output.
@@ -214,7 +218,9 @@ class Http2Protocol(asyncio.Protocol):
         if connection.queued_bytes or connection.buffered_request_bytes or self.noted:
             self._server.budget.note(self)
         if connection.closing:
-            self._write()  # the budget's GOAWAY
+            # Write again, because the memory budget may just have ended the connection with a
+            # GOAWAY.
+            self._write()
             self._begin_close()
         elif connection.dirty:
             self._server.wake(self)
@@ -259,12 +265,14 @@ class Http2Protocol(asyncio.Protocol):
             self._wake()
 
     def drain(self, now: float) -> None:
-        """Send GOAWAY: the server stops."""
-        self._owes = undelivered(self._transport) > 0  # a dead client would never take the GOAWAY
+        """Send GOAWAY, because the server is stopping."""
+        # Check for undelivered output before GOAWAY is queued. A dead client would never
+        # acknowledge the GOAWAY, and would delay the stop.
+        self._owes = undelivered(self._transport) > 0
         self._connection.drain(now)
 
     def server_stops(self) -> bool:
-        """End the streams that could be endless; returns whether an answer is on its way."""
+        """End the streams that could be endless; returns whether a response is on its way."""
         is_answering = [each.server_stops() for each in list(self._connection.streams.values())]
         self._owes = any(is_answering) or (self._owes and undelivered(self._transport) > 0)
         return self._owes
@@ -282,12 +290,12 @@ class Http2Protocol(asyncio.Protocol):
 
     @property
     def peer(self) -> str:
-        """As `Holder.peer`."""
+        """The client's address."""
         return self._connection.peer
 
     @property
     def progress(self) -> int:
-        """As `Holder.progress`; other calls on the connection do not count."""
+        """A number that changes when the client reads a long response, but not for other calls."""
         return self._connection.passed_on - self._transport.get_write_buffer_size()
 
     def let_go(self, reason: str) -> None:
@@ -310,7 +318,8 @@ class Http2Protocol(asyncio.Protocol):
     def _let_go(self) -> None:
         """End the calls and send nothing more: the socket is closed or has another protocol."""
         self._lost = True
-        self._connection.dirty = True  # and so is never flushed again
+        # While `dirty` stays set, the connection never asks to be flushed again.
+        self._connection.dirty = True
         self._connection.close()
         self._connection.return_window()
         self._end_pacing()
@@ -350,7 +359,8 @@ class Http2Protocol(asyncio.Protocol):
         self._head = b""
         if not data.startswith(_HTTP2_MARK):
             self._let_go()
-            # A slow reader of HTTP/1.1 closes TCP's window, which counts as no acknowledgement.
+            # Turn TCP_USER_TIMEOUT off for other protocols: a slow HTTP/1.1 reader closes its TCP
+            # window, which the kernel would treat as missing acknowledgements.
             _set_user_timeout(self._transport.get_extra_info("socket"), 0)
             acceptor = self._acceptor if data.startswith(_TLS_MARK) else None
             self._server.hand_over(self._transport, data, self._connection.peer, acceptor)
@@ -368,7 +378,8 @@ def _describe_peer(transport: asyncio.BaseTransport) -> str:
     if isinstance(address, tuple):
         host, port = address[:2]
         return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
-    # Clients of a unix socket seldom have a name; the descriptor tells their connections apart.
+    # Clients of a unix socket seldom have an address, so the file descriptor tells their
+    # connections apart.
     sock = transport.get_extra_info("socket")
     return f"unix:{address or (sock.fileno() if sock else '')}"
 

@@ -32,7 +32,8 @@ SETTINGS_MAX_CONCURRENT_STREAMS: Final = 0x3
 SETTINGS_INITIAL_WINDOW_SIZE: Final = 0x4
 SETTINGS_MAX_FRAME_SIZE: Final = 0x5
 SETTINGS_MAX_HEADER_LIST_SIZE: Final = 0x6
-SETTINGS_ENABLE_CONNECT_PROTOCOL: Final = 0x8  # RFC 8441
+# With this setting a server offers WebSockets over HTTP/2 (RFC 8441).
+SETTINGS_ENABLE_CONNECT_PROTOCOL: Final = 0x8
 
 HEADER_BYTES: Final = 9
 DEFAULT_WINDOW: Final = 65_535
@@ -70,11 +71,12 @@ class Http2ConnectionError(Exception):
         self.debug = debug
 
 
-# Length is 24 bits: its upper 16 and lower 8, then type, flags and stream id (with its reserved
-# bit).
+# The layout of a frame header: the 24-bit length (as its upper 16 and lower 8 bits), the type, the
+# flags, and the stream ID with its reserved bit.
 _HEADER: Final = Struct(">HBBBL")
 unpack_header: Final = _HEADER.unpack_from
-# The header of a frame, with length and type in one number, and the prefix of a gRPC message.
+# Unpacks a frame header, with length and type as one number, together with the gRPC message prefix
+# that follows it.
 unpack_message_header: Final = Struct(">LBLBL").unpack_from
 _UINT32: Final = Struct(">L")
 _SETTING: Final = Struct(">HL")
@@ -117,7 +119,7 @@ def goaway_frame(last_stream_id: int, code: int, debug: bytes = b"") -> bytes:
 
 
 def refusal(reason: str) -> bytes:
-    """Tells a new connection why it is closed. Without SETTINGS no client counts as connected."""
+    """Build a GOAWAY that refuses a new connection before SETTINGS would make it look ready."""
     return goaway_frame(0, ErrorCode.REFUSED_STREAM, reason.encode())
 
 

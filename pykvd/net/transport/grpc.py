@@ -41,7 +41,7 @@ def frame_message(message: bytes) -> bytes:
 
 
 def unframed(framed: bytes, count: int) -> list[bytes]:
-    """The `count` messages in the argument of `Stream.send_shared`."""
+    """Split the argument of `Stream.send_shared` into its `count` messages, without prefixes."""
     messages = []
     end = 0
     for _ in range(count):
@@ -69,12 +69,12 @@ def parse_timeout(value: str) -> float:
 
 
 def received_text(value: str) -> str:
-    """A header's value for a status text, which will contain the original bytes."""
+    """Convert a header value so that a status text which quotes it has the original bytes."""
     return value.encode("latin-1").decode("utf-8", "surrogateescape")
 
 
 def encode_status_text(text: str) -> bytes:
-    """`grpc-message`.
+    """Encode a status text as the value of the `grpc-message` trailer.
 
     UTF-8 with everything but printable ASCII percent-encoded, cut to a bounded length.
     """

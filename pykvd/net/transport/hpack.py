@@ -13,9 +13,11 @@ Field = tuple[str, str, int]
 
 ENTRY_OVERHEAD: Final = 32
 DEFAULT_TABLE_BYTES: Final = 4096
-#: A longer string fits no table: Huffman coding needs at least 8/30 of the length.
+#: An encoded string that is longer than this cannot fit the dynamic table, because Huffman coding
+#: uses at most 30 bits for a byte.
 _MAX_INDEXED_STRING: Final = 4 * DEFAULT_TABLE_BYTES
-# Seven bits a step: five steps reach 2**35, more than any length or index that can be valid.
+# The most continuation bytes of an HPACK integer. Each has seven bits, so five reach 2**35, which
+# is more than any valid length or index.
 _MAX_INTEGER_STEPS: Final = 5
 
 _TABLE_SIZE_0: Final = b"\x20"
@@ -151,7 +153,8 @@ class HpackDecoder:
         try:
             while position < len(part):
                 position = self._skip_field(part, position)
-        except IndexError:  # the field continues in the next part
+        except IndexError:
+            # IndexError means that the last field is incomplete, and continues in the next part.
             pass
         except huffman.HuffmanError as error:
             raise HpackError(str(error)) from None
@@ -182,7 +185,8 @@ class HpackDecoder:
             position = end
         if byte >= 0x40:
             if longest > _MAX_INDEXED_STRING:
-                self.insert(("", "", DEFAULT_TABLE_BYTES + 1))  # empties the table
+                # Inserting an entry that is larger than the table empties the table (RFC 7541 4.4).
+                self.insert(("", "", DEFAULT_TABLE_BYTES + 1))
             else:
                 self.insert(self._literal(part, start, index, -1)[0])
         return position
@@ -196,20 +200,25 @@ class HpackDecoder:
         while position < end:
             byte = block[position]
             position += 1
-            if byte >= 0x80:  # 6.1 indexed field
+            # An indexed header field (RFC 7541 6.1).
+            if byte >= 0x80:
                 index = byte & 0x7F
                 if index == 0x7F:
                     index, position = _decode_integer(block, position, 0x7F)
-                # Index 62 is the newest entry; past the oldest one this raises IndexError.
+                # Index 62 is the dynamic table's newest entry. An index past its oldest entry
+                # raises IndexError.
                 field = STATIC_ENTRIES[index] if index < 62 else entries[61 - index]
                 if field is None:
                     raise HpackError("index 0")
-            elif byte >= 0x40:  # 6.2.1 literal with incremental indexing
+            elif byte >= 0x40:
+                # A literal field that is added to the dynamic table (RFC 7541 6.2.1).
                 field, position = self._literal(block, position, byte & 0x3F, 0x3F)
                 self.insert(field)
-            elif byte < 0x20:  # 6.2.2 and 6.2.3 literal without indexing
+            elif byte < 0x20:
+                # A literal field that is not added to the dynamic table (RFC 7541 6.2.2 and 6.2.3).
                 field, position = self._literal(block, position, byte & 0x0F, 0x0F)
-            else:  # 6.3 table size update
+            else:
+                # An update of the dynamic table's size (RFC 7541 6.3).
                 if total:
                     raise HpackError("table size update after a field")
                 size = byte & 0x1F
@@ -240,7 +249,9 @@ class HpackDecoder:
         length = first & 0x7F
         start = position + 1
         end = start + length
-        if length == 0x7F or end > len(block):  # rare; the usual case is inlined for speed
+        # Long or truncated strings are rare and use the general decoder. The usual short strings
+        # are decoded inline, for speed.
+        if length == 0x7F or end > len(block):
             value, end = _decode_string(block, position)
         elif first & 0x80:
             value = huffman.decode(block[start:end])

@@ -14,8 +14,9 @@ from typing import Final
 
 _END_OF_STRING = 256
 _MAX_PADDING_BITS = 7
-#: Clients repeat paths and names on every connection, and timeouts: grpc-go sends the whole
-#: microseconds that are left, and a call begins soon after its deadline was set.
+#: Short decoded strings are cached, because clients send the same paths and header names on every
+#: connection. Timeouts recur too: grpc-go sends the whole microseconds that are left, and a call
+#: begins soon after its deadline was set.
 _REMEMBERED_STRINGS = 4096
 _REMEMBERED_BYTES = 64
 
@@ -67,7 +68,8 @@ class _Node:
 
     def __init__(self, ones_depth: int) -> None:
         self.children: list[_Node | int | None] = [None, None]
-        # Depth when the path here is all ones (a valid padding), else more than any padding.
+        # The node's depth if all bits on the path to it are ones, as in valid padding. Otherwise a
+        # number above the longest allowed padding.
         self.ones_depth = ones_depth
         self._state: _State | None = None
 

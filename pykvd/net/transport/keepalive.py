@@ -14,7 +14,7 @@ class Action(Enum):
 
 
 class KeepAlive:
-    """Decides when to ping and when to close; any received byte counts as an answer, as in grpc-go.
+    """Decides when to ping and when to close; as in grpc-go, any input counts as a response.
 
     It does nothing if the interval or the timeout is 0.
     """

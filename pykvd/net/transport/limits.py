@@ -8,7 +8,7 @@ UNLIMITED_STREAMS: Final = 2**32 - 1
 class Limits(NamedTuple):
     """Bounds of one server. Sizes are bytes, times are seconds, and 0 turns a timeout off."""
 
-    # Requests.
+    # Limits on the size of requests.
     max_message_bytes: int = 1_572_864 + 524_288
     """One request message, compressed or not: etcd's max-request-bytes plus its fixed overhead."""
     max_buffered_request_bytes: int = 64 << 20
@@ -28,7 +28,7 @@ class Limits(NamedTuple):
     max_frame_bytes: int = 16 << 10
     """One frame's payload. This is HTTP/2's least; with more, streams alternate less often."""
 
-    # Streams and windows.
+    # Limits on streams, flow-control windows and queued output.
     max_concurrent_streams: int = UNLIMITED_STREAMS
     """Open streams per connection.
 
@@ -57,21 +57,22 @@ class Limits(NamedTuple):
     stalled_output_bytes: int = 4 << 20
     """Bytes in the socket's buffer above which reading from the connection pauses.
 
-    This is for clients that send requests and do not read the answers.
+    This is for clients that send requests and do not read the responses.
     """
 
     max_queued_reply_bytes: int = 512 << 20
     """Queued replies of one client. Above it new calls are refused with REFUSED_STREAM, which
     clients retry. A single reply may be larger."""
 
-    # Abuse. Budgets are per connection; useful frames refill the first one.
+    # Limits against abusive clients, per connection. A useful frame resets the count of frames
+    # without content.
     max_idle_frames: int = 10_000
     """Frames without content in a row: SETTINGS, PRIORITY, WINDOW_UPDATE, empty DATA.
 
     A client with thousands of streams may send a few for each.
     """
     reset_burst: int = 5_000
-    """New streams that a client may reset at once, before any answer (CVE-2023-44487)."""
+    """New streams that a client may reset at once, before any response (CVE-2023-44487)."""
     resets_per_second: float = 500.0
     """Rate at which that budget recovers."""
     ping_strikes: int = 2
@@ -80,7 +81,7 @@ class Limits(NamedTuple):
     max_handshakes: int = 10_000
     """TLS handshakes in progress, of all clients; above it the oldest is dropped."""
 
-    # Timeouts.
+    # Timeouts of handshakes, keepalive pings and closing connections.
     handshake_timeout: float = 10.0
     """From the connection's start to the end of the TLS handshake and of all checks."""
     preface_timeout: float = 10.0
@@ -88,17 +89,17 @@ class Limits(NamedTuple):
     keepalive_min_time: float = 5.0
     """Least time between client pings while streams are open (--grpc-keepalive-min-time)."""
     keepalive_min_time_idle: float = 7200.0
-    """The same while no stream is open."""
+    """Least time between client pings while no stream is open."""
     keepalive_interval: float = 7200.0
     """Silence after which the server pings (--grpc-keepalive-interval)."""
     keepalive_timeout: float = 20.0
-    """Timeout for the answer to that ping (--grpc-keepalive-timeout)."""
+    """Timeout for the response to the server's ping (--grpc-keepalive-timeout)."""
     drain_ping_timeout: float = 1.0
     """Timeout for the ping that shows that the client has read the first GOAWAY."""
     goaway_linger: float = 1.0
     """After a fatal error, time for the client to read the reason before the socket is closed."""
 
-    # Server.
+    # Settings of the server as a whole.
     max_connections: int = 20_000
     """Open connections of one server; more are closed at once."""
     for_peers: bool = False
@@ -118,7 +119,7 @@ class ClientLimits(NamedTuple):
     stream_window_bytes: int = 4 << 20
     """Bytes that a server may send on a stream before they are read."""
     connection_window_bytes: int = 64 << 20
-    """The same for all streams together; more than a few slow readers can use up."""
+    """Unread bytes of all streams together; more than a few slow readers can use up."""
     max_header_list_bytes: int = 64 << 10
     """Decoded headers of one response."""
     max_message_bytes: int = 2**32 - 1

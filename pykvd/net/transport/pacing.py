@@ -23,19 +23,23 @@ if TYPE_CHECKING:
     from pykvd.net.transport.connection import ServerConnection
     from pykvd.net.transport.stream import Http2Stream
 
-#: The window of a stream that waits. The most streams of a connection fit its buffer with it.
+#: The receive window of a stream whose request must wait. It is so small that the maximum number of
+#: streams still fits the connection's request buffer.
 NARROW_BYTES: Final = 256
-#: Most requests whose windows are open at a time. They have a connection window of bytes, or this.
+#: At most `AT_A_TIME` requests have open windows at a time. Together they may have as many bytes as
+#: the connection's window, or `BYTES_MIN` if that is more.
 AT_A_TIME: Final = 512
 BYTES_MIN: Final = 512 << 10
-#: Ticks after which a request comes without room in the budget, which stalled clients may hold.
+#: After this many timer ticks, a request is admitted even without room in the memory budget,
+#: because stalled clients could occupy that room forever.
 BUDGET_WAIT_TICKS: Final = 5
-#: A request that is unfinished after so many bytes of its connection has queued in the client.
+#: If a request is still incomplete after its connection has received this many more bytes, then
+#: requests are queueing inside the client.
 QUEUE_BYTES: Final = 2 << 20
 
 
 def is_crowded(connection: ServerConnection, budget: MemoryBudget) -> bool:
-    """Whether it has unfinished requests, and a quarter of its buffer or the budget is used."""
+    """Whether partial requests exist, and the connection's buffer or the budget is 1/4 full."""
     buffered = connection.buffered_request_bytes
     return buffered > connection.limits.max_buffered_request_bytes // 4 or (
         buffered > 0 and budget.used > budget.limit // 4
@@ -43,10 +47,10 @@ def is_crowded(connection: ServerConnection, budget: MemoryBudget) -> bool:
 
 
 class ClientQueue:
-    """Notices requests that queue in a client, by following a recent one at a time."""
+    """Detects that requests queue inside a client, by sampling one recent request at a time."""
 
     def __init__(self) -> None:
-        #: The id of its stream.
+        #: The stream ID of the request that is being sampled.
         self._followed = 0
         self._bytes = 0
 
@@ -64,9 +68,10 @@ class ClientQueue:
 
 
 class Pacing:
-    """Narrows the windows of a connection until `end`. `wake` asks for an `update`.
+    """Narrows a connection's stream windows until `end`, and admits a few requests at a time.
 
-    The `receive_window` of a stream that waits stays as it was: the client may have sent that much.
+    `wake` asks the driver to call `update`. The `receive_window` of a stream that waits stays as it
+    was: the client may have sent that much.
     """
 
     def __init__(
@@ -76,13 +81,15 @@ class Pacing:
         self._budget = budget
         self._wake = wake
         self._narrowed_by = max(0, connection.stream_window - NARROW_BYTES)
-        #: By the time at which they would be complete if all were received side by side, in bytes
-        #: of each. So a small request passes large ones, and none starves.
+        #: A heap of the waiting requests, ordered by when each would finish if all were received
+        #: side by side (fair queueing, with time measured in bytes per request). So a small request
+        #: passes large requests, and none starves.
         self._waiting: list[tuple[float, int, Http2Stream]] = []
         self._time = 0.0
-        #: The requests whose windows are open, with the bytes that they lacked at the last look.
+        #: The requests whose windows are open, each with the bytes that it lacked when last
+        #: checked.
         self._sending: dict[Http2Stream, int] = {}
-        #: Bytes that the budget keeps free for them.
+        #: The bytes that the memory budget has reserved for the requests with open windows.
         self._promised = 0
         self._ticks_refused = 0
         self._needed = True
@@ -94,7 +101,7 @@ class Pacing:
         ]
 
     def update(self, *, held: bool) -> None:
-        """Let the next requests come, unless the connection is `held`."""
+        """Open the windows of the next waiting requests, unless the connection is `held` back."""
         self._take_begun()
         self._sending = {each: size for each, size in self._sending.items() if _is_open(each)}
         expected = sum(self._sending.values())
@@ -134,7 +141,7 @@ class Pacing:
             self._waiting = sorted(each for each in self._waiting if _is_open(each[2]))
 
     def _admit(self, expected: int) -> bool:
-        """Open windows beside the `expected` bytes; returns whether one waits for the budget."""
+        """Open the windows of waiting requests; returns whether one is blocked by the budget."""
         while self._waiting and len(self._sending) < AT_A_TIME:
             stream = self._waiting[0][2]
             if _is_open(stream):
@@ -172,5 +179,5 @@ class Pacing:
 
 
 def _is_open(stream: Http2Stream) -> bool:
-    """Whether the client still sends on it."""
+    """Whether the client may still send data on the stream."""
     return not (stream.remote_closed or stream.released)

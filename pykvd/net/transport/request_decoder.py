@@ -31,19 +31,23 @@ TIMEOUT: Final = "grpc-timeout"
 MAX_KNOWN: Final = 64
 """Per connection; a client uses one list of fields a method."""
 
-#: Entries of the dynamic table whose index fits in one byte: 62 to 126.
+#: The number of dynamic-table entries whose index fits in one byte: indexes 62 to 126.
 _REACH: Final = 65
 _NEWEST: Final = 0x80 | 62
-#: The first byte of a literal that is inserted and has the name of the newest entry.
+#: The first byte of an HPACK literal that is added to the table and reuses the name of the newest
+#: entry, as each new `grpc-timeout` does.
 _SAME_NAME: Final = bytes([0x40 | 62])
 _OVERHEAD: Final = len(TIMEOUT) + ENTRY_OVERHEAD
 _MAX_TIMEOUT_BYTES: Final = 32
-#: Lists that are this much shorter than the limit stay below it with any such timeout.
+#: A header list that is this many bytes below the size limit stays below it when any cacheable
+#: `grpc-timeout` is added.
 SPARE_BYTES: Final = _OVERHEAD + 2 * _MAX_TIMEOUT_BYTES
 
 
 def _make_anchors() -> tuple[bytes, ...]:
-    """Tables for `bytes.translate`, by the number of insertions modulo `_REACH`.
+    """Build `bytes.translate` tables that map shifting HPACK indexes to stable bytes.
+
+    There is one table for each number of insertions modulo `_REACH`.
 
     A client with deadlines sends a new timeout with every call and has it inserted into the HPACK
     table, which moves the indexes of all other fields. So their bytes change with each call, though
@@ -66,11 +70,12 @@ class DeadlineBlocks:
 
     def __init__(self, hpack: HpackDecoder) -> None:
         self._hpack = hpack
-        # Heads by the anchored bytes of their fields, with the number of their oldest entry.
+        # Cached request heads, keyed by their index bytes after translation with `_ANCHORS`. Each
+        # has the insertion number of the oldest table entry that it uses.
         self._known: dict[bytes, tuple[RequestHead, int]] = {}
 
     def find(self, block: bytes) -> tuple[RequestHead, str | None] | None:
-        """The head and timeout of a block, which is then decoded; None if it is not recognised."""
+        """Return the head and timeout of a cached block, updating the HPACK table; else None."""
         hpack = self._hpack
         inserted = hpack.inserted
         indexes, literal, rest = block.partition(_SAME_NAME)
@@ -98,9 +103,11 @@ class DeadlineBlocks:
         hpack = self._hpack
         indexes, literal, rest = block.partition(_SAME_NAME)
         if not indexes or max(indexes) == 0xFF or min(indexes) < 0x80:
-            return  # not one byte per field
+            # Only a block in which each field is a one-byte index can be cached.
+            return
         if not literal and timeout is not None:
-            return  # the timeout is one of the indexed fields
+            # The timeout is among the indexed fields, so a cache hit could not recover its value.
+            return
         inserted = hpack.inserted
         if literal:
             if hpack.entries[-1][0] != TIMEOUT or not _is_one_string(rest):
@@ -156,7 +163,7 @@ class RequestDecoder:
         changes = self._hpack.changes
         fields = self.decode_fields(block)
         timeout = None
-        # From the end, where clients put it.
+        # Search for `grpc-timeout` from the end of the list, where clients put it.
         for position in range(len(fields) - 1, -1, -1):
             if fields[position][0] == TIMEOUT:
                 timeout = fields.pop(position)[1]
@@ -173,8 +180,10 @@ class RequestDecoder:
         return request
 
     def skip(self, part: bytes) -> int:
-        """As `HpackDecoder.skip`; the next `decode` raises HeaderListTooLargeError."""
-        self._blocks.clear()  # the block's end may look like a cached block
+        """Skip part of an oversized header block; `decode` will raise HeaderListTooLargeError."""
+        # Clear the caches, because the remainder of this oversized header block could equal a
+        # cached block.
+        self._blocks.clear()
         self._with_deadlines.clear()
         try:
             return self._hpack.skip(part)

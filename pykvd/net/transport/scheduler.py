@@ -15,9 +15,10 @@ from pykvd.common.clocks import monotonic
 from pykvd.common.fairqueue import Client, FairQueue, client_of
 from pykvd.common.steps import REQUESTS_SLICE_S
 
-#: Seconds for one client while others wait.
+#: The seconds for which one client's input is processed while other clients wait.
 TURN_S: Final = 0.001
-#: Most seconds that a client sits out for a step that was longer than a slice.
+#: A client whose job overran a whole time slice must wait that long afterwards, but at most this
+#: many seconds.
 DEBT_S: Final = 0.1
 
 Job = Callable[[float], bool]
@@ -25,19 +26,19 @@ Job = Callable[[float], bool]
 
 
 class Sender(Protocol):
-    """A connection or a call; the attributes are those of `Caller`."""
+    """A connection or a call, with the attributes that identify its client for scheduling."""
 
     @property
     def metadata(self) -> Mapping[str, str | bytes]:
-        """For a connection, that of a recent request."""
+        """The request's metadata; for a connection, the metadata of a recent request."""
 
     @property
     def peer(self) -> str:
-        """As `Caller.peer`."""
+        """The client's address."""
 
     @property
     def common_name(self) -> str:
-        """As `Caller.common_name`."""
+        """The common name of the client's verified certificate; empty without a certificate."""
 
 
 def _by_address(sender: Sender) -> Client:
@@ -45,17 +46,20 @@ def _by_address(sender: Sender) -> Client:
 
 
 class Scheduler:
-    """Runs the jobs that could not run at once. Several listeners may share one."""
+    """Queues input that cannot be handled at once, fairly by client. Listeners may share it."""
 
     def __init__(self, clock: Callable[[], float] = monotonic) -> None:
         self.clock = clock
-        #: Whether new input has to wait.
+        #: Whether new input must be queued instead of being handled at once.
         self.busy = False
-        #: The connections, by address, whose large requests wait, and what to call at the release.
+        #: The addresses of the connections whose large requests are held back, each with the
+        #: callback that lets its connection continue.
         self.held: dict[str, Callable[[], None] | None] = {}
-        #: Finds the client of a connection; a server that knows users replaces it.
+        #: Maps a connection to the client that is charged for its time. The default uses the
+        #: address; a server that knows users assigns its own function.
         self.identify: Callable[[Sender], Client] = _by_address
-        #: Called by `hold`, for connections that other processes read.
+        #: Listeners that `hold` notifies, so that other processes can hold back the connections
+        #: that they read.
         self.on_hold: list[Callable[[str, bool], None]] = []
         self._spent = 0.0
         self._armed = self._paused = False
@@ -67,11 +71,12 @@ class Scheduler:
         if self._spent > REQUESTS_SLICE_S:
             self._arm()
         elif self._spent > REQUESTS_SLICE_S / 2:
-            # The count restarts with each iteration, but for little input that is not worth a call.
+            # Scheduling `_run` resets the spent time in the next loop iteration. Below half a
+            # slice, that reset is not worth a callback.
             self._run_soon()
 
     def submit(self, sender: Sender, job: Job) -> None:
-        """Run a job in the turns of its client until no work is left."""
+        """Queue a job, which runs in its client's time slots until it has no work left."""
         self._jobs.push(self.identify(sender), job)
         self._arm()
 

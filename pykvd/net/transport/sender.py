@@ -25,7 +25,7 @@ REMEMBERED_CUT_STREAMS: Final = 1024
 
 DRAIN_PING: Final = b"pykvd dr"
 BANDWIDTH_PING: Final = bytes((2, 4, 16, 16, 9, 14, 7, 7))
-"""grpc-go sends it whenever DATA arrives and its last one was acknowledged.
+"""The payload of grpc-go's bandwidth probe, sent when DATA arrives and no probe is pending.
 
 It widens its windows if about 43 kB arrive before the acknowledgement. For small responses that is
 a read and a write each, to no effect, so the acknowledgement waits until `BANDWIDTH_BYTES` of DATA
@@ -38,7 +38,7 @@ _MAX_DEBUG_BYTES: Final = 256
 
 
 class FrameSender:
-    """Output of one connection.
+    """The sending half of an HTTP/2 server connection: it queues frames and tracks send windows.
 
     Invariants: `streams` holds exactly the streams that are not `released`; `send_window` is never
     overdrawn; `_out` holds complete frames; after `closing` nothing is added to it.
@@ -83,7 +83,7 @@ class FrameSender:
         self.queued_bytes = 0
         """Reply bytes in the queues of all streams, except `shared` ones."""
         self.passed_on = 0
-        """Bytes of long answers that have become frames."""
+        """Bytes of long responses that have become frames."""
         self.writable = True
         """Whether the socket can take more data."""
         self.dirty = False
@@ -100,7 +100,8 @@ class FrameSender:
         self._goaway_sent = False
         self._draining = False
         self._drain_ping_at: float | None = None
-        #: The time (0 if none waits) and the send window at which a BANDWIDTH_PING is acknowledged.
+        #: A waiting BANDWIDTH_PING is acknowledged at the time `_ack_deadline` (0 if no ping
+        #: waits), or when the send window has fallen to `_ack_window`.
         self._ack_deadline = 0.0
         self._ack_window = self.send_window - BANDWIDTH_BYTES
 
@@ -185,7 +186,8 @@ class FrameSender:
         if self._ready and self.writable and self.send_window > 0:
             self._serve_ready()
         if self._ack_deadline and self.send_window <= self._ack_window:
-            self.dirty = True  # no wake-up for output that is taken right after this
+            # Setting `dirty` suppresses the wake-up call, as the output is returned right below.
+            self.dirty = True
             self._acknowledge_bandwidth()
         out = self._out
         self._out = []
@@ -193,7 +195,7 @@ class FrameSender:
         return out
 
     def _acknowledge_bandwidth(self) -> None:
-        """Answer the BANDWIDTH_PING that waits, if any."""
+        """Acknowledge the delayed BANDWIDTH_PING, if there is one."""
         if self._ack_deadline:
             self._ack_deadline = 0.0
             self._ack_window = self.send_window - BANDWIDTH_BYTES
@@ -203,7 +205,8 @@ class FrameSender:
         """Have streams with queued output send one frame each, in turn."""
         ready = self._ready
         budget = self.limits.socket_buffer_bytes
-        self.dirty = True  # no wake-up for output that is taken right after this
+        # Setting `dirty` suppresses the wake-up call, as the caller takes the output right away.
+        self.dirty = True
         while ready and budget > 0 and self.send_window > 0:
             stream_id = next(iter(ready))
             stream = ready.pop(stream_id)
@@ -219,7 +222,7 @@ class FrameSender:
             self.dirty = True
             self._wake()
 
-    # Closing.
+    # Ending streams and closing the connection.
 
     def finish_stream(self, stream: Http2Stream) -> None:
         """End a complete response. If the peer is still sending, reset the stream (8.1)."""

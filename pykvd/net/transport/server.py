@@ -62,9 +62,9 @@ class Server:
         overdue: Mapping[str, tuple[int, str]] | None = None,
         scheduler: Scheduler | None = None,
     ) -> None:
-        """`unary` and `streams` map full paths to handlers.
+        """Make a server; `unary` and `streams` map full paths to handlers.
 
-        `overdue` has the errors of methods that answer something else than DEADLINE_EXCEEDED after
+        `overdue` has the errors of methods that return something else than DEADLINE_EXCEEDED after
         the client's deadline (see `Dispatcher`). `http` serves the clients of HTTP/1.1, and those
         of HTTP/2 that do not speak gRPC. With `timed` the `counters` include the duration of calls.
         Listeners may share a `budget` and a `scheduler`.
@@ -79,8 +79,9 @@ class Server:
         self._deadlines = DeadlineWheel(self._arm_deadlines)
         self._http = http
         self._loop: asyncio.AbstractEventLoop
-        #: Seconds on the loop's clock. Not `loop.time`, which uvloop updates only once per
-        #: iteration: a deadline that is counted from an earlier time would end before the client's.
+        #: Returns seconds on the loop's clock. It is not `loop.time`, which uvloop updates only
+        #: once per iteration: a deadline that is counted from a stale time would end before the
+        #: client's deadline.
         self.time: Callable[[], float] = clocks.monotonic
         self._listeners: list[asyncio.Server] = []
         self._unix_paths: dict[str, os.stat_result] = {}
@@ -93,7 +94,7 @@ class Server:
         self._empty: asyncio.Event | None = None
         self._draining = False
 
-    # Listening.
+    # Listening on TCP addresses and unix sockets.
 
     async def listen_tcp(
         self,
@@ -168,7 +169,9 @@ class Server:
         if self._tick_timer is None:
             self._loop = asyncio.get_running_loop()
             if isinstance(self._loop, asyncio.BaseEventLoop):
-                self.time = self._loop.time  # exact, and a program may have patched it
+                # Unlike uvloop's clock, asyncio's clock is exact, and a program may have patched
+                # it.
+                self.time = self._loop.time
             self._empty = asyncio.Event()
             self._empty.set()
             self._tick()
@@ -188,17 +191,18 @@ class Server:
         return (lambda: Http2Protocol(self, acceptor)) if plain else acceptor.make
 
     def _count_handshake(self) -> None:
-        self.budget.cutoffs.counts[Limit.HANDSHAKE] += 1  # the acceptor logs it
+        # Only count the dropped handshake here, because the TLS acceptor logs it.
+        self.budget.cutoffs.counts[Limit.HANDSHAKE] += 1
 
     def _make_protocol(self) -> Http2Protocol:
         return Http2Protocol(self)
 
-    # Stopping.
+    # Stopping the server, gracefully or at once.
 
     async def drain(self, timeout: float) -> None:  # noqa: ASYNC109 - the contract's name
         """Stop accepting, send GOAWAY to clients, end endless streams, then close the connections.
 
-        Other calls have `timeout` seconds until their answers are delivered; clients without calls
+        Other calls have `timeout` seconds to deliver their responses; clients without calls
         have `FAREWELL_S` seconds to disconnect.
         """
         self._draining = True
@@ -233,7 +237,8 @@ class Server:
         self._deadline_timer = self._tick_timer = None
 
     async def _stop_listening(self) -> None:
-        # First, while the open sockets keep a successor's from getting the same inodes.
+        # Remove our unix socket files before closing the listeners. While they are open, a new
+        # server's socket file cannot get the same inode and be mistaken for ours.
         for path, own in self._unix_paths.items():
             with contextlib.suppress(OSError):
                 if os.path.samestat(os.stat(path), own):
@@ -247,7 +252,7 @@ class Server:
         if listeners:
             await asyncio.sleep(0)
 
-    # For the drivers.
+    # The methods that each connection's `Http2Protocol` calls on the server.
 
     def make_connection(self, protocol: Http2Protocol, peer: str) -> ServerConnection:
         """Make the protocol state for a new socket."""
@@ -336,7 +341,7 @@ class Server:
         for protocol in dirty:
             protocol.flush()
 
-    # Timers.
+    # The timers for call deadlines and for connection timeouts.
 
     def _arm_deadlines(self, when: float) -> None:
         if self._deadline_timer is not None:
@@ -381,7 +386,7 @@ def _close_listener(listener: asyncio.AbstractServer) -> None:
     """Stop accepting now; the listener is closed in the next loop iteration."""
     sockets = cast("Any", listener).sockets
     for each in sockets:
-        # Forks of this process have copies of the socket, so closing it is not enough.
+        # Shut the socket down: forks of this process have copies of it, so closing is not enough.
         with socket.socket(fileno=os.dup(each.fileno())) as copy, contextlib.suppress(OSError):
             copy.shutdown(socket.SHUT_RDWR)
     if isinstance(listener, asyncio.Server):

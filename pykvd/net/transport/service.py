@@ -49,7 +49,7 @@ class Caller(Protocol):
 
 
 class AnyCall(Caller, Protocol):
-    """A unary or streaming call, for those who follow it to its end."""
+    """What unary and streaming calls have in common, for code that observes how a call ends."""
 
     on_end: EndListener | None
     """Called once when the call ends in any way."""
@@ -72,13 +72,13 @@ class Call(AnyCall, Protocol):
 
     @property
     def done(self) -> bool:
-        """Whether the call is answered, cancelled, timed out, or its connection lost."""
+        """Whether the call has a response, was cancelled, timed out, or lost its connection."""
 
     def reply(self, message: bytes) -> None:
-        """Answer OK with one message. Does nothing when done."""
+        """Respond with OK and one message. Does nothing if the call is done."""
 
     def fail(self, code: int, message: str) -> None:
-        """Answer with a status other than OK. Does nothing when done."""
+        """Respond with a status other than OK. Does nothing if the call is done."""
 
 
 class PartedCall(Call, Protocol):
@@ -89,7 +89,7 @@ class PartedCall(Call, Protocol):
 
     @property
     def buffered(self) -> int:
-        """As `Stream.buffered`."""
+        """The bytes of the reply that wait for the client's windows or a full socket."""
 
     def begin_reply(self, size: int, writable: Callable[[], None]) -> None:
         """Begin a reply of `size` bytes; `writable` is called when `buffered` has fallen enough."""
@@ -98,11 +98,11 @@ class PartedCall(Call, Protocol):
         """Queue the next bytes of the reply."""
 
     def end_reply(self) -> None:
-        """Answer OK after exactly `size` bytes."""
+        """End the reply with the status OK, after exactly `size` bytes were sent."""
 
 
 def in_parts(call: Call) -> PartedCall | None:
-    """The call, if it takes its reply in parts."""
+    """Return the call as a `PartedCall` if it supports a reply in parts, else None."""
     return cast("PartedCall", call) if hasattr(type(call), "begin_reply") else None
 
 
@@ -180,7 +180,7 @@ class Http(Protocol):
 
     @property
     def connections(self) -> int:
-        """The number of its sockets, which count against `Limits.max_connections`."""
+        """The number of open HTTP sockets, which count against `Limits.max_connections`."""
 
     def make_protocol(self, peer: str) -> asyncio.Protocol:
         """Make the protocol for a socket without HTTP/2; `peer` as in `Call`."""

@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 
 
 class SplicedSocket(asyncio.Protocol):
-    """One of two sockets whose bytes go to the other. Until `splice` it reads no further."""
+    """A socket that forwards its bytes to a paired socket. Its input waits until `splice`."""
 
     transport: asyncio.Transport
 
@@ -38,7 +38,7 @@ class SplicedSocket(asyncio.Protocol):
 
     @property
     def has_delivered_all(self) -> bool:
-        """Whether the other socket will bring no more, and this one's peer has got everything."""
+        """Whether the paired socket has no more input, and this socket's output has all arrived."""
         other = self._other
         has_ended = other is not None and (other._got_eof or other.transport.is_closing())
         return has_ended and not undelivered(self.transport)
@@ -54,7 +54,7 @@ class SplicedSocket(asyncio.Protocol):
             self.transport.close()
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Keep the transport."""
+        """Set the socket's TCP options, and call `on_connect`."""
         self.transport = cast("asyncio.Transport", transport)
         set_tcp_options(transport.get_extra_info("socket"))
         self._on_connect(self)
@@ -72,10 +72,12 @@ class SplicedSocket(asyncio.Protocol):
         self._got_eof = True
         other = self._other
         if other:
-            # TLS has no half-close.
+            # Close both directions if the paired socket has ended too, or cannot half-close (as
+            # with TLS).
             if other._got_eof or not other.transport.can_write_eof():
                 return False
-            with suppress(OSError, RuntimeError):  # it has closed meanwhile
+            # `write_eof` fails if the paired socket has closed meanwhile, which is harmless.
+            with suppress(OSError, RuntimeError):
                 other.transport.write_eof()
         return self.transport.can_write_eof()
 
@@ -100,6 +102,7 @@ class SplicedSocket(asyncio.Protocol):
         self._close_other()
 
     def _close_other(self) -> None:
-        other, self._other = self._other, None  # the two are a reference cycle
+        # The two sockets refer to each other, so drop the reference to break the cycle.
+        other, self._other = self._other, None
         if other:
             other.transport.close()

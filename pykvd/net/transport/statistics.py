@@ -6,11 +6,12 @@ from pykvd.common.histogram import Histogram
 from pykvd.common.status import Code
 from pykvd.net.transport.client_certificates import ClientCertificates
 
-#: Most client API versions to distinguish; clients may send any text.
+#: The most client API versions that get counters of their own. The limit bounds memory, because
+#: clients may send any text as their version.
 MAX_CLIENT_VERSIONS = 16
-#: Upper bounds, in seconds, of the duration of calls; the default of Prometheus clients.
+#: The bucket bounds, in seconds, of the histogram of call durations; Prometheus clients' defaults.
 CALL_BOUNDS = (0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1, 2.5, 5, 10)
-#: Metadata with the API version of clients.
+#: The name of the gRPC metadata field in which clients send their API version.
 CLIENT_VERSION = "client-api-version"
 
 
@@ -64,7 +65,7 @@ class Counters:
         self.cutoffs: dict[str, int] = {}
         """Connections of the process that a limit has ended, by limit."""
         self.log_lines_dropped = 0
-        """Only workers set it."""
+        """Log lines that were dropped; only worker processes set this counter."""
         self.methods: dict[str, dict[str, MethodCounters]] = {}
         """By path, then by version of the client API."""
 
@@ -92,7 +93,7 @@ class Counters:
 
 
 class Statistics(NamedTuple):
-    """A snapshot: two gauges, then totals since the server was made."""
+    """A snapshot of a server's counters: open connections and streams, then lifetime totals."""
 
     connections: int
     streams_open: int

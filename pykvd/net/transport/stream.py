@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
 
 class Http2Stream:
-    """A request in progress.
+    """One HTTP/2 stream of a server connection, with its windows and its queue of output.
 
     `released` is set when the connection has forgotten the stream; nothing is sent after that.
     Invariant: `queued_bytes` is the length of all pieces of `queue`; with `trailers` set nothing
@@ -157,7 +157,7 @@ class Http2Stream:
         self.queued_bytes = 0
         self.queue = self.trailers = None
 
-    # Hooks, called by the connection.
+    # The hooks that the HTTP/2 connection calls on its streams; subclasses override them.
 
     @property
     def held(self) -> int:
@@ -166,7 +166,7 @@ class Http2Stream:
 
     @property
     def has_begun(self) -> bool:
-        """Whether a part of its request has come."""
+        """Whether a part of the request's body has arrived."""
         return self.held > 0
 
     @property
@@ -176,7 +176,7 @@ class Http2Stream:
 
     @property
     def answered(self) -> bool:
-        """Whether the answer has begun."""
+        """Whether the response has begun."""
         return False
 
     def give_up(self, reason: str) -> None:
@@ -188,7 +188,7 @@ class Http2Stream:
         raise NotImplementedError
 
     def whole_message(self, message: bytes) -> None:
-        """As `data_received`, for a request that is one gRPC message within the size limit."""
+        """Handle a request that is one complete gRPC message within the size limit."""
         framed = frame_message(message)
         self.data_received(framed, 0, len(framed), ended=True)
 
@@ -196,7 +196,7 @@ class Http2Stream:
         """Called when a part of the queue was sent."""
 
     def server_stops(self) -> bool:
-        """End the stream if it could be endless; returns whether an answer is still to be sent."""
+        """End the stream if it could be endless; returns whether a response is still to come."""
         return True
 
     def aborted(self) -> None:

@@ -20,7 +20,8 @@ STOPPED_TEXT: Final = "etcdserver: server stopped"
 
 _unpack_prefix: Final = grpc.unpack_prefix
 _pack_uint32: Final = Struct(">L").pack
-# The header of a DATA frame, with length and type in one number, and the message prefix.
+# Packs the header of a DATA frame, with length and type as one number, together with the gRPC
+# message prefix.
 _pack_message_head: Final = Struct(">LBLBL").pack
 _pack_data_head: Final = Struct(">LBL").pack
 
@@ -52,7 +53,7 @@ class StreamCall(GrpcStream):
             self._abandoned()
 
     def server_stops(self) -> bool:
-        """As `Http2Stream.server_stops`."""
+        """End the call if it could be endless; returns whether the stopping server must wait."""
         if self.head.path in FINITE_STREAMS:
             return True
         if not self.done:
@@ -62,11 +63,11 @@ class StreamCall(GrpcStream):
 
     @property
     def congested(self) -> bool:
-        """As `Stream.congested`."""
+        """Whether so much output is queued that the service should pause sending."""
         return self._slow
 
     def send_headers(self) -> None:
-        """As `Stream.send_headers`."""
+        """Send the response headers now instead of with the first message."""
         self._send_headers(grpc.RESPONSE_BLOCK)
 
     def _send_headers(self, block: bytes) -> None:
@@ -86,7 +87,7 @@ class StreamCall(GrpcStream):
         )
 
     def send(self, message: bytes) -> None:
-        """As `Stream.send`."""
+        """Send one message, or queue it if the client's windows or the socket are full."""
         if self.done:
             return
         if not self._headers_sent:
@@ -103,7 +104,7 @@ class StreamCall(GrpcStream):
             self._note_queue()
 
     def send_shared(self, framed: bytes, count: int = 1) -> None:
-        """As `Stream.send_shared`."""
+        """Send or queue `count` messages that have their gRPC prefixes, without copying them."""
         if self.done:
             return
         if not self._headers_sent:
@@ -126,13 +127,14 @@ class StreamCall(GrpcStream):
             self._slow = True
 
     def may_send_more(self) -> bool:
-        """Return False for a client that does not read the answers to its earlier requests."""
+        """Whether the client may send more; False while it does not read earlier responses."""
         return not self._slow and super().may_send_more()
 
     def finish(self, code: int = 0, message: str = "") -> None:
-        """As `Stream.finish`."""
+        """End the call with this status, after all queued messages."""
         self.fail(code, message)
-        self._receiver = None  # it refers to this stream
+        # Drop the receiver, which refers back to this stream, to break the reference cycle.
+        self._receiver = None
 
     def output_drained(self) -> None:
         """Notify a receiver that waits until it can send again."""

@@ -29,13 +29,13 @@ class TimedUnaryCall(UnaryCall):
         self.head.counts.seconds.observe(perf_counter() - self._begun)
 
     def reply(self, message: bytes) -> None:
-        """As `Call.reply`."""
+        """Record the call's duration, then end the call successfully with one message."""
         if not self.done:
             self.observe()
         super().reply(message)
 
     def end_reply(self) -> None:
-        """As `PartedCall.end_reply`."""
+        """Record the call's duration, then end a reply that was sent in parts."""
         if not self.done:
             self.observe()
         super().end_reply()
