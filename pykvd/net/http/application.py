@@ -65,7 +65,7 @@ class Application:
         if handler is not None:
             handler(exchange)
         else:
-            exchange.respond(self._elsewhere(head))
+            exchange.respond(self._redirect_or_not_found(head))
 
     def _is_foreign(self, head: Head) -> bool:
         """Whether this is a cross-origin write from a page that may not read the responses.
@@ -98,7 +98,7 @@ class Application:
                 return self._routes[prefix]
         return None
 
-    def _elsewhere(self, head: Head) -> Response:
+    def _redirect_or_not_found(self, head: Head) -> Response:
         """Respond to a path without a handler: redirect to a similar path, or return 404."""
         path = _clean(head.path)
         is_browser = head.method == "GET" and "text/html" in head.headers.get("accept", "")

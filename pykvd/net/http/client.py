@@ -107,9 +107,9 @@ async def _connected(
         if proxy.hostname and url.scheme == "https":
             address = f"{url.hostname}:{url.port or 443}"
             writer.write(f"CONNECT {address} HTTP/1.1\r\nHost: {address}\r\n\r\n".encode())
-            answer = await reader.readuntil(b"\r\n\r\n")
-            if answer.split()[1:2] != [b"200"]:
-                raise ValueError(f"the proxy answered {answer.splitlines()[0]!r}")
+            response = await reader.readuntil(b"\r\n\r\n")
+            if response.split()[1:2] != [b"200"]:
+                raise ValueError(f"the proxy answered {response.splitlines()[0]!r}")
             await writer.start_tls(tls, server_hostname=url.hostname)
         yield reader, writer
     finally:

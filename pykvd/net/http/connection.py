@@ -61,7 +61,7 @@ class HttpConnection(asyncio.Protocol):
         self._on_input: Callable[[], bool] | None = None
         self._keep_alive = True
         self._closing = False
-        self._answered = False
+        self._has_served = False
         self._half_closed = False
         self._serving = False
         self._reading_paused = False
@@ -71,7 +71,7 @@ class HttpConnection(asyncio.Protocol):
         self._expected: tuple[bool, bool] | None = None
         self._unsent_before = 0
         #: While the server stops: whether this client was still owed a response of finite length.
-        self._owes = False
+        self._owes_response = False
 
     @property
     def unsent(self) -> int:
@@ -183,12 +183,12 @@ class HttpConnection(asyncio.Protocol):
         scheduler = self._server.scheduler
         if not scheduler.busy:
             started = scheduler.clock()
-            self._take_turn(started + REQUESTS_SLICE_S)
+            self._serve_until(started + REQUESTS_SLICE_S)
             scheduler.spend(scheduler.clock() - started)
         if self._serving:
-            scheduler.submit(self, self._take_turn)
+            scheduler.submit(self, self._serve_until)
 
-    def _take_turn(self, until: float) -> bool:
+    def _serve_until(self, until: float) -> bool:
         """Serve buffered requests until the time `until`; returns whether work is left."""
         while not self._busy and not self._closing and self._serve_one():
             if not self._busy and self._server.scheduler.clock() > until:
@@ -223,7 +223,7 @@ class HttpConnection(asyncio.Protocol):
         return True
 
     def _handle(self, head: Head, body: bytes) -> None:
-        self._answered = True
+        self._has_served = True
         self.metadata = head.headers
         self._expected = None
         self._deadline = None
@@ -236,7 +236,7 @@ class HttpConnection(asyncio.Protocol):
         """Send an error for an invalid request, if the client speaks HTTP at all, and close."""
         if limit := _LIMITS.get(error.status):
             self.note_cutoff(limit, error.message)
-        if error.head is None and not self._answered and not self._parser.speaks_http:
+        if error.head is None and not self._has_served and not self._parser.speaks_http:
             self.cut()
             return
         self._keep_alive = False
@@ -365,7 +365,7 @@ class HttpConnection(asyncio.Protocol):
         """While the server stops: whether a response has not reached the client yet."""
         if self._exchange is not None and not self._exchange.done:
             return True
-        return self._owes and undelivered(self._transport) > 0
+        return self._owes_response and undelivered(self._transport) > 0
 
     def cut(self) -> None:
         """Close the socket at once, dropping unsent data."""
@@ -383,11 +383,11 @@ class HttpConnection(asyncio.Protocol):
     def drain(self) -> None:
         """Prepare for the server's stop: close now if idle, else after the current response."""
         if self._exchange is None:
-            self._owes = undelivered(self._transport) > 0
+            self._owes_response = undelivered(self._transport) > 0
             if not self._closing:
                 self._close()
         elif self._exchange.on_drain is None:
-            self._owes = True
+            self._owes_response = True
         else:
             self._exchange.on_drain()
 
@@ -403,7 +403,7 @@ class HttpConnection(asyncio.Protocol):
         idle, in_body = state
         limits = self._limits
         if idle:
-            self._set_deadline(limits.idle_timeout if self._answered else limits.head_timeout)
+            self._set_deadline(limits.idle_timeout if self._has_served else limits.head_timeout)
         else:
             self._set_deadline(limits.body_timeout if in_body else limits.head_timeout)
 

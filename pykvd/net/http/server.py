@@ -15,7 +15,7 @@ from pykvd.net.http.limits import HttpLimits
 from pykvd.net.http.stream import HttpStream
 from pykvd.net.transport.budget import MemoryBudget
 from pykvd.net.transport.scheduler import Scheduler
-from pykvd.net.transport.server import DRAIN_LOOK_S, FAREWELL_S
+from pykvd.net.transport.server import DRAIN_POLL_S, FAREWELL_S
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -120,7 +120,7 @@ class HttpServer:
             if any(connection.answering for connection in self._connections):
                 farewell = self.time()
             with contextlib.suppress(TimeoutError):
-                await asyncio.wait_for(self._empty.wait(), DRAIN_LOOK_S)
+                await asyncio.wait_for(self._empty.wait(), DRAIN_POLL_S)
         await self.close()
 
     async def close(self) -> None:

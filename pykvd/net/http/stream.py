@@ -160,7 +160,7 @@ class HttpStream(Http2Stream):
             elif ended:
                 self._server.serve(self._make_exchange(bytes(self._body)))
             return
-        self._let_go_of_body()
+        self._drop_body()
         self._received = max(self._received, limit + 1)
         if ended or self._received > _DRAIN_FACTOR * limit:
             refusal = self._server.refusal(413, body_too_large(limit), self._request)
@@ -172,12 +172,12 @@ class HttpStream(Http2Stream):
         return length is not None and length.lstrip("0") != str(self._received).lstrip("0")
 
     def _make_exchange(self, body: bytes) -> Exchange:
-        self._let_go_of_body()
+        self._drop_body()
         self._served = True
         self._exchange = exchange = Exchange(self, self._request, body)
         return exchange
 
-    def _let_go_of_body(self) -> None:
+    def _drop_body(self) -> None:
         self.connection.buffered_request_bytes -= len(self._body)
         self._body.clear()
 
@@ -233,7 +233,7 @@ class HttpStream(Http2Stream):
 
     def aborted(self) -> None:
         """Handle a reset by the client, or a lost connection."""
-        self._let_go_of_body()
+        self._drop_body()
         self.hold(0)
         exchange, self._exchange = self._exchange, None
         if exchange is not None:

@@ -80,7 +80,7 @@ class WebSocket:
     def _open(self, head: Head) -> Head:
         """Accept the handshake, and return the head of the POST that the WebSocket stands for."""
         proof = generate_accept_token(head.headers["sec-websocket-key"].encode()).decode()
-        answer: Headers = (
+        handshake: Headers = (
             ("Upgrade", "websocket"),
             ("Connection", "Upgrade"),
             ("Sec-WebSocket-Accept", proof),
@@ -88,10 +88,10 @@ class WebSocket:
         headers = dict(head.headers)
         first, _, token = headers.get("sec-websocket-protocol", "").partition(",")
         if first.strip() == _BEARER:
-            answer += (("Sec-WebSocket-Protocol", _BEARER),)
+            handshake += (("Sec-WebSocket-Protocol", _BEARER),)
             headers["authorization"] = token.strip()
         self._connection.metadata = headers
-        self._connection.switch(answer, self._take_event)
+        self._connection.switch(handshake, self._take_event)
         return replace(head, method="POST", version="websocket", headers=headers)
 
     # Handling the frames that the client sends.

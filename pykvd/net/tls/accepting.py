@@ -31,7 +31,7 @@ _log = get_logger("tls")
 
 
 @dataclass(slots=True)
-class _Open:
+class _PendingHandshake:
     """A handshake in progress."""
 
     deadline: float
@@ -54,7 +54,7 @@ class Handshakes:
         self._may_keep = may_keep
         self._limit = limit
         self._timeout = timeout
-        self._open: dict[TlsLayer, _Open] = {}
+        self._open: dict[TlsLayer, _PendingHandshake] = {}
         self._dropped: set[TlsLayer] = set()
         self._gone = asyncio.Event()
         self._queue: deque[TlsLayer] = deque()
@@ -78,7 +78,7 @@ class Handshakes:
             self._end(layer, "too many open files")
             return
         loop = asyncio.get_running_loop()
-        self._open[layer] = _Open(loop.time() + self._timeout, step)
+        self._open[layer] = _PendingHandshake(loop.time() + self._timeout, step)
         if self._timer is None:
             self._timer = loop.call_later(self._timeout, self._expire)
 
@@ -171,7 +171,7 @@ class Acceptor:
         self._tls = tls
         self._make_protocol = make_protocol
         self._handshakes = handshakes
-        self._journal = _Journal(f"rejected connection on {tls.kind} endpoint")
+        self._journal = _RejectionLog(f"rejected connection on {tls.kind} endpoint")
 
     def make(self) -> TlsLayer:
         """The protocol for a new socket."""
@@ -238,7 +238,7 @@ class Acceptor:
         layer.refuse()
 
 
-class _Journal:
+class _RejectionLog:
     """Logs rejected handshakes, with a rate limit."""
 
     def __init__(self, text: str) -> None:

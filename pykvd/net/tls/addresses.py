@@ -58,8 +58,8 @@ async def check_names(names: Iterable[str], address: str) -> None:
 async def _any_matches(names: list[str], address: str, errors: list[DnsError]) -> bool:
     """Whether any name matches the address; all resolve at once, so none delays another."""
     exact = (name for name in names if name and not name.startswith("*."))
-    forwards = [asyncio.create_task(_leads_to(name, address, errors)) for name in exact]
-    checks = [*forwards, asyncio.create_task(_leads_back(names, address, errors, forwards))]
+    forwards = [asyncio.create_task(_resolves_to(name, address, errors)) for name in exact]
+    checks = [*forwards, asyncio.create_task(_reverse_matches(names, address, errors, forwards))]
     try:
         pending = set(checks)
         while pending:
@@ -73,12 +73,12 @@ async def _any_matches(names: list[str], address: str, errors: list[DnsError]) -
             each.add_done_callback(drop_cancellation)
 
 
-async def _leads_to(name: str, address: str, errors: list[DnsError]) -> bool:
-    found = await _answers(forward(name), errors)
+async def _resolves_to(name: str, address: str, errors: list[DnsError]) -> bool:
+    found = await _resolve_or_record(forward(name), errors)
     return parse_address(address) in {parse_address(each.partition("%")[0]) for each in found}
 
 
-async def _leads_back(
+async def _reverse_matches(
     names: list[str], address: str, errors: list[DnsError], forwards: list[asyncio.Task[bool]]
 ) -> bool:
     if forwards:
@@ -86,11 +86,14 @@ async def _leads_back(
         if any(each.result() for each in done):
             return True
     suffixes = tuple(each[1:] for each in names if each.startswith("*."))
-    found = [each.lower().removesuffix(".") for each in await _answers(reverse(address), errors)]
+    found = [
+        each.lower().removesuffix(".")
+        for each in await _resolve_or_record(reverse(address), errors)
+    ]
     return any(name in names or name.endswith(suffixes) for name in found)
 
 
-async def _answers(name: Name, errors: list[DnsError]) -> list[str]:
+async def _resolve_or_record(name: Name, errors: list[DnsError]) -> list[str]:
     try:
         return await resolve(name, LOOKUP_S)
     except DnsError as error:

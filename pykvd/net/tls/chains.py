@@ -22,7 +22,7 @@ def needed_cas(
     """
     cas = sorted(parse_all(trusted), key=lambda each: -each.expires)
     starts = [_issuer(each, cas) for each in parse_all(own)]
-    starts += [_present_form(each, cas) for each in parse_all(anchors)]
+    starts += [_current_version(each, cas) for each in parse_all(anchors)]
     needed: list[Certificate] = []
     for start in starts:
         ca = start
@@ -37,7 +37,7 @@ def _issuer(certificate: Certificate, cas: Sequence[Certificate]) -> Certificate
     return next((each for each in named if _is_signed_by(certificate, each)), None)
 
 
-def _present_form(anchor: Certificate, cas: Sequence[Certificate]) -> Certificate | None:
+def _current_version(anchor: Certificate, cas: Sequence[Certificate]) -> Certificate | None:
     """Return the CA with the anchor's name and key, maybe reissued; None if it was removed."""
     named = (each for each in cas if each.subject == anchor.subject)
     return next((each for each in named if each.key == anchor.key), None)

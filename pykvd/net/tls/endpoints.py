@@ -96,7 +96,7 @@ def serial_number(certificate: bytes) -> int:
         raise TlsError(f"x509: malformed certificate: {error}") from None
 
 
-class _End:
+class _CertificateRules:
     """Rules for the certificate of the other end, the same for listeners and clients."""
 
     def __init__(self, settings: TlsSettings) -> None:
@@ -120,7 +120,7 @@ class _End:
             raise TlsError("client certificate authentication failed")
 
 
-class TlsServer(_End):
+class TlsServer(_CertificateRules):
     """The TLS context and client checks of listeners. `kind` (`client`, `peer`) is for logs."""
 
     def __init__(self, settings: TlsSettings, kind: str) -> None:
@@ -160,7 +160,7 @@ class TlsServer(_End):
         return names_to_look_up(certificate, address)
 
 
-class TlsClient(_End):
+class TlsClient(_CertificateRules):
     """The TLS context and server checks of outgoing connections."""
 
     def __init__(self, settings: TlsSettings) -> None:

@@ -221,13 +221,13 @@ class TlsLayer(asyncio.Transport, asyncio.Protocol):
             self._protocol.data_received(chunks[0] if len(chunks) == 1 else b"".join(chunks))
             self._unasked = 0
         if self._outgoing.pending:
-            self._answer()
+            self._send_own_messages()
         if closed and not self._ended:
             if self._protocol is not None:
                 self._protocol.eof_received()
             self.close()
 
-    def _answer(self) -> None:
+    def _send_own_messages(self) -> None:
         """Send OpenSSL's responses to key updates; drop a client that causes too many of them."""
         self._unasked += self._outgoing.pending
         self._flush()
@@ -271,7 +271,7 @@ class TlsLayer(asyncio.Transport, asyncio.Protocol):
         """End our direction, by close_notify and on the socket; reading continues."""
         if self._ended:
             return
-        self._say_goodbye()
+        self._send_close_notify()
         self._ended = True
         if not self._socket.is_closing():
             self._end_output()
@@ -286,7 +286,7 @@ class TlsLayer(asyncio.Transport, asyncio.Protocol):
     def close(self) -> None:
         """Close once everything is written."""
         if not self._ended:
-            self._say_goodbye()
+            self._send_close_notify()
             self._ended = True
         self._socket.close()
 
@@ -295,7 +295,7 @@ class TlsLayer(asyncio.Transport, asyncio.Protocol):
         self._ended = True
         self._socket.abort()
 
-    def _say_goodbye(self) -> None:
+    def _send_close_notify(self) -> None:
         # `unwrap` sends our close_notify, and then raises because the other end's close_notify has
         # not arrived, and may never arrive. That error is harmless.
         with contextlib.suppress(OSError, ValueError):

@@ -32,7 +32,7 @@ class Reloaded(Generic[T]):
         self._paths = paths
         self._load = load
         self._keep_last_good = keep_last_good
-        self._complaint = ""
+        self._logged_error = ""
         #: The files that had changed when the last `get` could not load them.
         self.failed_paths: tuple[str, ...] = ()
         self._stamp = list(map(pem.stamp, paths))
@@ -47,26 +47,26 @@ class Reloaded(Generic[T]):
         if stamp == self._stamp:
             # The files match the loaded value, perhaps because a symbolic link was switched back.
             # Forget the last error, so that it is logged again if it recurs.
-            self._complaint = ""
+            self._logged_error = ""
             return self._value
         try:
             self._value = self._load()
         except TlsError as error:
             stamps = zip(self._paths, self._stamp, stamp, strict=True)
             self.failed_paths = tuple(path for path, old, new in stamps if old != new)
-            self._complain(str(error))
+            self._log_once(str(error))
             if self._keep_last_good:
                 return self._value
             raise
         self._stamp = stamp
-        self._complaint = ""
+        self._logged_error = ""
         _log.info("read changed TLS files", files=self._paths)
         return self._value
 
-    def _complain(self, text: str) -> None:
+    def _log_once(self, text: str) -> None:
         """Log each reason once, not for every connection."""
-        if text != self._complaint:
-            self._complaint = text
+        if text != self._logged_error:
+            self._logged_error = text
             _log.warn("changed TLS files cannot be used", files=self._paths, error=text)
 
 

@@ -151,14 +151,14 @@ class ClientConnection:
         """Set whether the socket can take data; messages stay queued while it cannot."""
         self._writable = writable
         if writable:
-            self._relieve_all()
+            self._resume_sending_all()
 
     def retire(self, reason: str) -> None:
         """Accept no new calls; calls in progress continue, those not opened yet are refused."""
         self.lost = self.lost or reason
         while self._waiting:
             call, _ = self._waiting.popitem(last=False)
-            self._over(call, Code.UNAVAILABLE, self.lost, refused=True)
+            self._set_outcome(call, Code.UNAVAILABLE, self.lost, refused=True)
 
     def terminate(self, code: ErrorCode, text: str, reason: str) -> None:
         """Send GOAWAY with a code and a text, and close."""
@@ -215,7 +215,7 @@ class ClientConnection:
         while self._waiting and len(self.calls) < self._max_streams:
             call, block = self._waiting.popitem(last=False)
             self._open(call, block)
-            self._relieve(call)
+            self._resume_sending(call)
             call.changed()
 
     def _pump(self, call: Call) -> None:
@@ -237,7 +237,7 @@ class ClientConnection:
             flags = frames.END_STREAM if call.ended and not queue else 0
             self._out += (frames.frame_header(size, frames.DATA, flags, call.stream_id), piece)
 
-    def _relieve(self, call: Call) -> None:
+    def _resume_sending(self, call: Call) -> None:
         """Send queued data, and notify the call if it is no longer congested."""
         if call.queue:
             self._pump(call)
@@ -245,10 +245,10 @@ class ClientConnection:
             call.congested = False
             call.changed()
 
-    def _relieve_all(self) -> None:
+    def _resume_sending_all(self) -> None:
         for call in list(self.calls.values()):
             if call.queue:
-                self._relieve(call)
+                self._resume_sending(call)
 
     def _open_window(self, call: Call) -> None:
         """Return receive window to the server, unless enough data is unread."""
@@ -264,16 +264,16 @@ class ClientConnection:
             self._end(call, code, text)
         else:
             del self._waiting[call]
-            self._over(call, code, text, refused=True)
+            self._set_outcome(call, code, text, refused=True)
 
     def _end(self, call: Call, code: int, text: str, *, refused: bool = False) -> None:
         """Remove an ended call, and open the next waiting one."""
         del self.calls[call.stream_id]
-        self._over(call, code, text, refused=refused)
+        self._set_outcome(call, code, text, refused=refused)
         if self._waiting:
             self._open_waiting()
 
-    def _over(self, call: Call, code: int, text: str, *, refused: bool) -> None:
+    def _set_outcome(self, call: Call, code: int, text: str, *, refused: bool) -> None:
         call.code = code
         call.text = text
         call.refused = refused
@@ -486,7 +486,7 @@ class ClientConnection:
             elif key == frames.SETTINGS_ENABLE_CONNECT_PROTOCOL:
                 self._is_reverse_proxy = bool(value)
         self._append(frames.SETTINGS_ACK)
-        self._relieve_all()
+        self._resume_sending_all()
         self._open_waiting()
 
     def _set_initial_window(self, value: int) -> None:
@@ -529,12 +529,12 @@ class ClientConnection:
             self._send_window += increment
             if self._send_window > frames.MAX_WINDOW:
                 raise Http2ConnectionError(ErrorCode.FLOW_CONTROL_ERROR, "window too large")
-            self._relieve_all()
+            self._resume_sending_all()
             return
         call = self.calls.get(stream_id)
         if call is not None:
             call.send_window += increment
-            self._relieve(call)
+            self._resume_sending(call)
 
     def _on_push_promise(self, flags: int, stream_id: int, payload: bytes) -> None:
         del flags, stream_id, payload

@@ -33,9 +33,9 @@ if TYPE_CHECKING:
 
 # The shortest prefix of the HTTP/2 client preface with which no HTTP/1.1 request can begin ("PRI "
 # alone could be a method).
-_HTTP2_MARK = CLIENT_PREFACE[:14]
+_HTTP2_PREFIX = CLIENT_PREFACE[:14]
 #: The first byte of a TLS handshake record (RFC 8446 5.1).
-_TLS_MARK = b"\x16"
+_TLS_PREFIX = b"\x16"
 _TCP_USER_TIMEOUT = getattr(socket, "TCP_USER_TIMEOUT", None)
 
 
@@ -80,7 +80,7 @@ class Http2Protocol(asyncio.Protocol):
         self._transport: asyncio.Transport
         self._connection: ServerConnection
         self._head = b""
-        self._speaking = False
+        self._is_http2 = False
         self._lost = False
         #: Whether received input waits in the scheduler's queue to be processed.
         self._waiting = False
@@ -94,7 +94,7 @@ class Http2Protocol(asyncio.Protocol):
         self._cut_handle: asyncio.TimerHandle | None = None
         self.noted = False
         #: While the server stops: whether a response has not reached the client yet.
-        self._owes = False
+        self._owes_response = False
 
     @property
     def connection(self) -> ServerConnection:
@@ -125,8 +125,8 @@ class Http2Protocol(asyncio.Protocol):
 
     def data_received(self, data: bytes) -> None:
         """Pass data to the connection and send its output in one write."""
-        if not self._speaking:
-            data = self._decide(data)
+        if not self._is_http2:
+            data = self._detect_protocol(data)
             if not data:
                 return
         self._server.counters.bytes_received += len(data)
@@ -145,7 +145,7 @@ class Http2Protocol(asyncio.Protocol):
             if not self._connection.interrupted:
                 return
         self._waiting = True
-        scheduler.submit(self._connection, self._take_turn)
+        scheduler.submit(self._connection, self._handle_waiting_input)
 
     def _handle(self, data: bytes, until: float) -> None:
         connection = self._connection
@@ -161,7 +161,7 @@ class Http2Protocol(asyncio.Protocol):
             self._pace(crowded=True)
         self.flush()
 
-    def _take_turn(self, until: float) -> bool:
+    def _handle_waiting_input(self, until: float) -> bool:
         """Process waiting input until the time `until`; returns whether input is left."""
         if self._lost:
             return False
@@ -179,7 +179,7 @@ class Http2Protocol(asyncio.Protocol):
         if self._waiting:
             # Process the waiting input first: a stream's last messages count even if the client has
             # left.
-            self._take_turn(self._server.scheduler.clock() + REQUESTS_SLICE_S)
+            self._handle_waiting_input(self._server.scheduler.clock() + REQUESTS_SLICE_S)
         return False
 
     def pause_writing(self) -> None:
@@ -199,7 +199,7 @@ class Http2Protocol(asyncio.Protocol):
         del exc
         if self._cut_handle is not None:
             self._cut_handle.cancel()
-        self._let_go()
+        self._detach()
         self._rest = b""
 
     # The methods that the gRPC `Server` calls on its connections.
@@ -225,7 +225,7 @@ class Http2Protocol(asyncio.Protocol):
         elif connection.dirty:
             self._server.wake(self)
         elif not connection.writable:
-            self._relieve()
+            self._pause_if_output_stalls()
 
     def _write(self) -> None:
         out = self._connection.take_output()
@@ -268,14 +268,16 @@ class Http2Protocol(asyncio.Protocol):
         """Send GOAWAY, because the server is stopping."""
         # Check for undelivered output before GOAWAY is queued. A dead client would never
         # acknowledge the GOAWAY, and would delay the stop.
-        self._owes = undelivered(self._transport) > 0
+        self._owes_response = undelivered(self._transport) > 0
         self._connection.drain(now)
 
     def server_stops(self) -> bool:
         """End the streams that could be endless; returns whether a response is on its way."""
-        is_answering = [each.server_stops() for each in list(self._connection.streams.values())]
-        self._owes = any(is_answering) or (self._owes and undelivered(self._transport) > 0)
-        return self._owes
+        is_responding = [each.server_stops() for each in list(self._connection.streams.values())]
+        self._owes_response = any(is_responding) or (
+            self._owes_response and undelivered(self._transport) > 0
+        )
+        return self._owes_response
 
     def cut(self) -> None:
         """Close the socket at once, dropping unsent data."""
@@ -304,7 +306,7 @@ class Http2Protocol(asyncio.Protocol):
         if not self._connection.writable:
             self._connection.end_for(Limit.MEMORY, reason)
 
-    def _relieve(self) -> None:
+    def _pause_if_output_stalls(self) -> None:
         """Stop reading requests while far too much output is unsent.
 
         This is only done while the socket is full: then sending depends on the kernel, and not on a
@@ -315,7 +317,7 @@ class Http2Protocol(asyncio.Protocol):
             self._reading_paused = True
             self._transport.pause_reading()
 
-    def _let_go(self) -> None:
+    def _detach(self) -> None:
         """End the calls and send nothing more: the socket is closed or has another protocol."""
         self._lost = True
         # While `dirty` stays set, the connection never asks to be flushed again.
@@ -346,30 +348,30 @@ class Http2Protocol(asyncio.Protocol):
             else:
                 self._transport.close()
 
-    def _decide(self, data: bytes) -> bytes:
+    def _detect_protocol(self, data: bytes) -> bytes:
         """Determine the protocol: HTTP/2, TLS or HTTP/1.1.
 
         Returns the received bytes for HTTP/2; empty if more are needed or another protocol has
         them.
         """
         data = self._head + data
-        if _HTTP2_MARK.startswith(data):
+        if _HTTP2_PREFIX.startswith(data):
             self._head = data
             return b""
         self._head = b""
-        if not data.startswith(_HTTP2_MARK):
-            self._let_go()
+        if not data.startswith(_HTTP2_PREFIX):
+            self._detach()
             # Turn TCP_USER_TIMEOUT off for other protocols: a slow HTTP/1.1 reader closes its TCP
             # window, which the kernel would treat as missing acknowledgements.
             _set_user_timeout(self._transport.get_extra_info("socket"), 0)
-            acceptor = self._acceptor if data.startswith(_TLS_MARK) else None
+            acceptor = self._acceptor if data.startswith(_TLS_PREFIX) else None
             self._server.hand_over(self._transport, data, self._connection.peer, acceptor)
             return b""
         if not self._server.limits.http2:
             self._transport.write(refusal("the member is starting, and serves no clients yet"))
             self.cut()
             return b""
-        self._speaking = True
+        self._is_http2 = True
         return data
 
 

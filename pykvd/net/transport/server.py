@@ -40,7 +40,7 @@ if TYPE_CHECKING:
 
 FAREWELL_S = 0.3
 """Seconds for clients without calls to disconnect when the server stops."""
-DRAIN_LOOK_S = 0.05
+DRAIN_POLL_S = 0.05
 """Seconds between two checks of a stopping server for calls in progress."""
 MAX_TICK_S = 1.0
 """Longest time between two checks of timeouts; four fit into the shortest timeout."""
@@ -218,7 +218,7 @@ class Server:
             if True in [each.server_stops() for each in list(self._protocols)]:
                 farewell = self.time()
             with contextlib.suppress(TimeoutError):
-                await asyncio.wait_for(self._empty.wait(), DRAIN_LOOK_S)
+                await asyncio.wait_for(self._empty.wait(), DRAIN_POLL_S)
         await self.close()
 
     async def close(self) -> None:

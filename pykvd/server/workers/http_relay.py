@@ -19,7 +19,7 @@ from pykvd.common.open_files import may_keep
 from pykvd.common.tasks import Tasks
 from pykvd.net.http import HttpLimits, HttpServer
 from pykvd.net.transport.cutoffs import Cutoffs, Limit
-from pykvd.net.transport.server import DRAIN_LOOK_S
+from pykvd.net.transport.server import DRAIN_POLL_S
 from pykvd.net.transport.splice import SplicedSocket
 
 if TYPE_CHECKING:
@@ -56,7 +56,7 @@ class HttpRelay:
         with suppress(TimeoutError):
             async with asyncio.timeout(seconds):
                 while not all(each.has_delivered_all for each in self._clients):  # noqa: ASYNC110
-                    await asyncio.sleep(DRAIN_LOOK_S)
+                    await asyncio.sleep(DRAIN_POLL_S)
 
     def _relay(self, client: SplicedSocket, peer: str) -> None:
         client.transport.set_write_buffer_limits(high=_BUFFER_BYTES)
