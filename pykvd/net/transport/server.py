@@ -215,7 +215,9 @@ class Server:
         deadline = now + timeout
         farewell = now
         while self._protocols and self.time() < min(deadline, farewell + FAREWELL_S):
-            if True in [each.server_stops() for each in list(self._protocols)]:
+            # Ask every connection before testing the results: the call also ends endless streams.
+            is_responding = [each.server_stops() for each in list(self._protocols)]
+            if any(is_responding):
                 farewell = self.time()
             with contextlib.suppress(TimeoutError):
                 await asyncio.wait_for(self._empty.wait(), DRAIN_POLL_S)
