@@ -137,7 +137,7 @@ def test_pods_are_confined_restarted_and_given_new_disks(space: Namespace) -> No
     assert space.run(restarts) == "0 0 0"
 
 
-def test_members_are_added_taken_out_and_added_again(space: Namespace) -> None:
+def test_members_can_be_added_removed_and_added_again(space: Namespace) -> None:
     (grow,), (leave, shrink) = steps("add members"), steps("take members out")
     space.run(APPLY)
     space.settle(3)
@@ -155,7 +155,7 @@ def test_members_are_added_taken_out_and_added_again(space: Namespace) -> None:
         space.run(*steps("add them again"))
 
 
-def test_one_member_becomes_three_and_one_again(space: Namespace) -> None:
+def test_a_cluster_scales_from_one_member_to_three_and_back(space: Namespace) -> None:
     one, three = "- --bootstrap-expect=1", "- --bootstrap-expect=3"
     space.edit("statefulset.yaml", "replicas: 3", "replicas: 1")
     space.edit("statefulset.yaml", three, one)
@@ -174,7 +174,7 @@ def test_one_member_becomes_three_and_one_again(space: Namespace) -> None:
         space.run(shrink.replace("3", "1"))
 
 
-def test_with_tls_one_survivor_continues(space: Namespace) -> None:
+def test_a_tls_cluster_is_recovered_from_its_only_surviving_member(space: Namespace) -> None:
     authority = CertificateAuthority(space.site.path(NODE))
     names = re.findall("`(.*?)`", re.search(r"(?s)The certificate must .*?\.\s", MANUAL)[0])
     authority.issue("tls", hosts=[name.replace("NAMESPACE", space.name) for name in names])

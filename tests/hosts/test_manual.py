@@ -66,7 +66,7 @@ def wait_archived(site: Site) -> None:
     site.wait_for("sudo venv/bin/pykvctl backup list /mnt/backups/pykvd", f"{revision}\t")
 
 
-def test_a_single_server(site: Site) -> None:
+def test_a_single_server_can_be_installed_backed_up_restored_and_uninstalled(site: Site) -> None:
     first, second = partial(site.run, on=N1), partial(site.run, on=N2)
     for host in (N1, N2):
         site.run(f"scp -qr pykvd {host}:")
@@ -80,7 +80,7 @@ def test_a_single_server(site: Site) -> None:
     one_host.change_the_port(second)
 
 
-def test_a_single_server_loses_its_directory(site: Site) -> None:
+def test_a_single_server_is_restored_after_losing_its_data_directory(site: Site) -> None:
     site.run(f"scp -qr pykvd {N1}:")
     site.run(f"cd pykvd\n{one_host.INSTALL}", N1)
     one_host.restore_after_an_empty_start(partial(site.run, on=N1))
@@ -97,7 +97,9 @@ def test_a_single_server_is_upgraded_and_gets_remote_clients(site: Site) -> None
     one_host.add_users(partial(site.run, on=N2))
 
 
-def test_settings_and_hosts_change(site: Site) -> None:
+def test_the_manuals_steps_change_settings_hosts_and_certificates_of_a_running_cluster(
+    site: Site,
+) -> None:
     site.run(START + APPLICATION)
     assert not restarted(site.run(INSTALL + APPLY))
     with writing(site):
@@ -157,7 +159,7 @@ def test_settings_and_hosts_change(site: Site) -> None:
         site.path(host, "etc/sudoers.d/op").write_text("op ALL=(ALL) NOPASSWD: ALL\n")
 
 
-def test_backups_and_restores(site: Site) -> None:
+def test_the_manuals_steps_back_up_and_restore_a_three_host_cluster(site: Site) -> None:
     for number, host in enumerate(THREE):
         site.run(f"sudo groupadd -g 700 kv; sudo useradd -rU -u {800 + number} -G kv pykvd", host)
     site.run("sudo install -d -g 700 -m 2770 /mnt/backups/pykvd")
@@ -206,7 +208,7 @@ def test_backups_and_restores(site: Site) -> None:
     assert "hello" in site.run(f"ETCDCTL_ENDPOINTS=https://{N1}:2379 pykvctl get /shop/greeting")
 
 
-def test_slips_are_undone(site: Site) -> None:
+def test_the_manuals_recovery_steps_undo_operator_mistakes(site: Site) -> None:
     recover, logins = (
         sample("recovery.md", "hosts recover"),
         "sudo journalctl -u ssh | grep -c Accepted",
@@ -254,7 +256,7 @@ def test_slips_are_undone(site: Site) -> None:
     site.wait_for("pykvctl doctor", "cannot read older backups")
 
 
-def test_a_host_of_0_5_0_is_put_back_after_an_alarm_and_a_broken_release(site: Site) -> None:
+def test_a_host_of_0_5_0_is_rolled_back_after_an_alarm_and_a_broken_release(site: Site) -> None:
     check_out(site, "0.5.0", "old")
     site.run(f"export PYTHONPATH=old; pykvctl init {N1}; pykvctl hosts install old; {APPLY}")
     site.run(f"test ! -e pykvd-cluster/admin/history; pykvctl hosts recover {N1} --dir rebuilt")
@@ -272,7 +274,7 @@ def test_a_host_of_0_5_0_is_put_back_after_an_alarm_and_a_broken_release(site: S
     assert "0.5.0" in metric(site, "pykvd_build_info", [N1])
 
 
-def test_all_hosts_are_lost(site: Site) -> None:
+def test_a_cluster_is_restored_from_backups_after_all_hosts_are_lost(site: Site) -> None:
     site.run(START.replace(APPLY, f"echo ETCD_WAL_DIR=/var/lib/pykvd/log >>{SHARED}; {APPLY}"))
     site.run(APPLICATION)
     wait_archived(site)
@@ -296,7 +298,7 @@ def test_all_hosts_are_lost(site: Site) -> None:
         site.run(APPLY)
 
 
-def test_staging_and_a_moved_copy_leave_production_alone(site: Site) -> None:
+def test_commands_in_a_staging_or_copied_folder_leave_production_untouched(site: Site) -> None:
     site.run(f"pykvctl init {N1}\n{INSTALL}{APPLY}")
     site.run(f"pykvctl auth init; {APPLICATION}pykvctl snapshot save backup.db")
     staging = sample("recovery.md", "--dir staging").replace("staging.example.com", N2)

@@ -87,7 +87,7 @@ def test_a_run_without_mutants_is_no_success(tmp_path, capfd):
     assert "names no survivor" in capfd.readouterr().err
 
 
-def test_a_guard_survives_unless_a_test_makes_it_refuse(tmp_path):
+def test_a_mutated_guard_survives_unless_a_test_triggers_the_guard(tmp_path):
     guards = (f"    if {name}:\n        raise ValueError\n" for name in ("is_late", "is_learner"))
     (tmp_path / "voting.py").write_text("def vote(is_late, is_learner):\n" + "".join(guards))
     (tmp_path / "test_it.py").write_text(

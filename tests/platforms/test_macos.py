@@ -23,7 +23,7 @@ def test_the_command_keeps_its_data_through_a_kill(tmp_path):
                 server.kill()
 
 
-async def test_both_clients(pykvd_server):
+async def test_the_sync_client_sees_a_put_of_the_async_client(pykvd_server):
     with Client(pykvd_server.endpoint) as client, client.watch("k") as watch:
         async with AsyncClient(pykvd_server.endpoint) as other, other.lock("lock"):
             await other.put("k", "v")
@@ -45,7 +45,7 @@ def test_a_snapshot_is_restored(pykvd_server, etcd_client, tmp_path):
         assert client.get_text("k") == "v"
 
 
-def test_a_directory_is_shared(tmp_path):
+def test_two_opens_of_one_directory_share_the_same_data(tmp_path):
     with pykvd.open(tmp_path / "db") as one, pykvd.open(tmp_path / "db") as other:
         one.put("k", "v")
         assert other.get_text("k") == "v"

@@ -59,7 +59,9 @@ def test_the_emulated_python_and_its_children_run_on_arm64():
 
 @BOTH_WAYS
 @pytest.mark.parametrize("end", ["stop", "kill"])
-def test_a_directory_moves(here, there, end, tmp_path):
+def test_a_data_directory_copied_between_architectures_keeps_its_contents(
+    here, there, end, tmp_path
+):
     with serving(here, tmp_path / "old") as (server, client):
         fill(client)
         before = contents(client)
@@ -71,7 +73,7 @@ def test_a_directory_moves(here, there, end, tmp_path):
 
 
 @BOTH_WAYS
-def test_a_snapshot_moves(here, there, tmp_path):
+def test_a_snapshot_restores_on_the_other_architecture(here, there, tmp_path):
     def pykvctl(python, *words):
         subprocess.run([python, "-m", "pykvctl", "snapshot", *words], cwd=tmp_path, check=True)
 

@@ -97,7 +97,7 @@ def test_a_password_may_have_any_letter(server, client):
         assert root.get("k")
 
 
-def test_text_is_shown_as_text(server, client):
+def test_non_ascii_text_is_shown_correctly_at_the_console(server, client):
     client.put("k", "größe")
     with console(server, "get k") as user:
         assert user.status() == 0

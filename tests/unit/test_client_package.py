@@ -75,7 +75,7 @@ def test_imported_libraries_are_required(imported) -> None:
     }
 
 
-def test_data_files_are_those_of_the_whole_package() -> None:
+def test_the_client_package_lists_the_same_data_files_except_the_servers() -> None:
     whole = tomllib.loads((ROOT / "pyproject.toml").read_text())["tool"]["setuptools"]
     assert SETUPTOOLS["package-data"] == {
         package: [pattern for pattern in patterns if not pattern.startswith("api/")]

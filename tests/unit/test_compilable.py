@@ -67,7 +67,7 @@ def test_no_coroutine_is_defined_in_a_function() -> None:
     assert nested == []
 
 
-def test_different_exceptions_have_different_names() -> None:
+def test_compiled_functions_use_one_variable_name_per_exception_type() -> None:
     """A variable has the type of its first exception; catching the second raises TypeError."""
     mixed = []
     for name, nodes in functions("except"):
@@ -78,7 +78,7 @@ def test_different_exceptions_have_different_names() -> None:
     assert mixed == []
 
 
-def test_no_cause_is_given_with_from() -> None:
+def test_compiled_modules_do_not_use_raise_from_with_a_cause() -> None:
     """The compiled `raise` drops it, and callers read it for the error of the system."""
     with_cause = [
         name

@@ -50,12 +50,12 @@ def test_bad_numbers_are_named(text: str, reason: str) -> None:
 
 
 @pytest.mark.parametrize("text", ["", "089", "_1", "1_", "1__0", "0x", "0x_", "0b2", "1e3"])
-def test_literals_are_read_strictly(text: str) -> None:
+def test_malformed_integer_literals_are_refused(text: str) -> None:
     with pytest.raises(ValueError, match="invalid syntax"):
         parse_int(text, 0)
 
 
-def test_numbers_of_any_length_are_named() -> None:
+def test_extremely_long_numbers_fail_with_gos_error_texts() -> None:
     for base in (0, 10, 16):
         with pytest.raises(ValueError, match="value out of range"):
             parse_int("9" * 10_000, base)

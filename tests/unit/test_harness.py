@@ -85,7 +85,7 @@ def test_a_skip_fails_unless_it_is_expected(tmp_path):
     assert failed == {"called", "marked", "whole.py"}
 
 
-def test_nothing_is_inherited(tmp_path):
+def test_tests_inherit_no_environment_variables_or_ignored_signals(tmp_path):
     variables = {"HTTPS_PROXY": "x", "ETCD_NAME": "x", "SHELL": "/bin/false", "HOME": str(ROOT)}
     failed, passed = run(tmp_path, "isolation", INHERITED, "trap '' HUP INT TERM", **variables)
     assert (failed, len(passed)) == (set(), 4)
@@ -117,7 +117,7 @@ CHOICES = {
 
 @pytest.mark.slow
 @pytest.mark.parametrize("mark", CHOICES)
-def test_ci_runs_the_first_seed_or_the_chosen_scenarios(tmp_path, mark):
+def test_ci_runs_only_the_first_seed_or_the_cases_marked_for_ci(tmp_path, mark):
     cases, chosen = CHOICES[mark]
     settings = "[pytest]\naddopts = -m 'not long'\nmarkers =\n long\n in_ci\n one_in_ci"
     (tmp_path / "pytest.ini").write_text(settings)

@@ -87,7 +87,7 @@ def named_modules(file: Path) -> set[str]:
     return {node.module or "" for node in nodes if isinstance(node, ast.ImportFrom)}
 
 
-def test_the_parts_of_the_node_form_no_circle() -> None:
+def test_the_modules_of_the_node_have_no_import_cycle() -> None:
     graph = {
         ".".join(file.relative_to(ROOT.parent).with_suffix("").parts): named_modules(file)
         for file in (ROOT / "cluster" / "node").rglob("*.py")
@@ -102,7 +102,7 @@ def test_the_core_of_the_client_knows_no_service() -> None:
     assert [name for name in named if name.startswith("pykvd.client.services")] == []
 
 
-def test_only_what_assembles_a_member_knows_the_node() -> None:
+def test_only_modules_that_assemble_a_member_import_the_node() -> None:
     """Everything else gets the parts that it uses."""
     assert {
         file.relative_to(ROOT).as_posix()
@@ -142,7 +142,7 @@ def test_pure_packages_have_no_clock_files_or_threads(part: str) -> None:
     assert {name.split(".")[0] for name in imports_of(ROOT / part)} & IMPURE_MODULES == set()
 
 
-def test_only_two_modules_ask_for_windows():
+def test_only_two_modules_check_whether_the_platform_is_windows():
     files = [path for name in ("pykvd", "pykvctl") for path in (ROOT.parent / name).rglob("*.py")]
     asking = re.compile(r"\bWINDOWS\b|[\"']win32[\"']|\bos\.name\b|\bmsvcrt\b")
     found = {path.relative_to(ROOT.parent) for path in files if asking.search(path.read_text())}

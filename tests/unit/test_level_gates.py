@@ -398,12 +398,12 @@ def a_release_of_level_2_is_refused_by_a_cluster_at(level):
         for level, expected in outcomes.items()
     ],
 )
-def test_a_side_of_a_gate(probe, level, expected):
+def test_each_gate_behaves_as_its_table_row_says_at_each_feature_level(probe, level, expected):
     found = probe(level)
     assert (asyncio.run(found) if iscoroutine(found) else found) == expected
 
 
-def test_each_row_has_adjacent_levels_that_differ():
+def test_each_gate_row_has_two_adjacent_levels_with_different_behaviour():
     for _, probe, by_level in TABLE:
         assert any(by_level.get(at + 1, found) != found for at, found in by_level.items()), probe
 

@@ -58,7 +58,7 @@ def test_the_parts_run_each_test_once(tmp_path):
 
 
 @pytest.mark.slow
-def test_a_failed_run_goes_on_and_a_green_one_begins_anew(tmp_path):
+def test_a_failed_run_resumes_at_the_failure_and_a_green_run_starts_over(tmp_path):
     (tmp_path / "break-2").touch()
     assert run(tmp_path, "1/1") == (1, ALL)
     (tmp_path / "break-2").unlink()

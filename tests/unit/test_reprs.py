@@ -20,12 +20,12 @@ PUBLIC = [
 
 
 @pytest.mark.parametrize("kind", PUBLIC, ids=lambda kind: f"{kind.__module__}.{kind.__name__}")
-def test_no_public_class_has_the_default(kind):
+def test_no_public_class_has_the_default_repr(kind):
     assert kind.__repr__ is not object.__repr__
 
 
 @pytest.mark.parametrize("kind", [Client, AsyncClient])
-def test_a_client_and_its_parts(kind):
+def test_reprs_of_a_client_and_its_parts_show_endpoints_but_no_secrets(kind):
     client = kind("http://me:secret@a:1,b:2", user="me", password="secret")
     assert repr(client) == f"<{kind.__name__} http://a:1,b:2>"
     assert repr(client.namespace("app/")).endswith("b:2, namespace b'app/'>")
@@ -37,7 +37,7 @@ def test_a_client_and_its_parts(kind):
 
 
 @pytest.mark.filterwarnings("ignore:the result of snapshot")
-def test_servers_watches_and_proxies(tmp_path):
+def test_reprs_of_servers_watches_and_proxies_show_their_state_but_no_secrets(tmp_path):
     assert repr(pykvd.Server(data_dir=tmp_path)) == f"<pykvd.Server 'default' stopped, {tmp_path}>"
     with pykvd.serve(port=None) as server, server.client() as client:
         with client.namespace("app/").watch("k/", prefix=True) as watch:

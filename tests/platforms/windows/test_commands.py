@@ -63,7 +63,7 @@ def is_refusal(text):
 
 
 @pytest.mark.timeout(2400)  # on a busy machine each start takes Wine 15 s
-def test_commands_work(command, tmp_path):
+def test_each_client_command_succeeds_or_fails_as_expected_on_windows(command, tmp_path):
     CertificateAuthority(tmp_path).issue("me")
     failed = {}
     for entry in tables.WORKING:
@@ -77,7 +77,7 @@ def test_commands_work(command, tmp_path):
 
 
 @pytest.mark.parametrize(("line", "expected"), tables.ON_A_TERMINAL.items())
-def test_commands_go_on(command, line, expected):
+def test_long_running_commands_print_their_output_without_errors(command, line, expected):
     pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "stderr": subprocess.STDOUT}
     with subprocess.Popen(**command(line), **pipes) as started:
         shown = b""
@@ -89,7 +89,7 @@ def test_commands_go_on(command, line, expected):
 
 
 @pytest.mark.parametrize("line", tables.WRITING)
-def test_commands_write(command, client, line):
+def test_long_running_commands_write_their_keys(command, client, line):
     with subprocess.Popen(**command(line), stdin=subprocess.DEVNULL) as started:
         try:
             wait_until(lambda: client.range("/written/", prefix=True).count, "a key")
@@ -101,7 +101,7 @@ def test_commands_write(command, client, line):
 @pytest.mark.parametrize(
     "program", [CLIENT / "pykvctl.exe", WHOLE / "pykvctl.exe"], ids=["client", "whole"]
 )
-def test_the_other_commands_say_what_they_need(command, tmp_path):
+def test_commands_unsupported_on_windows_say_what_they_need(command, tmp_path):
     output(command("snapshot save s.db"))
     lines = [x.partition(" ! ")[0] for x in tables.WORKING if x.startswith(NEED_A_FOLDER)]
     lines += [x for x in tables.NEED_THE_SERVER if not x.startswith(NEED_PYKVD)]
@@ -114,7 +114,7 @@ def test_the_other_commands_say_what_they_need(command, tmp_path):
     assert os.listdir(tmp_path) == ["s.db"]
 
 
-def test_values_stay_bytes(command, client):
+def test_binary_and_non_ascii_values_pass_through_put_and_get_unchanged(command, client):
     output(command("put in"), BYTES)
     assert client.get("in").value == BYTES
     assert output(command("get in --print-value-only")) == BYTES + b"\n"
@@ -122,7 +122,7 @@ def test_values_stay_bytes(command, client):
     assert output(command("get schlüssel")) == "schlüssel\n値\n".encode()
 
 
-def test_an_export_replaces_its_file_and_comes_back(command, client, tmp_path):
+def test_an_export_overwrites_its_file_and_imports_back_unchanged(command, client, tmp_path):
     values = {b"bytes": BYTES, b"text": "a\r\nb\n値\x1a".encode()}
     for name, value in values.items():
         client.put(b"/a/" + name, value)
@@ -135,7 +135,7 @@ def test_an_export_replaces_its_file_and_comes_back(command, client, tmp_path):
     assert sorted(os.listdir(tmp_path)) == ["a.json", "a.yaml"]
 
 
-def test_a_snapshot_is_whole(command, client, tmp_path):
+def test_a_snapshot_saved_to_a_file_or_stdout_has_a_valid_digest(command, client, tmp_path):
     client.put("bytes", BYTES)
     (tmp_path / "s.db").write_text("old")
     output(command("snapshot save s.db"))
@@ -145,7 +145,7 @@ def test_a_snapshot_is_whole(command, client, tmp_path):
     assert os.listdir(tmp_path) == ["s.db"]
 
 
-def test_the_c_runtime_is_microsofts(tmp_path):
+def test_the_tests_run_with_microsofts_c_runtime_rather_than_wines(tmp_path):
     """Unlike Wine's, it removes a final Ctrl-Z from a file that is opened as text."""
     (tmp_path / "file").write_bytes(b"a\x1a")
     os.close(os.open(tmp_path / "file", os.O_RDWR))
@@ -158,7 +158,7 @@ def test_a_saved_file_keeps_a_final_ctrl_z(tmp_path):
 
 
 @pytest.mark.parametrize("status", [256, 3010, 0xC0000005])
-def test_a_lock_hands_on_the_whole_status(command, status):
+def test_lock_exits_with_the_full_32_bit_status_of_its_command(command, status):
     signed = ctypes.c_int32(status).value
     done = run(command(f"lock l -- {{python}} -c 'import os; os._exit({signed})'"))
     assert done.returncode == status
@@ -213,7 +213,7 @@ def test_a_refused_connection_is_named(command):
 
 
 @pytest.mark.parametrize("line", ["", "discovery", "gateway start", "grpc-proxy start"])
-def test_the_server_says_what_it_needs(line, tmp_path):
+def test_the_server_refuses_to_run_on_windows_and_says_what_it_needs(line, tmp_path):
     done = run({"args": [WHOLE / "pykvd.exe", *line.split()], "cwd": tmp_path})
     assert done.returncode == 1
     assert is_refusal(done.stderr.decode()), done.stderr
@@ -231,20 +231,20 @@ def test_the_server_says_what_it_needs(line, tmp_path):
         "from pykvd import Server",
     ],
 )
-def test_embedding_says_what_it_needs(scripts, code, tmp_path):
+def test_embedding_a_server_is_refused_on_windows_with_advice(scripts, code, tmp_path):
     done = run({"args": [scripts / "python.exe", "-c", f"import pykvd; {code}"], "cwd": tmp_path})
     assert is_refusal(done.stderr.decode().splitlines()[-1]), done.stderr
 
 
 @pytest.mark.parametrize("module", ["pykvd.backup", "pykvd.embed"])
-def test_modules_say_what_they_need(module):
+def test_importing_server_modules_on_windows_fails_with_advice(module):
     with pytest.raises(ImportError) as refused:
         __import__(module)
     assert is_refusal(str(refused.value))
 
 
 @pytest.mark.parametrize("fixture", ["tmp_path", "pykvd_server", "pykvd_cluster", "etcd_client"])
-def test_the_plugin_refuses_only_its_fixtures(fixture, tmp_path):
+def test_on_windows_the_pytest_plugin_fails_only_tests_that_use_its_fixtures(fixture, tmp_path):
     (tmp_path / "test_it.py").write_text(f"def test_a(): pass\ndef test_b({fixture}): pass\n")
     done = run({"args": [sys.executable, "-m", "pytest"], "cwd": tmp_path})
     shown = (done.stdout + done.stderr).decode()

@@ -134,7 +134,7 @@ async def test_settings_and_pings_are_acknowledged() -> None:
     assert seen == [(frames.SETTINGS, b""), (frames.PING, b"01234567")]
 
 
-async def test_calls_wait_for_the_window() -> None:
+async def test_calls_wait_until_the_connections_flow_control_window_has_room() -> None:
     big = framed(rpc_pb2.PutRequest(key=b"k", value=b"v" * 16_000))
     sent: list[int] = []
 

@@ -13,7 +13,7 @@ def decode(decoder: Decoder, block: bytes) -> list[tuple[bytes, bytes]]:
     return [(bytes(name), bytes(value)) for name, value in decoder.decode(block, raw=True)]
 
 
-def test_blocks_without_deadline_settle_on_indices() -> None:
+def test_header_blocks_without_a_deadline_become_fully_indexed_after_the_first() -> None:
     encoder, method = HeaderEncoder(), Method("/etcdserverpb.KV/Put", AUTHORITY)
     first, second, third = (encoder.encode(method) for _ in range(3))
 
@@ -77,7 +77,7 @@ def test_any_sequence_decodes_to_what_was_encoded(
     ),
     st.booleans(),
 )
-def test_cached_responses_mean_what_a_decoder_says(
+def test_cached_response_headers_equal_the_encoded_fields(
     blocks: list[list[tuple[str, str]]], huffman: bool
 ) -> None:
     encoder, responses = Encoder(), ResponseHeaders()

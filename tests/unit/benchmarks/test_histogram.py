@@ -27,7 +27,7 @@ def test_merging_equals_counting_together(one: list[int], other: list[int]) -> N
     assert merged.percentile(50) == together.percentile(50)
 
 
-def test_recording_many_times_at_once() -> None:
+def test_a_value_recorded_with_a_count_weighs_that_much_in_percentiles() -> None:
     histogram = Histogram()
     histogram.record(1_000_000, 99)
     histogram.record(5_000_000)
@@ -37,7 +37,7 @@ def test_recording_many_times_at_once() -> None:
     assert histogram.percentile(99.1) == pytest.approx(5_000_000, rel=0.01)
 
 
-def test_zero_and_nothing() -> None:
+def test_a_zero_duration_counts_as_one_and_an_empty_histogram_gives_nan() -> None:
     assert Histogram([0]).percentile(50) == pytest.approx(1, rel=0.01)
     assert isnan(Histogram().percentile(50))
 

@@ -7,7 +7,9 @@ from pykvd.pb import rpc_pb2
 
 
 @given(st.lists(st.binary(max_size=50)), st.data())
-def test_messages_survive_any_fragmentation(values: list[bytes], data: st.DataObject) -> None:
+def test_framed_messages_are_reassembled_however_the_stream_is_split(
+    values: list[bytes], data: st.DataObject
+) -> None:
     requests = [rpc_pb2.PutRequest(key=b"k", value=value) for value in values]
     stream = b"".join(map(framed, requests))
     found, rest, position = [], b"", 0
@@ -37,6 +39,6 @@ def test_template_replaces_every_placeholder() -> None:
     assert request.compare[0].key == request.success[0].request_put.key == b"txn/1234"
 
 
-def test_template_without_its_placeholder() -> None:
+def test_a_template_without_its_placeholder_is_refused() -> None:
     with pytest.raises(ValueError, match="does not occur"):
         Template(rpc_pb2.PutRequest(key=b"k"), b"other")

@@ -7,7 +7,7 @@ from benchmarks.report import CPU, RATE, behind_etcd, markdown, medians, number
     ("value", "text"),
     [(40_510, "41,000"), (1.749, "1.7"), (1, "1.0"), (9.96, "10"), (0.00503, "0.0050"), (0, "0")],
 )
-def test_numbers_have_two_digits(value, text):
+def test_numbers_are_rounded_to_two_significant_digits(value, text):
     assert number(value) == text
 
 

@@ -20,7 +20,7 @@ def pipe(tmp_path, monkeypatch):
         yield made
 
 
-def test_each_line_is_written_in_order_or_counted_and_the_last_ones_stay(pipe):
+def test_background_lines_stay_in_order_dropped_lines_are_counted_and_the_last_is_kept(pipe):
     with open_log(outputs=[pipe.path], background=True):
         for number in range(100):
             _log.info("ordinary", n=number)
@@ -42,7 +42,7 @@ def test_each_line_is_written_in_order_or_counted_and_the_last_ones_stay(pipe):
     assert texts[-1] == "last words"
 
 
-def test_a_full_disk_loses_lines_and_prints_nothing(capsys):
+def test_a_full_disk_drops_and_counts_log_lines_without_printing_errors(capsys):
     with open_log(outputs=["/dev/full"], background=True):
         _log.info("lost")
         wait_until(lambda: background.dropped_lines() == 1, "the count")

@@ -31,7 +31,7 @@ def certificate(subject):
         (x509.Name([x509.NameAttribute(x509.OID_COMMON_NAME, "ü", _ASN1Type.BMPString)]), "ü"),
     ],
 )
-def test_it_is_the_last_one_of_the_subject(subject, expected):
+def test_the_last_common_name_of_the_subject_is_used(subject, expected):
     assert common_name(certificate(subject)) == expected
 
 

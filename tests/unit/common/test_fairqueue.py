@@ -73,7 +73,7 @@ def test_tenants_get_equal_service_and_so_do_the_connections_of_each(history, gr
 
 
 @pytest.mark.parametrize("quiet", [Client("a", "a:9"), Client("z", "z:1")])
-def test_a_quiet_client_passes_a_backlog(quiet):
+def test_a_quiet_client_is_served_ahead_of_another_clients_backlog(quiet):
     queue = FairQueue()
     for _ in range(500):
         queue.push(CLIENTS[0], MOST)
@@ -83,7 +83,7 @@ def test_a_quiet_client_passes_a_backlog(quiet):
         assert quiet in [serve(queue)[0] for _ in range(2)]
 
 
-def test_a_new_connection_for_each_request_starves_no_old_one():
+def test_a_client_opening_a_connection_per_request_does_not_starve_an_old_connection():
     queue, old = FairQueue(), Client("a", "a:0")
     for _ in range(1000):
         queue.push(old, 10)

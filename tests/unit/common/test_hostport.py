@@ -13,7 +13,7 @@ from pykvd.common.sockets.hostport import (
 
 
 @given(st.sampled_from(["", "a.example", "10.0.0.1", "::1", "fe80::1%eth0"]), st.integers(0, 65535))
-def test_what_was_joined_is_split_again(host, port):
+def test_a_joined_host_and_port_split_back_into_the_same_values(host, port):
     assert split_host_port(join_host_port(host, port)) == (host, port)
 
 
@@ -24,7 +24,7 @@ def test_a_missing_port_is_the_default_or_an_error(address, host):
         split_host_port(address)
 
 
-def test_ipv6_needs_brackets_unless_the_caller_does_without():
+def test_ipv6_needs_brackets_unless_bare_ipv6_is_allowed():
     with pytest.raises(MissingPortError):
         split_host_port("::1:2379", 2379)
     assert split_host_port("::1:2379", bare_ipv6=True) == ("::1", 2379)

@@ -17,5 +17,5 @@ from pykvd.common.etcd.keyrange import FROM_KEY, prefix_end
         (b"", FROM_KEY),
     ],
 )
-def test_a_prefix_ends_before_the_next_one(prefix: bytes, end: bytes) -> None:
+def test_prefix_end_returns_the_first_key_after_the_prefix(prefix: bytes, end: bytes) -> None:
     assert prefix_end(prefix) == end

@@ -85,7 +85,9 @@ def test_a_handshake_that_a_write_starts_is_checked_too(ca):
 
 
 @pytest.mark.parametrize(("usage", "accepted"), [(SERVER, True), (ANY, True), (CLIENT, False)])
-def test_an_issuer_limits_the_usage(ca, tmp_path, usage, accepted):
+def test_a_ca_with_restricted_key_usage_restricts_the_certificates_it_issues(
+    ca, tmp_path, usage, accepted
+):
     lesser = CertificateAuthority(tmp_path, "lesser", signed_by=ca, usages=[usage])
     assert bool(delivered(ca, lesser.issue("leaf"))) is accepted
 
@@ -118,7 +120,7 @@ def test_sockets_are_checked_before_their_first_byte(ca, first):
 @pytest.mark.parametrize(
     ("host", "text"), [("127.0.0.9", "IP address mismatch"), ("other.test", "Hostname mismatch")]
 )
-def test_a_server_under_another_name(ca, host, text):
+def test_a_server_certificate_for_another_host_name_is_rejected(ca, host, text):
     up, down = ssl.MemoryBIO(), ssl.MemoryBIO()
     client = TLS(ca=ca.file).context.wrap_bio(down, up, server_hostname=host)
     for end in (client, serving(ca.issue("local")).wrap_bio(up, down, server_side=True)):
@@ -128,7 +130,7 @@ def test_a_server_under_another_name(ca, host, text):
         client.do_handshake()
 
 
-def test_without_access_to_openssl_its_stricter_rules_hold(ca, monkeypatch):
+def test_without_access_to_openssl_its_default_strict_usage_rules_apply(ca, monkeypatch):
     monkeypatch.setattr(keyusage, "_openssl", lambda: None)
     assert b"secret" in delivered(ca, ca.issue("plain"))
     assert delivered(ca, ca.issue("any", usages=[ANY])) == b""

@@ -30,7 +30,7 @@ def break_import(monkeypatch, module, error):
 
 @pytest.mark.parametrize("kind", [AttributeError, ImportError, ModuleNotFoundError])
 @pytest.mark.parametrize(("package", "name", "home"), LAZY)
-def test_the_cause_is_told(monkeypatch, package, name, home, kind):
+def test_a_failed_lazy_import_reports_the_original_error(monkeypatch, package, name, home, kind):
     monkeypatch.delitem(vars(importlib.import_module(package)), name, raising=False)
     break_import(monkeypatch, home, kind("the cause"))
     with pytest.raises(ImportError, match="the cause"):
@@ -38,7 +38,7 @@ def test_the_cause_is_told(monkeypatch, package, name, home, kind):
 
 
 @pytest.mark.parametrize("package", [package for package, _, _ in LAZY])
-def test_an_unknown_name_is_no_attribute(package):
+def test_an_unknown_name_of_a_lazy_package_raises_attribute_error(package):
     assert not hasattr(importlib.import_module(package), "unknown")
 
 
@@ -49,7 +49,7 @@ def test_an_unknown_name_is_no_attribute(package):
         ("opentelemetry", lambda: make_provider(Config())),
     ],
 )
-def test_a_broken_library_is_not_just_called_missing(monkeypatch, module, use):
+def test_a_library_that_fails_to_import_is_reported_with_the_cause(monkeypatch, module, use):
     for name in [name for name in sys.modules if name.startswith(f"{module}.")]:
         monkeypatch.delitem(sys.modules, name)
     break_import(monkeypatch, module, ImportError("the cause"))

@@ -18,7 +18,7 @@ def lines(path: Path) -> list[dict[str, object]]:
     return [json.loads(line) for line in path.read_text().splitlines()]
 
 
-def test_json_line(tmp_path: Path) -> None:
+def test_a_json_log_line_has_level_time_caller_message_and_fields(tmp_path: Path) -> None:
     path = tmp_path / "log"
     with open_log(outputs=[str(path)]):
         _log.info("opened", path=Path("/x"), took=0.5, members=("a", "b"), cluster_id=b"\xffk")
@@ -50,7 +50,7 @@ def test_json_lines_escape_what_a_terminal_would_obey(tmp_path: Path) -> None:
     assert [(line["msg"], line["key"]) for line in lines(path)] == [(name, name)]
 
 
-def test_console_line(tmp_path: Path) -> None:
+def test_a_console_log_line_has_tab_separated_columns_and_json_fields(tmp_path: Path) -> None:
     path = tmp_path / "log"
     with open_log(line_format="console", outputs=[str(path)]):
         _log.error("failed", error=OSError("no"), n=1)
@@ -60,7 +60,7 @@ def test_console_line(tmp_path: Path) -> None:
     )
 
 
-def test_levels(tmp_path: Path) -> None:
+def test_messages_below_the_configured_level_are_not_written(tmp_path: Path) -> None:
     path = tmp_path / "log"
     with open_log("warn", outputs=[str(path)]):
         assert not _log.enabled(logging.INFO)
@@ -89,7 +89,7 @@ def test_the_timestamp_is_utc(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -
     assert lines(path)[0]["ts"] == "2023-11-14T22:13:20.000001Z"
 
 
-def test_a_field_does_not_hide_the_line_s_own(tmp_path: Path) -> None:
+def test_a_field_named_level_or_msg_is_renamed_to_keep_the_lines_own_value(tmp_path: Path) -> None:
     path = tmp_path / "log"
     with open_log(outputs=[str(path)]):
         _log.info("m", level="x", msg="y")
@@ -98,7 +98,9 @@ def test_a_field_does_not_hide_the_line_s_own(tmp_path: Path) -> None:
     assert (line["field.level"], line["field.msg"]) == ("x", "y")
 
 
-def test_exceptions_and_plain_records(tmp_path: Path) -> None:
+def test_exceptions_get_a_stacktrace_and_plain_logging_records_are_formatted(
+    tmp_path: Path,
+) -> None:
     path = tmp_path / "log"
     with open_log(outputs=[str(path)]):
         try:
@@ -113,7 +115,9 @@ def test_exceptions_and_plain_records(tmp_path: Path) -> None:
     assert (plain["logger"], plain["msg"]) == ("plain", "1 of 2")
 
 
-def test_several_outputs(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_each_of_several_outputs_gets_the_same_line(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     path = tmp_path / "log"
     with open_log(outputs=["stdout", "stderr", str(path)]):
         _log.info("m")
@@ -146,7 +150,7 @@ def test_embedding_programs_get_readable_records_and_keep_their_handlers(
     assert [record.getMessage() for record in caplog.records] == ["first key=k n=1"]
 
 
-def test_a_file_that_cannot_be_opened() -> None:
+def test_an_unopenable_log_file_raises_and_installs_no_handler() -> None:
     with pytest.raises(OSError, match="/nonexistent/log"):
         open_log(outputs=["stderr", "/nonexistent/log"])
     assert [type(handler) for handler in logging.getLogger(ROOT).handlers] == [logging.NullHandler]

@@ -30,6 +30,6 @@ def test_the_deepest_reply_can_be_read():
     assert TxnResponse.FromString(reply(MAX_NESTED_TRANSACTIONS)).responses
 
 
-def test_a_deeper_one_cannot():
+def test_a_response_nested_beyond_the_limit_cannot_be_decoded():
     with pytest.raises(DecodeError):
         TxnResponse.FromString(reply(MAX_NESTED_TRANSACTIONS + 1))

@@ -32,7 +32,7 @@ def replace_file(monkeypatch, tmp_path):
     return replace
 
 
-def test_scans_do_without_ctypes(monkeypatch, caplog):
+def test_read_ahead_works_without_ctypes_and_warns_once(monkeypatch, caplog):
     monkeypatch.setitem(sys.modules, "ctypes", None)
     monkeypatch.setattr(read_ahead, "LARGE_BYTES", 0)
     with read_ahead.ReadAhead(Path(__file__)):
@@ -41,7 +41,7 @@ def test_scans_do_without_ctypes(monkeypatch, caplog):
 
 
 @pytest.mark.parametrize("mounted", [False, True])
-def test_a_missing_proc_is_named(monkeypatch, caplog, mounted):
+def test_a_missing_proc_file_system_is_warned_of_once(monkeypatch, caplog, mounted):
     with monkeypatch.context() as patch:
         patch.setattr(os.path, "exists", lambda _: mounted)
         warn_of_fallbacks()
@@ -50,7 +50,7 @@ def test_a_missing_proc_is_named(monkeypatch, caplog, mounted):
 
 
 @pytest.mark.parametrize("name", [b"/a b", "/größe".encode(), b"/gr\xf6\xdfe", b"/a\rb"])
-def test_a_mount_may_have_any_name(replace_file, name):
+def test_the_file_system_type_is_found_for_mounts_with_unusual_names(replace_file, name):
     line = b"1 1 0:1 / %b rw - %b none rw\n"
     mounts = line % (b"/", b"ext4") + line % (name.replace(b" ", rb"\040"), b"9p")
     replace_file("/proc/self/mountinfo", mounts)
@@ -58,18 +58,18 @@ def test_a_mount_may_have_any_name(replace_file, name):
     assert kind_of_file_system(Path("/data")) == "ext4"
 
 
-def test_a_cgroup_may_have_any_name(tmp_path):
+def test_the_memory_limit_is_read_if_the_cgroup_name_is_not_utf8(tmp_path):
     (tmp_path / "cgroup").write_bytes(b"0::/gr\xf6\xdfe\n")
     (tmp_path / "memory.max").write_text("1000")
     assert usable_memory(tmp_path, tmp_path / "cgroup") == 1000
 
 
-def test_the_kernel_may_cut_the_name_of_the_process_within_a_character(replace_file):
+def test_process_metrics_work_if_the_process_name_is_cut_inside_a_character(replace_file):
     replace_file("/proc/self/stat", b"1 (gr\xc3) S" + b" 1" * 50)
     assert "process_threads" in [family.name for family in process.families()]
 
 
-def test_the_path_of_a_store_need_not_fit_the_locale(tmp_path):
+def test_a_store_works_at_a_path_that_is_not_valid_in_the_locale(tmp_path):
     (home := tmp_path / os.fsdecode(b"gr\xf6\xdfe")).mkdir()
     with closing(Environment.open_latest(home, sync=False)) as store:
         store.write([(1, b"value")], [], {})

@@ -29,7 +29,7 @@ def copy(slices, size, rate, latency):
     ("latency", "rate", "longest"),
     [(0.0001, 3e9, 0.01), (0.001, 50e6, 0.013), (0.02, 150e6, 0.05), (0.001, 10e6, 0.06)],
 )
-def test_slices_follow_the_disk(latency, rate, longest):
+def test_sync_slices_adapt_to_the_disk_staying_short_at_over_half_its_speed(latency, rate, longest):
     slices = new_slices()
     for _ in range(20):
         slices.took(seconds := latency + slices.size / rate)
@@ -37,7 +37,7 @@ def test_slices_follow_the_disk(latency, rate, longest):
     assert slices.size / seconds > rate / 2
 
 
-def test_they_grow_slowly_and_shrink_at_once():
+def test_sync_slices_grow_slowly_and_shrink_at_once():
     slices, sizes = Slices(10, 50, 1), []
     for seconds in (0, 0, 0, 0, 0, 2, 100):
         slices.took(seconds)
@@ -55,7 +55,7 @@ def test_syncs_that_vary_at_most_double_the_time_of_a_copy(size):
 
 
 @pytest.mark.parametrize(("before", "after"), [(0.001, 0.03), (0.03, 0.001)])
-def test_an_earlier_latency_is_forgotten(before, after):
+def test_slice_times_adapt_to_a_new_disk_latency_regardless_of_the_earlier_latency(before, after):
     times = []
     for first in (before, after):
         slices = new_slices()

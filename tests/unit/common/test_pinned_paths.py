@@ -38,7 +38,7 @@ CHANGES = [
 
 
 @pytest.mark.parametrize("change", CHANGES)
-def test_changes_follow_a_moved_directory(pins, change):
+def test_writes_through_a_pinned_path_follow_a_renamed_directory(pins, change):
     top = pins.pin("data")
     moved = Path("data").rename("moved")
     before = contents(moved)
@@ -48,7 +48,7 @@ def test_changes_follow_a_moved_directory(pins, change):
 
 
 @pytest.mark.parametrize("change", CHANGES)
-def test_without_proc_they_are_refused(pins, change, monkeypatch):
+def test_without_proc_writes_to_a_replaced_directory_are_refused(pins, change, monkeypatch):
     monkeypatch.setattr(pinned_paths, "DESCRIPTORS", "/nowhere")
     top = pins.pin("data")
     swap_for_copy(Path("data"))
@@ -67,13 +67,13 @@ def test_a_new_directory_is_pinned_from_its_first_use_and_never_made_again(pins)
     assert "new was replaced" in str(pins.loss())
 
 
-def test_errors_show_the_name(pins):
+def test_errors_show_the_original_path_instead_of_the_pinned_alias(pins):
     with pytest.raises(FileNotFoundError, match=r": 'data/none'$") as caught:
         (pins.pin("data") / "none").read_bytes()
     assert opening(caught.value) == "open data/none: no such file or directory"
 
 
-def test_a_failing_check_is_no_loss(pins, monkeypatch):
+def test_a_failing_stat_does_not_count_as_a_lost_directory(pins, monkeypatch):
     def refuse(_):
         raise OSError(errno.EACCES, "")
 
@@ -92,7 +92,7 @@ def test_closing_frees_the_descriptors_and_ends_the_paths(pins):
         file.unlink()
 
 
-def test_a_log_outlives_its_directory(pins):
+def test_a_log_keeps_writing_to_its_open_file_after_its_directory_is_replaced(pins):
     with open_log(outputs=[pins.pin("data") / "log"]), open("data/log") as file:
         shutil.rmtree("data")
         os.mkdir("data")

@@ -30,13 +30,13 @@ def port():
         ([SILENT], TimeoutError),
     ],
 )
-def test_the_error(port, addresses, kind):
+def test_a_failed_connect_is_a_plain_refusal_only_if_all_addresses_refuse(port, addresses, kind):
     with pytest.raises(kind) as raised:
         race("racing.test", port, addresses, 0.1 if SILENT in addresses else 60)
     assert raised.type is kind
 
 
-def test_the_address_that_had_accepted_does_not_wait_for_a_silent_one(port):
+def test_a_refusal_by_the_last_working_address_fails_without_waiting_for_others(port):
     with socket.create_server((REFUSING, port)):
         race("crashed.test", port, [REFUSING], 60).close()
     with pytest.raises(PartlyRefusedError):

@@ -9,12 +9,12 @@ def advice(path):
     return advice_for(OSError(errno.EACCES, "Permission denied", path), is_server=False)
 
 
-def test_a_mode_that_forbids_nothing_is_not_blamed(tmp_path):
+def test_no_chmod_is_advised_if_the_permissions_allow_access(tmp_path):
     (tmp_path / "file").touch()
     assert advice(tmp_path / "missing") == advice(tmp_path / "file") == ""
 
 
-def test_a_folder_above_the_refused_file_is_not_changed_with_all_in_it(tmp_path):
+def test_chmod_advice_for_a_parent_folder_is_not_recursive(tmp_path):
     (tmp_path / "file").touch()
     tmp_path.chmod(0o555)
     for name in ("missing/file", "file"):

@@ -16,7 +16,7 @@ def test_settings_are_read_as_etcd_reads_them() -> None:
 
 
 @pytest.mark.parametrize("text", ["5", "{", '{"maxsize": "a"}'])
-def test_bad_settings(text: str) -> None:
+def test_invalid_rotation_settings_are_refused(text: str) -> None:
     with pytest.raises(ValueError, match=r".+"):
         RotationConfig.parse(text)
 
@@ -29,7 +29,7 @@ def test_a_full_file_is_put_aside_and_no_line_is_lost(tmp_path: Path) -> None:
     assert sum(each.read_text().count(LINE) for each in files) == 33
 
 
-def test_only_so_many_old_files_are_kept_and_packed(tmp_path: Path) -> None:
+def test_old_files_are_compressed_and_limited_to_max_backups(tmp_path: Path) -> None:
     path = tmp_path / "log"
     files = write(path, RotationConfig(max_size=1, max_backups=2, compress=True), 5)
     # The last tidying may have begun before the last rotation: it is not waited for by lines.

@@ -16,12 +16,12 @@ def test_keys_are_sorted_in_portions(unsorted, step):
     assert all(len(some) <= step for some in found)
 
 
-def test_large_keys_come_one_at_a_time():
+def test_large_keys_are_sorted_one_per_step():
     large = [bytes([number]) * 10 * ITEM_BYTES for number in range(9)]
     assert [some for some in in_order(large[::-1], 10) if some] == [[key] for key in large]
 
 
-def test_large_pieces_are_joined_one_a_step():
+def test_large_pieces_are_joined_one_per_step():
     pieces = [bytes([number]) * 10 * ITEM_BYTES for number in range(9)]
     assert len(list(joined(pieces.copy(), Budget(10)))) == 9
     assert finish(joined(pieces.copy(), Budget(10))) == b"".join(pieces)

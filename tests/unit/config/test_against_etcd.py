@@ -53,7 +53,7 @@ pytestmark = [
         ["--listen-client-urls", "http://1.2.3.4:1,,http://1.2.3.4:2"],
     ],
 )
-def test_same_text(argv: list[str], tmp_path: Path) -> None:
+def test_flag_syntax_errors_have_the_same_text_as_in_etcd(argv: list[str], tmp_path: Path) -> None:
     # A last flag that is wrong in any case: no value above can start a server.
     argv = [*argv, "--wrong"] if argv[-1] != "--name" else argv
     assert ETCD

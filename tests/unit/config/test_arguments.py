@@ -26,7 +26,7 @@ PEER = "http://127.0.0.1:1"
         ("data_dir", Path("/data"), "/data"),
     ],
 )
-def test_a_value_becomes_that_of_the_field(name, given, value):
+def test_a_constructor_argument_is_converted_to_the_type_of_its_field(name, given, value):
     found = getattr(Config(**{name: given}), name)
     assert (found, type(found)) == (value, type(value))
 
@@ -52,6 +52,6 @@ def test_every_field_takes_the_text_of_its_default_and_refuses_other_types():
         ("listen_peer_urls", ["127.0.0.1"]),
     ],
 )
-def test_a_value_that_cannot_be_used_is_named(name, given):
+def test_an_unusable_argument_raises_an_error_that_names_its_field(name, given):
     with pytest.raises(ConfigError, match=f"^{name} is "):
         Config(**{name: given})

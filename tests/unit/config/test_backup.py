@@ -19,14 +19,14 @@ DAY = 86400.0
         ("36h,hourly=48", Keep(1.5 * DAY, hourly=48)),
     ],
 )
-def test_keep(text: str, keep: Keep) -> None:
+def test_valid_backup_keep_values_are_parsed(text: str, keep: Keep) -> None:
     assert Keep.parse(text) == keep
 
 
 @pytest.mark.parametrize(
     "text", ["", "7", "0", "-1h", "daily=3", "7d,monthly=1", "7d,daily=x", "7d,"]
 )
-def test_bad_keep(text: str) -> None:
+def test_invalid_backup_keep_values_are_refused(text: str) -> None:
     with pytest.raises(ConfigError, match="--backup-keep: "):
         Config(backup_keep=text).validate()
 
@@ -41,13 +41,15 @@ def test_bad_keep(text: str) -> None:
         ("s3:///x", "names no bucket"),
     ],
 )
-def test_a_bad_place_is_refused_without_its_secrets(text: str, reason: str) -> None:
+def test_an_invalid_backup_location_is_refused_without_showing_its_secrets(
+    text: str, reason: str
+) -> None:
     with pytest.raises(ConfigError, match=reason) as caught:
         Config(backup_to=text).validate()
     assert "secret" not in str(caught.value)
 
 
 @pytest.mark.parametrize("options", [{"backup_every": -1.0}, {"backup_lag": 0.0}])
-def test_times_are_positive(options: dict[str, float]) -> None:
+def test_backup_durations_that_are_not_positive_are_refused(options: dict[str, float]) -> None:
     with pytest.raises(ConfigError, match="must be >0"):
         Config(**options).validate()

@@ -181,7 +181,9 @@ CLIENT = "--advertise-client-urls=http://a:1"
         ),
     ],
 )
-def test_wrong_configurations(argv: list[str], text: str) -> None:
+def test_invalid_configurations_fail_with_the_expected_error_text(
+    argv: list[str], text: str
+) -> None:
     with pytest.raises(ConfigError) as caught:
         Config.from_args(argv, {})
     assert str(caught.value) == text
@@ -194,13 +196,17 @@ def test_wrong_configurations(argv: list[str], text: str) -> None:
         (["--proxy=on"], "--proxy is set, but the v2 proxy is not supported"),
     ],
 )
-def test_what_must_not_be_ignored_is_refused(argv: list[str], text: str) -> None:
+def test_unsupported_flags_that_are_unsafe_to_ignore_are_refused(
+    argv: list[str], text: str
+) -> None:
     with pytest.raises(ConfigError) as caught:
         Config.from_args(argv, {})
     assert str(caught.value) == text
 
 
-def test_what_has_no_effect_yet_is_reported(caplog: pytest.LogCaptureFixture) -> None:
+def test_flags_without_effect_are_accepted_with_a_log_line(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
     Config.from_args(["--memory-mlock", "--max-wals=3", "--bcrypt-cost=10"], {})
     assert [record.getMessage() for record in caplog.records] == [
         "flag is accepted but has no effect yet flag=max-wals",
@@ -208,7 +214,7 @@ def test_what_has_no_effect_yet_is_reported(caplog: pytest.LogCaptureFixture) ->
     ]
 
 
-def test_a_made_configuration_is_checked_on_demand() -> None:
+def test_a_constructed_config_is_checked_only_by_validate() -> None:
     config = Config(heartbeat_interval=0)
     with pytest.raises(ConfigError):
         config.validate()
@@ -223,6 +229,8 @@ def test_a_made_configuration_is_checked_on_demand() -> None:
         ("revision", "1000", 1000),
     ],
 )
-def test_retention(mode: str, text: str, kept: float) -> None:
+def test_compaction_retention_is_parsed_according_to_the_mode(
+    mode: str, text: str, kept: float
+) -> None:
     config = Config(auto_compaction_mode=mode, auto_compaction_retention=text)
     assert config.compaction_retention == kept

@@ -28,7 +28,7 @@ def pykvd(*argv: str, **environ: str) -> subprocess.CompletedProcess[str]:
     )
 
 
-def test_version() -> None:
+def test_version_flag_prints_the_release_api_version_and_build() -> None:
     done = pykvd("--version", **{k: v for k, v in os.environ.items() if k.startswith("PYTHON")})
     assert done.returncode == 0
     assert done.stdout.splitlines()[:2] == [
@@ -40,7 +40,7 @@ def test_version() -> None:
 
 
 @pytest.mark.parametrize("flag", ["-h", "--help"])
-def test_help(flag: str) -> None:
+def test_help_flag_prints_options_with_their_defaults(flag: str) -> None:
     done = pykvd(flag)
     assert (done.returncode, done.stderr) == (0, "")
     assert "\n  --data-dir ''\n      Data directory; empty means <name>.etcd.\n" in done.stdout
@@ -54,14 +54,14 @@ def test_help(flag: str) -> None:
         ("--qqq", "`pykvd --help` lists all flags."),
     ],
 )
-def test_unknown_flag(flag: str, hint: str) -> None:
+def test_an_unknown_flag_exits_with_an_error_and_a_hint(flag: str, hint: str) -> None:
     done = pykvd(flag, "x")
     assert (done.returncode, done.stdout) == (1, "")
     assert done.stderr.splitlines() == [f"flag provided but not defined: {flag[1:]}", hint]
 
 
 @pytest.mark.parametrize("flag", ["-port", "-p", "-client-port", "-host", "-bind", "-peer-port"])
-def test_a_port_or_host_leads_to_the_flags_for_urls(flag: str, capsys) -> None:
+def test_a_port_or_host_flag_fails_with_a_hint_to_the_url_flags(flag: str, capsys) -> None:
     assert run([f"-{flag}", "3000"]) == 1
     error, *_, hint = capsys.readouterr().err.splitlines()
     assert error == f"flag provided but not defined: {flag}"
@@ -72,7 +72,7 @@ def test_a_port_or_host_leads_to_the_flags_for_urls(flag: str, capsys) -> None:
     assert [url.port for url in urls] == [3001 if "peer" in flag else 3000] * 2
 
 
-def test_a_proxy_says_how_a_duration_is_written(capsys) -> None:
+def test_the_gateway_hints_that_a_duration_needs_a_unit(capsys) -> None:
     assert run(["gateway", "start", "--retry-delay=5"]) == 1
     assert "\nhint: a duration has a unit" in capsys.readouterr().err
 
@@ -85,13 +85,13 @@ def test_wrong_configuration_is_one_log_line() -> None:
     assert line["error"] == "--heartbeat-interval must be >0 (set to 0ms)"
 
 
-def test_a_word_is_no_flag() -> None:
+def test_a_positional_argument_is_refused_as_an_invalid_flag() -> None:
     done = pykvd("serve")
     assert (done.returncode, done.stdout) == (1, "")
     assert json.loads(done.stderr)["error"] == '"serve" is not a valid flag'
 
 
-def test_flag_and_variable_together() -> None:
+def test_a_flag_and_its_environment_variable_together_are_fatal() -> None:
     done = pykvd("--name=a", ETCD_NAME="b")
     assert done.returncode == 1
     line = json.loads(done.stderr)
@@ -100,7 +100,7 @@ def test_flag_and_variable_together() -> None:
     assert line["environment-variable"] == "ETCD_NAME"
 
 
-def test_log_file_that_cannot_be_opened(tmp_path: Path) -> None:
+def test_an_unopenable_log_file_ends_the_command_with_an_error(tmp_path: Path) -> None:
     done = pykvd("--log-outputs", f"{tmp_path}/none/log")
     assert done.returncode == 1
     assert done.stderr == f"open {tmp_path}/none/log: no such file or directory\n"

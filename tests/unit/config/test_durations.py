@@ -123,7 +123,7 @@ def test_an_option_that_counts_a_unit_never_rounds(name, given):
 
 
 @pytest.mark.parametrize(("text", "days"), [("999999d", 999_999), ("1d0", 1), ("2d-12h", 1.5)])
-def test_odd_ages_of_earlier_releases_keep_their_meaning(text, days):
+def test_unusual_age_formats_of_earlier_releases_keep_their_meaning(text, days):
     assert Keep.parse(text).seconds == days * DAY
     assert parse_time(text, 0) == -days * DAY * 10**9
 
@@ -146,7 +146,7 @@ def test_a_file_warns_of_nanoseconds_that_look_like_seconds(text, seconds, warns
     assert bool(re.search("nanoseconds.*key=remove-dead-after.*line=1", caplog.text)) == warns
 
 
-def test_a_number_is_a_retention_where_its_text_is_one():
+def test_an_integer_is_accepted_as_compaction_retention_but_not_as_backup_keep():
     assert Config(auto_compaction_retention=5) == Config(auto_compaction_retention="5")
     for wrong in ({"auto_compaction_retention": True}, {"backup_keep": 5}):
         with pytest.raises(TypeError, match="a timedelta"):

@@ -29,7 +29,9 @@ def test_unknown_and_empty_variables_are_reported(
     ]
 
 
-def test_version_is_not_for_the_environment(caplog: pytest.LogCaptureFixture) -> None:
+def test_the_etcd_version_variable_is_ignored_with_a_log_line(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
     assert Config.from_args([], {"ETCD_VERSION": "3.6"}) == Config()
     assert "cannot set special environment variable" in caplog.text
 
@@ -60,12 +62,14 @@ def test_passwords_are_not_logged(caplog: pytest.LogCaptureFixture) -> None:
         ("ETCD_PROXY", "yes", 'invalid value "yes" for ETCD_PROXY: invalid value'),
     ],
 )
-def test_wrong_values(variable: str, value: str, text: str) -> None:
+def test_invalid_environment_values_fail_with_the_expected_error_text(
+    variable: str, value: str, text: str
+) -> None:
     with pytest.raises(ConfigError) as caught:
         Config.from_args([], {variable: value})
     assert str(caught.value) == text
 
 
-def test_variables_count_as_given() -> None:
+def test_an_option_set_by_environment_counts_as_explicitly_set_in_validation() -> None:
     with pytest.raises(ConfigError, match="--advertise-client-urls is required"):
         Config.from_args([], {"ETCD_LISTEN_CLIENT_URLS": "http://127.0.0.1:1"})

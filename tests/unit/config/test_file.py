@@ -79,11 +79,13 @@ def load(tmp_path: Path, text: str, encoding: str = "utf-8") -> Config:
         ("{log-level: '', log-format: '', v2-deprecation: ''}", "log_level", "info"),
     ],
 )
-def test_values(tmp_path: Path, text: str, field: str, value: object) -> None:
+def test_yaml_values_set_the_corresponding_config_fields(
+    tmp_path: Path, text: str, field: str, value: object
+) -> None:
     assert getattr(load(tmp_path, text), field) == value
 
 
-def test_urls(tmp_path: Path) -> None:
+def test_urls_may_be_comma_separated_or_a_yaml_list(tmp_path: Path) -> None:
     config = load(tmp_path, "listen-client-urls: http://127.0.0.1:1, http://127.0.0.1:2")
     assert [url.port for url in config.listen_client_urls] == [1, 2]
     assert config.advertise_client_urls == Config().advertise_client_urls
@@ -92,7 +94,7 @@ def test_urls(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16", "utf-32"])
-def test_encodings(tmp_path: Path, encoding: str) -> None:
+def test_supported_encodings_are_read_and_latin_1_is_refused(tmp_path: Path, encoding: str) -> None:
     assert load(tmp_path, "name: ü\r\nmax-txn-ops: 5\r\n", encoding).name == "ü"
     with pytest.raises(ConfigError, match="line 2: unknown encoding"):
         load(tmp_path, "\nname: ü", "latin-1")
@@ -196,21 +198,25 @@ def test_keys_about_tls_take_effect_under_the_names_of_their_flags(tmp_path: Pat
         ),
     ],
 )
-def test_wrong_files(tmp_path: Path, text: str, reason: str) -> None:
+def test_invalid_config_files_fail_with_the_expected_error_text(
+    tmp_path: Path, text: str, reason: str
+) -> None:
     with pytest.raises(ConfigError) as caught:
         load(tmp_path, text)
     assert str(caught.value) == reason.replace("FILE", str(tmp_path / "pykvd.yml"))
 
 
 @pytest.mark.parametrize("text", ["a: b: c", "[", "a: '\n", "\x01"])
-def test_broken_yaml_is_one_line(tmp_path: Path, text: str) -> None:
+def test_broken_yaml_gives_a_one_line_error_with_file_and_line(tmp_path: Path, text: str) -> None:
     with pytest.raises(ConfigError) as caught:
         load(tmp_path, text)
     assert str(caught.value).startswith(f"{tmp_path}/pykvd.yml, line ")
     assert "\n" not in str(caught.value)
 
 
-def test_the_fallback_of_etcds_sample_file_needs_a_discovery_service(tmp_path: Path) -> None:
+def test_the_discovery_fallback_of_etcds_sample_file_is_accepted_without_discovery(
+    tmp_path: Path,
+) -> None:
     assert load(tmp_path, "discovery:\ndiscovery-fallback: 'proxy'\nproxy: 'off'").name == "default"
 
 
@@ -232,12 +238,14 @@ def test_a_second_document_is_warned_of(tmp_path, caplog, rest, is_named) -> Non
 
 
 @pytest.mark.parametrize("line", ["ETCD_NAME=a", 'export ETCD_NAME="a: b"'])
-def test_a_file_of_variables_is_called_that(tmp_path: Path, line: str) -> None:
+def test_an_environment_file_given_as_config_is_refused_with_advice(
+    tmp_path: Path, line: str
+) -> None:
     with pytest.raises(ConfigError, match=r"holds environment variables.*EnvironmentFile"):
         load(tmp_path, f"# a comment\n{line}\n")
 
 
-def test_missing_file(tmp_path: Path) -> None:
+def test_a_missing_config_file_or_a_directory_is_refused(tmp_path: Path) -> None:
     with pytest.raises(ConfigError) as caught:
         Config.from_file(f"{tmp_path}/none.yml")
     assert str(caught.value) == f"open {tmp_path}/none.yml: no such file or directory"
@@ -245,7 +253,9 @@ def test_missing_file(tmp_path: Path) -> None:
         Config.from_file(str(tmp_path))
 
 
-def test_a_file_stands_alone(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+def test_a_config_file_overrides_all_flags_and_environment_variables(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
     path = tmp_path / "pykvd.yml"
     path.write_text("name: file\n")
     caplog.set_level("INFO")

@@ -14,7 +14,7 @@ def config(*argv: str) -> Config:
 @pytest.mark.parametrize(
     "argv", [["-name", "n"], ["-name=n"], ["--name", "n"], ["--name=n"], ["--name=m", "--name=n"]]
 )
-def test_forms_of_a_flag(argv: list[str]) -> None:
+def test_all_spellings_of_a_flag_set_the_same_value(argv: list[str]) -> None:
     assert config(*argv).name == "n"
 
 
@@ -49,7 +49,9 @@ def test_a_bool_takes_a_value_only_with_an_equals_sign() -> None:
         ),
     ],
 )
-def test_values(argv: list[str], field: str, value: object) -> None:
+def test_flag_values_set_the_corresponding_config_fields(
+    argv: list[str], field: str, value: object
+) -> None:
     assert getattr(config(*argv), field) == value
 
 
@@ -114,14 +116,16 @@ def test_values(argv: list[str], field: str, value: object) -> None:
         ),
     ],
 )
-def test_wrong_syntax(argv: list[str], text: str) -> None:
+def test_invalid_flag_syntax_raises_a_usage_error_with_the_expected_text(
+    argv: list[str], text: str
+) -> None:
     with pytest.raises(UsageError) as caught:
         config(*argv)
     assert str(caught.value) == text
 
 
 @pytest.mark.parametrize("word", ["serve", "--name=x serve", "-"])
-def test_words_are_refused(word: str) -> None:
+def test_positional_arguments_are_refused(word: str) -> None:
     last = word.rpartition(" ")[2]
     with pytest.raises(ConfigError) as caught:
         config(*word.split())
@@ -130,7 +134,7 @@ def test_words_are_refused(word: str) -> None:
 
 
 @pytest.mark.parametrize("flag", ["-h", "-help", "--help"])
-def test_help(flag: str) -> None:
+def test_a_help_flag_requests_help_even_after_other_flags(flag: str) -> None:
     with pytest.raises(HelpRequested):
         config("--name", "x", flag)
 
@@ -176,13 +180,13 @@ def test_a_name_alone_is_enough_for_a_new_cluster() -> None:
         ),
     ],
 )
-def test_old_and_new_name_together(argv: list[str], text: str) -> None:
+def test_an_old_and_a_new_name_of_one_flag_together_are_refused(argv: list[str], text: str) -> None:
     with pytest.raises(ConfigError) as caught:
         config(*argv)
     assert str(caught.value) == text
 
 
-def test_feature_gates() -> None:
+def test_feature_gates_are_set_by_name_by_group_and_by_experimental_flags() -> None:
     gates = config(
         "--feature-gates=AllAlpha=true,LeaseCheckpoint=false,PriorityRequest=f"
         ",LeaseCheckpointPersist=false"

@@ -22,12 +22,12 @@ def test_sizes_take_units(option, text, size):
 
 
 @pytest.mark.parametrize("text", ["8XB", "GB", "-1GB", "99999999999TB"])
-def test_other_sizes_are_refused(text):
+def test_malformed_sizes_are_refused(text):
     with pytest.raises(ConfigError, match="quota-backend-bytes"):
         Config.from_args([f"--quota-backend-bytes={text}"], {})
 
 
-def test_too_large_a_request_limit_becomes_the_highest(caplog):
+def test_a_request_limit_above_the_maximum_is_lowered_to_the_maximum(caplog):
     assert Config.from_args(["--max-request-bytes=104857600"], {}).max_request_bytes == 64 << 20
     assert "using the highest limit" in caplog.text
 

@@ -22,7 +22,7 @@ def test_an_unknown_argument_is_named() -> None:
         Config(nam="m1")  # type: ignore[call-arg]
 
 
-def test_it_does_not_change() -> None:
+def test_config_fields_cannot_be_assigned_or_deleted() -> None:
     config = Config(name="m1")
     with pytest.raises(FrozenInstanceError, match="cannot assign to field 'name'"):
         config.name = "m2"  # type: ignore[misc]
@@ -31,7 +31,7 @@ def test_it_does_not_change() -> None:
     assert config == Config(name="m1")
 
 
-def test_a_replaced_value_is_completed_as_a_given_one() -> None:
+def test_replace_fills_in_defaults_as_the_constructor_does() -> None:
     config = replace(Config(name="m1", data_dir="d"), data_dir="", snapshot_count=0)
     assert config.data_dir == "m1.etcd"
     assert config.snapshot_count == Config().snapshot_count

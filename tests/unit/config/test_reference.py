@@ -29,7 +29,9 @@ OTHER_DEFAULTS = {"discovery-fallback": "proxy"}
 
 
 @pytest.mark.parametrize(("name", "keys", "default"), reference())
-def test_flag_is_known(name: str, keys: str, default: str) -> None:
+def test_each_etcd_flag_is_known_with_its_file_key_and_default(
+    name: str, keys: str, default: str
+) -> None:
     flag = FLAGS[name]
     default = OTHER_DEFAULTS.get(name, default)
     assert ".".join(flag.file_path) == keys.replace("-", "", 1 if keys == "-" else 0)
@@ -44,7 +46,7 @@ def test_flag_is_known(name: str, keys: str, default: str) -> None:
             assert flag.kind.show(value) == default
 
 
-def test_our_own_flags() -> None:
+def test_the_flags_that_etcd_lacks_are_exactly_the_expected_set() -> None:
     etcd = {flag for flag, _, _ in reference()}
     assert set(FLAGS) - IGNORED_FLAGS - etcd == {
         "audit-log",
@@ -78,7 +80,7 @@ def test_tables_of_unsupported_flags_name_real_ones() -> None:
     assert not NO_EFFECT & set(REFUSED)
 
 
-def test_tables_of_unsupported_flags_tell_the_truth() -> None:
+def test_flags_listed_as_unsupported_are_exactly_those_the_server_never_reads() -> None:
     """An option that they do not name is read by the server, and one that they name is not."""
     package = Path(pykvd.__file__).parent
     sources = [path for path in package.rglob("*.py") if path.parent.name not in {"config", "pb"}]

@@ -24,7 +24,9 @@ from pykvd.config.urls import (
         ("http://node-1.example:0", "node-1.example", 0, False),
     ],
 )
-def test_tcp(text: str, host: str, port: int, secure: bool) -> None:
+def test_a_tcp_url_is_parsed_into_host_port_and_security(
+    text: str, host: str, port: int, secure: bool
+) -> None:
     url = URL.parse(text)
     assert (url.host, url.port, url.is_secure, url.is_unix) == (host, port, secure, False)
 
@@ -37,7 +39,7 @@ def test_tcp(text: str, host: str, port: int, secure: bool) -> None:
         ("unixs://run/pykvd.sock", "run/pykvd.sock", True),
     ],
 )
-def test_unix(text: str, path: str, secure: bool) -> None:
+def test_a_unix_url_is_parsed_into_a_socket_path(text: str, path: str, secure: bool) -> None:
     url = URL.parse(text)
     assert (url.socket_path, url.port, url.is_secure, url.is_unix) == (path, None, secure, True)
     assert str(url) == text
@@ -62,7 +64,7 @@ def test_unix(text: str, path: str, secure: bool) -> None:
         ("http://h:65536", 'parse "http://h:65536": invalid port ":65536" after host'),
     ],
 )
-def test_wrong_url(text: str, reason: str) -> None:
+def test_an_invalid_url_is_refused_with_its_reason(text: str, reason: str) -> None:
     with pytest.raises(ValueError, match=f"^{re.escape(reason)}$"):
         URL.parse(text)
 
@@ -73,7 +75,7 @@ def test_list_is_trimmed_sorted_and_distinct() -> None:
     assert parse_urls("") == ()
 
 
-def test_members() -> None:
+def test_a_member_list_is_parsed_into_urls_by_name() -> None:
     members = parse_members(",b=http://b:2,,a=http://a:2,a=http://a:1,")
     assert {name: format_urls(urls) for name, urls in members.items()} == {
         "a": "http://a:1,http://a:2",
@@ -87,7 +89,7 @@ def test_members_need_urls(text: str) -> None:
         parse_members(text)
 
 
-def test_only_addresses_are_bound() -> None:
+def test_listen_urls_with_host_names_other_than_localhost_are_refused() -> None:
     check_bindable(parse_urls("http://0.0.0.0:1,http://[::]:1,http://localhost:1,unix:///s"))
     with pytest.raises(ValueError, match=r"^expected IP in URL for binding \(http://a.b:1\)$"):
         check_bindable(parse_urls("http://a.b:1"))

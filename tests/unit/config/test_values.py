@@ -32,7 +32,7 @@ from pykvd.config.values import (
         ("+2m", 120.0),
     ],
 )
-def test_duration(text: str, seconds: float) -> None:
+def test_go_durations_are_parsed_to_seconds(text: str, seconds: float) -> None:
     assert parse_duration(text) == seconds
 
 
@@ -52,7 +52,7 @@ def test_duration(text: str, seconds: float) -> None:
         ("9999999h", 'time: invalid duration "9999999h"'),
     ],
 )
-def test_wrong_duration(text: str, reason: str) -> None:
+def test_an_invalid_duration_is_refused_with_its_reason(text: str, reason: str) -> None:
     with pytest.raises(ValueError, match=f"^{re.escape(reason)}$"):
         parse_duration(text)
 
@@ -72,12 +72,12 @@ def test_wrong_duration(text: str, reason: str) -> None:
         (-90.0, "-1m30s"),
     ],
 )
-def test_format_duration(seconds: float, text: str) -> None:
+def test_durations_are_formatted_as_in_go(seconds: float, text: str) -> None:
     assert format_duration(seconds) == text
 
 
 @given(st.integers(-(10**15), 10**15))
-def test_durations_come_back(nanoseconds: int) -> None:
+def test_a_formatted_duration_parses_back_to_the_same_value(nanoseconds: int) -> None:
     seconds = nanoseconds / 1_000_000_000
     assert parse_duration(format_duration(seconds)) == seconds
 
@@ -97,14 +97,14 @@ def test_durations_come_back(nanoseconds: int) -> None:
         ("0x_ff", 255),
     ],
 )
-def test_integer(text: str, value: int) -> None:
+def test_integers_are_parsed_in_gos_notations(text: str, value: int) -> None:
     assert parse_integer(text, -100, 1000) == value
 
 
 @pytest.mark.parametrize(
     "text", ["", " 1", "1 ", "2GB", "1.0", "1e3", "0x", "089", "_1", "1_", "1__0", "--1", "\u0661"]
 )
-def test_wrong_integer(text: str) -> None:
+def test_a_malformed_integer_is_a_parse_error(text: str) -> None:
     with pytest.raises(ValueError, match=r"^parse error$"):
         parse_integer(text, -100, 100)
 
@@ -115,14 +115,14 @@ def test_unsigned_takes_no_sign(text: str) -> None:
         parse_integer(text, 0, 100)
 
 
-def test_integer_out_of_range() -> None:
+def test_an_integer_outside_its_bounds_is_refused_as_out_of_range() -> None:
     with pytest.raises(ValueError, match=r"^value out of range$"):
         parse_integer("101", 0, 100)
     with pytest.raises(ValueError, match=r"^value out of range$"):
         parse_integer("9" * 10_000, 0, 100)
 
 
-def test_bool() -> None:
+def test_only_gos_spellings_of_booleans_are_accepted() -> None:
     assert all(map(parse_bool, ["1", "t", "T", "true", "TRUE", "True"]))
     assert not any(map(parse_bool, ["0", "f", "F", "false", "FALSE", "False"]))
     for text in ["", "yes", "tRUE", "2"]:
@@ -141,5 +141,5 @@ def test_bool() -> None:
         ("é", '"é"'),
     ],
 )
-def test_quote_is_percent_q(text: str, quoted: str) -> None:
+def test_quote_matches_gos_percent_q_format(text: str, quoted: str) -> None:
     assert quote(text) == quoted

@@ -26,7 +26,7 @@ HELLOS = st.builds(
 @pytest.mark.slow
 @model_settings(max_examples=1000)
 @given(st.lists(HELLOS | st.integers(0, 3) | st.sampled_from([1.0, 2.0]), min_size=5))
-def test_it_serves_all_that_fit_and_ends_only_without_callers(steps):
+def test_the_daemon_admits_all_compatible_callers_and_ends_only_without_callers(steps):
     """A step is an arrival, the departure of the nth user, or seconds that pass."""
     callers, present, now, used = Callers("1.2.0", SETTINGS, 0), [], 0, 0
     ending = awaited = False
@@ -80,7 +80,9 @@ TLS = {"listen_client_urls": ["https://a:1"]}
         (TLS, "1.2.0", {"listen_client_urls": ["http://a:1"]}, "open", "protection"),
     ],
 )
-def test_a_caller_beside_a_user(runs, release, wants, step, outcome):
+def test_a_second_caller_is_admitted_refused_or_restarts_the_daemon_as_its_hello_implies(
+    runs, release, wants, step, outcome
+):
     callers = Callers("1.2.0", runs, 0)
     callers.adopt(1, Hello("application", "1.2.0", runs, "open", "process 1"))
     found = callers.arrive(2, Hello("application", release, wants, step))
@@ -122,7 +124,7 @@ def assert_refused(runs, user, caller, reason):
 
 
 @pytest.mark.parametrize(("safer", "other", "loss"), LOSSES)
-def test_no_caller_loses_a_protection_to_another(safer, other, loss):
+def test_a_caller_whose_settings_would_drop_anothers_protection_is_refused(safer, other, loss):
     for runs, caller in [
         (safer, Hello("application", "1.2.0", other, "open")),
         (safer, Hello("application", "1.2.0", other, "take over")),
@@ -131,7 +133,7 @@ def test_no_caller_loses_a_protection_to_another(safer, other, loss):
         assert_refused(runs, Hello("application", "1.2.0", runs, "open"), caller, f"would {loss}")
 
 
-def test_no_settings_are_taken_from_a_user_of_0_5():
+def test_new_settings_are_refused_while_a_client_of_release_0_5_is_attached():
     user, caller = (
         Hello("application", "0.5.0", {}, "legacy"),
         Hello("application", "1.2.0", {"a": 1}, "open"),
@@ -151,7 +153,7 @@ def test_new_settings_do_not_start_without_the_caller_that_asked_for_them():
     assert callers.ending
 
 
-def test_one_caller_at_a_time_restarts_it():
+def test_only_one_caller_at_a_time_may_restart_the_daemon():
     callers, new = Callers("1.2.0", {}, 0), Hello("application", "1.3.0", None, "open")
     callers.adopt(1, Hello("tool", "1.2.0"))
     assert [callers.arrive(each, new) for each in (2, 3)] == [Arrival.RESTARTER, Arrival.ASKS_AGAIN]
@@ -160,12 +162,12 @@ def test_one_caller_at_a_time_restarts_it():
     assert callers.arrive(4, new._replace(step="take over")) is Arrival.SUCCESSOR
 
 
-def test_a_caller_of_0_5_is_handed_to_a_daemon_of_0_6_without_a_step():
+def test_a_hello_of_release_0_5_is_parsed_as_legacy_and_encoded_with_an_empty_step():
     hello = Hello.parse(b'{"role": "application", "release": "0.5.0", "settings": null}')
     assert (hello.step, json.loads(encode(hello))["step"]) == ("legacy", "")
     assert Hello.parse(encode(hello)) == hello
 
 
-def test_the_named_options_exist():
+def test_the_lists_of_cluster_and_protection_options_name_real_config_fields():
     tried = {name for safer, other, _ in LOSSES for name in safer | other}
     assert {*CLUSTER, *PROTECTIONS} <= tried <= vars(Config()).keys()

@@ -21,7 +21,7 @@ CALLS = {
 
 
 @pytest.mark.parametrize("name", CALLS)
-def test_any_write_keeps_it_even_if_only_the_log_has_that(tmp_path, name):
+def test_a_store_with_any_write_is_kept_even_if_only_the_wal_has_it(tmp_path, name):
     config = pykvd.Config(backend_batch_interval="1h", listen_peer_urls=())
     with pykvd.serve(config, data_dir=tmp_path / "stopped", port=None) as server:
         CALLS[name](server.client())
@@ -34,7 +34,7 @@ def test_any_write_keeps_it_even_if_only_the_log_has_that(tmp_path, name):
 
 
 @pytest.mark.parametrize("mistake", ["listen_client_urls", "backup_key_file", "peer_cert_file"])
-def test_a_config_that_cannot_start_drops_nothing(tmp_path, mistake):
+def test_a_config_that_cannot_start_does_not_delete_the_existing_store(tmp_path, mistake):
     with pykvd.serve(pykvd.Config(listen_peer_urls=()), data_dir=tmp_path, port=None):
         pass
     missing = str(tmp_path / "missing")

@@ -13,7 +13,9 @@ ADDRESSES = ["http://h:1", Path("https://h"), "unix:///s", "10.0.0.1:7,b:7", "[:
 
 
 @pytest.mark.parametrize("path", [*ADDRESSES, "~/x"])
-def test_it_is_no_literal_name_unless_such_a_store_exists(path, tmp_path, monkeypatch):
+def test_a_url_or_tilde_path_is_taken_literally_only_if_such_a_store_exists(
+    path, tmp_path, monkeypatch
+):
     monkeypatch.chdir(tmp_path)
     if path in ADDRESSES:
         with pytest.raises(ValueError, match=r"use pykvd\.Client"):
@@ -25,7 +27,7 @@ def test_it_is_no_literal_name_unless_such_a_store_exists(path, tmp_path, monkey
 
 
 @pytest.mark.parametrize("name", ["tenant:42", "./etcd:2379", "10.0.0.1:7/app", "a~", "http"])
-def test_other_names_stay(name):
+def test_ordinary_directory_names_are_used_unchanged(name):
     assert directory_named(name) == name
 
 

@@ -16,13 +16,13 @@ LINES = {
 
 
 @pytest.mark.parametrize("line", LINES)
-def test_both_directions(line):
+def test_each_response_encodes_to_and_parses_from_its_fixed_bytes(line):
     assert protocol.encode(LINES[line]) == line + b"\n"
     for each in (line, line[:-1] + b', "later": 1}'):
         assert repr(protocol.parse_response(each)) == repr(LINES[line])
 
 
-def test_other_releases_and_other_programs():
+def test_responses_of_other_releases_are_tolerated_and_foreign_output_is_malformed():
     assert protocol.parse_response(b'{"refused": "why"}').release == protocol.LEGACY_RELEASE
     assert protocol.parse_response(b'{"failed": "why"}') == protocol.Failed("why", "")
     assert protocol.parse_response(b'{"later": 1}') is None

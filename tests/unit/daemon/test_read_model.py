@@ -268,7 +268,7 @@ def test_reads_are_linearizable():
 
 @pytest.mark.long
 @pytest.mark.parametrize("block", range(3))
-def test_many_seeds(block):
+def test_cached_reads_are_linearizable_for_many_random_seeds(block):
     for seed in new_seeds(block, 300):
         print("seed", seed)
         World(seed, code_with()).run()
@@ -340,7 +340,7 @@ def test_a_read_at_a_revision_goes_to_the_server_although_the_key_is_in_memory()
         assert not client.cache.find(client.engine, b"k", old, False, None)
 
 
-def test_a_read_that_gets_no_answer_shows_a_stopped_clock_too():
+def test_a_read_without_a_response_still_reveals_a_stopped_clock_and_bypasses_the_cache():
     world = World(0, code_with())
     with closing(world.machine):
         client = world.clients[0]

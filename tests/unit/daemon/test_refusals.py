@@ -32,7 +32,7 @@ HELLO = Hello("application", pykvd.__version__)
 
 
 @pytest.mark.parametrize("name", ["", ":memory:"])
-def test_a_name_that_other_libraries_take_for_memory(tmp_path, monkeypatch, name):
+def test_open_refuses_names_that_mean_in_memory_in_other_libraries(tmp_path, monkeypatch, name):
     monkeypatch.chdir(tmp_path)
     with pytest.raises(ValueError, match=r"use pykvd\.serve"):
         pykvd.open(name)
@@ -46,7 +46,7 @@ def test_a_name_that_other_libraries_take_for_memory(tmp_path, monkeypatch, name
     ("name", "text"),
     [("file", "(is no|not a) directory"), ("member", "is the folder `member` of a data directory")],
 )
-def test_a_file_or_the_inside_of_a_data_directory(path, run, name, text):
+def test_a_file_or_a_path_inside_a_data_directory_is_refused_and_unchanged(path, run, name, text):
     (path / "member" / "db").mkdir(parents=True)
     (path / "file").touch()
     before = sorted(path.rglob("*"))
@@ -58,7 +58,7 @@ def test_a_file_or_the_inside_of_a_data_directory(path, run, name, text):
 @pytest.mark.parametrize(
     ("folder", "is_root"), [("", False), ("member", False), ("daemon", False), ("daemon", True)]
 )
-def test_a_directory_of_another_user(path, monkeypatch, folder, is_root):
+def test_open_refuses_a_directory_of_another_user(path, monkeypatch, folder, is_root):
     (path / folder).mkdir(parents=True)
     if not (owner := os.geteuid()):
         os.chown(path / folder, owner := 1, -1)
@@ -71,14 +71,14 @@ def test_a_directory_of_another_user(path, monkeypatch, folder, is_root):
     assert sorted(path.rglob("*")) == before
 
 
-def test_nor_its_running_server(path, monkeypatch):
+def test_open_refuses_the_running_server_of_another_user(path, monkeypatch):
     with pykvd.open(path, timeout=60), monkeypatch.context() as patch:
         patch.setattr(os, "geteuid", lambda: os.getuid() + 1)
         with pytest.raises(OpenError, match="it belongs to user"):
             pykvd.open(path)
 
 
-def test_a_program_that_is_no_python(path, monkeypatch):
+def test_open_fails_clearly_if_sys_executable_is_not_python(path, monkeypatch):
     program = path.with_name("python-wrapper")
     program.write_text("#!/bin/sh\necho no such option\n")
     program.chmod(0o700)
@@ -101,14 +101,14 @@ def with_settings(path, **settings):
 @pytest.mark.parametrize(
     "name", ["wal_dir", "backup_to", "log_outputs", "join", "discovery", "listen_client_urls"]
 )
-def test_a_copy_does_not_take_what_is_the_originals(path, name):
+def test_a_copied_directory_refuses_settings_with_paths_of_the_original(path, name):
     with_settings(path, **{name: str(path.parent)})
     copy = shutil.copytree(path, path.with_name("copy"))
     with pytest.raises(OpenError, match=rf"its settings were made for {path} \({name}\)"):
         remembered(Files(str(copy)), HELLO)
 
 
-def test_nor_does_a_moved_directory_start_without_its_log(path):
+def test_a_moved_directory_does_not_start_without_its_wal_directory(path):
     with_settings(path, wal_dir=str(log := path.with_name("log")))
     moved = Files(str(path.rename(path.with_name("moved"))))
     with pytest.raises(OpenError, match=r"\(wal_dir\)"):
@@ -125,13 +125,13 @@ def test_damaged_settings_are_not_replaced_by_the_defaults(path):
     assert not (path / "member").exists()
 
 
-def test_settings_that_cannot_be_remembered(path):
+def test_open_fails_if_the_settings_file_cannot_be_written(path):
     (path / "daemon" / "settings.json").mkdir(parents=True)
     with pytest.raises(OpenError, match="Is a directory"):
         pykvd.open(path, Config(), timeout=60)
 
 
-def test_a_successor_that_is_refused_says_why(tmp_path, monkeypatch):
+def test_a_refused_takeover_raises_with_the_daemons_reason(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     with (
         socket.create_server("control", family=socket.AF_UNIX) as running,
@@ -144,7 +144,7 @@ def test_a_successor_that_is_refused_says_why(tmp_path, monkeypatch):
                 taking.result()
 
 
-def test_a_config_that_drops_a_protection_of_the_running_server(path, monkeypatch):
+def test_a_config_that_drops_a_protection_of_the_running_server_is_refused(path, monkeypatch):
     monkeypatch.setattr("pykvd.daemon.attachment.LINGER_S", 0)  # how long it asks again
     with pykvd.open(path, Config(audit_log="writes"), timeout=60):
         running = daemon(path)
@@ -153,7 +153,7 @@ def test_a_config_that_drops_a_protection_of_the_running_server(path, monkeypatc
         assert daemon(path) == running
 
 
-def test_a_caller_that_is_newer_than_what_is_installed(path):
+def test_a_caller_newer_than_the_installed_release_is_told_to_restart(path):
     attachment = Attachment(str(path), Hello("application", "999.0.0"))
     with closing(attachment), pytest.raises(OpenError, match=r"has 999\.0\.0: restart it"):
         attachment.open(20)
@@ -168,7 +168,7 @@ def test_a_config_is_not_ignored_when_no_server_can_be_started_for_it(path, monk
         db.put("k", "v")
 
 
-def test_a_client_takes_no_other_store_for_its_own(path):
+def test_a_client_refuses_to_reconnect_to_a_replaced_store(path):
     with closing(Attachment.of(path, None)) as attachment:
         attachment.open(60)
         freeze(daemon(path).pid)
@@ -198,7 +198,7 @@ def test_a_store_with_keys_is_not_merged_with_a_cluster(path):
         pykvd.open(path, joining, timeout=60)
 
 
-def test_nor_a_store_that_is_replaced_while_its_server_starts(path, monkeypatch):
+def test_a_client_refuses_a_store_that_is_replaced_while_its_server_starts(path, monkeypatch):
     def replace_and_answer(*_):
         swap_for_copy(path / "member")
         return protocol.Ready(False)
@@ -223,7 +223,9 @@ def test_a_daemon_serves_only_the_directory_that_its_launcher_has_locked(path, m
             process._pin(files)
 
 
-def test_holdings_go_to_no_file_that_the_daemon_has_removed_as_unlocked(tmp_path, monkeypatch):
+def test_owned_locks_are_recorded_in_a_new_file_if_the_daemon_removed_the_first(
+    tmp_path, monkeypatch
+):
     flock, removed = fcntl.flock, []
 
     def remove_first(*arguments):

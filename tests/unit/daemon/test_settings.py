@@ -25,14 +25,14 @@ def served(config):
 
 
 @pytest.mark.parametrize("config", [Config(), replace(pickle.loads(pickle.dumps(Config())))])
-def test_defaults_suit_a_server_that_nobody_attends(config):
+def test_defaults_are_a_unix_socket_an_hour_of_history_and_a_rotated_log(config):
     config = served(config)
     assert list(map(str, config.listen_urls)) == [SOCKET]
     assert (config.compaction_retention, config.unsafe_no_fsync) == (3600, False)
     assert (config.log_outputs, config.enable_log_rotation) == (("/app/daemon/server.log",), True)
 
 
-def test_the_commands_defaults_can_be_asked_for():
+def test_a_caller_can_ask_for_a_tcp_url_and_no_compaction():
     url = "http://localhost:2379"
     config = served(Config(auto_compaction_retention="0", listen_client_urls=url))
     assert config.compaction_retention == 0
@@ -60,7 +60,7 @@ def test_durations_are_stored_as_earlier_releases_read_them(name, given, stored)
     assert settings_of(Config(**{name: given})) == {name: stored}
 
 
-def test_every_kind_of_value_arrives():
+def test_options_of_every_type_reach_the_server_unchanged():
     options = {
         "feature_gates": "InitialCorruptCheck=true",
         "backup_lag": 0.123456789123,
@@ -85,7 +85,9 @@ def test_every_kind_of_value_arrives():
         ),
     ],
 )
-def test_a_host_finds_itself_in_join(options, listens, advertises, expects, monkeypatch):
+def test_peer_urls_are_derived_from_the_hosts_own_entry_in_join(
+    options, listens, advertises, expects, monkeypatch
+):
     def look_up(host, port, **_):
         address = "127.0.1.1" if host == "own" else host if "." in host else "203.0.113.2"
         return [(socket.AF_INET, 0, 0, "", (address, port))]
@@ -100,7 +102,7 @@ def test_a_host_finds_itself_in_join(options, listens, advertises, expects, monk
 @pytest.mark.parametrize(
     "join", ["203.0.113.1,203.0.113.2", "127.0.0.1:1,127.0.0.1:2", "127.0.0.1"]
 )
-def test_it_does_not_guess_its_address(join):
+def test_a_host_that_cannot_find_itself_in_join_must_be_given_its_peer_url(join):
     with pytest.raises(ConfigError, match="initial_advertise_peer_urls"):
         served(Config(join=join))
 

@@ -76,14 +76,14 @@ def test_each_check_has_a_rule_and_each_rule_a_check():
     assert {rule["annotations"]["check"] for rule in RULES.values()} == NAMES - {"exposure"}
 
 
-def test_they_read_the_same_metrics():
+def test_doctor_and_alert_rules_read_the_same_metrics():
     source = "".join(file.read_text() for file in (ROOT / "pykvd/doctor").rglob("*.py"))
     alerted = metrics_in(" ".join(rule["expr"] for rule in RULES.values()))
     assert metrics_in(source) - FOR_TEXTS == alerted - FOR_ALERTS
 
 
 @pytest.mark.parametrize("name", RULES)
-def test_they_have_the_same_limits_and_windows(name):
+def test_doctor_and_alert_rules_have_the_same_thresholds_and_windows(name):
     expression = RULES[name]["expr"]
     numbers = set(map(float, re.findall(r"(?<![\w.])[\d.]+\d?(?![\w.*])", expression)))
     assert numbers - {0, 1} == set(LIMITS.get(name, ())) - {1}
@@ -95,7 +95,7 @@ def test_they_have_the_same_limits_and_windows(name):
         )
 
 
-def test_they_count_the_same_codes_as_failures():
+def test_doctor_and_alert_rules_count_the_same_codes_as_failures():
     assert f'"{"|".join(clients.SERVER_CODES)}"' in RULES["ManyFailedCalls"]["expr"]
 
 

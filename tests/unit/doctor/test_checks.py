@@ -30,7 +30,7 @@ IF_IT_STAYS = "if the alarm does not end by itself within seconds, "
 
 
 @pytest.mark.parametrize("expected", SICK)
-def test_a_fault_is_the_only_finding(expected):
+def test_each_single_fault_yields_exactly_one_finding_with_advice(expected):
     found = verdict(member(1), SICK[expected], member(3))
     (finding,) = found["findings"]
     assert "{severity} {check} {text}".format(**finding).startswith(expected)
@@ -44,7 +44,7 @@ def test_below_the_thresholds_all_is_well(second):
 
 
 @pytest.mark.parametrize(("voters", "down", "left"), [(1, 0, 0), (3, 0, 1), (4, 1, 0), (5, 0, 2)])
-def test_only_voters_count_for_further_failures(voters, down, left):
+def test_only_voters_count_toward_the_number_of_tolerated_failures(voters, down, left):
     members = [member(n + 1, down=n >= voters - down) for n in range(voters)]
     assert verdict(*members, member(9, learner=True))["tolerates"] == left
 
@@ -58,7 +58,7 @@ def test_only_voters_count_for_further_failures(voters, down, left):
         (3, 3, "the cluster cannot be reached"),
     ],
 )
-def test_the_headline(voters, down, headline):
+def test_the_headline_reflects_how_many_voters_are_down(voters, down, headline):
     members = [member(n + 1, down=n >= voters - down) for n in range(voters)]
     assert verdict(*members)["headline"] == headline
 
@@ -90,7 +90,7 @@ def test_mixed_releases_are_named():
 
 
 @pytest.mark.parametrize(("protected", "status"), [(False, "warning"), (True, "ok"), (None, "ok")])
-def test_auth_matters_on_a_public_address(protected, status):
+def test_missing_auth_is_reported_on_a_public_address(protected, status):
     assert verdict(member(1), protected=protected, urls=["https://0.0.0.0:1"])["status"] == status
 
 
@@ -100,12 +100,12 @@ def test_a_member_without_metrics_may_be_the_one_that_archives():
     assert verdict(*(member(n, ARCHIVES) for n in (1, 2, 3)))["status"] == "warning"
 
 
-def test_spans():
+def test_time_spans_are_formatted_in_short_units():
     assert list(map(span, (0.25, 59, 3601, 90000))) == ["250ms", "59s", "1h", "1d1h"]
 
 
 @pytest.mark.parametrize("metrics", [prefix(799), prefix(5000, enforced=0)])
-def test_a_prefix_with_room_or_without_enforcement_is_not_named(metrics):
+def test_a_prefix_quota_with_room_or_without_enforcement_is_not_reported(metrics):
     assert "/a/" not in str(verdict(member(1, metrics)))
 
 
@@ -125,19 +125,21 @@ def said(*members, **facts):
     ],
     ids=["pykvd", "etcd", "unknown"],
 )
-def test_only_etcd_always_needs_its_alarm_disarmed(alarm, size, metrics, condition):
+def test_only_for_etcd_is_disarming_an_alarm_advised_unconditionally(
+    alarm, size, metrics, condition
+):
     alarmed = member(1, metrics, errors=[f"alarm:{alarm}"], dbSize=size, dbSizeQuota=1000)
     (line,) = (each for each in said(alarmed) if each.startswith("alarms"))
     assert line.endswith(f"; {condition}run `pykvctl alarm disarm`")
 
 
-def test_windows_are_differences_and_bear_a_reset():
+def test_metric_windows_are_counter_differences_and_survive_a_reset():
     short, long = windows_of([(60, "a 1\nb 9"), (0, "a 5\nb 2\nc 7"), (3, "a 4\nb 1\nc 7")])
     assert [short.total(name) for name in "abc"] == [1, 1, 0]
     assert ([long.total(name) for name in "abc"], long.seconds) == ([4, 2, 7], 60)
 
 
-def test_trouble_that_has_just_begun_counts_and_older_than_the_window_does_not():
+def test_recent_trouble_is_reported_and_trouble_older_than_the_window_is_not():
     slow, fast = histogram(SYNC, 100, 0.128), histogram(SYNC, 1, 0.128)
 
     def judged(*counted):
@@ -152,7 +154,7 @@ def test_trouble_that_has_just_begun_counts_and_older_than_the_window_does_not()
 
 
 @pytest.mark.parametrize(("trip", "checks"), [(0.2048, ["cpu"]), (0.8192, ["cpu", "links"])])
-def test_a_starved_member_explains_slow_syncs_and_links_only_so_far(trip, checks):
+def test_cpu_starvation_explains_slow_syncs_and_links_only_up_to_its_own_delay(trip, checks):
     starved = lately(2, f"{histogram(SYNC, 60, 0.064)}{late(20, 5)}{WAITED} 200")
     found = said(lately(1, histogram(TRIP, 100, trip, 'To="2",')), starved, member(3))
     assert [line.partition(":")[0] for line in found] == checks
@@ -174,13 +176,13 @@ def test_a_frozen_member_is_not_up_though_its_peers_are_still_connected():
         ((DAY, DAY, DAY), "the time on n1, n2, n3 is 1d ahead of this machine's"),
     ],
 )
-def test_the_majority_decides_which_clock_is_wrong(offsets, text):
+def test_the_majority_of_members_decides_which_clock_is_reported_as_wrong(offsets, text):
     members = (member(n + 1, f"pykvd_clock_seconds {NOW + s}") for n, s in enumerate(offsets))
     (line,) = said(*(replace(each, scraped=(NOW, NOW)) for each in members))
     assert text in line
 
 
-def test_a_listed_member_of_another_identity_is_a_cluster_of_its_own():
+def test_a_member_with_another_identity_is_reported_as_a_separate_cluster():
     def of(number, identity):
         return member(number, f'pykvd_cluster_info{{cluster_id="c",identity="{identity}"}} 1')
 
@@ -189,7 +191,7 @@ def test_a_listed_member_of_another_identity_is_a_cluster_of_its_own():
     assert said(of(1, "aa"), of(2, ""), member(3)) == []
 
 
-def test_an_even_cluster_promotes_its_learner_or_spares_a_member_that_is_down():
+def test_with_an_even_voter_count_the_advice_is_to_promote_a_learner_or_remove_a_dead_member():
     assert "member promote 3`" in said(member(1), member(2), member(3, learner=True))[0]
     assert "member remove 3`" in said(member(1), member(2), member(3, down=True), member(4))[1]
     assert "2 voters" in said(member(1, "pykvd_cluster_voters 2"), listed=False)[0]
@@ -204,7 +206,7 @@ def test_an_even_cluster_promotes_its_learner_or_spares_a_member_that_is_down():
         ({"a:1": 0.05}, "by no single client"),
     ],
 )
-def test_a_greedy_client_is_a_connection_or_a_host(seconds, text):
+def test_heavy_load_is_blamed_on_a_connection_or_host_not_on_the_anonymous_user(seconds, text):
     rows = [pb.Usage(name=name, time_us=int(each * 1e6)) for name, each in seconds.items()]
     usage = {"client": rows, "user": [pb.Usage(name="(no user)", time_us=800_000)]}
     (line,) = said(lately(1, "pykvd_loop_cpu_seconds_total 290"), usage=usage)
@@ -212,7 +214,7 @@ def test_a_greedy_client_is_a_connection_or_a_host(seconds, text):
     assert "user" not in line
 
 
-def test_members_that_were_not_compared():
+def test_members_not_compared_in_full_for_an_hour_are_reported():
     def passed(number, ago):
         return member(number, f"pykvd_consistency_last_pass_timestamp_seconds {NOW - ago}")
 
@@ -220,7 +222,7 @@ def test_members_that_were_not_compared():
     assert said(passed(1, DAY), passed(2, 3599), passed(3, DAY)) == []
 
 
-def test_a_member_that_the_leader_leaves_out_is_named_after_ten_seconds():
+def test_a_member_left_out_of_consistency_checks_is_reported_after_ten_seconds():
     def said_after(seconds):
         leader = member(1, f'pykvd_consistency_uncompared_seconds{{To="3"}} {seconds}')
         return said(leader, member(2), member(3))
@@ -235,7 +237,7 @@ def test_the_advice_for_corrupt_replaces_only_a_member_that_the_alarm_names(blam
     assert advice in said(member(1, alarm), member(2), member(3))[0]
 
 
-def test_a_member_that_began_with_other_data_is_not_sent_to_check_its_network():
+def test_a_member_that_began_with_other_data_is_reported_with_that_cause():
     detail = "the initial members began with different data: this member with no data"
     waiting = member(3, leader=0, health={"detail": detail})
     leader = member(1, 'pykvd_consistency_uncompared_seconds{To="3"} 60')
@@ -254,7 +256,7 @@ def test_a_member_that_leads_another_cluster_counts_neither_as_leader_nor_as_up(
     assert found["summary"] == "n1 leads; 2 of 3 members are up; the cluster survives no failure"
 
 
-def test_a_follower_that_does_not_find_the_backups():
+def test_a_follower_that_cannot_continue_the_backups_is_reported():
     found = said(member(1, f"{AGE}1"), member(2, f"{ARCHIVES}pykvd_backup_failing 1"), member(3))
     assert [line.partition(" ->")[0] for line in found] == [
         "backups: n2 could not continue the backups: see its log"
@@ -262,7 +264,7 @@ def test_a_follower_that_does_not_find_the_backups():
 
 
 @pytest.mark.parametrize(("fails", "text"), [(0, "no backup yet"), (1, "none is known: see its")])
-def test_a_backup_that_does_not_exist_has_no_age(fails, text):
+def test_a_missing_backup_is_reported_without_an_age(fails, text):
     leader = member(1, f"{AGE}1.8e9\npykvd_backup_failing {fails}")
     (line,) = said(leader, member(2, f"{ARCHIVES}pykvd_backup_failing 1"), member(3))
     assert text in line
@@ -284,7 +286,9 @@ def test_metrics_that_cannot_be_read_are_mentioned():
         (2048, 2047, 0, "live keys fill"),
     ],
 )
-def test_keys_are_deleted_only_if_nothing_else_ends_nospace(size, in_use, is_compacting, advice):
+def test_deleting_keys_is_advised_only_if_nothing_else_ends_nospace(
+    size, in_use, is_compacting, advice
+):
     metrics = f"pykvd_store_keys_with_history 0\npykvd_store_compacting {is_compacting}\n"
     sizes = {"dbSize": size << 20, "dbSizeInUse": in_use << 20, "dbSizeQuota": 2 << 30}
     found = verdict(member(1, metrics, errors=["alarm:NOSPACE"], **sizes))["findings"]
@@ -296,7 +300,7 @@ def test_keys_are_deleted_only_if_nothing_else_ends_nospace(size, in_use, is_com
 
 
 @pytest.mark.parametrize("compacted", [0, 7])
-def test_holes_that_a_compaction_has_left_come_before_deleting_keys(compacted):
+def test_after_a_compaction_defragmenting_is_advised_before_deleting_keys(compacted):
     metrics = f"pykvd_store_keys_with_history 0\netcd_debugging_mvcc_compact_revision {compacted}\n"
     sizes = dict.fromkeys(("dbSize", "dbSizeInUse", "dbSizeQuota"), 2 << 30)
     given = {e["check"]: e["advice"] for e in verdict(member(1, metrics, **sizes))["findings"]}
@@ -316,7 +320,7 @@ def test_holes_that_a_compaction_has_left_come_before_deleting_keys(compacted):
         (0.4, 0.42, 0.36, "drop all history"),
     ],
 )
-def test_nospace_after_large_writes_into_a_small_quota(quota, size, in_use, advice):
+def test_the_advice_for_nospace_depends_on_the_size_use_and_quota(quota, size, in_use, advice):
     sizes = {"dbSize": size, "dbSizeInUse": in_use, "dbSizeQuota": quota}
     full = member(1, errors=["alarm:NOSPACE"], **{k: int(v * 2**20) for k, v in sizes.items()})
     given = {each["check"]: each["advice"] for each in verdict(full)["findings"]}

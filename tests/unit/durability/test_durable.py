@@ -40,7 +40,7 @@ def test_a_failed_sync_of_the_directory_is_an_error(disk):
         durable.write_file(Path("file"), b"new")
 
 
-def test_a_file_system_without_directory_syncs_takes_files_but_no_log(disk):
+def test_without_directory_syncs_files_can_be_written_but_a_wal_is_refused(disk):
     fail_syncs(disk, Path.is_dir, errno.EINVAL)
     durable.make_directory(Path("new"))
     durable.write_file(Path("new/file"), b"new")
@@ -74,7 +74,7 @@ def test_an_unreadable_directory_is_synced_with_its_file_system(tmp_path, monkey
         ("other", False, 4000, False),
     ],
 )
-def test_only_what_is_abandoned_is_removed(
+def test_only_abandoned_temporary_files_are_removed_by_the_next_write(
     tmp_path, monkeypatch, is_directory, host, has_ended, idle_s, stays
 ):
     with monkeypatch.context() as patch:

@@ -14,36 +14,36 @@ from pykvd.store.wal import DataDirLock
 from tests.unit.common.log_lines import write
 
 
-def test_an_object_of_a_new_archive(disk):
+def test_an_object_of_a_new_archive_is_synced_with_its_directories(disk):
     assert DirectoryStore(Path("new/archive")).write("history/object", [b"one", b"two"]) == 6
     assert disk.names(Path("new/archive/history")) == {"object"}
     assert disk.unsynced() == []
 
 
-def test_a_promise_of_the_bootstrap(disk):
+def test_a_bootstrap_promise_is_synced_before_the_response(disk):
     acceptor = BootstrapAcceptor(BootstrapMember("n1", ()), "token", Path("data/member/promise"))
     assert json.loads(acceptor.serve(None, acceptor.request("prepare", ballot=[1, "n2"])))["ok"]
     assert disk.names(Path("data/member")) == {"promise"}
     assert disk.unsynced() == []
 
 
-def test_the_note_of_a_cluster_that_was_seen(disk):
+def test_the_cluster_seen_file_is_synced(disk):
     KnownCluster(Path("data/member")).note("it has called")
     assert disk.names(Path("data/member")) == {"cluster-seen"}
     assert disk.unsynced() == []
 
 
-def test_the_note_of_a_member_that_leaves(disk):
+def test_the_file_that_records_a_members_leaving_is_synced(disk):
     record_leaving(disk.root)
     assert disk.names(disk.root) == {"left"}
 
 
-def test_the_directory_of_a_lock(disk):
+def test_a_directory_created_for_the_data_lock_is_synced(disk):
     with DataDirLock(Path("data/member")):
         assert disk.unsynced() == []
 
 
-def test_the_ports_of_an_embedded_cluster(disk):
+def test_the_ports_file_of_an_embedded_cluster_is_synced(disk):
     pykvd.serve_cluster(data_dir="new/cluster").close()
     assert disk.names(Path("new/cluster")) == {"ports.json"}
     assert disk.unsynced() == []

@@ -63,7 +63,7 @@ def test_a_start_syncs_the_rename_of_a_killed_defragmentation(disk):
 
 
 @pytest.mark.parametrize("file_system", ["ext4", "9p"])
-def test_the_log_has_every_reply_until_the_store_is_synced(
+def test_acknowledged_writes_survive_a_power_cut_before_the_store_is_synced(
     disk, tmp_path, monkeypatch, file_system
 ):
     monkeypatch.setattr(filesystem, "kind_of_file_system", lambda _: file_system)
@@ -95,7 +95,7 @@ def test_a_defragmentation_replies_after_the_sync_of_its_rename(disk, tmp_path):
     assert_every_cut_opens(disk, tmp_path, ".", first)
 
 
-def test_a_snapshot_is_synced_before_the_log_is_marked(disk, tmp_path, monkeypatch):
+def test_a_snapshot_is_synced_before_the_wal_records_it(disk, tmp_path, monkeypatch):
     monkeypatch.setattr(pacing, "SLICE_BYTES_MAX", 16 << 10)
     suffixes = []
     disk.before_sync = lambda path: suffixes.append(path.suffix)
@@ -118,7 +118,7 @@ def test_a_snapshot_is_synced_before_the_log_is_marked(disk, tmp_path, monkeypat
 
 
 @pytest.mark.parametrize("wal_dir", ["", "log"])
-def test_data_that_was_set_aside_does_not_return(disk, wal_dir):
+def test_setting_data_aside_is_synced_so_a_power_cut_cannot_undo_it(disk, wal_dir):
     config = Config(data_dir="data", wal_dir=wal_dir)
     with pykvd.serve(config, port=None):
         pass
@@ -132,7 +132,7 @@ def test_data_that_was_set_aside_does_not_return(disk, wal_dir):
         assert synced[0] == wal_dir  # the new directory, before a segment moves into it
 
 
-def test_the_file_that_forces_a_new_cluster_does_not_return(tmp_path):
+def test_the_removal_of_the_force_new_cluster_file_is_synced(tmp_path):
     data = tmp_path / "data"
     opened(data).close()
     (data / "force-new-cluster").touch()

@@ -86,7 +86,9 @@ def test_commands_that_overlap_leave_a_whole_result(words, meanwhile, command):
     [durable.write_file, lambda path, data: DirectoryStore(Path()).write(str(path), [data])],
     ids=["small files", "archives"],
 )
-def test_so_do_the_files_of_a_server(tmp_path, monkeypatch, meanwhile, write):
+def test_overlapping_writes_of_a_server_file_each_leave_whole_content(
+    tmp_path, monkeypatch, meanwhile, write
+):
     monkeypatch.chdir(tmp_path)
     (file := Path("folder/file")).parent.mkdir()
     second = meanwhile(lambda: (write(file, b"second"), file.read_bytes())[1])
@@ -94,7 +96,7 @@ def test_so_do_the_files_of_a_server(tmp_path, monkeypatch, meanwhile, write):
     assert (second, file.read_bytes()) == ([b"second"], b"first")
 
 
-def test_a_generated_certificate_fits_its_key(tmp_path, monkeypatch):
+def test_a_certificate_generated_by_two_processes_at_once_matches_its_key(tmp_path, monkeypatch):
     def write_file(path, *more, real=durable.write_file):
         real(path, *more)
         if not second:
@@ -117,7 +119,7 @@ def test_one_command_at_a_time_changes_the_keys_of_a_folder(words, meanwhile, jo
 
 
 @pytest.mark.parametrize("command", WRITERS)
-def test_the_longest_name(words, command):
+def test_commands_can_write_to_a_file_name_of_the_maximum_length(words, command):
     run(*words(command, "😀" * 63))
     run(*words(WRITERS[command], "😀" * 63))
 

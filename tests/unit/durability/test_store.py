@@ -45,7 +45,7 @@ def test_a_failed_switch_is_undone_durably(disk, store):
     assert os.listdir() == ["1"]
 
 
-def test_a_release_syncs_its_mark_and_its_removals(disk):
+def test_releasing_the_wal_syncs_the_snapshot_record_and_segment_removals(disk):
     with closing(Wal.create(disk.root, b"", segment_bytes=4096)) as wal:
         (oldest,) = disk.names(disk.root)
         for index in (1, 2, 3):
@@ -66,7 +66,7 @@ def test_the_rest_of_a_short_write_is_synced(disk, monkeypatch):
         assert disk.unsynced() == []
 
 
-def test_the_mark_of_an_interrupted_installation_is_synced(disk):
+def test_recovering_an_interrupted_snapshot_install_syncs_the_wal_record(disk):
     Wal.create(disk.root, b"").close()
     wal, replay = Wal.open(disk.root)
     with closing(wal):

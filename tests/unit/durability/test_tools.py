@@ -30,7 +30,7 @@ from tests.unit.durability.commands import DATA, endpoint, inputs, run  # noqa: 
         "init --dir out/cluster one.example",
     ],
 )
-def test_the_output_is_synced(endpoint, inputs, disk, command):
+def test_each_commands_output_file_is_synced(endpoint, inputs, disk, command):
     run("--endpoints", endpoint, *(word.format(inputs) for word in command.split()))
     assert "out" in disk.names(disk.root)
     assert disk.unsynced() == []
@@ -42,7 +42,7 @@ def test_a_restore_syncs_a_directory_that_was_just_made_for_it(inputs, disk):
     assert disk.unsynced() == []
 
 
-def test_the_log_of_a_failed_restore_does_not_return(inputs, disk):
+def test_the_removal_of_the_wal_after_a_failed_restore_is_synced(inputs, disk):
     def fail(path: Path) -> None:
         if path.name == "member" and "log" in disk.names(disk.root):
             raise OSError(errno.EIO, "the disk fails")
@@ -53,7 +53,7 @@ def test_the_log_of_a_failed_restore_does_not_return(inputs, disk):
     assert "log" not in disk.names(disk.root)
 
 
-def test_the_directory_of_a_migration(endpoint, disk):
+def test_a_migration_syncs_the_data_directory_that_it_creates(endpoint, disk):
     # It ends after the restore, because the destination has other data.
     with pykvd.serve() as other:
         words = ["migrate-from", endpoint, "--data-dir=out/with/parents", "--until-level"]
@@ -63,14 +63,14 @@ def test_the_directory_of_a_migration(endpoint, disk):
     assert disk.unsynced() == []
 
 
-def test_a_defragmentation_of_a_stopped_member(inputs, disk):
+def test_an_offline_defragmentation_syncs_the_new_store(inputs, disk):
     run("snapshot", "restore", inputs / "pykvd", "--data-dir=out")
     run("defrag", "--data-dir=out")
     assert "2" in disk.names(Path("out/member/db"))
     assert disk.unsynced() == []
 
 
-def test_renewed_certificates_and_the_copies_of_the_old_ones(disk):
+def test_renewed_certificates_and_the_copies_of_the_old_ones_are_synced(disk):
     run("init", "one.example")
     run("init", "--renew")
     assert "replaced" in disk.names(Path("pykvd-cluster"))

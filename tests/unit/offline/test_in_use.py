@@ -33,30 +33,32 @@ def refused(tmp_path, old):
     return refused
 
 
-def test_without_the_flag(files, refused):
+def test_restore_over_existing_data_is_refused_without_the_replace_flag(files, refused):
     refused("--replace sets its data aside", replaces=False)
 
 
-def test_while_its_daemon_runs(files, refused, monkeypatch):
+def test_restore_is_refused_while_the_directorys_daemon_runs(files, refused, monkeypatch):
     monkeypatch.setattr(application, "STOP_S", 0.05)
     with open(files.lock) as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
         refused("is open: stop its application first")
 
 
-def test_as_another_user(files, refused, monkeypatch):
+def test_restore_into_another_users_directory_is_refused(files, refused, monkeypatch):
     monkeypatch.setattr(os, "geteuid", lambda: os.getuid() + 1)
     refused("cannot restore into .*: it belongs to user")
 
 
 @pytest.mark.parametrize(("settings", "text"), [("{", "is damaged"), ('{"format": 99}', "99")])
-def test_when_the_place_of_its_log_is_unknown(files, refused, settings, text):
+def test_restore_is_refused_if_the_settings_do_not_show_where_the_wal_is(
+    files, refused, settings, text
+):
     with open(files.settings, "w") as file:
         file.write(settings)
     refused(f"cannot restore into .*{text}")
 
 
-def test_while_another_server_runs(tmp_path, old):
+def test_restore_is_refused_while_a_server_uses_the_directory(tmp_path, old):
     with pykvd.serve(data_dir=tmp_path, port=None) as server:
         with pytest.raises(RestoreError, match="stop its server first"):
             restore(old.file, Target(data_dir=tmp_path, replaces=True))

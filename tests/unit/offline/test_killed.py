@@ -70,7 +70,9 @@ def is_whole(place: Target, old: Old, tmp_path: Path) -> bool:
 
 
 @pytest.mark.parametrize("where", ["inside", "apart"])
-def test_killed_before_any_step(old: Old, tmp_path: Path, where: str) -> None:
+def test_a_restore_killed_at_any_step_leaves_no_partial_member(
+    old: Old, tmp_path: Path, where: str
+) -> None:
     command = [sys.executable, "-c", SCRIPT, str(old.file), str(tmp_path), where]
     shown = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=True).stdout
     steps = int(shown)

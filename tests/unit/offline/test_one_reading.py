@@ -42,7 +42,9 @@ def history(count: int) -> tuple[list[tuple[int, bytes]], set[bytes]]:
 
 @pytest.mark.parametrize(("count", "old_records"), [(0, 0), (3000, 0), (3000, 1234), (3000, 3000)])
 @pytest.mark.parametrize("tables", [SMALL_TABLES, ()])
-def test_status_agrees_with_lmdb(tmp_path: Path, count: int, old_records: int, tables) -> None:
+def test_snapshot_status_matches_the_hash_keys_and_revision_of_the_store(
+    tmp_path: Path, count: int, old_records: int, tables
+) -> None:
     records, live = history(count)
     rows = {(table, key): b"row" for table in tables for key in (b"a", b"b")}
     with closing(Environment(tmp_path, sync=False)) as store:
@@ -53,7 +55,7 @@ def test_status_agrees_with_lmdb(tmp_path: Path, count: int, old_records: int, t
     assert (status.hash, status.total_keys, status.revision) == (expected, len(live), count + 1)
 
 
-def test_progress_rises_to_its_end(tmp_path: Path) -> None:
+def test_progress_of_status_and_restore_rises_steadily_to_completion(tmp_path: Path) -> None:
     old, of_status, of_restore = make_snapshot(tmp_path, history(3000)[0]), [], []
     assert len(old.data) > PIECE_BYTES
     snapshot_status(old.file, lambda done, total: of_status.append(done / total))
@@ -81,7 +83,7 @@ def unreadable(old: Old) -> bytes:
     return old.data.replace(RECORDS[0][1], b"\xff" * len(RECORDS[0][1]))
 
 
-def test_a_wrong_digest_is_told_before_the_damage(old: Old, read) -> None:
+def test_a_wrong_digest_is_reported_before_damaged_records(old: Old, read) -> None:
     with pytest.raises(RestoreError, match="expected sha256"):
         read(unreadable(old) + sha256(old.data).digest())
     with pytest.raises(RestoreError, match="records differ from their checksum"):
@@ -94,7 +96,9 @@ def test_a_record_without_a_key_is_refused(tmp_path: Path) -> None:
         snapshot_status(make_snapshot(tmp_path, [(2 << 32, b"\xff")]).file)
 
 
-def test_a_store_from_elsewhere_is_checked(old: Old, tmp_path: Path) -> None:
+def test_damaged_records_of_a_store_from_another_source_are_refused(
+    old: Old, tmp_path: Path
+) -> None:
     def fill(store: Path) -> int:
         (store / "data.mdb").write_bytes(unreadable(old))
         return 0
@@ -103,7 +107,9 @@ def test_a_store_from_elsewhere_is_checked(old: Old, tmp_path: Path) -> None:
         make_member(Target(data_dir=tmp_path / "new"), fill, source="elsewhere")
 
 
-def test_the_digest_is_checked_without_threads(old: Old, read, monkeypatch) -> None:
+def test_the_digest_is_still_checked_if_no_thread_can_be_started(
+    old: Old, read, monkeypatch
+) -> None:
     start = threading.Thread.start
 
     def refuse(thread) -> None:

@@ -51,7 +51,7 @@ def file(tmp_path: Path, page_size: int) -> Path:
     return made
 
 
-def test_it_is_checked_and_copied(file: Path) -> None:
+def test_a_store_with_another_page_size_can_be_read_and_copied(file: Path) -> None:
     assert records_of(file) == RECORDS
     with (
         closing(Environment(file.parent, sync=False)) as store,
@@ -61,7 +61,9 @@ def test_it_is_checked_and_copied(file: Path) -> None:
 
 
 @pytest.mark.parametrize("zeroed", [(), (0,), (1,), (0, 1)], ids=str)
-def test_it_is_salvaged(file: Path, page_size: int, zeroed: tuple[int, ...]) -> None:
+def test_a_damaged_store_with_another_page_size_can_be_salvaged(
+    file: Path, page_size: int, zeroed: tuple[int, ...]
+) -> None:
     with file.open("r+b") as opened:
         for number in zeroed:
             opened.seek(number * page_size)

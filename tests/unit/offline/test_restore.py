@@ -25,7 +25,9 @@ def test_keys_leases_and_alarms_are_kept(old: Old, tmp_path: Path) -> None:
     assert kept["removed"] == []
 
 
-def test_members_start_alike_from_the_foundation(old: Old, tmp_path: Path) -> None:
+def test_members_restored_from_one_snapshot_start_with_the_same_membership_and_revision(
+    old: Old, tmp_path: Path
+) -> None:
     foundings = [restore(old.file, target(tmp_path, name)) for name in ("m1", "m2", "m3")]
     assert foundings[0].members == foundings[1].members == foundings[2].members
     assert len({bootstrap.identity.cluster_id for bootstrap in foundings}) == 1
@@ -51,14 +53,16 @@ def test_ids_are_those_that_etcd_computes(old: Old, tmp_path: Path) -> None:
     assert f"{bootstrap.identity.cluster_id:x}" == "cdf818194e3a8c32"
 
 
-def test_the_token_keeps_clusters_apart(old: Old, tmp_path: Path) -> None:
+def test_another_cluster_token_gives_other_cluster_and_member_ids(old: Old, tmp_path: Path) -> None:
     ours = restore(old.file, target(tmp_path))
     other = restore(old.file, target(tmp_path, data_dir=tmp_path / "x", initial_cluster_token="y"))
     assert ours.identity.cluster_id != other.identity.cluster_id
     assert ours.identity.member_id != other.identity.member_id
 
 
-def test_a_revision_can_be_bumped(old: Old, tmp_path: Path) -> None:
+def test_restore_can_bump_the_revision_and_mark_older_revisions_compacted(
+    old: Old, tmp_path: Path
+) -> None:
     bump = {"bump_revision": 1000, "mark_compacted": True}
     restore(old.file, target(tmp_path), **bump)  # type: ignore[arg-type]  # one dict
     storage = opened(target(tmp_path))
@@ -84,18 +88,20 @@ def test_a_bumped_store_can_be_bumped_again(old: Old, tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(("bump", "mark"), [(5, False), (0, True)])
-def test_bump_and_mark_go_together(old: Old, tmp_path: Path, bump: int, mark: bool) -> None:
+def test_bump_revision_and_mark_compacted_must_be_given_together(
+    old: Old, tmp_path: Path, bump: int, mark: bool
+) -> None:
     with pytest.raises(UsageError, match=r"^--mark-compacted required if --revision-bump > 0$"):
         restore(old.file, target(tmp_path), bump_revision=bump, mark_compacted=mark)
 
 
-def test_a_revision_does_not_overflow(old: Old, tmp_path: Path) -> None:
+def test_a_revision_bump_that_would_overflow_is_refused(old: Old, tmp_path: Path) -> None:
     with pytest.raises(UsageError):
         restore(old.file, target(tmp_path), bump_revision=2**63 - 1, mark_compacted=True)
     assert list(tmp_path.iterdir()) == []
 
 
-def test_the_log_may_stand_elsewhere(old: Old, tmp_path: Path) -> None:
+def test_the_wal_can_be_restored_outside_the_data_directory(old: Old, tmp_path: Path) -> None:
     apart = target(tmp_path, wal_dir=tmp_path / "logs" / "m1")
     restore(old.file, apart)
     assert Wal.exists(tmp_path / "logs" / "m1")
@@ -105,7 +111,9 @@ def test_the_log_may_stand_elsewhere(old: Old, tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("place", ["m1/wal", "m1/member/log"])
-def test_the_log_may_stand_inside(old: Old, tmp_path: Path, place: str) -> None:
+def test_the_wal_can_be_restored_to_a_custom_place_inside_the_data_directory(
+    old: Old, tmp_path: Path, place: str
+) -> None:
     inside = target(tmp_path, wal_dir=tmp_path / place)
     restore(old.file, inside)
     closed(opened(inside))
@@ -118,7 +126,7 @@ def test_an_empty_directory_is_filled(old: Old, tmp_path: Path) -> None:
     assert [path.name for path in (tmp_path / "m1").iterdir()] == ["member"]
 
 
-def test_parents_are_made(old: Old, tmp_path: Path) -> None:
+def test_missing_parent_directories_are_created(old: Old, tmp_path: Path) -> None:
     restore(old.file, target(tmp_path, data_dir=tmp_path / "a" / "b" / "c"))
     assert [path.name for path in tmp_path.iterdir()] == ["a"]
     assert (tmp_path / "a" / "b" / "c" / "member" / "db").is_dir()
@@ -191,7 +199,7 @@ CLUSTER_TEXTS = [
 
 
 @pytest.mark.parametrize(("changes", "text"), CLUSTER_TEXTS)
-def test_a_cluster_that_cannot_be_is_refused(
+def test_an_invalid_cluster_configuration_is_refused_and_nothing_is_written(
     old: Old, tmp_path: Path, changes: dict[str, str], text: str
 ) -> None:
     with pytest.raises(RestoreError, match=f"^{re.escape(text)}$"):
@@ -199,7 +207,7 @@ def test_a_cluster_that_cannot_be_is_refused(
     assert list(tmp_path.iterdir()) == []
 
 
-def test_a_bare_data_file_needs_the_flag(old: Old, tmp_path: Path) -> None:
+def test_a_data_file_without_a_digest_needs_skip_hash_check(old: Old, tmp_path: Path) -> None:
     bare = tmp_path / "copied.db"
     bare.write_bytes(old.data)
     with pytest.raises(RestoreError, match=r"^snapshot missing hash but --skip-hash-check=false$"):
@@ -208,7 +216,7 @@ def test_a_bare_data_file_needs_the_flag(old: Old, tmp_path: Path) -> None:
     assert tables(tmp_path / "m1")["lease"] == [LEASE_ENTRY]
 
 
-def test_skipping_the_check_skips_it(old: Old, tmp_path: Path) -> None:
+def test_skip_hash_check_accepts_a_snapshot_with_a_wrong_digest(old: Old, tmp_path: Path) -> None:
     wrong = tmp_path / "wrong.db"
     wrong.write_bytes(old.data + bytes(32))
     with pytest.raises(RestoreError, match=r"^expected sha256"):
@@ -217,25 +225,27 @@ def test_skipping_the_check_skips_it(old: Old, tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("content", [b"", b"garbage"])
-def test_a_file_too_short_for_a_digest(tmp_path: Path, content: bytes) -> None:
+def test_a_file_too_short_for_a_digest_is_refused(tmp_path: Path, content: bytes) -> None:
     (tmp_path / "bad.db").write_bytes(content)
     with pytest.raises(RestoreError, match=r"^seek .*bad.db: invalid argument$"):
         restore(tmp_path / "bad.db", target(tmp_path))
 
 
-def test_a_missing_file(tmp_path: Path) -> None:
+def test_restoring_a_missing_file_fails_with_its_name(tmp_path: Path) -> None:
     with pytest.raises(RestoreError, match=r"^open .*nosuch.db: no such file or directory$"):
         restore(tmp_path / "nosuch.db", target(tmp_path))
 
 
-def test_with_the_old_urls_and_token_all_members_get_one_new_id(old: Old, tmp_path: Path) -> None:
+def test_restoring_with_the_old_urls_and_token_gives_all_members_one_new_cluster_id(
+    old: Old, tmp_path: Path
+) -> None:
     before = restore(old.file, target(tmp_path / "old")).identity.cluster_id
     store = tmp_path / "old/m1/member/db/1/data.mdb"
     made = [restore(store, target(tmp_path, name), skip_hash_check=True) for name in ("m1", "m2")]
     assert made[0].identity.cluster_id == made[1].identity.cluster_id != before
 
 
-def test_only_history_that_is_compacted_is_left_out(tmp_path: Path) -> None:
+def test_restore_keeps_all_history_that_was_not_compacted(tmp_path: Path) -> None:
     with pykvd.serve(port=None) as server, server.client() as client:
         revisions = [client.put("k", value).revision for value in "abcd"]
         client.compact(revisions[1])
@@ -249,7 +259,7 @@ def test_only_history_that_is_compacted_is_left_out(tmp_path: Path) -> None:
         ]
 
 
-def test_a_replacement_among_other_files_is_not_told_to_replace(tmp_path: Path) -> None:
+def test_replace_in_a_directory_without_a_member_advises_a_new_directory(tmp_path: Path) -> None:
     (tmp_path / "notes").touch()
     with pytest.raises(RestoreError, match="no member to replace: name a new directory"):
         restore(tmp_path / "notes", Target(data_dir=tmp_path, replaces=True))

@@ -18,7 +18,7 @@ SHARED_FOLDER = model_settings(
 )
 
 
-def test_status(old: Old) -> None:
+def test_status_reports_the_revision_key_count_and_size(old: Old) -> None:
     status = snapshot_status(old.file)
     assert (status.revision, status.total_keys) == (REVISION, 2)
     assert status.total_size == len(old.data) == old.file.stat().st_size - 32
@@ -39,7 +39,9 @@ def test_status_changes_nothing(old: Old) -> None:
     assert (sorted(old.file.parent.iterdir()), old.file.read_bytes()) == before
 
 
-def test_a_bare_data_file_will_do(old: Old, tmp_path: Path) -> None:
+def test_status_of_a_data_file_without_a_digest_equals_that_of_its_snapshot(
+    old: Old, tmp_path: Path
+) -> None:
     bare = tmp_path / "data.mdb"
     bare.write_bytes(old.data)
     assert snapshot_status(bare) == snapshot_status(old.file)
@@ -50,20 +52,20 @@ def test_an_empty_store_is_at_revision_1(tmp_path: Path) -> None:
     assert (status.revision, status.total_keys) == (1, 0)
 
 
-def test_a_key_that_came_back_counts_once(tmp_path: Path) -> None:
+def test_a_deleted_and_recreated_key_counts_once(tmp_path: Path) -> None:
     again = [(record_id + (10 << 32), framed) for record_id, framed in RECORDS[:3]]
     status = snapshot_status(make_snapshot(tmp_path, RECORDS + again).file)
     assert (status.revision, status.total_keys) == (14, 3)
 
 
 @pytest.mark.parametrize("content", [b"", b"garbage", b"\0" * 8192, b"\0" * 8224])
-def test_what_is_no_store_is_refused(tmp_path: Path, content: bytes) -> None:
+def test_a_file_that_is_not_a_store_is_refused(tmp_path: Path, content: bytes) -> None:
     (tmp_path / "bad.db").write_bytes(content)
     with pytest.raises(RestoreError, match=r"invalid database|integrity check failed"):
         snapshot_status(tmp_path / "bad.db")
 
 
-def test_a_missing_file(tmp_path: Path) -> None:
+def test_status_of_a_missing_file_fails_with_its_name(tmp_path: Path) -> None:
     with pytest.raises(RestoreError, match=r"^stat .*nosuch.db: no such file or directory$"):
         snapshot_status(tmp_path / "nosuch.db")
 

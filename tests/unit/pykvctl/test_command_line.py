@@ -47,12 +47,14 @@ FLAGS = Command(
         (["k", "--", "--rev", "-5"], {}, ["k", "--rev", "-5"]),
     ],
 )
-def test_words_are_sorted(words: list[str], values: dict[str, object], args: list[str]) -> None:
+def test_command_line_words_are_split_into_flag_values_and_arguments(
+    words: list[str], values: dict[str, object], args: list[str]
+) -> None:
     line = FLAGS.read(words)
     assert (line.given, line.args) == (values, args)
 
 
-def test_the_place_of_the_separator_is_kept() -> None:
+def test_the_position_of_the_double_dash_is_recorded() -> None:
     assert FLAGS.read(["a", "--", "b", "--"]).dash == 1
     assert FLAGS.read(["a"]).dash is None
 
@@ -117,7 +119,9 @@ def test_the_first_mistake_is_named(later: str) -> None:
         ("-w get get get", "get", {"write_out": "get"}, ["get"]),
     ],
 )
-def test_commands_are_found(words: str, path: str, given: object, args: list[str]) -> None:
+def test_words_resolve_to_their_command_with_its_flags_and_arguments(
+    words: str, path: str, given: object, args: list[str]
+) -> None:
     line = ROOT.read(words.split())
     assert (line.command_path, line.given, line.args) == (f"pykvctl {path}".strip(), given, args)
 
@@ -155,7 +159,7 @@ def test_the_version_is_a_command_and_a_flag(word: str) -> None:
 
 
 @pytest.mark.parametrize("words", [[], ["member"], ["get", "-h"], ["help"]])
-def test_usage_is_no_error(words: list[str]) -> None:
+def test_asking_for_usage_prints_it_and_exits_with_0(words: list[str]) -> None:
     out, err, status = cli(*words)
     assert out.startswith("NAME:\n")
     assert (err, status) == ("", 0)
@@ -169,7 +173,7 @@ def test_usage_of_the_program_names_every_command_but_the_retired() -> None:
         assert all((f"\n\t{leaf}\t" in out) != isinstance(node, Retired) for leaf in leaves)
 
 
-def test_every_command_has_texts() -> None:
+def test_every_command_has_a_short_help_text() -> None:
     nodes: list[Command | Group] = [ROOT.load(name) for name in ROOT.names()]
     for node in nodes:
         assert node.short_help
@@ -197,7 +201,9 @@ def test_version_ignores_format_and_arguments() -> None:
         ("member list --consistency=x", 'unknown consistency flag "x"', 4),
     ],
 )
-def test_refusals_without_a_server(words: str, text: str, status: int) -> None:
+def test_invalid_commands_fail_with_their_error_and_status_without_a_server(
+    words: str, text: str, status: int
+) -> None:
     out, err, got = cli(*words.split())
     assert (out, without_hint(err.encode()).decode(), got) == ("", f"Error: {text}\n", status)
 
@@ -209,7 +215,7 @@ def test_a_flag_and_its_variable_exclude_each_other() -> None:
     assert status == 1
 
 
-def test_variables_are_read_and_odd_ones_reported() -> None:
+def test_environment_variables_are_applied_and_unknown_ones_are_reported() -> None:
     environ = {"ETCDCTL_ENDPOINTS": "", "ETCDCTL_WRITE_OUT": "nope", "ETCDCTL_NOSUCH": "1"}
     _, err, status = cli("get", "k", environ=environ)
     assert '"msg":"unrecognized environment variable"' in err

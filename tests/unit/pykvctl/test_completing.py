@@ -26,7 +26,7 @@ def call(*words: str) -> tuple[bytes, bytes, int]:
     return out.getvalue(), err.getvalue(), status
 
 
-def test_commands() -> None:
+def test_command_names_are_completed_from_their_prefix() -> None:
     assert proposed("endp") == ["endpoint"]
     assert set(proposed("member", "")) == {"add", "leave", "list", "promote", "remove", "update"}
     assert proposed("--endpoints", "x", "member", "li") == ["list"]
@@ -35,14 +35,14 @@ def test_commands() -> None:
     assert proposed() == proposed("")
 
 
-def test_flags() -> None:
+def test_flag_names_are_completed_for_the_current_command() -> None:
     assert proposed("get", "--or") == ["--order"]
     assert proposed("put", "--")[:4] == ["--ignore-lease", "--ignore-value", "--lease", "--prev-kv"]
     assert "--endpoints" in proposed("put", "--")
     assert proposed("endpoint", "status", "--clu") == ["--cluster"]
 
 
-def test_values_of_flags() -> None:
+def test_flags_with_fixed_choices_complete_their_values() -> None:
     assert proposed("get", "-w", "") == ["fields", "json", "protobuf", "simple", "table"]
     assert proposed("get", "--write-out=j") == ["--write-out=json"]
     assert proposed("get", "--sort-by", "V") == ["VALUE", "VERSION"]
@@ -50,7 +50,7 @@ def test_values_of_flags() -> None:
     assert proposed("get", "--lim", "") == []
 
 
-def test_arguments() -> None:
+def test_arguments_are_completed_only_for_commands_with_fixed_choices() -> None:
     assert proposed("completion", "b") == ["bash"]
     assert proposed("completion", "bash", "") == []
     assert proposed("help", "endp") == ["endpoint"]
@@ -59,7 +59,7 @@ def test_arguments() -> None:
     assert proposed("nothing", "") == []
 
 
-def test_files_and_directories() -> None:
+def test_files_and_directories_are_proposed_only_where_a_path_is_expected() -> None:
     """Where they are expected, and nowhere else."""
     for words in (
         ["snapshot", "restore", "x"],
@@ -94,14 +94,14 @@ def test_every_command_is_reached_by_what_is_proposed() -> None:
 
 
 @given(st.lists(st.text(alphabet="-=abegmtw \udcff", max_size=6), max_size=4))
-def test_any_words_are_answered(words: list[str]) -> None:
+def test_any_input_gets_only_candidates_that_start_with_its_last_word(words: list[str]) -> None:
     """Whatever was typed: candidates that begin like the last word."""
     last = words[-1] if words else ""
     for text in proposed(*words):
         assert text.startswith(last) or text in {FILES, DIRECTORIES}
 
 
-def test_shells_get_summaries() -> None:
+def test_each_completion_candidate_comes_with_a_summary() -> None:
     out, err, status = call("__complete", "endpoint", "h")
     assert (err, status) == (b"", 0)
     assert [line.split(b"\t")[0] for line in out.splitlines()] == [b"health", b"hashkv"]
@@ -116,11 +116,11 @@ def test_shells_get_summaries() -> None:
         (["foo"], 'invalid argument "foo" for "pykvctl completion"'),
     ],
 )
-def test_wrong_arguments(words: list[str], text: str) -> None:
+def test_completion_with_wrong_arguments_fails_with_an_error(words: list[str], text: str) -> None:
     assert call("completion", *words) == (b"", f"Error: {text}\n".encode(), 1)
 
 
 @pytest.mark.parametrize("shell", SCRIPTS)
-def test_scripts(shell: str) -> None:
+def test_completion_prints_the_script_for_each_shell(shell: str) -> None:
     out, err, status = call("completion", shell)
     assert (out.decode(), err, status) == (SCRIPTS[shell], b"", 0)

@@ -22,12 +22,12 @@ def test_every_command_is_in_the_catalogue() -> None:
     assert {entry.topic for entry in CATALOG.values()} == set(TOPICS)
 
 
-def test_the_reference_pages_are_those_of_today() -> None:
+def test_the_committed_reference_pages_match_the_generated_pages() -> None:
     for path, text in pages().items():
         assert path.read_text() == text, "run `make generate`"
 
 
-def test_the_summaries_are_those_of_the_commands() -> None:
+def test_the_generated_summaries_match_the_commands() -> None:
     assert SUMMARIES == COMMANDS, "run `make generate`"
 
 
@@ -43,7 +43,7 @@ def test_every_flag_is_on_a_reference_page() -> None:
 
 
 @pytest.mark.parametrize("name", COMMANDS)
-def test_examples_are_command_lines(name: str) -> None:
+def test_each_example_parses_as_a_valid_call_of_its_command(name: str) -> None:
     """Each calls a command that exists, with flags that it has."""
     words = CATALOG[name].example.rpartition("pykvctl ")[2].rstrip(")").split()
     line = ROOT.read(words)
@@ -70,7 +70,7 @@ def test_a_command_that_the_help_omits_still_names_its_replacement(name: str) ->
     assert re.match(f"Error: {name} is a command of etcd v2: .*`pykvctl ", err)
 
 
-def test_names_of_etcdctl_mean_what_they_mean_there() -> None:
+def test_abbreviations_resolve_to_etcdctls_commands_before_pykvctls_own() -> None:
     """A beginning of a name is completed among etcdctl's commands first."""
     own = [name for name in ROOT.names() if name not in ROOT.extra]
     for name in own:

@@ -150,7 +150,7 @@ def test_an_added_host_has_the_settings_of_the_others_and_never_bootstraps() -> 
     }
 
 
-def test_a_renewal_keeps_what_it_replaces() -> None:
+def test_a_renewal_saves_copies_of_the_certificates_that_it_replaces() -> None:
     init(*HOSTS, "--days=1")
     init("--user-cert=alice")
     before = {name: data for name, data in tree(HOME).items() if Path(name).name != "history"}
@@ -164,7 +164,7 @@ def test_a_renewal_keeps_what_it_replaces() -> None:
         assert round((new.not_valid_after_utc - datetime.now(UTC)) / timedelta(days=1)) == 30
 
 
-def test_the_steps_of_a_rotation_come_in_order() -> None:
+def test_the_steps_of_a_ca_rotation_are_refused_out_of_order() -> None:
     init(*HOSTS)
     (old,) = certificates("admin/ca.crt")
     assert "there is no old CA" in refusal("--drop-old-ca")

@@ -12,7 +12,9 @@ SIGNALS = [signal.SIGINT, signal.SIGTERM]
 
 
 @pytest.mark.parametrize("number", SIGNALS)
-def test_the_first_interrupts_and_the_second_does_not(number: signal.Signals) -> None:
+def test_the_first_signal_interrupts_and_a_second_does_not_disturb_the_cleanup(
+    number: signal.Signals,
+) -> None:
     before = signal.getsignal(number)
     undone = []
 
@@ -32,7 +34,9 @@ def test_the_first_interrupts_and_the_second_does_not(number: signal.Signals) ->
 
 
 @pytest.mark.parametrize("number", SIGNALS)
-def test_one_that_comes_too_early_interrupts_later(number: signal.Signals) -> None:
+def test_a_signal_in_an_uninterrupted_section_interrupts_the_next_interruptible_section(
+    number: signal.Signals,
+) -> None:
     """Otherwise it would be lost, and with it the only Ctrl-C that the user presses."""
     with uninterrupted():
         signal.raise_signal(number)
@@ -43,7 +47,7 @@ def test_one_that_comes_too_early_interrupts_later(number: signal.Signals) -> No
             pass
 
 
-def test_one_during_a_program_does_not_interrupt_what_follows() -> None:
+def test_a_signal_during_a_child_program_does_not_interrupt_what_follows() -> None:
     """The program got it too, and has ended by it or on purpose not."""
     with uninterrupted(), interruptible():
         with uninterrupted():
@@ -52,7 +56,7 @@ def test_one_during_a_program_does_not_interrupt_what_follows() -> None:
             pass
 
 
-def test_one_of_a_command_before_is_forgotten() -> None:
+def test_a_signal_during_an_earlier_command_does_not_interrupt_the_next() -> None:
     with uninterrupted():
         signal.raise_signal(signal.SIGINT)
     with uninterrupted(), interruptible():
@@ -68,7 +72,9 @@ WITHIN = {
 
 @pytest.mark.parametrize("number", ["SIGINT", "SIGTERM"])
 @pytest.mark.parametrize("block", WITHIN.values(), ids=WITHIN)
-def test_the_second_signal_does_not_kill_what_is_ending(block: str, number: str) -> None:
+def test_a_second_signal_does_not_kill_a_process_that_is_shutting_down(
+    block: str, number: str
+) -> None:
     program = (
         "import signal\n"
         "from contextlib import suppress\n"

@@ -34,7 +34,7 @@ def test_any_bytes_make_the_round_trip(pairs):
         assert read(written(pairs, form)) == pairs
 
 
-def test_other_parsers_read_text_as_text():
+def test_standard_yaml_and_json_parsers_read_exported_text_unchanged():
     texts = {f"k{n}": text for n, text in enumerate([*AWKWARD, "a\n b\n", "a\n\nb"])} | {"no": "1"}
     pairs = {key.encode(): text.encode() for key, text in texts.items()}
     assert yaml.safe_load(written(pairs, "yaml")) == json.loads(written(pairs, "json")) == texts
@@ -49,7 +49,7 @@ def test_other_parsers_read_text_as_text():
         '\r\n{"a": "007", "b": 1e3,\r\n"c": false}',
     ],
 )
-def test_files_as_people_write_them(text, encoding):
+def test_hand_written_files_are_read_with_their_scalars_as_literal_text(text, encoding):
     assert read(text.encode(encoding)) == {b"a": b"007", b"b": b"1e3", b"c": b"false"}
 
 
@@ -88,7 +88,7 @@ def test_a_fault_is_named_with_its_line(data, error):
 
 
 @pytest.mark.parametrize("rest", ["", "word", "5", "word more", "word # note"])
-def test_an_unquoted_value_is_stored_whole_or_named(rest):
+def test_an_unquoted_yaml_value_is_imported_whole_or_reported(rest):
     for value in (sign + rest for sign in [*string.punctuation, "null", "<<", "|-", "---"]):
         dump = Dump()
         try:
@@ -99,7 +99,7 @@ def test_an_unquoted_value_is_stored_whole_or_named(rest):
         assert is_whole != any(dump.warnings()) or value == "#", value
 
 
-def test_real_anchors_and_empty_values_stay():
+def test_yaml_anchors_and_empty_values_are_imported_with_warnings():
     data = b"a: &x 1\nb: &y ''\nc: &z !!str\nd:\ne: # none\nf: |\n&k g: 2\n"
     dump = Dump()
     assert [x.value for x in read_pairs(BytesIO(data), dump=dump)] == [b"1", *[b""] * 5, b"2"]
@@ -129,7 +129,7 @@ def test_json_is_read_wherever_a_chunk_ends(content, layout, monkeypatch):
             assert read(text.encode(encoding)) == {b"a/": b"", "a/é".encode(): b"\xff\0"}
 
 
-def test_a_key_called_header_is_not_taken_for_etcdctls():
+def test_a_key_named_header_is_not_mistaken_for_etcdctls_json_header():
     assert read(written({b"header": b"\xff"}, "json")) == {b"header": b"\xff"}
 
 
@@ -160,7 +160,7 @@ def outcome(data, form):
 
 
 @pytest.mark.parametrize("form", ["json", "jsonl"])
-def test_the_short_way_reads_a_damaged_file_as_the_tokens_do(form, monkeypatch):
+def test_the_fast_path_reads_a_damaged_file_as_the_tokenizer_does(form, monkeypatch):
     whole = written({b"a": b'1"\n', b"b": b""}, form)
     files = [
         whole[:at] + damage + rest

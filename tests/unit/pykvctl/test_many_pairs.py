@@ -43,13 +43,13 @@ def answers(pairs):
 
 @pytest.mark.parametrize("pairs", [[], PAIRS[:1], PAIRS], ids=len)
 @pytest.mark.parametrize("method", ["get", "delete", "txn"])
-def test_json_is_that_of_the_general_encoder(method, pairs):
+def test_fast_json_output_equals_the_general_encoders_output(method, pairs):
     answer = answers(pairs)[method]
     shown = printed("json", lambda printer: getattr(printer, method)(answer))
     assert shown.decode() == dumps(to_json(answer)) + "\n"
 
 
-def test_events_are_those_of_the_general_encoder():
+def test_fast_json_of_watch_events_equals_the_general_encoders_output():
     pairs = [None, PAIRS[0], PAIRS[1], PAIRS[-1]]
     events = [
         kvpb.Event(type=kind, kv=pair, prev_kv=previous)
@@ -63,7 +63,7 @@ def test_events_are_those_of_the_general_encoder():
 
 
 @pytest.mark.parametrize("value", [b"", b"x", bytes(range(256))], ids=len)
-def test_every_byte_in_hexadecimal(value):
+def test_hex_output_escapes_every_byte_of_a_value(value):
     answer = rpc.RangeResponse(kvs=[{"value": value}])
     shown = printed("simple", lambda p: p.get(answer, value_only=True), hex_bytes=True)
     assert shown.decode() == "".join(f"\\x{byte:02x}" for byte in value) + "\n"
@@ -97,7 +97,7 @@ def test_a_long_output_is_never_whole_in_memory(name, method):
 
 
 @pytest.mark.parametrize("no_color", [False, True])
-def test_differences_are_drawn_as_rich_draws_text(no_color):
+def test_diff_lines_are_drawn_exactly_as_the_rich_library_draws_them(no_color):
     styles = {"+ [red]😀" * 9: "bold green", "    - a" + " " * 30: "red", "    a\tb": ""}
     styles |= {"": "bold", "    ...": "", "other": "bold"}
     ours, theirs = (

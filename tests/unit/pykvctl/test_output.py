@@ -52,7 +52,7 @@ def test_json_escapes_what_go_escapes() -> None:
     assert dumps({"a": "<&>\u2028é"}) == '{"a":"\\u003c\\u0026\\u003e\\u2028é"}'
 
 
-def test_json_and_errors_hold_nothing_that_commands_a_terminal() -> None:
+def test_json_and_errors_contain_no_terminal_control_characters() -> None:
     name = "a\x1b[2J\u009b2J\x7f\n"
     text = dumps({"name": name})
     assert text.isprintable()
@@ -100,7 +100,7 @@ def test_fields_leave_out_a_revision_that_is_not_there() -> None:
     assert b"Revision" not in printed("fields", lambda p: p.member_list(answer))
 
 
-def test_protobuf_is_the_message_and_of_leases_the_header() -> None:
+def test_protobuf_output_is_the_whole_response_but_only_the_header_for_leases() -> None:
     put = rpc.PutResponse(header=HEADER)
     grant = rpc.LeaseGrantResponse(header=HEADER, ID=1)
     assert printed("protobuf", lambda p: p.put(put)) == put.SerializeToString()
@@ -132,7 +132,7 @@ def test_table_of_members_is_that_of_etcdctl() -> None:
     assert printed("table", lambda p: p.member_list(MEMBERS)).decode() == MEMBER_TABLE
 
 
-def test_member_lines() -> None:
+def test_the_simple_member_list_has_one_comma_separated_line_per_member() -> None:
     assert printed("simple", lambda p: p.member_list(MEMBERS)).decode().splitlines() == [
         "15627efbefaa52fa, unstarted, , http://127.0.0.1:32480, , true",
         "f96b36ef9c15ecec, started, n1, http://127.0.0.1:32380, http://127.0.0.1:32379, false",
@@ -170,6 +170,6 @@ def test_lists_of_endpoints_have_no_protobuf_form(method: str, items: object) ->
         printed("protobuf", lambda p: getattr(p, method)(items))
 
 
-def test_pairs_have_no_table() -> None:
+def test_get_refuses_the_table_format() -> None:
     with pytest.raises(CommandError, match="table not supported as output format"):
         printed("table", lambda p: p.get(rpc.RangeResponse()))

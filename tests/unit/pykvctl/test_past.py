@@ -45,7 +45,7 @@ def test_differences_turn_one_store_into_the_other(
     assert store == new
 
 
-def test_signs() -> None:
+def test_added_removed_and_changed_keys_get_plus_minus_and_tilde() -> None:
     pair = kvpb.KeyValue(key=b"k")
     found = [Difference(None, pair), Difference(pair, None), Difference(pair, pair)]
     assert [each.sign for each in found] == ["+", "-", "~"]
@@ -96,7 +96,7 @@ NOW = 1_767_225_600 * SECOND  # 2026-01-01T00:00:00Z
         ("2026-01-01T01:00:00+01:00", 0),
     ],
 )
-def test_times(text: str, ago: int) -> None:
+def test_time_arguments_are_parsed_relative_to_now(text: str, ago: int) -> None:
     assert parse_time(text, NOW) == NOW - ago
 
 
@@ -139,7 +139,7 @@ def test_a_doubtful_time_is_refused(rest: str) -> None:
 @pytest.mark.parametrize(
     "text", ["", "10", "5:43", "yesterday", "1d2", "d", "2026-13-01", "2026-01-01T25"]
 )
-def test_what_is_no_time(text: str) -> None:
+def test_text_that_is_not_a_time_is_refused(text: str) -> None:
     with pytest.raises(BadArgumentsError, match="bad time"):
         parse_time(text, NOW)
 
@@ -158,7 +158,7 @@ def reading(name: str, at: float, applied: int, requests: float | None) -> Readi
     return Reading(name, at, status, requests, "")
 
 
-def test_lag_and_rates() -> None:
+def test_top_computes_each_members_lag_and_request_rate_from_two_samples() -> None:
     before = [reading("a", 1.0, 5, 100.0), reading("b", 1.0, 5, None)]
     now = [
         reading("a", 3.0, 9, 151.0),
@@ -198,7 +198,7 @@ def test_a_narrow_terminal_gets_fewer_columns(width: int, note: str, left_out: s
     assert shown == [title for title in TITLES if title not in left_out]
 
 
-def test_a_narrow_terminal_shows_a_rollout() -> None:
+def test_a_narrow_terminal_keeps_the_release_and_level_columns_during_an_upgrade() -> None:
     cells = ["http://10.0.0.1:2379", "5b87eb416de7fc4f", "false", "2", "8035"]
     cells += ["0", "412", "74 MB", "37 MB", "-"]
     rows = [[*cells, "0.3.0 pure", "1 of 2", "n1", "1ms"], [*cells, "0.2.0", "1", "n2", "1ms"]]

@@ -31,7 +31,7 @@ OF_A_MEMBER = "--data-dir=d --wal-dir=w --replace --exact --bump-revision=1 --la
         *((f"{INTO} --prefix=p {flag}", "--into goes with") for flag in OF_A_MEMBER.split()),
     ],
 )
-def test_arguments(tmp_path, monkeypatch, line, text):
+def test_conflicting_arguments_exit_with_128_and_write_nothing(tmp_path, monkeypatch, line, text):
     monkeypatch.chdir(tmp_path)
     out, err, status = cli("--endpoints=unix://nowhere:1", *line.split())
     assert (out, text in err, status, list(tmp_path.iterdir())) == ("", True, 128, [])
@@ -40,7 +40,7 @@ def test_arguments(tmp_path, monkeypatch, line, text):
 REMOTE = parse_endpoints(["unix:///app/daemon/socket"])[0]._replace(address="", remote=7)
 
 
-def test_a_remote_member_gets_no_command_that_its_peer_would_carry_out():
+def test_defragmenting_a_member_reachable_only_through_a_peer_is_refused():
     client = Mock()
     with pytest.raises(RequestError, match="run this command on its host"):
         remote.ask(client, REMOTE, DEFRAGMENT, rpc.DefragmentRequest(), 1)
@@ -56,13 +56,13 @@ def test_a_remote_member_gets_no_command_that_its_peer_would_carry_out():
         (MembersResponse(members=[{"member": {"ID": 7}}]), "no leader"),
     ],
 )
-def test_nor_is_it_healthy_because_its_peer_is(answer, text):
+def test_a_remote_member_is_not_healthy_just_because_its_peer_is(answer, text):
     with pytest.raises(RequestError, match=text) as raised:
         remote.check_remote(Mock(unary=Mock(side_effect=[answer])), REMOTE, 1)
     assert raised.value.code == "Unavailable"
 
 
-def test_both_commands_for_health_ask_about_the_remote_member():
+def test_both_health_commands_report_the_remote_member_rather_than_its_peer():
     client = Mock(**{"unary.return_value": MembersResponse(members=[{"member": {"ID": 7}}])})
     session = Mock(client=client, full_timeout_s=1)
     assert cluster_health._ask(session, REMOTE) == ("", False)

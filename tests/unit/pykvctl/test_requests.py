@@ -15,7 +15,7 @@ from pykvd.common.status import Code
 from pykvd.pb import rpc_pb2 as rpc
 
 
-def test_empty_keys_mean_everything() -> None:
+def test_an_empty_key_with_prefix_or_from_key_selects_all_keys() -> None:
     assert key_range(b"", prefix=True) == (b"\0", b"\0")
     assert key_range(b"", from_key=True) == (b"\0", b"\0")
     assert key_range(b"a", b"b") == (b"a", b"b")
@@ -32,11 +32,11 @@ def test_empty_keys_mean_everything() -> None:
         ("", []),
     ],
 )
-def test_lines_are_split(line: str, words: list[str]) -> None:
+def test_input_lines_are_split_into_words(line: str, words: list[str]) -> None:
     assert split_words(line) == words
 
 
-def test_compares() -> None:
+def test_txn_comparisons_are_parsed_into_compare_messages() -> None:
     assert parse_compare('mod("key1") > "7"') == rpc.Compare(
         target=rpc.Compare.MOD, result=rpc.Compare.GREATER, key=b"key1", mod_revision=7
     )
@@ -87,7 +87,7 @@ def test_bad_operations_are_named(line: str, text: str, status: int) -> None:
     assert (str(caught.value), caught.value.exit_code) == (text, status)
 
 
-def test_watch_arguments() -> None:
+def test_watch_arguments_are_split_into_keys_and_a_command() -> None:
     order = read_order(["a", "b", "echo", "x"], 2, {})
     assert (order.keys, order.command) == (["a", "b"], ["echo", "x"])
     order = read_order(["echo"], 0, {"ETCDCTL_WATCH_KEY": "a"})
@@ -134,12 +134,14 @@ def test_bad_watch_arguments_are_named(
         ("unixs://localhost:1", "unix:localhost:1", True),
     ],
 )
-def test_endpoints(text: str, target: str, tls: bool | None) -> None:
+def test_an_endpoint_is_parsed_into_its_target_and_tls_setting(
+    text: str, target: str, tls: bool | None
+) -> None:
     endpoint = parse_endpoint(text)
     assert (endpoint.text, endpoint.target, endpoint.tls) == (text, target, tls)
 
 
-def test_failures_have_the_classes_of_the_client():
+def test_request_errors_keep_the_class_of_the_clients_error():
     for kind in set(errors.BY_TEXT.values()):
         assert request_error(kind()).is_a(kind)
     for code in Code:

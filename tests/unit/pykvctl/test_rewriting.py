@@ -30,7 +30,7 @@ def test_an_import_leaves_each_key_its_own_lease(server, size):
     assert all(client.get_text(key) == value for key, value in values.items())
 
 
-def test_an_undo_brings_the_lease_back(server):
+def test_undo_restores_the_previous_value_with_its_lease(server):
     client = server.client()
     lease = client.lease(600).id
     client.put("k", "old", lease=lease)

@@ -90,6 +90,6 @@ def test_the_global_flags_are_listed_on_request(show, line, output):
     assert [each.long for each in GLOBAL_OPTIONS if each.long not in text] == []
 
 
-def test_shells_complete_the_new_words(show):
+def test_shells_complete_the_options_command_and_help_all(show):
     assert show("__complete opt").startswith("options\t")
     assert show("__complete help --al").startswith("--all\t")

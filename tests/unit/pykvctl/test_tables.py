@@ -38,14 +38,14 @@ def rows_of(lines: list[str]) -> list[list[str]]:
     return rows
 
 
-def test_there_are_tables_of_all_kinds() -> None:
+def test_the_recorded_etcdctl_tables_include_empty_and_wrapped_tables() -> None:
     assert len(TABLES) > 8
     assert any(len(table) == 4 for table in TABLES)  # without a row
     assert any(table[-2].startswith("|  ") for table in TABLES)  # with a cell that is broken
 
 
 @pytest.mark.parametrize("table", TABLES, ids=lambda table: "-".join(table[1].split()[1::2][:4]))
-def test_redrawn(table: list[str]) -> None:
+def test_each_recorded_etcdctl_table_is_redrawn_byte_for_byte(table: list[str]) -> None:
     titles = [title.strip() for title in cells_of(table[1])]
     assert draw_table(titles, rows_of(table[3:-1])).splitlines() == table
 
@@ -61,7 +61,7 @@ def test_redrawn(table: list[str]) -> None:
         ("caf\u00e9 \\", "caf\u00e9 \\"),
     ],
 )
-def test_text_from_outside_cannot_break_a_table(text: str, shown: str) -> None:
+def test_control_characters_in_a_cell_do_not_break_the_table_layout(text: str, shown: str) -> None:
     table = draw_table(["name", "next"], [[text, "x"]]).splitlines()
     assert len({len(line) for line in table}) == 1
     assert len(table) == 5

@@ -22,7 +22,7 @@ DASHES = "\xad\u02d7\u2010\u2011\u2012\u2013\u2014\u2015\u2043\u2212\u2500\u30fc
 
 
 @pytest.mark.parametrize("group", GROUPS)
-def test_a_group_takes_no_argument(group):
+def test_a_command_group_refuses_an_unknown_subcommand(group):
     for words in (["nightly.db"], ["--hex", "nightly.db"], ["--", "nightly.db"], [""], ["-"]):
         out, err, status = cli(*group.split(), *words)
         assert (out, status) == ("", 1)
@@ -48,14 +48,14 @@ def test_all_subcommands_are_named_if_none_is_near():
 @pytest.mark.parametrize(
     "path", ["discovery", "gateway", "grpc-proxy", "gateway start", "grpc-proxy start"]
 )
-def test_pykvd_refuses_both_mistakes(path, capfd):
+def test_pykvd_refuses_a_misspelt_subcommand_and_a_typographic_dash(path, capfd):
     assert pykvd.cli.run(f"{path}q".split()) == 1
     assert f"Did you mean this?\n\t{path.split()[-1]}\n" in capfd.readouterr().err
     assert pykvd.cli.run([*path.split(), f"{EN}help"]) == 1
 
 
 @pytest.mark.slow
-def test_every_flag_of_every_command_is_refused_behind_a_dash():
+def test_every_flag_written_with_a_typographic_dash_is_refused():
     for path in PATHS:
         line = ROOT.read(path)
         for flag in () if isinstance(line.command, Retired) else line.flags:
@@ -70,7 +70,7 @@ def test_every_flag_of_every_command_is_refused_behind_a_dash():
         *("w", "w=json", "wjson", "hw", "C127.0.0.1:1", "dexample.com"),
     ],
 )
-def test_every_dash_and_spelling(rest):
+def test_every_kind_of_typographic_dash_is_refused_except_after_a_double_dash(rest):
     for dash in DASHES:
         for start in (dash, dash * 2, f"{dash}-", f"-{dash}"):
             with pytest.raises((BadArgumentsError, FlagError)):
@@ -79,21 +79,21 @@ def test_every_dash_and_spelling(rest):
 
 
 @pytest.mark.parametrize("rest", ["", "5", "prefix", "what", "done.", "user said", " help", "=x"])
-def test_other_text_behind_a_dash_is_an_argument(rest):
+def test_other_text_after_a_typographic_dash_is_an_ordinary_argument(rest):
     assert ROOT.read(["put", "lease", EN + rest]).args == ["lease", EN + rest]
 
 
-def test_the_value_of_a_flag_is_no_argument():
+def test_a_flags_value_may_begin_with_a_typographic_dash():
     assert ROOT.read(["get", "--password", f"{EN}hex"]).given == {"password": f"{EN}hex"}
 
 
-def test_a_pasted_password_is_not_repeated():
+def test_the_error_for_a_typographic_dash_does_not_echo_a_password():
     _, err, status = cli("version", f"{EN}password=secret")
     assert status == 128
     assert "secret" not in err
 
 
-def test_no_entrance_deletes_other_keys():
+def test_a_mistyped_dash_deletes_no_other_keys_however_the_command_is_entered():
     with pykvd.serve() as server, server.client() as client:
         client.put("/later", "stays")
         for flag in ("prefix", "hex"):

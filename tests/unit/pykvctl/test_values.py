@@ -28,7 +28,7 @@ def pod(image):
     return envelope(metadata + field(2, field(2, field(1, b"main"), field(2, image)), b"\x20\x1e"))
 
 
-def test_a_new_object_is_named_and_decoded_on_request():
+def test_a_new_kubernetes_object_is_summarized_and_decoded_on_request():
     assert described(None, pod(b"nginx:1")) == ("Pod shop/web, 65 B", [])
     assert described(None, pod(b"nginx:1"), whole=True)[1] == [
         '+ apiVersion: "v1"',
@@ -51,7 +51,7 @@ def test_objects_json_and_text_are_compared_by_lines():
 
 
 @given(st.binary(max_size=100), st.text(max_size=80))
-def test_no_value_commands_the_terminal(data, text):
+def test_described_values_contain_no_terminal_control_characters(data, text):
     quoted = json.dumps({"kind": text, "metadata": {"name": text}}, ensure_ascii=False).encode()
     for value in (data, envelope(data), pod(data[:50]), text.encode(), quoted):
         summary, lines = described(pod(b"a"), value)

@@ -33,12 +33,12 @@ def revisions(updates: list[WatchUpdate]) -> list[list[int]]:
     return [[event.kv.mod_revision for event in update.response.events] for update in updates]
 
 
-def test_messages_are_not_cut() -> None:
+def test_a_watch_does_not_request_fragmented_responses() -> None:
     """One message is one line of JSON."""
     assert not watch().create().fragment
 
 
-def test_progress_of_the_stream_hides_no_history() -> None:
+def test_a_stream_wide_progress_response_does_not_skip_undelivered_history() -> None:
     """Old servers answer progress requests before they have sent what happened earlier."""
     watched = watch(3)
     progress = response(header=9)
@@ -48,14 +48,14 @@ def test_progress_of_the_stream_hides_no_history() -> None:
     assert revisions(watched.read(response(4))) == [[4]]
 
 
-def test_progress_that_was_not_asked_for_is_followed_and_not_printed() -> None:
+def test_unrequested_progress_advances_the_start_revision_and_is_not_printed() -> None:
     watched = watch(3)
     assert watched.create().progress_notify
     assert watched.read(response(header=9)) == []
     assert watched.create().start_revision == 10
 
 
-def test_what_was_delivered_is_not_delivered_again() -> None:
+def test_events_that_were_already_delivered_are_not_delivered_again() -> None:
     watched = watch()
     messages = [response(2, 3), response(2, 3), response(3, 4, 4)]
     assert [revisions(watched.read(message)) for message in messages] == [[[2, 3]], [], [[4, 4]]]
@@ -67,5 +67,5 @@ def test_only_messages_without_events_are_progress() -> None:
     assert not WatchUpdate(rpc.WatchResponse(canceled=True)).is_progress
 
 
-def test_the_confirmation_is_no_update() -> None:
+def test_the_watch_created_response_yields_no_update() -> None:
     assert watch().read(rpc.WatchResponse(created=True)) == []

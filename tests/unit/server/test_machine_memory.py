@@ -31,7 +31,7 @@ SMALL = 123_000_000
         ("", {}, PHYSICAL),
     ],
 )
-def test_the_smallest_limit_counts(
+def test_the_smallest_cgroup_limit_determines_usable_memory(
     tmp_path: Path, membership: str, limits: dict[str, str], expected: int
 ) -> None:
     file = tmp_path / "membership"
@@ -44,13 +44,13 @@ def test_the_smallest_limit_counts(
 
 
 @pytest.mark.parametrize("limited", [resource.RLIMIT_DATA, resource.RLIMIT_AS])
-def test_a_limit_of_the_process_counts(tmp_path, monkeypatch, limited):
+def test_a_process_rlimit_caps_usable_memory(tmp_path, monkeypatch, limited):
     none = resource.RLIM_INFINITY
     monkeypatch.setattr(resource, "getrlimit", lambda of: (SMALL if of == limited else none, none))
     assert usable_memory(tmp_path, tmp_path / "none") == SMALL
 
 
-def test_a_machine_without_control_groups(tmp_path: Path) -> None:
+def test_without_cgroups_usable_memory_is_the_physical_memory(tmp_path: Path) -> None:
     assert usable_memory(tmp_path, tmp_path / "none") == PHYSICAL
 
 
@@ -61,7 +61,7 @@ def test_a_machine_without_control_groups(tmp_path: Path) -> None:
         ("4:memory:/", "memory/memory.limit_in_bytes", "shmem 30\ntotal_rss {}\ntotal_shmem 30"),
     ],
 )
-def test_the_whole_group_uses_up_its_limit_but_cached_files_do_not(
+def test_memory_use_counts_the_whole_cgroup_except_cached_files(
     tmp_path: Path, membership: str, limit: str, stat: str
 ) -> None:
     (tmp_path / "memory").mkdir()

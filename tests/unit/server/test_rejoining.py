@@ -42,7 +42,9 @@ def test_directories_stay_and_nothing_is_lost(tmp_path: Path, wal: str) -> None:
     assert was_set_aside(config)
 
 
-async def test_a_successor_is_neither_marked_nor_set_aside(tmp_path: Path) -> None:
+async def test_a_replaced_data_directory_is_neither_marked_as_removed_nor_set_aside(
+    tmp_path: Path,
+) -> None:
     named = directory_of(Config(data_dir=str(tmp_path)))
     fill(named, BOOTSTRAP, sync=False)
     with closing(Pins()) as pins:
@@ -58,7 +60,9 @@ async def test_a_successor_is_neither_marked_nor_set_aside(tmp_path: Path) -> No
 
 
 @pytest.mark.parametrize("part", ["member", "wal"])
-def test_nor_if_the_log_has_a_directory_of_its_own(tmp_path: Path, part: str) -> None:
+def test_a_replaced_data_directory_with_a_separate_wal_is_not_set_aside(
+    tmp_path: Path, part: str
+) -> None:
     named = directory_of(Config(data_dir=str(tmp_path / "data"), wal_dir=str(tmp_path / "log")))
     named.member.parent.mkdir()
     fill(named, BOOTSTRAP, sync=False)

@@ -25,7 +25,7 @@ def urls():
     return {name: f"http://127.0.0.1:{free_port()}" for name in "ab"}
 
 
-async def test_a_forgotten_force_new_cluster_expels_only_a_silent_member(
+async def test_a_leftover_force_new_cluster_flag_expels_only_an_unresponsive_member(
     tmp_path, urls, monkeypatch
 ):
     def forced():

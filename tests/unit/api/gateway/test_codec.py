@@ -44,7 +44,7 @@ def read(name: str, text: str) -> Message:
 
 @model_settings(max_examples=100)
 @given(ANY_MESSAGE)
-def test_what_is_written_is_what_json_format_writes(message: Message) -> None:
+def test_written_json_equals_the_output_of_protobufs_json_format(message: Message) -> None:
     text = codec(message.DESCRIPTOR).text(message)
     oracle = json_format.MessageToDict(message, preserving_proto_field_name=True)
     assert json.loads(text) == oracle
@@ -53,7 +53,7 @@ def test_what_is_written_is_what_json_format_writes(message: Message) -> None:
 
 @model_settings(max_examples=100)
 @given(ANY_MESSAGE)
-def test_what_is_written_can_be_read(message: Message) -> None:
+def test_a_message_written_as_json_parses_back_to_the_same_message(message: Message) -> None:
     own = codec(message.DESCRIPTOR)
     (value,) = load(own.text(message).encode())
     assert own.parse(value) == message
@@ -72,7 +72,9 @@ def test_lower_camel_names_are_read_too(message: Message) -> None:
 @example(("etcdserverpb.AlarmRequest", {"action": -1.5e-20}))
 @example(("etcdserverpb.RangeRequest", {"sortTarget": True}))
 @pytest.mark.filterwarnings("ignore:Bool value:FutureWarning")  # of json_format itself
-def test_what_is_read_is_what_json_format_reads(case: tuple[str, Any]) -> None:
+def test_parsed_json_equals_protobufs_result_unless_go_also_refuses_it(
+    case: tuple[str, Any],
+) -> None:
     """What it accepts we accept, and alike, but for what Go refuses too."""
     name, value = case
     kind = codec(DESCRIPTORS[name]).message_type
@@ -98,7 +100,7 @@ def test_what_is_read_is_what_json_format_reads(case: tuple[str, Any]) -> None:
         ("null", b""),
     ],
 )
-def test_bytes(text: str, key: bytes) -> None:
+def test_bytes_fields_are_parsed_from_each_accepted_base64_form(text: str, key: bytes) -> None:
     message = read("etcdserverpb.PutRequest", f'{{"key":{text}}}')
     assert message == rpc.PutRequest(key=key)
 
@@ -118,7 +120,7 @@ def test_bytes(text: str, key: bytes) -> None:
         ("null", 0),
     ],
 )
-def test_integers(text: str, number: int) -> None:
+def test_integer_fields_are_parsed_from_each_accepted_json_form(text: str, number: int) -> None:
     message = read("etcdserverpb.RangeRequest", f'{{"limit":{text}}}')
     assert message == rpc.RangeRequest(limit=number)
 
@@ -127,7 +129,7 @@ def test_integers(text: str, number: int) -> None:
     ("text", "order"),
     [('"DESCEND"', 2), ("2", 2), ("77", 77), ('"descend"', 0), ('"2"', 0), ('"NOPE"', 0)],
 )
-def test_enums(text: str, order: int) -> None:
+def test_enum_fields_are_parsed_from_each_accepted_json_form(text: str, order: int) -> None:
     message = read("etcdserverpb.RangeRequest", f'{{"sort_order":{text}}}')
     assert message == rpc.RangeRequest(sort_order=order)  # type: ignore[arg-type]
 
@@ -201,13 +203,13 @@ def test_wrong_messages_are_refused(name: str, text: str) -> None:
         b"{,}",
     ],
 )
-def test_what_is_no_json_is_refused(body: bytes) -> None:
+def test_a_body_that_is_not_json_is_refused(body: bytes) -> None:
     with pytest.raises(JsonError):
         list(load(body))
 
 
 @given(st.binary(max_size=40))
-def test_noise_is_json_or_refused(body: bytes) -> None:
+def test_random_bytes_are_either_parsed_as_json_or_refused(body: bytes) -> None:
     try:
         values = list(load(body))
     except JsonError:
@@ -233,7 +235,7 @@ def test_messages_nest_as_deeply_as_protobuf_reads() -> None:
 
 
 @pytest.mark.parametrize("count", [MAX_MESSAGE_DEPTH // 2, 100, 300, 1000, 10_000])
-def test_deeper_messages_are_refused(count: int) -> None:
+def test_messages_nested_beyond_the_depth_limit_are_refused(count: int) -> None:
     with pytest.raises(JsonError, match=f"max recursion depth of {MAX_MESSAGE_DEPTH} messages"):
         read("etcdserverpb.TxnRequest", nested_transactions(count))
 
@@ -258,7 +260,7 @@ def comparisons(size: int) -> int:
     return CountedName.compared
 
 
-def test_finding_a_doubled_field_grows_with_the_number_of_fields() -> None:
+def test_the_check_for_duplicate_fields_takes_linear_time() -> None:
     assert comparisons(2000) < 2.5 * comparisons(1000) + 10
 
 
@@ -267,7 +269,7 @@ def test_unknown_fields_are_ignored() -> None:
     assert message == rpc.PutRequest(key=b"a")
 
 
-def test_bodies_of_several_values() -> None:
+def test_a_body_with_several_json_values_yields_each_value() -> None:
     assert list(load(b' {"a":1}\n{"b":2} ')) == [{"a": 1}, {"b": 2}]
     assert list(load(b" \n")) == []
 

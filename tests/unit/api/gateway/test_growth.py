@@ -19,7 +19,7 @@ BODIES: dict[str, Callable[[int], object]] = {
 
 
 @pytest.mark.parametrize("name", BODIES)
-def test_reading(name: str) -> None:
+def test_parsing_a_json_body_takes_work_linear_in_its_size(name: str) -> None:
     def work(count: int) -> Callable[[], object]:
         body = json.dumps(BODIES[name](count)).encode()
         return lambda: [codec(rpc.TxnRequest.DESCRIPTOR).parse(value) for value in load(body)]
@@ -27,7 +27,7 @@ def test_reading(name: str) -> None:
     assert_linear(work, 500)
 
 
-def test_writing() -> None:
+def test_writing_a_json_response_takes_work_linear_in_its_size() -> None:
     def work(count: int) -> Callable[[], object]:
         reply = rpc.RangeResponse(kvs=[{"key": b"%d" % number} for number in range(count)])
         return lambda: codec(rpc.RangeResponse.DESCRIPTOR).text(reply)

@@ -16,7 +16,7 @@ ROOT = Path(__file__).resolve().parents[4]
 WITHOUT_PATH = {("etcdserverpb.KV", "RangeStream")}
 
 
-def test_the_kept_description_is_current(tmp_path: Path) -> None:
+def test_the_committed_openapi_file_matches_the_generated_file(tmp_path: Path) -> None:
     fresh = tmp_path / "openapi.json"
     script = [sys.executable, str(ROOT / "scripts" / "openapi.py"), str(fresh)]
     subprocess.run(script, check=True, timeout=60, cwd=ROOT)
@@ -25,7 +25,7 @@ def test_the_kept_description_is_current(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_it_is_a_valid_description() -> None:
+def test_the_generated_openapi_description_passes_validation() -> None:
     validate(describe())
 
 

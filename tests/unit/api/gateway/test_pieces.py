@@ -33,6 +33,6 @@ def test_a_large_range_comes_in_many_small_pieces() -> None:
     assert len(json.loads(b"".join(pieces))["kvs"]) == 1000
 
 
-def test_what_is_no_message_is_noticed() -> None:
+def test_invalid_protobuf_bytes_raise_an_error_during_conversion() -> None:
     with pytest.raises(ValueError, match="wire type"):
         list(Pieces(codec(rpc.RangeResponse.DESCRIPTOR), b"\x0f", 10))

@@ -77,7 +77,7 @@ def test_a_certificate_copied_without_its_key_is_not_reported_as_loaded(root, pr
 
 @pytest.mark.parametrize("spoil", [Path.unlink, lambda path: path.write_text("no PEM")])
 @pytest.mark.parametrize("flag", ["cert-file", "key-file", "trusted-ca-file", "client-crl-file"])
-def test_a_spoilt_file_is_named_and_the_loaded_certificates_stay(root, flag, spoil):
+def test_a_corrupted_tls_file_is_reported_and_the_loaded_certificates_stay(root, flag, spoil):
     pair = root.issue("server")
     files = {"cert_file": pair.cert, "key_file": pair.key, "trusted_ca_file": root.file}
     files["client_crl_file"] = root.revoke()
@@ -87,7 +87,7 @@ def test_a_spoilt_file_is_named_and_the_loaded_certificates_stay(root, flag, spo
     assert member.days(LOADED) == [("cert-file", 1), ("trusted-ca-file", 3000)]
 
 
-def test_a_link_that_points_back_to_the_loaded_file_ends_the_failure(root, tmp_path):
+def test_a_symlink_switched_back_to_the_loaded_file_clears_the_reload_failure(root, tmp_path):
     pair = root.issue("server")
     link = tmp_path / "link"
     link.symlink_to(pair.cert)
@@ -108,13 +108,13 @@ def test_files_that_no_connection_uses_are_not_reported(root):
     assert member.failed() == set()
 
 
-def test_the_issuing_ca_of_the_member_is_needed_with_its_root(root, tmp_path):
+def test_the_members_issuing_ca_and_its_root_are_both_reported_as_needed(root, tmp_path):
     issuing = CertificateAuthority(tmp_path, "issuing", root, ends=3 * DAY)
     member = trusting(issuing, root, pair=issuing.issue("server"))
     assert member.days(NEEDED) == [("trusted-ca-file", 3), ("trusted-ca-file", 3000)]
 
 
-def test_the_ca_of_a_peer_certificate_is_needed_beside_a_later_one(root, tmp_path):
+def test_the_ca_of_a_peer_certificate_is_reported_as_needed_despite_a_newer_ca(root, tmp_path):
     old = CertificateAuthority(tmp_path, "old", ends=3 * DAY)
     pair = old.issue("peer")
     files = {"peer_cert_file": pair.cert, "peer_key_file": pair.key}
@@ -138,7 +138,7 @@ def test_an_old_ca_is_needed_until_its_last_client_has_moved(root, tmp_path):
     assert member.days(NEEDED) == [("trusted-ca-file", 3000)]
 
 
-def test_a_ca_reissued_with_its_key_replaces_the_one_that_accepted_a_client(root, tmp_path):
+def test_a_ca_reissued_with_its_key_is_reported_instead_of_the_older_ca_certificate(root, tmp_path):
     key = ec.generate_private_key(ec.SECP256R1())
     (tmp_path / "old").mkdir()
     old = CertificateAuthority(tmp_path / "old", "users", key=key, ends=3 * DAY)

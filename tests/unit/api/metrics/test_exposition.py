@@ -10,7 +10,9 @@ from pykvd.store.lessor import TTL_BOUNDS
 
 
 @given(st.lists(st.floats(0, 20, allow_nan=False), max_size=50))
-def test_a_histogram_comes_back_with_its_observations(values: list[float]) -> None:
+def test_a_rendered_histogram_parses_back_to_the_observed_counts_and_sum(
+    values: list[float],
+) -> None:
     observed = Histogram(DISK_BOUNDS)
     for value in values:
         observed.observe(value)
@@ -23,7 +25,7 @@ def test_a_histogram_comes_back_with_its_observations(values: list[float]) -> No
     assert abs(found["h_sum", None] - sum(values)) < 1e-6
 
 
-def test_many_alike_count_like_one_by_one() -> None:
+def test_observe_many_counts_the_same_as_separate_observations() -> None:
     together, single = Histogram((1, 2, 4)), Histogram((1, 2, 4))
     together.observe_many(6.0, 3)
     for _ in range(3):

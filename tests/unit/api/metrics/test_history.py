@@ -7,7 +7,7 @@ from pykvd.api.metrics import metrics
 from tests.harness import eventually
 
 
-async def test_a_snapshot_without_descriptors_is_left_out(monkeypatch):
+async def test_a_metrics_snapshot_that_runs_out_of_file_descriptors_is_skipped(monkeypatch):
     def families():
         calls.append(None)
         if len(calls) == 1:

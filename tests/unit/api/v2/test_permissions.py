@@ -58,7 +58,7 @@ async def enable(ask):
     ("methods", "own", "other"),
     [("GET HEAD", "read", "write"), ("PUT POST DELETE", "write", "read")],
 )
-async def test_keys(ask, methods, own, other):
+async def test_a_v2_user_can_access_only_the_keys_that_its_role_permits(ask, methods, own, other):
     await enable(ask)
     allowed = [own, f"{own}s/a", f"{own}s/az/z", f"{own}s/a?recursive=true"]
     refused = [own[:-1], f"{own}/a", f"{own}?recursive=true", f"{own}s/b", f"{own}s?recursive=true"]
@@ -118,7 +118,9 @@ async def test_a_watch_ends_with_its_permission(member, ask, loss, body):
         assert b"new" in await asyncio.to_thread(kept.readline)
 
 
-async def test_a_read_that_is_put_off_is_checked_again(member, ask, monkeypatch):
+async def test_a_quorum_read_checks_permissions_again_after_its_read_barrier(
+    member, ask, monkeypatch
+):
     async def catch_up():
         await member.root("KV.DeleteRange", key=AUTH + b"users/user")
 

@@ -32,7 +32,7 @@ def written(path: str, index: int, revision: int, **more: object) -> list[Record
     ]
 
 
-def test_a_ttl_begins_when_it_is_heard_of() -> None:
+def test_a_ttl_counts_down_from_when_the_member_learns_of_the_key() -> None:
     clock = Clock()
     state = State(clock, clock.stamp)
     state.load([])
@@ -45,7 +45,7 @@ def test_a_ttl_begins_when_it_is_heard_of() -> None:
     assert state.apply([Record(LEASES + b"a", None, 11)]) == [10]  # to be expired now
 
 
-def test_what_ended_while_nothing_listened_is_found() -> None:
+def test_loading_the_state_finds_keys_whose_lease_ended_while_nothing_watched() -> None:
     clock = Clock()
     state = State(clock, clock.stamp)
     alive = written("/a", 4, 10, expiration=HOURS_AGO, ttl=10)

@@ -28,7 +28,7 @@ def watcher(path: str, since: int, **kind: bool) -> tuple[Watcher, list[int]]:
     return Watcher(path, since=since, listener=recorder, **options), recorder.seen
 
 
-def test_the_history_is_bounded() -> None:
+def test_the_event_history_is_bounded_and_older_indexes_give_error_401() -> None:
     watches = Watches()
     for index in range(4, 4 + CAPACITY + 1):
         watches.notify(changed(index), ())
@@ -37,13 +37,13 @@ def test_the_history_is_bounded() -> None:
         watches.past(watcher("/a", 4)[0], 1004)
 
 
-def test_a_short_history_is_whole() -> None:
+def test_a_watch_from_an_old_index_gets_all_events_if_none_were_cleared() -> None:
     watches = Watches()
     watches.notify(changed(4), ())
     assert [event.index for event in watches.past(watcher("/a", 1)[0], 4)] == [4]
 
 
-def test_a_refresh_is_told_to_none() -> None:
+def test_a_ttl_refresh_notifies_no_watcher() -> None:
     watches = Watches()
     waiting, seen = watcher("/a", 5, stream=True)
     watches.add(waiting)
@@ -65,7 +65,9 @@ def test_a_refresh_is_told_to_none() -> None:
         ("/a/_b", "/a/_b", True),
     ],
 )
-def test_who_hears_of_a_key(path: str, key: str, told: bool) -> None:
+def test_a_recursive_watcher_is_notified_only_of_keys_that_it_covers(
+    path: str, key: str, told: bool
+) -> None:
     watches = Watches()
     waiting, seen = watcher(path, 1, recursive=True)
     watches.add(waiting)

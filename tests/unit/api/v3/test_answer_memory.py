@@ -58,7 +58,9 @@ async def looked_at(connection, times=3):
     await eventually(lambda: connection.looks >= before + times)
 
 
-async def test_a_slow_reader_is_waited_for_until_it_stalls(member, monkeypatch):
+async def test_a_response_waits_for_a_slow_readers_memory_until_that_reader_stalls(
+    member, monkeypatch
+):
     monkeypatch.setattr(answer_memory, "STALL_S", 0)
     slow = member.unread("slow", LIMIT // 2)
     waiting = member.ask("other", LIMIT // 2)
@@ -68,7 +70,7 @@ async def test_a_slow_reader_is_waited_for_until_it_stalls(member, monkeypatch):
     await waiting
 
 
-async def test_a_connection_beyond_its_share_keeps_only_its_own_answers_waiting(member):
+async def test_a_connection_over_its_memory_share_delays_only_its_own_responses(member):
     slow = member.unread("slow", 40 * MB)
     own = member.ask("slow", MB)
     await member.ask("other", MB)
@@ -78,7 +80,7 @@ async def test_a_connection_beyond_its_share_keeps_only_its_own_answers_waiting(
     await own
 
 
-async def test_a_list_passes_several_slow_connections(member):
+async def test_a_small_response_is_sent_despite_several_slow_connections(member):
     slow = [member.unread(peer, 20 * MB) for peer in "ab"]
     larger = member.ask("c", 3 * MB)
     await asyncio.wait_for(member.ask("d", MB // 2), 60)
@@ -86,7 +88,7 @@ async def test_a_list_passes_several_slow_connections(member):
     assert not larger.done()
 
 
-async def test_one_modest_answer_of_a_connection_passes_a_large_one(member):
+async def test_one_small_response_per_connection_overtakes_a_waiting_large_response(member):
     slow = member.unread("slow", 20 * MB)
     large, first, second = member.ask("a", 40 * MB), member.ask("b", MB), member.ask("b", MB)
     await first
@@ -96,14 +98,14 @@ async def test_one_modest_answer_of_a_connection_passes_a_large_one(member):
     await large
 
 
-async def test_modest_answers_leave_room_in_the_budget(member):
+async def test_even_a_small_response_waits_when_the_memory_budget_is_nearly_full(member):
     slow = member.unread("slow", 56 * MB)
     waiting = member.ask("other", MB)
     await looked_at(slow)
     assert not waiting.done()
 
 
-async def test_connections_take_turns(member):
+async def test_freed_memory_is_shared_fairly_among_waiting_connections(member):
     slow = member.unread("slow", 60 * MB)
     asked = [member.ask(peer, 8 * MB) for peer in "aaabbb"]
     await looked_at(slow)
@@ -112,7 +114,7 @@ async def test_connections_take_turns(member):
     assert [each.done() for each in asked] == [True, True, False, True, True, False]
 
 
-async def test_a_stalled_connection_gets_one_more_answer_at_a_time(member, monkeypatch):
+async def test_a_stalled_connection_gets_one_more_response_at_a_time(member, monkeypatch):
     """Its client may want that answer before it reads the others."""
     slow = member.unread("slow", 20 * MB)
     slow.reads = False
@@ -124,7 +126,7 @@ async def test_a_stalled_connection_gets_one_more_answer_at_a_time(member, monke
     await second
 
 
-async def test_a_cancelled_answer_does_not_keep_its_place(member):
+async def test_cancelling_a_waiting_response_unblocks_the_responses_behind_it(member):
     slow = member.unread("slow", 20 * MB)
     large, behind = member.ask("a", 60 * MB), member.ask("b", 8 * MB)
     await looked_at(slow)

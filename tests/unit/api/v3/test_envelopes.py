@@ -48,7 +48,7 @@ WRONG = [
 ]
 
 
-async def test_wrong_ones_are_refused_and_those_at_the_limits_are_not(tmp_path):
+async def test_invalid_envelopes_are_refused_and_envelopes_at_the_limits_are_accepted(tmp_path):
     async with secured(tmp_path) as member:
         before = await log_index(member)
         for method, request, fields, text in WRONG:
@@ -61,14 +61,14 @@ async def test_wrong_ones_are_refused_and_those_at_the_limits_are_not(tmp_path):
 
 
 @pytest.mark.parametrize("epoch", [0, 1])
-async def test_none_is_taken_below_level_4(tmp_path, epoch):
+async def test_writes_in_envelopes_are_unimplemented_below_feature_level_4(tmp_path, epoch):
     async with secured(tmp_path, hold_level=True) as member:
         before = await log_index(member)
         answer = await member.write("root", "Writes.Put", PUT, epoch=epoch)
         assert (answer.code, await log_index(member)) == (Code.UNIMPLEMENTED, before)
 
 
-async def test_a_pick_that_only_looks_needs_both_prefixes_and_no_log(tmp_path):
+async def test_a_read_only_pick_needs_permission_for_both_prefixes_and_skips_the_raft_log(tmp_path):
     async with secured(tmp_path) as member:
         await member.root("KV.Put", key=b"q/1")
         _, look, fields = pick(READ, compare=[IS_FREE])

@@ -193,7 +193,7 @@ async def steps_of_all(directory: Path, size: int) -> dict[str, int]:
     return found
 
 
-async def test_every_request(tmp_path: Path) -> None:
+async def test_doubling_the_input_of_any_method_at_most_doubles_its_work(tmp_path: Path) -> None:
     once = await steps_of_all(tmp_path / "once", SIZE)
     twice = await steps_of_all(tmp_path / "twice", 2 * SIZE)
     grown = {path: (once[path], twice[path]) for path in once}

@@ -48,7 +48,7 @@ class Member:
         return b"%d" % lease
 
 
-async def test_the_client_waits_until_the_backlog_is_asked_for(node):
+async def test_reading_renewals_pauses_until_the_backlog_has_gone_to_the_leader(node):
     member = Member(node)
     member.receiver.half_closed()
     await turn()
@@ -65,7 +65,7 @@ async def test_the_client_waits_until_the_backlog_is_asked_for(node):
 
 
 @pytest.mark.parametrize("end", ["the client leaves", "a renewal fails"])
-async def test_an_ended_stream_asks_for_no_more(node, end):
+async def test_an_ended_keep_alive_stream_forwards_no_more_renewals(node, end):
     member = Member(node)
     await turn()
     if end == "the client leaves":
@@ -76,7 +76,7 @@ async def test_an_ended_stream_asks_for_no_more(node, end):
     assert member.asked == LEASES[:CALLS_AT_ONCE]
 
 
-async def test_a_leader_holds_no_renewal_back(node):
+async def test_a_leader_processes_all_renewals_without_pausing_the_stream(node):
     """While its disk stalls no renewal is answered, but each must keep its lease."""
     member = Member(node, leads=True)
     await turn()

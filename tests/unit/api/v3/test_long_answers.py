@@ -26,14 +26,14 @@ def answer(call, *, announced, written):
     builder.reply()
 
 
-def test_an_answer_of_the_announced_size_ends_well():
+def test_a_streamed_response_of_the_announced_size_succeeds():
     call = PartedCall()
     answer(call, announced=10, written=10)
     call.end_reply.assert_called_once()
 
 
 @pytest.mark.parametrize("written", [0, 9, 11])
-def test_an_answer_of_another_size_fails(written):
+def test_a_streamed_response_that_differs_from_its_announced_size_fails(written):
     call = PartedCall()
     with pytest.raises(RpcError) as caught:
         answer(call, announced=10, written=written)
@@ -42,7 +42,9 @@ def test_an_answer_of_another_size_fails(written):
 
 
 @pytest.mark.parametrize("kept", [(b"a", b"b"), (b"b", b"c")], ids=["start", "end"])
-async def test_a_running_list_ends_if_only_a_part_stays_readable(tmp_path, monkeypatch, kept):
+async def test_a_running_range_is_denied_if_the_user_loses_access_to_part_of_it(
+    tmp_path, monkeypatch, kept
+):
     send = PacedAnswers.send
 
     async def revoke_and_send(*arguments):

@@ -155,7 +155,9 @@ def requests(member, count):
 
 @pytest.mark.parametrize("ending", ["delete", "revoke"])
 @pytest.mark.parametrize(("count", "size"), [(2000, 1), (60, 40_000)])
-async def test_every_iteration_is_short(member, work, count, size, ending):
+async def test_no_large_request_blocks_one_event_loop_iteration_for_long(
+    member, work, count, size, ending
+):
     fill(member, count, size)
     found = {}
     if ending == "delete":
@@ -181,7 +183,7 @@ def long_reading(member, count, kind):
 
 @pytest.mark.in_ci("old")
 @pytest.mark.parametrize("kind", ["old", "sorted", "history"])
-async def test_a_put_beside_long_reading_waits_for_less_than_a_slice(member, work, kind):
+async def test_a_put_during_a_long_read_waits_less_than_one_time_slice(member, work, kind):
     async def put():
         started = work()
         await ask(member, KV + "Put", rpc.PutRequest(key=b"lone"))
@@ -218,14 +220,16 @@ async def test_long_reading_keeps_its_share_of_a_busy_loop(member, work, kind, b
     "options",
     [{"limit": 1, "sort_target": "CREATE", "sort_order": "DESCEND"}, {"keys_only": True}],
 )
-async def test_a_range_that_cannot_be_brief_is_not_begun_twice(member, options):
+async def test_the_fast_path_declines_a_large_range_without_scanning_it(member, options):
     fill(member, 10 * STEP, 1)
     with counting() as steps:
         assert member.node.store.small_range(rpc.RangeRequest(**ALL, **options)) is None
     assert steps.count < 200
 
 
-async def test_the_keys_of_a_lease_are_those_before_or_after_a_long_write(member, work):
+async def test_a_lease_lists_its_keys_as_before_or_after_a_long_write_never_in_between(
+    member, work
+):
     fill(member, 1500, 1)
     request = rpc.LeaseTimeToLiveRequest(ID=HELD, keys=True)
 
@@ -369,7 +373,7 @@ async def test_the_versions_of_one_key_are_swept_in_parts(member):
     assert max(map(int.__sub__, removed[1:], removed)) <= 5000
 
 
-async def test_answers_about_long_keys_are_cut_by_bytes(member):
+async def test_responses_with_very_long_keys_are_paginated_by_bytes(member):
     keys = [b"a/%d" % number + bytes(600_000) for number in range(5)]
     for key in keys:
         member.node.applier.apply(Command.PUT, rpc.PutRequest(key=key))
@@ -382,7 +386,7 @@ async def test_answers_about_long_keys_are_cut_by_bytes(member):
     assert (len(deleted.keys), deleted.next) == (1, keys[1])
 
 
-async def test_a_short_lease_does_not_wait_for_a_crowd_that_ends(member):
+async def test_a_short_lease_expires_without_waiting_for_a_mass_expiry(member):
     node, now = member.node, asyncio.get_running_loop().time()
     crowd, later, together = range(1, 4001), 5000, 5001
     ends = {**dict.fromkeys(crowd, now - 2), later: now - 1, together: now - 2}
@@ -404,7 +408,7 @@ async def test_a_short_lease_does_not_wait_for_a_crowd_that_ends(member):
     assert max(order.index(later), order.index(together)) < len(crowd) * 2 // 3
 
 
-async def test_times_has_a_limit_and_needs_permission_to_read(member):
+async def test_the_times_rpc_limits_its_revisions_and_needs_a_read_permission(member):
     async def times(count):
         return (
             await member.ask(TIMELINE + "Times", [pb.TimesRequest(revisions=[1] * count)])

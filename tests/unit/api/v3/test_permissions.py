@@ -123,7 +123,7 @@ ENVELOPED = {f"KV.{name}": f"Writes.{name}" for name in ("Put", "DeleteRange", "
 ENVELOPED |= {f"Lease.{name}": f"Writes.{name}" for name in ("LeaseGrant", "LeaseRevoke")}
 
 
-def test_every_method_is_in_a_table():
+def test_every_rpc_method_is_listed_in_a_permission_table():
     rows = OPERATIONS + ON_KEYS + FOR_USERS + FOR_ROOT
     assert {row[0] for row in rows} | FOR_ALL | set(ENVELOPED.values()) == set(METHODS)
 
@@ -180,19 +180,23 @@ def in_branches(method, fields):
 
 
 @pytest.mark.parametrize(("method", "fields", "needs"), OPERATIONS)
-async def test_an_operation_alone_and_anywhere_in_a_transaction(member, method, fields, needs):
+async def test_an_operation_needs_the_same_permissions_alone_and_inside_a_transaction(
+    member, method, fields, needs
+):
     flat = in_branches(method, fields)
     nested = [outer for inner in flat for outer in in_branches(*inner)]
     await assert_needs(member, [(method, fields), *flat, *nested], needs)
 
 
 @pytest.mark.parametrize(("method", "fields", "needs"), ON_KEYS)
-async def test_a_call_on_keys(member, method, fields, needs):
+async def test_each_call_on_keys_needs_exactly_its_listed_permissions(
+    member, method, fields, needs
+):
     await assert_needs(member, [(method, fields)], needs)
 
 
 @pytest.mark.parametrize(("value", "then"), [(b"1", OK), (b"text", NOT_A_NUMBER)])
-async def test_an_increment_tells_nothing_about_a_value_without_both_rights(member, value, then):
+async def test_an_increment_needs_read_and_write_permission_whatever_the_value(member, value, then):
     await member.root("KV.Put", value=value, **KEY)
     call = "Writes.Put", {"request": rpc.PutRequest(value=b"1", **KEY), "increment": True}
     await assert_needs(member, [call], [read(**KEY), write(**KEY)], then)
@@ -214,7 +218,7 @@ IS_FREE = CLAIM | {"target": "CREATE", "create_revision": 0}
         ([], [{"request_put": ITEM}, {"request_range": CLAIM}], [write(**PREFIX), read(**CLAIMS)]),
     ],
 )
-async def test_a_pick_needs_the_whole_prefixes_whichever_item_it_finds(
+async def test_a_queue_pick_needs_permission_for_its_whole_prefixes_whichever_item_it_finds(
     member, compare, success, needs
 ):
     template = rpc.TxnRequest(compare=compare, success=success)
@@ -222,7 +226,7 @@ async def test_a_pick_needs_the_whole_prefixes_whichever_item_it_finds(
     await assert_needs(member, [call], [read(**PREFIX), *needs])
 
 
-async def test_calls_that_need_a_login(empty):
+async def test_user_level_calls_are_refused_without_a_valid_token(empty):
     await empty.root("KV.Put", **KEY)
     for call in FOR_USERS:
         for caller, expected in {"": NO_LOGIN, "forged": INVALID, "user": OK}.items():
@@ -235,7 +239,9 @@ async def test_a_token_that_outlives_its_user_lists_no_alarms(empty):
 
 
 @pytest.mark.parametrize("names_at_once", [1, 1000])
-async def test_calls_that_need_root(empty, monkeypatch, names_at_once):
+async def test_administrative_calls_are_refused_for_everyone_but_root(
+    empty, monkeypatch, names_at_once
+):
     monkeypatch.setattr(auth, "STEP", names_at_once)
     await empty.grant(EVERYTHING)
     refusals = {"": NO_LOGIN, "forged": INVALID, "user": DENIED}
@@ -248,13 +254,13 @@ async def test_calls_that_need_root(empty, monkeypatch, names_at_once):
         assert verdict(answer) not in refusals.values(), method
 
 
-async def test_times_need_some_readable_key(empty):
+async def test_the_times_rpc_needs_read_permission_on_at_least_one_key(empty):
     for granted, expected in [(write(**FROM), DENIED), (read(b"\0"), OK), (read(b"\xff"), OK)]:
         await empty.grant([granted])
         await expect(empty, "user", calls("Timeline", "Times", revisions=[1]), expected)
 
 
-async def test_a_quota_shows_to_its_users_and_its_use_to_readers_of_all_keys(empty):
+async def test_a_quota_is_listed_for_its_users_but_its_usage_only_for_readers_of_all_keys(empty):
     await empty.root("Quotas.Set", prefix=b"p/", max_keys=5)
     ends = (b"p/", LAST[b"p0"])
     for granted, hidden in [
@@ -277,7 +283,9 @@ async def test_a_quota_shows_to_its_users_and_its_use_to_readers_of_all_keys(emp
         ("Quotas.Delete", {"prefix": b"p/"}, DENIED),
     ],
 )
-async def test_a_write_behind_the_loss_of_its_permission(empty, method, fields, expected):
+async def test_a_write_queued_behind_the_revocation_of_its_role_is_refused(
+    empty, method, fields, expected
+):
     await empty.root("Auth.UserGrantRole", user="user", role="root")
     revoking = empty.start("root", "Auth.UserRevokeRole", name="user", role="root")
     await expect(empty, "user", [(method, fields)], expected)
@@ -286,7 +294,7 @@ async def test_a_write_behind_the_loss_of_its_permission(empty, method, fields, 
 
 @pytest.mark.parametrize("delay", ["read index", "length"])
 @pytest.mark.parametrize("call", [("KV.Range", FROM), in_branches("KV.Range", FROM)[0]])
-async def test_a_read_that_is_put_off_is_checked_again(member, delay, call):
+async def test_a_delayed_read_is_denied_if_its_permission_is_revoked_meanwhile(member, delay, call):
     await member.grant(EVERYTHING)
     if delay == "length":
         member.node.applier.store.step = 1
@@ -298,7 +306,7 @@ async def test_a_read_that_is_put_off_is_checked_again(member, delay, call):
     assert verdict(await answer) == DENIED
 
 
-async def test_a_stream_gets_new_watches_without_its_token_until_the_user_changes(empty):
+async def test_a_watch_stream_accepts_new_watches_after_token_expiry_until_its_user_changes(empty):
     await empty.grant(EVERYTHING)
     answers = asyncio.Queue()
     stream = empty.services.stream(WATCH.path, empty.metadata["user"], answers.put_nowait)
@@ -327,7 +335,7 @@ async def test_a_long_read_ends_when_permissions_change(member, method):
 
 @pytest.mark.parametrize("leads", [True, False])
 @pytest.mark.parametrize(("granted", "expected"), [([], DENIED), ([write(**KEY)], OK)])
-async def test_renewing_a_lease_that_is_not_applied_yet(
+async def test_a_renewal_of_an_unapplied_lease_checks_permissions_after_catching_up(
     empty, monkeypatch, leads, granted, expected
 ):
     async def catch_up():
@@ -342,7 +350,9 @@ async def test_renewing_a_lease_that_is_not_applied_yet(
         await expect(empty, "user", calls("Lease", "LeaseKeepAlive", ID=LEASE), expected)
 
 
-async def test_a_follower_that_lags_denies_no_renewal(member, monkeypatch):
+async def test_a_lagging_follower_catches_up_rather_than_deny_a_permitted_renewal(
+    member, monkeypatch
+):
     async def catch_up():
         for key in LEASED:
             member.node.applier.lessor.detach(LEASE, key)

@@ -71,7 +71,9 @@ def fill_disk(monkeypatch):
 
 
 @pytest.mark.parametrize("drops_history", [False, True])
-async def test_a_full_disk(tmp_path, fill_disk, monkeypatch, drops_history):
+async def test_a_full_disk_refuses_growing_writes_but_allows_deletes(
+    tmp_path, fill_disk, monkeypatch, drops_history
+):
     async with serving(tmp_path, drops_history, port=0, enable_v2=True) as member:
         fill_disk()
         await assert_refused(member, GROWING, Failure.NO_SPACE.text)
@@ -83,7 +85,9 @@ async def test_a_full_disk(tmp_path, fill_disk, monkeypatch, drops_history):
 
 
 @pytest.mark.parametrize("code", [errno.ENOSPC, errno.EDQUOT])
-async def test_a_disk_that_shows_room_and_gives_none(tmp_path, monkeypatch, code):
+async def test_writes_are_refused_if_the_disk_reports_free_space_but_allocation_fails(
+    tmp_path, monkeypatch, code
+):
     async with serving(tmp_path, drops_history=True) as member:
         monkeypatch.setattr("pykvd.cluster.space.reserve._fallocate", lambda: lambda *_: code)
         await assert_refused(member, GROWING, Failure.NO_SPACE.text)
@@ -99,7 +103,7 @@ async def test_a_write_beyond_the_quota_raises_the_alarm(tmp_path, drops_history
 
 
 @pytest.mark.parametrize("drops_history", [False, True])
-async def test_history_gives_way_only_if_it_may(tmp_path, drops_history):
+async def test_a_full_store_compacts_history_only_if_configured_to(tmp_path, drops_history):
     async with serving(tmp_path, drops_history, quota_backend_bytes=1 << 20) as member:
         for _ in range(15):
             answer = await member.start("", "KV.Put", key=b"k", value=bytes(100_000))
@@ -117,7 +121,7 @@ async def test_the_writes_that_wait_for_room_are_bounded(tmp_path, monkeypatch):
         assert member.node.store.revision == 2
 
 
-async def test_a_write_whose_client_leaves_while_it_waits_for_room(tmp_path):
+async def test_a_write_cancelled_while_waiting_for_space_is_not_applied(tmp_path):
     async with serving(tmp_path, drops_history=True) as member:
         request = rpc.PutRequest(key=b"left").SerializeToString()
         call = member.services.call(methods.PUT.path, request, {}, None, lambda _: None)
@@ -127,7 +131,7 @@ async def test_a_write_whose_client_leaves_while_it_waits_for_room(tmp_path):
         assert not (await member.root("KV.Range", key=b"left")).kvs
 
 
-async def test_an_audit_log_that_is_stalled(tmp_path, monkeypatch, caplog):
+async def test_writes_are_refused_while_their_audit_log_is_stalled(tmp_path, monkeypatch, caplog):
     caplog.set_level("INFO", "pykvd.audit")
     async with serving(tmp_path, port=0, enable_v2=True, audit_log="writes") as member:
         with monkeypatch.context() as patch:
@@ -138,7 +142,9 @@ async def test_an_audit_log_that_is_stalled(tmp_path, monkeypatch, caplog):
         assert member.node.store.revision == 2
 
 
-async def test_changes_of_auth_need_that_log_even_if_writes_do_not(tmp_path, monkeypatch, caplog):
+async def test_a_stalled_audit_log_blocks_auth_changes_even_if_puts_are_not_audited(
+    tmp_path, monkeypatch, caplog
+):
     caplog.set_level("INFO", "pykvd.audit")
     async with serving(tmp_path) as member:
         with monkeypatch.context() as patch:
@@ -148,7 +154,7 @@ async def test_changes_of_auth_need_that_log_even_if_writes_do_not(tmp_path, mon
         assert not (await member.root("Auth.RoleList")).roles
 
 
-async def test_data_that_are_corrupt(tmp_path):
+async def test_writes_to_keys_are_refused_during_a_corrupt_alarm(tmp_path):
     async with serving(tmp_path) as member:
         alarm = {"memberID": member.node.local.member_id, "alarm": "CORRUPT"}
         await member.root("Maintenance.Alarm", action="ACTIVATE", **alarm)
@@ -158,7 +164,7 @@ async def test_data_that_are_corrupt(tmp_path):
         assert member.node.raft.status().last_index == before
 
 
-async def test_the_spare_room_of_a_full_store_has_a_bound(tmp_path):
+async def test_a_full_store_accepts_spare_room_writes_only_up_to_a_size_limit(tmp_path):
     async with serving(tmp_path, quota_backend_bytes=1) as member:
         for size, expected in ((owner.SPARE_MIN, Failure.NO_SPACE.text), (1000, OK)):
             request = rpc.TxnRequest(success=[{"request_put": {"key": b"k", "value": bytes(size)}}])
@@ -166,7 +172,7 @@ async def test_the_spare_room_of_a_full_store_has_a_bound(tmp_path):
             assert verdict(answer) == expected
 
 
-async def test_using_the_spare_room_does_not_move_its_bound(tmp_path):
+async def test_writes_into_the_spare_room_do_not_raise_its_limit(tmp_path):
     put = {"key": b"k", "value": bytes(owner.SPARE_MIN * 2 // 5)}
     request = rpc.TxnRequest(success=[{"request_put": put}])
     async with serving(tmp_path, quota_backend_bytes=1) as member:

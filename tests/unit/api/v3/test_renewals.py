@@ -57,7 +57,7 @@ async def test_the_leader_checks_each_renewal_of_a_batch(follower):
     assert follower.leader.node.applier.lessor.renewed == 1
 
 
-async def test_a_batch_is_bounded(follower):
+async def test_too_many_renewals_for_one_request_are_split_into_batches(follower):
     assert set(await follower.renew(*[OWN] * (CALLS_AT_ONCE + 1))) == {TTL}
     assert follower.sizes == [CALLS_AT_ONCE, 1]
 
@@ -70,7 +70,7 @@ async def test_a_follower_that_has_missed_a_change_of_auth_renews_nothing(follow
     assert await follower.renew(UNKNOWN) == [None]
 
 
-async def test_a_leader_that_has_not_applied_a_commit_checks_no_permission(follower):
+async def test_a_leader_with_unapplied_commits_renews_no_lease_of_a_batch(follower):
     node = follower.leader.node
     node.writes.applying.block()
     put = follower.leader.start("root", "KV.Put", key=b"secret", lease=OWN)
@@ -82,17 +82,17 @@ async def test_a_leader_that_has_not_applied_a_commit_checks_no_permission(follo
     assert renewed == [None]
 
 
-async def test_a_recorded_time_has_to_leave_the_log_first(follower):
+async def test_a_lease_with_a_ttl_checkpoint_is_not_renewed_in_a_batch(follower):
     follower.leader.node.applier.lessor.checkpoint(OWN, 5, asyncio.get_running_loop().time())
     assert await follower.renew(OWN) == [None]
 
 
-async def test_an_older_leader_is_asked_for_each_renewal(follower):
+async def test_renewals_fall_back_to_single_requests_if_the_leader_lacks_batching(follower):
     follower.error = RpcError(Code.UNIMPLEMENTED, "pykvd: unknown peer call")
     assert await follower.renew(OWN, OWN) == [None, None]
 
 
-async def test_no_request_outlives_the_member(follower):
+async def test_stopping_the_member_ends_its_pending_renewal_requests(follower):
     follower.link.clear()
     renewed = follower.renew(OWN)
     await turn()

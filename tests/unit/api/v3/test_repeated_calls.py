@@ -17,7 +17,9 @@ async def member(tmp_path):
         yield made
 
 
-async def test_a_promotion_whose_answer_was_lost(member, monkeypatch):
+async def test_a_promotion_whose_response_was_lost_succeeds_on_the_internal_retry(
+    member, monkeypatch
+):
     members = member.node.local.membership.members
     monkeypatch.setitem(members, 7, Member(7, "", (), is_learner=True))
 
@@ -32,7 +34,7 @@ async def test_a_promotion_whose_answer_was_lost(member, monkeypatch):
         assert verdict(await member.start("root", "Cluster.MemberPromote", ID=7)) == expected
 
 
-async def test_a_renewal_at_a_leader_that_steps_down(member):
+async def test_a_renewal_succeeds_although_the_leader_steps_down_meanwhile(member):
     member.node.applier.lessor.leases[1].recording += 1  # so the renewal needs the log
     answer = member.start("root", "Lease.LeaseKeepAlive", ID=1)
     while not member.node.writes.proposals.queued:
@@ -42,7 +44,9 @@ async def test_a_renewal_at_a_leader_that_steps_down(member):
     assert verdict(await answer) == OK
 
 
-async def test_a_follower_checks_a_renewal_against_keys_that_it_has_to_apply(member, monkeypatch):
+async def test_a_follower_catches_up_before_checking_permissions_for_a_leases_keys(
+    member, monkeypatch
+):
     async def catch_up():
         member.node.applier.lessor.attach(1, b"of another user")
 

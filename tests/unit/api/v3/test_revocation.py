@@ -33,7 +33,7 @@ async def member(tmp_path):
 
 
 @pytest.mark.parametrize("keys", [[b"lost"], [b"lost", b"kept"]])
-async def test_gos_client_hears_of_the_loss_of_its_last_watch_by_the_streams_end(member, keys):
+async def test_go_client_learns_of_its_last_revoked_watch_by_the_end_of_the_stream(member, keys):
     member.metadata["user"]["user-agent"] = "grpc-go/1.70.0"
     stream = Stream(member)
     for key in keys:
@@ -47,7 +47,7 @@ async def test_gos_client_hears_of_the_loss_of_its_last_watch_by_the_streams_end
 
 
 @pytest.mark.parametrize("state", ["synced", "behind", "future"])
-async def test_a_put_in_the_entry_of_the_revocation(member, state):
+async def test_a_watch_gets_no_event_for_a_put_in_the_same_entry_as_its_revocation(member, state):
     stream = Stream(member)
     await stream.watch(key=b"kept")
     await stream.watch(key=b"lost", start_revision=3 if state == "future" else 0)
@@ -82,7 +82,7 @@ async def test_a_put_in_the_entry_of_the_revocation(member, state):
 
 @pytest.mark.parametrize("end", [b"e", b"\0"])
 @pytest.mark.parametrize("lost", [b"b", b"c", b"d"])
-async def test_a_watch_ends_with_any_part_of_its_range(member, lost, end):
+async def test_a_watch_is_cancelled_when_any_part_of_its_range_is_revoked(member, lost, end):
     parts = {b"b": b"c", b"c": b"d", b"d": end}
     await member.grant([(READ, *each) for each in parts.items()] + [(WRITE, b"b", end)])
     stream, whole = Stream(member), {"key": b"b", "range_end": end}
@@ -103,7 +103,7 @@ async def test_a_watch_ends_with_any_part_of_its_range(member, lost, end):
     assert verdict(await stream.response()) == DENIED
 
 
-async def test_a_watch_from_the_past_ends_before_its_history(member):
+async def test_a_revoked_watch_from_an_old_revision_gets_none_of_its_history(member):
     await member.root("KV.Put", key=b"lost")
     stream = Stream(member)
     await stream.watch(key=b"lost", start_revision=1)
@@ -113,7 +113,7 @@ async def test_a_watch_from_the_past_ends_before_its_history(member):
     assert stream.heard.empty()
 
 
-async def test_many_watches_are_silent_at_once_and_cancelled_in_steps(member):
+async def test_many_revoked_watches_stop_at_once_and_are_cancelled_in_batches(member):
     stream, count = Stream(member), 2 * watch.TOGETHER + 1
     for _ in range(count):
         await stream.watch(key=b"lost")
@@ -151,7 +151,9 @@ async def test_an_allowed_watch_outlasts_its_token_and_other_changes(member):
         ("RoleAdd", {"name": "unrelated"}, OK),
     ],
 )
-async def test_a_download(member, method, change, fields, reason):
+async def test_a_running_download_ends_when_its_user_loses_permission(
+    member, method, change, fields, reason
+):
     await member.root("Auth.UserGrantRole", user="user", role="root")
     for key in range(4):
         await member.root("KV.Put", key=b"%d" % key, value=bytes(maintenance.SNAPSHOT_READ))
@@ -168,14 +170,16 @@ async def test_a_download(member, method, change, fields, reason):
     assert verdict(last) == (OLD if method == "KV.RangeStream" and reason != OK else reason)
 
 
-async def test_a_sample_of_the_load(member):
+async def test_a_top_call_is_denied_if_root_is_revoked_while_it_samples(member):
     await member.root("Auth.UserGrantRole", user="user", role="root")
     answer = member.start("user", "Overview.Top", milliseconds=1)
     member.node.applier.auth.revoke_role("user", "root")
     assert verdict(await answer) == DENIED
 
 
-async def test_a_lease_for_a_user_that_is_not_applied_yet(member, monkeypatch):
+async def test_a_lease_grant_succeeds_for_a_user_that_the_member_has_yet_to_apply(
+    member, monkeypatch
+):
     auth = member.node.applier.auth
 
     async def catch_up():
@@ -187,7 +191,7 @@ async def test_a_lease_for_a_user_that_is_not_applied_yet(member, monkeypatch):
 
 
 @pytest.mark.parametrize("new", [{"password": "new"}, {"hashedPassword": "aGFzaA=="}])
-async def test_a_user_without_a_password_is_refused_one(member, new):
+async def test_setting_a_password_for_a_no_password_user_is_refused(member, new):
     await member.root("Auth.UserAdd", name="app", options={"no_password": True})
     before = await member.root("Auth.AuthStatus")
     for caller, text in {"root": "by certificate only", "user": DENIED}.items():

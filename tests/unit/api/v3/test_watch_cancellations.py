@@ -30,7 +30,7 @@ def counts(member):
     return {why.value: n for why, n in member.node.hub.cancellations.counts.items() if n}
 
 
-async def test_single_watches(member, lines):
+async def test_each_cancelled_watch_is_counted_and_logged_with_its_reason(member, lines):
     for _ in range(3):
         await member.root("KV.Put", key=b"a")
     await member.root("KV.Compact", revision=4)
@@ -60,7 +60,7 @@ async def test_single_watches(member, lines):
 
 
 @pytest.mark.parametrize("reason", ["stream_closed", "auth", "corrupt"])
-async def test_whole_streams(member, reason):
+async def test_an_ended_stream_counts_each_of_its_watches_under_its_reason(member, reason):
     stream = Stream(member)
     for key in (b"a", b"b"):
         await stream.watch(key=key)
@@ -74,7 +74,7 @@ async def test_whole_streams(member, reason):
     assert counts(member) == {reason: 2}
 
 
-def test_a_flood_hides_no_other_reason_and_no_later_line(lines, monkeypatch):
+def test_a_flood_of_cancellations_hides_no_other_reason_or_later_log_line(lines, monkeypatch):
     noted = Cancellations()
     for period in (1, 2):
         now = period * cancellations.PERIOD_S

@@ -22,6 +22,8 @@ DENO = {"user-agent": "Deno/2.8.0", "accept-language": "*"}
         (DENO | {"accept-encoding": "identity", "range": "bytes=0-"}, True),
     ],
 )
-def test_a_read_under_another_name(method, headers, is_refused):
+def test_a_foreign_host_name_is_refused_for_browsers_but_not_for_programs(
+    method, headers, is_refused
+):
     head = SimpleNamespace(method=method, headers=headers | {"host": "other.test"})
     assert (Hosts().refusal(head) is not None) == is_refused

@@ -79,14 +79,14 @@ def test_any_division_of_the_bytes_gives_the_same_requests(
     assert simple(*chunks) == by_h11(data)
 
 
-def test_a_head_that_was_seen_before_is_read_alike() -> None:
+def test_a_repeated_request_head_is_reused_from_the_cache_with_its_own_body() -> None:
     request = b"POST /again HTTP/1.1\r\nHost: h\r\nContent-Length: 3\r\n\r\nabc"
     first, second = parse(request, request.replace(b"abc", b"xyz"))
     assert first[0] is second[0]
     assert (first[1], second[1]) == (b"abc", b"xyz")
 
 
-def test_the_length_of_a_known_head_may_differ() -> None:
+def test_a_cached_head_is_reused_for_different_content_lengths() -> None:
     request = b"POST /length HTTP/1.1\r\nHost: h\r\nContent-Length: %d\r\n\r\n"
     sent = [b"", b"abc", b"x" * 1234]
     found = parse(*[request % len(body) + body for body in sent])
@@ -95,21 +95,21 @@ def test_the_length_of_a_known_head_may_differ() -> None:
 
 
 @pytest.mark.parametrize("length", [b"", b"+3", b"3 3", b"0x3", b"-3", b"3\r\nContent-Length: 4"])
-def test_a_length_that_is_none_is_refused_although_the_head_is_known(length: bytes) -> None:
+def test_an_invalid_content_length_is_refused_even_if_the_head_is_cached(length: bytes) -> None:
     request = b"POST /odd HTTP/1.1\r\nHost: h\r\nContent-Length: %b\r\n\r\nabc"
     assert parse(request % b"3")
     with pytest.raises(BadRequestError):
         parse(request % length)
 
 
-def test_a_second_length_in_an_unusual_spelling_is_seen() -> None:
+def test_a_conflicting_second_content_length_in_upper_case_is_refused() -> None:
     head = b"POST /two HTTP/1.1\r\nHost: h\r\nContent-Length: %d\r\nCONTENT-LENGTH: 3\r\n\r\nabc"
     assert parse(head % 3)
     with pytest.raises(BadRequestError):
         parse(head % 2)
 
 
-def test_the_tail_of_one_head_is_never_taken_for_another_head() -> None:
+def test_the_tail_of_one_head_is_never_taken_for_another_cached_head() -> None:
     """What stands in a header of one client must not decide how another's request is read."""
     victim = b"GET /victim HTTP/1.1\r\nHost: h\r\n\r\n"
     assert len(parse(b"GET /victim HTTP/1.1\r\nAuthorization: x", victim)) == 1
@@ -140,13 +140,15 @@ def test_paths_are_decoded_and_absolute_targets_are_cut() -> None:
         ("1.0", "Keep-Alive", True),
     ],
 )
-def test_keep_alive(version: str, connection: str, keep_alive: bool) -> None:
+def test_keep_alive_follows_the_http_version_and_connection_header(
+    version: str, connection: str, keep_alive: bool
+) -> None:
     line = f"Connection: {connection}\r\n" if connection else ""
     ((head, _),) = parse(f"GET / HTTP/{version}\r\nHost: h\r\n{line}\r\n".encode())
     assert head.keep_alive is keep_alive
 
 
-def test_a_client_that_waits_for_100_is_told_once() -> None:
+def test_a_client_that_expects_100_continue_gets_it_only_once() -> None:
     parser = RequestParser(LIMITS)
     head = b"POST /e HTTP/1.1\r\nHost: h\r\nExpect: 100-continue\r\nContent-Length: 4\r\n\r\n"
     for _ in range(2):  # the second time the head is known
@@ -189,7 +191,7 @@ def test_a_client_that_waits_for_100_is_told_once() -> None:
         (b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03", 400),
     ],
 )
-def test_what_is_no_request(data: bytes, status: int) -> None:
+def test_invalid_requests_are_refused_with_the_right_status(data: bytes, status: int) -> None:
     with pytest.raises(BadRequestError) as caught:
         parse(data)
     assert caught.value.status == status
@@ -204,14 +206,14 @@ def test_noise_is_refused_or_awaits_more(data: bytes) -> None:
     assert found == []
 
 
-def test_a_known_head_keeps_to_the_limits_of_its_server() -> None:
+def test_a_cached_head_still_obeys_the_body_limit_of_each_server() -> None:
     request = b"POST /big HTTP/1.1\r\nHost: h\r\nContent-Length: 1500\r\n\r\n" + b"x" * 1500
     assert parse(request)
     with pytest.raises(BadRequestError):
         parse(request, limits=HttpLimits(max_body_bytes=100))
 
 
-def test_requests_sent_ahead_are_not_copied_for_each_one_that_is_taken() -> None:
+def test_pipelined_requests_are_parsed_without_copying_the_buffer_each_time() -> None:
     parser = RequestParser(LIMITS)
     parser.feed(b"GET /ahead HTTP/1.1\r\nHost: h\r\n\r\n" * 30_000)
     assert parser.next()

@@ -33,7 +33,9 @@ def dns(monkeypatch):
 
 
 @pytest.mark.parametrize("then", ["127.0.0.78", socket.EAI_NONAME])
-async def test_a_name_outlasts_a_failure_of_dns_but_not_its_move_or_deletion(dns, then):
+async def test_a_peer_name_stays_valid_during_a_dns_outage_but_not_after_a_move_or_deletion(
+    dns, then
+):
     for dns.answer in (ADDRESS, socket.EAI_AGAIN):
         await check_names([dns.name], ADDRESS)
     dns.answer = then
@@ -42,13 +44,13 @@ async def test_a_name_outlasts_a_failure_of_dns_but_not_its_move_or_deletion(dns
 
 
 @pytest.mark.usefixtures("dns")
-async def test_a_wildcard_needs_the_name_of_the_address():
+async def test_a_wildcard_name_must_match_the_reverse_lookup_of_the_address():
     await check_names(["*.other.test"], ADDRESS)
     with pytest.raises(TlsError, match="does not match any of DNSNames"):
         await check_names(["*.her.test"], ADDRESS)
 
 
-async def test_a_name_that_dns_has_never_given(dns):
+async def test_a_name_that_never_resolved_is_refused_during_a_dns_outage(dns):
     dns.answer = socket.EAI_AGAIN
     with pytest.raises(TlsError, match=f"lookup {dns.name}: no answer from DNS"):
         await check_names([dns.name], ADDRESS)

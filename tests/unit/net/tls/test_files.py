@@ -57,7 +57,9 @@ def test_missing_files_are_named(ca: CertificateAuthority, pair: Pair) -> None:
         serve(ca.directory, pair.key)
 
 
-def test_wrong_files_are_told_apart(ca: CertificateAuthority, pair: Pair, tmp_path: Path) -> None:
+def test_each_kind_of_wrong_tls_file_gets_its_own_error_text(
+    ca: CertificateAuthority, pair: Pair, tmp_path: Path
+) -> None:
     other = ca.issue("other")
     locked = tmp_path / "locked.key"
     locked.write_bytes(
@@ -79,7 +81,7 @@ def test_wrong_files_are_told_apart(ca: CertificateAuthority, pair: Pair, tmp_pa
         serve(pair.cert, pair.key, trusted_ca_file=str(pair.key))
 
 
-def test_swapped_files_and_der_are_named_after_the_text_of_etcd(
+def test_errors_for_swapped_or_der_files_add_the_cause_to_etcds_text(
     ca: CertificateAuthority, pair: Pair
 ) -> None:
     der = ca.issue("der").cert
@@ -98,7 +100,7 @@ def test_swapped_files_and_der_are_named_after_the_text_of_etcd(
         serve(pair.cert, pair.key, trusted_ca_file=str(der))
 
 
-def test_cipher_suites() -> None:
+def test_go_cipher_suite_names_map_to_openssl_and_unknown_names_are_refused() -> None:
     assert openssl_names(["TLS_RSA_WITH_AES_128_GCM_SHA256", *TLS13]) == ["AES128-GCM-SHA256"]
     for name in ("", "AES128-GCM-SHA256", "TLS_NO"):
         with pytest.raises(TlsError, match=f'unexpected TLS cipher suite "{name}"'):
@@ -113,12 +115,12 @@ def test_every_modern_suite_is_known_to_openssl(pair: Pair) -> None:
             assert OPENSSL[name] in chosen
 
 
-def test_suites_of_tls13_alone_leave_only_that_version(pair: Pair) -> None:
+def test_only_tls13_cipher_suites_raise_the_minimum_version_to_tls13(pair: Pair) -> None:
     context = serve(pair.cert, pair.key, cipher_suites=tuple(TLS13)).context()
     assert context.minimum_version.name == "TLSv1_3"
 
 
-def test_what_has_not_changed_is_not_read_again(pair: Pair) -> None:
+def test_unchanged_tls_files_are_not_read_again(pair: Pair) -> None:
     server = serve(pair.cert, pair.key)
     assert server.context() is server.context()
     os.utime(pair.cert)
@@ -126,13 +128,13 @@ def test_what_has_not_changed_is_not_read_again(pair: Pair) -> None:
     assert context is server.context()
 
 
-def test_a_dialler_without_files_reads_nothing_before_it_dials() -> None:
+def test_a_client_without_tls_files_still_verifies_certificate_and_host_name() -> None:
     client = TlsClient(TlsSettings())
     assert client.context().verify_mode.name == "CERT_REQUIRED"
     assert client.context().check_hostname
 
 
-def test_forbidding_files_fail_until_they_can_be_read(tmp_path: Path) -> None:
+def test_a_fail_closed_file_raises_until_it_can_be_read_again(tmp_path: Path) -> None:
     path = tmp_path / "file"
     path.write_bytes(b"1")
     value = Reloaded((str(path),), lambda: read_bytes(str(path)), keep_last_good=False)
@@ -189,7 +191,7 @@ def originals(ca: CertificateAuthority, pair: Pair) -> dict[str, bytes]:
 @quick
 @given(data=st.data())
 @pytest.mark.parametrize("which", ["cert_file", "key_file", "trusted_ca_file", "crl_file"])
-def test_damaged_files_raise_nothing_but_our_error(
+def test_damaged_tls_files_raise_only_tls_error(
     data: st.DataObject, which: str, originals: dict[str, bytes]
 ) -> None:
     with TemporaryDirectory() as directory:
@@ -207,7 +209,7 @@ def test_damaged_files_raise_nothing_but_our_error(
 
 @quick
 @given(data=st.data())
-def test_damaged_encodings_raise_nothing_but_our_error(
+def test_damaged_certificate_and_crl_encodings_raise_only_tls_error(
     data: st.DataObject, originals: dict[str, bytes]
 ) -> None:
     with contextlib.suppress(TlsError):

@@ -131,7 +131,7 @@ quick = model_settings(max_examples=50, suppress_health_check=[HealthCheck.funct
 
 @quick
 @given(sizes=messages, pieces=st.lists(st.integers(1, 20_000), min_size=1, max_size=8))
-def test_all_that_has_come_is_handed_on_at_once(
+def test_all_received_records_are_delivered_at_once_however_they_are_split(
     contexts: Contexts, sizes: list[int], pieces: list[int]
 ) -> None:
     pipe = Pipe(contexts)
@@ -153,7 +153,9 @@ def test_all_that_has_come_is_handed_on_at_once(
 
 @quick
 @given(sizes=messages)
-def test_all_that_is_written_leaves_at_once(contexts: Contexts, sizes: list[int]) -> None:
+def test_written_data_is_encrypted_and_passed_to_the_socket_at_once(
+    contexts: Contexts, sizes: list[int]
+) -> None:
     pipe = Pipe(contexts)
     for size in sizes:
         pipe.layer.write(bytes(size))
@@ -161,7 +163,7 @@ def test_all_that_is_written_leaves_at_once(contexts: Contexts, sizes: list[int]
         assert b"".join(pipe.read()) == bytes(size)
 
 
-def test_a_goodbye_is_told_and_answered(contexts: Contexts) -> None:
+def test_a_close_notify_reaches_the_protocol_and_is_answered(contexts: Contexts) -> None:
     pipe = Pipe(contexts)
     with contextlib.suppress(ssl.SSLWantReadError):
         pipe.client.unwrap()
@@ -172,7 +174,9 @@ def test_a_goodbye_is_told_and_answered(contexts: Contexts) -> None:
     pipe.client.unwrap()  # raises unless our close_notify has come
 
 
-def test_half_closing_still_reads_nothing_and_says_so(contexts: Contexts) -> None:
+def test_write_eof_sends_close_notify_keeps_the_socket_open_and_drops_later_writes(
+    contexts: Contexts,
+) -> None:
     pipe = Pipe(contexts)
     pipe.layer.write_eof()
     assert pipe.wire.ended

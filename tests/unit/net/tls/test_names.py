@@ -33,33 +33,33 @@ CERTIFICATE = PeerCertificate(
         ("", False),
     ],
 )
-def test_hosts(host: str, valid: bool) -> None:
+def test_a_certificate_is_valid_only_for_hosts_that_match_its_names(host: str, valid: bool) -> None:
     assert CERTIFICATE.is_valid_for(host) is valid
 
 
 @pytest.mark.parametrize("name", ["*", "*.", "*.*", "a*.example.com", "", "."])
-def test_odd_patterns_match_nothing_that_they_should_not(name: str) -> None:
+def test_malformed_name_patterns_match_no_host(name: str) -> None:
     certificate = PeerCertificate(dns_names=(name,))
     for host in ("example.com", "ab.example.com", "a.b", "", "."):
         assert not certificate.is_valid_for(host)
 
 
 @given(st.text(max_size=30), st.text(max_size=30))
-def test_any_text_is_only_valid_for_itself(name: str, host: str) -> None:
+def test_a_name_without_a_wildcard_matches_only_itself(name: str, host: str) -> None:
     if "*" not in name and PeerCertificate(dns_names=(name,)).is_valid_for(host):
         assert name.lower().removesuffix(".") == host.lower().removesuffix(".")
 
 
-def test_addresses_that_need_no_look_up() -> None:
+def test_a_listed_ip_address_or_a_certificate_without_names_needs_no_dns_lookup() -> None:
     assert names_to_look_up(CERTIFICATE, "10.0.0.1") == ()
     assert names_to_look_up(PeerCertificate("name"), "10.9.9.9") == ()
 
 
-def test_addresses_that_only_dns_can_explain() -> None:
+def test_an_unlisted_ip_address_requires_looking_up_the_dns_names() -> None:
     assert names_to_look_up(CERTIFICATE, "10.9.9.9") == CERTIFICATE.dns_names
 
 
-def test_addresses_that_nothing_can_explain() -> None:
+def test_an_unlisted_ip_address_is_refused_if_the_certificate_has_no_dns_names() -> None:
     with pytest.raises(TlsError, match=r"valid for 10\.0\.0\.1, not 10\.9\.9\.9"):
         names_to_look_up(PeerCertificate(ip_addresses=("10.0.0.1",)), "10.9.9.9")
 
@@ -79,5 +79,5 @@ def test_addresses_that_nothing_can_explain() -> None:
         ("10.0.0.1", "10.0.0.1", False),
     ],
 )
-def test_the_answers_of_go(name: str, host: str, valid: bool) -> None:
+def test_host_name_matching_gives_the_same_results_as_go(name: str, host: str, valid: bool) -> None:
     assert PeerCertificate(dns_names=(name,)).is_valid_for(host) is valid

@@ -29,7 +29,7 @@ CLIENT_URL = (
 )
 
 
-def test_what_is_made(tmp_path: Path) -> None:
+def test_a_generated_pair_has_the_expected_fields_and_private_file_modes(tmp_path: Path) -> None:
     pair = self_signed(tmp_path / "data" / "client", ["10.0.0.1", "localhost", "10.0.0.1"], 3)
     certificate = x509.load_pem_x509_certificate((tmp_path / "data/client/cert.pem").read_bytes())
     assert certificate.subject.rfc4514_string() == certificate.issuer.rfc4514_string() == "O=etcd"
@@ -49,7 +49,7 @@ def test_what_is_made(tmp_path: Path) -> None:
     assert pair.key.endswith("/data/client/key.pem")
 
 
-def test_what_is_there_is_used_again(tmp_path: Path) -> None:
+def test_an_existing_pair_is_reused_unless_its_key_is_missing(tmp_path: Path) -> None:
     pair = self_signed(tmp_path, ["localhost"], 1)
     before = (tmp_path / "cert.pem").read_bytes()
     assert self_signed(tmp_path, ["other"], 2) == pair
@@ -59,7 +59,7 @@ def test_what_is_there_is_used_again(tmp_path: Path) -> None:
     assert (tmp_path / "cert.pem").read_bytes() != before
 
 
-def test_what_cannot_be_made(tmp_path: Path) -> None:
+def test_an_invalid_validity_or_directory_raises_tls_error(tmp_path: Path) -> None:
     with pytest.raises(TlsError, match="selfSignedCertValidity is invalid,it should be greater"):
         self_signed(tmp_path, [], 0)
     with pytest.raises(TlsError, match="cannot generate cert"):
@@ -69,7 +69,9 @@ def test_what_cannot_be_made(tmp_path: Path) -> None:
         self_signed(tmp_path / "file" / "client", [], 1)
 
 
-def test_options(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+def test_auto_tls_options_generate_certificates_and_ignored_options_are_logged(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
     caplog.set_level("INFO", "pykvd.tls")
     secure = parse_urls("https://127.0.0.1:1")
     config = Config(
@@ -105,7 +107,7 @@ def test_options(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
 
 
 @pytest.mark.parametrize("verifies", [False, True])
-def test_rules_that_do_not_apply_are_told(
+def test_client_certificate_rules_without_verification_log_a_warning(
     tmp_path: Path, caplog: pytest.LogCaptureFixture, verifies: bool
 ) -> None:
     ca = CertificateAuthority(tmp_path)
@@ -142,7 +144,9 @@ def test_rules_that_do_not_apply_are_told(
         ),
     ],
 )
-def test_urls_that_need_a_certificate(options: dict[str, object], text: str) -> None:
+def test_https_urls_without_a_certificate_are_refused(
+    options: dict[str, object], text: str
+) -> None:
     with pytest.raises(TlsError) as caught:
         member_tls(Config(**options))  # type: ignore[arg-type]
     assert str(caught.value) == text
@@ -177,7 +181,9 @@ def assert_is_a_fresh_pair(directory: Path) -> None:
 
 @pytest.mark.parametrize("side", ["client", "peer"])
 @pytest.mark.parametrize("left", [-DAY, timedelta(seconds=CERTIFICATE_WARNING_S + 3600)])
-def test_a_start_replaces_a_generated_pair_at_its_end(tmp_path, side, left) -> None:
+def test_a_start_replaces_a_generated_pair_that_is_expired_or_about_to_expire(
+    tmp_path, side, left
+) -> None:
     directory = tmp_path / "fixtures" / side
     directory.mkdir(parents=True)
     write_generated_pair(directory, left)

@@ -10,7 +10,7 @@ def acks(peer: Peer) -> list[bytes]:
     return [each.payload for each in peer.frames if each.kind == frames.PING]
 
 
-def test_after_little_data_the_answer_waits_for_half_a_minute() -> None:
+def test_after_little_data_the_ping_ack_is_delayed_for_thirty_seconds() -> None:
     peer = Peer()
     peer.call(message=b"small")
     peer.send(frames.window_update_frame(0, 10), frames.ping_frame(GO))
@@ -22,7 +22,7 @@ def test_after_little_data_the_answer_waits_for_half_a_minute() -> None:
     assert acks(peer) == [GO]
 
 
-def test_much_data_is_followed_by_the_answer() -> None:
+def test_a_delayed_ping_ack_is_sent_once_enough_data_has_been_sent() -> None:
     peer = Peer()
     peer.send(frames.ping_frame(GO))
     for _ in range(3):
@@ -32,7 +32,7 @@ def test_much_data_is_followed_by_the_answer() -> None:
     assert acks(peer) == [GO]
 
 
-def test_after_much_data_the_answer_comes_at_once() -> None:
+def test_after_much_data_a_bandwidth_ping_is_acknowledged_at_once() -> None:
     peer = Peer()
     for _ in range(3):
         peer.call(message=bytes(12_000))

@@ -42,7 +42,7 @@ def test_reply_made_later_wakes_the_driver_once_for_many_calls() -> None:
 
 
 @pytest.mark.parametrize("others", [0, 1])
-def test_a_later_reply_is_sent_at_once_if_no_other_can_join_it(others: int) -> None:
+def test_a_deferred_reply_is_flushed_at_once_if_no_other_call_is_open(others: int) -> None:
     peer = Peer()
     peer.connection.send_now = peer.collect
     stream_id, *_ = (peer.call(LATER) for _ in range(1 + others))
@@ -50,7 +50,7 @@ def test_a_later_reply_is_sent_at_once_if_no_other_can_join_it(others: int) -> N
     assert (bool(peer.of(stream_id)), peer.wakes) == (not others, others)
 
 
-def test_first_outcome_wins() -> None:
+def test_only_the_first_reply_or_failure_of_a_call_is_sent() -> None:
     peer = Peer()
     stream_id = peer.call(LATER)
     (call,) = peer.calls
@@ -101,7 +101,7 @@ def test_unknown_path_is_unimplemented(path: str, text: str) -> None:
     assert peer.status(stream_id) == (Code.UNIMPLEMENTED, text)
 
 
-def test_bytes_that_are_no_text_come_back_too() -> None:
+def test_non_utf8_bytes_of_an_unknown_path_are_percent_encoded_in_the_error() -> None:
     peer = Peer()
     path = b"/test.Test/\xff%"
     fields = [(b":method", b"POST"), (b":scheme", b"http"), (b":path", path)]
@@ -226,7 +226,7 @@ def test_gzip_request_is_inflated_and_answered_in_gzip(timed: bool) -> None:
 
 
 @pytest.mark.parametrize("message", [b"", bytes(grpc.MAX_COMPRESSED_BYTES + 1)])
-def test_nothing_and_what_takes_long_is_not_compressed(message: bytes) -> None:
+def test_empty_and_very_large_responses_are_not_compressed(message: bytes) -> None:
     peer = Peer()
     stream_id, head = peer.start_call(extra=GZIP)
     peer.send(head, data_frame(stream_id, packed(message), end_stream=True))
@@ -256,7 +256,7 @@ def test_compressed_flag_without_encoding_is_an_internal_error() -> None:
     assert peer.status(stream_id)[0] == Code.INTERNAL
 
 
-def test_unknown_encoding_is_unimplemented_and_names_ours() -> None:
+def test_unknown_encoding_is_unimplemented_and_lists_the_supported_encodings() -> None:
     peer = Peer()
     stream_id = peer.call(extra=[("grpc-encoding", "snappy")])
     assert peer.status(stream_id) == (
@@ -323,7 +323,9 @@ def test_a_deadline_of_a_few_milliseconds_is_kept() -> None:
 
 @pytest.mark.parametrize("timeout", ["0S", "1n", "999n"])
 @pytest.mark.parametrize("path", [ECHO, LATER, CHAT])
-def test_a_call_out_of_time_from_the_start_never_begins(path: str, timeout: str) -> None:
+def test_a_call_whose_timeout_has_already_passed_never_reaches_its_handler(
+    path: str, timeout: str
+) -> None:
     peer = Peer()
     stream_id = peer.call(path, extra=[("grpc-timeout", timeout)])
     assert peer.status(stream_id) == (Code.DEADLINE_EXCEEDED, "context deadline exceeded")
@@ -331,13 +333,13 @@ def test_a_call_out_of_time_from_the_start_never_begins(path: str, timeout: str)
     assert not peer.recorders
 
 
-def test_answered_call_leaves_the_wheel() -> None:
+def test_a_finished_call_is_removed_from_the_deadline_wheel() -> None:
     peer = Peer()
     peer.call(extra=[("grpc-timeout", "5S")])
     assert all(not slot for slot in peer.deadlines._slots.values())
 
 
-def test_every_grpc_timeout_is_its_own() -> None:
+def test_calls_that_share_cached_headers_keep_their_own_grpc_timeout() -> None:
     """Blocks that insert `grpc-timeout` into the table share one head but not the timeout."""
     peer = Peer()
     for number in range(200):
@@ -402,7 +404,7 @@ def test_failing_on_done_callback_is_contained(caplog: pytest.LogCaptureFixture)
 # Large replies.
 
 
-def test_streams_with_large_replies_take_turns() -> None:
+def test_streams_with_large_replies_alternate_frame_by_frame() -> None:
     peer = Peer(unary={ECHO: lambda _, __: bytes(100_000)})
     peer.send(frames.settings_frame({frames.SETTINGS_INITIAL_WINDOW_SIZE: 1 << 20}))
     first, second = peer.call(), peer.call()
@@ -427,7 +429,7 @@ def test_new_calls_are_refused_while_too_much_is_queued() -> None:
     assert peer.status(third) == (0, "")
 
 
-def test_large_reply_does_not_leave_in_one_piece() -> None:
+def test_a_large_reply_is_written_in_bounded_pieces() -> None:
     peer = Peer(Limits(socket_buffer_bytes=50_000), unary={ECHO: lambda _, __: bytes(1_000_000)})
     peer.send(
         frames.settings_frame({frames.SETTINGS_INITIAL_WINDOW_SIZE: 1 << 24}),
@@ -483,7 +485,7 @@ def test_undefined_flags_and_padding_are_tolerated() -> None:
     assert peer.body(stream_id) == grpc.frame_message(b"abc")
 
 
-def test_a_method_may_have_an_answer_of_its_own_for_calls_out_of_time() -> None:
+def test_a_method_can_override_the_status_for_calls_that_time_out() -> None:
     """Clients repeat what a server calls out of time before they do: no answer for a write."""
     answer = Code.UNAVAILABLE, "etcdserver: request timed out"
     peer = Peer(overdue={LATER: answer})

@@ -5,7 +5,7 @@ import time
 from pykvd.net.transport.client_certificates import NAMES_MAX, ClientCertificates, expiries
 
 
-def test_only_connected_ones_count_for_ever():
+def test_a_connected_certificate_always_counts_but_a_disconnected_one_only_for_a_day():
     seen = ClientCertificates()
     seen.connected("service", 1)
     seen.connected("job", 2)()
@@ -13,7 +13,7 @@ def test_only_connected_ones_count_for_ever():
     assert expiries([seen], time.time() + 2 * 86400) == {"service": 1}
 
 
-def test_names_are_bounded():
+def test_the_number_of_remembered_client_names_is_bounded():
     seen = ClientCertificates()
     for number in range(NAMES_MAX + 5):
         seen.connected(str(number), 1)()

@@ -76,7 +76,7 @@ class Pair:
         return [event for event in self.events if isinstance(event, kind)]
 
 
-def test_a_call_and_its_answer() -> None:
+def test_a_unary_call_sends_its_request_and_receives_the_response() -> None:
     pair = Pair()
     call = pair.start(b"hello")
     (request,) = pair.received(h2.events.RequestReceived)
@@ -122,7 +122,7 @@ def test_large_messages_pass_the_windows(size: int) -> None:
     assert received == frame_message(b"m" * size)
 
 
-def test_a_reader_that_does_not_read_stops_the_server() -> None:
+def test_unread_messages_close_the_window_until_the_client_takes_them() -> None:
     pair = Pair()
     call = pair.start()
     pair.server.send_headers(call.stream_id, [(":status", "200")])
@@ -139,7 +139,7 @@ def test_a_reader_that_does_not_read_stops_the_server() -> None:
     assert pair.server.local_flow_control_window(call.stream_id) >= len(piece)
 
 
-def test_calls_the_server_did_not_look_at_are_refused() -> None:
+def test_calls_above_the_last_stream_id_of_a_goaway_count_as_refused() -> None:
     pair = Pair()
     first, second = pair.start(), pair.start()
     pair.client.receive(frames.goaway_frame(first.stream_id, 0, b"bye"))
@@ -161,14 +161,16 @@ def test_calls_the_server_did_not_look_at_are_refused() -> None:
         (0x77, Code.UNAVAILABLE, False),
     ],
 )
-def test_resets(reset: int, code: Code, refused: bool) -> None:
+def test_each_reset_code_maps_to_its_grpc_code_and_refused_flag(
+    reset: int, code: Code, refused: bool
+) -> None:
     pair = Pair()
     call = pair.start()
     pair.client.receive(frames.rst_stream_frame(call.stream_id, reset))
     assert (call.code, call.refused) == (code, refused)
 
 
-def test_a_lost_connection_ends_all_calls_in_doubt() -> None:
+def test_a_lost_connection_ends_calls_as_unavailable_but_not_as_refused() -> None:
     pair = Pair()
     call = pair.start()
     pair.client.close("gone")
@@ -216,7 +218,9 @@ def test_pings_are_answered() -> None:
         ),
     ],
 )
-def test_refusals_without_messages(fields: list[tuple[str, str]], status: tuple[int, str]) -> None:
+def test_a_trailers_only_response_ends_the_call_with_its_status(
+    fields: list[tuple[str, str]], status: tuple[int, str]
+) -> None:
     pair = Pair()
     call = pair.start()
     pair.server.send_headers(call.stream_id, fields, end_stream=True)
@@ -225,7 +229,7 @@ def test_refusals_without_messages(fields: list[tuple[str, str]], status: tuple[
     assert not call.accepted
 
 
-def test_another_http_status_with_a_body() -> None:
+def test_http_status_502_ends_the_call_as_unavailable_and_resets_the_stream() -> None:
     pair = Pair()
     call = pair.start()
     pair.server.send_headers(call.stream_id, [(":status", "502")])
@@ -234,7 +238,7 @@ def test_another_http_status_with_a_body() -> None:
     assert pair.received(h2.events.StreamReset)
 
 
-def test_the_caller_hears_that_the_server_accepts_and_answers() -> None:
+def test_the_listener_is_called_for_headers_each_message_and_the_end() -> None:
     pair = Pair()
     call = pair.start()
     heard: list[tuple[bool, int, int | None]] = []
@@ -244,7 +248,7 @@ def test_the_caller_hears_that_the_server_accepts_and_answers() -> None:
     assert heard == [(True, 0, None), (True, 1, None), (True, 2, None), (True, 2, 0)]
 
 
-def test_windows_hold_back_and_the_caller_hears_of_room() -> None:
+def test_full_windows_queue_data_and_the_listener_learns_when_congestion_ends() -> None:
     pair = Pair(limits=ClientLimits(stream_high_water=50_000, stream_low_water=10_000))
     call = pair.client.start(PATH, (), "")
     heard: list[bool] = []
@@ -262,7 +266,7 @@ def test_windows_hold_back_and_the_caller_hears_of_room() -> None:
     assert heard == [False]
 
 
-def test_a_full_socket_holds_back_too() -> None:
+def test_data_stays_queued_while_the_socket_is_full() -> None:
     pair = Pair()
     pair.client.set_writable(False)
     call = pair.start(b"abc")
@@ -275,7 +279,7 @@ def test_a_full_socket_holds_back_too() -> None:
     assert pair.received(h2.events.StreamEnded)
 
 
-def test_settings_change_open_windows() -> None:
+def test_a_new_initial_window_setting_applies_to_open_streams() -> None:
     pair = Pair()
     call = pair.client.start(PATH, (), "")
     pair.pump()
@@ -306,7 +310,7 @@ def test_calls_wait_while_the_server_admits_no_more() -> None:
     assert [call.code for call in (third, fourth)] == [0, 0]
 
 
-def test_a_raised_limit_admits_those_who_wait() -> None:
+def test_a_raised_stream_limit_opens_waiting_calls() -> None:
     pair = Pair(settings={frames.SETTINGS_MAX_CONCURRENT_STREAMS: 0})
     call = pair.start()
     assert not call.opened
@@ -349,7 +353,7 @@ def test_a_message_above_the_limit_ends_the_call() -> None:
     assert call.text == "unacceptable message of 101 bytes"
 
 
-def test_callers_may_end_other_calls_when_they_hear_of_an_end() -> None:
+def test_a_listener_may_cancel_other_calls_while_the_connection_closes() -> None:
     pair = Pair()
     first, second, third = pair.start(), pair.start(), pair.start()
     first.changed = lambda: pair.client.cancel(second)
@@ -389,7 +393,7 @@ HEADERS = frames.headers_frame(1, b"\x88", end_stream=False)
         ),
     ],
 )
-def test_broken_rules_end_the_connection(data: bytes, code: ErrorCode) -> None:
+def test_protocol_violations_end_the_connection_with_goaway(data: bytes, code: ErrorCode) -> None:
     pair = Pair()
     call = pair.start()
     pair.client.receive(data)
@@ -435,7 +439,7 @@ def test_headers_past_the_limit_end_one_call() -> None:
         b"\x15\x03\x01\x00\x02\x02\x46\x00\x00\x00",
     ],
 )
-def test_what_is_not_http2_ends_the_connection(data: bytes) -> None:
+def test_input_that_is_not_http2_ends_the_connection(data: bytes) -> None:
     pair = Pair(greet=False)
     pair.client.receive(data)
     assert pair.client.closed

@@ -18,7 +18,7 @@ from pykvd.net.transport import grpc
     ("value", "seconds"),
     [("1H", 3600), ("2M", 120), ("3S", 3), ("4m", 0.004), ("5u", 5e-6), ("6n", 6e-9), ("0n", 0)],
 )
-def test_timeout_units(value: str, seconds: float) -> None:
+def test_grpc_timeout_is_parsed_in_each_unit(value: str, seconds: float) -> None:
     assert grpc.parse_timeout(value) == pytest.approx(seconds)
 
 
@@ -44,7 +44,9 @@ def test_long_status_text_is_cut_between_characters() -> None:
 
 
 @given(st.binary(max_size=40), st.booleans())
-def test_binary_metadata_padded_or_not_and_in_lists(value: bytes, padded: bool) -> None:
+def test_binary_metadata_is_decoded_with_or_without_padding_and_from_lists(
+    value: bytes, padded: bool
+) -> None:
     text = base64.b64encode(value).decode()
     if not padded:
         text = text.rstrip("=")
@@ -65,7 +67,9 @@ def test_metadata_keeps_the_first_value_and_leaves_grpc_headers_out() -> None:
 
 
 @given(st.integers(0, 16), st.text(max_size=50), st.sampled_from([200, 405, 415, 431]))
-def test_response_blocks_decode_as_meant(code: int, text: str, http_status: int) -> None:
+def test_trailers_only_blocks_decode_to_their_status_and_text(
+    code: int, text: str, http_status: int
+) -> None:
     block = grpc.trailers_only_block(code, text, http_status=http_status)
     fields = {str(name): str(value) for name, value in Decoder().decode(block)}
     assert fields[":status"] == str(http_status)
@@ -75,7 +79,7 @@ def test_response_blocks_decode_as_meant(code: int, text: str, http_status: int)
 
 
 @given(st.binary(max_size=5000))
-def test_gzip_round_trip(data: bytes) -> None:
+def test_a_gzip_message_decompresses_to_the_original(data: bytes) -> None:
     assert grpc.decompress(gzip.compress(data), "gzip", 5000) == data
 
 

@@ -104,7 +104,7 @@ class Client:
         pytest.param(single_bytes, [70_000, 200_000], marks=pytest.mark.slow),
     ],
 )
-def test_unary_calls_of_many_sizes(cut: Cut, large: list[int]) -> None:
+def test_unary_calls_of_many_sizes_are_echoed_intact(cut: Cut, large: list[int]) -> None:
     client = Client(cut)
     for size in (0, 1, 1000, 16_379, 16_380, *large):
         message = bytes(size)
@@ -122,7 +122,7 @@ def test_unary_calls_of_many_sizes(cut: Cut, large: list[int]) -> None:
     ),
     st.randoms(use_true_random=False),
 )
-def test_interleaved_calls_in_random_pieces(
+def test_interleaved_calls_split_at_random_all_succeed(
     calls: list[tuple[bytes, int | None]], random: Random
 ) -> None:
     def pieces(data: bytes) -> Iterator[bytes]:
@@ -150,7 +150,7 @@ def test_interleaved_calls_in_random_pieces(
 
 
 @pytest.mark.parametrize("cut", [whole, single_bytes])
-def test_bidirectional_stream(cut: Cut) -> None:
+def test_a_bidirectional_stream_delivers_messages_in_order_both_ways(cut: Cut) -> None:
     client = Client(cut)
     stream_id = client.open(CHAT)
     client.exchange()

@@ -35,7 +35,7 @@ def assert_ended(peer: Peer, code: ErrorCode) -> None:
 # Floods.
 
 
-def test_rapid_reset() -> None:
+def test_a_rapid_reset_flood_ends_the_connection() -> None:
     """CVE-2023-44487: open and reset, again and again."""
     peer = Peer(Limits(reset_burst=100, resets_per_second=1))
     for _ in range(101):
@@ -83,7 +83,7 @@ def test_calls_beyond_a_limit_that_is_not_advertised_do_not_end_the_connection(l
     assert peer.goaway() is None
 
 
-def test_the_pings_of_days_do_not_add_up() -> None:
+def test_rare_pings_never_add_up_to_the_idle_frame_limit() -> None:
     peer = Peer(Limits(max_idle_frames=10))
     for _ in range(100):
         peer.send(frames.ping_frame(bytes(8), ack=True))
@@ -91,7 +91,7 @@ def test_the_pings_of_days_do_not_add_up() -> None:
     assert peer.goaway() is None
 
 
-def test_made_you_reset() -> None:
+def test_a_flood_of_provoked_server_resets_ends_the_connection() -> None:
     """CVE-2025-8671: the client breaks a rule of each stream so that we reset it."""
     peer = Peer(Limits(reset_burst=100, resets_per_second=1))
     for _ in range(101):
@@ -127,7 +127,7 @@ def test_made_you_reset() -> None:
         "goaway",
     ],
 )
-def test_flood_of_frames_without_work(frame: bytes) -> None:
+def test_a_flood_of_frames_without_content_ends_the_connection(frame: bytes) -> None:
     peer = Peer(Limits(max_idle_frames=1000))
     _, head = peer.start_call(CHAT)
     peer.send(head)
@@ -137,7 +137,7 @@ def test_flood_of_frames_without_work(frame: bytes) -> None:
     assert_ended(peer, CALM)
 
 
-def test_work_refills_the_budget_of_idle_frames() -> None:
+def test_real_calls_reset_the_count_of_frames_without_content() -> None:
     peer = Peer(Limits(max_idle_frames=100))
     for _ in range(50):
         peer.send(frames.window_update_frame(0, 1) * 90)
@@ -145,21 +145,21 @@ def test_work_refills_the_budget_of_idle_frames() -> None:
     assert peer.goaway() is None
 
 
-def test_resets_of_unknown_streams_are_a_flood_too() -> None:
+def test_a_flood_of_resets_for_closed_streams_ends_the_connection() -> None:
     peer = Peer(Limits(max_idle_frames=100))
     peer.call()
     peer.send(frames.rst_stream_frame(1, 0) * 101)
     assert_ended(peer, CALM)
 
 
-def test_data_on_closed_streams_is_a_flood_too() -> None:
+def test_a_flood_of_data_on_closed_streams_ends_the_connection() -> None:
     peer = Peer(Limits(max_idle_frames=100, reset_burst=10, resets_per_second=0))
     stream_id = peer.call()
     peer.send(data_frame(stream_id, b"x") * 101)
     assert_ended(peer, CALM)
 
 
-def test_pings_too_often_while_a_stream_is_open() -> None:
+def test_too_frequent_pings_with_an_open_stream_end_the_connection() -> None:
     peer = Peer(Limits(keepalive_min_time=5))
     peer.call(LATER)
     for _ in range(3):
@@ -171,7 +171,7 @@ def test_pings_too_often_while_a_stream_is_open() -> None:
     assert peer.goaway() == (1, CALM, b"too_many_pings")
 
 
-def test_pings_at_the_allowed_pace() -> None:
+def test_pings_at_the_allowed_rate_keep_the_connection_open() -> None:
     peer = Peer(Limits(keepalive_min_time=5))
     peer.call(LATER)
     for _ in range(20):
@@ -190,7 +190,7 @@ def test_pings_without_a_stream_are_allowed_every_two_hours() -> None:
     assert_ended(peer, CALM)
 
 
-def test_data_sent_forgives_pings() -> None:
+def test_frequent_pings_are_allowed_if_the_server_sends_data_between_them() -> None:
     peer = Peer()
     for _ in range(20):
         peer.send(frames.ping_frame(bytes(8)))
@@ -198,7 +198,7 @@ def test_data_sent_forgives_pings() -> None:
     assert peer.goaway() is None
 
 
-def test_continuation_flood() -> None:
+def test_a_continuation_flood_ends_the_connection() -> None:
     """CVE-2024-27316: CONTINUATION frames without end, here empty ones."""
     peer = Peer(Limits(max_continuations=16))
     peer.send(raw_frame(frames.HEADERS, 0, 1, b"\x83"))
@@ -208,7 +208,7 @@ def test_continuation_flood() -> None:
     assert_ended(peer, CALM)
 
 
-def test_header_block_too_large_compressed() -> None:
+def test_an_oversized_compressed_header_block_ends_the_connection() -> None:
     peer = Peer(Limits(max_header_block_bytes=20_000))
     peer.send(raw_frame(frames.HEADERS, 0, 1, bytes(16_384)))
     peer.send(raw_frame(frames.CONTINUATION, 0, 1, bytes(10_000)))
@@ -241,7 +241,7 @@ def test_header_list_too_large_is_http_431_and_the_connection_goes_on() -> None:
     assert peer.status(peer.call(extra=[("late", "entry")])) == (0, "")
 
 
-def test_hpack_bomb() -> None:
+def test_an_hpack_bomb_is_refused_with_http_431() -> None:
     peer = Peer()
     peer.send(peer.headers(1, request_headers(extra=[("x", "y" * 3900)])))
     bomb = peer.encoder.encode([("x", "y" * 3900)]) * 16_000
@@ -275,7 +275,7 @@ def test_caches_of_header_blocks_are_bounded() -> None:
     assert len(requests._lists) <= 64
 
 
-def test_remembered_cut_streams_are_bounded() -> None:
+def test_the_number_of_remembered_reset_streams_is_bounded() -> None:
     peer = Peer(Limits(reset_burst=10_000))
     for _ in range(3000):
         peer.send(peer.start_call("/test.Test/Nope")[1])

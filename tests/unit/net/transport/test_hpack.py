@@ -122,7 +122,7 @@ def test_list_above_the_limit_is_refused_but_keeps_the_table_in_step() -> None:
     st.integers(50, 5000),
     st.booleans(),
 )
-def test_the_table_follows_a_block_that_is_skipped(
+def test_the_dynamic_table_stays_in_sync_when_an_oversized_block_is_skipped(
     blocks: list[tuple[list[tuple[str, str, bool]], int]], piece: int, huffman: bool
 ) -> None:
     """In pieces of any size; all entries of the table can still be referred to afterwards."""
@@ -145,13 +145,13 @@ def test_the_table_follows_a_block_that_is_skipped(
 @pytest.mark.parametrize(
     "block", [b"\x80", b"\xff\x80\x01", b"\x7f\xff\x01\x01a", b"\x82\x00\x05ab"]
 )
-def test_a_malformed_block_that_is_skipped(block: bytes) -> None:
+def test_a_malformed_block_raises_even_when_it_is_skipped(block: bytes) -> None:
     decoder = HpackDecoder(1 << 20)
     with pytest.raises(HpackError):
         decoder.decode(block[decoder.skip(block) :])
 
 
-def test_changes_counts_only_blocks_that_touch_the_table() -> None:
+def test_the_change_counter_grows_only_for_blocks_that_modify_the_table() -> None:
     encoder = Encoder()
     decoder = HpackDecoder(8192)
     decoder.decode(encoder.encode([("a", "b")]))

@@ -21,7 +21,9 @@ def new_decoder(routed: list[RequestHead] | None = None) -> RequestDecoder:
 
 
 @given(st.lists(st.tuples(paths, timeouts, tokens), max_size=120))
-def test_caches_are_transparent(requests: list[tuple[str, str | None, str | None]]) -> None:
+def test_cached_decoding_gives_the_same_requests_as_fresh_decoding(
+    requests: list[tuple[str, str | None, str | None]],
+) -> None:
     """Repeated blocks, tables that change under them, evictions: as if decoded afresh."""
     encoder, oracle, decoder = Encoder(), Decoder(), new_decoder()
     for path, timeout, token in requests:

@@ -50,7 +50,7 @@ def test_bad_preface_is_a_protocol_error(opening: bytes) -> None:
     assert connection_error(peer) == ErrorCode.PROTOCOL_ERROR
 
 
-def test_frame_above_max_frame_size() -> None:
+def test_a_frame_above_max_frame_size_is_a_frame_size_error() -> None:
     """4.2: FRAME_SIZE_ERROR for a frame that exceeds SETTINGS_MAX_FRAME_SIZE, at its header."""
     peer = Peer()
     peer.send(frames.frame_header(16_385, frames.DATA, 0, 1))
@@ -101,7 +101,7 @@ def test_field_block_must_be_contiguous(intruder: bytes) -> None:
     assert connection_error(peer) == ErrorCode.PROTOCOL_ERROR
 
 
-def test_field_block_in_pieces() -> None:
+def test_a_field_block_split_over_continuation_frames_is_accepted() -> None:
     """4.3: a field block may be split anywhere over HEADERS and CONTINUATION frames."""
     peer = Peer()
     block = peer.encoder.encode(request_headers())
@@ -127,7 +127,7 @@ def test_field_block_in_pieces() -> None:
     ],
     ids=["data", "empty data", "rst", "window", "even data", "even rst"],
 )
-def test_frames_on_idle_streams(frame: bytes) -> None:
+def test_frames_on_idle_streams_are_a_protocol_error(frame: bytes) -> None:
     """5.1: anything but HEADERS and PRIORITY on an idle stream is a connection PROTOCOL_ERROR."""
     peer = Peer()
     peer.call()
@@ -135,7 +135,7 @@ def test_frames_on_idle_streams(frame: bytes) -> None:
     assert connection_error(peer) == ErrorCode.PROTOCOL_ERROR
 
 
-def test_data_after_end_stream() -> None:
+def test_data_after_end_stream_resets_the_stream_as_closed() -> None:
     """5.1: half-closed (remote): a stream error of type STREAM_CLOSED."""
     peer = Peer()
     stream_id = peer.call(LATER)
@@ -144,7 +144,7 @@ def test_data_after_end_stream() -> None:
     assert peer.calls[0].done
 
 
-def test_headers_after_end_stream() -> None:
+def test_headers_after_end_stream_reset_the_stream_as_closed() -> None:
     """5.1: half-closed (remote): a stream error of type STREAM_CLOSED."""
     peer = Peer()
     stream_id = peer.call(LATER)
@@ -152,7 +152,7 @@ def test_headers_after_end_stream() -> None:
     assert peer.resets() == [(stream_id, ErrorCode.STREAM_CLOSED)]
 
 
-def test_headers_on_a_closed_stream() -> None:
+def test_headers_on_a_closed_stream_are_a_connection_error() -> None:
     """5.1: closed: a connection error of type STREAM_CLOSED."""
     peer = Peer()
     stream_id = peer.call()
@@ -168,14 +168,14 @@ def test_window_update_and_reset_on_a_closed_stream_are_ignored() -> None:
     assert peer.goaway() is None
 
 
-def test_even_stream_id() -> None:
+def test_an_even_stream_id_is_a_protocol_error() -> None:
     """5.1.1: client streams are odd; else a connection error of type PROTOCOL_ERROR."""
     peer = Peer()
     peer.send(peer.headers(2))
     assert connection_error(peer) == ErrorCode.PROTOCOL_ERROR
 
 
-def test_stream_ids_only_grow() -> None:
+def test_a_decreasing_stream_id_is_a_connection_error() -> None:
     """5.1.1: an unexpected stream identifier is a connection error; skipped ids count as closed."""
     peer = Peer()
     peer.send(peer.headers(7))
@@ -183,7 +183,7 @@ def test_stream_ids_only_grow() -> None:
     assert connection_error(peer) is not None
 
 
-def test_headers_on_stream_0() -> None:
+def test_headers_on_stream_0_are_a_protocol_error() -> None:
     """6.2: a connection error of type PROTOCOL_ERROR."""
     for flags in (frames.END_HEADERS, 0, frames.END_HEADERS | frames.PADDED):
         peer = Peer()
@@ -191,7 +191,7 @@ def test_headers_on_stream_0() -> None:
         assert connection_error(peer) == ErrorCode.PROTOCOL_ERROR
 
 
-def test_data_on_stream_0() -> None:
+def test_data_on_stream_0_is_a_protocol_error() -> None:
     """6.1: a connection error of type PROTOCOL_ERROR."""
     peer = Peer()
     peer.send(data_frame(0, b"x"))
@@ -199,7 +199,7 @@ def test_data_on_stream_0() -> None:
 
 
 @pytest.mark.parametrize("kind", [frames.DATA, frames.HEADERS])
-def test_padding_longer_than_the_frame(kind: int) -> None:
+def test_padding_longer_than_the_frame_is_a_protocol_error(kind: int) -> None:
     """6.1, 6.2: a connection error of type PROTOCOL_ERROR."""
     peer = Peer()
     stream_id, head = peer.start_call(CHAT)
@@ -209,7 +209,7 @@ def test_padding_longer_than_the_frame(kind: int) -> None:
     assert connection_error(peer) == ErrorCode.PROTOCOL_ERROR
 
 
-def test_padded_frame_without_a_pad_length() -> None:
+def test_a_padded_frame_without_a_pad_length_is_a_frame_size_error() -> None:
     """4.2: a frame too small for its mandatory fields is a FRAME_SIZE_ERROR."""
     peer = Peer()
     stream_id, head = peer.start_call(CHAT)
@@ -217,7 +217,7 @@ def test_padded_frame_without_a_pad_length() -> None:
     assert connection_error(peer) == ErrorCode.FRAME_SIZE_ERROR
 
 
-def test_headers_with_padding_and_priority() -> None:
+def test_headers_with_padding_and_priority_are_accepted() -> None:
     """6.2: both are stripped from the field block."""
     peer = Peer()
     block = peer.encoder.encode(request_headers())
@@ -325,7 +325,7 @@ def test_initial_window_change_may_make_windows_negative() -> None:
     assert peer.status(stream_id) == (0, "")
 
 
-def test_initial_window_change_that_overflows_a_stream() -> None:
+def test_an_initial_window_change_that_overflows_a_stream_is_a_flow_control_error() -> None:
     """6.9.2: a connection error of type FLOW_CONTROL_ERROR."""
     peer = Peer()
     stream_id = peer.call(LATER)
@@ -364,7 +364,9 @@ def test_trailers_end_the_request() -> None:
 @pytest.mark.parametrize(
     ("fields", "end_stream"), [([("checksum", "1")], False), ([(":path", "/x")], True)]
 )
-def test_malformed_trailers(fields: list[tuple[str, str]], end_stream: bool) -> None:
+def test_malformed_trailers_reset_the_stream_with_a_protocol_error(
+    fields: list[tuple[str, str]], end_stream: bool
+) -> None:
     """8.1: trailers must carry END_STREAM and no pseudo-header fields."""
     peer = Peer()
     stream_id, head = peer.start_call(CHAT)
@@ -412,7 +414,7 @@ def test_malformed_requests_are_stream_errors(fields: list[tuple[str, str]]) -> 
     assert peer.status(peer.call()) == (0, "")
 
 
-def test_graceful_shutdown_in_two_steps() -> None:
+def test_graceful_shutdown_sends_two_goaways_and_finishes_accepted_calls() -> None:
     """6.8: GOAWAY with the largest id, then, a round trip later, with the last one served."""
     peer = Peer()
     first = peer.call(LATER)

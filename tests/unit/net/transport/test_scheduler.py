@@ -34,7 +34,7 @@ class Rig:
         return longest
 
 
-async def test_many_connections_get_one_slice_together_and_a_newcomer_is_next():
+async def test_many_connections_share_one_time_slice_and_a_new_client_is_served_next():
     rig = Rig()
     for port in range(200):
         rig.submit(f"a:{port}", 0.002)
@@ -46,7 +46,7 @@ async def test_many_connections_get_one_slice_together_and_a_newcomer_is_next():
     assert len(rig.served) == 201
 
 
-async def test_turns_are_by_time():
+async def test_clients_get_equal_time_rather_than_equal_numbers_of_jobs():
     rig = Rig()
     rig.submit("a:1", 0.01, times=100)
     rig.submit("b:1", 0.001, times=200)
@@ -54,7 +54,7 @@ async def test_turns_are_by_time():
     assert 9 <= Counter(rig.served[:110])["a:1"] <= 11
 
 
-async def test_one_long_step_is_soon_forgiven():
+async def test_the_penalty_for_one_very_long_job_is_bounded():
     rig = Rig()
     for port in range(50):
         rig.submit(f"a:{port}", 0.001, times=40)

@@ -25,7 +25,7 @@ def test_stream_receives_messages_and_half_close_in_order() -> None:
     assert peer.recorders[0].events == [b"a", b"", b"bc", "half_closed"]
 
 
-def test_stream_sends_and_finishes() -> None:
+def test_a_stream_sends_headers_messages_and_then_its_final_status() -> None:
     peer = Peer()
     stream_id, head = peer.start_call(CHAT)
     peer.send(head)
@@ -43,7 +43,7 @@ def test_stream_sends_and_finishes() -> None:
     assert peer.recorders[0].events == ["half_closed"]
 
 
-def test_finish_before_the_client_is_done_tells_it_to_stop() -> None:
+def test_finishing_while_the_client_still_sends_resets_the_stream_without_error() -> None:
     peer = Peer()
     stream_id, head = peer.start_call(CHAT)
     peer.send(head)
@@ -75,7 +75,7 @@ def test_slow_client_backs_up_the_stream_and_writable_comes_once() -> None:
     assert len(peer.body(stream_id)) == 60_000
 
 
-def test_trailers_wait_for_what_is_queued() -> None:
+def test_trailers_are_sent_only_after_all_queued_data() -> None:
     peer = Peer()
     peer.send(frames.settings_frame({frames.SETTINGS_INITIAL_WINDOW_SIZE: 3}))
     stream_id, head = peer.start_call(CHAT)
@@ -164,7 +164,7 @@ def test_reading_pause_stops_the_window_and_resume_returns_it() -> None:
     assert frames.read_uint32(update.payload, 0) == 6 * len(framed)
 
 
-def test_client_that_leaves_the_answers_lying_may_not_go_on_asking() -> None:
+def test_a_client_that_does_not_read_responses_gets_no_more_request_window() -> None:
     limits = Limits(stream_window_bytes=65_535, stream_high_water=50_000, stream_low_water=10_000)
     peer = Peer(limits)
     peer.send(frames.settings_frame({frames.SETTINGS_INITIAL_WINDOW_SIZE: 0}))

@@ -7,7 +7,7 @@ import pytest
 from pykvd.net import transport
 
 
-def test_all_that_is_promised_is_there() -> None:
+def test_every_exported_name_loads_and_unknown_names_raise() -> None:
     for name in transport.__all__:
         assert callable(getattr(transport, name))
     with pytest.raises(AttributeError):

@@ -44,7 +44,7 @@ class Judge:
 
 @pytest.mark.parametrize("sizes", SIZES)
 @pytest.mark.parametrize("path", [ECHO, "/test.Test/Missing"])
-def test_the_server_follows(sizes: list[int], path: str) -> None:
+def test_the_server_confirms_each_smaller_hpack_table_size(sizes: list[int], path: str) -> None:
     judge = Judge()
     for size in sizes:
         judge.client.update_settings({SettingCodes.HEADER_TABLE_SIZE: size})
@@ -53,7 +53,7 @@ def test_the_server_follows(sizes: list[int], path: str) -> None:
         assert any(isinstance(event, StreamEnded) for event in events)
 
 
-def test_a_table_that_shrinks_while_calls_run() -> None:
+def test_responses_of_running_calls_stay_valid_when_the_hpack_table_shrinks() -> None:
     """The first header block after the acknowledgement has the update, whatever it belongs to."""
     judge = Judge()
     judge.call(LATER)
@@ -67,7 +67,7 @@ def test_a_table_that_shrinks_while_calls_run() -> None:
     assert [type(event) for event in events].count(ResponseReceived) == 2
 
 
-def test_the_update_comes_once_for_each_reduction() -> None:
+def test_the_table_size_update_is_sent_once_for_each_reduction() -> None:
     peer = Peer()
     updated = []
     for size in (4096, 100, 100, 50, 4096, 100):
@@ -81,7 +81,7 @@ def test_the_update_comes_once_for_each_reduction() -> None:
 
 
 @pytest.mark.parametrize("sizes", SIZES)
-def test_the_client_follows(sizes: list[int]) -> None:
+def test_the_client_confirms_each_smaller_hpack_table_size(sizes: list[int]) -> None:
     client = ClientConnection("server:1")
     server = H2Connection(H2Configuration(client_side=False, header_encoding="utf-8"))
     server.initiate_connection()

@@ -13,7 +13,7 @@ NAME = "ETCD_BACKUP_TO"
 @pytest.mark.parametrize(
     "text", [f"\xa0{NAME}=/b", f"{NAME}=/b\xa0", f"{NAME}='/b'\u3000", f"# old \\\n{NAME}=/b"]
 )
-def test_a_host_that_got_such_a_line_from_an_earlier_release_is_mended(three, text):
+def test_a_host_with_a_line_that_systemd_misread_is_fixed_by_the_next_apply(three, text):
     with three.folder.shared.open("a") as shared:
         shared.write(f"{text}\n")
     for name, host in three.hosts.items():
@@ -26,6 +26,6 @@ def test_a_host_that_got_such_a_line_from_an_earlier_release_is_mended(three, te
 
 
 @pytest.mark.parametrize("line", [b"A=/b\xa0", b"A=\xef\xbf\xbf", b"# \0"])
-def test_what_makes_systemd_refuse_the_whole_file_is_named(line):
+def test_a_line_that_is_not_utf8_is_refused_with_its_line_number(line):
     with pytest.raises(CommandError, match=r"file, line 2: .*UTF-8"):
         settings.typed(os.fsdecode(b"# caf\xe9\n" + line), "file")

@@ -45,7 +45,7 @@ def edit(file: Path, name: str, text: str) -> None:
 
 
 @pytest.mark.parametrize("job", ["--refresh", "--renew", "--rotate-ca", "--user-cert=other"])
-def test_a_copy_with_new_hosts_leads_only_to_itself(shop, job):
+def test_env_files_of_a_copied_folder_point_only_to_the_copy_after_adding_hosts(shop, job):
     copy = shutil.copytree(HOME, Path("Bob's copy").resolve())
     init("--add", "::1", f"--dir={copy}")
     for host in "ab":
@@ -60,7 +60,9 @@ def test_a_copy_with_new_hosts_leads_only_to_itself(shop, job):
 
 
 @pytest.mark.parametrize(("written", "expected"), [(f"{A},{B}", C), (BALANCER, BALANCER)])
-def test_the_old_hosts_may_be_deleted_first(shop, written, expected):
+def test_endpoints_are_updated_even_if_the_old_hosts_were_deleted_before_the_add(
+    shop, written, expected
+):
     edit(shop, "ENDPOINTS", written)
     shutil.rmtree(HOME / "hosts")
     init("--add", "c")
@@ -86,7 +88,7 @@ def test_endpoints_that_the_user_wrote_stay(shop, written, expected):
     assert value(shop) == expected
 
 
-def test_so_do_paths_and_other_lines(shop):
+def test_paths_and_lines_that_the_user_wrote_survive_a_refresh(shop):
     edit(shop, "CACERT", "/etc/shop/ca.crt")
     edit(shop, "CERT", "/srv/users/shop/tls.crt")
     edit(shop, "KEY", '"$HOME/users/shop/tls.key"\n# note\nexport OTHER=1')
@@ -96,7 +98,7 @@ def test_so_do_paths_and_other_lines(shop):
     assert Path("moved/users/shop/env").read_text() == before
 
 
-def test_users_follow_a_copy_whose_admin_was_adjusted(shop):
+def test_user_env_files_are_refreshed_in_a_copy_whose_admin_env_was_edited(shop):
     copy = shutil.copytree(HOME, Path("copy").resolve())
     (copy / "admin/env").write_text((HOME / "admin/env").read_text().replace(HOME.name, "copy"))
     init("--refresh", "--dir=copy")

@@ -92,7 +92,7 @@ def test_a_renewal_prints_the_new_end_of_each_certificate(three, path, init, run
 
 
 @pytest.mark.parametrize("job", ["--renew", "--user-cert=shop", "--add d e"])
-def test_certificates_that_the_ca_cuts_short_get_one_warning_with_the_remedy(path, init, job):
+def test_certificates_shortened_by_the_cas_expiry_get_one_warning_with_the_remedy(path, init, job):
     end_ca(path, MONTH)
     _, err = init(*job.split(), "--days=730")
     (warning,) = err.splitlines()
@@ -101,7 +101,7 @@ def test_certificates_that_the_ca_cuts_short_get_one_warning_with_the_remedy(pat
     assert f"`pykvctl init --rotate-ca --dir {path}`" in warning
 
 
-def test_a_ca_that_was_reissued_with_its_key_lifts_the_limit(home, path, init):
+def test_a_ca_reissued_with_the_same_key_allows_long_lived_certificates_again(home, path, init):
     end_ca(path, MONTH)
     init("--renew")
     reissued = home / "reissued.crt"
@@ -169,7 +169,7 @@ def test_a_renewal_by_an_expired_ca_advises_a_rotation_that_works(
     assert has_valid_certificates(three)
 
 
-def test_the_rotation_of_an_expired_ca_goes_straight_on_to_the_renewal(path, init):
+def test_rotating_an_expired_ca_advises_the_renewal_as_the_only_next_step(path, init):
     expire_ca(path)
     out, _ = init("--rotate-ca")
     assert re.findall("pykvctl .*", out) == [f"pykvctl hosts apply --renew --dir {path}"]

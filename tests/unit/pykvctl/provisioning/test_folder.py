@@ -34,7 +34,7 @@ def test_values_are_read_as_systemd_reads_them():
             parse(line, "")
 
 
-def test_an_edit_of_a_copy_is_not_overwritten(folder):
+def test_an_edit_of_a_hosts_copy_of_shared_settings_is_not_overwritten(folder):
     file = folder.home("b") / "pykvd.conf"
     file.write_text(file.read_text().replace("RETENTION=1h", "RETENTION=2h"))
     with pytest.raises(CommandError, match="edited between BEGIN and END"):
@@ -72,7 +72,7 @@ def test_bad_arguments_reach_no_host(folder, line, text):
     assert text in error.decode()
 
 
-def test_only_the_sources_leave_a_checkout_and_name_the_release(folder):
+def test_a_release_contains_only_source_files_and_is_named_by_their_content(folder):
     Path("pykvd").mkdir()
     for name in ("pyproject.toml", "pykvd/a.py", "pykvd/a.pyc"):
         Path(name).touch()

@@ -31,7 +31,7 @@ def hosts(run_hosts):
 
 
 @pytest.mark.parametrize("answer", [b"\n", b"y\n", b"no\n"])
-def test_a_restore_and_its_abort_need_a_yes(three, hosts, answer):
+def test_a_restore_and_its_abort_need_confirmation(three, hosts, answer):
     assert "nothing was restored" in hosts("restore", "/archive", "--latest", stdin=answer)
     assert (three.did("stop"), three.folder.restoring.exists()) == ("", False)
     almost_restore(three)
@@ -59,7 +59,7 @@ def test_a_restore_does_not_go_on_without_the_host_that_has_its_data(three):
     assert {step for _, step in three.steps} == {"check"}
 
 
-def test_nor_when_it_is_half_given_up(three):
+def test_a_partly_aborted_restore_cannot_be_continued(three):
     almost_restore(three, "latest")
     unfinished, three.steps_left = three.folder.restoring.read_bytes(), 3
     with pytest.raises(Killed):
@@ -119,13 +119,13 @@ def test_a_recovery_needs_a_host_and_fails_if_it_misses_one(three, hosts):
         ("pykvd folder history 1\ncut short\n", "is damaged"),
     ],
 )
-def test_a_history_that_cannot_be_read(three, hosts, content, text):
+def test_an_unreadable_history_file_stops_apply_and_is_left_unchanged(three, hosts, content, text):
     (three.folder.admin / "history").write_text(content)
     assert text in hosts("apply")
     assert ((three.folder.admin / "history").read_text(), three.steps) == (content, [])
 
 
-def test_lost_shared_settings_are_not_taken_for_none(three):
+def test_a_missing_shared_conf_is_an_error_not_an_empty_configuration(three):
     three.folder.shared.unlink()
     with pytest.raises(CommandError, match=r"shared\.conf is missing"):
         ClusterFolder(three.folder.path, input, 1).refresh()
@@ -160,7 +160,9 @@ def run_script(*command):
 
 @pytest.mark.parametrize("mode", ["check", "record"])
 @pytest.mark.parametrize("name", ["history", "ca.crt"])
-def test_a_host_takes_no_folder_that_is_stale_or_another_clusters(three, home, program, name, mode):
+def test_install_sh_refuses_a_stale_folder_or_a_folder_of_another_cluster(
+    three, home, program, name, mode
+):
     program("id", "echo 0")
     given, etc = three.folder.home("a"), home / "etc/pykvd"
     script = re.sub(
@@ -185,7 +187,9 @@ def test_a_host_takes_no_folder_that_is_stale_or_another_clusters(three, home, p
         ("hosts/a/pykvd.conf", "A=~/b", "init --refresh"),
     ],
 )
-def test_deploy_sh_copies_nothing_that_is_unchecked(three, program, name, line, text):
+def test_deploy_sh_copies_nothing_during_a_restore_or_if_edited_settings_fail_their_check(
+    three, program, name, line, text
+):
     program("pykvctl", 'echo "$@" >&2; exit 1')
     program("ssh", "echo copied >&2")
     script = three.folder.path / "deploy.sh"

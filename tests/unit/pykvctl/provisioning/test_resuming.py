@@ -57,7 +57,9 @@ def wait_a_day(monkeypatch):
 
 
 @pytest.mark.parametrize("service", ["running", "dead"])
-def test_a_cluster_that_was_used_since_is_not_called_restored(three, service):
+def test_resuming_a_restore_on_a_cluster_used_since_reports_that_nothing_was_restored(
+    three, service
+):
     almost_restore(three, "latest")
     use(three, service=service)
     with pytest.raises(CommandError, match="nothing was restored"):
@@ -67,7 +69,7 @@ def test_a_cluster_that_was_used_since_is_not_called_restored(three, service):
     assert "live" not in data(three)
 
 
-def test_one_that_came_up_and_is_unchanged_is(three):
+def test_resuming_a_restore_on_a_started_but_unchanged_cluster_succeeds_without_changes(three):
     almost_restore(three, "latest")
     three.hosts["c"].service, three.steps = "running", []
     restore_latest(three, refuse)
@@ -76,7 +78,9 @@ def test_one_that_came_up_and_is_unchanged_is(three):
 
 @pytest.mark.parametrize("of_0_10_0", [False, True])
 @pytest.mark.parametrize("is_late", [False, True])
-def test_writes_stay_while_hosts_have_yet_to_join(three, wait_a_day, is_late, of_0_10_0):
+def test_finishing_a_restore_keeps_writes_made_before_all_hosts_joined(
+    three, wait_a_day, is_late, of_0_10_0
+):
     almost_restore(three, "latest")
     use(three, "ab")
     three.meanwhile["restart"] = lambda: three.voters.add("c")
@@ -94,7 +98,7 @@ def test_writes_stay_while_hosts_have_yet_to_join(three, wait_a_day, is_late, of
 
 
 @pytest.mark.parametrize("step", ["set_aside", "restart"])
-def test_another_file_of_the_same_name_is_another_backup(three, home, step):
+def test_a_changed_snapshot_file_with_the_same_name_starts_a_new_restore(three, home, step):
     def from_file(model, confirm=str):
         restoring.restore(model.rollout(), restoring.Backup("file", str(file), []), confirm)
 
@@ -109,7 +113,7 @@ def test_another_file_of_the_same_name_is_another_backup(three, home, step):
 
 @pytest.mark.parametrize("answers", [True, False])
 @pytest.mark.parametrize("step", ["stop", "set_aside"])
-def test_members_that_run_again_are_not_stopped_unasked(three, step, answers):
+def test_resuming_a_restore_asks_before_stopping_members_that_run_again(three, step, answers):
     interrupt(three, step)
     use(three)
     for host in three.hosts.values():
@@ -124,13 +128,13 @@ def test_members_that_run_again_are_not_stopped_unasked(three, step, answers):
     assert not three.hosts["a"].prepared
 
 
-def test_stopped_members_need_no_second_yes(three):
+def test_resuming_a_restore_with_stopped_members_needs_no_second_confirmation(three):
     interrupt(three, "set_aside")
     restore_latest(three, refuse)
     assert "old" not in data(three)
 
 
-def test_but_a_day_later_they_do(three, wait_a_day):
+def test_resuming_a_restore_a_day_later_needs_confirmation_again(three, wait_a_day):
     interrupt(three, "set_aside")
     wait_a_day()
     with pytest.raises(CommandError, match="declined"):
@@ -178,7 +182,7 @@ def test_a_host_that_missed_the_restore_and_serves_is_not_stopped_unasked(three)
     assert_untouched(three)
 
 
-def test_nor_does_an_unfinished_abort_stop_members_unasked(three):
+def test_resuming_an_abort_asks_before_stopping_running_members(three):
     almost_restore(three)
     interrupt(three, "bring_back", abort)
     use(three)

@@ -14,7 +14,7 @@ pytestmark = MARKS
 
 
 @pytest.mark.parametrize("source", ["snapshot", pytest.param("archive", marks=pytest.mark.long)])
-def test_a_cluster_that_was_restored_before_and_is_down(site, source):  # noqa: F811
+def test_restoring_a_stopped_cluster_restored_before_starts_above_its_old_revisions(site, source):  # noqa: F811
     file = site.root / "saved.db"
     with pykvd.serve() as server:
         file.write_bytes(b"".join(server.client().maintenance.snapshot()))

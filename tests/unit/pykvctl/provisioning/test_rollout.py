@@ -29,7 +29,7 @@ def test_only_members_with_changes_restart_and_the_leader_last(three):
     assert three.did("restart") == "bcac"
 
 
-def test_a_dry_run_only_checks(three):
+def test_a_dry_run_performs_only_check_steps_on_the_hosts(three):
     three.folder.hold_level(is_held=True)
     three.rollout().apply("abc", dry_run=True)
     assert {step for _, step in three.steps} == {"check"}
@@ -50,7 +50,7 @@ def test_a_bad_setting_changes_no_host(three, line, text):
     assert three.steps == []
 
 
-def test_a_forgotten_force_flag_is_not_adopted_from_a_host(three):
+def test_a_leftover_force_new_cluster_flag_on_a_host_never_takes_effect(three):
     three.hosts["b"].present["ETCD_FORCE_NEW_CLUSTER"] = "true"
     own = three.folder.home("b") / "pykvd.conf"
     before = own.read_text()
@@ -75,7 +75,7 @@ def test_a_harmful_setting_reaches_one_member_however_often_it_is_applied(home, 
     assert (five.fewest_healthy, len(five.health().healthy)) == (4, 5)
 
 
-def test_beside_a_dead_host_two_get_certificates_but_no_restart(three):
+def test_with_one_of_three_hosts_dead_the_others_get_certificates_but_no_restart(three):
     three.lose("b")
     three.folder.renew()
     with pytest.raises(CommandError, match=r"(?s)quorum would be lost.*b: no answer"):
@@ -94,7 +94,7 @@ def test_a_member_that_comes_up_meanwhile_counts_for_the_majority(three):
     assert three.did("restart") == ""
 
 
-def test_beside_a_dead_host_four_restart(home):
+def test_with_one_of_five_hosts_dead_the_other_four_restart(home):
     five = Model(home, "abcde")
     five.lose("b")
     assert five.apply(f"{KEEP}=2d").skipped == ["b"]
@@ -111,7 +111,7 @@ MOST_DEAD = {
 
 @pytest.mark.parametrize("size", range(2, 7))
 @pytest.mark.parametrize("command", MOST_DEAD)
-def test_a_command_needs_more_than_half_of_the_members(home, command, size):
+def test_a_rollout_command_is_refused_without_a_majority_of_members(home, command, size):
     def cluster(dead):
         model = Model(home / str(dead), "abcdef"[:size])
         for name in "bcdef"[:dead]:
@@ -145,7 +145,7 @@ def test_an_edit_during_a_build_is_not_replaced(three):
     assert host.present[KEEP] == "9d"
 
 
-def test_an_edit_that_the_folder_adopts_takes_effect(three):
+def test_a_hosts_edit_takes_effect_once_the_folder_has_the_same_setting(three):
     three.hosts["b"].present[KEEP] = "9d"
     three.apply(f"{KEEP}=9d")
     assert three.hosts["b"].running_with[KEEP] == "9d"
@@ -165,7 +165,7 @@ def test_a_change_is_completed_after_a_kill(home):
         assert model.fewest_healthy == 2
 
 
-def test_an_upgrade_is_completed_after_a_kill_and_holds_the_level(home):
+def test_an_upgrade_is_completed_after_a_kill_and_holds_the_feature_level(home):
     for model in killed_at_each_step(home, install):
         install(model)
         for host in model.hosts.values():
@@ -211,7 +211,7 @@ def test_a_restore_asks_before_it_stops_a_member(three):
     assert not three.folder.restoring.exists()
 
 
-def test_a_restore_needs_most_hosts_and_the_rest_follow(three):
+def test_a_restore_needs_a_majority_of_hosts_and_the_others_follow_on_apply(three):
     three.lose("a")
     three.lose("b")
     with pytest.raises(CommandError, match="needs most hosts"):
@@ -231,7 +231,7 @@ def test_a_removal_is_completed_after_a_kill(home):
         assert model.hosts["b"].present["ETCD_JOIN"] == "https://a:2380,https://b:2380"
 
 
-def test_beside_a_dead_host_only_that_one_is_removed(three):
+def test_with_one_of_three_hosts_dead_only_the_dead_host_can_be_removed(three):
     three.lose("c")
     with pytest.raises(CommandError, match="quorum would be lost without b"):
         three.rollout().remove("b")

@@ -48,7 +48,7 @@ def recover(model: Model, *, is_lost: bool = False) -> str:
     "change",
     [lambda x: x.apply(f"{KEEP}=2d"), lambda x: (x.folder.renew(), x.apply()), remove_first],
 )
-def test_a_copy_that_missed_a_change_is_refused(three, change):
+def test_a_folder_copy_that_missed_a_change_is_refused(three, change):
     copy = copy_of(three)
     change(three)
     three.folder, three.steps = copy, []
@@ -63,7 +63,7 @@ def test_a_copy_that_missed_a_change_is_refused(three, change):
     assert three.steps == []
 
 
-def test_nor_does_it_start_a_host_that_was_down_at_its_removal(three):
+def test_a_stale_folder_copy_does_not_start_a_host_removed_while_it_was_down(three):
     copy = copy_of(three)
     three.lose("a")
     remove_first(three)
@@ -72,14 +72,14 @@ def test_nor_does_it_start_a_host_that_was_down_at_its_removal(three):
         three.rollout().apply("a")
 
 
-def test_a_copy_that_missed_nothing_takes_over(three):
+def test_an_up_to_date_folder_copy_can_manage_the_cluster(three):
     copy = copy_of(three)
     three.apply()
     three.folder = copy
     assert not three.apply(f"{KEEP}=2d").skipped
 
 
-def test_a_stale_copy_catches_up_and_keeps_its_ca(three):
+def test_a_stale_folder_copy_is_updated_by_recover_and_keeps_its_ca(three):
     copy, ca = copy_of(three), three.folder.files("b")["ca.crt"]
     remove_first(three)
     three.apply(f"{KEEP}=2d")
@@ -151,7 +151,7 @@ def test_a_dead_host_stays_in_a_rebuilt_folder(three):
 
 
 @pytest.mark.parametrize("is_lost", [False, True])
-def test_a_folder_and_hosts_of_0_5_0_go_on(three, home, is_lost):
+def test_a_folder_and_hosts_of_release_0_5_0_keep_working_without_a_restart(three, home, is_lost):
     released("0.5.0", home)
     old = three.folder = ClusterFolder(home / "pykvd-cluster", input, 1)
     for words in ("abc", ["--refresh"]):
@@ -169,7 +169,7 @@ def test_a_folder_and_hosts_of_0_5_0_go_on(three, home, is_lost):
     assert "history" in three.hosts["a"].files
 
 
-def test_the_key_that_encrypts_is_dropped_only_on_request(three):
+def test_the_active_backup_key_is_dropped_only_with_overwrite(three):
     three.apply("ETCD_BACKUP_TO=/mnt/b")
     file = three.folder.admin / "backup.key"
     old = file.read_text()
@@ -181,14 +181,14 @@ def test_the_key_that_encrypts_is_dropped_only_on_request(three):
         three.apply(overwrite=overwrite)
 
 
-def test_a_restore_is_given_up_wherever_it_was_killed(home):
+def test_a_restore_killed_at_any_step_can_be_aborted_back_to_the_old_data(home):
     for model in killed_at_each_step(home, restore_latest):
         if model.folder.restoring.exists():
             abort(model)
         assert_as_before(model)
 
 
-def test_so_are_two_in_a_row_and_a_dead_host_follows(three):
+def test_two_unfinished_restores_can_be_aborted_and_a_dead_host_is_reverted_later(three):
     almost_restore(three)
     almost_restore(three, "wrong too")
     three.lose("a")
@@ -202,7 +202,7 @@ def test_so_are_two_in_a_row_and_a_dead_host_follows(three):
         abort(three)
 
 
-def test_the_question_shows_what_is_replaced(three):
+def test_the_restore_confirmation_shows_the_data_that_will_be_replaced(three):
     asked = []
     restore_latest(three, asked.append)
     assert "7 keys at revision 0" in asked[0]
@@ -210,7 +210,7 @@ def test_the_question_shows_what_is_replaced(three):
 
 @pytest.mark.in_ci("CRASH")
 @pytest.mark.parametrize("fault", ["CRASH", "HANG", "NOSPACE"])
-def test_a_harmed_host_is_put_back_even_after_a_kill(home, fault):
+def test_a_host_broken_by_a_setting_is_rolled_back_even_after_a_kill(home, fault):
     def harm(model):
         with suppress(CommandError):
             model.apply(f"{fault}=1")
@@ -222,14 +222,14 @@ def test_a_harmed_host_is_put_back_even_after_a_kill(home, fault):
         assert (len(model.health().healthy), model.fewest_healthy, model.alarms) == (3, 2, set())
 
 
-def test_a_host_is_not_put_back_at_the_cost_of_the_majority(three):
+def test_a_host_is_not_rolled_back_if_its_restart_would_lose_quorum(three):
     three.meanwhile["restart"] = lambda: three.lose("c")
     with pytest.raises(CommandError, match="b keeps the change: its restart would lose quorum"):
         three.apply("NOSPACE=1")
     assert (three.did("put_back"), three.health().healthy) == ("", {"a", "b"})
 
 
-def test_an_alarm_from_before_stops_nothing(three):
+def test_an_alarm_raised_before_the_rollout_does_not_stop_it(three):
     three.alarms.add(("NOSPACE", ord("a")))
     three.apply(f"{KEEP}=2d")
     assert three.did("restart") == "bca"
@@ -249,7 +249,9 @@ def test_an_alarm_from_before_stops_nothing(three):
         ("A=b\\", "backslash"),
     ],
 )
-def test_a_slip_is_named_with_its_line(three, line, cause):
+def test_a_mistake_in_shared_conf_is_reported_with_its_line_and_restarts_nothing(
+    three, line, cause
+):
     number = three.folder.shared.read_text().count("\n") + 1
     with pytest.raises(CommandError, match=f"shared.conf, line {number}: .*{cause}"):
         three.apply(line)
@@ -258,7 +260,7 @@ def test_a_slip_is_named_with_its_line(three, line, cause):
 
 @pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
 @pytest.mark.parametrize("name", ["shared.conf", "hosts/a/pykvd.conf"])
-def test_settings_as_people_type_and_save_them(three, name, encoding):
+def test_settings_with_export_comments_crlf_and_other_encodings_are_applied(three, name, encoding):
     file, before = three.folder.path / name, three.folder.settings("a")
     typed = "export A=/b  # Bob's NAS\nB='x # y' # z\nC=x#y\nD= # none\nhttps_proxy=p"
     file.write_text(file.read_text() + typed, encoding, newline="\r\n")
@@ -273,6 +275,6 @@ def test_an_overridden_setting_is_named(three):
     assert "a/pykvd.conf, line " in three.folder.warnings()[0]
 
 
-def test_a_removal_names_the_secrets_that_stay(three):
+def test_removing_a_host_names_the_secrets_that_remain_on_it(three):
     remove_first(three)
     assert "backup.key" in "".join(three.said)

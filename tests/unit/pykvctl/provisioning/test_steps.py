@@ -43,7 +43,7 @@ def test_a_snapshot_becomes_a_new_cluster_that_reuses_no_revision(site):
     assert "a: the snapshot has 1 keys at revision 2" in site.said
 
 
-def test_so_does_a_moment_of_an_archive(site):
+def test_an_archive_is_restored_at_a_given_revision_as_a_new_cluster(site):
     shutil.copy(ARCHIVE / "key", site.root / "etc/pykvd/backup.key")
     restore(site.rollout(), Backup("3", "", [str(ARCHIVE / "encrypted"), "--revision=3"]), str)
     with pykvd.serve(data_dir=site.data, port=None) as server:
@@ -70,7 +70,7 @@ def test_the_timeline_of_the_replaced_cluster_is_named_and_retired(site, capfd):
 
 
 @pytest.mark.parametrize("old", [["member/old"], []])
-def test_a_restore_that_is_given_up_leaves_what_was_there(site, old):
+def test_an_aborted_restore_puts_the_previous_data_back(site, old):
     def kill():
         site.meanwhile.clear()
         raise Killed

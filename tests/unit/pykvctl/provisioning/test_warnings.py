@@ -32,7 +32,7 @@ def test_members_without_a_folder_are_named(three, warnings, words):
     assert f"`pykvctl member remove {ord('x'):x}`" in stranger
 
 
-def test_also_if_their_votes_prevent_a_restart(three):
+def test_unknown_members_are_named_when_their_votes_prevent_a_restart(three):
     three.hosts["x"] = Host()
     three.voters.add("x")
     with pytest.raises(CommandError, match=r"(?s)quorum would be lost.*x is a member"):
@@ -48,7 +48,7 @@ def test_releases_that_differ_are_named(three, warnings, words):
     assert warnings("apply", *words) == ""
 
 
-def test_also_if_they_were_installed_by_hand(three, warnings):
+def test_differing_releases_are_named_even_if_installed_by_hand(three, warnings):
     for name, version in zip("abc", (b"0.9.0", b"0.10.0", b"0.10.0"), strict=True):
         three.hosts[name].files = three.hosts[name].files | {"version": version}
     assert "0.9.0 (first) on a; 0.10.0 (first) on b, c" in warnings("apply")
@@ -66,7 +66,7 @@ def test_a_renewal_names_users_without_a_folder(three, warnings):
     assert warnings("apply", "--renew") == ""
 
 
-def test_a_rotation_names_them_before_any_host_changes(three):
+def test_a_ca_rotation_names_users_without_a_folder_before_any_host_changes(three):
     three.user_names.append("billing")
     three.folder.begin_rotation(Authority.new())
     three.meanwhile["certify"] = lambda: three.warned.append("certified")
@@ -74,7 +74,7 @@ def test_a_rotation_names_them_before_any_host_changes(three):
     assert "billing" in three.warned[0]
 
 
-def test_or_afterwards_if_the_members_did_not_accept_the_folders_certificate(three):
+def test_users_without_a_folder_are_named_afterwards_if_the_admin_certificate_was_rejected(three):
     def users(_):
         if not three.did("certify"):
             raise RequestError("Unavailable", "bad certificate")

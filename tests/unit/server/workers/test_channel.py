@@ -77,7 +77,7 @@ async def test_batches_may_come_in_pieces(
     sender.close()
 
 
-async def test_a_flood_leaves_time_for_others(
+async def test_a_flood_of_batches_lets_other_event_loop_callbacks_run(
     pair: tuple[socket.socket, socket.socket], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """With no time at all each batch is handled in a turn of its own."""

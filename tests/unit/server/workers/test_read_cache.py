@@ -21,7 +21,7 @@ def value(copy: bytes | None) -> list[bytes]:
     return [kv.value for kv in response.kvs]
 
 
-def test_which_ranges_a_copy_answers() -> None:
+def test_only_plain_single_key_ranges_are_served_from_the_cache() -> None:
     def key(**fields) -> bytes | None:
         return key_to_copy(RangeRequest(**{"key": KEY, **fields}).SerializeToString())
 
@@ -32,7 +32,7 @@ def test_which_ranges_a_copy_answers() -> None:
     assert key(range_end=b"l") is key(key=b"") is key_to_copy(b"\n\x05k") is None
 
 
-def test_a_copy_follows_its_key() -> None:
+def test_a_cached_key_is_updated_by_its_puts_and_deletes() -> None:
     keys = CachedKeys()
     assert value(keys.add(b"k", None)) == []
     events = [put(b"k", b"1"), put(b"other", b"2"), KeyEvent(b"k", 3 << 32 | 1, b"")]
@@ -41,7 +41,7 @@ def test_a_copy_follows_its_key() -> None:
     assert [value(copy) for _, copy in told] == [[b"1"], []]
 
 
-def test_large_records_are_not_copied() -> None:
+def test_large_records_are_not_cached() -> None:
     keys = CachedKeys()
     large = put(b"k", bytes(RECORD_BYTES))
     assert keys.add(b"k", large.framed) is None
@@ -50,7 +50,7 @@ def test_large_records_are_not_copied() -> None:
     assert list(keys.changes([large, put(b"k", b"small")])) == [(KEY, None)]
 
 
-def test_copies_of_an_earlier_epoch_do_not_count() -> None:
+def test_cache_entries_from_before_a_clear_are_ignored() -> None:
     copies = ReadCache()
     before = copies.epoch
     copies.put(KEY, b"old", before)
@@ -62,7 +62,7 @@ def test_copies_of_an_earlier_epoch_do_not_count() -> None:
     assert copies.get(KEY) is None
 
 
-def test_copies_are_bounded() -> None:
+def test_the_cache_reports_full_at_its_byte_limit() -> None:
     copies = ReadCache(total_bytes=2000)
     copies.put(b"a", bytes(1000), copies.epoch)
     copies.put(b"a", bytes(1100), copies.epoch)
