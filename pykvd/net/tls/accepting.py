@@ -64,9 +64,6 @@ class Handshakes:
         #: `Server` assigns it, to count these handshakes.
         self.exceeded: Callable[[], None] = lambda: None
 
-    def __len__(self) -> int:
-        return len(self._open)
-
     def begin(self, layer: TlsLayer, step: Callable[[], None]) -> None:
         """Add a connection; `step` continues its handshake."""
         if self._closed:

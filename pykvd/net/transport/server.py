@@ -231,7 +231,7 @@ class Server:
             protocol.cut()
         if self._empty is not None:
             await self._empty.wait()
-            if self._handshakes:
+            if self._handshakes is not None:
                 await self._handshakes.wait_closed()
         for timer in (self._deadline_timer, self._tick_timer):
             if timer is not None:
@@ -249,7 +249,7 @@ class Server:
         listeners, self._listeners = self._listeners, []
         for listener in listeners:
             _close_listener(listener)
-        if self._handshakes:
+        if self._handshakes is not None:
             self._handshakes.close()
         if listeners:
             await asyncio.sleep(0)

@@ -4,16 +4,19 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import gc
 import os
 import random
 import socket
 import ssl
+import weakref
 from typing import TYPE_CHECKING
 
 import grpc
 import pytest
 
 from pykvd.client.wire.tls import verifying_context
+from pykvd.net.tls import TlsServer
 from pykvd.net.transport import Limits, Server
 from pykvd.server.process import raise_limit
 from tests.harness import eventually
@@ -283,10 +286,22 @@ async def test_closing_drops_handshakes_under_way(papers: Papers) -> None:
     writer.close()
 
 
+async def test_no_handshake_timer_keeps_a_closed_server_in_memory(papers):
+    server = Server(unary={}, streams={})
+    _, port = await server.listen_tcp(
+        "127.0.0.1", 0, tls=TlsServer(settings(papers.server), "client")
+    )
+    assert await visited(port, client_context(papers.ca.file)) == SERVED
+    await server.close()
+    closed = weakref.ref(server)
+    del server
+    await asyncio.sleep(0)
+    gc.collect()
+    assert closed() is None
+
+
 async def test_draining_says_goodbye(papers: Papers) -> None:
     """GOAWAY, then close_notify, then the end of the socket: no client sees a truncation."""
-    from pykvd.net.tls import TlsServer
-
     server = Server(unary={}, streams={}, limits=Limits(drain_ping_timeout=0.05))
     tls = TlsServer(settings(papers.server), "client")
     _, port = await server.listen_tcp("127.0.0.1", 0, tls=tls)
