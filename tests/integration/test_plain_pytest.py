@@ -33,19 +33,19 @@ def run(tmp_path):
 
 
 @pytest.mark.parametrize("words", [(), ("-n", "1")], ids=["alone", "with a worker"])
-def test_it_runs_the_quick_tests_and_says_how_to_run_the_rest(run, words):
+def test_plain_pytest_runs_the_quick_tests_and_says_how_to_run_the_rest(run, words):
     said = run(*words)
     assert " 2 passed" in said
     assert ADVICE in said
 
 
-def test_a_named_file_runs_whole(run):
+def test_pytest_runs_all_tests_of_an_explicitly_named_file(run):
     said = run("suite/unit/test_a.py")
     assert " 3 passed" in said
     assert ADVICE not in said
 
 
-def test_marks_choose_among_all_tests(run):
+def test_a_marker_expression_selects_among_all_tests_not_only_the_quick(run):
     said = run("-m", "not quick or long", "--ignore=suite/integration/test_b.py")
     assert " 3 passed" in said
     assert ADVICE not in said

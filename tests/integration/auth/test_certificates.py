@@ -56,13 +56,13 @@ def test_a_certificate_has_the_rights_of_its_user(certified: Certified, name: st
         assert client.attempt(methods.USER_LIST) == DENIED
 
 
-def test_the_certificate_of_root(certified: Certified) -> None:
+def test_the_certificate_of_root_may_write_any_key_and_list_users(certified: Certified) -> None:
     with certified.client("root") as client:
         assert put(client, b"other") is None
         assert ANN in client.call(methods.USER_LIST).users
 
 
-def test_a_name_that_is_no_user(certified: Certified) -> None:
+def test_a_certificate_whose_name_is_no_user_is_denied(certified: Certified) -> None:
     with certified.client("stranger") as client:
         assert put(client, OWN) == DENIED
         assert client.attempt(methods.USER_LIST) == NO_USER
@@ -90,13 +90,15 @@ def test_a_probe_needs_no_user_and_sees_alarms(certified: Certified) -> None:
     assert b"NOSPACE" in errors
 
 
-def test_a_certificate_without_a_name(certified: Certified) -> None:
+def test_a_certificate_without_a_common_name_is_refused_as_an_empty_user(
+    certified: Certified,
+) -> None:
     with certified.client("nameless") as client:
         assert put(client, OWN) == USER_EMPTY
         assert client.attempt(methods.ALARM) == USER_EMPTY
 
 
-def test_a_token_wins(certified: Certified) -> None:
+def test_a_token_takes_precedence_over_the_client_certificate(certified: Certified) -> None:
     with certified.client("root") as client:
         ((name, token),) = as_ann(client)
         assert put(client, b"other", (name, str(token))) == DENIED
@@ -104,12 +106,12 @@ def test_a_token_wins(certified: Certified) -> None:
         assert put(client, OWN, ("token", "none")) == invalid
 
 
-def test_a_gateways_certificate_is_nobodys(certified: Certified) -> None:
+def test_the_certificate_of_a_gateway_request_identifies_no_user(certified: Certified) -> None:
     with certified.client("root") as client:
         assert put(client, OWN, ("grpcgateway-accept", "*/*")) == USER_EMPTY
 
 
-def test_the_json_gateway_looks_at_tokens_alone(certified: Certified) -> None:
+def test_the_json_gateway_accepts_tokens_and_ignores_certificates(certified: Certified) -> None:
     body = {"key": "YXBwLw=="}
     assert _post(certified, "/v3/kv/range", body) == (400, USER_EMPTY.text)
     with certified.client("root") as client:

@@ -100,7 +100,7 @@ def test_a_login_on_one_member_is_good_on_all(three: Cluster) -> None:
     assert leader in three
 
 
-def test_a_member_that_lags_waits_for_the_login(three: Cluster) -> None:
+def test_a_lagging_member_accepts_a_token_whose_login_it_has_yet_to_apply(three: Cluster) -> None:
     """Asked while it sleeps, it wakes with the request before it and the login still to apply."""
     leader, followers = leader_and_followers(three)
     sleeper = followers[0]
@@ -186,7 +186,7 @@ class Writers:
             thread.join()
 
 
-def test_auth_goes_on_and_off_under_writes(three: Cluster) -> None:
+def test_members_agree_after_auth_is_toggled_under_writes_and_they_restart(three: Cluster) -> None:
     """etcd-io/etcd#14571: members that restarted after auth was enabled diverged."""
     leader, followers = leader_and_followers(three)
     writers = Writers(three)

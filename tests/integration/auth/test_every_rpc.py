@@ -1,7 +1,8 @@
 """Every method without, with wrong, with stale and with expired credentials, and without rights.
 
 `expected` is what the caller with no rights of its own must get; the texts for bad credentials are
-the same everywhere. What is not in the table fails `test_the_table_is_whole`.
+the same everywhere. What is not in the table fails
+`test_the_permission_table_lists_every_served_rpc`.
 `test_every_way` runs the table through workers, JSON and proxies.
 """
 
@@ -55,40 +56,48 @@ def expired() -> Iterator[tuple[Client, Metadata]]:
 
 
 @pytest.mark.parametrize("row", ROWS, ids=name_of)
-def test_without_credentials(guarded: Guarded, row: Row) -> None:
+def test_each_rpc_without_credentials_is_refused_unless_it_is_public(
+    guarded: Guarded, row: Row
+) -> None:
     assert row.act(guarded.client, ()) == row.nobody
 
 
 @pytest.mark.parametrize("row", ROWS, ids=name_of)
-def test_with_a_wrong_token(guarded: Guarded, row: Row) -> None:
+def test_each_rpc_that_checks_tokens_refuses_a_wrong_token(guarded: Guarded, row: Row) -> None:
     for token in ("AAAAAAAAAAAAAAAA.1", "junk", ""):
         assert row.act(guarded.client, (("token", token),)) == row.bad_token, token
 
 
 @pytest.mark.parametrize("row", ROWS, ids=name_of)
-def test_with_a_token_of_the_future(guarded: Guarded, row: Row) -> None:
+def test_a_token_with_a_future_log_index_is_treated_as_invalid(guarded: Guarded, row: Row) -> None:
     """It names an index of the log that is not there yet: judged all the same, in good time."""
     assert row.act(guarded.client, (("token", "AAAAAAAAAAAAAAAA.999999999"),)) == row.bad_token
 
 
 @pytest.mark.parametrize("row", ROWS, ids=name_of)
-def test_with_a_stale_token(guarded: Guarded, stale: Metadata, row: Row) -> None:
+def test_each_rpc_that_checks_tokens_refuses_a_stale_token(
+    guarded: Guarded, stale: Metadata, row: Row
+) -> None:
     assert row.act(guarded.client, stale) == row.bad_token
 
 
 @pytest.mark.parametrize("row", ROWS, ids=name_of)
-def test_with_an_expired_token(expired: tuple[Client, Metadata], row: Row) -> None:
+def test_each_rpc_that_checks_tokens_refuses_an_expired_token(
+    expired: tuple[Client, Metadata], row: Row
+) -> None:
     client, who = expired
     assert row.act(client, who) == row.bad_token
 
 
 @pytest.mark.parametrize("row", ROWS, ids=name_of)
-def test_without_rights(guarded: Guarded, row: Row) -> None:
+def test_each_rpc_that_needs_a_permission_refuses_a_user_without_it(
+    guarded: Guarded, row: Row
+) -> None:
     who = log_in(guarded.client, ANN, "pw-of-ann")
     assert row.act(guarded.client, who) == row.expected
 
 
-def test_refusals_changed_nothing(guarded: Guarded) -> None:
+def test_refused_rpcs_leave_users_roles_keys_and_alarms_unchanged(guarded: Guarded) -> None:
     client, root = guarded.client, as_root(guarded.client)
     assert client.call(methods.USER_LIST, None, root).users == ["ann", "root"]
     assert client.call(methods.ROLE_LIST, None, root).roles == ["app"]
@@ -97,7 +106,7 @@ def test_refusals_changed_nothing(guarded: Guarded) -> None:
     assert client.call(methods.ALARM, rpc.AlarmRequest(), root).alarms == []
 
 
-def test_what_users_may_know_of_themselves(guarded: Guarded) -> None:
+def test_users_may_read_their_own_user_and_role_but_no_other_user(guarded: Guarded) -> None:
     client = guarded.client
     ann = as_ann(client)
     assert client.call(methods.USER_GET, rpc.AuthUserGetRequest(name=ANN), ann).roles == ["app"]
@@ -107,7 +116,7 @@ def test_what_users_may_know_of_themselves(guarded: Guarded) -> None:
     assert client.attempt(methods.USER_GET, other, guarded.root) == NO_USER
 
 
-def test_locks_and_elections_in_ones_own_range(guarded: Guarded) -> None:
+def test_a_user_may_lock_and_campaign_within_the_granted_range(guarded: Guarded) -> None:
     """They are made of puts, ranges and a lease, all with the caller's rights."""
     client, ann = guarded.client, as_ann(guarded.client)
     lock = client.call(methods.LOCK, v3lock_pb2.LockRequest(name=b"app/lock"), ann)
@@ -119,11 +128,11 @@ def test_locks_and_elections_in_ones_own_range(guarded: Guarded) -> None:
     client.call(methods.RESIGN, v3election_pb2.ResignRequest(leader=leader), ann)
 
 
-def test_health_needs_nobody(guarded: Guarded) -> None:
+def test_the_health_rpc_needs_no_valid_credentials(guarded: Guarded) -> None:
     for who in ((), (("token", "junk"),)):
         assert not isinstance(guarded.client.attempt(methods.HEALTH, None, who), Failure)
 
 
-def test_the_table_is_whole() -> None:
+def test_the_permission_table_lists_every_served_rpc() -> None:
     """Each method that is served stands in it: a new one has to say who may call it."""
     assert {row.path for row in ROWS} == served_paths() - OPEN

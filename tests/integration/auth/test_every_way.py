@@ -86,7 +86,7 @@ def way_in(request: pytest.FixtureRequest) -> Iterator[Entrance]:
         yield way_in
 
 
-def test_every_method(way_in: Entrance) -> None:
+def test_every_rpc_enforces_permissions_on_every_access_path(way_in: Entrance) -> None:
     with (
         way_in.connect() as client,
         Client(way_in.server.endpoint) as member,
@@ -157,7 +157,7 @@ GUARDED = (
 )
 
 
-def test_every_route(way_in: Entrance) -> None:
+def test_guarded_http_routes_refuse_callers_without_the_root_role(way_in: Entrance) -> None:
     def status(line: str, login: str = "", **body: object) -> int:
         basic = {"Authorization": "Basic " + base64.b64encode(login.encode()).decode()}
         headers = JSON | basic if login else JSON
@@ -203,7 +203,7 @@ def test_open_routes_show_no_password(monkeypatch: pytest.MonkeyPatch, tmp_path:
             assert "secret" not in text
 
 
-async def test_the_table_of_routes_is_whole(tmp_path: Path) -> None:
+async def test_the_permission_table_lists_every_served_http_route(tmp_path: Path) -> None:
     """A new route has to say who may call it. `test_every_rpc` asks the same of methods."""
     async with pykvd.Server(ALL_ROUTES, data_dir=tmp_path, port=0) as server:
         served = set(server._running.endpoints._made().clients.application._routes)

@@ -184,13 +184,15 @@ def test_a_range_never_reads_more_than_was_granted(guarded: Guarded, range_end: 
         assert guarded.client.attempt(methods.RANGE, request, guarded.ann) == DENIED
 
 
-def test_compaction_is_for_root(guarded: Guarded) -> None:
+def test_compaction_is_denied_to_callers_other_than_root(guarded: Guarded) -> None:
     request = rpc.CompactionRequest(revision=1)
     assert guarded.client.attempt(methods.COMPACT, request, guarded.ann) == DENIED
     assert guarded.client.attempt(methods.COMPACT, request) == USER_EMPTY
 
 
-def test_a_token_in_the_wrong_place_is_none(guarded: Guarded) -> None:
+def test_a_token_with_a_bearer_prefix_is_accepted_and_malformed_tokens_are_refused(
+    guarded: Guarded,
+) -> None:
     request = rpc.RangeRequest(key=OWN)
     token = guarded.ann[0][1]
     for name in ("authorization", "token"):

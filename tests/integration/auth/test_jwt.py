@@ -49,7 +49,7 @@ def put(client: Client, who: tuple[tuple[str, str | bytes], ...]) -> Failure | N
     return answer if isinstance(answer, Failure) else None
 
 
-def test_a_token_is_of_one_revision(client: Client) -> None:
+def test_a_jwt_of_an_old_auth_revision_is_refused_for_writes(client: Client) -> None:
     ann, root = as_ann(client), as_root(client)
     claims = jwt.decode(str(ann[0][1]), options={"verify_signature": False})
     assert (claims["username"], claims["revision"]) == (ANN, 8)
@@ -68,7 +68,7 @@ def test_a_token_is_of_one_revision(client: Client) -> None:
     assert put(client, as_ann(client)) is None
 
 
-def test_tokens_that_are_none(client: Client, keys: Path) -> None:
+def test_invalid_jwts_and_jwts_of_unknown_users_are_refused(client: Client, keys: Path) -> None:
     good = {"username": ANN, "revision": 8}
     private = (keys / "private").read_bytes()
     assert put(client, (("token", jwt.encode(good, private, algorithm="ES256")),)) is None
@@ -115,7 +115,7 @@ def test_a_token_of_an_old_password_stays_refused_after_a_restart(keys: Path) ->
             assert client.attempt(methods.AUTH_DISABLE, None, root) == OLD
 
 
-def test_a_member_that_can_only_check(keys: Path) -> None:
+def test_a_member_with_only_the_public_key_verifies_jwts_but_refuses_logins(keys: Path) -> None:
     option = f"--auth-token=jwt,sign-method=ES256,pub-key={keys}/public"
     with running(PYKVD, (*FLAGS, option)) as server, Client(server.endpoint) as client:
         enable_auth(client)

@@ -19,7 +19,7 @@ def put(client: Client, root: Metadata, keys: list[bytes], lease: int) -> None:
         client.call(methods.TXN, rpc.TxnRequest(success=ops), root)
 
 
-def test_many_leases_with_many_keys(guarded: Guarded) -> None:
+def test_listing_many_leases_is_denied_if_one_attached_key_is_unreadable(guarded: Guarded) -> None:
     """The keys lie in two ranges that may be read, with one between them that may not."""
     client, root = guarded.client, guarded.root
     add_user(client, "lister", "pw", root)

@@ -15,7 +15,9 @@ def revoke_reading(guarded):
     return lambda: grant(guarded.client, "app", WRITE, OWN, OWN_END, guarded.root)
 
 
-def test_in_a_program(guarded, revoke_reading, caplog):
+def test_a_client_loses_its_lock_when_its_read_permission_is_revoked(
+    guarded, revoke_reading, caplog
+):
     with pykvd.Client(guarded.server.endpoint, user=ANN, password=ANN_PASSWORD) as ann:
         lock = ann.lock("app/program")
         lock.acquire()
@@ -24,7 +26,7 @@ def test_in_a_program(guarded, revoke_reading, caplog):
         assert "may not read" in caplog.text
 
 
-def test_of_pykvctl(guarded, revoke_reading, tmp_path):
+def test_pykvctl_lock_fails_when_its_read_permission_is_revoked(guarded, revoke_reading, tmp_path):
     login = f"--endpoints={guarded.server.endpoint}", f"--user={ANN}:{ANN_PASSWORD}"
     with (tmp_path / "out").open("wb") as out:
         words = [*login, "lock", "app/command"]

@@ -59,7 +59,7 @@ def test_auth_survives_a_crash_and_tokens_do_not_outlive_a_stop() -> None:
             assert refused == Failure("UNAUTHENTICATED", "etcdserver: invalid auth token")
 
 
-def test_names_longer_than_any_key_of_the_store() -> None:
+def test_very_long_user_and_role_names_stay_distinct_and_survive_a_restart() -> None:
     """They are no reason to stop, now or at the next start; nor are two that begin alike."""
     names = ["n" * 100_000 + end for end in "ab"]
     with running(PYKVD, FLAGS) as server:
@@ -162,7 +162,7 @@ def _audit(log: str) -> list[dict[str, str]]:
     return [line for line in lines if line.get("logger") == "audit"]
 
 
-def test_a_hash_that_the_client_made() -> None:
+def test_a_password_can_be_changed_with_a_hash_made_by_the_client() -> None:
     """`UserChangePassword` takes one where there is no password; with neither, none is left."""
     hashed = base64.b64encode(bcrypt.hashpw(b"by-hand", bcrypt.gensalt(4, b"2a"))).decode()
     with running(PYKVD, FLAGS) as server, Client(server.endpoint) as client:
@@ -183,12 +183,12 @@ def test_a_hash_that_the_client_made() -> None:
 
 
 @pytest.mark.parametrize("flag", ["--auth-token=bearer", "--auth-token=jwt,sign-method=RS256"])
-def test_options_that_stop_the_start(flag: str) -> None:
+def test_invalid_auth_flags_prevent_the_server_from_starting(flag: str) -> None:
     with pytest.raises(Exception, match="auth: "), running(PYKVD, (flag,)):
         pass
 
 
-def test_no_tokens_at_all() -> None:
+def test_an_empty_auth_token_flag_makes_logins_fail() -> None:
     with running(PYKVD, (*FLAGS, "--auth-token=")) as server, Client(server.endpoint) as client:
         enable_auth(client)
         assert log_in_fails(client, ANN_PASSWORD) == FAILED

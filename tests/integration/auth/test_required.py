@@ -49,6 +49,6 @@ def test_applications_are_served_only_while_auth_is_on(tmp_path: Path, workers: 
         assert_refused()
 
 
-def test_it_needs_client_certificates() -> None:
+def test_require_auth_without_client_cert_auth_is_a_config_error() -> None:
     with pytest.raises(ConfigError, match="--require-auth needs --client-cert-auth"):
         pykvd.Config(require_auth=True).validate()

@@ -191,7 +191,7 @@ def scene(site):
 
 
 @pytest.mark.parametrize("loss", LOSSES)
-def test_what_is_taken_away_is_gone(scene, loss):
+def test_losing_access_ends_open_calls_and_refuses_new_calls(scene, loss):
     steps, reason, worthless = LOSSES[loss]
     is_certified, is_worthless = scene.credential == "certificate", scene.credential in worthless
     who, of_others = (), []
@@ -237,7 +237,7 @@ def assert_all_refused(scene, who):
             assert refusal.text.endswith(REFUSALS), row.path
 
 
-def test_the_tables_are_whole():
+def test_the_revocation_tables_list_every_rpc_stream_and_auth_change():
     """A new method, stream or change of auth has to be added here; a new `Way` is tried at once."""
     assert {row.path for row in ROWS} == served_paths() - OPEN
     streams = {

@@ -21,7 +21,7 @@ TTL = 4
 
 
 @pytest.mark.parametrize("third", ["", pytest.param("0.4.0", marks=pytest.mark.long)])
-def test_after_a_failover(third, tmp_path):
+def test_a_token_in_use_survives_a_failover_and_an_idle_token_expires(third, tmp_path):
     with clustered(flags=(*QUICK, *FLAGS, f"--auth-token-ttl={TTL}")) as cluster:
         first, second, last = cluster
         if third:
@@ -44,7 +44,7 @@ def test_after_a_failover(third, tmp_path):
         assert used[0][1] not in "".join(member.log_text() for member in cluster)
 
 
-def test_after_a_rolling_restart():
+def test_a_rolling_restart_keeps_valid_tokens_and_revives_no_revoked_token():
     with clustered(flags=(*QUICK, *FLAGS)) as cluster:
         cluster.start()
         with Client(cluster["n3"].endpoint) as client:

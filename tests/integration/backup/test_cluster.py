@@ -126,7 +126,7 @@ def test_a_survivor_says_whether_the_archive_has_later_writes(tmp_path, is_behin
 
 
 @pytest.mark.long
-def test_members_with_directories_of_their_own_are_noticed(tmp_path: Path) -> None:
+def test_members_that_archive_to_different_directories_report_it_in_health(tmp_path: Path) -> None:
     with clustered() as cluster:
         for member in cluster:
             member.flags += (f"--backup-to={tmp_path / member.name}", "--backup-lag=100ms")

@@ -53,7 +53,9 @@ def test_a_cluster_is_restored_as_it_was(backups: Backups, tmp_path: Path) -> No
         assert restored.revision() == revision + 10**9
 
 
-def test_a_prefix_is_brought_back(backups: Backups) -> None:
+def test_restoring_a_prefix_into_a_running_cluster_leaves_other_keys_alone(
+    backups: Backups,
+) -> None:
     for key, value in (("app/a", "1"), ("app/b", "2"), ("other", "3")):
         backups("put", key, value)
     revision = str(backups.archived())
@@ -77,7 +79,7 @@ def test_a_prefix_is_brought_back(backups: Backups) -> None:
     assert backups(*command, "--dry-run") == ""
 
 
-def test_a_job_that_loses_its_delay_is_named(backups: Backups) -> None:
+def test_a_restore_warns_of_each_queue_job_that_loses_its_delay(backups: Backups) -> None:
     with pykvd.client.Client(backups.server.endpoint) as client:
         queue = client.queue("jobs")
         queue.put("waiting")
@@ -134,7 +136,7 @@ def test_a_namespace_is_brought_back_by_one_command(backups: Backups) -> None:
     backups("del", "/", "--prefix")
 
 
-def test_large_and_busy_keys_do_not_keep_others_back(
+def test_a_prefix_restore_continues_past_large_and_concurrently_written_keys(
     backups: Backups, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     values = {"big/a": 500_000, "big/b": 1_200_000, "big/busy": 1, "big/c": 1, "big/d": 1}
@@ -192,7 +194,7 @@ def test_large_and_busy_keys_do_not_keep_others_back(
         ("list s3://me:secret@bucket", "credentials come from variables"),
     ],
 )
-def test_what_cannot_be_done_is_told(
+def test_an_impossible_backup_command_fails_with_an_error_and_creates_nothing(
     backups: Backups, tmp_path: Path, words: str, error: str
 ) -> None:
     line = words.replace("PLACE", backups.place).split()
@@ -208,13 +210,13 @@ def test_what_cannot_be_done_is_told(
     assert not (tmp_path / "x").exists()
 
 
-def test_prune_shows_first(backups: Backups) -> None:
+def test_prune_with_dry_run_reports_what_would_be_removed(backups: Backups) -> None:
     backups.archived()
     told = backups("backup", "prune", backups.place, "--keep=7d", "--dry-run")
     assert told == "0 objects (0 B) would be removed\n"
 
 
-def test_a_moment_of_another_timeline_is_pointed_out(tmp_path: Path) -> None:
+def test_restoring_a_time_of_another_timeline_suggests_the_timeline_flag(tmp_path: Path) -> None:
     place = tmp_path / "archive"
     with running(PYKVD, (f"--backup-to={place}", *FLAGS)) as server:
         backups = Backups(server, place)
@@ -241,7 +243,9 @@ def test_a_moment_of_another_timeline_is_pointed_out(tmp_path: Path) -> None:
         assert "--timeline" in backups.run(*command, "--at=2001-01-01")[1]
 
 
-def test_a_user_who_may_not_write_is_not_told_to_repeat(tmp_path: Path) -> None:
+def test_a_restore_without_write_permission_advises_another_user_and_no_retry(
+    tmp_path: Path,
+) -> None:
     place, file = tmp_path / "archive", tmp_path / "keys.json"
     with running(PYKVD, (f"--backup-to={place}", *FLAGS)) as server:
         backups = Backups(server, place)
@@ -262,7 +266,9 @@ def test_a_user_who_may_not_write_is_not_told_to_repeat(tmp_path: Path) -> None:
             assert backups("del", "a", "--user=root:pw") == "1\n"
 
 
-def test_python_takes_a_path_for_the_place(backups: Backups, tmp_path: Path) -> None:
+def test_the_python_backup_functions_accept_a_path_as_the_archive(
+    backups: Backups, tmp_path: Path
+) -> None:
     backups("put", "path", "v")
     backups.archived()
     place = Path(backups.place)

@@ -100,7 +100,9 @@ def google(tmp_path, monkeypatch):
 
 
 @pytest.mark.skipif(not AZURITE, reason="azurite-blob is not installed")
-def test_azure(azure, tmp_path, monkeypatch):
+def test_an_archive_works_on_azure_and_a_wrong_key_is_refused_unprinted(
+    azure, tmp_path, monkeypatch
+):
     check_life_of_an_archive(azure, tmp_path)
     monkeypatch.setenv("AZURE_STORAGE_ACCOUNT_KEY", wrong := base64.b64encode(b"wrong").decode())
     with pytest.raises(pykvd.backup.StoreError, match="403") as caught:
@@ -109,7 +111,7 @@ def test_azure(azure, tmp_path, monkeypatch):
 
 
 @pytest.mark.skipif(not WEED, reason="weed is not installed")
-def test_google(google, tmp_path):
+def test_an_archive_works_on_an_emulator_of_google_cloud_storage(google, tmp_path):
     check_life_of_an_archive(google, tmp_path)
 
 

@@ -74,7 +74,9 @@ def objects() -> Iterator[ObjectServer]:
         server.kill()
 
 
-def test_objects_of_any_size_and_number(objects: ObjectServer) -> None:
+def test_the_s3_store_writes_lists_and_deletes_large_and_many_objects(
+    objects: ObjectServer,
+) -> None:
     store = open_store("s3://bucket/many")
     assert isinstance(store, ObjectStore)
     large = os.urandom(2 * PART_BYTES + 1)
@@ -89,7 +91,7 @@ def test_objects_of_any_size_and_number(objects: ObjectServer) -> None:
     assert [path for path, _ in store.list()] == ["a/large"]
 
 
-def test_google_and_azure_are_named_by_their_urls(
+def test_google_and_azure_urls_open_the_matching_object_store(
     objects: ObjectServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Google's store understands S3's requests, so that moto can answer for it."""
@@ -114,7 +116,7 @@ def test_google_and_azure_are_named_by_their_urls(
             list(open_store(url).list())
 
 
-def test_a_cut_upload_leaves_nothing(objects: ObjectServer) -> None:
+def test_an_interrupted_upload_leaves_no_object(objects: ObjectServer) -> None:
     store = open_store("s3://bucket/cut")
 
     def pieces() -> Iterator[bytes]:
@@ -126,7 +128,9 @@ def test_a_cut_upload_leaves_nothing(objects: ObjectServer) -> None:
     assert list(store.list()) == []
 
 
-def test_the_member_and_the_store_are_killed(objects: ObjectServer, tmp_path: Path) -> None:
+def test_the_archive_is_intact_after_the_member_and_the_s3_server_are_killed(
+    objects: ObjectServer, tmp_path: Path
+) -> None:
     place = "s3://bucket/cluster"
     with running(PYKVD, (f"--backup-to={place}", "--backup-lag=100ms")) as server:
         backups = Backups(server, tmp_path)
@@ -162,7 +166,9 @@ def typed_in_the_manual() -> list[str]:
     return [block or inline for block, inline in found]
 
 
-def test_the_manual_word_for_word(objects: ObjectServer, tmp_path: Path) -> None:
+def test_the_s3_backup_commands_of_the_manual_work_as_written(
+    objects: ObjectServer, tmp_path: Path
+) -> None:
     """Only the moment, the address and the directory are others."""
     place = "s3://backups/cluster"
     with running(

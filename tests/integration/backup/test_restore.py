@@ -27,7 +27,7 @@ def site(tmp_path: Path) -> Site:
     return Site(tmp_path)
 
 
-def test_a_time_has_its_own_roles_and_leases_also_before_a_restart(site: Site) -> None:
+def test_a_restore_has_the_roles_and_leases_of_the_chosen_time(site: Site) -> None:
     with site.serving("one") as client:
         client.auth.add_role("early")
         lease = client.lease(3600)
@@ -47,7 +47,7 @@ def test_a_time_has_its_own_roles_and_leases_also_before_a_restart(site: Site) -
         assert (client.auth.roles(), client.get("key")) == (["early", "late"], None)
 
 
-def test_before_the_first_snapshot_only_keys_are_known(site: Site) -> None:
+def test_restoring_before_the_first_snapshot_needs_the_later_auth_option(site: Site) -> None:
     with site.serving("one", backup_to="") as client:
         revision = client.put("key", "old").revision
         client.put("key", "new")
@@ -93,7 +93,7 @@ def test_every_restore_begins_beyond_all_revisions_before(site: Site) -> None:
     assert late.bumped_to == begun
 
 
-def test_a_damaged_snapshot_is_replaced_and_a_missing_log_is_not(site: Site) -> None:
+def test_a_restore_works_around_a_damaged_snapshot_but_fails_on_a_missing_log(site: Site) -> None:
     with site.serving("one", backup_every=0.2) as client:
         while len(site.objects("snapshot")) < 3 or len(site.objects("log")) < 3:
             newest = site.archived(client.put("key", "value").revision)
@@ -112,7 +112,7 @@ def test_a_damaged_snapshot_is_replaced_and_a_missing_log_is_not(site: Site) -> 
 
 
 @pytest.mark.parametrize("source", ["archive", "snapshot"])
-def test_the_alarm_of_a_member_that_is_gone_ends(site: Site, source: str) -> None:
+def test_a_restored_cluster_clears_the_alarm_of_a_former_member(site: Site, source: str) -> None:
     file = site.home / "snapshot.db"
     with site.serving("one", initial_cluster_token="old", quota_backend_bytes=1 << 20) as client:
         with suppress(pykvd.client.EtcdError):
@@ -154,7 +154,9 @@ def test_the_manual_says_of_each_table_what_a_restore_keeps() -> None:
     assert [each for each in TABLES if f"`{each}`" not in section] == []
 
 
-def test_a_rehearsal_that_archives_here_does_not_replace_a_cluster_that_goes_on(site: Site) -> None:
+def test_a_restored_copy_that_shares_the_archive_does_not_supersede_the_original(
+    site: Site,
+) -> None:
     with site.serving("one") as client:
         client.put("who", "one")
     site.restore("two")
@@ -196,7 +198,7 @@ def test_files_of_other_programs_are_left_alone(site: Site) -> None:
     assert [each.read_bytes() for each in foreign] == [b"theirs"] * len(foreign)
 
 
-def test_clusters_in_one_place_are_not_mixed_up(site: Site) -> None:
+def test_clusters_that_share_an_archive_are_read_separately(site: Site) -> None:
     for name in ("one", "two"):
         with site.serving(name, initial_cluster_token=name) as client:
             client.put("who", name)

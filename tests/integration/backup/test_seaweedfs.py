@@ -43,7 +43,7 @@ def bucket(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[object]:
         yield client
 
 
-def test_archive_verify_prune_and_restore(
+def test_archive_verify_prune_and_restore_work_on_seaweedfs_with_object_lock(
     bucket: object, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     retention = {"DefaultRetention": {"Mode": "GOVERNANCE", "Days": 1}}

@@ -126,7 +126,7 @@ def test_after_an_empty_start_and_a_restore_a_refusal_names_the_timeline_of_the_
             assert client.get("key").value == value
 
 
-def test_verify_says_intact_on_a_terminal_and_keeps_its_word_in_a_pipe(site):
+def test_verify_prints_intact_on_a_terminal_and_whole_in_a_pipe(site):
     words = ["backup", "verify", site.place]
     assert b"are intact, and revision 2 " in on_pty(words, {})
     assert "are whole, and revision 2 " in ctl(*words)[1]
@@ -136,7 +136,7 @@ def doctor(site):
     return ctl("doctor", "--endpoints", site.endpoint)[1]
 
 
-def test_a_copy_that_ran_without_writes_is_no_loss(site):
+def test_verify_reports_no_problem_for_a_copied_store_that_ran_without_writes(site):
     shutil.copytree(site.home / "one", site.home / "copy")
     for name in "copy", "copy", "one":
         with site.serving(name):
@@ -219,7 +219,7 @@ def test_a_rollback_to_the_time_before_the_first_backup_is_noticed(tmp_path):
         wait_until(lambda: is_behind(site), "the metric", 20)
 
 
-def test_a_store_says_that_its_earlier_backups_are_not_there(site, caplog):
+def test_a_member_warns_if_the_archive_lacks_its_earlier_backups(site, caplog):
     assert not any("earlier backups" in str(each.msg) for each in caplog.get_records("setup"))
     (site.home / "archive").rename(site.home / "not mounted")
     with site.serving("one"):
@@ -227,7 +227,7 @@ def test_a_store_says_that_its_earlier_backups_are_not_there(site, caplog):
 
 
 @pytest.mark.parametrize("mark", [None, b"", b"\xff", b"[]", b'{"format": 2}', b'{"format": 1}'])
-def test_a_run_without_the_archive_is_no_rollback_whatever_became_of_the_mark(site, mark):
+def test_a_run_without_the_archive_is_not_reported_as_a_rollback(site, mark):
     with site.serving("one", backup_to="") as client:
         client.auth.add_role("new")
         client.compact([client.put("key", "new") for _ in range(9)][-1].revision, physical=True)
@@ -265,7 +265,7 @@ def test_a_store_that_leaves_its_timeline_at_its_stop_reports_no_failure(site, c
     assert (len(timelines(site)), "could not archive" in caplog.text) == (2, False)
 
 
-def test_a_known_loss_is_reported_before_the_first_check(site, monkeypatch):
+def test_known_data_loss_shows_in_the_metric_before_the_first_archive_check(site, monkeypatch):
     with site.serving("empty"):
         pass
     monkeypatch.setattr(Archiver, "_check", AsyncMock())
@@ -273,7 +273,7 @@ def test_a_known_loss_is_reported_before_the_first_check(site, monkeypatch):
         wait_until(lambda: is_behind(site), "the metric", 10)
 
 
-def test_a_rehearsal_does_not_hide_a_loss(site):
+def test_a_trial_restore_does_not_hide_lost_writes_from_verify(site):
     (lost,) = timelines(site)
     with site.serving("empty"):
         pass
@@ -287,7 +287,7 @@ def test_a_rehearsal_does_not_hide_a_loss(site):
     assert ctl(*shlex.split(command))[0] == ctl("backup", "verify", site.place)[0] == 0
 
 
-def test_a_snapshot_file_in_a_new_directory_notes_the_earlier_timeline(site):
+def test_doctor_notes_the_earlier_timeline_after_a_snapshot_file_is_restored(site):
     (old,) = timelines(site)
     with site.serving("one") as client:
         client.maintenance.save_snapshot(file := site.home / "saved.db")
@@ -296,7 +296,7 @@ def test_a_snapshot_file_in_a_new_directory_notes_the_earlier_timeline(site):
         wait_until(lambda: f"--timeline {old} --successor" in doctor(site), "the note", 10)
 
 
-def test_the_advice_restores_an_encrypted_archive(tmp_path):
+def test_the_command_that_verify_advises_restores_an_encrypted_archive(tmp_path):
     site, key = Site(tmp_path), tmp_path / "key"
     key.touch(0o600)
     key.write_text("ab" * 32)
@@ -310,7 +310,7 @@ def test_the_advice_restores_an_encrypted_archive(tmp_path):
     assert "--initial-cluster" in said
 
 
-def test_a_release_without_links_restores_the_successor(site):
+def test_an_old_release_that_ignores_timeline_links_reads_the_successor_timeline(site):
     replace(site)
     with site.serving("one") as client:
         client.put("key", "later")
@@ -322,7 +322,7 @@ assert [each.value for each in backup.read({site.place!r})[1]] == [b"later"]"""
     subprocess.run([sys.executable, "-c", program], cwd=site.home, check=True)
 
 
-def test_clusters_that_share_a_place_are_no_loss(site):
+def test_verify_reports_no_loss_for_clusters_that_share_an_archive(site):
     with site.serving("other", initial_cluster_token="other"):
         assert not pykvd.backup.verify(site.place).problems
     with site.serving("one"), site.serving("with the same ID"):
@@ -354,7 +354,7 @@ def test_verify_does_not_warn_of_what_retention_has_removed_after_a_restore(site
     assert (status, "Warning" in said) == (0, False), said
 
 
-def test_a_replacement_that_is_repeated_still_retires(site):
+def test_retiring_a_timeline_refuses_a_cyclic_or_unknown_successor(site):
     (old,) = timelines(site)
     replace(site)
     replace(site)
@@ -405,14 +405,14 @@ def test_a_restore_before_a_start_lists_the_archive_once(site):
     assert listing.call_count == 1
 
 
-def test_of_several_workers_one_restores(site):
+def test_only_one_of_several_concurrent_restores_if_missing_takes_effect(site):
     with ThreadPoolExecutor(3) as pool:
         found = pool.map(lambda _: site.restore("two", if_missing=True), range(3))
         assert sum(map(bool, found)) == 1
 
 
 @pytest.mark.parametrize("left", ["lost+found", "member"])
-def test_a_store_is_missing_whatever_else_its_directory_holds(site, left):
+def test_restore_if_missing_restores_into_a_directory_with_unrelated_files(site, left):
     (site.home / "two" / left).mkdir(parents=True)
     words = ("backup", "restore", site.place, "--if-missing", "--data-dir", site.home / "two")
     assert "Restored revision 2" in ctl(*words)[1]
@@ -420,7 +420,7 @@ def test_a_store_is_missing_whatever_else_its_directory_holds(site, left):
     assert "not both" in ctl(*words, "--replace")[1]
 
 
-def test_a_log_without_its_store_is_kept_and_named(site):
+def test_restore_if_missing_keeps_a_log_without_a_store_and_says_so(site):
     """It has acknowledged writes, and the store's disk may only be unmounted."""
     shutil.rmtree(site.home / "one/member/db")
     said = ctl("backup", "restore", site.place, "--if-missing", "--data-dir", site.home / "one")[1]
@@ -428,7 +428,7 @@ def test_a_log_without_its_store_is_kept_and_named(site):
 
 
 @pytest.mark.parametrize("place", ["no share/archive", "one/served", "one/served/archive"])
-def test_an_archive_out_of_reach_fails_only_without_a_store(site, place):
+def test_restore_if_missing_needs_the_archive_only_if_there_is_no_store(site, place):
     site.place = site.home / place
     assert site.restore("one", if_missing=True) is None
     with pytest.raises(StoreError):

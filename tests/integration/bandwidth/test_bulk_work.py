@@ -45,13 +45,13 @@ def run(site, work, rate=RATE, **load):
 
 @pytest.mark.in_ci("catch-up", "compact")
 @pytest.mark.parametrize("job", JOBS)
-def test_a_job_writes_a_little_at_a_time(site, job):
+def test_a_bulk_job_writes_to_disk_in_small_slices(site, job):
     run(site, JOBS[job](site))
 
 
 @pytest.mark.long
 @pytest.mark.parametrize("job", ["defragment", "save"])
-def test_a_lucky_sync_does_not_keep_the_slices_small(site, job):
+def test_one_fast_sync_does_not_keep_the_write_slices_of_a_bulk_job_small(site, job):
     work, disk = JOBS[job](site), site.disks[site.cluster.leader()]
     disk.state.varies = True
     site.throttle(200e6)
@@ -62,13 +62,13 @@ def test_a_lucky_sync_does_not_keep_the_slices_small(site, job):
 
 
 @pytest.mark.long
-def test_so_do_the_commits_that_have_waited_for_it(site):
+def test_commits_buffered_during_defrag_are_paced(site):
     site.restart("--quota-backend-bytes=0")
     run(site, defragment(site), rate=RATE / 2, size=50_000)
 
 
 @pytest.mark.long
-def test_the_leader_stays_although_each_slice_delays_its_log(site):
+def test_the_leader_keeps_leading_during_defrag_on_a_very_slow_disk(site):
     run(site, defragment(site), rate=RATE / 12)
 
 

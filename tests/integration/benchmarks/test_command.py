@@ -38,7 +38,7 @@ def test_bad_arguments_are_refused(words, message):
 
 
 @pytest.mark.parametrize(("side_by_side", "order"), [(False, "bbccaa"), (True, "bcabca")])
-def test_servers_take_turns_and_a_failure_ends_only_one(side_by_side, order):
+def test_benchmarked_servers_alternate_and_a_failure_stops_only_that_server(side_by_side, order):
     turns = []
 
     def measure(name):
@@ -56,12 +56,12 @@ def test_servers_take_turns_and_a_failure_ends_only_one(side_by_side, order):
 
 
 @pytest.mark.long
-def test_bandwidth_compares_with_a_release():
+def test_the_bandwidth_benchmark_prints_a_column_for_an_earlier_release():
     result = run("bandwidth", "--rounds=1", "--megabytes=20", "--only=defragment")
     assert "| median Put, ms | pykvd | 0.8.0 |" in result.output
 
 
-def test_bulk_jobs_cost_cpu_time():
+def test_the_bulk_benchmark_reports_a_nonzero_cpu_cost_for_each_job():
     result = run("bulk", "--servers=pykvd", "--rounds=1", "--keys=300")
     costs = re.findall(r"\| ([\d.,]+) \|", result.stdout)
     assert (result.exit_code, len(costs)) == (0, 17), result.output
@@ -75,7 +75,7 @@ def test_commands_on_a_whole_store_are_timed():
     assert "0" not in figures
 
 
-def test_a_deployed_cluster_is_measured():
+def test_the_steady_benchmark_reports_nonzero_figures_for_the_chosen_rows():
     rows = "--only=put-50|event-3|connect|renew"
     result = run("steady", "--servers=pykvd", "--rounds=1", "--seconds=0.1", rows)
     figures = re.findall(r"\| ([\d.,]+) \|", result.stdout)
@@ -83,7 +83,7 @@ def test_a_deployed_cluster_is_measured():
     assert "0" not in figures
 
 
-def test_only_the_chosen_commands_run_and_those_that_they_need():
+def test_the_only_flag_runs_the_chosen_commands_and_their_prerequisites():
     result = run("commands", "--servers=pykvd", "--rounds=1", "--keys=300", "--only=defrag")
     rows = re.findall(r"\| `(.*)` \|", result.stdout)
     assert (result.exit_code, rows) == (0, ["compaction --physical", "defrag"] * 2), result.output

@@ -27,7 +27,9 @@ def server() -> Iterator[Server]:
         yield running
 
 
-def test_processes_add_up(generator: Generator, server: Server) -> None:
+def test_the_load_generator_reports_a_plausible_rate_and_ordered_latencies(
+    generator: Generator, server: Server
+) -> None:
     figures = generator.measure(BY_NAME["put-100"], [server.client_port], SHORT, process_time)
 
     assert figures[RATE] > 1000
@@ -40,14 +42,14 @@ def test_one_caller_has_one_call_in_flight(generator: Generator, server: Server)
     assert 0 < figures[RATE] * figures["median latency, ms"] / 1000 < 2
 
 
-def test_answers_that_are_too_short_fail(generator: Generator, server: Server) -> None:
+def test_too_short_responses_fail_the_benchmark(generator: Generator, server: Server) -> None:
     with pytest.raises(BenchmarkError, match="replies had"):
         generator.measure(
             BY_NAME["range-serializable-100"], [server.client_port], SHORT, process_time
         )
 
 
-def test_a_server_that_is_gone_fails(generator: Generator, server: Server) -> None:
+def test_a_stopped_server_fails_the_benchmark(generator: Generator, server: Server) -> None:
     server.stop()
 
     with pytest.raises(BenchmarkError, match=r"[Cc]onnect"):
@@ -56,7 +58,7 @@ def test_a_server_that_is_gone_fails(generator: Generator, server: Server) -> No
         server.check()
 
 
-def test_memory_and_clean_up() -> None:
+def test_a_benchmark_server_reports_its_memory_and_is_removed_afterwards() -> None:
     with lone_server("empty") as server:
         assert 0 < server.megabytes() < server.megabytes(mapped_files=True)
         assert server.home.exists()

@@ -20,7 +20,7 @@ def test_a_workload_is_answered_and_costs_cpu_time(name: str) -> None:
     assert figures[CPU] > 0
 
 
-def test_the_parts_of_a_put_add_up() -> None:
+def test_the_cpu_times_of_the_parts_of_a_put_sum_to_the_total() -> None:
     rows = account.command.callback("sampled", "put-100", seconds=3, workers=0, functions=False)
     times = {part: figures[CPU] for part, figures in rows}
     whole = times.pop("all")

@@ -28,39 +28,53 @@ FILES = {
 #: CI runs these through each intermediary with the blocking client. All other cases are `long`.
 IN_CI = {
     "test_keys_live_as_long_as_their_lease",
-    "test_events",
-    "test_history",
-    "test_many_watches_on_one_client",
+    "test_a_watch_delivers_creations_updates_and_deletions_with_previous_values",
+    "test_a_watch_from_a_past_revision_replays_history_and_then_follows",
+    "test_many_watches_on_one_client_each_get_their_own_event",
     "test_a_lock_has_one_holder",
-    "test_an_election",
-    "test_a_barrier",
-    "test_a_queue",
+    "test_the_next_candidate_leads_after_the_leader_resigns",
+    "test_a_barrier_blocks_waiters_until_it_is_released",
+    "test_a_queue_delivers_each_item_once_in_fifo_order",
 }
 
 #: Further cases for CI: those of faults that were found behind one intermediary.
 MENDED = {
     Intermediary.GRPC_PROXY: {
-        "test_a_server_that_is_gone_for_good",
-        "test_a_mirror_and_a_registration_after_a_restore",
+        "test_a_watch_raises_unavailable_if_its_server_stays_down",
+        "test_a_mirror_and_a_registration_recover_after_a_server_restore",
     },
     Intermediary.ETCD_PROXY: {
-        "test_a_server_that_is_gone_for_good",
-        "test_earlier_watches_raise_and_later_ones_work",
+        "test_a_watch_raises_unavailable_if_its_server_stays_down",
+        "test_after_a_rollback_earlier_watches_raise_and_new_watches_work",
     },
 }
 
 #: The tests that cannot pass behind an intermediary, and why.
 LEFT_OUT = {
     Intermediary.GRPC_PROXY: {
-        "test_one_stream": "it counts the member's streams, which are the proxy's",
-        "test_values_as_large_as_put_takes": "the proxy's own size limit raises ResourceExhausted",
+        "test_watches_share_one_stream_that_closes_with_the_last_watch": (
+            "it counts the member's streams, which are the proxy's"
+        ),
+        "test_put_many_takes_values_as_large_as_put_and_reports_partial_writes": (
+            "the proxy's own size limit raises ResourceExhausted"
+        ),
     },
     Intermediary.ETCD_PROXY: {
-        "test_one_stream": "it counts the member's streams, which are the proxy's",
-        "test_values_as_large_as_put_takes": "the proxy's own size limit raises ResourceExhausted",
-        "test_history_and_undo_of_a_key": "the proxy lacks pykvd's Timeline: changes have no time",
-        "test_the_past_ends_at_a_compaction": "without Timeline `revision_at` raises Unimplemented",
-        "test_compaction_while_cut_off": "the proxy resumes the watch before the compaction",
+        "test_watches_share_one_stream_that_closes_with_the_last_watch": (
+            "it counts the member's streams, which are the proxy's"
+        ),
+        "test_put_many_takes_values_as_large_as_put_and_reports_partial_writes": (
+            "the proxy's own size limit raises ResourceExhausted"
+        ),
+        "test_history_lists_the_changes_of_a_key_and_undo_reverts_the_last": (
+            "the proxy lacks pykvd's Timeline: changes have no time"
+        ),
+        "test_history_and_undo_cannot_reach_before_a_compaction": (
+            "without Timeline `revision_at` raises Unimplemented"
+        ),
+        "test_a_compaction_while_a_watch_is_disconnected_raises_compacted": (
+            "the proxy resumes the watch before the compaction"
+        ),
         "test_a_watch_that_was_never_confirmed_misses_nothing": (
             "without a member the proxy holds the request, so `watch` raises DeadlineExceeded"
         ),

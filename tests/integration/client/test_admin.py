@@ -16,7 +16,9 @@ if TYPE_CHECKING:
     from tests.integration.client.blocked import Making
 
 
-def test_status_and_members(client: Client, server: Server) -> None:
+def test_status_and_member_list_describe_a_single_member_as_leader(
+    client: Client, server: Server
+) -> None:
     status = client.maintenance.status()
     assert status.version.startswith("3.")
     assert status.leader == status.member_id
@@ -26,7 +28,9 @@ def test_status_and_members(client: Client, server: Server) -> None:
     assert (member.id, member.client_urls) == (status.member_id, [server.url])
 
 
-def test_snapshots(client: Client, name: str) -> None:
+def test_a_snapshot_download_ends_with_its_sha256_and_can_be_closed_early(
+    client: Client, name: str
+) -> None:
     client.put(name, b"x" * 100_000)
     with client.maintenance.snapshot() as snapshot:
         data = b"".join(snapshot)
@@ -38,7 +42,7 @@ def test_snapshots(client: Client, name: str) -> None:
     assert list(begun) == []
 
 
-def test_hashes_and_defragmentation(client: Client, name: str) -> None:
+def test_hash_kv_is_stable_at_a_revision_and_changes_after_a_put(client: Client, name: str) -> None:
     client.put(name, "value")
     first = client.maintenance.hash_kv()
     assert client.maintenance.hash_kv(first.revision).hash == first.hash
@@ -48,7 +52,9 @@ def test_hashes_and_defragmentation(client: Client, name: str) -> None:
     assert isinstance(client.maintenance.hash(), int)
 
 
-def test_alarms(make: Making, own_server: Server, name: str) -> None:
+def test_a_nospace_alarm_blocks_writes_until_it_is_disarmed(
+    make: Making, own_server: Server, name: str
+) -> None:
     client = make(own_server.endpoint)
     me = client.maintenance.status().member_id
     assert client.maintenance.alarms() == []
@@ -60,7 +66,9 @@ def test_alarms(make: Making, own_server: Server, name: str) -> None:
     client.put(name, "value")
 
 
-def test_membership(make: Making, own_server: Server) -> None:
+def test_a_learner_is_added_updated_and_removed_and_invalid_changes_raise(
+    make: Making, own_server: Server
+) -> None:
     client = make(own_server.endpoint)
     (me,) = client.cluster.members()
     with pytest.raises(MemberNotFound):

@@ -41,7 +41,9 @@ def root(make: Making, locked: Server) -> Client:
     return client
 
 
-def test_permissions_count(make: Making, locked: Server, root: Client) -> None:
+def test_reads_writes_and_watches_outside_a_users_permissions_are_denied(
+    make: Making, locked: Server, root: Client
+) -> None:
     root.put("r/1", "one")
     reader = make(locked.endpoint, user="reader", password="open")
     assert reader.get("r/1")
@@ -57,7 +59,9 @@ def test_permissions_count(make: Making, locked: Server, root: Client) -> None:
         assert watch.get(timeout=10).value == b"two"
 
 
-def test_wrong_and_missing_logins(make: Making, locked: Server, root: Client) -> None:
+def test_a_wrong_password_raises_auth_failed_and_no_login_raises_user_empty(
+    make: Making, locked: Server, root: Client
+) -> None:
     assert "reader" in root.auth.users()
     with pytest.raises(AuthFailed):
         make(locked.endpoint, user="reader", password="wrong").get("r/1")
@@ -65,7 +69,9 @@ def test_wrong_and_missing_logins(make: Making, locked: Server, root: Client) ->
         make(locked.endpoint).get("r/1")
 
 
-def test_logins_are_renewed(make: Making, locked: Server, root: Client) -> None:
+def test_the_client_logs_in_again_after_a_restart_so_writes_and_watches_go_on(
+    make: Making, locked: Server, root: Client
+) -> None:
     """A restart forgets all tokens; writes and watches go on."""
     reader = make(locked.endpoint, user="reader", password="open")
     reader.put("w/1", "1")
@@ -81,7 +87,9 @@ def test_logins_are_renewed(make: Making, locked: Server, root: Client) -> None:
 
 
 @pytest.mark.in_ci("pykvd-*")
-def test_leases_are_kept_with_a_login(make: Making, locked: Server, root: Client) -> None:
+def test_a_lease_stays_alive_across_a_server_restart_with_auth_on(
+    make: Making, locked: Server, root: Client
+) -> None:
     reader = make(locked.endpoint, user="reader", password="open")
     with reader.lease(8) as lease, root.lease(30):
         reader.put("w/leased", "", lease=lease)
@@ -95,7 +103,7 @@ def test_leases_are_kept_with_a_login(make: Making, locked: Server, root: Client
         assert root.get("w/leased")
 
 
-def test_the_lists(root: Client) -> None:
+def test_users_roles_and_permissions_can_be_listed_changed_and_deleted(root: Client) -> None:
     assert root.auth.users() == ["reader", "root"]
     assert root.auth.roles()[0] == "reading"
     assert root.auth.user_roles("reader") == ["reading"]

@@ -76,7 +76,7 @@ def test_writes_pass_over_a_member_without_a_leader(make, leaderless, server, na
     assert client.get(name).version == 20
 
 
-def test_so_does_pykvctl(leaderless, server, name):
+def test_pykvctl_put_and_watch_skip_a_member_without_a_leader(leaderless, server, name):
     with pykvctl([leaderless, server], "put", name, "v") as lines:
         assert list(lines) == ["OK\n"]
     with pykvctl([leaderless, server], "watch", "--rev=1", name) as lines:

@@ -101,7 +101,7 @@ WORKS: dict[str, Callable[[AsyncClient, str], Coroutine[Any, Any, None]]] = {
 
 
 @pytest.mark.parametrize("work", WORKS)
-async def test_nothing_is_left_wherever_it_is_cancelled(
+async def test_cancelling_a_task_at_any_await_leaks_no_stream_task_key_or_lease(
     server: Server, name: str, work: str
 ) -> None:
     with Client(server.endpoint) as other:

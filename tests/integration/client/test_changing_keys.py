@@ -66,7 +66,9 @@ def logins(caplog):
 
 
 @pytest.mark.in_ci("*-direct", "new_key-sync-nginx")
-def test_calls_succeed_with_few_logins(make, endpoints, name, logins):
+def test_calls_need_few_logins_while_members_have_different_token_keys(
+    make, endpoints, name, logins
+):
     client = make(endpoints, **LOGIN, timeout=30)
 
     def work(worker):
@@ -81,7 +83,9 @@ def test_calls_succeed_with_few_logins(make, endpoints, name, logins):
 
 @renewing
 @pytest.mark.in_ci("*-direct", "new_key-sync-nginx")
-def test_streams_open_with_few_logins(make, endpoints, name, logins):
+def test_streams_need_few_logins_while_members_have_different_token_keys(
+    make, endpoints, name, logins
+):
     client = make(endpoints, **LOGIN, timeout=30)
     lease = client.lease(600)
     for _ in range(10):
@@ -93,7 +97,9 @@ def test_streams_open_with_few_logins(make, endpoints, name, logins):
 
 @pytest.mark.in_ci("new_key-sync-grpc_proxy")
 @pytest.mark.parametrize("endpoints", ["direct", Intermediary.GRPC_PROXY], indirect=True)
-def test_watches_open_beside_others_with_few_logins(make, endpoints, name, logins):
+def test_concurrent_watches_need_few_logins_while_members_have_different_token_keys(
+    make, endpoints, name, logins
+):
     """The grpc-proxy chooses a member for each watch, but the stream has one token for all."""
     client = make(endpoints, **LOGIN, timeout=30)
     with ExitStack() as stack:
@@ -108,7 +114,9 @@ def test_watches_open_beside_others_with_few_logins(make, endpoints, name, login
 
 @renewing
 @pytest.mark.in_ci("new_key-sync-direct")
-def test_a_kept_lease_is_renewed_with_few_logins(make, endpoints, logins):
+def test_lease_renewals_need_few_logins_while_members_have_different_token_keys(
+    make, endpoints, logins
+):
     client = make(endpoints, **LOGIN, timeout=30)
     with client.lease(5) as kept:
         forgotten = client.lease(7)
@@ -118,7 +126,7 @@ def test_a_kept_lease_is_renewed_with_few_logins(make, endpoints, logins):
     assert 1 <= logins() <= FEW_LOGINS
 
 
-def test_calls_that_name_a_member_succeed_with_few_logins(make, members, logins):
+def test_calls_to_a_given_member_need_few_logins_while_token_keys_differ(make, members, logins):
     client = make(members, **LOGIN, timeout=30)
     found = {client.maintenance.status(each).member_id for each in members * 20}
     assert len(found) == 3

@@ -20,7 +20,9 @@ if TYPE_CHECKING:
     from tests.integration.cluster.cluster import Cluster
 
 
-def test_calls_go_round(make: Making, three: Cluster) -> None:
+def test_calls_are_balanced_round_robin_unless_an_endpoint_is_given(
+    make: Making, three: Cluster
+) -> None:
     client = make(endpoints(three))
     asked = [client.maintenance.status().member_id for _ in range(6)]
     assert len(set(asked)) == 3
@@ -29,7 +31,9 @@ def test_calls_go_round(make: Making, three: Cluster) -> None:
     assert len({client.maintenance.status(one).member_id for _ in range(4)}) == 1
 
 
-def test_the_members_tell_their_endpoints(make: Making, three: Cluster, name: str) -> None:
+def test_a_client_learns_all_endpoints_from_one_member_and_fails_over(
+    make: Making, three: Cluster, name: str
+) -> None:
     members = list(three)
     client = make(members[0].endpoint)
     assert sorted(client.sync_endpoints()) == sorted(member.url for member in members)
@@ -43,7 +47,9 @@ def test_the_members_tell_their_endpoints(make: Making, three: Cluster, name: st
 
 
 @pytest.mark.in_ci("pykvd-*")
-def test_reads_do_not_fail_with_one_member(make: Making, three: Cluster, name: str) -> None:
+def test_reads_succeed_while_each_member_in_turn_is_down(
+    make: Making, three: Cluster, name: str
+) -> None:
     client = make(endpoints(three), timeout=20)
     client.put(name, "value")
     for member in three:
@@ -57,7 +63,9 @@ def test_reads_do_not_fail_with_one_member(make: Making, three: Cluster, name: s
 
 
 @pytest.mark.in_ci("pykvd-*")
-def test_a_member_that_hangs(make: Making, three: Cluster, name: str) -> None:
+def test_reads_succeed_while_one_follower_is_frozen(
+    make: Making, three: Cluster, name: str
+) -> None:
     client = make(endpoints(three), timeout=20)
     client.put(name, "value")
     three.followers()[0].pause()
@@ -105,7 +113,9 @@ def test_nothing_acknowledged_is_lost_and_nothing_is_written_twice(
     assert len(seen) == len(set(seen)) == len(kept)
 
 
-def test_the_leadership_moves(make: Making, three: Cluster) -> None:
+def test_move_leader_works_at_the_leader_and_raises_at_a_follower(
+    make: Making, three: Cluster
+) -> None:
     client = make(endpoints(three))
     leader, follower = three.leader(), three.followers()[0]
     target = follower.id
@@ -115,7 +125,9 @@ def test_the_leadership_moves(make: Making, three: Cluster) -> None:
     assert client.maintenance.status(leader.endpoint).leader == target
 
 
-def test_members_agree(make: Making, three: Cluster, name: str) -> None:
+def test_all_members_report_the_same_hash_at_a_revision(
+    make: Making, three: Cluster, name: str
+) -> None:
     client = make(endpoints(three))
     revision = client.put(name, "value").revision
     three.wait_equal()

@@ -30,7 +30,7 @@ def write(client, name, *sizes):
     return revisions
 
 
-def test_the_revision_covers_only_what_was_handed_out(client, name):
+def test_a_watchs_revision_advances_only_past_events_that_were_consumed(client, name):
     with client.watch(name, prefix=True) as watch, client.mirror(name) as mirror:
         before = watch.revision
         first, second, third = write(client, name, 3, 1, 2)
@@ -42,7 +42,7 @@ def test_the_revision_covers_only_what_was_handed_out(client, name):
     assert (len(list(watch)), watch.revision) == (1, third)
 
 
-def test_the_revision_is_safe_at_every_line(server, name):
+def test_a_watchs_revision_never_covers_a_partly_consumed_transaction(server, name):
     """As a signal handler or another thread sees it."""
     seen = []
 
@@ -62,7 +62,7 @@ def test_the_revision_is_safe_at_every_line(server, name):
     assert set(seen) == {revision - 1}
 
 
-def test_batches_are_revisions(client, name):
+def test_each_watch_batch_holds_the_events_of_one_revision(client, name):
     revisions = write(client, name, 3, 1, 100, 2)
     with client.watch(name, prefix=True, start_revision=revisions[0]) as watch:
         watch.get(10)
@@ -133,7 +133,7 @@ def test_polling_goes_on_through_a_restart(make, own_server, name, monkeypatch):
         watch.get(timeout=-1)
 
 
-async def test_a_call_is_iterated_without_await(server, name):
+async def test_an_async_watch_can_be_iterated_without_awaiting_it_first(server, name):
     async with AsyncClient(server.endpoint) as client:
         revision = (await client.put(name, "v")).revision
         async for event in client.watch(name, start_revision=revision):
@@ -143,7 +143,7 @@ async def test_a_call_is_iterated_without_await(server, name):
         await eventually(lambda: client._engine.watches.idle, "the end of both")
 
 
-async def test_an_iterated_call_outlasts_a_timeout(server, name):
+async def test_iterating_an_async_watch_continues_after_a_wait_for_timeout(server, name):
     async with AsyncClient(server.endpoint) as client:
         watch = client.watch(name, start_revision=(await client.put(name, "")).revision)
         events = aiter(watch)
@@ -156,7 +156,7 @@ async def test_an_iterated_call_outlasts_a_timeout(server, name):
         assert await anext(events, None) is None
 
 
-def test_the_base_of_errors_is_in_the_package():
+def test_etcd_error_is_exported_by_the_top_level_package():
     assert pykvd.EtcdError is pykvd.client.EtcdError
 
 
@@ -208,7 +208,7 @@ class Array(list):
         raise ValueError("an array is neither true nor false")
 
 
-def test_a_mirror_of_values_that_cannot_be_compared(client, name):
+def test_a_mirror_reports_changes_of_values_that_cannot_be_compared(client, name):
     client.put(name + "a", "[1]")
     changes = []
     mirror = client.mirror(name, decode=lambda v: Array(json.loads(v)), on_change=changes.extend)
@@ -218,7 +218,9 @@ def test_a_mirror_of_values_that_cannot_be_compared(client, name):
 
 
 @pytest.mark.filterwarnings("ignore::pytest.PytestUnhandledThreadExceptionWarning")
-def test_a_mirror_that_dies_has_a_failure(make, client, name):
+def test_a_mirror_whose_callback_is_cancelled_goes_stale_and_reports_the_failure(
+    make, client, name
+):
     threads = []
 
     def die(_):

@@ -20,7 +20,7 @@ def store_data(client, name):
         client.put(f"{name}/{key}", "data")
 
 
-def test_data_is_no_contender(client, name, monkeypatch):
+def test_plain_keys_under_a_locks_name_do_not_block_the_lock(client, name, monkeypatch):
     monkeypatch.setattr(line, "PAGE", 2)
     store_data(client, name)
     other = client.lock(name)
@@ -34,7 +34,7 @@ def test_data_is_no_contender(client, name, monkeypatch):
         pass
 
 
-def test_data_is_no_leader(client, name):
+def test_plain_keys_under_an_elections_name_are_not_taken_for_a_leader(client, name):
     store_data(client, name)
     election = client.election(name, value="me", timeout=10)
     with pytest.raises(ElectionNoLeader):
@@ -47,7 +47,9 @@ def test_data_is_no_leader(client, name):
 
 
 @pytest.mark.filterwarnings("ignore:the key .* is no contender")
-def test_a_key_blocks_until_it_has_no_lease(client, name, caplog, monkeypatch):
+def test_a_leased_key_blocks_a_lock_until_it_is_rewritten_without_a_lease(
+    client, name, caplog, monkeypatch
+):
     monkeypatch.setattr(line, "LONG_WAIT_S", 0.01)
     caplog.set_level(logging.WARNING, "pykvd.client")
     client.put(key := f"{name}/state", "secret", ttl=600)
@@ -74,7 +76,9 @@ def test_a_holder_that_rewrites_its_key_holds_while_its_lease_lives(client, name
         assert waiting.result()
 
 
-def test_an_observer_leaves_a_leader_whose_key_stays(client, name, monkeypatch):
+def test_an_observer_sees_the_next_leader_although_the_old_leaders_key_remains(
+    client, name, monkeypatch
+):
     monkeypatch.setattr(line, "POLL_S", 0.02)
     election = client.election(name, value="me", timeout=20)
     with ThreadPoolExecutor(1) as pool, election.observe() as observer:
@@ -86,13 +90,13 @@ def test_an_observer_leaves_a_leader_whose_key_stays(client, name, monkeypatch):
             assert pool.submit(next, observer).result(20).key == election.key
 
 
-def test_the_service_holds_also_for_a_request_without_a_lease(server, client, name):
+def test_a_lock_taken_through_the_lock_service_without_a_lease_blocks_clients(server, client, name):
     with harness.Client(server.endpoint) as raw:
         raw.call(methods.LOCK, LockRequest(name=name.encode()))
     assert not client.lock(name).acquire(blocking=False)
 
 
-def test_the_command_passes_data():
+def test_pykvctl_lock_is_not_blocked_by_plain_keys_under_its_name():
     with running(PYKVD) as server, Client(server.endpoint) as client:
         store_data(client, "x")
         command = [sys.executable, "-m", "pykvctl", "--endpoints", server.endpoint]

@@ -8,7 +8,7 @@ from pykvd.client import TLS, Client, LeaseLost, LeaseLostWarning, Unavailable, 
 from tests.harness import PYKVD, running, wait_until
 
 
-def test_put_with_a_time_to_live(client, name):
+def test_put_with_a_ttl_attaches_a_lease_and_a_refused_put_leaks_no_lease(client, name):
     client.put(name, "v", ttl=30)
     assert client.existing_lease(client.get(name).lease).ttl == 30
     leases = set(client.leases())
@@ -19,7 +19,7 @@ def test_put_with_a_time_to_live(client, name):
     assert set(client.leases()) <= leases
 
 
-def test_text_and_json(client, name):
+def test_text_and_json_helpers_round_trip_and_refuse_invalid_values(client, name):
     assert (client.get_text(name), client.get_text(name, "")) == (None, "")
     assert client.get_json(name, {}) == {}
     client.put_json(name, {"größe": [1, None]})
@@ -57,7 +57,7 @@ def test_a_namespace_shows_and_changes_only_its_own_keys(client, name):
     assert client.count(name, prefix=True) == 2
 
 
-def test_a_client_from_the_variables_of_etcdctl(own_server):
+def test_from_env_reads_endpoints_and_login_from_etcdctl_variables(own_server):
     with Client(own_server.endpoint) as root:
         root.auth.add_user("root", "se:cret")
         root.auth.add_role("root")
@@ -74,7 +74,7 @@ def test_a_client_from_the_variables_of_etcdctl(own_server):
 @pytest.mark.parametrize(
     "variable", ["USER", "CERT", "DIAL_TIMEOUT", "INSECURE_TRANSPORT", "DISCOVERY_SRV"]
 )
-def test_a_wrong_variable_is_named(variable):
+def test_from_env_names_the_invalid_variable_in_its_error(variable):
     with pytest.raises(ValueError, match=f"^ETCDCTL_{variable}: "):
         Client.from_env({f"ETCDCTL_{variable}": "word"})
 
@@ -93,7 +93,7 @@ def test_an_outage_that_loses_a_lease_is_logged(make, own_server, caplog):
     assert f"endpoint {own_server.endpoint} answers again" in caplog.text
 
 
-def test_a_block_that_waits_too_long_for_its_lock_or_lead(client, name):
+def test_entering_a_taken_lock_or_election_raises_after_its_timeout(client, name):
     with client.election(name, value="first") as first:
         assert first.leader().value == b"first"
         for waiting in (client.lock(name, timeout=0.1), client.election(name, timeout=0.1)):
@@ -111,7 +111,9 @@ def test_a_lock_learns_of_a_revocation_through_another_object(client, name):
 
 @pytest.mark.parametrize("recipe", ["lock", "election"])
 @pytest.mark.parametrize("own_lease", [True, False])
-def test_a_loss_that_only_the_server_knows_raises_on_request(make, server, name, recipe, own_lease):
+def test_on_lost_raise_reports_a_revoked_lease_that_the_client_had_not_noticed(
+    make, server, name, recipe, own_lease
+):
     client, other = make(server.endpoint), make(server.endpoint)
     lease = None if own_lease else client.lease(60)
     with getattr(client, recipe)(name, lease=lease, on_lost="raise"):
@@ -121,7 +123,7 @@ def test_a_loss_that_only_the_server_knows_raises_on_request(make, server, name,
         other.existing_lease(held.lease.id).revoke()
 
 
-def test_the_error_of_a_block_is_not_replaced_by_the_loss(client, name):
+def test_an_exception_in_a_lock_block_is_not_replaced_by_lease_lost(client, name):
     block = client.lock(name, on_lost="raise")
 
     def fail(lock):

@@ -20,7 +20,7 @@ def test_concurrent_increments_get_each_number_once(client, name):
     assert client.namespace(name[:3]).increment(name[3:], by=0) == -2
 
 
-def test_other_values_and_overflows_change_nothing(client, name):
+def test_incrementing_a_non_number_or_overflowing_raises_and_changes_nothing(client, name):
     texts = ["", "x", "1.0", " 1", "1\n", "+1", "01", "-0", "1_0", "٣", str(2**63), "9" * 5000]
     cases = [(text, -1, NotANumber) for text in texts]
     cases += [(str(2**63 - 1), 1, NumberOverflow), (str(-(2**63)), -1, NumberOverflow)]
@@ -40,7 +40,7 @@ def test_the_ttl_of_a_counter_counts_from_its_creation(client, name):
     assert client.get(name).lease == lease != 0
 
 
-def test_only_puts_that_run_get_a_lease(server, client, name):
+def test_only_executed_puts_with_a_ttl_in_a_transaction_keep_a_lease(server, client, name):
     before = set(client.leases())
     inner = client.txn().then(put(name + "b", "", ttl=700)).otherwise(put(name + "x", "", ttl=600))
     txn = client.txn().when(version(name + "a") == 0).otherwise(put(name + "c", "", ttl=600))
@@ -59,7 +59,7 @@ def test_only_puts_that_run_get_a_lease(server, client, name):
 
 
 @pytest.mark.in_ci("pykvd")
-def test_pykvctl(server, name):
+def test_pykvctl_increment_and_put_take_a_ttl_and_refuse_bad_arguments(server, name):
     def run(*words):
         return pykvctl(f"--endpoints={server.endpoint}", *words).stdout
 

@@ -71,7 +71,7 @@ def value(request):
 
 
 @pytest.mark.in_ci("pykvd-*")
-def test_a_read_is_retried(client, link, name, value):
+def test_a_read_is_retried_when_a_proxy_cuts_its_response(client, link, name, value):
     client.put(name, value)
     link.cut_response_at = MARK
     assert client.get(name).value == value
@@ -79,7 +79,9 @@ def test_a_read_is_retried(client, link, name, value):
 
 
 @pytest.mark.in_ci("*-nginx-middle", "*-haproxy_http-before")
-def test_a_write_is_retried_only_if_it_has_an_identity(client, server, link, name, value):
+def test_a_write_with_a_cut_response_is_retried_only_if_the_server_deduplicates(
+    client, server, link, name, value
+):
     client.put(name, value)
     link.cut_response_at = MARK
     if server.kind is PYKVD:
@@ -93,7 +95,7 @@ def test_a_write_is_retried_only_if_it_has_an_identity(client, server, link, nam
 
 
 @pytest.mark.in_ci("pykvd-*-middle")
-def test_a_watch_resumes(client, server, link, name, value):
+def test_a_watch_resumes_when_a_proxy_cuts_its_response(client, server, link, name, value):
     with Client(server.endpoint) as writer, client.watch(name) as watch:
         link.cut_response_at = MARK
         writer.put(name, value)
@@ -114,7 +116,7 @@ def test_a_download_fails_as_unavailable_and_leaves_no_file(client, link, name, 
 
 
 @pytest.mark.in_ci("pykvd-nginx")
-def test_pykvctl_retries_a_read(endpoint, link, name):
+def test_pykvctl_retries_a_read_when_a_proxy_cuts_its_response(endpoint, link, name):
     with Client(endpoint) as writer:
         writer.put(name, VALUES["middle"])
     link.cut_response_at = MARK

@@ -261,7 +261,7 @@ async def bench(request, server):
 
 @pytest.mark.parametrize("column", COLUMNS)
 @pytest.mark.parametrize("row", ROWS)
-async def test_it_ends_and_the_client_goes_on(bench, row, column):
+async def test_the_client_stays_usable_however_one_of_its_server_resources_ends(bench, row, column):
     await column(bench, ROWS[row])
     await done(bench.db.put("other", "", timeout=20))
 
@@ -275,7 +275,7 @@ async def test_a_generator_that_outlives_its_client_ends_in_silence(bench, row):
 
 
 @pytest.mark.parametrize("row", [name for name, row in ROWS.items() if row.ending == "close"])
-async def test_entering_it_after_its_close_warns(bench, row):
+async def test_entering_a_closed_resource_with_a_with_statement_warns(bench, row):
     held = await ROWS[row].start(bench)
     await done(held.close())
     async with contextlib.AsyncExitStack() as stack:
@@ -343,7 +343,9 @@ STOPPED_UNDER_EVENTLET = STOPPED_UNDER_GEVENT.replace(
     [STOPPED_BY_A_SIGNAL, STOPPED_UNDER_GEVENT, STOPPED_UNDER_EVENTLET],
     ids=["", "gevent", "eventlet"],
 )
-def test_a_handler_s_endings_are_finished_before_the_exit(server, program, then):
+def test_leases_released_in_a_signal_handler_are_revoked_before_the_process_exits(
+    server, program, then
+):
     command = [sys.executable, "-c", program.format(then=then), server.endpoint]
     result = subprocess.run(command, capture_output=True, timeout=60, check=False)
     assert (result.returncode, result.stderr) == (0, b"")
@@ -422,7 +424,9 @@ async def db(request, own_server):
 
 @pytest.mark.in_ci("pykvd-*")
 @pytest.mark.parametrize("column", [in_an_outage, after_the_client_has_closed])
-async def test_the_exception_of_the_body_comes_out(own_server, db, column):
+async def test_an_exception_in_a_with_block_is_not_replaced_by_a_failed_release(
+    own_server, db, column
+):
     interrupt = asyncio.CancelledError() if isinstance(db, AsyncClient) else SystemExit()
     failures = errors.Unavailable("of a write", maybe_applied=True), interrupt
     blocks = {each: await entered_blocks(db, repr(each)) for each in failures}
@@ -434,7 +438,9 @@ async def test_the_exception_of_the_body_comes_out(own_server, db, column):
 
 @pytest.mark.in_ci("pykvd-*")
 @pytest.mark.parametrize("column", [in_an_outage, after_the_client_has_closed])
-async def test_a_finished_body_leaves_its_release_to_the_lease(own_server, db, column, caplog):
+async def test_an_unreachable_release_after_a_finished_block_is_left_to_the_lease(
+    own_server, db, column, caplog
+):
     stacks, lock = await entered_blocks(db, "finished"), db.lock("explicit")
     await done(lock.acquire())
     await column(own_server, db)

@@ -58,7 +58,9 @@ def line(process: subprocess.Popen[str]) -> str:
     return process.stdout.readline().strip()
 
 
-def test_a_lock_held_in_go(client: Client, etcdctl: Etcdctl, name: str) -> None:
+def test_a_python_lock_waits_until_etcdctl_releases_it(
+    client: Client, etcdctl: Etcdctl, name: str
+) -> None:
     name = name.replace("/", "")
     holder = etcdctl("lock", name)
     key = line(holder).encode()
@@ -75,7 +77,9 @@ def test_a_lock_held_in_go(client: Client, etcdctl: Etcdctl, name: str) -> None:
     lock.release()
 
 
-def test_a_lock_held_in_python(client: Client, etcdctl: Etcdctl, name: str) -> None:
+def test_etcdctl_lock_waits_until_the_python_client_releases_it(
+    client: Client, etcdctl: Etcdctl, name: str
+) -> None:
     name = name.replace("/", "")
     with client.lock(name) as lock:
         waiting = etcdctl("lock", name, "echo", "held")
@@ -88,7 +92,9 @@ def test_a_lock_held_in_python(client: Client, etcdctl: Etcdctl, name: str) -> N
     assert client.count(f"{name}/", prefix=True) == 0
 
 
-def test_an_election_won_in_go(client: Client, etcdctl: Etcdctl, name: str) -> None:
+def test_a_python_candidate_leads_after_etcdctl_resigns(
+    client: Client, etcdctl: Etcdctl, name: str
+) -> None:
     name = name.replace("/", "")
     go = etcdctl("elect", name, "from go")
     assert line(go).startswith(f"{name}/")
@@ -105,7 +111,9 @@ def test_an_election_won_in_go(client: Client, etcdctl: Etcdctl, name: str) -> N
     election.resign()
 
 
-def test_an_election_observed_in_go(client: Client, etcdctl: Etcdctl, name: str) -> None:
+def test_etcdctl_observes_the_proclamations_of_a_python_leader(
+    client: Client, etcdctl: Etcdctl, name: str
+) -> None:
     name = name.replace("/", "")
     election = client.election(name)
     assert election.campaign("one")

@@ -41,7 +41,7 @@ def test_put_if_absent_writes_once_and_a_refused_one_leaves_no_lease(db):
     assert db.put_if_absent("leased", "again")
 
 
-def test_compare_and_swap_by_value_and_by_what_was_read(db):
+def test_compare_and_swap_accepts_an_expected_value_or_an_earlier_read(db):
     assert not db.compare_and_swap("k", "", "no key is no empty value")
     assert db.compare_and_swap("k", db.get("k"), "a", ttl=30)
     read = db.get("k")
@@ -91,14 +91,14 @@ def test_ten_thousand_keys_take_three_transactions(db):
     assert (db.get_many([]), db.put_many({})) == ({}, None)
 
 
-def test_the_stated_size_is_one_transaction(client, name):
+def test_put_many_of_the_documented_size_uses_one_transaction(client, name):
     mapping = {f"{name}{number:04}": b"" for number in range(4000)}
     each = int(1.3 * MIB) // 4000 - len(f"{name}0000")
     client.put_many(dict.fromkeys(mapping, bytes(each)), ttl=600)
     assert len(revisions(client.namespace(name))) == 1
 
 
-def test_values_as_large_as_put_takes(db):
+def test_put_many_takes_values_as_large_as_put_and_reports_partial_writes(db):
     mapping = {"a": bytes(MIB), "b": bytes(3 * MIB // 2 - 200), "c": b"", "d": bytes(MIB)}
     db.put_many(mapping)
     assert {key: kv.value for key, kv in db.get_many(mapping).items()} == mapping
@@ -124,7 +124,7 @@ def test_batches_find_lower_limits_of_a_server(make, kind, max_ops):
         assert values(db) == mapping
 
 
-def test_a_tenant_has_all_calls_and_learns_what_is_written(make, kind):
+def test_the_convenience_calls_work_within_a_users_prefix_and_are_denied_outside(make, kind):
     with running(kind, ["--bcrypt-cost=4"]) as server:
         root = make(server.endpoint)
         for user in ("root", "shop"):
@@ -152,7 +152,7 @@ def test_a_tenant_has_all_calls_and_learns_what_is_written(make, kind):
                 call("/other")
 
 
-def test_history_and_undo_of_a_key(db, kind):
+def test_history_lists_the_changes_of_a_key_and_undo_reverts_the_last(db, kind):
     began = datetime.now(UTC) - timedelta(seconds=2)
     made = [db.put("k", "1").revision, db.put("k", "2").revision, db.delete("k").revision]
     history = db.history("k")
@@ -172,7 +172,7 @@ def test_history_and_undo_of_a_key(db, kind):
 
 @pytest.mark.long
 @pytest.mark.etcd
-def test_history_and_undo_at_an_etcd_that_needs_seconds_to_read_its_history():
+def test_history_and_undo_work_at_an_etcd_that_replays_its_history_slowly():
     others = {f"other/{number}": "" for number in range(20_000)}
     with running(ETCD) as server, Client(server.endpoint, timeout=120) as db:
         for _ in range(50):
@@ -236,7 +236,7 @@ def test_undo_of_a_prefix_overwrites_no_later_change(db):
         db.undo("outside")
 
 
-def test_the_past_ends_at_a_compaction(make, own_server, kind):
+def test_history_and_undo_cannot_reach_before_a_compaction(make, own_server, kind):
     db = make(own_server.endpoint)
     db.put_many({"k": "1", "p/a": ""})
     base = db.get("k")
@@ -254,7 +254,7 @@ def test_the_past_ends_at_a_compaction(make, own_server, kind):
         db.revision_at(timedelta(days=1))
 
 
-def test_the_revision_of_a_time():
+def test_revision_at_returns_the_revision_of_a_given_time():
     with running(PYKVD) as server, Client(server.endpoint) as db:
         first, then = db.put("k", "1").revision, time.time() + 1.1
         wait_until(lambda: time.time() > then + 1.1, "the resolution of the timeline has passed")
@@ -268,7 +268,7 @@ def test_the_revision_of_a_time():
                 db.revision_at(slip)
 
 
-def test_ttl_where_keys_only_has_no_lease():
+def test_ttl_works_with_a_server_that_omits_leases_from_keys_only_reads():
     """As in etcd 3.7."""
 
     def unary(path, request, *rest):
@@ -287,7 +287,7 @@ def test_ttl_where_keys_only_has_no_lease():
             assert db.ttl("k") <= 600
 
 
-def test_slips_with_a_queue_are_refused(client, db):
+def test_wrong_queue_arguments_raise_errors_that_name_the_argument(client, db):
     queue = db.queue("q")
     with pytest.raises(ValueError, match=r"^then: .* another namespace"):
         client.txn().then(queue.put_operation("v"))

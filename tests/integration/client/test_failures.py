@@ -85,7 +85,7 @@ def test_a_write_cut_off_after_it_was_sent_is_applied_at_most_once(
     WRITES[write](client, name)
 
 
-def test_a_read_cut_off_after_it_was_sent_is(make: Making, proxy: Proxy, name: str) -> None:
+def test_a_read_cut_off_after_it_was_sent_is_retried(make: Making, proxy: Proxy, name: str) -> None:
     client = make(endpoint(proxy))
     client.put(name, "value")
     proxy.cut_behind = name.encode()
@@ -129,7 +129,9 @@ async def _freeze(proxy: Proxy) -> None:
     proxy.freeze()
 
 
-def test_a_silent_server(make: Making, loop: Loop, proxy: Proxy, name: str) -> None:
+def test_calls_to_a_silent_server_time_out_and_only_writes_are_maybe_applied(
+    make: Making, loop: Loop, proxy: Proxy, name: str
+) -> None:
     client = make(endpoint(proxy))
     for write in (True, False):
         client.put(name, "before")
@@ -156,7 +158,9 @@ def test_a_watch_leaves_a_silent_server(
     assert proxy.connections == 2
 
 
-def test_a_lost_server(make: Making, own_server: Server, name: str) -> None:
+def test_calls_to_a_killed_server_raise_unavailable_and_work_after_its_restart(
+    make: Making, own_server: Server, name: str
+) -> None:
     client = make(own_server.endpoint, timeout=0.7)
     client.put(name, "before")
     own_server.kill()
@@ -174,7 +178,7 @@ def test_a_lost_server(make: Making, own_server: Server, name: str) -> None:
     assert (found.value, found.version) == (b"after", 2)
 
 
-def test_nobody_answers_there(make: Making) -> None:
+def test_a_listener_that_never_responds_raises_unavailable(make: Making) -> None:
     with socket.socket() as silent:
         silent.bind(("127.0.0.1", 0))
         silent.listen()
@@ -184,7 +188,9 @@ def test_nobody_answers_there(make: Making) -> None:
 
 
 @pytest.mark.parametrize("greeting", [b"HTTP/1.1 400 Bad Request\r\n\r\n", b"\0" * 100, b""])
-def test_no_http2_there(make: Making, greeting: bytes) -> None:
+def test_a_server_without_http2_raises_unavailable_with_the_write_not_applied(
+    make: Making, greeting: bytes
+) -> None:
     with listening(lambda peer: peer.sendall(greeting)) as port, pytest.raises(Unavailable) as lost:
         make(f"127.0.0.1:{port}").put("k", "v", timeout=0.5)
     assert not lost.value.maybe_applied
@@ -223,7 +229,7 @@ def test_a_connection_that_fails_says_why(make: Making) -> None:
             client.get("k", timeout=0.5)
 
 
-def test_a_timer_that_rings_early_is_still_the_deadline() -> None:
+def test_an_event_loop_timer_that_fires_early_still_counts_as_the_deadline() -> None:
     """The timers of uvloop do, and those of Windows' loop."""
     library = importlib.import_module("asyncio" if sys.platform == "win32" else "uvloop")
 
@@ -237,12 +243,14 @@ def test_a_timer_that_rings_early_is_still_the_deadline() -> None:
         library.run(call(silent.getsockname()[1]))
 
 
-def test_names_that_do_not_exist(make: Making) -> None:
+def test_an_unresolvable_host_raises_unavailable_with_its_name(make: Making) -> None:
     with pytest.raises(Unavailable, match="does-not-exist"):
         make("does-not-exist.invalid:2379").get("k", timeout=1)
 
 
-def test_where_no_server_listens(make: Making, own_server: Server, tmp_path: Path) -> None:
+def test_a_call_fails_fast_without_a_listener_unless_the_server_is_known_or_awaited(
+    make: Making, own_server: Server, tmp_path: Path
+) -> None:
     """Known at once, unless the caller wants to wait; one that has answered is waited for."""
     own_server.stop()
     missing = [f"localhost:{free_port()}", f"unix:{tmp_path}/socket", own_server.endpoint]

@@ -102,7 +102,7 @@ def server():
 
 
 @pytest.mark.parametrize("kind", FILTERED)
-def test_a_filter_of_etcds_paths_stops_a_write(server, kind):
+def test_a_transport_that_filters_etcds_rpc_paths_can_block_a_write(server, kind):
     with pykvd.Client(server.endpoint, transport=FILTERED[kind](server)) as client:
         client.put("k", "v")
         assert client.get("k") is None
@@ -110,7 +110,7 @@ def test_a_filter_of_etcds_paths_stops_a_write(server, kind):
 
 @pytest.mark.parametrize("as_instance", [False, True])
 @pytest.mark.parametrize("client_first", [False, True])
-def test_a_patch_of_the_class_stops_a_write(server, as_instance, client_first):
+def test_patching_the_transport_class_can_block_a_write(server, as_instance, client_first):
     transport = made(GrpcioTransport, server) if as_instance else GrpcioTransport
     connect = partial(pykvd.Client, server.endpoint, transport=transport)
     if client_first:
@@ -123,7 +123,9 @@ def test_a_patch_of_the_class_stops_a_write(server, as_instance, client_first):
 
 
 @pytest.mark.parametrize("kind", IDENTIFYING)
-def test_our_transports_and_those_that_ask_give_writes_an_identity(server, kind, monkeypatch):
+def test_built_in_and_opted_in_transports_send_writes_with_a_deduplication_id(
+    server, kind, monkeypatch
+):
     messages = mock.Mock(wraps=identity.pb)
     monkeypatch.setattr(identity, "pb", messages)
     with pykvd.Client(server.endpoint, transport=IDENTIFYING[kind](server)) as client:

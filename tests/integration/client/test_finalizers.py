@@ -87,7 +87,7 @@ def test_a_used_object_has_no_finalizer(client, name, tmp_path, use):
     assert found == []
 
 
-async def test_neither_under_asyncio(server, name):
+async def test_used_asyncio_locks_leases_and_watches_have_no_finalizer(server, name):
     async def hold(lock):
         async with lock:
             pass

@@ -45,7 +45,7 @@ def run(server, name):
     return run
 
 
-def test_the_child_uses_the_client_and_what_was_not_begun(run):
+def test_a_forked_child_can_use_the_parents_client_and_unstarted_recipes(run):
     run("""
         with Client(endpoint) as client:
             view, lock, status = client.namespace(name), client.lock(name), client.maintenance
@@ -64,7 +64,7 @@ def test_the_child_uses_the_client_and_what_was_not_begun(run):
     """)
 
 
-def test_the_child_neither_holds_nor_ends_what_the_parent_has(run):
+def test_a_forked_child_neither_holds_nor_ends_the_parents_locks_leases_and_watches(run):
     run("""
         with Client(endpoint) as client:
             lock, lease, election = client.lock(name + "l"), client.lease(60), client.election(name)
@@ -126,7 +126,7 @@ def test_the_client_for_asyncio_connects_anew_on_the_loop_of_the_child(run):
 @pytest.mark.in_ci("pykvd-*")
 @pytest.mark.skipif(not importlib.util.find_spec("gevent"), reason="gevent is not installed")
 @pytest.mark.parametrize("connected", [False, True], ids=["at once", "connected"])
-def test_gevent_patches_a_child_whose_mirrors_follow_already(run, connected):
+def test_a_forked_child_can_apply_gevent_patches_while_mirrors_are_running(run, connected):
     """As `gunicorn --preload -k gevent` does."""
     run(f"""
         import signal

@@ -20,7 +20,7 @@ def lease(request, client):
         assert given.alive
 
 
-def test_a_deleted_key_is_noticed_while_it_is_held(client, name, recipe, lease):
+def test_a_holder_notices_that_its_lock_or_election_key_was_deleted(client, name, recipe, lease):
     holder = getattr(client, recipe)(name, lease=lease, on_lost="raise")
     holder.__enter__()
     client.compact(client.put(f"{name}other", "").revision)
@@ -34,7 +34,9 @@ def test_a_deleted_key_is_noticed_while_it_is_held(client, name, recipe, lease):
     assert client.count(f"{name}/", prefix=True) == 0
 
 
-def test_a_block_that_ends_right_after_the_deletion_reports_it(client, name, recipe, lease):
+def test_a_lock_block_that_ends_right_after_its_key_is_deleted_raises_lease_lost(
+    client, name, recipe, lease
+):
     holder = getattr(client, recipe)(name, lease=lease, on_lost="raise")
     with pytest.raises(LeaseLost), holder:
         client.delete(holder.key)

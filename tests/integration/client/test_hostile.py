@@ -101,7 +101,7 @@ asyncio.run(main())
 """
 
 
-def test_a_loop_that_ends_under_a_client(server: Server) -> None:
+def test_an_event_loop_that_ends_with_an_open_client_exits_quietly(server: Server) -> None:
     done = run(ASYNC_EXIT, server.endpoint)
     assert (done.returncode, done.stdout, done.stderr) == (0, "", "")
 
@@ -161,7 +161,9 @@ def at_once(calls: dict[str, Callable[[], Any]]) -> dict[str, BaseException | No
 
 
 @pytest.mark.parametrize("reply", [b"\xff\xff\xff", b"", b"\x08\x01" * 9], ids=repr)
-def test_servers_that_talk_nonsense(make: Making, reply: bytes) -> None:
+def test_malformed_server_responses_raise_only_etcd_errors_or_timeouts(
+    make: Making, reply: bytes
+) -> None:
     with answering(reply) as endpoint:
         calls = {name: partial(call, make(endpoint, timeout=1.0)) for name, call in CALLS.items()}
         for name, failure in at_once(calls).items():
@@ -176,7 +178,9 @@ def test_servers_that_talk_nonsense(make: Making, reply: bytes) -> None:
 
 
 @pytest.mark.in_ci("pykvd-*")
-def test_a_server_that_hangs(make: Making, own_server: Server) -> None:
+def test_every_call_to_a_frozen_server_raises_unavailable_in_time(
+    make: Making, own_server: Server
+) -> None:
     """Whatever is asked of it ends in time, as Unavailable."""
 
     def nothing(_: object) -> None:
@@ -208,7 +212,7 @@ def test_a_server_that_hangs(make: Making, own_server: Server) -> None:
         client.get("k", timeout=20)
 
 
-def test_a_lock_that_is_lost_while_it_is_held(
+def test_a_lock_lost_while_held_reports_unlocked_and_can_be_acquired_again(
     make: Making, server: Server, client: Client, name: str
 ) -> None:
     other = make(server.endpoint)
@@ -227,7 +231,9 @@ def test_a_lock_that_is_lost_while_it_is_held(
     lock.release()
 
 
-async def test_a_loop_that_is_blocked_longer_than_a_lease_lives(server: Server, name: str) -> None:
+async def test_a_lease_is_reported_lost_if_the_event_loop_blocks_beyond_its_ttl(
+    server: Server, name: str
+) -> None:
     with Client(server.endpoint) as other:
         async with AsyncClient(server.endpoint) as client:
             lease = await client.lease(2)
@@ -243,7 +249,9 @@ async def test_a_loop_that_is_blocked_longer_than_a_lease_lives(server: Server, 
                 assert another.alive
 
 
-def test_closing_while_others_are_at_it(server: Server, name: str) -> None:
+def test_closing_a_client_ends_the_calls_that_wait_in_other_threads(
+    server: Server, name: str
+) -> None:
     """Closing a client ends every call that waits in it at once."""
     for attempt in range(5):
         key = f"{name}{attempt}"

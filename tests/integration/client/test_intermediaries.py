@@ -115,7 +115,7 @@ def test_watches_leases_and_locks_outlast_a_hung_member(cluster, clients, name, 
 @pytest.mark.long
 @pytest.mark.parametrize("hung", NAMES)
 @pytest.mark.parametrize("clients", [Intermediary.ETCD_PROXY], indirect=True)
-def test_what_a_hung_member_costs_behind_etcds_proxy_is_reported(cluster, clients, name, hung):
+def test_a_lease_lost_to_a_hung_member_behind_etcds_proxy_is_reported(cluster, clients, name, hung):
     lease = clients[0].lease(TTL)
     lease.keep_alive()
     mirror = clients[1].mirror(name)

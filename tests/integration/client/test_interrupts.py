@@ -95,7 +95,7 @@ WORKS = {
 
 
 @pytest.mark.parametrize("recipe", WORKS)
-def test_a_block_leaves_nothing(client, name, recipe):
+def test_an_interrupt_at_any_line_of_a_recipe_block_leaks_no_key_or_lease(client, name, recipe):
     work = WORKS[recipe](client, name)
     leases = set(client.leases())
     client.put("jobs/1", "")
@@ -125,7 +125,7 @@ def test_a_client_connects_after_an_interrupt_as_it_takes_the_lock_for_dialling(
     assert client.get("absent", timeout=10) is None
 
 
-def test_acquire_and_release(client, name):
+def test_an_interrupt_at_any_line_of_acquire_or_release_leaves_no_lock_key(client, name):
     lock = client.lock(name, ttl=600)
     for error in everywhere(lambda: lock.acquire(timeout=10) and lock.release()):
         if error.args in {("Lock.release", line) for line in (0, 2, 3)}:  # before its `try`
@@ -133,14 +133,14 @@ def test_acquire_and_release(client, name):
         wait_until(lambda: not client.count(name, prefix=True), f"the release after {error!r}", 10)
 
 
-def test_a_registration_that_does_not_begin(client, name):
+def test_an_interrupt_at_any_line_of_register_leaves_no_key(client, name):
     made = []
     for error in everywhere(lambda: made.append(client.register(name, ttl=600))):
         wait_until(lambda: not client.get(name), f"the deletion after {error!r}", 10)
     made.pop().close()
 
 
-def test_the_block_of_a_lease(client):
+def test_an_interrupt_at_any_line_of_a_lease_block_stops_its_renewals(client):
     leases = [client.lease(600)]
 
     def work():
@@ -153,20 +153,20 @@ def test_the_block_of_a_lease(client):
     assert_renews(client)
 
 
-def test_a_call_within_the_block_leaves_the_connection_usable(client, name):
+def test_an_interrupted_call_inside_a_lock_block_leaves_the_connection_usable(client, name):
     with client.lock(name, on_lost="raise"):
         for _ in everywhere(lambda: client.get(name)):
             assert client.get(name, timeout=10) is None
         assert_renews(client)
 
 
-def test_a_call_that_reads_for_all_leaves_the_connection_usable(client, name):
+def test_an_interrupted_call_that_reads_the_shared_socket_leaves_it_usable(client, name):
     client.get(name)
     for _ in everywhere(lambda: client.get(name)):
         assert client.get(name, timeout=10) is None
 
 
-def test_a_signal_ends_a_wait(client, name):
+def test_a_signal_ends_the_wait_for_a_lock_and_removes_the_waiters_key(client, name):
     def interrupt():
         wait_until(lambda: client.count(name, prefix=True) == 2, "the waiter")
         signal.pthread_kill(threading.main_thread().ident, signal.SIGUSR1)
@@ -182,7 +182,7 @@ def test_a_signal_ends_a_wait(client, name):
         signal.signal(signal.SIGUSR1, before)
 
 
-def test_a_look_at_exit_releases_nothing(client, name):
+def test_looking_up_the_exit_attribute_of_a_lock_does_not_release_it(client, name):
     lock = client.lock(name, on_lost="raise")
     assert hasattr(lock, "__exit__")
     lock.__enter__()

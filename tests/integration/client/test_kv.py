@@ -27,7 +27,9 @@ if TYPE_CHECKING:
     from tests.integration.client.blocked import Making
 
 
-def test_put_get_delete(client: Client, name: str) -> None:
+def test_put_get_and_delete_return_values_revisions_and_previous_values(
+    client: Client, name: str
+) -> None:
     first = client.put(name, "one")
     second = client.put(name, b"\0\xff", prev_kv=True)
     assert first.previous is None
@@ -54,7 +56,9 @@ def test_keys_may_be_any_text(client: Client, name: str) -> None:
     assert found.value.decode() == "wörld"
 
 
-def test_ranges(client: Client, name: str) -> None:
+def test_range_count_and_delete_honour_prefixes_bounds_and_filters(
+    client: Client, name: str
+) -> None:
     for index in range(10):
         client.put(f"{name}{index}", str(9 - index))
     everything = client.range(name, prefix=True)
@@ -91,7 +95,9 @@ def test_scans_read_pages_of_one_revision(client: Client, name: str) -> None:
     assert [kv.value for kv in keys] == [b""] * 26
 
 
-def test_transactions(client: Client, name: str) -> None:
+def test_a_transaction_runs_then_or_otherwise_and_returns_typed_responses(
+    client: Client, name: str
+) -> None:
     def set_once() -> TxnResult:
         txn = client.txn().when(version(name) == 0)
         return txn.then(put(name, "v")).otherwise(get(name)).commit()
@@ -107,7 +113,7 @@ def test_transactions(client: Client, name: str) -> None:
     assert found.kvs[0].mod_revision == first.revision == done.revision
 
 
-def test_conditions(client: Client, name: str) -> None:
+def test_each_kind_of_transaction_condition_evaluates_correctly(client: Client, name: str) -> None:
     revision = client.put(name, "b").revision
     with client.lease(30) as lease:
         client.put(name + "leased", "", lease=lease)
@@ -131,7 +137,7 @@ def test_conditions(client: Client, name: str) -> None:
         assert not client.txn().when(value(name + "none") != "x").commit()
 
 
-def test_transactions_inside_of_transactions(client: Client, name: str) -> None:
+def test_a_nested_transaction_runs_and_returns_a_nested_result(client: Client, name: str) -> None:
     inner = client.txn().when(version(name) > 0).then(put(name, "2"), delete(name + "x"))
     client.put(name, "1")
     done = client.txn().then(nested(inner), get(name)).commit()
@@ -142,7 +148,7 @@ def test_transactions_inside_of_transactions(client: Client, name: str) -> None:
     assert second[0].value == b"2"
 
 
-def test_errors_are_typed(client: Client, name: str) -> None:
+def test_server_refusals_raise_specific_exception_classes(client: Client, name: str) -> None:
     with pytest.raises(DuplicateKey) as duplicate:
         client.txn().then(put(name, "1"), put(name, "2")).commit()
     assert not duplicate.value.maybe_applied
@@ -154,7 +160,9 @@ def test_errors_are_typed(client: Client, name: str) -> None:
         client.get(name, revision=10**9)
 
 
-def test_compaction(make: Making, own_server: Server, name: str) -> None:
+def test_reading_or_compacting_a_compacted_revision_raises_compacted(
+    make: Making, own_server: Server, name: str
+) -> None:
     client = make(own_server.endpoint)
     first = client.put(name, "1").revision
     last = client.put(name, "2").revision
@@ -165,7 +173,7 @@ def test_compaction(make: Making, own_server: Server, name: str) -> None:
         client.compact(first)
 
 
-def test_large_values(client: Client, name: str) -> None:
+def test_large_values_round_trip_and_an_oversized_value_raises(client: Client, name: str) -> None:
     large = b"x" * 1_000_000
     for index in range(4):
         client.put(f"{name}{index}", large)

@@ -36,7 +36,7 @@ def test_keys_live_as_long_as_their_lease(client: Client, name: str) -> None:
     assert lease.info().ttl == -1
 
 
-def test_ids_of_the_callers_choice(client: Client) -> None:
+def test_a_lease_can_have_a_chosen_id_and_a_duplicate_id_raises(client: Client) -> None:
     with client.lease(30, id=4711) as lease:
         assert lease.id == 4711
         with pytest.raises(LeaseExists):
@@ -60,7 +60,9 @@ def test_a_lease_is_renewed_while_it_is_kept(client: Client, name: str) -> None:
         assert kept.alive
 
 
-def test_a_lost_lease_says_so(make: Making, client: Client, server: Server) -> None:
+def test_a_lease_revoked_by_another_client_stops_being_alive(
+    make: Making, client: Client, server: Server
+) -> None:
     with client.lease(2) as lease:
         make(server.endpoint).existing_lease(lease.id).revoke()
         wait_until(lambda: not lease.alive, "the loss to be noticed")
@@ -87,7 +89,9 @@ def test_a_lease_survives_a_restart(make: Making, own_server: Server, name: str)
 
 @pytest.mark.long
 @pytest.mark.parametrize("way", ["own", "existing", "again and again"])
-def test_a_lease_that_is_kept_late_is_renewed_in_time(client: Client, name: str, way: str) -> None:
+def test_a_lease_whose_keep_alive_starts_late_is_renewed_in_time(
+    client: Client, name: str, way: str
+) -> None:
     lease, witness = client.lease(7), client.lease(8)
     client.put(name, "", lease=lease)
     wait_until(lambda: lease.info().ttl < 2, "the last third of its time")
@@ -104,7 +108,9 @@ def test_a_lease_that_is_kept_late_is_renewed_in_time(client: Client, name: str,
     assert kept.alive
 
 
-def test_holders_compare_the_clock_with_the_deadline(client, name, monkeypatch):
+def test_leases_and_locks_count_as_lost_once_the_clock_passes_their_deadline(
+    client, name, monkeypatch
+):
     unrenewed = client.lease(600)  # another client may renew it
     with (
         client.lease(600) as lease,

@@ -44,7 +44,7 @@ def unreachable(members):
 # Mirrors
 
 
-def test_a_mirror_follows_and_reports(client, name):
+def test_a_mirror_tracks_a_prefix_and_reports_changes_to_its_callback(client, name):
     client.put(f"{name}a", "1")
     reports = []
     with client.mirror(name, decode=json.loads, on_change=reports.append) as mirror:
@@ -146,7 +146,7 @@ def test_a_mirror_starts_over_after_a_compaction(own_server, caplog):
 
 
 @pytest.mark.in_ci("pykvd-*")
-def test_a_mirror_and_a_registration_after_a_restore(make, own_server):
+def test_a_mirror_and_a_registration_recover_after_a_server_restore(make, own_server):
     client, reports = make(own_server.endpoint, timeout=30), []
     client.put("m/kept", "old")
     with restored_afterwards(own_server):
@@ -168,7 +168,7 @@ def test_a_mirror_and_a_registration_after_a_restore(make, own_server):
 # Registrations
 
 
-def test_a_registration_comes_back(make, server, name):
+def test_a_registration_is_rewritten_after_its_lease_or_key_is_lost(make, server, name):
     client, other = make(server.endpoint), make(server.endpoint)
     with client.register(name, "first", ttl=2) as registration:
         registration.update("second")
@@ -186,7 +186,7 @@ def test_a_registration_comes_back(make, server, name):
 
 @pytest.mark.in_ci("pykvd-*")
 @pytest.mark.interop
-def test_service_discovery_through_a_killed_leader_and_an_outage(make, three, name):  # noqa: F811
+def test_service_discovery_recovers_from_a_killed_leader_and_an_outage(make, three, name):  # noqa: F811
     service, user = (make(endpoints(three), timeout=30) for _ in range(2))
     with service.register(f"{name}a", "1", ttl=3) as registration, user.mirror(name) as found:
         three.leader().kill()
@@ -239,7 +239,7 @@ class Job:
         return "finished"
 
 
-def test_the_work_moves_when_the_lead_is_taken_away(make, server, name):
+def test_the_work_of_lead_moves_to_another_client_when_leadership_is_lost(make, server, name):
     admin = make(server.endpoint)
     first = Job(make, make(server.endpoint), name, value="first", ttl=60)
     wait_until(lambda: first.working, "the first to lead")
@@ -258,7 +258,9 @@ def test_the_work_moves_when_the_lead_is_taken_away(make, server, name):
     wait_until(lambda: admin.count(f"{name}/", prefix=True) == 0, "both to resign")
 
 
-def test_an_error_of_the_work_resigns_and_a_closed_client_stops_it(make, server, name):
+def test_lead_resigns_if_its_work_raises_and_stops_the_work_if_the_client_closes(
+    make, server, name
+):
     client = make(server.endpoint)
     with pytest.raises(ZeroDivisionError):
         client.lead(name, lambda _: 1 / 0)
@@ -271,7 +273,7 @@ def test_an_error_of_the_work_resigns_and_a_closed_client_stops_it(make, server,
 
 
 @pytest.mark.in_ci("pykvd-*")
-def test_the_work_starts_again_after_a_compaction_and_a_restore(make, own_server):
+def test_the_work_of_lead_starts_again_after_a_compaction_and_a_restore(make, own_server):
     client = make(own_server.endpoint, timeout=30)
     with restored_afterwards(own_server):
         job = Job(make, client, "job", ttl=3)
@@ -285,7 +287,7 @@ def test_the_work_starts_again_after_a_compaction_and_a_restore(make, own_server
 
 @pytest.mark.in_ci("pykvd-*")
 @pytest.mark.interop
-def test_the_work_stops_before_another_can_lead(make, three, name):  # noqa: F811
+def test_an_isolated_leaders_work_stops_before_another_client_leads(make, three, name):  # noqa: F811
     """The first loses its only member, which also led the cluster."""
     leader = three.leader()
     others = [each.endpoint for each in three if each is not leader]

@@ -96,7 +96,7 @@ def test_a_take_costs_the_same_in_a_queue_of_any_length(tmp_path, monkeypatch, k
 
 
 @pytest.mark.parametrize("count", [4000, pytest.param(100_000, marks=pytest.mark.long)])
-async def test_a_write_waits_for_few_of_the_delays_that_end(tmp_path, count):
+async def test_a_write_does_not_wait_for_all_of_many_expiring_queue_delays(tmp_path, count):
     """The writer shares the member's loop, so no thread's luck decides what passes it."""
     async with secured(tmp_path) as member:
         applier = member.node.applier
@@ -116,7 +116,7 @@ async def test_a_write_waits_for_few_of_the_delays_that_end(tmp_path, count):
         assert (await member.write("root", "Writes.Txn", look, pick="BY_KEY")).responses
 
 
-def test_a_member_finds_a_lock_behind_a_queue_that_it_has_not_read_yet(tmp_path):
+def test_a_queue_get_detects_a_lock_with_the_same_name_behind_many_items(tmp_path):
     with serving(tmp_path) as server, pykvd.Client(transport=server.transport()) as client:
         lease = client.lease(600, id=0x7ABC)  # its key sorts behind the page that a worker reads
         with client.lock("locked", on_lost="raise", lease=lease):
@@ -139,7 +139,7 @@ def fill(client):
     return count
 
 
-def test_a_store_at_its_quota_is_drained(tmp_path):
+def test_a_queue_can_be_drained_while_the_store_is_at_its_quota(tmp_path):
     with (
         serving(tmp_path, quota_backend_bytes=2 << 20) as server,
         pykvd.Client(transport=server.transport()) as client,
@@ -160,7 +160,7 @@ def test_a_store_at_its_quota_is_drained(tmp_path):
             queue.put("", delay=5)
 
 
-def test_the_spare_room_of_a_store_ends_and_returns_with_a_compaction(tmp_path):
+def test_the_quota_reserve_for_locks_runs_out_and_returns_after_a_compaction(tmp_path):
     def use_up():
         for _ in range(100):
             with client.lock("x" * 20_000):

@@ -94,7 +94,9 @@ def expected(what, use, place):
 
 @pytest.mark.parametrize("place", PLACES)
 @pytest.mark.parametrize("what", KINDS)
-def test_a_pair_of_names(server, name, what, place, monkeypatch):
+def test_recipes_with_overlapping_names_are_independent_cooperate_or_complain(
+    server, name, what, place, monkeypatch
+):
     monkeypatch.setattr(line, "LONG_WAIT_S", 0)
     first, second = PLACES[place]
 

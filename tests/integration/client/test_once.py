@@ -61,7 +61,7 @@ def db(lossy):
         yield made
 
 
-def test_each_kind_of_write_gets_its_first_answer_across_a_restart(served, lossy, db):
+def test_a_write_retried_across_a_restart_gets_its_original_response(served, lossy, db):
     for write in (
         lambda: db.txn().when(version("k") == 0).then(put("k", "1", ttl=600)).commit().succeeded,
         lambda: db.increment("k") == 2,
@@ -75,7 +75,7 @@ def test_each_kind_of_write_gets_its_first_answer_across_a_restart(served, lossy
     assert db.leases() == [7]
 
 
-def test_a_new_lease_is_alive_although_that_of_the_first_attempt_has_ended(lossy, db):
+def test_a_retried_lease_grant_returns_a_live_lease_if_the_first_has_ended(lossy, db):
     def expire():
         request = rpc.LeaseRevokeRequest(ID=db.leases()[0]).SerializeToString()
         lossy.unary("/etcdserverpb.Lease/LeaseRevoke", request, clocks.monotonic() + 60, ())
@@ -84,7 +84,7 @@ def test_a_new_lease_is_alive_although_that_of_the_first_attempt_has_ended(lossy
     assert [db.lease(600).id] == db.leases()
 
 
-def test_an_answer_that_is_too_large_to_keep_is_not_made_again(served, lossy, db):
+def test_a_write_whose_response_was_too_large_to_keep_is_not_executed_again(served, lossy, db):
     for number in range(5):
         db.put(f"k{number}", bytes(1_000_000))
     lossy.meanwhile = lambda: db.put("k0", "later")
@@ -117,7 +117,7 @@ def test_a_restore_forgets_writes_in_doubt_and_takes_new_ones(served, lossy, db,
 
 
 @pytest.mark.filterwarnings("ignore:hold_level")
-def test_an_endpoint_that_loses_the_service_gets_no_repeat_without_identity(lossy, db, tmp_path):
+def test_a_write_is_not_retried_at_an_endpoint_that_cannot_deduplicate_it(lossy, db, tmp_path):
     with pykvd.serve(private(tmp_path / "held", hold_level=True)) as held:
         lossy.meanwhile = lambda: setattr(lossy, "inner", held.transport())
         with pytest.raises(Unavailable) as caught:
@@ -135,7 +135,7 @@ def test_a_transport_of_an_older_program_sees_only_etcds_methods(lossy, as_facto
     assert all(each.args[0].startswith("/etcdserverpb.") for each in lossy.unary.call_args_list)
 
 
-def test_each_task_is_one_entry_and_leases_do_not_pile_up(db):
+def test_each_ttl_write_or_increment_is_one_raft_entry_and_leases_are_reused(db):
     before = db.maintenance.status().raft_index
     db.put("plain", "")
     for _ in range(5):
@@ -146,7 +146,7 @@ def test_each_task_is_one_entry_and_leases_do_not_pile_up(db):
     assert len(db.leases()) == 3
 
 
-def test_an_increment_needs_both_rights_and_room(served, db):
+def test_an_increment_needs_read_and_write_permission_and_free_quota(served, db):
     db.auth.add_role("app")
     for kind in ("read", "write", "readwrite"):
         db.auth.grant_permission("app", kind, kind)
@@ -178,7 +178,7 @@ def test_an_increment_needs_both_rights_and_room(served, db):
         ("DeleteRange", {"leases": [{"ID": 1}]}, "only a Put or a Txn"),
     ],
 )
-def test_a_bad_envelope_changes_nothing(lossy, db, method, fields, text):
+def test_a_malformed_write_request_is_refused_and_changes_nothing(lossy, db, method, fields, text):
     db.put("k", "1")
     usual = {"writer": bytes(16), "request": rpc.PutRequest(key=b"k").SerializeToString()}
     data = WriteRequest(**usual | fields).SerializeToString()
@@ -187,7 +187,7 @@ def test_a_bad_envelope_changes_nothing(lossy, db, method, fields, text):
     assert (db.get("k").version, db.leases()) == (1, [])
 
 
-def test_audit_metrics_and_backups_see_a_put(tmp_path):
+def test_audit_log_metrics_and_backups_include_deduplicated_writes(tmp_path):
     flags = ["--audit-log=writes", f"--backup-to={tmp_path / 'archive'}"]
     with running(PYKVD, flags) as server, Client(server.endpoint) as db:
         wait_until(lambda: any(tmp_path.rglob("*snap*")), "the first snapshot")
@@ -209,7 +209,7 @@ def test_audit_metrics_and_backups_see_a_put(tmp_path):
         assert (db.increment("visits"), set(db.leases())) == (8, leases)
 
 
-def test_a_fork_has_writers_of_its_own(tmp_path):
+def test_a_forked_child_has_its_own_writer_id_so_no_increment_is_lost(tmp_path):
     code = """
 db = pykvd.open(path)
 db.increment("n")
@@ -260,7 +260,7 @@ def test_no_increment_raises_or_counts_twice_while_members_are_killed():
                 member.start()
 
 
-def test_nor_while_the_daemon_is_killed(tmp_path):
+def test_no_increment_raises_or_counts_twice_while_the_daemon_is_killed(tmp_path):
     db = pykvd.open(tmp_path / "db")
     try:
         with counting(db) as go_on:

@@ -49,7 +49,7 @@ def app(make, locked):
 
 
 @pytest.mark.parametrize(("which", "rest"), [("queue", ()), ("priority_queue", (7,))])
-def test_an_item_is_set_aside_listed_and_put_back(app, name, which, rest):
+def test_a_failing_queue_item_is_set_aside_listed_and_put_back(app, name, which, rest):
     view = app.namespace(f"app/{name}")
     queue = getattr(view, which)("q")
     for item in ("bad", "slow", "good"):
@@ -77,7 +77,7 @@ def test_get_needs_no_permission_beyond_its_queue(app, name):
         app.queue("foreign").get(blocking=False)
 
 
-def test_a_worker_delays_gives_back_and_fences(app, name):
+def test_queue_items_can_be_delayed_and_a_claim_guards_a_transaction(app, name):
     view = app.namespace(f"app/{name}")
     queue = view.queue("q")
     queue.put("later", delay=600)
@@ -176,7 +176,7 @@ def test_a_member_checks_form_and_permissions_before_it_picks(tmp_path):
 
 
 @pytest.mark.parametrize(("which", "rest"), [("queue", ()), ("priority_queue", (7,))])
-def test_a_tenant_needs_a_namespace_and_is_told_so(app, name, which, rest):
+def test_a_restricted_user_without_a_namespace_is_told_that_queues_need_one(app, name, which, rest):
     def calls(queue):
         key = queue.put("now", *rest)
         return [
@@ -222,7 +222,7 @@ def test_put_many_keeps_to_the_limits_of_a_server(kind):
         assert queue.counts() == (100, 0, 100, 0)
 
 
-def test_queues_and_barriers_show_their_names():
+def test_the_repr_of_queues_and_barriers_shows_their_names():
     with pykvd.Client(user="app", password="secret") as client:
         queue = client.queue("q")
         made = queue, client.priority_queue("p"), queue.claim(), client.barrier("b")
@@ -236,7 +236,7 @@ def test_queues_and_barriers_show_their_names():
 
 
 @pytest.mark.parametrize(("side", "start"), [("sync", ""), ("aio", "Async")])
-def test_the_classes_are_public_and_where_0_6_0_had_them(side, start):
+def test_queue_classes_are_public_and_importable_from_their_0_6_0_modules(side, start):
     module = importlib.import_module(f"pykvd.client.{side}.recipes")
     for name in ("Claim", "Queue", "PriorityQueue"):
         assert getattr(module, name) is getattr(pykvd.client, start + name)
@@ -273,7 +273,9 @@ def test_an_earlier_release_shares_a_priority_queue(server, tmp_path, monkeypatc
 
 
 @pytest.mark.parametrize("way", ["queue", "priority_queue"])
-def test_an_item_that_is_deleted_and_undone_waits_whatever_marks_it_has_left(client, name, way):
+def test_a_queue_item_restored_by_undo_is_waiting_and_neither_claimed_nor_delayed(
+    client, name, way
+):
     queue = getattr(client, way)(name)
     key = queue.put("a", delay=600) if way == "queue" else queue.put("a", 1, delay=600)
     client.delete(key)

@@ -23,7 +23,7 @@ def compact_others(client):
 
 
 @pytest.mark.parametrize("end", ["stop", "kill"])
-def test_a_restart(make, end):
+def test_an_idle_watch_survives_a_compaction_and_a_server_restart(make, end):
     with running(PYKVD) as server:
         client = make(server.endpoint)
         quiet, asked = client.watch("k"), client.watch("k", progress=True)
@@ -45,7 +45,7 @@ def test_a_restart(make, end):
             assert write().revision == watch.get(timeout=10).revision
 
 
-def test_a_change_of_member(make):
+def test_an_idle_watch_survives_a_compaction_and_a_failover_to_another_member(make):
     with clustered() as cluster:
         cluster.start()
         leader = cluster.leader()
@@ -58,7 +58,7 @@ def test_a_change_of_member(make):
 
 
 @pytest.mark.parametrize("version", ["etcd", "0.6.0"])
-def test_servers_that_report_progress_only_at_intervals(version, tmp_path):
+def test_an_idle_watch_resumes_at_servers_that_report_progress_only_periodically(version, tmp_path):
     kind = ETCD if version == "etcd" else released(version, tmp_path)
     if not kind.installed():
         pytest.skip(f"{kind.name} is not installed (Debian: etcd-server)")
@@ -84,7 +84,7 @@ def test_servers_that_report_progress_only_at_intervals(version, tmp_path):
         assert client.put("k", "").revision == watch.get(timeout=20).revision
 
 
-def test_a_watch_that_has_missed_an_event_still_ends():
+def test_a_watch_that_missed_a_compacted_event_raises_compacted():
     with pykvd.serve() as server, server.client() as client, client.watch("k") as watch:
         compact_others(client)
         server.restart()
@@ -108,7 +108,7 @@ def test_a_watch_that_lags_is_not_moved_past_its_events():
         assert [watch.get(timeout=20).revision for _ in range(count)] == revisions
 
 
-def test_the_watch_of_a_recipe_resumes():
+def test_an_election_observer_misses_no_value_across_a_compaction_and_restart():
     """After Compacted an observer would start over, with the newest value only."""
     with pykvd.serve() as server, server.client() as client, server.client() as waiter:
         election = client.election("e")

@@ -50,7 +50,9 @@ def test_a_lock_has_one_holder(client: Client, name: str) -> None:
     assert set(client.leases()) <= leases
 
 
-def test_a_wait_for_a_lock_older_than_the_history(client: Client, name: str) -> None:
+def test_a_waiter_gets_a_lock_whose_key_is_older_than_the_last_compaction(
+    client: Client, name: str
+) -> None:
     """Of a contender with the same lease, whose key is as old as the lock."""
     with client.lease(60) as lease:
         held = client.lock(name, lease=lease)
@@ -63,7 +65,7 @@ def test_a_wait_for_a_lock_older_than_the_history(client: Client, name: str) -> 
             assert waiting.result()
 
 
-def test_a_lock_that_is_held(client: Client, name: str) -> None:
+def test_a_held_lock_refuses_other_callers_until_it_is_released(client: Client, name: str) -> None:
     mine, other = client.lock(name), client.lock(name)
     assert mine.acquire()
     assert mine.key == f"{name}/{mine.lease.id:x}".encode() if mine.lease else False
@@ -81,7 +83,9 @@ def test_a_lock_that_is_held(client: Client, name: str) -> None:
     other.release()
 
 
-def test_locks_of_the_dead_become_free(make: Making, server: Server, name: str) -> None:
+def test_the_lock_of_a_closed_client_becomes_free_after_its_ttl(
+    make: Making, server: Server, name: str
+) -> None:
     client, dead = make(server.endpoint), make(server.endpoint)
     assert dead.lock(name, ttl=2).acquire()
     dead.close()
@@ -90,7 +94,9 @@ def test_locks_of_the_dead_become_free(make: Making, server: Server, name: str) 
     lock.release()
 
 
-def test_a_lease_that_ends_while_waiting(client: Client, name: str) -> None:
+def test_a_lock_waiter_whose_lease_is_revoked_raises_session_expired(
+    client: Client, name: str
+) -> None:
     with client.lock(name, on_lost="ignore"), client.lease(30) as lease:
         waiting = client.lock(name, lease=lease)
         with ThreadPoolExecutor(1) as pool:
@@ -103,7 +109,7 @@ def test_a_lease_that_ends_while_waiting(client: Client, name: str) -> None:
                 outcome.result(30)
 
 
-def test_an_election(client: Client, name: str) -> None:
+def test_the_next_candidate_leads_after_the_leader_resigns(client: Client, name: str) -> None:
     first, second = client.election(name), client.election(name)
     with pytest.raises(ElectionNoLeader):
         first.leader()
@@ -137,7 +143,7 @@ def test_observing_begins_before_there_is_a_leader(client: Client, name: str) ->
         election.resign()
 
 
-def test_a_barrier(client: Client, name: str) -> None:
+def test_a_barrier_blocks_waiters_until_it_is_released(client: Client, name: str) -> None:
     barrier = client.barrier(name)
     barrier.wait()
     barrier.hold()
@@ -153,7 +159,9 @@ def test_a_barrier(client: Client, name: str) -> None:
             one.result(30)
 
 
-def test_a_double_barrier(client: Client, name: str) -> None:
+def test_a_double_barrier_lets_its_participants_enter_and_leave_together(
+    client: Client, name: str
+) -> None:
     inside: set[int] = set()
     most: list[int] = []
 
@@ -172,7 +180,9 @@ def test_a_double_barrier(client: Client, name: str) -> None:
     assert waiters(client, name) == 0
 
 
-def test_too_many_and_too_few_for_a_double_barrier(client: Client, name: str) -> None:
+def test_a_double_barrier_times_out_with_too_few_and_raises_with_too_many(
+    client: Client, name: str
+) -> None:
     with pytest.raises(TimeoutError):
         client.double_barrier(name, 2).enter(timeout=0.2)
     assert waiters(client, name) == 0
@@ -183,7 +193,7 @@ def test_too_many_and_too_few_for_a_double_barrier(client: Client, name: str) ->
     alone.leave()
 
 
-def test_a_queue(client: Client, name: str) -> None:
+def test_a_queue_delivers_each_item_once_in_fifo_order(client: Client, name: str) -> None:
     queue = client.queue(name)
     for item in ("a", "b", "c"):
         queue.put(item)
@@ -222,7 +232,9 @@ def test_claimed_items_stay_until_the_work_is_done(
     assert client.count(f"__claims/{name}", prefix=True) == 0
 
 
-def test_what_was_waited_for_is_told(client: Client, name: str) -> None:
+def test_timeout_errors_of_watches_queues_and_barriers_name_what_was_awaited(
+    client: Client, name: str
+) -> None:
     with client.watch(name) as watch, pytest.raises(TimeoutError, match=r"no event within 0.1 s"):
         watch.get(timeout=0.1)
     with pytest.raises(TimeoutError, match="no item"):
@@ -252,7 +264,9 @@ def test_contenders_that_share_a_lease_exclude_each_other(client: Client, name: 
         one.resign()
 
 
-def test_a_priority_queue(client: Client, name: str) -> None:
+def test_a_priority_queue_delivers_by_priority_and_then_in_fifo_order(
+    client: Client, name: str
+) -> None:
     queue = client.priority_queue(name)
     for item, priority in [("late", 10), ("first", 0), ("early", 9), ("early too", 9)]:
         queue.put(item, priority)

@@ -67,7 +67,9 @@ def test_a_thread_that_gives_up_does_not_disturb_the_others(client: Client, name
 
 
 @pytest.mark.long
-def test_deadlines_that_pass_all_the_time(client: Client, name: str) -> None:
+def test_a_shared_connection_keeps_working_while_calls_time_out_at_random(
+    client: Client, name: str
+) -> None:
     """Calls are given up at every point; the connection they share goes on working."""
 
     def work(number: int) -> int:
@@ -91,7 +93,9 @@ def test_deadlines_that_pass_all_the_time(client: Client, name: str) -> None:
             assert done.result(90) > 0
 
 
-def test_one_connection_and_no_thread(server: Server, name: str) -> None:
+def test_a_client_uses_one_connection_and_a_thread_only_while_it_keeps_leases(
+    server: Server, name: str
+) -> None:
     gc.collect()
     before, threads = sockets(), threading.active_count()
     with Client(server.endpoint) as client:
@@ -109,7 +113,9 @@ def test_one_connection_and_no_thread(server: Server, name: str) -> None:
 
 
 @pytest.mark.in_ci("pykvd-*")
-def test_nothing_is_left_after_a_lost_server(make: Making, own_server: Server, name: str) -> None:
+def test_no_socket_leaks_after_repeated_server_kills(
+    make: Making, own_server: Server, name: str
+) -> None:
     gc.collect()
     before = sockets()
     client = make(own_server.endpoint)
@@ -124,7 +130,7 @@ def test_nothing_is_left_after_a_lost_server(make: Making, own_server: Server, n
     assert sockets() == before
 
 
-async def test_no_task_is_left(server: Server, name: str) -> None:
+async def test_a_closed_async_client_leaves_no_task_or_socket(server: Server, name: str) -> None:
     before = sockets()
     async with AsyncClient(server.endpoint) as client:
         await client.put(name, "")

@@ -20,7 +20,7 @@ def app(client, name):
     return client.namespace(name)
 
 
-def test_any_history_is_reverted_and_that_is_taken_back(app):
+def test_revert_restores_any_random_history_and_can_itself_be_reverted(app):
     rng, states = Random(0), {}
     keys = [bytes([a, b]) + end for a in b"\0a\xff" for b in range(150) for end in (b"", b"\0")]
     for _ in range(12):
@@ -74,7 +74,7 @@ def test_leased_keys_are_left_alone_and_counted(app):
     assert (done.leased, done.newer, done.expiring) == (5 + lock_keys, 0, [b"was permanent"])
 
 
-def test_damaged_leased_keys_are_counted_apart(app, name):
+def test_revert_counts_changed_and_missing_leased_keys_separately(app, name):
     app.put_many(dict.fromkeys("abcd", "good"), ttl=600)
     with app.lock("lock"):
         good = now(app)
@@ -88,7 +88,7 @@ def test_damaged_leased_keys_are_counted_apart(app, name):
     assert (done.leased_changed, done.leased_missing) == (2, 1)
 
 
-def test_the_first_neighbours_are_named(app):
+def test_revert_warns_of_sibling_keys_that_its_prefix_also_matches(app):
     good = spoil(app)
     assert app.revert("0", revision=good, any_prefix=True).changed == 100
     with pytest.warns(RuntimeWarning, match='100, in "100", .*"109" and more;'):
@@ -105,7 +105,7 @@ def test_a_compacted_target_names_the_oldest_revision(make, own_server):
     assert db.revert("conf/", revision=refusal.value.compact_revision).changed == 1
 
 
-def test_jobs_that_lose_their_delay_are_named(app):
+def test_revert_reports_queue_jobs_that_lose_their_delay(app):
     queue = app.queue("jobs")
     queue.put("today")
     delayed = queue.put("tomorrow", delay=86_400)
@@ -116,7 +116,9 @@ def test_jobs_that_lose_their_delay_are_named(app):
     )
 
 
-def test_a_concurrent_write_stays_until_the_next_run(app, server, name, monkeypatch):
+def test_revert_skips_a_concurrently_written_key_until_it_is_run_again(
+    app, server, name, monkeypatch
+):
     good = spoil(app)
     with Client(server.endpoint) as other:
         before_second_write(monkeypatch, lambda: other.put(name + "399", "theirs"))
@@ -126,7 +128,9 @@ def test_a_concurrent_write_stays_until_the_next_run(app, server, name, monkeypa
     assert (app.revert("", revision=good).changed, values(app)) == (1, MANY)
 
 
-def test_a_compaction_names_backups_and_the_way_back(make, own_server, monkeypatch):
+def test_a_compaction_during_revert_raises_with_advice_to_restore_a_backup(
+    make, own_server, monkeypatch
+):
     db = make(own_server.endpoint)
     good = spoil(db)
     with Client(own_server.endpoint) as other:
@@ -165,7 +169,9 @@ def test_a_tenant_reverts_within_low_limits(make, kind):
             tenant.revert("/", revision=good)
 
 
-def test_the_limit_of_the_client_divides_batches_or_is_named(make, server, app, name):
+def test_revert_splits_batches_to_the_clients_size_limit_or_names_the_large_key(
+    make, server, app, name
+):
     small = make(server.endpoint, max_request_bytes=5000).namespace(name)
     good = spoil(app, MANY | {b"large": bytes(6000)})
     with pytest.raises(errors.ResourceExhausted, match='"large" needs a higher'):
@@ -192,7 +198,7 @@ def test_pruning_frees_the_quota_first(make):
 
 
 @pytest.mark.parametrize("doubt", ["maybe_applied", "repeated"])
-def test_a_first_write_in_doubt_can_be_taken_back(app, monkeypatch, doubt):
+def test_a_revert_whose_first_write_is_in_doubt_says_how_to_undo_it(app, monkeypatch, doubt):
     good, error = spoil(app), errors.Unavailable()
     setattr(error, doubt, True)
     monkeypatch.setattr(GuardedWrites, "_commit", Mock(side_effect=error))
@@ -213,7 +219,7 @@ def test_with_prune_values_shrink_before_others_grow(make):
         assert (done.changed, done.skipped) == (len(MANY) + 1, [])
 
 
-def test_a_time_needs_pykvd(app, kind):
+def test_revert_to_a_time_works_on_pykvd_and_is_unimplemented_on_etcd(app, kind):
     good = app.put("k", "good").revision
     if kind is not PYKVD:
         with pytest.raises(errors.Unimplemented):
@@ -226,7 +232,7 @@ def test_a_time_needs_pykvd(app, kind):
     assert app.get_text("k") == "good"
 
 
-def test_a_wrong_moment_changes_nothing(app):
+def test_revert_with_an_invalid_target_raises_and_changes_nothing(app):
     newest = app.put("k", "v").revision
     for options, error, text in (
         ({}, ValueError, "either"),

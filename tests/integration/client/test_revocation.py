@@ -29,7 +29,7 @@ def endpoint(request):
         yield way_in.endpoint
 
 
-def test_watches_and_mirrors(endpoint, make):
+def test_watches_and_mirrors_fail_when_their_user_loses_access(endpoint, make):
     root, ann = (make(endpoint, user=name, password="pw") for name in ("root", "ann"))
     add_users(root, "root", "ann")
     with (
@@ -96,7 +96,7 @@ def test_the_go_client_learns_why_its_watch_has_ended(endpoint):
     assert "secret" not in said
 
 
-def test_a_member_that_learns_of_it_by_a_snapshot(caplog):
+def test_a_watch_ends_when_its_member_learns_of_a_revocation_by_snapshot(caplog):
     caplog.set_level("INFO", "pykvd")
     config = pykvd.Config(bcrypt_cost=4, snapshot_count=10, snapshot_catchup_entries=2)
     with pykvd.serve_cluster(3, config) as cluster, ExitStack() as stack:

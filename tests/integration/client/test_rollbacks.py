@@ -46,7 +46,7 @@ def test_a_watch_begins_after_the_client_s_own_write(make):
                 assert watch.get(timeout=20).value == b"done"
 
 
-def test_earlier_watches_raise_and_later_ones_work(make, own_server, roll_back):
+def test_after_a_rollback_earlier_watches_raise_and_new_watches_work(make, own_server, roll_back):
     client = make(own_server.endpoint)
     old, future = client.namespace("app/").watch("k"), client.watch("k", start_revision=60)
     roll_back()
@@ -62,7 +62,9 @@ def test_earlier_watches_raise_and_later_ones_work(make, own_server, roll_back):
 
 
 @pytest.mark.in_ci("pykvd-*")
-def test_no_wait_goes_on_in_silence(make, own_server, roll_back):
+def test_waiting_recipes_and_watches_fail_or_recover_after_a_store_rollback(
+    make, own_server, roll_back
+):
     holder, client = Client(own_server.endpoint), make(own_server.endpoint)
     holder.lock("printer").acquire()
     holder.election("cron").campaign("old")

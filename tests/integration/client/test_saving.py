@@ -58,7 +58,9 @@ def test_a_saved_snapshot_is_private_and_can_be_restored(save, tmp_path):
     assert value_in(tmp_path / "new")[0] == "v"
 
 
-def test_a_wrong_byte_leaves_the_last_backup(save, tmp_path, monkeypatch):
+def test_a_corrupt_snapshot_download_raises_and_keeps_the_previous_file(
+    save, tmp_path, monkeypatch
+):
     add = Checksum.add
     monkeypatch.setattr(Checksum, "add", lambda self, blob: add(self, b"?" + blob[1:]))
     (tmp_path / "backup.db").write_text("the last one")
@@ -74,7 +76,7 @@ def test_a_missing_directory_and_a_full_disk_raise(save, tmp_path):
         save("/dev/full")
 
 
-def test_a_link_and_a_fifo_stay(save, tmp_path):
+def test_saving_a_snapshot_writes_through_a_symlink_or_fifo_without_replacing_it(save, tmp_path):
     link, fifo = tmp_path / "link", tmp_path / "fifo"
     link.symlink_to("backup.db")
     assert save(link) == (tmp_path / "backup.db").stat().st_size
@@ -146,7 +148,7 @@ async def test_an_unread_snapshot_of_asyncio_warns(server):
         "client.maintenance.snapshot().close(); int('bad')",
     ],
 )
-def test_a_result_that_is_given_up_is_quiet(server, client, statement):
+def test_a_result_abandoned_because_of_an_error_gives_no_unused_warning(server, client, statement):
     async def main():
         async with pykvd.AsyncClient(server.endpoint) as other:
             with pytest.raises((ValueError, TypeError), match=r"bad|an operation"):
@@ -159,7 +161,7 @@ def test_a_result_that_is_given_up_is_quiet(server, client, statement):
     assert [str(each.message) for each in caught] == []
 
 
-def test_used_results_are_quiet(client):
+def test_results_that_are_used_give_no_unused_warning(client):
     with warnings.catch_warnings(record=True) as caught:
         warnings.simplefilter("always")
         client.txn()
@@ -172,18 +174,18 @@ def test_used_results_are_quiet(client):
     assert caught == []
 
 
-def test_where_warnings_are_errors_it_is_shown(client):
+def test_the_unread_snapshot_warning_is_shown_even_if_warnings_are_errors(client):
     with warnings.catch_warnings(record=True, action="error") as caught:
         client.maintenance.snapshot()
     assert "save_snapshot" in str(caught[0].message)
 
 
-def test_a_path_is_no_endpoint(client):
+def test_passing_a_path_to_snapshot_raises_and_suggests_save_snapshot(client):
     with pytest.raises(TypeError, match="save_snapshot"):
         client.maintenance.snapshot(Path("backup.db"))
 
 
-def test_a_tiny_file_is_no_snapshot(tmp_path):
+def test_restoring_a_tiny_file_fails_as_too_short(tmp_path):
     (tmp_path / "tiny").write_text("oops")
     with pytest.raises(RestoreError, match=r"(?s)seek .*: invalid argument.*too short"):
         restore_snapshot(tmp_path / "tiny", Target(data_dir=tmp_path / "new"))

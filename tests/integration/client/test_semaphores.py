@@ -33,7 +33,9 @@ def test_waiters_get_any_free_place_in_their_order(client, name):
 
 @pytest.mark.parametrize("blocking", [True, False])
 @pytest.mark.parametrize(("held", "other"), [(2, 3), (3, 2), (2, 1), (1, 2)])
-def test_callers_must_agree_on_n(client, name, held, other, blocking):
+def test_a_semaphore_caller_with_a_different_size_raises_a_mismatch(
+    client, name, held, other, blocking
+):
     newer = client.lock(name) if other == 1 else client.semaphore(name, other)
     with client.semaphore(name, held, on_lost="raise"):
         with pytest.raises(SemaphoreMismatch, match=f"n is {other} for this caller, but {held}"):
@@ -42,7 +44,7 @@ def test_callers_must_agree_on_n(client, name, held, other, blocking):
     assert newer.acquire(blocking=blocking)
 
 
-def test_a_caller_that_disagrees_and_has_not_left_yet_fails_no_other(client, name):
+def test_a_pending_caller_with_another_semaphore_size_fails_no_other_caller(client, name):
     with client.semaphore(name, 3), ThreadPoolExecutor(1) as pool:
         client.put(f"{name}/of-5/1", "", ttl=600)
         later = pool.submit(client.semaphore(name, 3).acquire, timeout=60)
@@ -77,7 +79,7 @@ def test_a_lost_place_is_free_for_another(client, name):
         lose()
 
 
-def test_data_between_the_holders_takes_no_place(client, name, monkeypatch):
+def test_plain_keys_under_a_semaphores_name_take_no_slot(client, name, monkeypatch):
     monkeypatch.setattr(line, "PAGE", 2)
     for holder in range(3):
         assert client.semaphore(name, 3).acquire(blocking=False)
@@ -86,7 +88,7 @@ def test_data_between_the_holders_takes_no_place(client, name, monkeypatch):
     assert not client.semaphore(name, 3).acquire(blocking=False)
 
 
-def test_a_holder_of_a_name_below_takes_no_place(client, name):
+def test_a_holder_of_a_nested_semaphore_name_takes_no_slot_of_the_parent(client, name):
     with client.semaphore(f"{name}/v1", 3):
         won = [client.semaphore(name, 3).acquire(blocking=False) for _ in range(4)]
     assert won == [True, True, True, False]

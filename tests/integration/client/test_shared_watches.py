@@ -31,7 +31,9 @@ def gauge(server: Server, name: str) -> int:
 
 
 @pytest.mark.in_ci("pykvd-*")
-def test_one_stream(make: Making, own_server: Server, name: str) -> None:
+def test_watches_share_one_stream_that_closes_with_the_last_watch(
+    make: Making, own_server: Server, name: str
+) -> None:
     client = make(own_server.endpoint)
     watches = [client.watch(f"{name}{index}") for index in range(200)]
     assert gauge(own_server, "watch_stream_total") == 1
@@ -51,7 +53,9 @@ def test_one_stream(make: Making, own_server: Server, name: str) -> None:
 
 
 @pytest.mark.in_ci("pykvd-*")
-def test_all_resume_after_a_restart(make: Making, own_server: Server, name: str) -> None:
+def test_all_watches_of_a_shared_stream_resume_after_a_restart(
+    make: Making, own_server: Server, name: str
+) -> None:
     client, writer = make(own_server.endpoint), make(own_server.endpoint)
     keys = [f"{name}{index}" for index in range(30)]
     watches = [client.watch(key) for key in keys]
@@ -73,7 +77,9 @@ def test_all_resume_after_a_restart(make: Making, own_server: Server, name: str)
             watch.get(timeout=0.01)
 
 
-def test_a_watch_that_is_refused(client: Client, name: str) -> None:
+def test_a_refused_watch_does_not_disturb_other_watches_on_its_stream(
+    client: Client, name: str
+) -> None:
     with client.watch(name) as good:
         with pytest.raises(EtcdError):
             client.watch(name + "b", name + "a").get(timeout=10)
@@ -82,7 +88,9 @@ def test_a_watch_that_is_refused(client: Client, name: str) -> None:
 
 
 @pytest.mark.in_ci("pykvd-*")
-def test_a_watch_without_permission(make: Making, own_server: Server) -> None:
+def test_a_watch_without_permission_does_not_disturb_other_watches_on_its_stream(
+    make: Making, own_server: Server
+) -> None:
     root = make(own_server.endpoint, user="root", password="secret")
     root.auth.add_user("root", "secret")
     root.auth.grant_role("root", "root")
@@ -100,7 +108,9 @@ def test_a_watch_without_permission(make: Making, own_server: Server) -> None:
         assert allowed.get(timeout=10).value == b"heard"
 
 
-def test_a_watch_whose_history_is_gone(make: Making, own_server: Server, name: str) -> None:
+def test_a_compacted_watch_does_not_disturb_other_watches_on_its_stream(
+    make: Making, own_server: Server, name: str
+) -> None:
     client = make(own_server.endpoint)
     revisions = [client.put(name, str(index)).revision for index in range(5)]
     client.compact(revisions[3], physical=True)
@@ -124,7 +134,9 @@ def test_a_slow_consumer_stops_nobody_and_misses_nothing(client: Client, name: s
             slow.get(timeout=0.1)
 
 
-def test_a_revision_larger_than_a_message(client: Client, name: str) -> None:
+def test_a_revision_larger_than_one_message_is_delivered_completely(
+    client: Client, name: str
+) -> None:
     """Servers send it in fragments; it is handed out as one."""
     keys = [f"{name}{index}" for index in range(20)]
     for _ in range(2):
@@ -138,7 +150,7 @@ def test_a_revision_larger_than_a_message(client: Client, name: str) -> None:
             assert watch.get(timeout=10).value == b"heard"
 
 
-def test_closing_a_watch_while_the_server_hangs(
+def test_closing_a_watch_ends_its_consumer_even_while_the_server_hangs(
     make: Making, own_server: Server, name: str
 ) -> None:
     client = make(own_server.endpoint)
@@ -155,7 +167,9 @@ def test_closing_a_watch_while_the_server_hangs(
 
 
 @pytest.mark.in_ci("pykvd")
-def test_many_threads_each_with_a_watch(server: Server, name: str) -> None:
+def test_many_threads_on_one_client_each_get_all_events_of_their_watch(
+    server: Server, name: str
+) -> None:
     with Client(server.endpoint) as client, Client(server.endpoint) as writer:
 
         def work(number: int) -> list[bytes]:
@@ -175,7 +189,9 @@ def test_many_threads_each_with_a_watch(server: Server, name: str) -> None:
                 assert consumer.result(60) == [b"%d" % index for index in range(50)]
 
 
-async def test_cancelled_consumers_pass_the_lead_on(server: Server, name: str) -> None:
+async def test_cancelling_watch_consumers_does_not_stall_the_shared_stream(
+    server: Server, name: str
+) -> None:
     async with AsyncClient(server.endpoint) as client:
         watches = [await client.watch(f"{name}{index}") for index in range(5)]
         tasks = [asyncio.create_task(watch.get()) for watch in watches]
@@ -191,7 +207,7 @@ async def test_cancelled_consumers_pass_the_lead_on(server: Server, name: str) -
             assert (await watch.get(timeout=10)).value == b"later"
 
 
-async def test_one_consumer_a_watch(server: Server, name: str) -> None:
+async def test_a_second_concurrent_consumer_of_a_watch_raises(server: Server, name: str) -> None:
     async with AsyncClient(server.endpoint) as client, client.watch(name) as watch:
         first = asyncio.create_task(watch.get())
         await asyncio.sleep(0)

@@ -29,7 +29,7 @@ def client(server):
 
 @pytest.mark.parametrize("given", [False, True], ids=["own lease", "given lease"])
 @pytest.mark.parametrize("recipe", ["lock", "election"])
-def test_threads_take_turns(client, name, recipe, given):
+def test_threads_that_share_a_lock_object_exclude_each_other(client, name, recipe, given):
     lease = client.lease(600) if given else None
     shared = getattr(client, recipe)(name, lease=lease, timeout=20, on_lost="raise")
 
@@ -45,7 +45,7 @@ def test_threads_take_turns(client, name, recipe, given):
 
 
 @pytest.mark.parametrize("how", ["lock", "election", "wait_for"])
-async def test_tasks_take_turns(server, name, how):
+async def test_tasks_that_share_a_lock_object_exclude_each_other(server, name, how):
     async def count():
         await client.put_json(name, await client.get_json(name, 0) + 1)
         assert await client.txn().when(shared.held()).commit()
@@ -128,7 +128,9 @@ def calls(shared, recipe):
 
 @pytest.mark.parametrize("wrapper", [*WRAPPERS, "helper task"])
 @pytest.mark.parametrize("recipe", RECIPES)
-async def test_a_call_belongs_to_the_task_that_makes_it(server, name, recipe, wrapper):
+async def test_a_wrapped_acquire_belongs_to_the_task_that_made_the_call(
+    server, name, recipe, wrapper
+):
     async def helper(call):
         return await call()
 
@@ -160,7 +162,9 @@ async def test_a_call_belongs_to_the_task_that_makes_it(server, name, recipe, wr
 
 
 @pytest.mark.parametrize("way", ["awaited", "awaited, made late", "wait_for"])
-async def test_campaigns_that_a_parent_hands_out_lead_in_turn(server, name, way):
+async def test_campaigns_created_in_one_task_and_awaited_in_others_lead_one_at_a_time(
+    server, name, way
+):
     async def worker(campaign, begin, end):
         await begin.wait()
         assert await (asyncio.wait_for(campaign, 20) if way == "wait_for" else campaign)
@@ -224,7 +228,7 @@ def in_a_thread(call, *args, **kwargs):
         return pool.submit(call, *args, **kwargs).result()
 
 
-def test_the_acquisition_of_a_thread_that_has_ended(client, name):
+def test_an_ended_threads_election_is_taken_over_but_acquiring_its_lock_raises(client, name):
     lock, election = client.lock(f"{name}lock"), client.election(f"{name}election")
     in_a_thread(lock.acquire)
     with pytest.raises(RuntimeError, match=r"held already.*thread_local=False"):
@@ -260,7 +264,7 @@ def test_an_election_that_is_won_again_in_a_pool_leads(client, name, thread_loca
 
 
 @pytest.mark.parametrize("recipe", RECIPES)
-def test_any_thread_of_a_pool_acts_for_the_holder_if_asked(client, name, recipe):
+def test_with_thread_local_off_any_thread_acts_for_the_holder(client, name, recipe):
     shared = getattr(client, recipe)(name, thread_local=False)
     win, end, holds = calls(shared, recipe)
     with ThreadPoolExecutor(1) as one, ThreadPoolExecutor(1) as two:
@@ -283,7 +287,7 @@ def test_a_pool_leaves_a_barrier_once_for_each_entry(client, name):
     assert client.count(name, prefix=True) == 0
 
 
-def test_an_unclear_caller_is_told_what_to_do(client, name):
+def test_an_ambiguous_release_from_a_third_thread_raises_and_suggests_a_fix(client, name):
     lock = client.lock(name)
     with ThreadPoolExecutor(1) as one, ThreadPoolExecutor(1) as two:
         one.submit(lock.acquire).result()
@@ -299,7 +303,9 @@ def test_an_unclear_caller_is_told_what_to_do(client, name):
 
 
 @pytest.mark.parametrize("recipe", RECIPES)
-def test_a_health_check_may_look_during_a_failover(client, name, recipe):
+def test_another_thread_sees_the_live_holder_of_a_shared_lock_during_a_failover(
+    client, name, recipe
+):
     shared = getattr(client, recipe)(name, on_lost="ignore")
     _, _, holds = calls(shared, recipe)
     with closing(by_statement(shared)) as lost, closing(by_statement(shared)) as live:
@@ -310,7 +316,7 @@ def test_a_health_check_may_look_during_a_failover(client, name, recipe):
         wait_until(lambda: not holds(), "the loss")
 
 
-def test_a_bystander_withdraws_none_of_several_candidates(client, name):
+def test_resign_from_an_uninvolved_thread_raises_if_there_are_several_candidates(client, name):
     election = client.election(name)
     with ThreadPoolExecutor(2) as pool, client.election(name):
         for _ in range(2):
@@ -397,7 +403,7 @@ async def test_blocks_that_wait_before_they_begin_end_their_own_acquisitions(ser
 
 
 @pytest.mark.parametrize("recipe", RECIPES)
-def test_a_block_may_let_go_and_win_again(client, name, recipe):
+def test_a_lock_can_be_released_and_reacquired_inside_its_with_block(client, name, recipe):
     with getattr(client, recipe)(name, on_lost="raise") as shared:
         win, end, _ = calls(shared, recipe)
         end()
@@ -414,7 +420,7 @@ BLOCKS = {
 
 @pytest.mark.parametrize("fails", [False, True])
 @pytest.mark.parametrize("method", BLOCKS)
-def test_a_block_calls_an_overridden_method(client, name, method, fails):
+def test_entering_a_recipe_block_calls_an_overridden_acquire_method(client, name, method, fails):
     manager, seen = BLOCKS[method](client, name), []
     original = getattr(manager, method)
 
@@ -435,7 +441,7 @@ ENDS = {"acquire": "release", "campaign": "resign", "enter": "leave"}
 
 
 @pytest.mark.parametrize("method", BLOCKS)
-def test_a_block_calls_an_overridden_end(make, server, name, method):
+def test_leaving_a_recipe_block_calls_an_overridden_release_method(make, server, name, method):
     client = make(server.endpoint)
     manager = BLOCKS[method](client, name)
     kind = type(getattr(manager, "_target", manager))

@@ -177,7 +177,7 @@ def test_writes_conflict_only_in_a_serializable_snapshot(
 
 
 @pytest.mark.parametrize("level", LEVELS)
-def test_a_key_that_is_made_or_deleted_meanwhile(
+def test_stm_reruns_if_a_read_key_is_created_or_deleted_unless_read_committed(
     runs: Runs, other: Client, name: str, level: Isolation
 ) -> None:
     other.put(name + "there", "")
@@ -225,7 +225,7 @@ def test_a_function_that_fails_writes_nothing(runs: Runs, other: Client, name: s
     assert other.get(name) is None
 
 
-def test_what_a_run_wrote_it_reads(runs: Runs, other: Client, name: str) -> None:
+def test_an_stm_function_reads_its_own_writes(runs: Runs, other: Client, name: str) -> None:
     other.put(name, "stored")
 
     def rewrite() -> Generator[tuple[Any, ...], Any, None]:
@@ -253,7 +253,7 @@ async def test_a_read_in_flight_sees_the_writes_of_its_run(server, other, name, 
 
 
 @pytest.mark.parametrize("fails", [False, True])
-def test_a_write_after_the_function_raises(client, make, name, fails):
+def test_an_stm_write_after_the_function_has_returned_raises(client, make, name, fails):
     kept = []
 
     def keep(stm):
@@ -270,7 +270,7 @@ def test_a_write_after_the_function_raises(client, make, name, fails):
         kept[0].delete(name)
 
 
-def test_a_generator_may_only_read(other, name):
+def test_a_generator_as_stm_function_can_read_but_raises_on_a_write(other, name):
     def reserve(stm):
         yield stm.get(name)
         stm.put(name, "alice")
@@ -300,7 +300,7 @@ def test_ignore_lease_keeps_the_expiry_that_the_run_sees(client, make, name):
 
 
 @pytest.mark.parametrize("level", SNAPSHOTS)
-def test_a_compaction_repeats_the_run(runs, other, name, level):
+def test_a_compaction_during_an_stm_function_retries_it(runs, other, name, level):
     def read():
         yield "get", name + "a"
         if runs.count == 1:
@@ -310,7 +310,7 @@ def test_a_compaction_repeats_the_run(runs, other, name, level):
     assert (runs(read, isolation=level), runs.count) == (b"new", 2)
 
 
-def test_a_compaction_repeats_a_run_that_has_caught_its_error(other, name):
+def test_a_compaction_retries_an_stm_function_that_caught_the_error(other, name):
     def read(stm):
         if not stm.get(name):
             other.compact(other.put(name, "new").revision)
@@ -335,7 +335,9 @@ def test_a_run_updates_as_many_keys_as_a_transaction(runs, other, name):
     assert other.count(name, prefix=True) == 128
 
 
-def test_wrong_arguments(runs: Runs, name: str) -> None:
+def test_stm_refuses_invalid_isolation_and_prefetch_before_running_the_function(
+    runs: Runs, name: str
+) -> None:
     def nothing() -> Generator[tuple[Any, ...], Any, None]:
         yield "get", name
 
@@ -348,7 +350,9 @@ def test_wrong_arguments(runs: Runs, name: str) -> None:
     assert runs.count == 0
 
 
-def test_transactional_memory(make: Making, server: Server, name: str) -> None:
+def test_concurrent_stm_transfers_preserve_the_total_balance(
+    make: Making, server: Server, name: str
+) -> None:
     """Money moves between accounts; none is made and none is lost."""
     client = make(server.endpoint)
     accounts = [f"{name}{index}" for index in range(3)]

@@ -71,7 +71,7 @@ def test_everything_works_over_tls(trusted: Client, name: str) -> None:
 
 
 @pytest.mark.parametrize("trust", ["nobody", "another", "no certificate"])
-def test_no_trust_no_call(
+def test_an_untrusted_server_certificate_raises_unavailable_before_any_write(
     make: Making, secure: SecureServer, authority: CertificateAuthority, tmp_path: Path, trust: str
 ) -> None:
     tls = TLS(ca=authority.file)
@@ -130,7 +130,9 @@ def test_a_client_closes_at_any_step_of_losing_its_server(authority, tmp_path):
         server.kill()
 
 
-def test_names_are_checked(make: Making, secure: SecureServer, tls: TLS) -> None:
+def test_a_wrong_tls_server_name_is_refused_and_the_right_name_accepted(
+    make: Making, secure: SecureServer, tls: TLS
+) -> None:
     wrong = TLS(ca=tls.ca, cert=tls.cert, key=tls.key, server_name="somebody.else")
     with pytest.raises(Unavailable):
         make(secure.url, tls=wrong).get("k", timeout=1)
@@ -142,7 +144,7 @@ def test_verification_can_be_switched_off(make: Making, secure: SecureServer, tl
     make(secure.url, tls=TLS(cert=tls.cert, key=tls.key, verify=False)).get("k")
 
 
-def test_plain_text_to_a_tls_port_and_back(
+def test_plain_text_to_a_tls_port_and_tls_to_a_plain_port_raise_unavailable(
     make: Making, secure: SecureServer, server: Server, tls: TLS
 ) -> None:
     for endpoint, settings in [(f"http://{secure.endpoint}", None), (server.endpoint, tls)]:
@@ -151,7 +153,9 @@ def test_plain_text_to_a_tls_port_and_back(
         assert not refused.value.maybe_applied
 
 
-def test_files_that_are_not_there(tmp_path: Path, make: Making) -> None:
+def test_missing_tls_files_raise_a_value_error_that_names_them(
+    tmp_path: Path, make: Making
+) -> None:
     with pytest.raises(ValueError, match="cert and key"):
         TLS(cert="cert.pem")
     for tls in (TLS(ca=tmp_path / "none.pem"), TLS(cert=tmp_path / "none.pem", key="none.pem")):

@@ -29,7 +29,7 @@ def verdicts(client, guard):
 
 @pytest.mark.parametrize("prefix", ["", "shop/"])
 @pytest.mark.parametrize("what", HOLDERS)
-def test_a_guard_means_its_own_key_everywhere(client, name, what, prefix):
+def test_a_held_guard_compares_the_same_key_in_every_namespace(client, name, what, prefix):
     holder = HOLDERS[what](client.namespace(prefix) if prefix else client, name)
     with holder:
         guard = holder.held()
@@ -47,7 +47,7 @@ def test_a_program_may_read_the_key_of_a_guard_and_add_the_prefix_itself(client,
         assert client.txn().when(guard).commit()
 
 
-def test_the_guard_of_a_term_in_another_client(client, server, name):
+def test_the_guard_of_a_leadership_term_holds_in_another_client(client, server, name):
     with Client(server.endpoint) as leader:
         shop = leader.namespace("shop/")
         assert shop.lead(name, lambda term: verdicts(client, term.held())) == {True}

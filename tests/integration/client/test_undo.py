@@ -61,7 +61,7 @@ def everyday_work(db):
     jobs.cancel(jobs.put("d", delay=600))
 
 
-def test_everyday_work_is_not_the_accident(app, rescuer):
+def test_undo_restores_a_mass_deletion_and_skips_routine_deletions_around_it(app, rescuer):
     everyday_work(app)
     revision = accident(app)
     everyday_work(app)
@@ -79,14 +79,14 @@ def test_everyday_work_is_not_the_accident(app, rescuer):
     assert (again.revision, again.changes, values(app)) == (revision, [], DATA)
 
 
-def test_everyday_work_alone_is_not_undone(app, rescuer):
+def test_undo_raises_if_there_are_only_routine_deletions(app, rescuer):
     everyday_work(app)
     with pytest.raises((NothingToUndo, LeaseNotFound)):
         rescuer.undo("", prefix=True)
     assert values(app) == {}
 
 
-def test_an_expiry_is_not_the_accident_even_without_lease(app, rescuer):
+def test_undo_skips_a_lease_expiry_even_with_without_lease(app, rescuer):
     accident(app)
     app.put("session", "1", ttl=2)
     wait_until(lambda: app.get("session") is None, "the expiry")
@@ -94,7 +94,7 @@ def test_an_expiry_is_not_the_accident_even_without_lease(app, rescuer):
     assert values(app) == DATA
 
 
-def test_a_lock_stays_released(app, rescuer):
+def test_undo_does_not_restore_a_deleted_lock_key(app, rescuer):
     with app.lease(600) as lease:
         lock = app.lock("lock", lease=lease, on_lost="ignore")
         with lock:
@@ -127,7 +127,7 @@ def twice(db):
 
 
 @pytest.mark.parametrize("delete", [key_by_key, before_a_key_of_the_application, twice])
-def test_several_deletions_are_listed(app, rescuer, kind, delete):
+def test_undo_with_several_candidate_deletions_raises_and_lists_them(app, rescuer, kind, delete):
     app.put_many(DATA)
     revisions = delete(app)
     with pytest.raises(AmbiguousUndo, match=f"revision {revisions[0]}.* deleted") as refusal:
@@ -140,7 +140,7 @@ def test_several_deletions_are_listed(app, rescuer, kind, delete):
     assert DATA.items() <= values(app).items()
 
 
-def test_a_deletion_of_some_keys_is_named(app, rescuer):
+def test_undo_refuses_an_earlier_partial_deletion_and_names_its_revision(app, rescuer):
     app.put_many(DATA)
     revision = app.delete("item/1", prefix=True).revision
     app.put("cursor", "1")
@@ -281,7 +281,7 @@ def expired_before_a_clean_up(db):
     a_clean_up(db)
 
 
-def test_a_refusal_has_the_revert_for_keys_that_were_given_a_lease(app, name):
+def test_a_refused_undo_suggests_a_revert_for_keys_that_were_given_a_lease(app, name):
     app.put_many(DATA)
     expired(app)
     with pytest.raises(LeaseNotFound) as refusal:
@@ -302,7 +302,9 @@ def test_a_refusal_has_the_revert_for_keys_that_were_given_a_lease(app, name):
         expired_before_a_clean_up,
     ],
 )
-def test_a_warning_has_the_revert_for_the_rest(app, rescuer, name, damage, is_own):
+def test_a_partial_undo_warns_with_a_revert_that_restores_the_rest(
+    app, rescuer, name, damage, is_own
+):
     app.put_many(DATA)
     damage(app)
     with pytest.warns(RuntimeWarning) as warned:
@@ -311,7 +313,7 @@ def test_a_warning_has_the_revert_for_the_rest(app, rescuer, name, damage, is_ow
     assert DATA.items() <= values(app).items()
 
 
-def test_values_that_were_overwritten_since_are_named(app, rescuer, name):
+def test_undo_warns_of_values_that_were_overwritten_since_the_deletion(app, rescuer, name):
     two_keys(app)
     app.put_many(DATA)
     overwritten(app)
@@ -322,7 +324,7 @@ def test_values_that_were_overwritten_since_are_named(app, rescuer, name):
 
 
 @pytest.mark.parametrize("damage", [key_by_key, before_a_key_of_the_application, twice])
-def test_a_refusal_has_the_revert(app, rescuer, name, damage):
+def test_an_ambiguous_undo_suggests_a_revert_that_restores_the_data(app, rescuer, name, damage):
     app.put_many(DATA)
     damage(app)
     with pytest.raises(AmbiguousUndo) as refusal:
@@ -340,7 +342,7 @@ def test_a_whole_undo_and_its_repetition_are_silent(app, recwarn):
     assert not recwarn.list
 
 
-def test_keys_without_their_lease_are_named(app):
+def test_undo_warns_of_keys_whose_lease_has_ended(app):
     with app.lease(600) as lease:
         app.put("session", "1", lease=lease.id)
         accident(app)
@@ -434,7 +436,7 @@ def two_keys(db):
 
 
 @pytest.mark.parametrize("write", [a_job, an_empty_key, a_long_id, a_service])
-def test_a_doubtful_deletion_is_undone_at_once(app, rescuer, write):
+def test_a_deletion_that_may_be_routine_is_undone_if_it_is_the_last_change(app, rescuer, write):
     accident(app)
     rescuer.undo("", prefix=True)
     with app.lease(600) as lease:  # the repaired keys end without a deletion that lacks them
@@ -449,7 +451,9 @@ def test_a_doubtful_deletion_is_undone_at_once(app, rescuer, write):
     ("earlier", "write"),
     [(cleared_jobs, a_job), (two_keys, an_empty_key), (two_keys, a_service)],
 )
-def test_a_doubtful_deletion_is_listed_with_an_earlier_one(app, rescuer, earlier, write):
+def test_undo_lists_a_possibly_routine_deletion_and_an_earlier_deletion_as_ambiguous(
+    app, rescuer, earlier, write
+):
     earlier(app)
     revision, had = doubtful(app, write)
     with pytest.raises(AmbiguousUndo) as refusal:
@@ -460,7 +464,7 @@ def test_a_doubtful_deletion_is_listed_with_an_earlier_one(app, rescuer, earlier
     assert values(app) == had
 
 
-def test_a_doubtful_deletion_is_named_after_a_repaired_one(app, rescuer):
+def test_undo_names_a_possibly_routine_deletion_that_follows_an_undone_deletion(app, rescuer):
     cleared_jobs(app)
     rescuer.undo("", prefix=True)
     for _ in range(3):
@@ -473,14 +477,16 @@ def test_a_doubtful_deletion_is_named_after_a_repaired_one(app, rescuer):
 
 @pytest.mark.parametrize(("earlier", "error"), [(accident, AmbiguousUndo), (id, NothingToUndo)])
 @pytest.mark.usefixtures("late")
-def test_a_doubt_is_not_decided_later(app, rescuer, kind, earlier, error):
+def test_undo_raises_and_names_a_possibly_routine_deletion_instead_of_guessing(
+    app, rescuer, kind, earlier, error
+):
     earlier(app)
     revision, _ = doubtful(app, a_job)
     with pytest.raises(error, match=f"revision {revision}") if kind is PYKVD else nullcontext():
         rescuer.undo("", prefix=True)
 
 
-def test_a_finished_claim_and_a_resignation_are_not_doubtful(app, rescuer):
+def test_undo_does_not_list_a_finished_claim_or_a_resignation_as_a_deletion(app, rescuer):
     a_job(app)
     with app.queue("mail").claim():
         pass
@@ -503,7 +509,7 @@ def test_a_later_deletion_is_not_hidden_by_the_clients_own(app, rescuer):
     assert (done.revision, done.other_deletions[0].revision) == (last, own)
 
 
-def test_a_revision_brings_back_a_service_but_no_lock(app, rescuer):
+def test_undo_of_a_given_revision_restores_a_registration_but_no_lock(app, rescuer):
     a_service(app)
     service = values(app)
     with app.lease(600) as lease:
@@ -517,7 +523,7 @@ def test_a_revision_brings_back_a_service_but_no_lock(app, rescuer):
         assert values(app) == DATA | service
 
 
-def test_the_undo_of_a_release_fails(app, rescuer):
+def test_undoing_the_release_of_a_lock_raises_nothing_to_undo(app, rescuer):
     with app.lease(600) as lease:
         with app.lock("lock", lease=lease):
             pass
@@ -539,7 +545,7 @@ def test_an_undo_that_stops_says_how_far_it_came(make, kind):
             db.undo("", prefix=True)
 
 
-def test_an_expiry_that_a_permanent_value_got_is_undone_itself(app):
+def test_undo_after_a_touch_of_a_permanent_key_removes_only_the_expiry(app):
     app.put("k", "v1")
     app.put("k", "v2")
     app.touch("k", 600)
@@ -564,7 +570,7 @@ def test_restoring_none_of_the_missing_keys_fails(app, rescuer):
 
 
 @pytest.mark.parametrize("deleted", ["", "shop/", "shop/jobs/"])
-def test_jobs_that_lose_their_delay_are_named(app, deleted):
+def test_undo_reports_queue_jobs_that_lose_their_delay(app, deleted):
     queue = app.namespace("shop/").queue("jobs")
     retried = queue.put("retried")
     with pytest.raises(ZeroDivisionError), queue.claim(retry_delay=600):
@@ -592,7 +598,7 @@ def test_undo_passes_over_a_touch(app, ttl):
     assert 300 < app.ttl("k") <= 600 if ttl else app.get("k").lease == 0
 
 
-def test_a_touch_of_the_only_value_is_undone_itself(app):
+def test_undo_after_a_touch_of_a_keys_only_value_removes_the_expiry(app):
     app.put("k", "v")
     app.touch("k", 600)
     app.undo("k")
@@ -609,7 +615,7 @@ def test_the_only_value_of_an_expiring_key_does_not_become_permanent(app, withou
     assert app.ttl("k") <= 300
 
 
-def test_a_tenant_learns_of_its_delayed_jobs(make, kind):
+def test_undo_reports_jobs_that_lose_their_delay_to_a_restricted_user(make, kind):
     with running(kind, ["--bcrypt-cost=4"]) as server:
         root = make(server.endpoint)
         for user in ("root", "shop"):
@@ -626,7 +632,7 @@ def test_a_tenant_learns_of_its_delayed_jobs(make, kind):
         assert tenant.undo("/shop/", prefix=True).freed_early == [job]
 
 
-def test_history_of_a_prefix(app, kind):
+def test_the_history_of_a_prefix_summarises_each_revision(app, kind):
     app.put_many({"p/a": "1", "p/b": "2"})
     app.put("other", "")
     app.put("p/a", "3")
@@ -654,7 +660,7 @@ def test_every_limit_gives_the_end_of_the_history(app):
         assert app.history("k", limit=limit).changes == whole[-limit:]
 
 
-def test_memory_follows_the_result(app):
+def test_history_and_undo_do_not_load_all_old_values_into_memory(app):
     for _ in range(100):
         app.put("k", bytes(200_000))
     tracemalloc.start()

@@ -27,7 +27,7 @@ def shown():
         yield seen
 
 
-def test_a_dispatcher_acquires_for_its_pool(client, name, shown):
+def test_acquiring_in_one_thread_and_releasing_in_a_pool_gives_no_warning(client, name, shown):
     def job(place):
         wait_until(lambda: client.count(name, prefix=True) == 3, "the dispatcher's wait")
         place.release()
@@ -41,7 +41,7 @@ def test_a_dispatcher_acquires_for_its_pool(client, name, shown):
     assert shown == []
 
 
-def test_a_scheduler_campaigns_in_a_new_thread_each_time(client, name, shown):
+def test_campaigning_in_a_new_thread_each_time_gives_no_warning(client, name, shown):
     warnings.simplefilter("always")
     election = client.election(name)
     for _ in range(2):
@@ -51,7 +51,9 @@ def test_a_scheduler_campaigns_in_a_new_thread_each_time(client, name, shown):
     assert (client.count(name, prefix=True), shown) == (0, [])
 
 
-def test_a_schedulers_last_resign_after_a_lost_lead(client, name, shown):
+def test_resigning_from_another_thread_after_a_lost_leadership_gives_no_warning(
+    client, name, shown
+):
     election = client.election(name)
     with ThreadPoolExecutor(1) as one, ThreadPoolExecutor(1) as two:
         assert one.submit(election.campaign).result()
@@ -61,7 +63,7 @@ def test_a_schedulers_last_resign_after_a_lost_lead(client, name, shown):
     assert (client.count(name, prefix=True), shown) == (0, [])
 
 
-def test_a_socket_in_the_working_directory(tmp_path, monkeypatch, shown):
+def test_a_peer_socket_in_the_working_directory_gives_no_warning(tmp_path, monkeypatch, shown):
     monkeypatch.chdir(tmp_path)
     config = pykvd.Config(listen_peer_urls="unix://peer")
     with pykvd.serve(config, data_dir="data", port=None) as server, server.client() as client:
@@ -69,7 +71,7 @@ def test_a_socket_in_the_working_directory(tmp_path, monkeypatch, shown):
     assert shown == []
 
 
-def test_strict_warnings_show_that_writes_stop(shown):
+def test_adding_a_voter_to_a_lone_member_shows_its_warning_under_w_error(shown):
     with pykvd.serve_cluster(1) as cluster, cluster.client() as client:
         assert client.cluster.add([f"http://127.0.0.1:{cluster[0].port}"]).id
     (warning,) = shown

@@ -16,7 +16,9 @@ if TYPE_CHECKING:
     from tests.integration.client.blocked import Making
 
 
-def test_events(client: Client, name: str) -> None:
+def test_a_watch_delivers_creations_updates_and_deletions_with_previous_values(
+    client: Client, name: str
+) -> None:
     with client.watch(name, prefix=True, prev_kv=True) as watch:
         made = client.put(name + "a", "1").revision
         client.put(name + "a", "2")
@@ -34,7 +36,9 @@ def test_events(client: Client, name: str) -> None:
     assert watch.revision >= gone
 
 
-def test_history(client: Client, name: str) -> None:
+def test_a_watch_from_a_past_revision_replays_history_and_then_follows(
+    client: Client, name: str
+) -> None:
     revisions = [client.put(name, str(index)).revision for index in range(5)]
     with client.watch(name, start_revision=revisions[2]) as watch:
         assert [watch.get(timeout=10).value for _ in range(3)] == [b"2", b"3", b"4"]
@@ -44,7 +48,7 @@ def test_history(client: Client, name: str) -> None:
         assert watch.get(timeout=10).value == b"more"
 
 
-def test_filters(client: Client, name: str) -> None:
+def test_a_watch_can_skip_puts_or_deletes(client: Client, name: str) -> None:
     with client.watch(name, skip="put") as deletions, client.watch(name, skip="delete") as puts:
         client.put(name, "1")
         client.delete(name)
@@ -75,7 +79,9 @@ def test_a_closed_client_shows_no_inner_error(client: Client, name: str) -> None
     assert "During handling" not in "".join(traceback.format_exception(closed.value))
 
 
-def test_history_that_is_gone(make: Making, own_server: Server, name: str) -> None:
+def test_a_watch_from_a_compacted_revision_raises_compacted(
+    make: Making, own_server: Server, name: str
+) -> None:
     client = make(own_server.endpoint)
     revisions = [client.put(name, str(index)).revision for index in range(5)]
     client.compact(revisions[3], physical=True)
@@ -106,7 +112,9 @@ def test_a_restart_loses_and_repeats_nothing(make: Making, own_server: Server, n
     assert seen == written
 
 
-def test_compaction_while_cut_off(make: Making, own_server: Server, name: str) -> None:
+def test_a_compaction_while_a_watch_is_disconnected_raises_compacted(
+    make: Making, own_server: Server, name: str
+) -> None:
     client, writer = make(own_server.endpoint), make(own_server.endpoint)
     watch = client.watch(name)
     writer.put(name, "seen")
@@ -123,7 +131,9 @@ def test_compaction_while_cut_off(make: Making, own_server: Server, name: str) -
         watch.get()
 
 
-def test_a_server_that_is_gone_for_good(make: Making, own_server: Server, name: str) -> None:
+def test_a_watch_raises_unavailable_if_its_server_stays_down(
+    make: Making, own_server: Server, name: str
+) -> None:
     client = make(own_server.endpoint)
     watch = client.watch(name, patience=1.0)
     own_server.kill()
@@ -133,7 +143,7 @@ def test_a_server_that_is_gone_for_good(make: Making, own_server: Server, name: 
         client.watch(name, timeout=0.5)
 
 
-def test_many_watches_on_one_client(client: Client, name: str) -> None:
+def test_many_watches_on_one_client_each_get_their_own_event(client: Client, name: str) -> None:
     watches = [client.watch(f"{name}{index}") for index in range(50)]
     for index in range(50):
         client.put(f"{name}{index}", str(index))
@@ -142,6 +152,6 @@ def test_many_watches_on_one_client(client: Client, name: str) -> None:
         watch.close()
 
 
-def test_an_impossible_range(client: Client) -> None:
+def test_a_watch_of_an_inverted_range_raises(client: Client) -> None:
     with pytest.raises(EtcdError):
         client.watch("b", "a").get(timeout=5)

@@ -148,7 +148,9 @@ def single() -> Iterator[Server]:
 @pytest.mark.parametrize(
     "damage", [damage_log, damage_page, *rarely(lose_log, lose_store, cut_store, zero_log)]
 )
-def test_a_lone_member_is_restored(damage: Callable[[Path], None]) -> None:
+def test_following_the_advice_of_a_damaged_lone_member_restores_it(
+    damage: Callable[[Path], None],
+) -> None:
     with single() as server:
         server.start()
         fill(server)
@@ -158,7 +160,9 @@ def test_a_lone_member_is_restored(damage: Callable[[Path], None]) -> None:
 
 
 @pytest.mark.parametrize("damage", [lose_log, cut_store])
-def test_a_log_on_a_disk_of_its_own_stays_mounted(damage: Callable[[Path], None]) -> None:
+def test_the_recovery_advice_works_without_removing_the_log_and_data_mount_points(
+    damage: Callable[[Path], None],
+) -> None:
     """The directories of both disks can be neither renamed nor removed."""
     with single() as server:
         wal = server.home / "wal"
@@ -206,7 +210,9 @@ def restore(server: Server, said: str) -> None:
 
 
 @pytest.mark.parametrize("damage", [damage_log, damage_page, lose_all, *rarely(lose_log)])
-def test_a_member_of_a_cluster_is_replaced(three: Cluster, damage: Callable[[Path], None]) -> None:
+def test_following_the_advice_of_a_damaged_cluster_member_replaces_it(
+    three: Cluster, damage: Callable[[Path], None]
+) -> None:
     victim = three.followers()[0]
     helper = three.leader()
     with Client(helper.endpoint) as client:
@@ -263,7 +269,7 @@ def test_a_lone_member_names_its_newest_backup_and_what_can_be_salvaged() -> Non
             assert value(client, b"k29") == b"v"
 
 
-def test_an_old_directory_is_noticed_by_the_others(three: Cluster) -> None:
+def test_a_member_with_an_outdated_data_directory_stops_with_working_advice(three: Cluster) -> None:
     victim = three.followers()[0]
     helper = three.leader()
     victim.stop()

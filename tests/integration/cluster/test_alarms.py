@@ -94,7 +94,7 @@ def refused_everywhere(cluster: Cluster, member: Member, raised_by: int) -> None
 
 @pytest.mark.etcd
 @pytest.mark.skipif(ETCDCTL is None, reason="etcdctl not installed (Debian: etcd-client)")
-def test_the_quota_story_as_etcdctl_tells_it() -> None:
+def test_etcdctl_recovers_from_a_full_quota_by_compact_defrag_and_disarm() -> None:
     """Fill, see the alarm, take the revision from the status, compact, defragment, disarm."""
     flags = (*QUICK, f"--quota-backend-bytes={4 * MEBIBYTE}", "--auto-disarm=false")
     with clustered(flags=flags) as cluster:

@@ -115,7 +115,7 @@ def test_a_long_range_on_any_member_is_linearizable_and_of_one_revision(three: C
     assert three.leader().call(DELETE, deletion).deleted == keys
 
 
-def test_a_transaction_that_only_compares_is_not_answered_alone(three: Cluster) -> None:
+def test_a_compare_only_transaction_times_out_without_a_quorum(three: Cluster) -> None:
     """Whether a lock is still held, for one, may not be told from an old state."""
     put(three.leader(), b"alone", b"v")
     last, *others = three.followers()

@@ -35,7 +35,7 @@ async def write_until_compacted(cluster: Together, at_least: int) -> None:
     await eventually(compacted, "compactions")
 
 
-async def test_compacts_at_every_look_while_space_is_short(
+async def test_auto_compaction_runs_at_every_poll_while_space_is_short(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The interval alone would take an hour; the retention is kept all the same."""

@@ -80,7 +80,7 @@ OWN_WORK = {
         ("the log", lambda: OSError(errno.ENOMEM, "Cannot allocate memory")),
     ],
 )
-def test_a_leader_whose_own_work_fails_gives_way(where, error, monkeypatch, log):
+def test_a_leader_out_of_memory_is_replaced_and_members_stay_equal(where, error, monkeypatch, log):
     with pykvd.serve_cluster() as cluster, cluster.client() as client:
         revision = client.put("before", "v").revision
         leader, (find, name) = cluster.leader(), OWN_WORK[where]
@@ -138,7 +138,9 @@ REQUESTS = {
     [MemoryError(), OSError(errno.ENOMEM, ""), DecodeError("Arena alloc failed")],
     ids=["MemoryError", "ENOMEM", "protobuf"],
 )
-def test_a_request_fails_alone(where, error, in_process, monkeypatch, log):
+def test_a_memory_error_in_a_request_fails_only_that_request(
+    where, error, in_process, monkeypatch, log
+):
     owner, name, call = REQUESTS[where]
     with pykvd.serve() as server:
         with server.client() if in_process else pykvd.Client(server.endpoint) as client:
@@ -153,7 +155,7 @@ def test_a_request_fails_alone(where, error, in_process, monkeypatch, log):
 @pytest.mark.parametrize(
     ("owner", "name"), [(observer, "describe"), (RequestTimings, "batch_applied")]
 )
-def test_a_request_that_cannot_be_measured_succeeds(owner, name, monkeypatch, log):
+def test_a_request_succeeds_despite_a_memory_error_in_its_metrics(owner, name, monkeypatch, log):
     with pykvd.serve(pykvd.Config(warning_unary_request_duration=1e-6)) as server:
         with pykvd.Client(server.endpoint) as client:
             failing_once(monkeypatch, owner, name, MemoryError())
@@ -162,7 +164,7 @@ def test_a_request_that_cannot_be_measured_succeeds(owner, name, monkeypatch, lo
         wait_until(log, "the warning")
 
 
-def test_a_refusal_that_cannot_be_sent_is_logged_as_a_shortage(log):
+def test_a_memory_error_while_sending_a_refusal_is_logged_once(log):
     refuse(Mock(fail=Mock(side_effect=MemoryError)), 2, "refused")
     assert len(log()) == 1
 
@@ -179,7 +181,7 @@ async def test_reads_that_cannot_be_deferred_are_answered_at_once(log):
     assert (caller.reply.call_count, len(log())) == (2, 1)
 
 
-async def test_a_snapshot_that_cannot_be_sent_is_logged_as_a_shortage(tmp_path, log):
+async def test_a_memory_error_while_sending_a_snapshot_is_logged_and_stops_nothing(tmp_path, log):
     node, failures = await start_node(tmp_path)
     before = asyncio.all_tasks()
     node.snapshot_transfer.send(SNAPSHOT, Mock(send_snapshot=Mock(side_effect=MemoryError)))
@@ -189,7 +191,9 @@ async def test_a_snapshot_that_cannot_be_sent_is_logged_as_a_shortage(tmp_path, 
 
 
 @pytest.mark.parametrize(("room", "text"), [(False, TEXT), (True, "internal error")])
-def test_a_refused_thread_is_due_to_memory_only_without_room(room, text, monkeypatch, caplog):
+def test_a_failed_thread_start_is_blamed_on_memory_only_if_memory_is_short(
+    room, text, monkeypatch, caplog
+):
     with pykvd.serve() as server:
         assert page(server, "/v3/kv/range", b'{"key": "aw=="}')[0] == 200
         with monkeypatch.context() as patch:
@@ -200,7 +204,7 @@ def test_a_refused_thread_is_due_to_memory_only_without_room(room, text, monkeyp
         caplog.clear()
 
 
-def test_a_member_without_room_is_not_ready_and_stops(monkeypatch):
+def test_a_member_short_of_memory_is_not_ready_and_then_stops(monkeypatch):
     with pykvd.serve() as server, Client(server.endpoint) as client:
         watch = node_of(server)._memory
         timeout, watch._timeout = watch._timeout, 600

@@ -82,7 +82,9 @@ async def test_whole_hashes_find_a_changed_value(tmp_path: Path, only, leader: s
         assert outcomes(cluster)["hash", "different"]
 
 
-async def test_passes_go_round_while_the_cluster_is_written_to(tmp_path: Path, only) -> None:
+async def test_slice_comparisons_continue_under_writes_and_find_a_corrupt_member(
+    tmp_path: Path, only
+) -> None:
     only(interval=0.05)
     async with together(tmp_path) as cluster:
         client, leader = cluster.clients["n1"], await cluster.leader()
@@ -147,7 +149,7 @@ async def test_a_member_that_applied_something_else_is_found_without_reading(
         await eventually(by_digest, "the running checksums to differ")
 
 
-async def test_writes_and_compactions_accuse_nobody(tmp_path: Path, only) -> None:
+async def test_writes_and_compactions_raise_no_false_corruption_alarm(tmp_path: Path, only) -> None:
     """Members commit and sweep at different times; no comparison may take that for a difference."""
     options = {"backend_batch_interval": 0.02, "compaction_batch_limit": 7}
     only(interval=0.01, hash_interval=0.05, compact_hash_interval=0.05)

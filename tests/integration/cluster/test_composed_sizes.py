@@ -94,7 +94,7 @@ def test_values_that_are_kept_count_in_the_size_of_an_entry(method: m.Method) ->
         assert client.call(m.STATUS).raftIndex - before >= 64 // 8
 
 
-def test_a_pick_stores_no_more_than_a_request_could(two: Cluster) -> None:
+def test_a_queue_pick_that_would_store_more_than_the_request_limit_is_refused(two: Cluster) -> None:
     """Or each pick of the last one's key could make a longer one."""
     member = two["n1"]
     put(member, b"q/" + b"n" * 3_000_000, b"")

@@ -67,7 +67,7 @@ def test_a_value_changed_on_one_disk_is_found_and_named(role: str) -> None:
         wait_until(lambda: f"member remove {victim.id:x}" in victim.messages(), "the advice")
 
 
-def test_the_way_out_is_to_let_the_member_join_anew() -> None:
+def test_a_corrupt_member_that_is_wiped_and_added_again_has_the_right_data() -> None:
     with clustered() as cluster:
         cluster.start()
         cluster.leader()

@@ -11,7 +11,9 @@ from tests.harness import eventually
 from tests.integration.cluster.together import NAMES, together
 
 
-async def test_their_watchers_are_forgotten(tmp_path: Path) -> None:
+async def test_watchers_are_removed_when_their_stream_ends_for_lack_of_a_leader(
+    tmp_path: Path,
+) -> None:
     async with together(tmp_path) as cluster:
         leader = await cluster.leader()
         left = next(name for name in NAMES if name != leader)

@@ -33,7 +33,7 @@ def three() -> Iterator[Cluster]:
 
 
 @pytest.mark.parametrize("role", ["leader", "follower"])
-def test_the_member_that_is_left_keeps_everything_and_rules_alone(
+def test_force_new_cluster_keeps_all_data_and_lets_the_survivor_lead_alone(
     three: Cluster, role: str
 ) -> None:
     left = three.leader() if role == "leader" else three.followers()[0]
@@ -77,7 +77,7 @@ def test_the_member_that_is_left_keeps_everything_and_rules_alone(
     three.wait_equal([left, back])
 
 
-def test_a_removed_member_ends_at_once_and_cannot_rule_alone(three: Cluster) -> None:
+def test_a_removed_member_exits_at_once_and_cannot_force_a_new_cluster(three: Cluster) -> None:
     leader, removed = three.leader(), three.followers()[0]
     failures = []
 
@@ -108,7 +108,7 @@ def test_a_removed_member_ends_at_once_and_cannot_rule_alone(three: Cluster) -> 
     assert "Traceback" not in removed.log_text()
 
 
-def test_a_learner_that_is_left_votes() -> None:
+def test_force_new_cluster_makes_a_surviving_learner_a_voter() -> None:
     with clustered(["n1"]) as cluster:
         first = cluster["n1"]
         cluster.start()
@@ -128,7 +128,7 @@ def test_a_learner_that_is_left_votes() -> None:
         assert not only.isLearner
 
 
-def test_an_empty_directory_is_founded_as_ever() -> None:
+def test_force_new_cluster_on_an_empty_directory_bootstraps_normally() -> None:
     with clustered(["n1"], (FORCE,)) as cluster:
         cluster.start()
         put(cluster["n1"], b"k", b"v")
@@ -143,7 +143,7 @@ def kill_in_start(member: Member, seconds: float) -> None:
     member.kill()
 
 
-def test_killed_while_it_is_forced_the_member_that_is_left_keeps_everything(three: Cluster) -> None:
+def test_a_kill_during_force_new_cluster_loses_no_data(three: Cluster) -> None:
     """Whenever the kill comes, the next start goes on, with the flag or without."""
     rng = random.Random(20)
     left = three.followers()[0]

@@ -28,7 +28,9 @@ async def ask(cluster: Together, action: rpc.DowngradeRequest.DowngradeAction, t
     return (await cluster.clients["n2"].call(methods.DOWNGRADE, request)).version
 
 
-async def test_announced_and_called_off(tmp_path: Path) -> None:
+async def test_a_downgrade_reaches_all_members_survives_restarts_and_can_be_cancelled(
+    tmp_path: Path,
+) -> None:
     async with together(tmp_path) as cluster:
         await cluster.leader()
         await told_everywhere(cluster, False, "")
@@ -46,7 +48,7 @@ async def test_announced_and_called_off(tmp_path: Path) -> None:
         assert await ask(cluster, CANCEL, "") == "3.6"
 
 
-async def test_versions_that_are_none(tmp_path: Path) -> None:
+async def test_malformed_downgrade_versions_are_refused(tmp_path: Path) -> None:
     text = Failure.BAD_DOWNGRADE_VERSION_FORMAT.text
     async with together(tmp_path) as cluster:
         await cluster.leader()

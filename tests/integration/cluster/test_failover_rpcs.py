@@ -163,7 +163,7 @@ def cluster():
 
 
 @pytest.mark.parametrize("fault", FAULTS)
-def test_every_method(cluster, fault):
+def test_every_rpc_at_a_follower_takes_effect_once_across_a_leader_failure(cluster, fault):
     with Client(cluster.followers()[0].endpoint) as client:
         rows = prepare(client)
         assert {row.path for row in rows} == served_paths()
@@ -177,7 +177,7 @@ def test_every_method(cluster, fault):
 
 
 @pytest.mark.parametrize("fault", FAULTS)
-def test_a_promotion(cluster, fault):
+def test_a_learner_promotion_succeeds_across_a_leader_failure(cluster, fault):
     follower = cluster.followers()[0]
     learner = cluster.newcomer("n4")
     identity = add(follower, [learner.peer_url], learner=True).ID
@@ -190,7 +190,7 @@ def test_a_promotion(cluster, fault):
     assert promote(follower, identity).text == "etcdserver: can only promote a learner member"
 
 
-def test_a_login_and_many_renewals_with_auth_on(cluster):
+def test_a_login_and_many_lease_renewals_succeed_while_the_leader_freezes(cluster):
     leader, follower = cluster.leader(), cluster.followers()[0]
     renewals = [rpc.LeaseKeepAliveRequest(ID=grant(leader, 600))] * 3000
     with Client(follower.endpoint) as client:

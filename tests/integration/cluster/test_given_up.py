@@ -56,7 +56,7 @@ def none_pending(member: Member) -> bool:
         return b"\netcd_server_proposals_pending 0" in answer.read()
 
 
-def test_nothing_given_up_without_a_leader_takes_effect(three: Cluster) -> None:
+def test_requests_cancelled_without_a_leader_take_no_effect_later(three: Cluster) -> None:
     three.leader().call(PUT, rpc.PutRequest(key=b"given/kept"))
     survivor, *others = three.followers()
     before = survivor.call(RANGE, rpc.RangeRequest(key=b"given/kept"))

@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 
 
 @pytest.mark.slowness
-async def test_probes_log_and_metrics_name_the_file(
+async def test_probes_log_and_metrics_name_the_file_whose_write_hangs(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     async with together(tmp_path) as cluster:
@@ -59,7 +59,7 @@ async def test_probes_log_and_metrics_name_the_file(
         assert await page("/readyz/disk?verbose") == "200 [+]disk ok\nok\n"
 
 
-async def test_changes_through_v2_and_v3_count_only_members_that_write(tmp_path: Path) -> None:
+async def test_membership_changes_count_only_members_whose_disks_work(tmp_path: Path) -> None:
     async with together(tmp_path, enable_v2=True) as cluster:
         leader = await cluster.leader()
         sick, sound = (name for name in NAMES if name != leader)
@@ -84,7 +84,9 @@ async def test_changes_through_v2_and_v3_count_only_members_that_write(tmp_path:
 
 
 @pytest.mark.parametrize("is_idle", [False, True])
-async def test_a_member_whose_disk_hangs_passes_its_removal_on(tmp_path, monkeypatch, is_idle):
+async def test_a_member_whose_disk_hangs_can_still_be_removed_from_the_cluster(
+    tmp_path, monkeypatch, is_idle
+):
     async with together(tmp_path) as cluster:
         leader = await cluster.leader()
         sick = next(name for name in NAMES if name != leader)

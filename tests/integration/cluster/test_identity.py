@@ -48,7 +48,7 @@ def test_a_static_cluster_that_is_bootstrapped_again_refuses_an_old_disk():
         assert [get(each, b"owner") for each in (one, two)] == [b"new", b"new"]
 
 
-def test_each_cluster_of_join_has_another_id(forming):  # noqa: F811
+def test_each_cluster_bootstrapped_with_join_gets_a_new_cluster_id(forming):  # noqa: F811
     ids = set()
     for _ in range(2):
         for member in forming:
@@ -91,7 +91,7 @@ def test_members_that_know_of_a_cluster_bootstrap_none(forming, how):  # noqa: F
     assert [get(each, b"key") for each in forming] == [b"value"] * 3
 
 
-def test_an_operator_lets_them_bootstrap_all_the_same(forming):  # noqa: F811
+def test_wiped_members_bootstrap_anew_after_the_operator_overrides_the_guard(forming):  # noqa: F811
     for member in forming:
         member.expected = 2
     forming.start()

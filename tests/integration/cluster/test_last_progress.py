@@ -35,14 +35,14 @@ def last_progress(stream):
 
 
 @pytest.mark.parametrize("way", [Way.MEMBER, Way.WORKERS, Way.WEBSOCKET])
-def test_a_member_stops(way):
+def test_a_stopping_member_sends_idle_watches_a_last_progress_notification(way):
     with entrance(PYKVD, way) as door, door.connect() as client, WatchStream(client) as stream:
         revision = watch_and_compact(stream, door.endpoint, WATCHES)
         assert door.server.stop() == 0
         assert last_progress(stream) == dict.fromkeys(range(WATCHES), revision)
 
 
-def test_a_member_restarts_behind_a_proxy():
+def test_an_idle_watch_behind_a_proxy_survives_a_compaction_and_member_restart():
     with (
         entrance(PYKVD, Way.PROXY) as door,
         door.connect() as client,
@@ -56,7 +56,7 @@ def test_a_member_restarts_behind_a_proxy():
         assert not stream.canceled(0)
 
 
-async def test_a_proxy_stops():
+async def test_a_stopping_proxy_sends_idle_watches_a_last_progress_notification():
     with running(PYKVD) as server:
         async with GrpcProxy(Upstream([server.endpoint])) as proxy:
             port = await proxy.listen("127.0.0.1", 0)

@@ -66,7 +66,7 @@ def test_a_lease_that_a_follower_granted_is_known_at_once() -> None:
             assert renew(slow, grant(member, 60)) == 60
 
 
-def test_a_follower_tells_what_is_not_there(three: Cluster) -> None:
+def test_a_follower_reports_an_unknown_lease_as_expired(three: Cluster) -> None:
     follower = three.followers()[0]
     assert renew(follower, 12345) == 0
     assert remaining(follower, 12345) == -1
@@ -98,7 +98,7 @@ def test_a_new_leader_expires_no_lease_early(three: Cluster, end: str) -> None:
     assert gone[0] - renewed >= 2.0
 
 
-def test_a_graceful_end_keeps_the_remaining_time(three: Cluster) -> None:
+def test_a_graceful_leader_stop_keeps_the_remaining_ttl_of_leases(three: Cluster) -> None:
     leader = three.leader()
     follower = three.followers()[0]
     lease = grant(follower, 60)

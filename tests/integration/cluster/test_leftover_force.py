@@ -11,7 +11,7 @@ FORCE = "--force-new-cluster"
 LATE_COMMITS = "--backend-batch-interval=1h"
 
 
-def test_a_member_that_answers_stays_and_a_lost_one_is_expelled():
+def test_a_leftover_force_flag_keeps_a_reachable_member_and_expels_a_lost_member():
     with clustered(["n1"], (*QUICK, FORCE, LATE_COMMITS)) as cluster:
         cluster.start()
         one, two = cluster["n1"], cluster.newcomer("n2")
@@ -40,7 +40,7 @@ def test_a_member_that_answers_stays_and_a_lost_one_is_expelled():
         assert get(one, b"key") == b"value"
 
 
-def test_a_lost_member_that_only_the_log_has_is_expelled():
+def test_a_leftover_force_flag_expels_a_lost_member_that_is_only_in_the_log():
     with clustered(["n1"], (*QUICK, FORCE, LATE_COMMITS)) as cluster:
         cluster.start()
         one = cluster["n1"]

@@ -85,7 +85,7 @@ def test_a_waiting_call_outlives_the_leader(three: Cluster) -> None:
     assert keys_below(follower, b"outlive") == [answer.key]
 
 
-def test_the_next_follows_when_the_holder_is_gone_with_its_member(three: Cluster) -> None:
+def test_a_waiter_gets_the_lock_after_the_holder_dies_with_its_member(three: Cluster) -> None:
     """A client dies with the member it talked to; its lease ends, and so does its lock."""
     leader, follower = three.leader(), three.followers()[0]
     leader.call(methods.LOCK, LOCK(name=b"gone", lease=grant(leader, ttl=2)))
@@ -97,7 +97,7 @@ def test_the_next_follows_when_the_holder_is_gone_with_its_member(three: Cluster
     assert keys_below(follower, b"gone") == [answer.key]
 
 
-def test_a_lease_that_dies_while_waiting_gets_nothing(three: Cluster) -> None:
+def test_a_lock_waiter_whose_lease_expires_gets_session_expired(three: Cluster) -> None:
     leader, follower = three.leader(), three.followers()[0]
     held = leader.call(methods.LOCK, LOCK(name=b"dies", lease=grant(leader)))
     waiting = Contender(follower, b"dies", grant(leader, ttl=1))

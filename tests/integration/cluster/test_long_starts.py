@@ -11,7 +11,9 @@ from tests.harness import free_port
 
 
 @pytest.mark.parametrize("is_long", [True, False])
-def test_reading_and_receiving_a_store(tmp_path, monkeypatch, caplog, is_long):
+def test_only_a_long_start_logs_its_progress_in_reading_and_receiving_a_store(
+    tmp_path, monkeypatch, caplog, is_long
+):
     monkeypatch.setattr(progress, "INTERVAL_S", 0 if is_long else 600)
     caplog.set_level(logging.INFO)
     urls = {name: f"http://127.0.0.1:{free_port()}" for name in ("n1", "n2")}

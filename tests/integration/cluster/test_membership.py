@@ -156,7 +156,7 @@ def test_a_member_is_added_and_removed_as_a_voter(three: Cluster) -> None:
     assert get(follower, b"four") == b"v"
 
 
-def test_additions_that_are_refused(three: Cluster) -> None:
+def test_adding_a_member_with_invalid_or_taken_peer_urls_is_refused(three: Cluster) -> None:
     leader, follower = three.leader(), three.followers()[0]
     invalid = Failure("INVALID_ARGUMENT", "etcdserver: given member URLs are invalid")
     for urls in ([], ["127.0.0.1:1"], ["ftp://127.0.0.1:1"], ["http://127.0.0.1"]):
@@ -195,7 +195,9 @@ def test_updates_change_the_peer_urls_of_one_member(three: Cluster) -> None:
     assert list(three.member_list(leader)[follower.id].peerURLs) == [follower.peer_url]
 
 
-def test_a_member_serves_on_though_its_new_address_is_for_later(three: Cluster) -> None:
+def test_a_member_keeps_serving_after_its_peer_url_is_changed_to_an_unused_address(
+    three: Cluster,
+) -> None:
     for member in (three.followers()[0], three.leader()):
         moved = rpc_pb2.MemberUpdateRequest(ID=member.id, peerURLs=[free_url()])
         assert not isinstance(member.ask(MEMBER_UPDATE, moved), Failure)
@@ -223,7 +225,9 @@ def test_leadership_moves_to_any_member(three: Cluster, name: str) -> None:
     load.check()
 
 
-def test_leadership_does_not_move_where_it_cannot(three: Cluster) -> None:
+def test_move_leader_is_refused_at_a_follower_and_to_an_unknown_member_or_learner(
+    three: Cluster,
+) -> None:
     leader, follower = three.leader(), three.followers()[0]
     assert move_leader(follower, follower.id) == Failure(
         "FAILED_PRECONDITION", "etcdserver: not leader"
@@ -237,7 +241,7 @@ def test_leadership_does_not_move_where_it_cannot(three: Cluster) -> None:
     assert three.leader() is leader
 
 
-def test_an_address_is_taken_again_at_once(three: Cluster) -> None:
+def test_a_removed_members_address_can_be_added_again_with_a_new_id(three: Cluster) -> None:
     """The ids of removed members are never used again, so each addition needs a new one."""
     leader, url = three.leader(), free_url()
     seen = set()

@@ -28,7 +28,7 @@ def leave(member, limit, room):
 
 @linux
 @pytest.mark.parametrize("limit", ["data", pytest.param("space", marks=pytest.mark.long)])
-def test_oversized_reads_fail_alone(limit):
+def test_a_read_too_large_for_memory_fails_and_the_member_keeps_serving(limit):
     everything = {"key": b"k", "range_end": b"l"}
     with clustered(["n1"]) as cluster:
         cluster.start()

@@ -109,7 +109,9 @@ def is_right(member: Member, pairs: dict[bytes, bytes]) -> bool:
 
 @pytest.mark.long
 @pytest.mark.parametrize("part", range(4))
-def test_members_with_changed_bytes_are_right_or_rejoin(formed: Cluster, part: int) -> None:
+def test_members_with_randomly_damaged_files_serve_correct_data_or_rejoin(
+    formed: Cluster, part: int
+) -> None:
     rng = Random(seed := new_seed())
     pairs = {b"k%d" % n: rng.randbytes(rng.choice((10, 500, 9000))) for n in range(60)}
     for key, value in pairs.items():
@@ -146,7 +148,7 @@ def test_a_running_member_with_a_changed_value_rejoins(formed: Cluster, role: st
         wait_replaced(formed, member, old_id)
 
 
-def test_a_lone_member_keeps_its_corrupt_data_in_place(forming: Cluster) -> None:  # noqa: F811
+def test_a_corrupt_lone_member_exits_and_keeps_its_data_in_place(forming: Cluster) -> None:  # noqa: F811
     """There is no cluster that it could join again."""
     one = forming["n1"]
     one.flags = (*one.flags, "--on-damage=rejoin")
@@ -170,7 +172,7 @@ def test_a_member_that_the_alarm_names_rejoins_and_the_alarm_ends(formed: Cluste
     assert not member.call(ALARM).alarms
 
 
-def test_a_survivor_says_the_way_out_and_it_works(formed: Cluster) -> None:
+def test_a_survivor_without_a_majority_gives_recovery_advice_that_works(formed: Cluster) -> None:
     survivor, *lost = formed
     for member in formed:
         member.kill()

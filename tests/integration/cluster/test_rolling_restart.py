@@ -67,7 +67,7 @@ def written_once(members: Iterable[Member]) -> None:
         wait_until(lambda m=member: m.call(RANGE, request).count == WRITERS, "the first writes")
 
 
-def test_no_write_fails_or_counts_twice() -> None:
+def test_no_write_fails_or_counts_twice_during_a_rolling_restart() -> None:
     with clustered() as cluster:
         cluster.start()
         asyncio.run(restart_under_writes(cluster))

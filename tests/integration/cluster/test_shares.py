@@ -78,7 +78,7 @@ def connect(stack: contextlib.ExitStack, port: int, first: bytes = b"") -> socke
 
 
 @pytest.mark.parametrize("form", ["pykvd", pytest.param("etcd", marks=LONG)])
-def test_further_downloads_wait_until_one_ends_or_is_given_up(form: str) -> None:
+def test_snapshot_downloads_beyond_the_limit_wait_for_a_free_slot(form: str) -> None:
     with running(PYKVD, [f"--snapshot-format={form}"]) as server, Client(server.endpoint) as client:
         fill(client, 3)
         before = descriptors(server)
@@ -96,7 +96,7 @@ def test_further_downloads_wait_until_one_ends_or_is_given_up(form: str) -> None
         assert is_whole(client.snapshot())
 
 
-def test_a_lagging_peer_and_the_archive_are_served_while_clients_have_taken_all(
+def test_a_lagging_peer_and_the_archive_are_served_while_clients_exhaust_their_limits(
     tmp_path: Path,
 ) -> None:
     flags = (*QUICK, "--snapshot-count=5", "--snapshot-catchup-entries=5", "--enable-pprof")
@@ -133,7 +133,7 @@ def test_a_lagging_peer_and_the_archive_are_served_while_clients_have_taken_all(
 
 
 @pytest.mark.parametrize("way", ["handshakes", pytest.param("http-only", marks=LONG), "workers"])
-def test_no_listener_takes_the_descriptors_of_the_files(way: str, tmp_path: Path) -> None:
+def test_connection_floods_leave_descriptors_for_the_stores_files(way: str, tmp_path: Path) -> None:
     port = free_port()
     pair = CertificateAuthority(tmp_path).issue("server")
     flags = {

@@ -162,7 +162,7 @@ def keep_alive(member: Member) -> Failure:
     return Failure.of(caught.value)
 
 
-def test_streams_that_demand_a_leader_end_without_one(three: Cluster) -> None:
+def test_streams_that_require_a_leader_end_when_the_leader_is_lost(three: Cluster) -> None:
     leader = three.leader()
     put(leader, b"seen", b"v")
     survivor, second = three.followers()
@@ -302,7 +302,7 @@ def test_a_member_with_another_clusters_data_is_refused(three: Cluster) -> None:
     three.wait_equal()
 
 
-def test_joining_needs_the_right_description(three: Cluster) -> None:
+def test_joining_with_a_wrong_initial_cluster_exits_with_a_count_mismatch(three: Cluster) -> None:
     newcomer = three.newcomer("n4")
     del three.by_name["n4"]
     newcomer.spawn()

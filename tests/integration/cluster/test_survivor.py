@@ -53,7 +53,7 @@ def restart_alone(cluster, *flags):
 
 
 @pytest.mark.parametrize("way", ["member", "workers", "separate HTTP"])
-def test_it_answers_what_needs_no_leader(two, way):
+def test_a_member_restarted_without_a_majority_serves_what_needs_no_leader(two, way):
     http = f"127.0.0.1:{free_port()}" if way == "separate HTTP" else two["n1"].endpoint
     flags = {
         "workers": ["--workers=1"],
@@ -91,7 +91,7 @@ def test_it_answers_what_needs_no_leader(two, way):
     assert survivor.stop() == 0
 
 
-def test_a_client_that_gives_up_names_the_likely_cause(two):
+def test_a_client_timeout_says_that_the_member_started_without_a_majority(two):
     with pykvd.Client(restart_alone(two).endpoint, timeout=2) as client:
         with pytest.raises(pykvd.client.Unavailable, match="started without a majority"):
             client.get("key")
@@ -101,7 +101,7 @@ def test_a_client_that_gives_up_names_the_likely_cause(two):
 
 
 @pytest.mark.etcd
-def test_etcdctl_writes_through_another_endpoint(two):
+def test_etcdctl_writes_through_another_endpoint_if_one_has_no_majority(two):
     survivor = restart_alone(two)
     etcdctl = Path(newest_etcd()[1].command[0]).with_name("etcdctl")
     with running(PYKVD) as other:
@@ -110,7 +110,7 @@ def test_etcdctl_writes_through_another_endpoint(two):
             subprocess.run([etcdctl, *flags, "put", "key", "value"], check=True)
 
 
-def test_it_checks_permissions(two):
+def test_a_member_restarted_without_a_majority_still_checks_permissions(two):
     with Client(two["n1"].endpoint) as client:
         enable_auth(client)
     survivor = restart_alone(two)
@@ -118,7 +118,7 @@ def test_it_checks_permissions(two):
     assert survivor.stop() == 0
 
 
-def test_its_metrics_give_the_raft_index_without_a_login(two):
+def test_a_member_without_a_majority_shows_its_raft_index_in_metrics_without_a_login(two):
     def committed(member):
         page = fetch(member.endpoint, "/metrics").body
         return float(re.search(rb"\netcd_server_proposals_committed_total (.+)", page)[1])

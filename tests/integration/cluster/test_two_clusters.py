@@ -82,7 +82,11 @@ def test_members_that_began_alone_say_that_they_are_several_clusters(forming):  
 
 
 @pytest.mark.parametrize("known_by", ["name", "address"])
-def test_a_member_knows_itself_though_it_would_refuse_its_own_call(forming, tmp_path, known_by):  # noqa: F811
+def test_a_member_recognises_its_own_join_address_although_its_tls_would_refuse_it(
+    forming,  # noqa: F811
+    tmp_path,
+    known_by,
+):
     """As where its own name is 127.0.1.1: the call comes from an address of no certificate."""
     member, authority = forming["n1"], CertificateAuthority(tmp_path, "ca")
     pair = authority.issue("n1", hosts=("n1.invalid",))

@@ -69,7 +69,7 @@ pykvd.client.TLS().context"""
     assert ended.returncode == 0, ended.stderr
 
 
-def test_only_what_needs_a_module_asks_for_it(pykvctl, tmp_path):
+def test_only_commands_that_need_a_missing_python_module_fail_and_name_it(pykvctl, tmp_path):
     pykvctl("snapshot", "save", "plain")
     content = (tmp_path / "plain").read_bytes()
     (tmp_path / "packed").write_bytes(gzip.compress(content))

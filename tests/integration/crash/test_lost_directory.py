@@ -71,7 +71,7 @@ def remove(path):
 
 @pytest.mark.parametrize("change", [remove, lambda path: path.rename("moved"), swap_for_copy])
 @pytest.mark.parametrize("part", [*PARTS, "data/member/LOCK"])
-def test_an_idle_member_stops_and_names_the_part(part, change):
+def test_an_idle_member_whose_files_are_removed_or_replaced_stops_and_names_the_path(part, change):
     with settled(part) as (server, _):
         change(path := find(part))
         assert str(server.wait_failed(10)).startswith(str(path))
@@ -83,7 +83,7 @@ def test_an_idle_member_stops_and_names_the_part(part, change):
 @pytest.mark.parametrize(
     "part", [pytest.param(x, marks=[pytest.mark.quick] * x.endswith(("db", "/wal"))) for x in PARTS]
 )
-def test_the_successor_is_left_alone_and_both_start(part):
+def test_a_member_does_not_write_to_files_that_replaced_its_own_and_both_copies_start(part):
     written = []
     with settled(part, snapshot_format="etcd") as (server, client):
         moved = swap_for_copy(path := find(part))
@@ -108,7 +108,7 @@ def test_the_successor_is_left_alone_and_both_start(part):
 
 
 @pytest.mark.parametrize("part", ["data/member/db/*/data.mdb", "data/member/wal/*.wal"])
-def test_its_own_changes_are_no_loss_and_its_new_files_are_watched(part):
+def test_a_member_tolerates_its_own_file_changes_but_notices_a_removed_new_file(part):
     with settled(snapshot_count=1) as (server, client):
         for _ in range(5):
             client.put("k", bytes(5000))
@@ -118,7 +118,7 @@ def test_its_own_changes_are_no_loss_and_its_new_files_are_watched(part):
         assert str(server.wait_failed(10)).startswith(f"{path} was removed")
 
 
-def test_it_follows_a_link_and_no_chdir_until_the_link_changes(tmp_path):
+def test_a_member_on_a_symlink_survives_chdir_and_stops_when_the_link_changes(tmp_path):
     for name in ("one", "two"):
         os.mkdir(name)
     os.symlink("one", "data")
@@ -132,7 +132,7 @@ def test_it_follows_a_link_and_no_chdir_until_the_link_changes(tmp_path):
 
 
 @pytest.mark.usefixtures("_unnoticed")
-def test_a_stop_leaves_the_socket_of_a_successor(tmp_path):
+def test_a_moved_member_that_stops_does_not_delete_the_next_members_socket(tmp_path):
     os.mkdir("data")
     url = f"unix://{tmp_path}/data/socket"
     with member(listen_client_urls=url, advertise_client_urls=url) as old:
@@ -147,7 +147,9 @@ def test_a_stop_leaves_the_socket_of_a_successor(tmp_path):
     ("owner", "step"),
     [(running, "bootstrap_member"), (RunningMember, "_join"), (RunningMember, "start")],
 )
-def test_a_start_leaves_a_successor_alone_after_each_wait(tmp_path, monkeypatch, owner, step):
+def test_a_start_does_not_write_to_a_directory_that_replaced_its_own(
+    tmp_path, monkeypatch, owner, step
+):
     async def then_swap(*arguments, **options):
         result = await original(*arguments, **options)
         os.rename("data", "moved")
@@ -165,7 +167,7 @@ def test_a_start_leaves_a_successor_alone_after_each_wait(tmp_path, monkeypatch,
     assert Path("moved/member").exists() == (step != "bootstrap_member")
 
 
-def test_a_member_that_waits_for_others_stops_too():
+def test_a_member_waiting_to_join_stops_when_its_directory_is_moved():
     own, other = (f"https://127.0.0.1:{free_port()}" for _ in range(2))
     server = member(
         join=[other], listen_peer_urls=own, initial_advertise_peer_urls=own, peer_auto_tls=True
@@ -178,7 +180,7 @@ def test_a_member_that_waits_for_others_stops_too():
     assert os.listdir() == ["moved"]
 
 
-def test_a_received_snapshot_does_not_go_to_the_successor(monkeypatch):
+def test_a_received_snapshot_is_not_written_to_a_directory_that_replaced_the_members(monkeypatch):
     monkeypatch.setattr("pykvd.common.files.pinned_paths.CHECK_S", 1000)
     own, other = (f"http://127.0.0.1:{free_port()}" for _ in range(2))
 
@@ -201,7 +203,7 @@ def test_a_received_snapshot_does_not_go_to_the_successor(monkeypatch):
 
 
 @pytest.mark.quick
-async def test_a_server_on_the_programs_loop_refuses_writes_before_it_is_stopped():
+async def test_a_server_on_the_programs_loop_refuses_writes_once_its_directory_is_removed():
     async with pykvd.Server(data_dir="data") as server, server.client() as client:
         shutil.rmtree("data")
         assert "was removed" in str(await server.wait_failed())
@@ -209,7 +211,7 @@ async def test_a_server_on_the_programs_loop_refuses_writes_before_it_is_stopped
             await client.put("k", "v", timeout=0.1)
 
 
-def test_the_command_exits_with_the_reason_in_its_own_log(tmp_path):
+def test_a_server_whose_directory_is_moved_exits_and_logs_why_in_the_moved_log(tmp_path):
     server = Server(PYKVD, tmp_path, [f"--log-outputs=stderr,{tmp_path}/data/server.log"])
     server.data.mkdir()
     server.start()

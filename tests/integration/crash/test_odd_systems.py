@@ -69,7 +69,7 @@ def count_of(server: Server) -> int:
 
 
 @pytest.mark.skipif(not COMPILER, reason="needs a C compiler (cc)")
-def test_writes_are_synced_where_the_flag_is_refused(server: Server) -> None:
+def test_writes_are_synced_where_the_rwf_dsync_flag_is_refused(server: Server) -> None:
     library, syncs = server.home / "refusing.so", server.home / "syncs"
     assert COMPILER
     subprocess.run(
@@ -89,7 +89,7 @@ def test_writes_are_synced_where_the_flag_is_refused(server: Server) -> None:
     assert count_of(server) == 20
 
 
-def test_file_systems_that_may_ignore_the_flag_get_a_sync(
+def test_file_systems_that_may_ignore_rwf_dsync_get_an_explicit_sync(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     synced = []
@@ -117,7 +117,9 @@ def test_a_server_runs_with_little_address_space(server: Server) -> None:
     assert count_of(server) == 40
 
 
-def test_a_store_that_is_cut_while_it_is_used_ends_with_words(server: Server) -> None:
+def test_a_store_file_truncated_while_in_use_ends_the_server_with_an_explanation(
+    server: Server,
+) -> None:
     """The system ends the process when it reads what the file no longer has."""
     server.start()
     put(server, 40, 1 << 20)

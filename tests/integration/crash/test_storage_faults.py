@@ -224,7 +224,7 @@ def server_in_memory() -> Iterator[CrashServer]:
         made.kill()
 
 
-def test_14685_a_kill_in_the_middle_of_a_defragmentation_loses_nothing(
+def test_a_kill_in_the_middle_of_a_defragmentation_loses_nothing_as_in_etcd_issue_14685(
     server_in_memory: CrashServer,
 ) -> None:
     """Kills come after random times; etcd-io/etcd names the issue."""

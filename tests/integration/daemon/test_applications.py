@@ -78,7 +78,7 @@ def edit(path, file, old, new):
 
 @pytest.mark.parametrize("preload", [[], ["--preload"]], ids=["lazy", "preload"])
 @pytest.mark.parametrize("kind", ["sync", "gevent"])
-def test_gunicorn(path, kind, preload):
+def test_gunicorn_workers_share_a_store_and_follow_changes_across_a_reload(path, kind, preload):
     shutil.copy(EXAMPLES / "web.py", path.parent)
     command = (BIN / "gunicorn", "-w2", "-k", kind, *preload, "-b", "127.0.0.1:PORT", "web:app")
     with site(path, *command, stop=signal.SIGTERM) as web:
@@ -116,7 +116,7 @@ def test_gunicorn_reloads_with_another_config_beside_a_lock_holder(path, kind):
         assert (starts(path), stored(path)) == (2, {"max_txn_ops": 99})
 
 
-def test_uvicorn_with_workers(path):
+def test_uvicorn_workers_keep_counting_after_the_daemon_is_killed(path):
     path.with_name("web.py").write_text(ASGI)
     command = ("--workers=3", "--timeout-worker-healthcheck=60", "--port=PORT", "web:app")
     with site(path, BIN / "uvicorn", *command) as web:
@@ -137,7 +137,7 @@ def test_uvicorn_reloads_with_another_config(path):
         assert '"max_txn_ops": 1000' in (path / "daemon" / "settings.json").read_text()
 
 
-def test_django_with_a_management_command(path, monkeypatch):
+def test_a_django_server_sees_what_a_management_command_wrote(path, monkeypatch):
     monkeypatch.delenv("PYTHONSAFEPATH", raising=False)  # manage.py imports from its own folder
     output(BIN / "django-admin", "startproject", "shop", path.parent)
     shop = path.with_name("shop")
@@ -154,7 +154,7 @@ def test_django_with_a_management_command(path, monkeypatch):
 
 
 @pytest.mark.parametrize("method", ["fork", "forkserver", "spawn"])
-def test_multiprocessing(path, method):
+def test_a_multiprocessing_pool_shares_a_store_with_each_start_method(path, method):
     path.with_name("pool.py").write_text(POOL)
     assert output(sys.executable, "pool.py", method, cwd=path.parent) == "31\n"
 

@@ -188,7 +188,7 @@ def test_a_long_wait_adds_no_more_spans_until_it_writes(client, spans, requests,
     assert "Txn" in [each.name for each in spans()[while_waiting:] if not each.parent]
 
 
-def test_a_campaign_through_an_outage_has_ten_spans(spans, requests, monkeypatch):
+def test_a_campaign_through_an_outage_creates_only_ten_spans(spans, requests, monkeypatch):
     monkeypatch.setattr(retry, "PAUSE_MAX", 0.001)
     endpoint = f"127.0.0.1:{free_port()}"
     with ThreadPoolExecutor(1) as pool, pykvd.Client(endpoint, tracing=True) as client:

@@ -12,7 +12,7 @@ from tests.integration.daemon.processes import daemon, has_ended
 
 
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGKILL])
-def test_a_ttl_ends_on_time_over_short_lives(path, number):
+def test_a_ttl_expires_on_time_across_many_short_server_runs(path, number):
     config = pykvd.Config(listen_client_urls=f"http://127.0.0.1:{free_port()}")
     earliest = latest = None
     while True:
@@ -31,7 +31,7 @@ def test_a_ttl_ends_on_time_over_short_lives(path, number):
     assert time.monotonic() >= earliest
 
 
-def test_a_start_that_fails_loses_no_time(path):
+def test_time_passed_across_a_failed_start_still_counts_against_a_ttl(path):
     with pykvd.open(path) as db:
         db.put("token", "", ttl=2)
     end = time.monotonic() + 2.01

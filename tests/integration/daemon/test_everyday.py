@@ -32,7 +32,7 @@ def test_a_revert_is_seen_by_the_next_read(path):
         assert (db.get_text("k"), db.get_text("new")) == ("good", None)
 
 
-def test_queues_and_semaphores(path):
+def test_queues_and_semaphores_work_under_pykvd_open(path):
     with pykvd.open(path) as db, db.semaphore("s", 2), db.semaphore("s", 2):
         assert not db.semaphore("s", 2).acquire(blocking=False)
         queue = db.queue("q")

@@ -26,7 +26,7 @@ def printed_by(*arguments, cwd):
     return printed
 
 
-def test_all_are_short_and_tested():
+def test_all_examples_are_known_to_the_tests_and_under_sixty_lines():
     lines = {each.stem: len(each.read_text().splitlines()) for each in EXAMPLES.glob("*.py")}
     assert lines.keys() == {
         "web",
@@ -41,13 +41,13 @@ def test_all_are_short_and_tested():
     assert max(lines.values()) < 60
 
 
-def test_job(path):
+def test_concurrent_runs_of_the_job_example_execute_one_after_another(path):
     job = f"'{sys.executable}' '{EXAMPLES}/job.py' 2>&1 &"
     printed = output("sh", "-c", f"{job} {job} {job} wait", cwd=path.parent)
     assert printed == "".join(f"run {n} begins\nrun {n} is done\n" for n in (1, 2, 3))
 
 
-def test_job_after_a_killed_holder(path):
+def test_the_job_example_runs_after_the_previous_lock_holder_was_killed(path):
     with without_warnings(*HELD_JOB, cwd=path.parent) as killed:
         assert killed.stdout.readline() == "run 1 begins\n"
     assert printed_by(*HELD_JOB, cwd=path.parent) == "run 1 begins\nrun 1 is done\n"
@@ -65,7 +65,7 @@ def test_job_that_has_lost_its_lock_writes_nothing_and_says_so(path):
         assert "LeaseLostWarning" in warned
 
 
-def test_work_queue(path):
+def test_the_work_queue_example_processes_each_item_once(path):
     printed = printed_by(EXAMPLES / "work_queue.py", cwd=path.parent).splitlines()
     assert sorted(printed) == ["first sent welcome", "second sent invoice", "second sent reminder"]
 
@@ -82,12 +82,12 @@ def test_work_queue_ends_when_its_last_item_is_set_aside(path):
         assert [each.value for each in mails.failed()] == [b"poison"]
 
 
-def test_partition(tmp_path):
+def test_the_tests_of_the_partition_example_pass(tmp_path):
     shutil.copy(EXAMPLES / "test_partition.py", tmp_path)
     assert "3 passed in" in output(sys.executable, *PYTEST, *NO_ASYNCIO, cwd=tmp_path)
 
 
-def test_replicated_survives_and_replaces_a_lost_host(path):
+def test_the_replicated_example_survives_and_replaces_a_lost_host(path):
     hosts = sorted(f"127.0.0.1:{free_port()}" for _ in range(3))
     with ExitStack() as stack:
 

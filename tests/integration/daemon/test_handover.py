@@ -29,7 +29,7 @@ USER = "db = pykvd.open(path, pykvd.Config(%s)); print('open', flush=True); inpu
 
 
 @pytest.mark.quick
-def test_watches_and_locks_go_on_and_the_old_config_does_not_return(path):
+def test_watches_and_locks_survive_a_config_change_and_the_new_config_persists(path):
     with pykvd.open(path, SMALL, timeout=60) as db, db.watch("k") as watch:
         with db.lock("lock", on_lost="raise") as lock, ThreadPoolExecutor(4) as pool:
             for new in pool.map(pykvd.open, [path] * 4, [LARGE] * 4):
@@ -42,7 +42,7 @@ def test_watches_and_locks_go_on_and_the_old_config_does_not_return(path):
         assert (starts(path), stored(path)) == (3, {"max_txn_ops": 8})
 
 
-def test_an_idle_user_keeps_the_successor_running(path):
+def test_an_idle_client_keeps_the_restarted_daemon_running(path):
     with pykvd.open(path, SMALL), pytest.raises(TimeoutError):
         pykvd.open(path, LARGE).wait_stopped(1)
 
@@ -62,7 +62,7 @@ def test_only_the_caller_of_a_failing_config_raises(path, caplog):
     assert "cannot restart" not in caplog.text
 
 
-def test_a_start_that_waits_is_given_up_with_its_caller(path):
+def test_a_hanging_restart_with_a_new_config_is_undone_when_its_caller_leaves(path):
     with socket.create_server(("127.0.0.1", 0)) as silent, pykvd.open(path, timeout=60) as db:
         db.put("k", "v")
         own, other = (f"http://127.0.0.1:{n}" for n in (free_port(), silent.getsockname()[1]))
@@ -72,7 +72,9 @@ def test_a_start_that_waits_is_given_up_with_its_caller(path):
     assert (starts(path), stored(path)) == (3, {})
 
 
-def test_a_refusal_names_the_processes(path, monkeypatch):
+def test_a_config_that_drops_backups_is_refused_and_names_the_processes_in_the_way(
+    path, monkeypatch
+):
     monkeypatch.setattr("pykvd.daemon.attachment.LINGER_S", 0)
     with pykvd.open(path, pykvd.Config(backup_to=str(path.with_name("archive")))):
         text = rf"drop protection \(backup_to\): first close it in process {os.getpid()} "
@@ -95,7 +97,7 @@ def test_a_newer_release_takes_over_and_holds_the_level_for_the_older(path):
         wait_until(lambda: risen in http_get(path, "/metrics"), "the level", pause=0.2)
 
 
-def test_it_outlives_its_code_and_the_next_open_replaces_it(path, monkeypatch):
+def test_a_daemon_outlives_its_removed_code_and_the_next_open_replaces_it(path, monkeypatch):
     old = copy_of_release(path.with_name("old"), VERSION)
     with running(*python(USER % "log_level='debug', enable_ui=True", path), **old) as user:
         assert user.stdout.readline()

@@ -33,7 +33,7 @@ def secured(folder):
     return dict(re.findall(r'^ +(peer_\w+)="?([^",]+)', page, re.MULTILINE))
 
 
-def test_an_unwritten_store_joins_a_dead_host_shows_and_a_written_store_raises(path):
+def test_an_empty_store_joins_a_cluster_but_a_written_store_raises(path):
     hosts = [path / name for name in "abc"]
     same = "unix:///srv/app.pykvd/daemon/socket"  # as on hosts that use one path
     three = configs(3, "https", advertise_client_urls=same, **secured(path.with_name("tls")))
@@ -135,7 +135,7 @@ def test_a_lone_store_grows_into_its_initial_cluster(path):
 
 
 @pytest.mark.long
-def test_a_lone_store_ends_when_the_cluster_appears(path):
+def test_a_lone_store_stops_when_the_cluster_it_should_join_appears(path):
     own, other = configs(2)
     with pykvd.open(path) as db:
         db.put("k", "v")

@@ -49,7 +49,7 @@ def test_processes_that_open_at_once_share_one_server(path):
 
 
 @pytest.mark.quick
-def test_it_outlives_ctrl_c_and_ends_cleanly_after_a_killed_last_user(path):
+def test_the_daemon_outlives_ctrl_c_and_ends_cleanly_after_its_last_user_is_killed(path):
     with running(*python(USER, path)) as first:
         first.stdout.readline()
         server = daemon(path)
@@ -67,7 +67,7 @@ def test_it_outlives_ctrl_c_and_ends_cleanly_after_a_killed_last_user(path):
     assert left == {"pid", "settings.json", "server.log", "stderr", "stopped"}
 
 
-def test_it_inherits_nothing_and_leaves_no_child(path):
+def test_the_daemon_inherits_no_process_state_and_is_no_child_of_its_caller(path):
     program = """
 import psutil, signal, threading
 signal.signal(signal.SIGTERM, signal.SIG_IGN)
@@ -87,7 +87,7 @@ db.wait_stopped()
     output(*python(program, path), cwd=path.parent)
 
 
-def test_the_applications_modules_do_not_hide_the_servers(path):
+def test_an_applications_module_does_not_shadow_the_daemons_imports(path):
     (path.parent / "lmdb.py").write_text("raise SystemExit")
     output(*python("pykvd.open(path).put('k', 'v')", path), cwd=path.parent)
 
@@ -115,7 +115,7 @@ def test_a_fork_stays_a_user_when_its_parent_has_closed(path):
         assert parent.communicate("\n")[0] == "None\n"
 
 
-def test_callers_that_arrive_while_it_ends_get_a_new_one(path):
+def test_callers_that_arrive_while_the_daemon_stops_get_a_new_daemon(path):
     with ThreadPoolExecutor() as pool:
         db = pykvd.open(path)
         for count in range(1, 4):
@@ -131,7 +131,7 @@ def test_callers_that_arrive_while_it_ends_get_a_new_one(path):
 
 
 @pytest.mark.parametrize("number", [signal.SIGKILL, signal.SIGTERM])
-def test_everything_goes_on_after_its_death(path, number):
+def test_watches_mirrors_and_locks_continue_after_the_daemon_is_killed(path, number):
     with (
         pykvd.open(path, timeout=60) as db,
         pykvd.open(path, timeout=60) as other,
@@ -152,7 +152,7 @@ def test_everything_goes_on_after_its_death(path, number):
 
 
 @pytest.mark.quick
-def test_a_user_of_the_dead_server_keeps_the_next_one_running(path):
+def test_a_client_of_a_killed_daemon_keeps_the_next_daemon_running(path):
     with pykvd.open(path) as db:
         db.put("k", "v")
         kill(path)
@@ -170,7 +170,7 @@ def test_a_server_with_a_port_is_restarted_without_a_call(path):
         wait_until(lambda: accepts_connections(("127.0.0.1", port), 5), "the port")
 
 
-async def test_asyncio(path):
+async def test_open_async_gives_a_client_that_survives_a_killed_daemon(path):
     async with pykvd.open_async(path, timeout=60) as db, db.watch("k") as watch:
         assert isinstance(db, pykvd.AsyncClient)
         await db.put("k", "1")
@@ -195,7 +195,7 @@ async def test_a_cancelled_open_leaves_no_user(path):
 
 
 @pytest.mark.parametrize("has_proc", [True, False])
-async def test_a_long_path_with_odd_characters(path, has_proc, monkeypatch):
+async def test_open_works_in_a_long_path_with_special_characters(path, has_proc, monkeypatch):
     if not has_proc:
         monkeypatch.delattr(os, "O_PATH")
     path = path / ("long " * 40) / "a,b:c%20#?é"
@@ -206,7 +206,7 @@ async def test_a_long_path_with_odd_characters(path, has_proc, monkeypatch):
 
 
 @pytest.mark.quick
-def test_it_has_no_port_and_only_its_owner_reaches_the_sockets(path):
+def test_the_daemon_has_no_tcp_port_and_only_its_owner_reaches_its_sockets(path):
     (path / "daemon").mkdir(parents=True)
     (path / "daemon").chmod(0o777)
     with pykvd.open(path, pykvd.Config(quota_backend_bytes=1 << 30)):
@@ -215,7 +215,7 @@ def test_it_has_no_port_and_only_its_owner_reaches_the_sockets(path):
         assert {each.parent.name for each in path.rglob("*") if each.is_socket()} == {"daemon"}
 
 
-def test_a_removed_directory_is_not_made_again_and_its_successor_is_left_alone(path):
+def test_a_removed_directory_is_not_recreated_and_its_replacement_is_left_alone(path):
     with pykvd.open(path) as db:
         db.put("k", "old")
         old = daemon(path)

@@ -57,7 +57,7 @@ def wait_for_looks(path):
         wait_until(lambda: not file.exists(), "the daemon's look", 20)
 
 
-def test_a_kill_frees_what_is_held_and_nothing_else(path):
+def test_killing_a_process_frees_what_it_holds_and_nothing_else(path):
     with pykvd.open(path, pykvd.Config(bcrypt_cost=4), user="root", password="secret") as db:
         for user in ("root", "app"):
             db.auth.add_user(user, "secret")
@@ -90,7 +90,9 @@ def test_a_lock_is_freed_although_its_process_never_saw_the_answer(path):
         wait_until(lambda: not held(db), "the release", 20)
 
 
-def test_a_last_write_that_is_not_applied_yet_is_freed_too(tmp_path, monkeypatch):
+def test_the_lease_of_a_dead_process_is_freed_even_if_its_grant_was_not_yet_applied(
+    tmp_path, monkeypatch
+):
     async def at_once(function, *arguments):
         return function(*arguments)
 
@@ -110,7 +112,7 @@ def test_a_last_write_that_is_not_applied_yet_is_freed_too(tmp_path, monkeypatch
     asyncio.run(run())
 
 
-def test_only_death_counts_also_for_the_next_daemon(path):
+def test_a_frozen_holder_keeps_its_lock_across_daemon_restarts_until_it_dies(path):
     reads = "import glob\nfor name in glob.glob(path + '/daemon/holdings*'): open(name).close()"
     with holder(f"{LOCK}db.close()\n{reads}", path) as process, pykvd.open(path, timeout=60) as db:
         process.send_signal(signal.SIGSTOP)
@@ -123,7 +125,7 @@ def test_only_death_counts_also_for_the_next_daemon(path):
         assert not held(db)
 
 
-def test_parent_and_child_each_have_their_own(path):
+def test_the_locks_of_a_parent_and_its_forked_child_are_freed_separately(path):
     code = f"""{LOCK}
 if os.fork():
     input()
@@ -143,7 +145,7 @@ os.wait()
 
 
 @pytest.mark.long
-def test_a_process_of_another_container(path):
+def test_the_lock_of_a_process_in_another_pid_namespace_is_freed_only_at_its_death(path):
     unshare = ("unshare", "--pid", "--fork", "--mount-proc")
     if os.geteuid() or subprocess.run([*unshare, "true"], check=False).returncode:
         pytest.skip("needs root")
@@ -154,7 +156,7 @@ def test_a_process_of_another_container(path):
         wait_until(lambda: not held(db), "the release", 20)
 
 
-def test_the_file_stays_small_and_keeps_what_is_held(path):
+def test_the_holdings_file_stays_small_and_keeps_the_locks_still_held(path):
     code = f"{LOCK}for _ in range({RECORDS + 8}):\n    with db.lock('short'): pass"
     with pykvd.open(path) as db:
         with holder(code, path):
@@ -163,7 +165,7 @@ def test_the_file_stays_small_and_keeps_what_is_held(path):
         wait_until(lambda: not held(db), "the release", 20)
 
 
-def test_the_lock_of_the_command_ends_with_it_unless_a_program_runs(path):
+def test_killing_pykvctl_lock_frees_its_lock_unless_it_runs_a_program(path):
     lock = (BIN / "pykvctl", "--endpoints", path, "lock", "--ttl=600")
     with (
         pykvd.open(path) as db,
@@ -178,7 +180,7 @@ def test_the_lock_of_the_command_ends_with_it_unless_a_program_runs(path):
         assert held(db) == 1
 
 
-def test_a_handover_frees_nothing_and_forgets_nobody(path):
+def test_a_daemon_handover_keeps_locks_and_still_frees_them_when_the_holder_dies(path):
     with holder(LOCK, path) as process, pykvd.open(path, pykvd.Config(max_txn_ops=200)) as db:
         assert starts(path) == 2
         wait_for_looks(path)

@@ -119,7 +119,7 @@ def test_no_call_uses_a_patched_function(path, patched_calls, kind):
     assert not patched_calls
 
 
-def test_no_rare_path_does():
+def test_client_source_calls_no_function_that_applications_commonly_patch():
     call = re.compile(rf"(?<![\w.`])({'|'.join(map(re.escape, PATCHED))})\(")
     in_callers = ("aio", "sync", "attachment", "owned_locks", "spawning", "location", "legacy")
     files = [*PACKAGE.glob("client/**/*.py"), *(PACKAGE / f"daemon/{n}.py" for n in in_callers)]

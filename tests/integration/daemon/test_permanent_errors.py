@@ -78,7 +78,7 @@ def replace_store(path):
 @pytest.mark.parametrize(
     ("connect", "change"), [(with_open, move), (with_open_async, replace_store), (with_serve, move)]
 )
-def test_all_waits_and_holds_end_with_the_directory(path, connect, change, caplog):
+def test_all_waits_and_locks_end_when_the_store_directory_is_removed(path, connect, change, caplog):
     with ThreadPoolExecutor(20) as pool, ExitStack() as stack:
         db = connect(path, stack)
         futures = begin_waits(db, pool)

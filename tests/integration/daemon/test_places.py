@@ -14,7 +14,7 @@ from tests.integration.daemon.disks import has_backup, needs_root
 from tests.integration.daemon.processes import kill, output, pykvctl, python, starts, stored
 
 
-def test_one_command_restores_it_with_its_settings(path, monkeypatch):
+def test_snapshot_restore_replaces_a_daemons_store_and_keeps_its_settings(path, monkeypatch):
     saved, log = path.with_name("saved.db"), str(path.with_name("log"))
     with pykvd.open(path, pykvd.Config(wal_dir=log)) as db, monkeypatch.context() as patch:
         db.put("k", "saved")
@@ -34,7 +34,7 @@ def test_one_command_restores_it_with_its_settings(path, monkeypatch):
         assert (db.get_text("k"), stored(path)) == ("saved", {"wal_dir": log})
 
 
-def test_an_archive_is_restored_into_it_and_in_place_of_its_store(path):
+def test_an_archive_can_be_restored_into_a_running_daemon_or_replace_its_store(path):
     archive = str(path.with_name("archive"))
     with pykvd.open(path, pykvd.Config(backup_to=archive)) as db:
         wait_until(lambda: has_backup(archive), "the first backup")
@@ -51,7 +51,7 @@ def test_an_archive_is_restored_into_it_and_in_place_of_its_store(path):
         assert db.get("app/k")
 
 
-def test_a_copy_keeps_the_settings_that_it_shares_with_nobody(path):
+def test_a_copied_directory_keeps_settings_that_name_no_shared_resource(path):
     with pykvd.open(path, pykvd.Config(max_txn_ops=7)) as db:
         db.put("k", "v")
     db.wait_stopped()
@@ -60,7 +60,7 @@ def test_a_copy_keeps_the_settings_that_it_shares_with_nobody(path):
 
 
 @needs_root
-def test_it_is_mounted_at_two_paths(path):
+def test_a_directory_mounted_at_two_paths_is_served_by_one_daemon(path):
     (other := path.with_name("mounted")).mkdir()
 
     def elsewhere(config):
@@ -77,7 +77,7 @@ def test_it_is_mounted_at_two_paths(path):
 
 
 @needs_root
-def test_a_volume_of_roots_that_the_group_may_write_to():
+def test_open_works_on_a_group_writable_volume_owned_by_root():
     with tempfile.TemporaryDirectory(dir="/tmp") as volume:
         os.chown(volume, 0, 65534)
         os.chmod(volume, 0o2775)

@@ -48,20 +48,20 @@ def test_a_watch_restarts_the_server(stopped):
         assert watch.stdout.readline() == "DELETE\n"
 
 
-def test_ui(stopped):
+def test_pykvctl_ui_serves_the_keys_of_a_stopped_directory(stopped):
     with running(*ctl(stopped, "ui", "--no-browser")) as ui:
         base = ui.stdout.readline().strip().rpartition("/ui")[0]
         with urlopen(f"{base}/v3/kv/range", b'{"key": "aw=="}', timeout=60) as answer:
             assert base64.b64decode(json.load(answer)["kvs"][0]["value"]) == b"v"
 
 
-def test_it_starts_no_server_on_a_stopped_member(path):
+def test_pykvctl_starts_no_daemon_on_the_directory_of_an_ordinary_member(path):
     with pykvd.serve(data_dir=path, port=None):
         pass
     assert "no directory of pykvd.open" in pykvctl("--endpoints", path, "get", "k").stdout
 
 
-def test_it_creates_and_upgrades_no_directory(stopped, path):
+def test_pykvctl_neither_creates_a_directory_nor_upgrades_one_of_another_release(stopped, path):
     settings = stopped / "daemon" / "settings.json"
     settings.write_text(settings.read_text().replace(f'"{VERSION}"', '"0.0.1"'))
     other_release = f"has pykvd 0.0.1, and this is {VERSION}: start the application first"

@@ -70,7 +70,7 @@ def other(shared):
     return shared[1]
 
 
-def test_what_comes_from_memory(shared, db, other):
+def test_only_repeated_plain_gets_are_served_from_the_clients_cache(shared, db, other):
     revision = other.put("k", '{"a": [1]}').revision
     assert requests_for(db, "missing") == 0
     assert requests_for(db, "k", revision=revision) == 3
@@ -137,7 +137,7 @@ CHANGES = {
 
 
 @pytest.mark.parametrize("way", CHANGES)
-def test_each_change_is_seen_at_once(db, other, way):
+def test_a_cached_read_sees_each_kind_of_change_at_once(db, other, way):
     key = f"{way}/z"
     assert remember(db, key) is None
     other.put(key, "1", ttl=600)
@@ -165,7 +165,7 @@ def test_a_change_through_v2_is_seen(db, other):
     assert b"second" in db.get(stored.key).value
 
 
-def test_namespaces_have_their_own_answers(db, other):
+def test_cached_reads_of_different_namespaces_do_not_mix(db, other):
     other.put("a/b/k", "1")
     views = {"a/b/k": db, "b/k": db.namespace("a/"), "k": db.namespace("a/").namespace("b/")}
     for value in (b"1", b"2"):
@@ -176,7 +176,7 @@ def test_namespaces_have_their_own_answers(db, other):
         other.put("a/b/k", "2")
 
 
-def test_a_closed_client_raises_and_frees_the_table(shared):
+def test_a_closed_client_raises_and_unmaps_the_shared_change_table(shared):
     def tables():
         return Path("/proc/self/maps").read_text().count("pykvd-changes")
 
@@ -202,7 +202,7 @@ def test_a_small_cache_keeps_no_larger_answer(shared, other, cache_bytes):
             opener(shared[0], cache_bytes=-1)
 
 
-def test_the_memory_is_bounded(shared, other, monkeypatch, request):
+def test_the_read_cache_stays_within_cache_bytes(shared, other, monkeypatch, request):
     db = pykvd.open(shared[0], timeout=60, cache_bytes=(limit := 100_000))
     request.addfinalizer(db.close)
     monkeypatch.setattr(read_cache, "ENTRY_BYTES", 20_000)
@@ -237,7 +237,7 @@ def test_asyncio_reads_from_memory_and_lets_other_tasks_run(shared, other):
     asyncio.run(main())
 
 
-def test_other_greenlets_run(shared):
+def test_cached_reads_let_other_gevent_greenlets_run(shared):
     code = """
 from gevent import monkey; monkey.patch_all()
 import gevent
@@ -255,7 +255,7 @@ while not db.get("green"):
     assert ranges(shared[0]) == before + 2
 
 
-def test_so_do_those_of_eventlet(path):
+def test_calls_to_a_daemon_let_other_eventlet_greenlets_run(path):
     opening = "import sys, pykvd; db = pykvd.open(sys.argv[1], timeout=60)\n"
     under_eventlet.run(under_eventlet.EVENTLET + opening + under_eventlet.WORK, path)
 
@@ -275,7 +275,7 @@ print(db.get_text("forked"), db.get_text("forked"), db.put("forked", "3") and db
     assert output(*python(code, shared[0])) == "2 2 3\n"
 
 
-def test_a_fork_may_reuse_the_descriptors_of_its_table(shared):
+def test_closing_a_client_in_a_fork_does_not_close_reused_descriptors(shared):
     code = """
 db = pykvd.open(path, timeout=60)
 if os.fork():
@@ -291,7 +291,7 @@ os._exit(0)
     assert output(*python(code, shared[0])) == "{True}\n"
 
 
-def test_nobody_can_cut_the_table(shared, db):
+def test_the_shared_change_table_cannot_be_truncated(shared, db):
     found = remember(db, "k")
     links = list(Path(f"/proc/{daemon(shared[0]).pid}/fd").iterdir())
     tables = [each for each in links if "pykvd-changes" in os.path.realpath(each)]
@@ -302,7 +302,7 @@ def test_nobody_can_cut_the_table(shared, db):
     assert (db.get("k"), requests_for(db, "k")) == (found, 0)
 
 
-def test_a_table_of_another_format_is_ignored(shared, monkeypatch):
+def test_a_change_table_of_another_format_disables_the_read_cache(shared, monkeypatch):
     monkeypatch.setattr("pykvd.common.formats.DAEMON_TABLE", 2)
     with pykvd.open(shared[0]) as db:
         assert requests_for(db, "k") == 3
@@ -328,7 +328,7 @@ def test_a_suspended_server_is_noticed_and_then_ends_its_leases(shared, db, monk
     wait_until(lambda: db.get("suspended") is None, "the lease's end")
 
 
-def test_with_auth_the_server_answers(path):
+def test_reads_bypass_the_cache_while_auth_is_on(path):
     with pykvd.open(path) as db, pykvd.open(path, user="root", password="secret") as root:
         root.put("k", "v")
         remember(db, "k"), remember(root, "k")
@@ -343,14 +343,14 @@ def test_with_auth_the_server_answers(path):
         assert remember(db, "k").value == remember(root, "k").value == b"under auth"
 
 
-def test_where_auth_is_required_there_is_no_table(path):
+def test_a_daemon_that_requires_auth_has_no_shared_change_table(path):
     ca = CertificateAuthority(path.parent)
     config = pykvd.Config(require_auth=True, client_cert_auth=True, trusted_ca_file=str(ca.file))
     with pykvd.open(path, config):
         assert not any("pykvd-changes" in each.path for each in daemon(path).memory_maps())
 
 
-def test_a_full_disk_does_not_affect_the_table(path):
+def test_the_read_cache_stays_correct_on_a_full_disk(path):
     code = """
 from pykvd.client.services import read_cache
 from tests.integration.daemon.counted_reads import remember
@@ -367,7 +367,7 @@ db.wait_stopped()
     on_disk(path, "100m", code)
 
 
-def test_with_a_second_member_the_server_answers(path):
+def test_reads_bypass_the_cache_once_there_is_a_second_member(path):
     def promotes():
         with suppress(errors.LearnerNotReady):
             return db.cluster.promote(member.id)
@@ -389,7 +389,7 @@ def test_with_a_second_member_the_server_answers(path):
             assert (db.get_text("k"), requests_for(db, "k")) == ("v", 3)
 
 
-def test_a_kill_a_server_in_between_and_a_handover(path):
+def test_cached_reads_stay_fresh_across_a_kill_another_server_and_a_handover(path):
     with pykvd.open(path, timeout=60) as db:
         db.put("k", "1")
         remember(db, "k")
@@ -411,7 +411,7 @@ def test_a_kill_a_server_in_between_and_a_handover(path):
 
 
 @pytest.mark.parametrize("how", ["removed", "restored"])
-def test_a_lost_store_gives_no_more_answers(path, how):
+def test_cached_reads_raise_after_the_store_is_removed_or_replaced(path, how):
     def raises():
         try:
             db.get("k", timeout=1)
@@ -437,7 +437,7 @@ def test_a_lost_store_gives_no_more_answers(path, how):
             wait_until(raises, "the old client's error")
 
 
-def test_an_import_is_seen(path):
+def test_a_cached_read_sees_keys_imported_by_migrate_from(path):
     with pykvd.serve() as source, pykvd.open(path) as db:
         source.client().put("k", "imported")
         assert remember(db, "k") is None
@@ -450,7 +450,7 @@ def test_an_import_is_seen(path):
 
 @pytest.mark.interop
 @pytest.mark.filterwarnings("ignore:hold_level")
-def test_with_0_6_on_either_side(path, tmp_path):
+def test_reads_stay_fresh_when_the_client_or_the_daemon_is_release_0_6(path, tmp_path):
     released("0.6.0", tmp_path / "old")
     old = {"cwd": tmp_path, "env": os.environ | {"PYTHONPATH": str(tmp_path / "old")}}
     settings = path / "daemon" / "settings.json"

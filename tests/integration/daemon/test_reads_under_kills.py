@@ -122,13 +122,13 @@ def trial(path, seed, rounds, writers_release):
     assert starts(path) > rounds / 2
 
 
-def test_a_few_kills(path):
+def test_no_cached_read_is_stale_through_a_few_daemon_kills(path):
     trial(path, 1, 3, {})
 
 
 @pytest.mark.long
 @pytest.mark.parametrize("release", ["today", "0.6.0"])
-def test_many_kills(path, tmp_path, release):
+def test_no_cached_read_is_stale_through_many_daemon_kills(path, tmp_path, release):
     options = {}
     if release != "today":
         released(release, tmp_path / "old")

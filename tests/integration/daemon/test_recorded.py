@@ -41,7 +41,7 @@ def check_leases_end_with_their_keys(db, keys):
     assert db.leases() == []
 
 
-def test_a_directory_whose_processes_were_killed(path, recorded):
+def test_a_killed_daemons_directory_from_an_old_release_opens_with_all_its_state(path, recorded):
     unpack(recorded / "directory.tar.xz", path)
     date_back(path / "daemon" / "leases")
     with pykvd.open(path) as db:
@@ -53,7 +53,9 @@ def test_a_directory_whose_processes_were_killed(path, recorded):
         check_leases_end_with_their_keys(db, ["stored", "logged"])
 
 
-def test_a_snapshot(path, tmp_path, recorded):
+def test_a_snapshot_from_an_old_release_restores_with_its_counters_and_leases(
+    path, tmp_path, recorded
+):
     file = tmp_path / "snapshot.db"
     file.write_bytes(lzma.decompress((recorded / "snapshot.db.xz").read_bytes()))
     assert run_cli(["snapshot", "restore", str(file), f"--data-dir={path}"], {})[2] == 0

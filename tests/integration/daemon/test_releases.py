@@ -44,7 +44,7 @@ def facts(value, *keys):
 
 
 @pytest.mark.quick
-def test_it_says_and_writes_what_0_5_did(tmp_path):
+def test_the_daemon_sends_the_messages_and_writes_the_files_of_release_0_5(tmp_path):
     output(sys.executable, RECORDED / "make.py", tmp_path)
     for name in ("messages.json", "daemon/settings.json"):
         old, new = (facts(json.loads((each / name).read_text())) for each in (RECORDED, tmp_path))
@@ -55,7 +55,7 @@ def test_it_says_and_writes_what_0_5_did(tmp_path):
 
 
 @pytest.mark.quick
-def test_it_reads_the_files_of_0_5(path):
+def test_the_daemon_reads_the_settings_and_stop_time_written_by_release_0_5(path):
     with pykvd.serve(data_dir=path, port=None) as server:
         server.client().put("k", "v", ttl=TTL)
     home = shutil.copytree(RECORDED / "daemon", path / "daemon")
@@ -102,7 +102,9 @@ def test_a_directory_passes_to_and_from_0_5(path, tmp_path, direction, monkeypat
 
 @pytest.mark.interop
 @pytest.mark.parametrize("release", newest_in_ci(WITH_HANDOVER))
-def test_today_takes_over_from_a_release_and_leaves_the_way_back(path, tmp_path, release):
+def test_this_release_takes_over_an_older_daemon_and_the_older_can_start_again(
+    path, tmp_path, release
+):
     released(release, tmp_path / "old")
     old = {"cwd": tmp_path, "env": os.environ | {"PYTHONPATH": str(tmp_path / "old")}}
     held = f"\npykvd_feature_level {HIGHEST_LEVELS[release]}\n"
@@ -122,7 +124,7 @@ def test_today_takes_over_from_a_release_and_leaves_the_way_back(path, tmp_path,
 
 
 @pytest.mark.interop
-def test_0_5_without_a_config_follows_a_handover(path, tmp_path):
+def test_a_client_of_release_0_5_without_a_config_follows_a_daemon_handover(path, tmp_path):
     released("0.5.0", tmp_path / "old")
     old = {"cwd": tmp_path, "env": os.environ | {"PYTHONPATH": str(tmp_path / "old")}}
     code = (
@@ -151,7 +153,7 @@ def test_a_store_of_0_5_rises_to_the_highest_level_with_all_that_it_has(path, tm
 
 
 @pytest.mark.parametrize(("release", "is_tool"), [(None, False), ("0.1.0", True), (VERSION, False)])
-def test_only_a_failure_of_our_release_keeps_us_from_starting_a_server(path, release, is_tool):
+def test_a_failed_daemon_of_another_release_does_not_prevent_starting_ours(path, release, is_tool):
     """A stand-in for a daemon that fails, as one of an older release does at a higher level."""
     answer = {"failed": "written by a newer pykvd"} | ({"release": release} if release else {})
     (path / "daemon").mkdir(parents=True)

@@ -21,7 +21,7 @@ def token(path):
         return lock.revision
 
 
-def test_the_recipe_of_the_manual(path, monkeypatch):
+def test_the_manuals_restore_commands_keep_fencing_tokens_rising(path, monkeypatch):
     monkeypatch.chdir(path.parent)
     section = MANUAL.read_text().partition("### Backup and restore")[2]
     save, restore = (each.split() for each in re.findall("(?m)^    pykvctl (.*)", section)[:2])
@@ -78,18 +78,20 @@ def restored(crashed, path, command, damaged="nothing"):
         ("backup restore IN/archive --revision=2", "^$"),
     ],
 )
-def test_a_restore_below_the_replaced_store_warns(crashed, path, command, warning):
+def test_a_restore_to_a_lower_revision_than_the_replaced_store_warns(
+    crashed, path, command, warning
+):
     assert re.search(warning, restored(crashed, path, command))
 
 
 @pytest.mark.parametrize(
     ("damaged", "warning"), [("data.mdb", "cannot be read"), ("*.wal", "up to 3,")]
 )
-def test_damage_does_not_stop_it(crashed, path, damaged, warning):
+def test_a_restore_over_a_damaged_store_completes_with_a_warning(crashed, path, damaged, warning):
     assert warning in restored(crashed, path, "snapshot restore IN/2.db", damaged)
 
 
-def test_python_gets_the_warning_in_the_result(crashed, path):
+def test_a_python_restore_returns_the_fencing_token_warning_in_its_result(crashed, path):
     target = pykvd.backup.Target(data_dir=shutil.copytree(crashed / "old", path), replaces=True)
     done = pykvd.backup.restore(str(crashed / "archive"), target, revision=2, exact=True)
     assert "fencing tokens may repeat" in done.warnings[0]

@@ -57,7 +57,7 @@ def threads():
 
 
 @pytest.mark.parametrize("end", ["hand-over", "kill"])
-def test_a_quiet_watch_goes_on(path, end):
+def test_an_idle_watch_continues_after_its_daemon_is_killed_or_replaced(path, end):
     config = {"auto_compaction_retention": f"{RETENTION_S}s"}
     with pykvd.open(path, pykvd.Config(**config)) as db, db.watch("quiet") as watch:
         first = db.put("other", "").revision
@@ -82,7 +82,7 @@ def test_a_quiet_watch_goes_on(path, end):
 @pytest.mark.parametrize(
     "db", ["sync", pytest.param("async", marks=pytest.mark.long)], indirect=True
 )
-def test_a_start_outlives_the_calls_that_wait_for_it(path, db, slow_python):
+def test_a_slow_daemon_restart_continues_after_the_waiting_calls_time_out(path, db, slow_python):
     for _ in range(3):
         with pytest.raises(Unavailable):
             db.get("k", timeout=0.1)
@@ -131,7 +131,7 @@ def test_closing_during_a_start_leaves_nothing(path, db):
         db.get("k")
 
 
-def test_a_start_without_a_thread_to_spare(path, monkeypatch):
+def test_a_client_restarts_its_daemon_even_if_no_thread_can_be_started(path, monkeypatch):
     start, others = threading.Thread.start, {*threading.enumerate()} - {threading.current_thread()}
 
     def refuse(thread):

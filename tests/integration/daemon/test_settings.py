@@ -38,7 +38,7 @@ Control.close = lambda self: (hello.wait(60), close(self))
 """
 
 
-def test_only_another_config_restarts_it(path):
+def test_only_a_different_config_restarts_the_daemon(path):
     other = pykvd.Config(max_txn_ops=8)
     with pykvd.open(path, SMALL), pykvd.open(path, pykvd.Config(max_txn_ops="7")), pykvd.open(path):
         assert (starts(path), stored(path)) == (1, {"max_txn_ops": 7})
@@ -60,7 +60,7 @@ def test_the_directory_remembers_its_settings_and_a_copy_does_not_use_them(path,
         pykvd.open(shutil.copytree(path, path.with_name("copy")))
 
 
-def test_releases(path, monkeypatch):
+def test_open_raises_if_the_caller_needs_a_newer_release_than_is_installed(path, monkeypatch):
     with pykvd.open(path) as db:
         monkeypatch.setattr(attachment, "VERSION", f"{VERSION}1")
         pykvd.open(path).close()
@@ -104,7 +104,7 @@ def test_settings_that_cannot_be_stored_fail_the_start(path, monkeypatch):
         pykvd.open(path)
 
 
-def test_a_caller_that_arrives_after_a_failed_start_gets_a_new_one(path, monkeypatch):
+def test_a_caller_that_arrives_after_a_failed_start_gets_a_new_daemon(path, monkeypatch):
     """The daemon that has failed stays until the next caller has said hello."""
     (path.parent / "sitecustomize.py").write_text(SLOW_END)
     monkeypatch.syspath_prepend(path.parent)
@@ -113,7 +113,7 @@ def test_a_caller_that_arrives_after_a_failed_start_gets_a_new_one(path, monkeyp
     pykvd.open(path).close()
 
 
-def test_a_directory_that_another_server_has(path):
+def test_open_raises_while_another_server_holds_the_directory(path):
     with pykvd.serve(data_dir=path, port=None) as server:
         server.client().put("k", "v")
         with pytest.raises(pykvd.OpenError, match="lock") as caught:
@@ -146,7 +146,7 @@ def test_calls_say_why_a_restart_fails_and_work_once_it_can(path):
         ("python", "kill -9 $$", "died 3 times"),
     ],
 )
-def test_an_executable_that_cannot_run_it(path, monkeypatch, name, script, text):
+def test_open_raises_if_sys_executable_cannot_run_the_daemon(path, monkeypatch, name, script, text):
     program = path.with_name(name)
     if script:
         program.write_text(f"#!/bin/sh\n{script}\n")
@@ -170,13 +170,13 @@ def test_an_executable_that_cannot_run_it(path, monkeypatch, name, script, text)
         ({"user": "root"}, ValueError, "password"),
     ],
 )
-def test_wrong_arguments_change_nothing(path, arguments, error, text):
+def test_open_with_wrong_arguments_raises_and_creates_no_directory(path, arguments, error, text):
     with pytest.raises(error, match=text):
         pykvd.open(**{"path": path, **arguments})
     assert not path.exists()
 
 
-def test_another_user_does_not_start_it(path, monkeypatch):
+def test_open_refuses_a_directory_that_belongs_to_another_user(path, monkeypatch):
     pykvd.open(path).wait_stopped()
     owner = os.geteuid()
     monkeypatch.setattr(os, "geteuid", lambda: 0 if owner else 1)
@@ -194,7 +194,7 @@ def test_malformed_hellos_end_only_their_connection(path):
     assert starts(path) == 1
 
 
-def test_a_frozen_daemon_costs_the_timeout(path):
+def test_opening_a_frozen_daemon_raises_after_start_timeout(path):
     with (
         pykvd.open(path),
         frozen(daemon(path).pid),
@@ -204,7 +204,7 @@ def test_a_frozen_daemon_costs_the_timeout(path):
 
 
 @pytest.mark.parametrize(("mode", "retention"), [("periodic", "1s"), ("revision", "1")])
-def test_a_server_that_lives_for_moments_compacts(path, mode, retention):
+def test_a_daemon_with_only_short_runs_still_compacts(path, mode, retention):
     with pykvd.open(path) as db:
         first = [db.put("k", "v").revision for _ in range(3)][0]  # noqa: RUF015
     written = time.time()
@@ -218,7 +218,7 @@ def test_a_server_that_lives_for_moments_compacts(path, mode, retention):
 
 
 @pytest.mark.parametrize("used_since", [False, True])
-def test_leases_run_while_no_server_does(path, used_since):
+def test_lease_ttls_count_down_while_no_server_runs(path, used_since):
     with pykvd.open(path) as db:
         db.auth.add_user("root", "secret")
         db.put("short", "", ttl=600)
@@ -240,7 +240,7 @@ def test_leases_run_while_no_server_does(path, used_since):
         assert left == pytest.approx(7200 if used_since else 3600, abs=200)
 
 
-def test_the_log_is_bounded(path):
+def test_the_daemons_log_files_are_rotated_and_limited_in_number(path):
     (path / "daemon").mkdir(parents=True)
     for day in range(1, 4):
         (path / "daemon" / f"server-2020-01-0{day}T00-00-00.000.log").touch()

@@ -20,7 +20,7 @@ def overwrite(db, times):
         db.put("state", VALUE)
 
 
-def test_history_gives_way_to_any_rate_of_writes(path):
+def test_history_is_compacted_so_that_fast_overwrites_never_hit_the_quota(path):
     with pykvd.open(path, pykvd.Config(quota_backend_bytes=QUOTA), timeout=60) as db:
         with ThreadPoolExecutor(4) as pool:
             writers = [pool.submit(overwrite, db, 150) for _ in range(4)]

@@ -21,7 +21,7 @@ from tests.integration.daemon.sites import ask, site, wait_for, without_warnings
 pytestmark = pytest.mark.interop
 
 
-def test_the_shop(path):
+def test_the_shop_example_handles_orders_sessions_and_flags_across_a_restart(path):
     shutil.copy(EXAMPLES / "shop.py", path.parent)
     with site(path, BIN / "uvicorn", "--port=PORT", "shop:app") as web, pykvd.open(path) as db:
         wait_for(web)

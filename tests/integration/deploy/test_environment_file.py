@@ -49,7 +49,7 @@ def read_by_systemd(data):
 @example("export A\xa0=\xa0'/b'\n", "")
 @example("\xa0A=/b\n", "B=/c\xa0")
 @example("# a \\\nA=/b # c \\\n", "; \\\r\nB='x'\xa0")
-def test_accepted_lines_reach_the_member(shared, own):
+def test_systemd_reads_accepted_settings_with_the_same_values_as_pykvctl(shared, own):
     try:
         shared = settings.decode(shared.encode())
         typed = settings.typed(shared, "") | settings.typed(settings.decode(own.encode()), "")

@@ -57,7 +57,9 @@ def variables(text: str) -> dict[str, str]:
     return dict(line.split("=", 1) for line in lines)
 
 
-def test_samples_say_nothing_unknown(tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
+def test_sample_configurations_contain_only_known_settings(
+    tmp_path: Path, capfd: pytest.CaptureFixture[str]
+) -> None:
     """Also with all that is commented."""
     sample, settings = DEPLOY / "pykvd.yaml", DEPLOY / "systemd" / "pykvd.conf"
     everything = tmp_path / "pykvd.yaml"
@@ -100,7 +102,7 @@ class Unit(configparser.RawConfigParser):
     optionxform = staticmethod(str)  # type: ignore[assignment]
 
 
-def test_the_service_starts_and_says_so(tmp_path: Path) -> None:
+def test_the_systemd_service_command_starts_and_notifies_readiness(tmp_path: Path) -> None:
     unit = Unit()
     unit.read(DEPLOY / "systemd" / "pykvd.service")
     service = unit["Service"]
@@ -128,7 +130,7 @@ def test_the_service_starts_and_says_so(tmp_path: Path) -> None:
             assert process.wait(30) == 0
 
 
-def test_init_writes_the_unit_of_this_folder() -> None:
+def test_the_unit_that_init_writes_equals_the_unit_in_the_deploy_folder() -> None:
     packaged = DEPLOY.parent / "pykvctl/provisioning/files/pykvd.service"
     assert (DEPLOY / "systemd/pykvd.service").read_text() == packaged.read_text()
 

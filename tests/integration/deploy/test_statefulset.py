@@ -55,7 +55,7 @@ def wait_all_vote(pods: StatefulSet) -> None:
     pods.wait_ready()
 
 
-def test_scaled_up_and_down(network: Lan) -> None:
+def test_a_statefulset_scales_up_and_down_without_losing_data(network: Lan) -> None:
     pods = pykvd(network, bootstrap_expect=1, remove_dead_after="3s")
     for number, replicas in enumerate((1, 3, 5, 3, 5)):
         pods.scale(replicas)
@@ -83,7 +83,7 @@ def leave(pods: StatefulSet, ordinal: int) -> None:
     pods.pods[ordinal].wait_log("stays out")
 
 
-def test_scaled_down_by_the_manual_it_bears_a_restart(network: Lan) -> None:
+def test_a_statefulset_scaled_down_as_documented_survives_a_restart(network: Lan) -> None:
     pods = pykvd(network)
     pods.scale(5)
     wait_all_vote(pods)
@@ -101,7 +101,7 @@ def test_scaled_down_by_the_manual_it_bears_a_restart(network: Lan) -> None:
     assert read(pods, 4) == "with two of three"
 
 
-def test_two_of_three_disks_are_lost(network: Lan) -> None:
+def test_a_statefulset_recovers_from_two_lost_disks_by_forcing_a_new_cluster(network: Lan) -> None:
     pods = pykvd(network)
     pods.scale(3)
     wait_all_vote(pods)
@@ -131,7 +131,7 @@ def end_writer(machine: Machine) -> dict[str, float]:
     return result
 
 
-def test_rolling_restart(network: Lan) -> None:
+def test_writes_continue_during_a_rolling_restart_of_a_statefulset(network: Lan) -> None:
     """Writes go on while every pod is replaced by one with another address."""
     pods = pykvd(network)
     pods.scale(3)
@@ -145,7 +145,7 @@ def test_rolling_restart(network: Lan) -> None:
 
 
 @pytest.mark.parametrize("keep_volume", [True, False])
-def test_a_pod_is_moved(network: Lan, keep_volume: bool) -> None:
+def test_a_moved_pod_rejoins_with_or_without_its_volume(network: Lan, keep_volume: bool) -> None:
     pods = pykvd(network)
     pods.scale(3)
     wait_all_vote(pods)
@@ -156,7 +156,7 @@ def test_a_pod_is_moved(network: Lan, keep_volume: bool) -> None:
         assert read(pods, ordinal) == f"before {ordinal}"
 
 
-def test_all_pods_are_killed_at_once(network: Lan) -> None:
+def test_a_statefulset_keeps_its_data_when_all_pods_are_killed_at_once(network: Lan) -> None:
     pods = pykvd(network)
     pods.scale(3)
     wait_all_vote(pods)
@@ -170,7 +170,7 @@ def test_all_pods_are_killed_at_once(network: Lan) -> None:
     assert read(pods, 2) == "kept"
 
 
-def test_names_that_resolve_late(network: Lan) -> None:
+def test_pods_form_a_cluster_when_their_dns_names_resolve_late(network: Lan) -> None:
     pods = pykvd(network)
     pods.scale(3, resolvable=False)
     for machine in pods.pods.values():
@@ -182,7 +182,9 @@ def test_names_that_resolve_late(network: Lan) -> None:
 @pytest.mark.parametrize(
     "join", ["_peer._tcp.pykvd-peers.default.svc.cluster.local", "pykvd-peers.default.svc"]
 )
-def test_tls_and_other_ways_to_join(network: Lan, join: str) -> None:
+def test_pods_join_over_tls_by_srv_records_a_shared_name_or_client_urls(
+    network: Lan, join: str
+) -> None:
     """By SRV records or a name with several addresses; the fourth joins by client URLs."""
     authority = CertificateAuthority(network.home)
     names = ["localhost", "pykvd", "*.pykvd-peers.default.svc", "pykvd-peers.default.svc"]
@@ -205,7 +207,7 @@ def test_tls_and_other_ways_to_join(network: Lan, join: str) -> None:
         assert len(client.cluster.members()) == 4
 
 
-def test_the_classic_manifest(network: Lan) -> None:
+def test_a_classic_etcd_statefulset_manifest_forms_a_cluster(network: Lan) -> None:
     """Every member lists the full names and advertises the short ones."""
     file = Path(__file__).with_name("classic.yaml")
     pods = StatefulSet(network, [*yaml.safe_load_all(file.read_text())])

@@ -37,7 +37,7 @@ def enter(server: NameServer, members: Iterable[Member], service: str = "_etcd-s
     server.records[f"{service}._tcp.{DOMAIN}."] = records
 
 
-def test_three_members(names: NameServer) -> None:
+def test_three_members_form_a_cluster_from_dns_srv_records(names: NameServer) -> None:
     flags = (FLAG, "--discovery-srv-name=blue", "--strict-reconfig-check=false")
     with seekers(*flags, kind=asking(names.port)) as cluster:
         enter(names, cluster, "_etcd-server-blue")
@@ -73,7 +73,7 @@ def test_three_members(names: NameServer) -> None:
         assert n3.call(RANGE, rpc_pb2.RangeRequest(key=b"k")).kvs[0].value == b"v"
 
 
-def test_without_records(names: NameServer) -> None:
+def test_a_member_without_srv_records_exits_with_the_lookup_errors(names: NameServer) -> None:
     with seekers(FLAG, names=["n1"], kind=asking(names.port)) as cluster:
         enter(names, [])
         names.records.clear()
@@ -111,7 +111,7 @@ def test_joining_waits_for_records_and_says_so(names: NameServer) -> None:
 @pytest.mark.parametrize(
     ("host", "accepted"), [(DOMAIN, True), ("localhost", False)], ids=["domain", "host"]
 )
-def test_certificates_name_the_domain(
+def test_srv_discovery_requires_peer_certificates_that_name_the_domain(
     names: NameServer, tmp_path: Path, host: str, *, accepted: bool
 ) -> None:
     """Without a CA file of their own: anybody can have the name of the host in a record."""

@@ -57,7 +57,7 @@ def registered(endpoint: str) -> dict[str, str]:
     "kind",
     [pytest.param(PYKVD, id="pykvd"), pytest.param(ETCD, id="etcd", marks=pytest.mark.etcd)],
 )
-def test_three_members(kind: Kind) -> None:
+def test_three_members_form_a_cluster_through_a_discovery_service(kind: Kind) -> None:
     if not kind.installed():
         pytest.skip(f"{kind.name} is not installed (Debian: etcd-server)")
     with running(kind) as service:
@@ -98,7 +98,7 @@ def test_three_members(kind: Kind) -> None:
             assert "discovery token is ignored since cluster already init" in n3.messages()
 
 
-def test_a_service_that_comes_and_goes() -> None:
+def test_discovery_completes_although_its_service_restarts_and_compacts() -> None:
     with running(PYKVD) as service:
         put(service.endpoint, SIZE, "2")
         service.stop()
@@ -175,7 +175,7 @@ async def client(service: Server) -> AsyncIterator[AsyncClient]:
         (f"{ROOT}/members/{{own}}", "n2=http://127.0.0.1:1", "discovery: found duplicate id"),
     ],
 )
-async def test_what_cannot_be_joined(
+async def test_discovery_of_an_unjoinable_cluster_fails_and_leaves_nothing_behind(
     client: AsyncClient, service: Server, key: str, value: str | None, text: str
 ) -> None:
     """It says so, ends, and has left nothing."""
@@ -206,7 +206,7 @@ async def _own_id(service: Server, client: AsyncClient) -> str:
     return key.decode().rpartition("/")[2]
 
 
-async def test_whoever_goes_while_others_wait_does_not_count(
+async def test_a_member_that_deregisters_during_discovery_is_not_counted(
     client: AsyncClient, service: Server, caplog: pytest.LogCaptureFixture
 ) -> None:
     caplog.set_level(logging.INFO)
@@ -229,7 +229,9 @@ async def test_whoever_goes_while_others_wait_does_not_count(
     assert "invalid peer info returned from discovery service" in caplog.text
 
 
-async def test_a_member_that_was_interrupted_goes_on(client: AsyncClient, service: Server) -> None:
+async def test_an_already_registered_member_resumes_discovery(
+    client: AsyncClient, service: Server
+) -> None:
     own = await _own_id(service, client)
     await client.put(f"{ROOT}/members/{own}", "n1=http://127.0.0.1:1")
     await client.put(f"{ROOT}/members/b", "n2=http://127.0.0.1:5")
@@ -250,7 +252,9 @@ async def test_a_taken_port_is_noticed_before_anything_is_registered(
     assert (await client.range("", "")).revision == before.revision
 
 
-async def test_an_existing_cluster_is_not_discovered(service: Server, tmp_path: Path) -> None:
+async def test_discovery_with_cluster_state_existing_is_refused(
+    service: Server, tmp_path: Path
+) -> None:
     config = seeking(service, data_dir=str(tmp_path), initial_cluster_state="existing")
     with pytest.raises(BootstrapError) as caught:
         await Server(config, port=None).start()
@@ -259,7 +263,9 @@ async def test_an_existing_cluster_is_not_discovered(service: Server, tmp_path: 
     )
 
 
-async def test_a_service_with_tls_and_users(tmp_path: Path) -> None:
+async def test_discovery_works_with_tls_and_a_login_and_fails_with_wrong_credentials(
+    tmp_path: Path,
+) -> None:
     authority = CertificateAuthority(tmp_path)
     pair, own = authority.issue("server"), authority.issue("member")
     with socket.create_server(("127.0.0.1", 0)) as probe:
@@ -294,7 +300,7 @@ async def test_a_service_with_tls_and_users(tmp_path: Path) -> None:
                 await join(seeking(service, **given))  # half a login is none
 
 
-async def test_an_endpoint_that_accepts_and_is_silent(
+async def test_discovery_skips_a_silent_endpoint_after_the_dial_timeout(
     client: AsyncClient, service: Server, caplog: pytest.LogCaptureFixture
 ) -> None:
     """It costs the time to dial, not the whole time of a request."""
@@ -306,7 +312,9 @@ async def test_an_endpoint_that_accepts_and_is_silent(
     assert RETRYING not in caplog.text
 
 
-async def test_files_that_cannot_be_used(service: Server, tmp_path: Path) -> None:
+async def test_discovery_with_a_missing_ca_file_fails_and_names_the_file(
+    service: Server, tmp_path: Path
+) -> None:
     config = seeking(service, discovery_cacert=str(tmp_path / "nothing.pem"))
     with pytest.raises(DiscoveryError, match=r"nothing\.pem"):
         await join(config)

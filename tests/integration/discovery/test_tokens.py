@@ -70,14 +70,18 @@ async def test_members_wait_for_each_other(service: Server) -> None:
     ("size", "text"),
     [("many", "discovery: size key is bad"), ("0", "discovery: size key is bad")],
 )
-async def test_a_bad_size(service: Server, size: str, text: str) -> None:
+async def test_a_discovery_token_with_an_invalid_size_fails_the_join(
+    service: Server, size: str, text: str
+) -> None:
     url = token(service, f"size-{size}", size)
     with pytest.raises(DiscoveryError) as caught:
         await join(member(url, 1))
     assert str(caught.value) == f"failed to join discovery cluster ({text})"
 
 
-async def test_a_missing_token_and_a_place_that_is_no_service(service: Server) -> None:
+async def test_discovery_fails_for_an_unknown_token_or_a_url_that_is_no_service(
+    service: Server,
+) -> None:
     token(service, "other", "1")  # etcd names the first directory that is missing
     with pytest.raises(DiscoveryError, match=r"\(100: Key not found \(/discovery/none\) \[\d+\]\)"):
         await join(member(f"{service.url}{KEYS}/none", 1))
@@ -85,14 +89,16 @@ async def test_a_missing_token_and_a_place_that_is_no_service(service: Server) -
         await join(member(f"{service.url}/version", 1))
 
 
-async def test_a_name_at_two_addresses(service: Server) -> None:
+async def test_discovery_fails_if_a_member_name_is_registered_at_two_addresses(
+    service: Server,
+) -> None:
     url = token(service, "names", "2")
     ask(service, "PUT", f"{KEYS}/names/1", "value=n1=http://127.0.0.1:9")
     with pytest.raises(DiscoveryError, match="found duplicate name"):
         await join(member(url, 1))
 
 
-async def test_through_a_proxy(service: Server) -> None:
+async def test_discovery_works_through_an_http_proxy(service: Server) -> None:
     """An HTTP proxy is sent whole URLs."""
     url = token(service, "proxied", "1").replace("127.0.0.1", "discovery.invalid")
     asked = []
@@ -119,7 +125,7 @@ def get(service: Server, path: str, method: str = "GET") -> tuple[int, str]:
         connection.close()
 
 
-def test_what_the_service_takes() -> None:
+def test_the_discovery_service_refuses_invalid_sizes_and_v3_calls() -> None:
     with running(SERVICE, ["--enable-v2"]) as service:
         for size in ("0", "x", "1001", "-1"):
             assert get(service, f"/new?size={size}")[0] == 400
@@ -146,7 +152,7 @@ def test_what_the_service_takes() -> None:
 
 
 @pytest.mark.long
-def test_a_member_too_many() -> None:
+def test_a_member_beyond_the_discovery_size_becomes_a_proxy_or_exits() -> None:
     with running(SERVICE) as service:
         url = get(service, "/new?size=1")[1]
         with seekers(f"--discovery={url}", names=["n1"]) as cluster:

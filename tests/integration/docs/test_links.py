@@ -28,7 +28,7 @@ def exists(target: Path, anchor: str) -> bool:
     return target.exists() and (not anchor or anchor in anchors(target))
 
 
-def test_links_of_pages() -> None:
+def test_all_links_in_the_manual_lead_to_existing_files_and_anchors() -> None:
     broken = [
         (page.name, path, anchor)
         for page in {*PAGES, *ROOT.glob("*.md")}
@@ -52,7 +52,7 @@ def test_the_first_page_lists_all_pages() -> None:
     assert {*docs.glob("*.md"), *docs.glob("reference/*.md")} - listed == {docs / "index.md"}
 
 
-def test_pages_that_the_source_names() -> None:
+def test_manual_pages_and_anchors_named_in_the_source_exist() -> None:
     named = {
         found
         for file in SOURCES

@@ -35,7 +35,7 @@ def install(hosts: Hosts, name: str, script: str = one_host.INSTALL) -> one_host
     return run
 
 
-def test_a_single_server_from_install_to_restore(hosts: Hosts) -> None:
+def test_the_single_server_guide_works_from_install_to_restore(hosts: Hosts) -> None:
     first = install(hosts, NAMES[0])
     one_host.back_up_and_restore(first)
     one_host.uninstall(first)
@@ -121,7 +121,7 @@ def test_the_directory_of_an_application_gets_a_new_root_password(hosts: Hosts) 
 
 
 @pytest.mark.long
-def test_a_cluster_of_init_from_a_third_site_to_its_removal(hosts: Hosts) -> None:
+def test_the_operator_commands_for_an_init_cluster_work_as_documented(hosts: Hosts) -> None:
     for name in NAMES:
         hosts.add(name)
     hosts.run(START)

@@ -40,7 +40,7 @@ def test_a_member_is_added_and_removed(tmp_path: Path) -> None:
         assert [each.name for each in db.cluster.members()] == ["default"]
 
 
-def test_the_new_member_is_none_of_make_cluster() -> None:
+def test_the_readmes_new_member_uses_no_port_of_make_cluster() -> None:
     (port,) = set(re.findall(r"pykvctl member .*:(\d+)", (ROOT / "README.md").read_text()))
     assert int(port) not in PORTS
 

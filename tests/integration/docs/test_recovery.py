@@ -44,7 +44,7 @@ def test_a_lost_member_is_replaced(cluster: Hosts) -> None:
     wait_for(cluster, f"ETCDCTL_ENDPOINTS=https://{NAMES[2]}:2379 {GREETING}", "hello")
 
 
-def test_a_survivor_continues(cluster: Hosts) -> None:
+def test_the_recovery_guide_rebuilds_a_cluster_from_one_survivor(cluster: Hosts) -> None:
     wait_for(cluster, f"ETCDCTL_ENDPOINTS=https://{NAMES[0]}:2379 {GREETING}", "hello")
     for name in NAMES[1:]:
         cluster.run(LOSE, name)
@@ -55,7 +55,7 @@ def test_a_survivor_continues(cluster: Hosts) -> None:
     wait_for(cluster, GREETING, "hello")
 
 
-def test_the_cluster_is_restored(cluster: Hosts) -> None:
+def test_the_recovery_guide_restores_a_cluster_with_its_keys_and_auth(cluster: Hosts) -> None:
     with client(cluster, NAMES[0], folder(cluster, "users/shop")) as shop:
         revision = shop.get("/shop/greeting").mod_revision
     wait_until(lambda: is_archived(cluster, revision), "the archive", PATIENCE, pause=1)

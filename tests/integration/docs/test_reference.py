@@ -27,7 +27,7 @@ def has_member(owner: str, name: str) -> bool:
     return is_own or any(has_member(base, name) for base in bases)
 
 
-def test_the_pages_are_current() -> None:
+def test_the_generated_reference_pages_are_up_to_date() -> None:
     stale = [path.name for path, text in pages(find_entries()).items() if path.read_text() != text]
     assert stale == [], "run `make generate`"
 

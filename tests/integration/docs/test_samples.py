@@ -48,7 +48,9 @@ def server() -> Iterator[pykvd.BackgroundServer]:
 
 
 @pytest.mark.parametrize("page", pages_with(program), ids=name)
-def test_programs_run(page: Path, tmp_path: Path, server: pykvd.BackgroundServer) -> None:
+def test_the_manuals_sample_programs_run_and_print_what_is_shown(
+    page: Path, tmp_path: Path, server: pykvd.BackgroundServer
+) -> None:
     script = tmp_path / module(page)
     script.write_text(DEFAULT_ENDPOINT.sub(server.endpoint, program(page)))
     done = run([sys.executable, "-W", "error", str(script)], tmp_path)
@@ -94,7 +96,9 @@ def how_do_i() -> list[object]:
 
 
 @pytest.mark.parametrize(("lines", "result"), how_do_i())
-def test_how_do_i(lines: list[str], result: str, server: pykvd.BackgroundServer) -> None:
+def test_each_how_do_i_snippet_is_short_and_gives_the_result_shown(
+    lines: list[str], result: str, server: pykvd.BackgroundServer
+) -> None:
     assert len(lines) <= 3
     with pykvd.Client(server.endpoint) as db:
         names = {"db": db}
@@ -123,7 +127,7 @@ def test_commands_that_repeat_the_tests_exist() -> None:
 
 
 @pytest.mark.parametrize("page", pages_with(has_tests), ids=name)
-def test_files_pass(page: Path, tmp_path: Path) -> None:
+def test_the_manuals_sample_test_files_pass_under_pytest(page: Path, tmp_path: Path) -> None:
     for title, text in files(page).items():
         (tmp_path / title).write_text(text)
     tests = sorted(tmp_path.glob("test_*.py"))
@@ -171,7 +175,7 @@ def test_commands_print_what_is_shown(
         assert re.fullmatch(expected, without_addresses(done.stdout)), done
 
 
-def test_samples_are_found() -> None:
+def test_the_sample_collector_finds_every_python_block_of_the_manual() -> None:
     """A fence that the collector does not understand would be a sample that is never run."""
     for page in PAGES:
         fences = re.findall(r"^ *```python", page.read_text(), re.MULTILINE)
@@ -179,7 +183,7 @@ def test_samples_are_found() -> None:
     assert sum(map(bool, map(program, PAGES))) >= 5
 
 
-def test_types_of_samples(tmp_path: Path) -> None:
+def test_the_manuals_samples_pass_mypy_strict(tmp_path: Path) -> None:
     """`mypy --strict` passes on what readers copy."""
     for page in PAGES:
         if program(page):

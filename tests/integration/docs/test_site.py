@@ -87,7 +87,9 @@ def search(site: Path) -> Iterator[Callable[[str], list[str]]]:
         ("remote clients", "single-server"),
     ],
 )
-def test_guides_come_first(search: Callable[[str], list[str]], query: str, guide: str) -> None:
+def test_site_search_ranks_guides_above_reference_pages(
+    search: Callable[[str], list[str]], query: str, guide: str
+) -> None:
     found = search(query)
     assert guide in found[:3]
     above = found[: found.index(guide)]
@@ -95,5 +97,7 @@ def test_guides_come_first(search: Callable[[str], list[str]], query: str, guide
 
 
 @pytest.mark.interop
-def test_names_still_lead_to_the_reference(search: Callable[[str], list[str]]) -> None:
+def test_site_search_for_a_class_name_finds_its_reference_page(
+    search: Callable[[str], list[str]],
+) -> None:
     assert "reference/errors" in search("QueueEmpty")[:2]

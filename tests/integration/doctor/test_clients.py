@@ -37,7 +37,7 @@ def greedy(server, token):
             each.result()
 
 
-def test_load_of_a_greedy_client_is_named_to_root_alone():
+def test_doctor_names_an_overloading_client_only_to_root():
     with running(PYKVD, ["--bcrypt-cost=4"]) as server:
         with Client(server.endpoint) as client:
             for start in range(0, 5000, 100):
@@ -60,7 +60,7 @@ def test_load_of_a_greedy_client_is_named_to_root_alone():
         doctor.is_content("load")
 
 
-def test_requests_that_fail():
+def test_doctor_reports_failing_requests_until_their_cause_is_fixed():
     with running(PYKVD) as server, Client(server.endpoint) as client:
         doctor = Doctor(server, meanwhile=lambda: [client.attempt(PUT, put) for _ in range(30)])
         put = rpc.PutRequest(key=b"/a/key", value=b"value")

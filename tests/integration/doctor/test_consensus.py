@@ -11,7 +11,7 @@ from tests.integration.doctor.visits import Doctor, page, texts
 
 
 @pytest.mark.long
-def test_leader_and_members_that_are_down():
+def test_doctor_reports_a_down_member_and_a_missing_leader_until_they_return():
     with clustered() as cluster:
         cluster.start()
         doctor = Doctor(*cluster)
@@ -45,7 +45,7 @@ def firewall(verdict):
 
 
 @pytest.mark.long
-def test_clusters_that_began_alone(forming):  # noqa: F811
+def test_doctor_reports_members_that_formed_separate_clusters_until_they_rejoin(forming):  # noqa: F811
     one, two, three = forming
     join = one.join
     for member in forming:
@@ -70,7 +70,7 @@ def test_clusters_that_began_alone(forming):  # noqa: F811
     doctor.is_content("clusters")
 
 
-def test_clusters_with_equal_ids_differ_in_their_identity():
+def test_doctor_tells_apart_two_clusters_with_the_same_cluster_id():
     with clustered(["n1"]) as first, clustered(["n1"]) as second:
         one, two = first["n1"], second["n1"]
         # IDs follow from the advertised peer URLs.
@@ -85,7 +85,7 @@ def test_clusters_with_equal_ids_differ_in_their_identity():
 
 @pytest.mark.long
 @pytest.mark.parametrize("count", [2, 4])
-def test_voters_of_an_even_number(count):
+def test_doctor_reports_an_even_number_of_voters_and_its_advice_fixes_it(count):
     with clustered([f"n{number + 1}" for number in range(count)]) as cluster:
         cluster.start()
         finding = Doctor(*cluster).finds("voters", f"^{count} voters")
@@ -95,7 +95,7 @@ def test_voters_of_an_even_number(count):
 
 
 @pytest.mark.long
-def test_elections_in_a_row_count_while_they_are_recent():
+def test_doctor_reports_repeated_elections_only_while_they_are_recent():
     with clustered() as cluster:
         cluster.start()
         for _ in range(6):
@@ -111,7 +111,7 @@ def test_elections_in_a_row_count_while_they_are_recent():
 
 
 @pytest.mark.long
-def test_lag_behind_a_hung_disk():
+def test_doctor_reports_a_lagging_member_and_its_hung_disk_until_it_recovers():
     with clustered() as cluster:
         sick = cluster["n3"]
         make_fallible(sick)

@@ -30,7 +30,7 @@ def has_room(server):
         return all(client.put(f"more/{number}", VALUE) for number in range(10))
 
 
-def test_alarms_when_live_keys_fill_the_quota():
+def test_doctors_advice_clears_a_nospace_alarm_caused_by_live_keys():
     with running(PYKVD, [SMALL]) as server:
         fill(server, "junk/{}".format)
         doctor = Doctor(server)
@@ -44,7 +44,7 @@ def test_alarms_when_live_keys_fill_the_quota():
         assert has_room(server)
 
 
-def test_the_refused_write_fits_after_the_advice():
+def test_a_write_refused_for_space_fits_after_following_doctors_advice():
     flags, value = [f"--quota-backend-bytes={16 << 20}"], bytes(1 << 20)
     with running(PYKVD, flags) as server, pykvd.Client(server.endpoint, timeout=60) as client:
         fill(server, lambda _: "key", value)
@@ -54,7 +54,7 @@ def test_the_refused_write_fits_after_the_advice():
 
 
 @pytest.mark.etcd
-def test_alarms_of_etcd_end_by_the_advice():
+def test_doctors_advice_clears_a_nospace_alarm_of_etcd():
     # Large enough that history still fills most of it after a defragmentation.
     with running(ETCD, [f"--quota-backend-bytes={32 << 20}"]) as server:
         fill(server, lambda _: "key")
@@ -70,7 +70,7 @@ def test_alarms_of_etcd_end_by_the_advice():
 
 @pytest.mark.long
 @pytest.mark.parametrize("is_compacted", [False, True])
-def test_quota_that_history_or_free_pages_fill(is_compacted):
+def test_doctors_advice_frees_a_quota_filled_by_history_or_free_pages(is_compacted):
     with running(PYKVD, [SMALL, "--auto-disarm=false"]) as server:
         fill(server, lambda _: "key")
         doctor = Doctor(server)
@@ -87,7 +87,7 @@ def test_quota_that_history_or_free_pages_fill(is_compacted):
 
 
 @pytest.mark.long
-def test_prefixes_that_are_full_or_refuse_requests():
+def test_doctor_reports_prefixes_that_are_at_their_quota_or_refuse_writes():
     with running(PYKVD) as server, pykvd.Client(server.endpoint, timeout=60) as client:
         doctor = Doctor(server)
         doctor.run("quota set /a/ --keys=2 --bytes=1000")
@@ -107,7 +107,7 @@ def test_prefixes_that_are_full_or_refuse_requests():
 
 
 @pytest.mark.long
-async def test_compaction_that_never_ran():
+async def test_doctor_reports_that_compaction_never_ran_and_its_advice_fixes_it():
     with running(PYKVD) as server:
         async with pykvd.AsyncClient(server.endpoint, timeout=60) as client:
             for _ in range(200):
@@ -119,7 +119,7 @@ async def test_compaction_that_never_ran():
 
 
 @pytest.mark.long
-def test_integrity_of_a_member_whose_disk_changed_a_value():
+def test_doctor_reports_a_corrupt_member_and_its_advice_replaces_it():
     with clustered() as cluster:
         cluster.start()
         write(cluster)
@@ -145,7 +145,7 @@ def test_integrity_of_a_member_whose_disk_changed_a_value():
 @pytest.mark.parametrize(
     "text", ["does not see the leader's backups", "no backups while n2 or n3 leads"]
 )
-def test_backups_that_are_not_shared(text):
+def test_doctor_reports_members_that_do_not_share_a_backup_location(text):
     with clustered() as cluster:
         usual = (*cluster.flags, "--backup-lag=300ms")
         for member in cluster if "see" in text else [cluster["n1"]]:
@@ -161,7 +161,7 @@ def test_backups_that_are_not_shared(text):
         assert "the newest restorable backup is" in str(doctor.last)
 
 
-def test_backups_that_the_key_cannot_read(tmp_path):
+def test_doctor_reports_backups_that_the_current_key_cannot_decrypt(tmp_path):
     key, old, new = tmp_path / "key", "aa" * 32, "bb" * 32
     with clustered(["n1"]) as cluster:
         (member,) = cluster

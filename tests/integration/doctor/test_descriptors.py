@@ -16,7 +16,7 @@ BUDGET = 144
 
 
 @pytest.mark.parametrize("workers", [0, 1])
-def test_descriptors_that_run_out(workers):
+def test_doctor_warns_when_file_descriptors_are_running_out(workers):
     limited = ("sh", "-c", f'ulimit -n {LIMIT} && exec "$@"', "sh", *PYKVD.command)
     with running(replace(PYKVD, command=limited), [f"--workers={workers}"]) as server:
         doctor = Doctor(server)
@@ -29,7 +29,7 @@ def test_descriptors_that_run_out(workers):
         doctor.is_content("descriptors")
 
 
-def test_descriptors_that_have_run_out():
+def test_doctor_suggests_exhausted_descriptors_when_no_member_responds():
     limited = ("sh", "-c", f'ulimit -n {LIMIT} && exec "$@"', "sh", *PYKVD.command)
     with running(replace(PYKVD, command=limited)) as server, ExitStack() as clients:
         with suppress(Unavailable):

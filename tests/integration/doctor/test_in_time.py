@@ -43,7 +43,7 @@ def metric(member, name):
         return Samples(answer.read().decode()).value(name)
 
 
-def test_space_that_other_files_take(member):
+def test_doctor_reports_a_disk_filled_by_other_files_until_they_are_removed(member):
     member.data.mkdir(parents=True, exist_ok=True)
     other = start_with_tmpfs(member, member.data) / "other"
     doctor = Doctor(member)
@@ -56,7 +56,7 @@ def test_space_that_other_files_take(member):
     doctor.is_content("space")
 
 
-def test_memory_near_the_limit_of_its_group(member):
+def test_doctor_reports_memory_use_near_the_cgroup_limit(member):
     # Only root can make a real group. These are the files of cgroups 2 and 1.
     groups = start_with_tmpfs(member, "/sys/fs/cgroup")
     (groups / "memory").mkdir()
@@ -85,7 +85,9 @@ def start_with_tls(member, authority, *flags):
 
 
 @pytest.mark.parametrize("workers", [0, pytest.param(2, marks=pytest.mark.long)])
-def test_certificates_of_clients_until_the_last_old_one_is_gone(member, tmp_path, workers):
+def test_doctor_warns_of_an_expiring_client_certificate_until_it_is_out_of_use(
+    member, tmp_path, workers
+):
     authority = CertificateAuthority(tmp_path, ends=YEAR)
     doctor = start_with_tls(member, authority, f"--workers={workers}")
 
@@ -101,7 +103,7 @@ def test_certificates_of_clients_until_the_last_old_one_is_gone(member, tmp_path
     doctor.is_content("certificates")
 
 
-def test_setup_that_ended_before_auth(member, tmp_path, monkeypatch):
+def test_doctor_reports_a_setup_that_ended_before_auth_was_enabled(member, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)  # the advice writes root.password
     authority = CertificateAuthority(tmp_path, ends=YEAR)
     doctor = start_with_tls(member, authority, f"--peer-cert-allowed-cn={MEMBER}")
@@ -113,7 +115,7 @@ def test_setup_that_ended_before_auth(member, tmp_path, monkeypatch):
     doctor.is_content("setup")
 
 
-def test_drift_of_a_setting_and_handovers_that_are_no_elections():
+def test_doctor_reports_setting_drift_and_metrics_count_leader_handovers():
     with clustered() as cluster:
         odd = cluster["n3"]
         odd.flags += ("--quota-backend-bytes=1GB",)

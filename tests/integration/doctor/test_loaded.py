@@ -71,7 +71,7 @@ def comparisons(member):
     return [value for _, value in scrape(member.url).each("pykvd_peer_key_differs")]
 
 
-def test_a_renewal_without_the_key_keeps_the_warning_and_adds_one(member, root):
+def test_a_certificate_renewed_without_its_key_keeps_doctors_warning_and_adds_another(member, root):
     pair = root.issue("old", ends=3 * DAY)
     renewed = root.issue("new", ends=YEAR)
     doctor = serve_tls(member, pair, root)
@@ -174,7 +174,7 @@ def test_a_member_that_fails_the_doctors_handshake_gets_no_ok_for_certificates(r
         assert "the first certificate" not in texts(doctor.last)
 
 
-def test_revocation_lists_that_differ_or_cannot_be_loaded(root):
+def test_doctor_reports_revocation_lists_that_differ_or_cannot_be_loaded(root):
     pair = root.issue("peer", ends=YEAR)
     with clustered() as cluster:
         for each in cluster:

@@ -17,7 +17,7 @@ from tests.integration.http.serving import get
 pytestmark = pytest.mark.long
 
 
-def test_disks_with_syncs_of_200_ms():
+def test_doctor_reports_a_disk_with_slow_syncs_until_it_is_fast_again():
     with clustered(["n1"]) as cluster:
         (member,) = cluster
         make_fallible(member)
@@ -72,7 +72,7 @@ def test_cpu_that_a_member_lacks_is_not_blamed_on_the_network():
     ("fault", "value", "text"),
     [("delay", 0.45, "slow link from n1 to n3"), ("cut", True, "n1 cannot reach n3")],
 )
-def test_links(fault, value, text):
+def test_doctor_reports_a_faulty_peer_link_until_it_recovers(fault, value, text):
     with clustered(flags=()) as cluster, closing(Link(cluster["n3"].peer_port)) as link:
         far = cluster["n3"]
         far.flags += (f"--initial-advertise-peer-urls={link.url}", "--leader-priority=0")
@@ -93,7 +93,7 @@ def test_links(fault, value, text):
         (["n1", "n2", "n3"], "the clock of n1 is (1d|23h59m) behind the others'"),
     ],
 )
-def test_clocks_a_day_behind(names, text):
+def test_doctor_reports_a_clock_that_is_a_day_behind(names, text):
     with clustered(names) as cluster:
         make_fallible(cluster["n1"])
         (cluster["n1"].home / "yesterday").touch()

@@ -8,7 +8,7 @@ from tests.integration.doctor.visits import log_in, page
 
 
 @pytest.mark.quick
-def test_the_verdict_rests_on_what_the_caller_may_see(monkeypatch):
+def test_the_doctor_page_uses_only_facts_that_the_caller_may_see(monkeypatch):
     judged, judge = [], doctor.judge
     monkeypatch.setattr(doctor, "is_busy", lambda _: True)  # so that it samples the clients
     monkeypatch.setattr(doctor, "judge", lambda facts: judged.append(facts) or judge(facts))

@@ -13,7 +13,7 @@ from tests.integration.doctor.visits import Doctor, page, texts
 YEAR = timedelta(days=365)
 
 
-def test_durability_without_syncs():
+def test_doctor_reports_unsafe_no_fsync_until_a_restart_without_it():
     with running(PYKVD, ["--unsafe-no-fsync"]) as server:
         doctor = Doctor(server)
         finding = doctor.finds("durability", "no syncs on default")
@@ -24,7 +24,7 @@ def test_durability_without_syncs():
         doctor.is_content("durability")
 
 
-def test_level_of_a_new_store_that_is_held():
+def test_doctor_reports_a_new_store_held_at_a_low_feature_level():
     with running(PYKVD, ["--hold-level"]) as server:
         doctor = Doctor(server)
         assert "remove `--hold-level`" in doctor.finds("level", "held at 1 by default")["advice"]
@@ -36,7 +36,7 @@ def test_level_of_a_new_store_that_is_held():
 
 
 @pytest.mark.long
-def test_certificates_that_expire(tmp_path):
+def test_doctor_reports_an_expiring_certificate_until_it_is_replaced(tmp_path):
     authority = CertificateAuthority(tmp_path)
     pair = authority.issue("old")
     with running(PYKVD, [f"--peer-cert-file={pair.cert}", f"--peer-key-file={pair.key}"]) as server:
@@ -47,7 +47,7 @@ def test_certificates_that_expire(tmp_path):
 
 
 @pytest.mark.long
-def test_releases_that_differ(tmp_path):
+def test_doctor_reports_mixed_releases_until_the_upgrade_is_finished(tmp_path):
     with clustered() as cluster:
         old = cluster["n3"]
         old.kind = released("0.3.0", tmp_path)
@@ -64,7 +64,7 @@ def test_releases_that_differ(tmp_path):
 
 
 @pytest.mark.long
-def test_exposure_without_auth_and_tls(tmp_path):
+def test_doctor_reports_a_public_port_until_auth_and_tls_are_on(tmp_path):
     authority = CertificateAuthority(tmp_path)
     pair = authority.issue("server", ends=YEAR)
     with clustered(["n1"]) as cluster:

@@ -32,13 +32,13 @@ def stalled(home, *flags):
 
 
 @pytest.mark.parametrize("flag", ["--workers=1", "--log-outputs={}/pipe"])
-def test_it_starts_serves_and_stops(tmp_path, flag):
+def test_a_member_with_a_blocked_log_output_starts_serves_and_stops(tmp_path, flag):
     with stalled(tmp_path, flag.format(tmp_path)) as (server, client, _):
         client.put("k", "v")
         assert server.stop() == 0
 
 
-def test_no_change_is_answered_before_its_line(tmp_path):
+def test_no_write_is_acknowledged_before_its_audit_line_is_written(tmp_path):
     with stalled(tmp_path, "--audit-log=writes") as (server, client, pipe):
         pipe.read_until("ready to serve")
         client.put("first", "v")
@@ -67,7 +67,7 @@ def test_no_change_is_answered_before_its_line(tmp_path):
 
 @pytest.mark.long
 @pytest.mark.parametrize("proxy", ["gateway", "grpc-proxy"])
-def test_a_proxy_serves_and_stops(tmp_path, proxy):
+def test_a_proxy_with_a_blocked_log_output_serves_and_stops(tmp_path, proxy):
     with running(PYKVD) as server, Pipe(tmp_path / "pipe") as pipe, pipe.path.open("wb") as stderr:
         address = f"127.0.0.1:{free_port()}"
         flags = [f"--endpoints={server.endpoint}", f"--listen-addr={address}"]

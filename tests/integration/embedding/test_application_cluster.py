@@ -35,7 +35,7 @@ def peer_urls():
     return [f"http://127.0.0.1:{free_port()}" for _ in range(3)]
 
 
-def test_processes_are_the_members(tmp_path):
+def test_application_processes_form_a_cluster_and_notice_when_one_exits(tmp_path):
     (tmp_path / "app.py").write_text(APP)
     urls = peer_urls()
     pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True, "cwd": tmp_path}

@@ -35,7 +35,7 @@ def connect(server: pykvd.BackgroundServer) -> socket.socket:
     return socket.create_connection((host, int(port)), timeout=20)
 
 
-def test_it_starts_and_stops_many_times_and_leaves_nothing() -> None:
+def test_starting_and_stopping_an_embedded_server_many_times_leaks_nothing() -> None:
     with pykvd.serve() as server:
         write(server)
     before = held()
@@ -56,7 +56,7 @@ def test_starts_that_fail_leave_nothing(tmp_path: Path) -> None:
         assert held() == before
 
 
-def test_the_process_is_left_as_it_was() -> None:
+def test_an_embedded_server_changes_no_signal_handlers_loggers_or_other_globals() -> None:
     def state() -> list[object]:
         handlers = [signal.getsignal(number) for number in (signal.SIGINT, signal.SIGTERM)]
         loggers = [logging.getLogger(name) for name in ("", "pykvd")]
@@ -77,7 +77,7 @@ def test_the_process_is_left_as_it_was() -> None:
     assert state() == before
 
 
-def test_data_in_a_directory_of_its_own_is_gone_at_the_end() -> None:
+def test_an_embedded_servers_temporary_directory_is_removed_when_it_closes() -> None:
     with pykvd.serve() as server:
         directory = Path(server.config.data_dir)
         assert directory.is_dir()
@@ -122,7 +122,7 @@ def test_starting_and_stopping_twice_is_fine() -> None:
         server.start()
 
 
-def test_without_a_port() -> None:
+def test_a_server_without_a_port_serves_in_process_and_has_no_endpoint() -> None:
     with pykvd.serve(port=None) as server:
         assert write(server) == 2
         with pytest.raises(RuntimeError, match="no endpoint"):
@@ -131,7 +131,7 @@ def test_without_a_port() -> None:
             _ = server.port
 
 
-def test_a_port_of_choice(tmp_path: Path) -> None:
+def test_an_embedded_server_listens_on_the_given_port(tmp_path: Path) -> None:
     port = free_port()
     with pykvd.serve(port=port) as server:
         assert server.endpoint == f"127.0.0.1:{port}"
@@ -139,7 +139,7 @@ def test_a_port_of_choice(tmp_path: Path) -> None:
         connect(server).close()
 
 
-def test_a_configuration(tmp_path: Path) -> None:
+def test_serve_uses_a_given_config_and_its_arguments_override_it(tmp_path: Path) -> None:
     config = pykvd.Config(
         name="mine",
         data_dir=str(tmp_path / "data"),
@@ -166,7 +166,7 @@ def test_a_configuration(tmp_path: Path) -> None:
     assert (tmp_path / "other").is_dir()
 
 
-def test_several_servers_at_once() -> None:
+def test_two_embedded_servers_in_one_process_are_independent() -> None:
     with pykvd.serve() as first, pykvd.serve() as second:
         assert write(first) == 2
         assert write(first) == 3
@@ -174,7 +174,7 @@ def test_several_servers_at_once() -> None:
         assert first.endpoint != second.endpoint
 
 
-async def test_beside_a_running_event_loop() -> None:
+async def test_serve_works_while_the_caller_runs_an_event_loop() -> None:
     """As in a notebook: the caller's loop runs, the server has its own."""
     with pykvd.serve() as server:
         assert await asyncio.to_thread(write, server) == 2
@@ -233,7 +233,7 @@ def test_a_fork_that_lives_on_does_not_keep_the_server_from_restarting() -> None
         ({"config": "file.yaml"}, TypeError, "config is 'file.yaml'"),
     ],
 )
-def test_arguments_that_cannot_be_used(
+def test_serve_refuses_invalid_arguments_and_leaks_nothing(
     arguments: dict[str, object], error: type[Exception], said: str
 ) -> None:
     before = held()
@@ -242,13 +242,13 @@ def test_arguments_that_cannot_be_used(
     assert held() == before
 
 
-def test_a_configuration_that_contradicts_itself() -> None:
+def test_serve_refuses_a_contradictory_config() -> None:
     config = pykvd.Config(heartbeat_interval=500, election_timeout=500)
     with pytest.raises(ValueError, match="election-timeout"), pykvd.serve(config):
         pass
 
 
-def test_the_package_shows_its_names() -> None:
+def test_dir_of_the_package_lists_exactly_its_public_names() -> None:
     assert set(pykvd.__all__) <= set(dir(pykvd))
     shown = {name for name in dir(pykvd) if not name.startswith("__")}
     assert shown - set(pykvd.__all__) == {"open"}

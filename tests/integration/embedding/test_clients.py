@@ -17,7 +17,7 @@ SESSIONS = Path(__file__).parent / "beside"
 ROOT = Path(__file__).resolve().parents[3]
 
 
-def test_a_session_without_a_socket() -> None:
+def test_an_in_process_client_reads_writes_and_leases_without_a_socket() -> None:
     with pykvd.serve(port=None) as server, server.client() as client:
         client.put("a", "1")
         found = client.get("a")
@@ -41,7 +41,7 @@ def test_a_watch_outlives_a_restart_of_the_server() -> None:
             assert next(events).value == b"1"
 
 
-async def test_a_session_on_the_servers_loop() -> None:
+async def test_an_async_client_on_the_servers_loop_reads_writes_and_watches() -> None:
     async with pykvd.Server(port=None) as server, server.client() as client:
         await client.put("a", "1")
         found = await client.get("a")
@@ -69,7 +69,7 @@ async def test_servers_on_one_loop_start_and_stop_again() -> None:
         await first.start()
 
 
-def test_a_server_on_a_loop_in_another_thread() -> None:
+def test_async_servers_work_on_event_loops_outside_the_main_thread() -> None:
     """Nothing of it needs the main thread."""
 
     async def session() -> bytes:
@@ -95,7 +95,7 @@ WRONG: list[tuple[Callable[[Any], object], type[Exception], str]] = [
 
 
 @pytest.mark.parametrize(("call", "error", "named"), WRONG)
-def test_what_cannot_be_sent_is_told_before(
+def test_invalid_arguments_raise_the_same_error_in_process_and_over_the_network(
     call: Callable[[Any], object], error: type[Exception], named: str
 ) -> None:
     """In-process as over the wire, and nothing reaches the server."""
@@ -130,7 +130,7 @@ async def test_an_async_client_of_a_closed_server_says_so_at_once() -> None:
     await client.close()
 
 
-def test_a_cluster_is_served_by_one_client() -> None:
+def test_a_clusters_client_keeps_working_after_the_leader_is_killed() -> None:
     with pykvd.serve_cluster(3) as cluster, cluster.client() as client:
         client.put("k", "v")
         cluster.leader().kill()
@@ -140,7 +140,7 @@ def test_a_cluster_is_served_by_one_client() -> None:
 
 
 @pytest.mark.parametrize("name", ["with_aetcd", "with_pyetcd"])
-def test_other_clients_live_in_the_same_process(name: str) -> None:
+def test_third_party_etcd_clients_work_in_the_same_process_as_the_server(name: str) -> None:
     """Their generated code and ours share one process with the server."""
     done = subprocess.run(
         [sys.executable, "-W", "error", str(SESSIONS / f"{name}.py")],

@@ -36,7 +36,7 @@ def refused(member: ClusterMember, seconds: float = 0.1) -> Code:
     return Code(caught.value.code)
 
 
-def test_members_agree_and_nothing_is_left() -> None:
+def test_an_embedded_cluster_replicates_writes_and_leaks_nothing() -> None:
     with pykvd.serve_cluster(1):
         pass  # what a process opens once, for good
     before = held()
@@ -49,7 +49,7 @@ def test_members_agree_and_nothing_is_left() -> None:
     assert held() == before
 
 
-def test_two_clusters_beside_each_other() -> None:
+def test_two_embedded_clusters_in_one_process_are_independent() -> None:
     with pykvd.serve_cluster(2) as first, pykvd.serve_cluster(2) as second:
         assert [write(member) for member in (*first, *second)] == [2, 3, 2, 3]
 
@@ -95,7 +95,7 @@ def test_a_minority_cannot_write_and_catches_up() -> None:
         assert read(old) == b"of the majority"
 
 
-def test_a_member_in_no_group_is_alone() -> None:
+def test_a_partition_without_groups_isolates_every_member() -> None:
     with pykvd.serve_cluster(3) as cluster:
         cluster.partition()
         wait_until(lambda: not any(member.leader_id for member in cluster), "no leader", TIMEOUT_S)
@@ -114,7 +114,7 @@ def test_restarting_one_after_the_other_loses_nothing() -> None:
             assert read(member) == b"%d" % number
 
 
-def test_a_directory_of_choice_is_kept(tmp_path: Path) -> None:
+def test_an_embedded_cluster_keeps_its_data_in_a_given_directory(tmp_path: Path) -> None:
     for expected in (2, 3):
         with pykvd.serve_cluster(2, data_dir=tmp_path) as cluster:
             assert write(cluster[1]) == expected
@@ -132,7 +132,7 @@ def test_a_member_that_waits_for_the_others_can_be_stopped() -> None:
     assert not cluster[0].running
 
 
-def test_flags_for_all_members() -> None:
+def test_the_config_of_serve_cluster_applies_to_all_members() -> None:
     with pykvd.serve_cluster(2, pykvd.Config(max_txn_ops=3, election_timeout=700)) as cluster:
         assert [member.config.max_txn_ops for member in cluster] == [3, 3]
         assert [member.config.election_timeout for member in cluster] == [700, 700]
@@ -147,7 +147,7 @@ def test_flags_for_all_members() -> None:
         ({"data_dir": 7}, TypeError, "data_dir is 7"),
     ],
 )
-def test_arguments_that_cannot_be_used(
+def test_serve_cluster_refuses_invalid_arguments(
     arguments: dict[str, object], error: type[Exception], said: str
 ) -> None:
     with pytest.raises(error, match=said):

@@ -83,7 +83,7 @@ def test_damage_is_refused_and_a_restore_mends_it(run, path):
 
 
 @at_every_entrance()
-def test_the_limit_of_requests_is_the_servers(run, path):
+def test_the_clients_request_size_limit_follows_the_servers_setting(run, path):
     with run(path, {"max_request_bytes": 4 << 20}) as (db, _):
         db.put("k", bytes(3 << 20))
         with pytest.raises((ValueError, EtcdError), match=r"above the limit|too large"):

@@ -91,47 +91,47 @@ def newcomer(first, peer):
         ("--data-dir backup.db", "not a directory", "pykvctl snapshot restore"),
     ],
 )
-def test_wrong_flags(flags, error, step):
+def test_wrong_server_flags_give_an_error_with_a_hint(flags, error, step):
     Path("backup.db").touch()
     text, hint = refusal(*flags.split())
     assert error in text
     assert step in hint
 
 
-def test_the_flag_that_etcd_ignores():
+def test_the_ignored_config_flag_logs_a_hint_to_use_config_file():
     with command("--config=x.yml"):
         wait_for_line("--config is ignored", "--config-file")
 
 
-def test_a_second_server(first):
+def test_a_second_server_on_a_used_port_gets_a_hint_about_url_flags(first):
     text, hint = refusal(f"--listen-peer-urls={first.config.listen_peer_urls[0]}")
     assert "address already in use" in text
     assert "--listen-peer-urls" in hint
     assert "--advertise-client-urls" in hint
 
 
-def test_a_start_before_member_add(first):
+def test_starting_a_member_before_member_add_gets_a_hint_to_add_it(first):
     text, hint = refusal(*newcomer(first, url()))
     assert "member count is unequal" in text
     assert "pykvctl member add" in hint
 
 
 @pytest.mark.parametrize("is_alone", [False, True])
-def test_a_new_member_that_has_founded_a_cluster(first, is_alone):
+def test_a_new_member_that_bootstrapped_its_own_cluster_is_told_how_to_join(first, is_alone):
     first.client().cluster.add([peer := url()], learner=True)
     alone = [f"--initial-cluster=new={peer}"] * is_alone
     with command(*newcomer(first, peer), "--initial-cluster-state=new", *alone):
         wait_for_line("cluster ID mismatch", "data directory away", "state=existing")
 
 
-def test_a_new_member_that_listens_elsewhere(first):
+def test_a_new_member_listening_on_the_wrong_peer_url_gets_a_hint(first):
     first.client().cluster.add([peer := url()], learner=True)
     with command(*newcomer(first, peer), f"--listen-peer-urls={url()}", "--election-timeout=500"):
         wait_for_line("failed to publish", "--listen-peer-urls")
 
 
 @pytest.mark.usefixtures("first")
-def test_the_folder_member_is_no_data_directory():
+def test_the_member_subfolder_as_data_dir_is_refused_with_a_hint_to_its_parent():
     before = set(Path("first/member").iterdir())
     assert "name its parent" in refusal("--data-dir=first/member/")[-1]
     with pytest.raises(ConfigError, match="parent"):
@@ -151,7 +151,7 @@ def test_stores_that_earlier_releases_made_in_odd_places_stay_in_use():
         assert server.client().get("k")
 
 
-def test_every_entrance_expands_the_home_and_refuses_an_address(tmp_path):
+def test_every_way_to_start_expands_a_tilde_and_refuses_a_url_as_directory(tmp_path):
     for make in (
         lambda path: pykvd.serve(data_dir=path, port=None),
         lambda path: pykvd.serve(pykvd.Config(data_dir=path), port=None),
@@ -164,12 +164,12 @@ def test_every_entrance_expands_the_home_and_refuses_an_address(tmp_path):
         assert [each.name for each in tmp_path.iterdir()] == ["home"]
 
 
-def test_a_config_without_a_scheme():
+def test_a_config_url_without_a_scheme_raises_with_a_corrected_url():
     with pytest.raises(ConfigError, match=r"contain colon; hint: .*http://127.0.0.1:1"):
         pykvd.Config(listen_client_urls="127.0.0.1:1")
 
 
-def test_a_snapshot_in_place_of_a_directory():
+def test_a_snapshot_file_as_data_dir_raises_with_a_hint_to_restore_it():
     Path("backup.db").touch()
     with pytest.raises(NotADirectoryError, match="snapshot restore"):
         pykvd.serve(data_dir="backup.db", port=None).start()
@@ -178,7 +178,7 @@ def test_a_snapshot_in_place_of_a_directory():
 
 
 @pytest.mark.parametrize("name", ["app.pykvd", "data", "./app", "/var/lib/app"])
-def test_a_client_of_a_directory(name, monkeypatch):
+def test_a_client_given_a_directory_as_endpoint_is_told_to_use_open(name, monkeypatch):
     def unknown(*_, **__):
         raise socket.gaierror(socket.EAI_NONAME, "unknown")
 
@@ -192,7 +192,7 @@ def test_a_client_of_a_directory(name, monkeypatch):
     wait_for_error(get, "use pykvd.open")
 
 
-def test_a_client_of_the_peer_port(first):
+def test_a_client_connected_to_the_peer_port_is_told_so(first):
     with (
         pykvd.Client(str(first.config.listen_peer_urls[0]), timeout=60) as client,
         pytest.raises(errors.Unimplemented, match="peer port"),
@@ -200,6 +200,6 @@ def test_a_client_of_the_peer_port(first):
         client.get("k")
 
 
-def test_a_server_that_was_not_started():
+def test_a_client_of_an_unstarted_server_is_told_to_start_it():
     client = pykvd.serve(port=None).client()
     wait_for_error(lambda: client.put("k", "v", timeout=0.2), "start(), or use it in a `with`")

@@ -44,7 +44,7 @@ def test_forks_exit_normally_after_listening_and_dialling_by_name(tmp_path):
     assert host(program, tmp_path, *urls) == ["0", "0"]
 
 
-def test_a_fork_that_leaves_the_block_of_a_server_on_its_loop():
+def test_a_fork_that_exits_the_servers_async_block_does_not_stop_the_parents_server():
     program = """
         async def main():
             async with pykvd.Server() as server:

@@ -56,7 +56,7 @@ def test_signals_go_to_the_programs_threads():
     assert host(program) == ["2 SIGTERM"]
 
 
-def test_the_main_thread_ends_first():
+def test_an_embedded_server_keeps_working_after_the_main_thread_ends():
     program = """
         import http.client, json
         server = pykvd.serve()
@@ -81,7 +81,7 @@ def test_the_main_thread_ends_first():
 
 
 @pytest.mark.parametrize("ending", ["pass", "atexit.register(server.close)"])
-def test_a_program_ends_while_its_server_is_busy(tmp_path, ending):
+def test_a_program_that_exits_while_its_server_is_busy_leaves_no_temporary_files(tmp_path, ending):
     program = f"""
         import atexit, tempfile
         tempfile.tempdir = sys.argv[1]
@@ -111,7 +111,7 @@ def test_closed_standard_streams_are_refused():
 
 
 @pytest.mark.parametrize("patches", ["", "thread=False"])
-def test_gevent_is_refused(patches):
+def test_embedding_under_gevent_is_refused_with_a_hint_to_use_open(patches):
     program = f"""
         from gevent import monkey
         monkey.patch_all(ssl=False, {patches})
@@ -167,7 +167,7 @@ def test_gevent_after_the_start_is_refused_at_the_next_use():
     assert ["pykvd.open(path)" in line for line in host(program)] == [True, True]
 
 
-def test_gevent_that_leaves_threads_alone():
+def test_embedding_works_under_gevent_if_threads_are_not_patched():
     program = """
         from gevent import monkey
         monkey.patch_all(thread=False, queue=False, ssl=False)
@@ -185,7 +185,7 @@ def test_gevent_that_leaves_threads_alone():
     ids=["freezegun", "time-machine"],
 )
 @pytest.mark.parametrize("at_first", [False, True])
-def test_timeouts_and_leases_keep_real_time(freeze, at_first):
+def test_timeouts_and_leases_use_real_time_under_a_frozen_clock(freeze, at_first):
     program = f"""
         import freezegun, time_machine
         frozen = {freeze}
@@ -214,7 +214,7 @@ def test_timeouts_and_leases_keep_real_time(freeze, at_first):
     ],
     ids=["another file", "no file", "pyfakefs"],
 )
-def test_faked_files_are_no_loss_of_the_directory(patch):
+def test_a_faked_file_system_is_not_taken_for_a_lost_data_directory(patch):
     program = f"""
         from unittest import mock
         from pyfakefs.fake_filesystem_unittest import Patcher

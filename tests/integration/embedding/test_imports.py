@@ -77,6 +77,6 @@ def test_nothing_heavy_is_loaded_before_it_is_used(arguments: str) -> None:
     assert late(loaded(arguments)) == []
 
 
-def test_without_a_port_there_is_no_endpoint_at_all() -> None:
+def test_a_server_without_a_port_does_not_import_the_http_api() -> None:
     assert "pykvd.api.http" in loaded("")
     assert "pykvd.api.http" not in loaded("port=None")

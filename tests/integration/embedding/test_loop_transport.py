@@ -28,7 +28,9 @@ async def transport(server: pykvd.Server) -> AsyncIterator[LoopTransport]:
     await transport.close()
 
 
-async def test_calls_at_the_same_time(transport: LoopTransport) -> None:
+async def test_concurrent_calls_on_the_loop_transport_each_get_their_own_response(
+    transport: LoopTransport,
+) -> None:
     calls = [transport.unary(PUT, put(), soon(), ()) for _ in range(50)]
     assert sorted(map(revision, await asyncio.gather(*calls))) == list(range(2, 52))
 
@@ -42,12 +44,16 @@ async def test_calls_at_the_same_time(transport: LoopTransport) -> None:
     ],
     ids=["no key", "too large", "no method"],
 )
-async def test_failures(transport: LoopTransport, path: str, request_: bytes, said: str) -> None:
+async def test_failing_calls_on_the_loop_transport_raise_call_error(
+    transport: LoopTransport, path: str, request_: bytes, said: str
+) -> None:
     with pytest.raises(CallError, match=said):
         await transport.unary(path, request_, soon(), ())
 
 
-async def test_a_watch(transport: LoopTransport) -> None:
+async def test_a_watch_on_the_loop_transport_delivers_events_until_it_is_closed(
+    transport: LoopTransport,
+) -> None:
     stream = await transport.stream(WATCH, soon(), ())
     stream.send(watch())
     assert rpc.WatchResponse.FromString(await stream.receive() or b"").created
@@ -90,7 +96,7 @@ async def test_a_deadline_ends_a_call_that_hangs(tmp_path: Path) -> None:
     cluster.close()
 
 
-async def test_a_closed_transport(transport: LoopTransport) -> None:
+async def test_a_closed_loop_transport_cancels_calls_and_streams(transport: LoopTransport) -> None:
     stream = await transport.stream(WATCH, soon(), ())
     await transport.close()
     await transport.close()
@@ -102,7 +108,7 @@ async def test_a_closed_transport(transport: LoopTransport) -> None:
         await stream.receive()
 
 
-async def test_a_server_that_stops_and_comes_back(
+async def test_loop_transport_calls_fail_while_the_server_is_stopped_and_work_afterwards(
     server: pykvd.Server, transport: LoopTransport
 ) -> None:
     stream = await transport.stream(WATCH, soon(), ())
@@ -116,7 +122,9 @@ async def test_a_server_that_stops_and_comes_back(
     assert revision(await transport.unary(PUT, put(), soon(), ())) == 2
 
 
-async def test_another_loop_is_told(transport: LoopTransport) -> None:
+async def test_using_the_loop_transport_from_another_event_loop_raises(
+    transport: LoopTransport,
+) -> None:
     def elsewhere() -> None:
         asyncio.run(transport.unary(PUT, put(), soon(), ()))
 

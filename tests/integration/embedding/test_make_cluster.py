@@ -19,7 +19,7 @@ def command(ports: list[int]) -> list[str]:
     return [sys.executable, "-m", module, "--ports", *map(str, ports)]
 
 
-def test_three_members_with_one_log_until_ctrl_c(tmp_path: Path) -> None:
+def test_make_cluster_runs_three_members_with_one_log_until_interrupted(tmp_path: Path) -> None:
     ports, log = [free_port() for _ in range(6)], tmp_path / "log"
     for run, ending in enumerate((signal.SIGINT, signal.SIGTERM)):
         with (
@@ -89,7 +89,7 @@ def test_a_port_in_use_is_named(tmp_path: Path) -> None:
     assert not list(tmp_path.iterdir()), "members would remember these ports"
 
 
-def test_the_loop_with_join_can_be_pasted(tmp_path: Path) -> None:
+def test_the_manuals_shell_loop_with_join_starts_a_working_cluster(tmp_path: Path) -> None:
     script = f"PATH={Path(sys.executable).parent}:$PATH\n{sample('operating.md', '--join')}"
     ports = {f"{n}{port}": free_port() for n in "123" for port in (2379, 2380)}
     script = re.sub(r":(\d{5})", lambda match: f":{ports[match[1]]}", script)

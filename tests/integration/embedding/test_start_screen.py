@@ -35,7 +35,7 @@ def paste(command, **settings):
     return shown(["sh", "-c", f"{command} --command-timeout=60s"], **settings)
 
 
-def test_the_start_says_where_everything_is(tmp_path):
+def test_the_start_screen_shows_the_data_directory_console_and_a_working_command(tmp_path):
     with on_screen(server(), cwd=tmp_path) as screen:
         text = screen.until(READY)
         assert text.startswith(f"pykvd {VERSION} ")

@@ -65,7 +65,7 @@ def shared(directory):
 
 
 @pytest.mark.usefixtures("umask")
-def test_shared_directories_keep_their_mode_and_ours_are_private(path):
+def test_shared_directories_keep_their_mode_and_those_of_pykvd_are_private(path):
     top = path.parent
     output(BIN / "pykvctl", "init", "10.0.0.1", f"--dir={top / 'cluster'}")
     folders = [shared(top / name) for name in {each.partition("/")[0] for each in MODES}]
@@ -101,7 +101,9 @@ def test_shared_directories_keep_their_mode_and_ours_are_private(path):
         (0o1777, [], 0o1777),
     ],
 )
-def test_only_a_directory_of_our_own_becomes_private(path, before, holds, after):
+def test_a_data_directory_is_made_private_only_if_it_holds_no_foreign_files(
+    path, before, holds, after
+):
     for each in (path, *(path / name for name in holds)):
         each.mkdir()
     path.chmod(before)
@@ -113,7 +115,7 @@ def test_only_a_directory_of_our_own_becomes_private(path, before, holds, after)
 @pytest.mark.interop
 @pytest.mark.usefixtures("umask")
 @pytest.mark.parametrize("release", ["0.7.0", "0.6.0"])
-def test_what_a_release_has_left_open_becomes_private(path, tmp_path, release):
+def test_folders_that_an_old_release_left_readable_are_made_private(path, tmp_path, release):
     """Those relied on the mode of the data directory, which its owner has set back since."""
     released(release, tmp_path / "old")
     old = {"cwd": tmp_path, "env": os.environ | {"PYTHONPATH": str(tmp_path / "old")}}
@@ -133,7 +135,9 @@ pykvd.open(path).wait_stopped()
 @pytest.mark.parametrize(
     ("name", "folder"), [*((each, "member") for each in ENTRANCES), ("open", "daemon")]
 )
-def test_a_projects_own_folder_of_our_name_is_left_alone(path, name, folder):
+def test_a_folder_with_a_reserved_name_and_foreign_files_is_refused_and_untouched(
+    path, name, folder
+):
     theirs = shared(shared(path) / folder)
     refusal = {"command": RuntimeError, "open": pykvd.OpenError}.get(name, ConfigError)
     with (
@@ -145,7 +149,7 @@ def test_a_projects_own_folder_of_our_name_is_left_alone(path, name, folder):
 
 
 @pytest.mark.parametrize("first", ["member/cluster-seen", "member/founders.json", "daemon/leases"])
-def test_a_crash_during_the_first_write_leaves_the_folder_ours(path, first):
+def test_a_folder_with_only_a_partial_first_file_is_still_accepted_as_pykvds(path, first):
     (path / first).parent.mkdir(mode=0o700, parents=True)
     durable.part_for(path / first).touch()
     with pykvd.open(path) as db:
@@ -165,7 +169,7 @@ with ENTRANCES[{name!r}](Path(path), {options!r}) as (db, _):
 
 @needs_root
 @pytest.mark.parametrize("name", ["command", "open"])
-def test_it_starts_under_another_user_id_if_the_group_has_the_rights(path, name):
+def test_a_member_starts_under_another_user_id_if_the_group_has_access(path, name):
     options = with_peer_tls()
     with ENTRANCES[name](path, options) as (db, _):
         db.put("k", "v")
@@ -207,13 +211,13 @@ HARDENED = sys.executable, "-P", hardened.__file__
     "name", ["command", *(pytest.param(each, marks=pytest.mark.long) for each in ("serve", "open"))]
 )
 @pytest.mark.parametrize("denied", [[], ["~@aio"]], ids=["usual", "without io_uring"])
-def test_it_works_under_the_filter_of_a_hardened_unit(path, name, denied):
+def test_a_member_works_under_the_syscall_filter_of_a_hardened_systemd_unit(path, name, denied):
     options = with_peer_tls() | {"backup_to": f"{path}.archive"}
     options |= {"workers": 1} if name == "command" else {}
     output(*HARDENED, *denied, *python(at_entrance(name, options, WORK), path))
 
 
-def test_a_frozen_program_under_that_filter_does_not_start_itself(path):
+def test_a_frozen_executable_under_a_syscall_filter_does_not_spawn_itself(path):
     program = path.with_name("python-tool")
     program.write_text("#!/bin/sh\n: > $0.ran\n")
     program.chmod(0o755)
@@ -226,7 +230,7 @@ with pykvd.serve(data_dir=path) as server, server.client() as client:
     assert not program.with_suffix(".ran").exists()
 
 
-def test_reads_from_memory_keys_from_pipes_and_pykvctl_work_under_that_filter(path):
+def test_cached_reads_piped_tls_keys_and_pykvctl_work_under_a_syscall_filter(path):
     pair = CertificateAuthority(path.parent).issue("client")
     code = f"""
 import ssl, subprocess
@@ -248,7 +252,7 @@ for words in ("lock l true", "snapshot save b.db", "snapshot restore b.db --data
 
 
 @needs_root
-def test_it_works_where_only_its_directory_is_writable_and_proc_has_only_processes(path):
+def test_a_daemon_works_with_a_read_only_system_and_a_restricted_proc(path):
     """ProtectSystem=strict, ProcSubset=pid and ReadOnlyPaths=/dev/shm /tmp."""
     mounts = f"""
         mount --bind {path.parent} {path.parent}; mount -t proc -o subset=pid proc /proc

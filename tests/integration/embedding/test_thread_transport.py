@@ -56,7 +56,7 @@ def over_the_wire(endpoint: str, path: str, request: bytes) -> tuple[int, str | 
     ],
     ids=["no key", "too large", "larger than a message", "future", "no protobuf", "no method"],
 )
-def test_failures_are_those_of_the_network(
+def test_thread_transport_errors_equal_those_over_the_network(
     server: pykvd.BackgroundServer, transport: ThreadTransport, path: str, request_: bytes
 ) -> None:
     with pytest.raises(CallError) as caught:
@@ -66,7 +66,7 @@ def test_failures_are_those_of_the_network(
     )
 
 
-def test_calls_of_many_threads(transport: ThreadTransport) -> None:
+def test_calls_from_many_threads_each_get_their_own_response(transport: ThreadTransport) -> None:
     with ThreadPoolExecutor(8) as pool:
         replies = pool.map(lambda _: transport.unary(PUT, put(), soon(), ()), range(200))
         assert sorted(map(revision, replies)) == list(range(2, 202))
@@ -85,14 +85,18 @@ def test_a_deadline_ends_a_call_that_hangs() -> None:
         assert revision(transport.unary(PUT, put(), soon(), ())) == 2
 
 
-def test_a_deadline_that_has_passed(transport: ThreadTransport) -> None:
+def test_a_call_with_an_expired_deadline_fails_without_being_sent(
+    transport: ThreadTransport,
+) -> None:
     with pytest.raises(CallError) as caught:
         transport.unary(PUT, put(), time.monotonic(), ())
     assert (caught.value.code, caught.value.sent) == (Code.DEADLINE_EXCEEDED, False)
     assert revision(transport.unary(PUT, put(), soon(), ())) == 2
 
 
-def test_a_watch(transport: ThreadTransport) -> None:
+def test_a_watch_on_the_thread_transport_delivers_events_until_it_is_closed(
+    transport: ThreadTransport,
+) -> None:
     stream = transport.stream(WATCH, soon(), ())
     stream.send(watch())
     created = stream.receive(soon())
@@ -111,7 +115,7 @@ def test_a_watch(transport: ThreadTransport) -> None:
         assert caught.value.code == Code.CANCELLED
 
 
-def test_closing_a_stream_wakes_who_receives(transport: ThreadTransport) -> None:
+def test_closing_a_stream_wakes_a_blocked_receiver(transport: ThreadTransport) -> None:
     stream = transport.stream(WATCH, soon(), ())
     with ThreadPoolExecutor(1) as pool:
         waiting = pool.submit(stream.receive)
@@ -120,7 +124,7 @@ def test_closing_a_stream_wakes_who_receives(transport: ThreadTransport) -> None
             waiting.result(20)
 
 
-def test_a_stream_of_an_unknown_method(transport: ThreadTransport) -> None:
+def test_a_stream_of_an_unknown_method_fails_as_unimplemented(transport: ThreadTransport) -> None:
     stream = transport.stream("/etcdserverpb.Watch/Nothing", soon(), ())
     with pytest.raises(CallError, match="UNIMPLEMENTED: unknown method Nothing"):
         stream.receive(soon())
@@ -139,7 +143,9 @@ def test_a_message_that_cannot_be_read_ends_the_stream(transport: ThreadTranspor
         stream.receive(soon())
 
 
-def test_a_reader_that_stops_is_bounded(transport: ThreadTransport) -> None:
+def test_a_stalled_watch_reader_has_a_bounded_queue_and_later_gets_all_events(
+    transport: ThreadTransport,
+) -> None:
     """The server holds back a slow watcher's events and gives all of them in the end."""
     stream = transport.stream(WATCH, soon(), ())
     stream.send(watch())
@@ -156,7 +162,7 @@ def test_a_reader_that_stops_is_bounded(transport: ThreadTransport) -> None:
         seen += len(rpc.WatchResponse.FromString(message).events)
 
 
-def test_a_closed_transport(transport: ThreadTransport) -> None:
+def test_a_closed_thread_transport_cancels_calls_and_streams(transport: ThreadTransport) -> None:
     stream = transport.stream(WATCH, soon(), ())
     transport.close()
     transport.close()
@@ -169,7 +175,7 @@ def test_a_closed_transport(transport: ThreadTransport) -> None:
         stream.receive(soon())
 
 
-def test_a_server_that_stops_and_comes_back(
+def test_thread_transport_calls_fail_while_the_server_is_stopped_and_work_afterwards(
     server: pykvd.BackgroundServer, transport: ThreadTransport
 ) -> None:
     stream = transport.stream(WATCH, soon(), ())
@@ -231,7 +237,7 @@ def test_a_call_that_waits_for_others_ends_with_the_server(server: pykvd.Backgro
             waiting.result(5)
 
 
-def test_the_servers_own_thread_is_told(server: pykvd.BackgroundServer) -> None:
+def test_a_blocking_call_from_the_servers_own_thread_raises(server: pykvd.BackgroundServer) -> None:
     transport = server.transport()
     services = server.in_process
     assert isinstance(services, InProcessServices)
@@ -249,7 +255,9 @@ def test_the_servers_own_thread_is_told(server: pykvd.BackgroundServer) -> None:
 
 
 @pytest.mark.filterwarnings("ignore:.*use of fork:DeprecationWarning")
-def test_a_fork_is_told(server: pykvd.BackgroundServer, transport: ThreadTransport) -> None:
+def test_using_the_thread_transport_in_a_fork_raises_forked_error(
+    server: pykvd.BackgroundServer, transport: ThreadTransport
+) -> None:
     transport.unary(PUT, put(), soon(), ())
     child = os.fork()
     if child == 0:

@@ -33,7 +33,7 @@ VALUES = {
 }
 
 
-def test_every_option_in_all_its_forms(tmp_path):
+def test_mypy_accepts_every_config_option_in_all_its_forms(tmp_path):
     program = HEAD
     for flag, text in pykvd.Config().as_flags().items():
         option = OPTIONS[flag]

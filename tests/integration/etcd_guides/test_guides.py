@@ -23,7 +23,9 @@ DOCUMENTS = sorted(path.stem for path in HERE.glob("*.txt"))
 @pytest.mark.timeout(1200)
 @pytest.mark.skipif(not Path("/usr/bin/etcdctl").exists(), reason="etcdctl is not installed")
 @pytest.mark.parametrize("document", DOCUMENTS)
-def test_document(document: str, subtests: pytest.Subtests) -> None:
+def test_each_command_of_a_public_etcd_guide_does_what_the_guide_says(
+    document: str, subtests: pytest.Subtests
+) -> None:
     """Every command does what the document says."""
     with memory_directory() as home:
         stage = Stage(home)

@@ -172,7 +172,7 @@ def outcome(connection: Connection, path: str, body: object) -> tuple[int, objec
     return status, values[0]["code"]
 
 
-def test_answers_are_those_of_etcd(servers: tuple[Server, Server]) -> None:
+def test_json_gateway_responses_match_those_of_a_real_etcd(servers: tuple[Server, Server]) -> None:
     ours, theirs = (Connection(server.endpoint) for server in servers)
     differences = []
     with ours, theirs:

@@ -41,7 +41,7 @@ def server() -> Iterator[Server]:
         yield server
 
 
-def test_tokens(server: Server) -> None:
+def test_the_gateway_applies_the_permissions_of_a_token(server: Server) -> None:
     token = login(server, "u1", "p1")
     assert auth(server, "kv/put", {"key": KEY}, token).status == 200
     denied = auth(server, "kv/put", {"key": OTHER}, token)
@@ -52,13 +52,13 @@ def test_tokens(server: Server) -> None:
 
 
 @pytest.mark.parametrize("token", ["Basic dTE6cDE=", "bogus"])
-def test_bad_tokens(server: Server, token: str) -> None:
+def test_the_gateway_refuses_an_invalid_token_with_401(server: Server, token: str) -> None:
     refused = auth(server, "kv/put", {"key": KEY}, token)
     assert (refused.status, refused.json["code"]) == (401, 16)
     assert refused.headers["www-authenticate"] == "etcdserver: invalid auth token"
 
 
-def test_no_token(server: Server) -> None:
+def test_the_gateway_refuses_a_request_without_a_token_with_400(server: Server) -> None:
     refused = auth(server, "kv/put", {"key": KEY})
     assert (refused.status, refused.json["code"]) == (400, 3)
     assert refused.json["message"] == "etcdserver: user name is empty"
@@ -66,12 +66,12 @@ def test_no_token(server: Server) -> None:
     assert ignored.status == 400
 
 
-def test_a_wrong_password(server: Server) -> None:
+def test_the_gateway_refuses_a_wrong_password_with_400(server: Server) -> None:
     refused = auth(server, "auth/authenticate", {"name": "u1", "password": "no"})
     assert (refused.status, refused.json["code"]) == (400, 3)
 
 
-def test_streams_are_checked_too(server: Server) -> None:
+def test_gateway_streams_check_permissions(server: Server) -> None:
     refused = auth(server, "maintenance/snapshot", {}, login(server, "u1", "p1"))
     error = refused.json["error"]
     assert (refused.status, error["code"], error["grpc_code"]) == (403, 7, 7)

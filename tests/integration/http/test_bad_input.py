@@ -57,7 +57,9 @@ def many_fields(count: int) -> bytes:
     ],
 )
 @pytest.mark.usefixtures("bystander")
-def test_bodies(server: Server, body: bytes, text: str) -> None:
+def test_a_malformed_body_gets_a_400_json_error_and_the_connection_stays_usable(
+    server: Server, body: bytes, text: str
+) -> None:
     with Connection(server.endpoint) as connection:
         answer = connection.request("POST", "/v3/kv/put", body)
         assert (answer.status, answer.json["code"]) == (400, 3)
@@ -67,7 +69,7 @@ def test_bodies(server: Server, body: bytes, text: str) -> None:
         assert connection.request("GET", "/health").status == 200
 
 
-def test_deep_nesting(server: Server) -> None:
+def test_a_too_deeply_nested_body_is_refused_with_400(server: Server) -> None:
     body = b'{"success":[{"requestTxn":' * 300 + b"{}" + b"}]}" * 300
     with Connection(server.endpoint) as connection:
         answer = connection.request("POST", "/v3/kv/txn", body)
@@ -79,7 +81,9 @@ def test_deep_nesting(server: Server) -> None:
     "body", [b"{", b"not json", b'{"create_request":{}}\n{', b'{"create_request":5}']
 )
 @pytest.mark.usefixtures("bystander")
-def test_bodies_of_streams(server: Server, body: bytes) -> None:
+def test_a_malformed_body_of_a_watch_stream_is_refused_with_400(
+    server: Server, body: bytes
+) -> None:
     with Connection(server.endpoint) as connection:
         answer = connection.request("POST", "/v3/watch", body)
         assert (answer.status, answer.json["code"]) == (400, 3)
@@ -99,14 +103,14 @@ def test_text_after_the_first_value_is_ignored(server: Server) -> None:
 
 @pytest.mark.parametrize("path", ["/v3/", "/v3/nope", "/v3/kv", "/v3/kv/put/", "/v3beta/kv/x"])
 @pytest.mark.usefixtures("bystander")
-def test_unknown_paths(server: Server, path: str) -> None:
+def test_an_unknown_gateway_path_gets_a_json_404(server: Server, path: str) -> None:
     answer = call(server.endpoint, path, {})
     assert (answer.status, answer.json["code"], answer.json["message"]) == (404, 5, "Not Found")
 
 
 @pytest.mark.parametrize("method", ["GET", "PUT", "DELETE", "HEAD", "BREW"])
 @pytest.mark.usefixtures("bystander")
-def test_wrong_methods(server: Server, method: str) -> None:
+def test_a_gateway_request_other_than_post_gets_405(server: Server, method: str) -> None:
     with Connection(server.endpoint) as connection:
         answer = connection.request(method, "/v3/kv/put", b'{"key":"YQ=="}')
         assert (answer.status, answer.headers["allow"]) == (405, "POST")
@@ -134,7 +138,9 @@ def test_wrong_methods(server: Server, method: str) -> None:
     ],
 )
 @pytest.mark.usefixtures("bystander")
-def test_what_is_no_request(server: Server, request_: bytes, status: int) -> None:
+def test_a_malformed_http_request_gets_a_json_error_and_the_connection_closes(
+    server: Server, request_: bytes, status: int
+) -> None:
     with Connection(server.endpoint) as connection:
         connection.send(request_)
         answer = connection.answer()
@@ -176,7 +182,7 @@ def test_half_closed_sockets_are_answered(server: Server) -> None:
 
 
 @pytest.mark.usefixtures("bystander")
-def test_pipelining(server: Server) -> None:
+def test_pipelined_puts_are_applied_and_answered_in_order(server: Server) -> None:
     puts = [json.dumps({"key": "cGlwZQ==", "value": "YQ=="}).encode()] * 50
     sent = b"".join(
         b"POST /v3/kv/put HTTP/1.1\r\nHost: h\r\nContent-Length: %d\r\n\r\n%b" % (len(put), put)
@@ -191,7 +197,7 @@ def test_pipelining(server: Server) -> None:
 
 
 @pytest.mark.usefixtures("bystander")
-def test_http_1_0(server: Server) -> None:
+def test_a_watch_over_http_1_0_is_streamed_without_chunked_encoding(server: Server) -> None:
     body = b'{"create_request":{"key":"YQ=="}}'
     with Connection(server.endpoint) as connection:
         head = f"POST /v3/watch HTTP/1.0\r\nGrpc-Timeout: 200m\r\nContent-Length: {len(body)}\r\n"
@@ -204,7 +210,7 @@ def test_http_1_0(server: Server) -> None:
 
 
 @pytest.mark.usefixtures("bystander")
-def test_wrong_headers(server: Server) -> None:
+def test_malformed_metadata_and_accept_headers_cause_no_server_error(server: Server) -> None:
     answer = call(
         server.endpoint,
         "/v3/kv/range",

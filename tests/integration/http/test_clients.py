@@ -39,15 +39,15 @@ def gw(server: Server) -> Iterator[Etcd3Client]:
 class TestEtcd3gw:
     """All public calls of the library."""
 
-    def test_finds_the_api_by_itself(self, gw: Etcd3Client) -> None:
+    def test_etcd3gw_detects_the_v3_api_path(self, gw: Etcd3Client) -> None:
         assert gw.api_path == "/v3/"
 
-    def test_status_and_members(self, gw: Etcd3Client) -> None:
+    def test_etcd3gw_reads_the_status_and_the_member_list(self, gw: Etcd3Client) -> None:
         assert gw.status()["version"].startswith("3.")
         (member,) = gw.members()
         assert member["name"] == "default"
 
-    def test_keys(self, gw: Etcd3Client) -> None:
+    def test_etcd3gw_puts_gets_creates_replaces_and_deletes_keys(self, gw: Etcd3Client) -> None:
         assert gw.put("k", "v1")
         assert gw.get("k") == [b"v1"]
         assert gw.get("missing") == []
@@ -61,7 +61,9 @@ class TestEtcd3gw:
         assert gw.delete("new")
         assert not gw.delete("new")
 
-    def test_ranges(self, gw: Etcd3Client) -> None:
+    def test_etcd3gw_reads_sorted_and_limited_ranges_and_deletes_a_prefix(
+        self, gw: Etcd3Client
+    ) -> None:
         for number in (3, 1, 2):
             gw.put(f"p/{number}", str(number))
         assert [value for value, _ in gw.get_prefix("p/")] == [b"1", b"2", b"3"]
@@ -73,12 +75,14 @@ class TestEtcd3gw:
         assert gw.delete_prefix("p/")
         assert gw.get_prefix("p/") == []
 
-    def test_binary_values(self, gw: Etcd3Client) -> None:
+    def test_etcd3gw_round_trips_binary_values(self, gw: Etcd3Client) -> None:
         value = bytes(range(256))
         gw.put("binary", value)
         assert gw.get("binary") == [value]
 
-    def test_transaction(self, gw: Etcd3Client) -> None:
+    def test_an_etcd3gw_transaction_runs_its_success_or_failure_branch(
+        self, gw: Etcd3Client
+    ) -> None:
         key = base64.b64encode(b"t").decode()
         put = {"request_put": {"key": key, "value": key}}
         txn = {
@@ -90,7 +94,7 @@ class TestEtcd3gw:
         assert "succeeded" not in gw.transaction(txn)
         assert gw.get("t") == []
 
-    def test_leases(self, gw: Etcd3Client) -> None:
+    def test_etcd3gw_grants_refreshes_and_revokes_a_lease(self, gw: Etcd3Client) -> None:
         lease = gw.lease(ttl=100)
         assert gw.put("leased", "x", lease)
         assert lease.keys() == [b"leased"]
@@ -100,7 +104,7 @@ class TestEtcd3gw:
         assert gw.get("leased") == []
         assert lease.ttl() == -1
 
-    def test_locks(self, gw: Etcd3Client) -> None:
+    def test_an_etcd3gw_lock_excludes_others_until_it_is_released(self, gw: Etcd3Client) -> None:
         lock = gw.lock("l", ttl=60)
         assert lock.acquire()
         assert lock.is_acquired()
@@ -111,7 +115,7 @@ class TestEtcd3gw:
         with gw.lock("l", ttl=60) as again:
             assert again.is_acquired()
 
-    def test_watches(self, gw: Etcd3Client) -> None:
+    def test_etcd3gw_watches_of_a_key_and_a_prefix_get_their_events(self, gw: Etcd3Client) -> None:
         events, cancel = gw.watch("w")
         prefixed, cancel_prefixed = gw.watch_prefix("w")
         gw.put("w", "1")
@@ -124,7 +128,7 @@ class TestEtcd3gw:
         cancel()
         cancel_prefixed()
 
-    def test_watch_once(self, gw: Etcd3Client) -> None:
+    def test_etcd3gw_watch_once_returns_an_event_or_times_out(self, gw: Etcd3Client) -> None:
         """Many events: the library loses one that comes together with the watch's creation.
 
         It also encodes the end of a prefix twice, which only suits prefixes that sort before it.
@@ -147,7 +151,7 @@ class TestEtcd3gw:
         with pytest.raises(exceptions.WatchTimedOut):
             gw.watch_once("never", 0.2)
 
-    def test_errors(self, gw: Etcd3Client) -> None:
+    def test_etcd3gw_raises_with_the_servers_error_text(self, gw: Etcd3Client) -> None:
         with pytest.raises(exceptions.Etcd3Exception) as caught:
             gw.put("", "x")
         assert "key is not provided" in str(caught.value.detail_text)
@@ -171,7 +175,7 @@ def b64(text: str) -> str:
     return base64.b64encode(text.encode()).decode()
 
 
-def test_a_session_of_a_leader_election(server: Server) -> None:
+def test_patronis_leader_election_requests_work_through_the_gateway(server: Server) -> None:
     """What Patroni's etcd3 driver does: find members, take the leader key, keep it, lose it."""
     session = Session(server)
     status, members = session.post("/cluster/member/list")
@@ -234,7 +238,7 @@ def curl(*arguments: str) -> str:
     return subprocess.run(command, check=True, capture_output=True, text=True, timeout=30).stdout
 
 
-def test_curl(server: Server) -> None:
+def test_curl_reads_metrics_and_version_and_puts_and_gets_a_key(server: Server) -> None:
     assert "# TYPE etcd_server_has_leader gauge\netcd_server_has_leader 1\n" in curl(
         "-L", f"{server.url}/metrics"
     )

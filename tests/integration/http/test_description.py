@@ -58,7 +58,9 @@ def bodies(path: str) -> st.SearchStrategy[Any]:
 
 @model_settings(max_examples=400, suppress_health_check=[HealthCheck.function_scoped_fixture])
 @given(data=st.data())
-def test_answers_keep_to_the_description(connection: Connection, data: st.DataObject) -> None:
+def test_gateway_responses_to_generated_bodies_match_the_openapi_schema(
+    connection: Connection, data: st.DataObject
+) -> None:
     path = data.draw(st.sampled_from(PATHS))
     body = data.draw(bodies(path))
     answer = connection.request("POST", path, json.dumps(body).encode())
@@ -75,7 +77,7 @@ def test_answers_keep_to_the_description(connection: Connection, data: st.DataOb
     assert error["code"] != 13
 
 
-def test_the_schemas_are_not_lax() -> None:
+def test_the_openapi_schemas_reject_wrong_types_and_unknown_fields() -> None:
     with pytest.raises(jsonschema.ValidationError):
         validator("/v3/kv/put", "200").validate({"header": {"revision": 5}})
     with pytest.raises(jsonschema.ValidationError):

@@ -22,7 +22,7 @@ CORS = {
 }
 
 
-def test_health(server: Server) -> None:
+def test_the_health_endpoint_of_a_healthy_member_returns_etcds_body(server: Server) -> None:
     answer = get(server.endpoint, "/health")
     assert (answer.status, answer.body) == (200, b'{"health":"true","reason":""}')
     assert answer.headers["content-type"] == TEXT
@@ -46,20 +46,22 @@ def test_health(server: Server) -> None:
         ("/readyz/non_learner?verbose=1", "[+]non_learner ok\nok\n"),
     ],
 )
-def test_probes(server: Server, path: str, body: str) -> None:
+def test_livez_and_readyz_of_a_healthy_member_return_200_and_the_expected_text(
+    server: Server, path: str, body: str
+) -> None:
     answer = get(server.endpoint, path)
     assert (answer.status, answer.body.decode()) == (200, body)
     assert answer.headers["content-type"] == TEXT
     assert answer.headers["x-content-type-options"] == "nosniff"
 
 
-def test_unknown_probe(server: Server) -> None:
+def test_an_unknown_livez_or_readyz_check_gets_404(server: Server) -> None:
     assert get(server.endpoint, "/readyz/nope").status == 404
     assert get(server.endpoint, "/livez/linearizable_read").status == 404
 
 
 @pytest.mark.parametrize("kind", ["NOSPACE", "CORRUPT"])
-def test_alarms_show_and_say_what_to_do(kind: str) -> None:
+def test_health_endpoints_report_an_active_alarm_with_advice(kind: str) -> None:
     with running(PYKVD) as server:
         alarm = {"action": "ACTIVATE", "memberID": "4660", "alarm": kind}
         assert call(server.endpoint, "/v3/maintenance/alarm", alarm).status == 200
@@ -83,7 +85,7 @@ def test_alarms_show_and_say_what_to_do(kind: str) -> None:
         assert get(server.endpoint, "/health").status == 200
 
 
-def test_version(server: Server) -> None:
+def test_the_version_endpoint_gives_the_etcd_and_pykvd_versions(server: Server) -> None:
     answer = get(server.endpoint, "/version")
     assert answer.headers["content-type"] == "application/json"
     assert not answer.body.endswith(b"\n")
@@ -96,7 +98,7 @@ def test_version(server: Server) -> None:
     assert answer.json["pykvd"] == VERSION
 
 
-def test_metrics(server: Server) -> None:
+def test_the_metrics_endpoint_serves_the_prometheus_text_format(server: Server) -> None:
     answer = get(server.endpoint, "/metrics")
     assert answer.headers["content-type"] == "text/plain; version=0.0.4; charset=utf-8"
     families = list(text_string_to_metric_families(answer.body.decode()))
@@ -119,7 +121,7 @@ def test_metrics_are_compressed_for_those_who_can_read_it(server: Server) -> Non
     )
 
 
-def test_health_counts_itself(server: Server) -> None:
+def test_health_checks_are_counted_in_the_metrics(server: Server) -> None:
     def successes() -> float:
         page = get(server.endpoint, "/metrics").body.decode()
         match = re.search(r"^etcd_server_health_success (\S+)$", page, re.MULTILINE)
@@ -134,7 +136,7 @@ def test_health_counts_itself(server: Server) -> None:
     assert 'etcd_server_healthcheck{type="readyz",name="linearizable_read"} 1' in page
 
 
-def test_variables(server: Server) -> None:
+def test_debug_vars_serves_sorted_json_with_the_raft_status(server: Server) -> None:
     answer = get(server.endpoint, "/debug/vars")
     assert answer.headers["content-type"] == "application/json; charset=utf-8"
     names = list(answer.json)
@@ -147,7 +149,7 @@ def test_profiles_are_off_unless_asked_for(server: Server) -> None:
     assert get(server.endpoint, "/debug/pprof/").status == 404
 
 
-def test_profiles() -> None:
+def test_enable_pprof_serves_the_supported_profiles_and_501_for_the_rest() -> None:
     with running(PYKVD, ["--enable-pprof"]) as server:
         for name in ("", "cmdline", "goroutine", "threadcreate", "heap", "allocs"):
             assert get(server.endpoint, f"/debug/pprof/{name}").status == 200, name
@@ -163,7 +165,9 @@ def test_profiles() -> None:
 
 @pytest.mark.parametrize("path", ["/health", "/livez", "/readyz", "/version", "/debug/vars"])
 @pytest.mark.parametrize("method", ["POST", "HEAD", "DELETE"])
-def test_wrong_methods(server: Server, method: str, path: str) -> None:
+def test_a_wrong_method_on_a_plain_endpoint_gets_405(
+    server: Server, method: str, path: str
+) -> None:
     with Connection(server.endpoint) as connection:
         answer = connection.request(method, path)
         assert (answer.status, answer.headers["allow"]) == (405, "GET")
@@ -178,7 +182,7 @@ def test_every_answer_has_the_cors_headers_first(server: Server) -> None:
         assert dict(list(headers.items())[:3]) == CORS
 
 
-def test_options_is_fine_everywhere(server: Server) -> None:
+def test_an_options_request_gets_200_with_cors_headers_on_any_path(server: Server) -> None:
     for path in ("/health", "/nope", "/v3/kv/put", "*"):
         with Connection(server.endpoint) as connection:
             answer = connection.request("OPTIONS", path)
@@ -187,7 +191,7 @@ def test_options_is_fine_everywhere(server: Server) -> None:
         assert answer.headers.items() >= CORS.items()
 
 
-def test_unknown_paths(server: Server) -> None:
+def test_an_unknown_http_path_gets_a_plain_text_404(server: Server) -> None:
     for path in ("/", "/nope", "/etcdserverpb.KV/Range", "/members"):
         answer = get(server.endpoint, path)
         assert (answer.status, answer.body) == (404, b"404 page not found\n")
@@ -214,7 +218,7 @@ def test_paths_are_cleaned_by_redirection(server: Server, path: str, location: s
     assert (posted.status, posted.headers["location"], posted.body) == (307, location, b"")
 
 
-def test_http_1_0(server: Server) -> None:
+def test_an_http_1_0_connection_closes_unless_keep_alive_is_requested(server: Server) -> None:
     with Connection(server.endpoint) as connection:
         connection.send(b"GET /health HTTP/1.0\r\n\r\n")
         answer = connection.answer()
@@ -226,7 +230,7 @@ def test_http_1_0(server: Server) -> None:
         assert connection.answer().status == 200
 
 
-def test_peer_port(server: Server) -> None:
+def test_the_peer_port_serves_members_and_version_but_no_client_endpoints(server: Server) -> None:
     peer = f"127.0.0.1:{server.peer_port}"
     answer = get(peer, "/members")
     assert answer.headers["content-type"] == "application/json"
@@ -245,7 +249,7 @@ def test_peer_port(server: Server) -> None:
         assert get(peer, path).status == 404
 
 
-def test_hash_on_the_peer_port(server: Server) -> None:
+def test_the_peer_port_serves_hashkv_and_refuses_another_cluster_id(server: Server) -> None:
     with Connection(f"127.0.0.1:{server.peer_port}") as peer:
         answer = peer.request("GET", "/members/hashkv", b'{"revision":0}')
         wanted = call(server.endpoint, "/v3/maintenance/hashkv", {}).json
@@ -266,7 +270,7 @@ def test_hash_on_the_peer_port(server: Server) -> None:
             assert peer.request("POST", path).status == 405
 
 
-def test_ports_for_metrics_alone() -> None:
+def test_metrics_ports_serve_only_metrics_and_health() -> None:
     ports = [free_port(), free_port()]
     urls = ",".join(f"http://127.0.0.1:{port}" for port in ports)
     with running(PYKVD, [f"--listen-metrics-urls={urls}"]) as server:
@@ -281,7 +285,7 @@ def test_ports_for_metrics_alone() -> None:
         assert get(server.endpoint, "/metrics").status == 200
 
 
-def test_ports_for_http_alone() -> None:
+def test_a_separate_http_port_serves_http_and_the_grpc_port_stops_doing_so() -> None:
     port = free_port()
     with running(PYKVD, [f"--listen-client-http-urls=http://127.0.0.1:{port}"]) as server:
         endpoint = f"127.0.0.1:{port}"
@@ -292,7 +296,7 @@ def test_ports_for_http_alone() -> None:
             assert connection.rest() == b""
 
 
-def test_unix_sockets(tmp_path: Path) -> None:
+def test_http_endpoints_are_served_on_unix_sockets(tmp_path: Path) -> None:
     path, metrics = tmp_path / "client", tmp_path / "metrics"
     flags = [f"--listen-client-urls=unix://{path}", f"--listen-metrics-urls=unix://{metrics}"]
     with running(PYKVD, flags):
@@ -328,7 +332,7 @@ def test_pages_of_other_origins_change_nothing() -> None:
                 assert connection.answer().status == status, origin
 
 
-def test_allowed_origins() -> None:
+def test_only_origins_in_the_cors_flag_get_an_allow_origin_header() -> None:
     with running(PYKVD, ["--cors=https://a.example:1,https://b.example:2"]) as server:
         good = get(server.endpoint, "/version", Origin="https://b.example:2")
         assert good.headers["access-control-allow-origin"] == "https://b.example:2"
@@ -338,7 +342,7 @@ def test_allowed_origins() -> None:
             assert "access-control-allow-origin" not in bad.headers
 
 
-def test_allowed_hosts() -> None:
+def test_a_host_outside_the_host_whitelist_gets_421() -> None:
     with running(PYKVD, ["--host-whitelist=good.example,127.0.0.1"]) as server:
         for host in ("good.example", "good.example:2379", "127.0.0.1:1"):
             with Connection(server.endpoint) as connection:
@@ -355,7 +359,7 @@ def test_allowed_hosts() -> None:
             assert b"CVE-2018-5702" in answer.body
 
 
-def test_the_description_is_served(server: Server) -> None:
+def test_the_served_openapi_document_equals_the_file_in_docs(server: Server) -> None:
     answer = get(server.endpoint, "/openapi.json")
     assert answer.json["openapi"].startswith("3.1")
     kept = Path(__file__).resolve().parents[3] / "docs" / "openapi.json"

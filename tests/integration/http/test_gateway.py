@@ -35,7 +35,7 @@ def metric(server: Server, name: str) -> float:
     return float(line.split()[1])
 
 
-def test_put_range_delete(server: Server) -> None:
+def test_the_gateway_puts_reads_and_deletes_a_binary_key(server: Server) -> None:
     first = call(server.endpoint, "/v3/kv/put", {"key": b64(b"f\xff"), "value": b64(b"one")})
     assert first.status == 200
     assert first.headers["content-type"] == "application/json"
@@ -64,7 +64,7 @@ def test_put_range_delete(server: Server) -> None:
     assert list(missing.json) == ["header"]
 
 
-def test_txn(server: Server) -> None:
+def test_a_gateway_transaction_runs_its_success_or_failure_branch(server: Server) -> None:
     key = b64(b"txn")
     request = {
         "compare": [
@@ -97,7 +97,9 @@ def test_txn(server: Server) -> None:
         ("kv/lease/timetolive", {"ID": 424242}, {"header", "ID", "TTL"}),
     ],
 )
-def test_other_families(server: Server, path: str, body: object, keys: set[str]) -> None:
+def test_gateway_calls_of_the_other_services_return_their_expected_fields(
+    server: Server, path: str, body: object, keys: set[str]
+) -> None:
     answer = call(server.endpoint, f"/v3/{path}", body)
     assert answer.status == 200
     assert answer.json.keys() >= keys
@@ -106,7 +108,9 @@ def test_other_families(server: Server, path: str, body: object, keys: set[str])
 
 
 @pytest.mark.parametrize("prefix", ["/v3/", "/v3beta/", "/v3alpha/"])
-def test_prefixes(server: Server, prefix: str) -> None:
+def test_the_gateway_serves_lease_calls_under_each_api_version_prefix(
+    server: Server, prefix: str
+) -> None:
     answer = call(server.endpoint, f"{prefix}lease/grant", {"TTL": "100", "ID": "0"})
     assert answer.json["TTL"] == "100"
     revoke = "kv/lease/revoke" if prefix == "/v3/" else "lease/revoke"
@@ -120,7 +124,7 @@ def test_an_empty_body_is_an_empty_message(server: Server) -> None:
     assert answer.json["message"] == "etcdserver: key is not provided"
 
 
-def test_watch(server: Server) -> None:
+def test_a_gateway_watch_streams_past_and_new_events(server: Server) -> None:
     revision = put(server, b"w", b"before")
     request = {"create_request": {"key": b64(b"w"), "start_revision": str(revision)}}
     watching = Watching(server, "/v3/watch", request)
@@ -143,7 +147,7 @@ def test_watch(server: Server) -> None:
         watching.close()
 
 
-def test_watch_with_several_requests_in_the_body(server: Server) -> None:
+def test_a_gateway_watch_handles_several_requests_in_one_body(server: Server) -> None:
     watching = Watching(
         server,
         "/v3/watch",
@@ -207,7 +211,7 @@ def test_a_body_of_many_requests_waits_for_a_client_that_does_not_read(server: S
         assert slow.rest().count(b'"TTL":"1000"') == many
 
 
-def test_snapshot(server: Server) -> None:
+def test_a_gateway_snapshot_streams_json_lines_and_ends_with_a_checksum(server: Server) -> None:
     answer = call(server.endpoint, "/v3/maintenance/snapshot")
     lines = [json.loads(line)["result"] for line in answer.body.splitlines()]
     assert len(base64.b64decode(lines[-1]["blob"])) == 32
@@ -223,7 +227,9 @@ def test_a_stream_that_fails_at_once_has_a_status(server: Server) -> None:
     assert answer.json["error"]["http_status"] == "Bad Request"
 
 
-def test_deadlines(server: Server) -> None:
+def test_the_gateway_honours_a_grpc_timeout_header_and_refuses_a_malformed_value(
+    server: Server,
+) -> None:
     answer = call(server.endpoint, "/v3/kv/put", {"key": b64(b"late")}, Grpc_Timeout="1n")
     assert answer.status in {200, 504}  # a put may be as fast
     if answer.status == 504:
@@ -243,7 +249,7 @@ def test_a_watch_ends_at_its_deadline(server: Server) -> None:
     assert failed["error"]["message"] == "context deadline exceeded"
 
 
-def test_metadata(server: Server) -> None:
+def test_the_gateway_accepts_a_grpc_metadata_header(server: Server) -> None:
     fine = call(server.endpoint, "/v3/kv/range", {"key": b64(b"x")}, Grpc_Metadata_hasleader="true")
     assert fine.status == 200
 
@@ -269,13 +275,15 @@ def test_a_large_range_is_the_same_as_over_grpc(server: Server) -> None:
         (4 * MAX_REQUEST, 429, 8, "request body is too large: the limit is "),
     ],
 )
-def test_sizes(server: Server, size: int, status: int, code: int | None, text: str | None) -> None:
+def test_the_gateway_accepts_or_refuses_a_put_according_to_its_size(
+    server: Server, size: int, status: int, code: int | None, text: str | None
+) -> None:
     answer = call(server.endpoint, "/v3/kv/put", {"key": b64(b"size"), "value": b64(bytes(size))})
     assert (answer.status, answer.json.get("code")) == (status, code)
     assert (text or "") in answer.json.get("message", "")
 
 
-def test_many_clients_at_once(server: Server) -> None:
+def test_concurrent_gateway_clients_each_get_their_own_responses(server: Server) -> None:
     """Answers do not get mixed up."""
     wrong: list[Answer] = []
 
@@ -298,7 +306,7 @@ def test_many_clients_at_once(server: Server) -> None:
     assert wrong == []
 
 
-def test_expect_100_continue_as_curl_sends_it(server: Server) -> None:
+def test_a_request_with_expect_100_continue_from_curl_succeeds(server: Server) -> None:
     body = json.dumps({"key": b64(b"curl"), "value": b64(bytes(100_000))})
     command = ["curl", "-sS", "-m", "20", "-H", "Expect: 100-continue", "-d", "@-", "-v"]
     run = subprocess.run(

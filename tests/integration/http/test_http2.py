@@ -139,7 +139,7 @@ def b64(data: bytes) -> str:
     return base64.b64encode(data).decode()
 
 
-def test_requests_side_by_side(client: Client) -> None:
+def test_interleaved_http2_requests_all_succeed(client: Client) -> None:
     streams = [client.open("/v3/kv/put") for _ in range(50)]
     bodies = [json.dumps({"key": b64(b"k%d" % n), "value": b64(b"v")}).encode() for n in range(50)]
     for stream, body in zip(streams, bodies, strict=True):
@@ -151,7 +151,7 @@ def test_requests_side_by_side(client: Client) -> None:
     assert len({client.json(stream)["header"]["revision"] for stream in streams}) == 50
 
 
-def test_a_request_given_up_half_way(client: Client) -> None:
+def test_http2_requests_reset_half_way_leave_the_connection_usable(client: Client) -> None:
     for _ in range(20):
         stream = client.open("/v3/kv/put")
         client.send(stream, b'{"key":')
@@ -159,7 +159,9 @@ def test_a_request_given_up_half_way(client: Client) -> None:
     assert client.get("/health") == 200
 
 
-def test_an_answer_larger_than_all_windows(client: Client) -> None:
+def test_an_http2_response_larger_than_the_flow_control_windows_arrives_intact(
+    client: Client,
+) -> None:
     size = 300_000
     put = client.open("/v3/kv/put")
     body = json.dumps({"key": b64(b"big"), "value": b64(bytes(size))}).encode()
@@ -190,7 +192,7 @@ def test_a_watch_ends_with_its_stream(client: Client) -> None:
     wait_until(lambda: watchers() == 0, "the watcher to go")
 
 
-def test_without_tls() -> None:
+def test_http2_with_prior_knowledge_works_without_tls() -> None:
     """As curl does with --http2-prior-knowledge."""
     with running(PYKVD) as server:
         client = Client(int(server.endpoint.rpartition(":")[2]))
@@ -202,7 +204,7 @@ def test_without_tls() -> None:
         client.close()
 
 
-def test_a_body_that_is_not_as_long_as_its_headers_say(
+def test_an_http2_body_that_contradicts_content_length_resets_only_its_stream(
     server: SecureServer, ca: CertificateAuthority
 ) -> None:
     client = Client(server.client_port, ca)
@@ -216,7 +218,7 @@ def test_a_body_that_is_not_as_long_as_its_headers_say(
     client.close()
 
 
-def test_bad_requests(client: Client) -> None:
+def test_bad_http2_requests_get_the_matching_error_status(client: Client) -> None:
     assert client.get("/nope") == 404
     assert client.get("//health") == 307
     stream = client.open("/v3/kv/put")
@@ -229,7 +231,7 @@ def test_bad_requests(client: Client) -> None:
     assert (client.headers[head][":status"], client.bodies[head]) == ("405", b"")
 
 
-def test_a_body_that_is_too_large(client: Client) -> None:
+def test_an_oversized_http2_body_gets_429(client: Client) -> None:
     stream = client.open("/v3/kv/put")
     for last in [False] * 250 + [True]:
         client.send(stream, bytes(16_000), end=last)
@@ -240,7 +242,9 @@ def test_a_body_that_is_too_large(client: Client) -> None:
 @pytest.mark.long  # with an empty cache the build takes half a minute
 @pytest.mark.interop
 @pytest.mark.skipif(not shutil.which("go"), reason="go is not installed")
-def test_the_client_of_go(server: SecureServer, ca: CertificateAuthority, go_client: Path) -> None:
+def test_gos_http_client_reads_metrics_and_uses_the_gateway_over_tls(
+    server: SecureServer, ca: CertificateAuthority, go_client: Path
+) -> None:
     """Prometheus uses it. It offers both protocols, and does not repeat a request in the other."""
 
     def ask(path: str, body: str = "") -> str:
@@ -266,7 +270,7 @@ def go_client(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return program
 
 
-def test_grpc_beside_it(client: Client) -> None:
+def test_grpc_and_plain_http_share_one_http2_connection(client: Client) -> None:
     stream = client.open("/etcdserverpb.KV/Put", content_type="application/grpc")
     client.send(stream, b"\x00\x00\x00\x00\x03\x0a\x01k", end=True)
     client.until(stream)

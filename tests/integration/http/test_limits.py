@@ -55,7 +55,7 @@ class Held:
         b"POST /echo HTTP/1.1\r\nHost: h\r\nTransfer-Encoding: chunked\r\n\r\n3\r\nab",
     ],
 )
-async def test_slow_senders_are_told_and_cut(opening: bytes) -> None:
+async def test_a_client_that_sends_too_slowly_gets_408_and_is_disconnected(opening: bytes) -> None:
     async with serving({"/echo": echo}, SHORT) as (address, http):
         with Connection(address) as client:
             client.send(opening)
@@ -65,7 +65,7 @@ async def test_slow_senders_are_told_and_cut(opening: bytes) -> None:
         await eventually(lambda: http.connections == 0)
 
 
-async def test_a_byte_now_and_then_does_not_buy_time() -> None:
+async def test_trickling_bytes_does_not_extend_the_request_timeout() -> None:
     async with serving({"/echo": echo}, SHORT) as (address, http):
         with Connection(address) as client:
             client.send(b"GET /echo HTTP/1.1\r\nHost: h\r\nX: ")
@@ -97,7 +97,7 @@ async def test_a_client_that_does_not_read_is_cut() -> None:
             await eventually(lambda: http.connections == 0)
 
 
-async def test_a_slow_reader_gets_all_of_it() -> None:
+async def test_a_slow_reader_gets_the_whole_large_response() -> None:
     size = 4 << 20
 
     def flood(exchange: Exchange) -> None:
@@ -110,7 +110,7 @@ async def test_a_slow_reader_gets_all_of_it() -> None:
             assert len(answer.body) == size
 
 
-async def test_streams_say_when_the_client_is_slow_and_when_it_is_not() -> None:
+async def test_a_streamed_response_signals_congestion_until_the_client_reads() -> None:
     held = Held()
     async with serving({"/held": held}, PATIENT) as (address, _):
         with Connection(address) as client:
@@ -143,7 +143,7 @@ async def test_pipelined_requests_are_answered_in_order() -> None:
         assert answers[0].body == b"first"
 
 
-async def test_what_is_sent_far_ahead_waits_in_the_kernel() -> None:
+async def test_requests_pipelined_far_ahead_stay_unread_until_their_turn() -> None:
     held = Held()
     async with serving({"/held": held, "/echo": echo}, PATIENT) as (address, _):
         with Connection(address) as client:
@@ -222,7 +222,7 @@ async def test_the_number_of_connections_is_bounded() -> None:
             assert (await asyncio.to_thread(fourth.request, "GET", "/echo")).status == 200
 
 
-async def test_who_sends_far_ahead_takes_turns_with_others() -> None:
+async def test_a_heavily_pipelining_client_gets_few_requests_per_loop_iteration() -> None:
     counts = [0]
     loop = asyncio.get_running_loop()
 
@@ -247,7 +247,7 @@ async def test_who_sends_far_ahead_takes_turns_with_others() -> None:
     assert max(counts) <= 16
 
 
-async def test_who_asks_much_and_reads_nothing_waits() -> None:
+async def test_a_client_that_pipelines_without_reading_is_paused_until_it_reads() -> None:
     served = 0
 
     def large(exchange: Exchange) -> None:
@@ -268,7 +268,7 @@ async def test_who_asks_much_and_reads_nothing_waits() -> None:
         await eventually(lambda: http.connections == 0)
 
 
-async def test_half_sent_bodies_of_all_are_bounded() -> None:
+async def test_partial_request_bodies_share_a_memory_limit_and_the_largest_is_refused() -> None:
     """The largest is refused, by name of the limit; smaller ones beside it go on."""
     budget = MemoryBudget(30_000)
     opening = b"POST /echo HTTP/1.1\r\nHost: h\r\nContent-Length: 40000\r\n\r\n"

@@ -48,14 +48,14 @@ def test_nested_transactions_are_answered_or_refused(server: Server, beyond: int
 KEY = rpc.PutRequest(key=b"beside")
 
 
-def test_grpc_has_the_same_limit(server: Server) -> None:
+def test_grpc_refuses_transactions_nested_beyond_the_limit(server: Server) -> None:
     with Client(server.endpoint) as client:
         assert client.call(TXN, nested(MAX_NESTED_TRANSACTIONS)).succeeded
         refused = client.attempt(TXN, nested(MAX_NESTED_TRANSACTIONS + 1))
         assert refused == Failure("INVALID_ARGUMENT", NESTING_TEXT)
 
 
-def test_what_protobuf_does_not_read_is_refused_in_the_same_words() -> None:
+def test_nesting_too_deep_for_protobuf_gets_the_nesting_limit_error() -> None:
     """Deeper than protobuf parses: it was written by a library with another limit."""
     data = b""
     for _ in range(60):

@@ -51,11 +51,11 @@ def ask(
     return list(call(iter(requests), timeout=20))
 
 
-def test_services_are_listed(database: ProtoReflectionDescriptorDatabase) -> None:
+def test_reflection_lists_all_services(database: ProtoReflectionDescriptorDatabase) -> None:
     assert set(database.get_services()) >= SERVICES
 
 
-def test_a_call_can_be_made_from_what_is_told(
+def test_a_put_can_be_built_from_reflection_descriptors_alone(
     channel: grpc.Channel, database: ProtoReflectionDescriptorDatabase
 ) -> None:
     """As grpcurl does: find the method, then make its messages."""
@@ -78,7 +78,9 @@ def test_every_service_is_described(
 
 
 @pytest.mark.parametrize("version", VERSIONS)
-def test_both_versions_answer(channel: grpc.Channel, version: str) -> None:
+def test_both_versions_of_the_reflection_service_resolve_a_symbol(
+    channel: grpc.Channel, version: str
+) -> None:
     request = reflection_pb2.ServerReflectionRequest(
         host="h", file_containing_symbol=".etcdserverpb.TxnRequest"
     )
@@ -96,7 +98,9 @@ def test_both_versions_answer(channel: grpc.Channel, version: str) -> None:
         {"file_containing_extension": {"containing_type": "x", "extension_number": 1}},
     ],
 )
-def test_what_is_not_there(channel: grpc.Channel, question: dict[str, object]) -> None:
+def test_reflection_reports_an_unknown_name_as_not_found_and_continues(
+    channel: grpc.Channel, question: dict[str, object]
+) -> None:
     missing = reflection_pb2.ServerReflectionRequest(**question)  # type: ignore[arg-type]
     known = reflection_pb2.ServerReflectionRequest(file_by_filename="kv.proto")
     first, second = ask(channel, "v1", missing, known)
@@ -104,7 +108,7 @@ def test_what_is_not_there(channel: grpc.Channel, question: dict[str, object]) -
     assert len(second.file_descriptor_response.file_descriptor_proto) == 1
 
 
-def test_no_extensions(channel: grpc.Channel) -> None:
+def test_reflection_answers_a_query_for_extension_numbers(channel: grpc.Channel) -> None:
     request = reflection_pb2.ServerReflectionRequest(
         all_extension_numbers_of_type="mvccpb.KeyValue"
     )
@@ -112,7 +116,7 @@ def test_no_extensions(channel: grpc.Channel) -> None:
     assert answer.all_extension_numbers_response.base_type_name == "mvccpb.KeyValue"
 
 
-def test_no_question(channel: grpc.Channel) -> None:
+def test_an_empty_reflection_request_is_an_invalid_argument(channel: grpc.Channel) -> None:
     with pytest.raises(grpc.RpcError) as caught:
         ask(channel, "v1", reflection_pb2.ServerReflectionRequest())
     assert caught.value.code() is grpc.StatusCode.INVALID_ARGUMENT
@@ -128,7 +132,9 @@ def check(channel: grpc.Channel, service: str) -> int:
     return status
 
 
-def test_health_of_each_service(channel: grpc.Channel) -> None:
+def test_grpc_health_reports_each_service_as_serving_and_others_as_not_found(
+    channel: grpc.Channel,
+) -> None:
     for service in ("", *SERVICES - {f"grpc.reflection.{v}.ServerReflection" for v in VERSIONS}):
         assert check(channel, service) == health_pb2.HealthCheckResponse.SERVING, service
     with pytest.raises(grpc.RpcError) as caught:
@@ -144,7 +150,9 @@ def test_health_of_each_service(channel: grpc.Channel) -> None:
         ("nope.Nope", health_pb2.HealthCheckResponse.SERVICE_UNKNOWN),
     ],
 )
-def test_health_is_watched(channel: grpc.Channel, service: str, status: int) -> None:
+def test_a_grpc_health_watch_begins_with_the_current_status(
+    channel: grpc.Channel, service: str, status: int
+) -> None:
     call = channel.unary_stream(
         "/grpc.health.v1.Health/Watch",
         request_serializer=health_pb2.HealthCheckRequest.SerializeToString,

@@ -36,7 +36,9 @@ def curl(
 
 
 @pytest.mark.parametrize("version", VERSIONS)
-def test_endpoints(server: SecureServer, ca: CertificateAuthority, version: str) -> None:
+def test_plain_endpoints_work_over_tls_with_both_http_versions(
+    server: SecureServer, ca: CertificateAuthority, version: str
+) -> None:
     answer = curl(server, ca, "/health", version, "-i")
     protocol = "HTTP/2" if version == "--http2" else "HTTP/1.1"
     assert answer.startswith(f"{protocol} 200")
@@ -51,7 +53,9 @@ def test_endpoints(server: SecureServer, ca: CertificateAuthority, version: str)
 
 
 @pytest.mark.parametrize("version", VERSIONS)
-def test_gateway(server: SecureServer, ca: CertificateAuthority, version: str) -> None:
+def test_the_gateway_over_tls_takes_large_bodies_and_refuses_oversized_bodies(
+    server: SecureServer, ca: CertificateAuthority, version: str
+) -> None:
     value = base64.b64encode(bytes(600_000)).decode()
     put = json.dumps({"key": "dGxz", "value": value}).encode()
     answer = curl(server, ca, "/v3/kv/put", version, "-d", "@-", body=put)
@@ -67,7 +71,9 @@ def test_gateway(server: SecureServer, ca: CertificateAuthority, version: str) -
 
 
 @pytest.mark.parametrize("version", VERSIONS)
-def test_streams(server: SecureServer, ca: CertificateAuthority, version: str) -> None:
+def test_gateway_streams_work_over_tls_with_both_http_versions(
+    server: SecureServer, ca: CertificateAuthority, version: str
+) -> None:
     lease = json.loads(curl(server, ca, "/v3/lease/grant", version, "-d", '{"TTL":100}'))["ID"]
     kept = curl(server, ca, "/v3/lease/keepalive", version, "-d", json.dumps({"ID": lease}))
     assert json.loads(kept)["result"]["TTL"] == "100"
@@ -80,7 +86,9 @@ def test_streams(server: SecureServer, ca: CertificateAuthority, version: str) -
 
 
 @pytest.mark.parametrize("version", VERSIONS)
-def test_client_certificates(ca: CertificateAuthority, version: str) -> None:
+def test_https_with_client_cert_auth_accepts_a_trusted_certificate(
+    ca: CertificateAuthority, version: str
+) -> None:
     pair = ca.issue(f"alice{version}", usages=(CLIENT,))
     flags = [*key_flags(ca.issue(f"server{version}")), "--client-cert-auth"]
     with secure(*flags, f"--trusted-ca-file={ca.file}") as server:

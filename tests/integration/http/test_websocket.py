@@ -90,7 +90,7 @@ def test_a_single_call_answers_and_closes_also_with_large_messages(server):
 
 
 @pytest.mark.parametrize("ending", ["close", "bad JSON", "too large", "reset"])
-def test_every_end_frees_the_watchers(server, ending):
+def test_a_websockets_watchers_are_freed_however_it_ends(server, ending):
     with open_socket(server.endpoint, "/v3/watch") as watch:
         watch.send(CREATE)
         assert result(watch)["created"]
@@ -115,7 +115,7 @@ def exchanged(server, data):
         return raw.makefile("rb").read()
 
 
-def test_the_handshake_of_the_rfc_and_a_frame_without_a_mask(server):
+def test_the_rfc_websocket_handshake_succeeds_and_an_unmasked_frame_closes_with_1002(server):
     head, _, frames = exchanged(server, HANDSHAKE + b"\x81\x02{}").partition(b"\r\n\r\n")
     assert head.startswith(b"HTTP/1.1 101 ")
     assert b"Sec-WebSocket-Accept: s3pPLMBiTxaQ9kYGzzhZRbK+xOo=" in head

@@ -41,7 +41,9 @@ def alone() -> Iterator[tuple[Member, list[int]]]:
         yield left, seen
 
 
-def test_health_says_so(alone: tuple[Member, list[int]]) -> None:
+def test_health_reports_no_leader_while_livez_and_serializable_health_pass(
+    alone: tuple[Member, list[int]],
+) -> None:
     endpoint = alone[0].endpoint
     answer = json.loads(get(endpoint, "/health").body)
     detail = answer.pop("detail")
@@ -51,7 +53,9 @@ def test_health_says_so(alone: tuple[Member, list[int]]) -> None:
     assert get(endpoint, "/livez").status == 200
 
 
-def test_readiness_waits_and_says_why(alone: tuple[Member, list[int]]) -> None:
+def test_readyz_without_a_leader_fails_and_names_the_missing_members(
+    alone: tuple[Member, list[int]],
+) -> None:
     answer = get(alone[0].endpoint, "/readyz?exclude=data_corruption")
     assert answer.status == 503
     first, failed, *others = answer.body.decode().splitlines()
@@ -71,5 +75,7 @@ def test_calls_that_demand_a_leader_are_refused(alone: tuple[Member, list[int]])
     assert local.status == 200
 
 
-def test_grpc_health_follows(alone: tuple[Member, list[int]]) -> None:
+def test_grpc_health_changes_to_not_serving_when_the_leader_is_lost(
+    alone: tuple[Member, list[int]],
+) -> None:
     assert alone[1] == [SERVING, NOT_SERVING]

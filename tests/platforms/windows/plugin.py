@@ -26,20 +26,20 @@ LEFT_OUT = {
     "test_revocation.py",
     "test_saving.py",
     "test_a_member_checks_form_and_permissions_before_it_picks",
-    "test_ttl_where_keys_only_has_no_lease",
+    "test_ttl_works_with_a_server_that_omits_leases_from_keys_only_reads",
     # They run etcdctl, an earlier release, or a script of the environment on Linux.
     "test_etcdctl.py",
     "test_a_worker_of_an_earlier_release_shares_a_queue",
-    "test_pykvctl",
+    "test_pykvctl_increment_and_put_take_a_ttl_and_refuse_bad_arguments",
     # They use fork, signals or /proc.
     "test_fork.py",
     "test_a_forked_child_does_not_touch_its_parents_connection",
-    "test_a_signal_ends_a_wait",
-    "test_a_handler_s_endings_are_finished_before_the_exit",
+    "test_a_signal_ends_the_wait_for_a_lock_and_removes_the_waiters_key",
+    "test_leases_released_in_a_signal_handler_are_revoked_before_the_process_exits",
     "test_a_close_in_a_handler_wakes_the_event_loop",
-    "test_one_connection_and_no_thread",
-    "test_nothing_is_left_after_a_lost_server",
-    "test_no_task_is_left",
+    "test_a_client_uses_one_connection_and_a_thread_only_while_it_keeps_leases",
+    "test_no_socket_leaks_after_repeated_server_kills",
+    "test_a_closed_async_client_leaves_no_task_or_socket",
 }
 _LINUX_SIGNALS = SimpleNamespace(SIGKILL=9, SIGTERM=15, SIGCONT=18, SIGSTOP=19)
 

@@ -64,7 +64,7 @@ def backup(tmp_path):
 
 
 @pytest.mark.long
-def test_the_flag_stays_in_the_settings_and_the_doctor_is_followed_later(forming):  # noqa: F811
+def test_doctors_advice_for_a_leftover_force_flag_leads_to_one_cluster(forming):  # noqa: F811
     survivor = forming["n1"]
     grow(forming)
     put(survivor, b"key", b"value")
@@ -84,7 +84,7 @@ def test_the_flag_stays_in_the_settings_and_the_doctor_is_followed_later(forming
     assert_one_cluster_after_restarts(forming)
 
 
-def test_the_flag_splits_no_new_cluster_and_works_again_after_a_start_without_it():
+def test_a_leftover_force_flag_splits_no_cluster_and_acts_again_after_a_plain_start():
     with clustered() as cluster:
         one = cluster["n1"]
         plain = one.flags
@@ -96,7 +96,7 @@ def test_the_flag_splits_no_new_cluster_and_works_again_after_a_start_without_it
 
 
 @pytest.mark.long
-def test_all_members_were_restored_as_the_same_one(forming, backup):  # noqa: F811
+def test_the_advice_for_members_restored_with_one_identity_leads_to_one_cluster(forming, backup):  # noqa: F811
     url = forming["n2"].peer_url
     for member in forming:
         member.expected = 3
@@ -118,7 +118,7 @@ def test_all_members_were_restored_as_the_same_one(forming, backup):  # noqa: F8
 
 
 @pytest.mark.long
-def test_all_stores_are_lost_with_their_lists_of_members(forming, backup):  # noqa: F811
+def test_the_advice_after_losing_all_stores_leads_to_one_cluster(forming, backup):  # noqa: F811
     grow(forming)
     for member in forming:
         member.kill()

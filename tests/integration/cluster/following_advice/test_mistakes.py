@@ -593,7 +593,7 @@ def one_starts_empty_much_later(site, hear):
     "founding--initial-cluster-the_others_are_not_started", "restoring--initial-cluster-*_is_gone"
 )
 @pytest.mark.parametrize("row", ROWS)
-def test_the_message_names_the_cause_and_its_advice_works(row):
+def test_each_usual_mistake_gets_a_message_whose_advice_works(row):
     heard = []
 
     def hear(host):
