@@ -76,6 +76,16 @@ def test_an_edit_keeps_the_other_line_ends(tab, client, before, keys, after):
     assert client.get(key).value == after
 
 
+def test_the_review_says_when_an_edit_joins_a_cr_and_an_lf(tab, client):
+    key, area = edit(tab, client, b"a\rb\nc")
+    for pressed in ("Control+Home", "ArrowDown", "Delete"):
+        area.press(pressed)
+    review(tab.page)
+    assert "one line end" in tab.page.locator("dialog").inner_text()
+    save(tab.page)
+    assert client.get(key).value == b"a\r\nc"
+
+
 def test_a_text_pasted_over_the_value_keeps_the_ends_of_its_lines(tab, client):
     key, area = edit(tab, client, b"a=1\nb=2\r\nc=3\nd=4\r\ne=5\nf=6\n")
     area.fill("d=4\na=1\nb=changed\nc=3\ne=5\nnew\nf=6\n")

@@ -101,10 +101,12 @@ export function edit({ pair = null, prefix = new Uint8Array() }) {
           return;
         }
         const doubt = await field.doubt();
+        const remark = field.remark();
         const save = button(doubt ? "Save anyway" : "Save", () => store(key, bytes), { kind: "primary" });
         replace(
           form,
           doubt && failure({ message: doubt }),
+          remark && h("p", { class: "note" }, remark),
           h("p", {}, base ? "This is what changes:" : `This creates the key ${show(key)}:`),
           valueDiff(base?.value ?? EMPTY, bytes, ["Current", "New"]),
           h("footer", {}, button("Back", write), save),

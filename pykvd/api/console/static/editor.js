@@ -70,6 +70,8 @@ export function editor(bytes, name) {
     area,
     element: h("div", {}, h("div", { class: "editor" }, copy, area), h("div", { class: "line" }, isText && [syntax, format], state)),
     changed: () => area.value !== original,
+    /** What the review must explain because the saved text will differ from the typed one, if anything. */
+    remark: () => lineEnds.hasJoinedEnds() && "A CR now stands right before an LF. Both are kept, but they read as one line end, so the empty line between them is not shown.",
     /** Resolves to the syntax error that must be confirmed before the value is saved, if any. */
     doubt: () => faultOf(area.value, language()),
     /** The bytes; null if the text is not valid hexadecimal. */

@@ -69,6 +69,11 @@ export class LineEnds {
     return this.text.replaceAll("\n", () => this.onlyEnd ?? this.ends[at++]);
   }
 
+  /** Whether an edit has left a CR right before an LF, so that two line ends are saved as one CRLF. */
+  hasJoinedEnds() {
+    return splitLines(this.restore()).ends.length < countLineEnds(this.text);
+  }
+
   endsAfterEdit(text, caret) {
     const span = untouched(this.text, text, caret);
     const oldLines = linesEndingIn(this.text, span);
