@@ -42,6 +42,10 @@ class Console:
         options = {"viewport": {"width": 1280, "height": 800}, "locale": "en-GB"} | options
         self.context = browser.new_context(**options)
         self.context.set_default_timeout(TIMEOUT_MS)
+        self.new_window()
+
+    def new_window(self) -> None:
+        """Go on in a new page. The earlier ones stay visible, and share its connections."""
         self.page: Page = self.context.new_page()
         self.page.on("pageerror", lambda error: self.complaints.append(str(error)))
         self.page.on("dialog", lambda dialog: self.complaints.append(f"dialog: {dialog.message}"))
@@ -49,7 +53,8 @@ class Console:
 
     def _heard(self, message: Any) -> None:
         # Refused requests are a part of some tests; the page says what they mean.
-        if message.type == "error" and "Failed to load resource" not in message.text:
+        is_refusal = message.text.startswith(("Failed to load resource", "WebSocket connection to"))
+        if message.type == "error" and not is_refusal:
             self.complaints.append(message.text)
 
     def open(self, address: str = "") -> Page:

@@ -14,7 +14,7 @@ from tests.harness import free_port
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-    from playwright.sync_api import Page
+    from playwright.sync_api import BrowserContext, Page
 
     from tests.harness import Server
 
@@ -23,6 +23,16 @@ _SET_HIDDEN = """(hidden) => {
   Object.defineProperty(document, "hidden", { value: hidden, configurable: true });
   document.dispatchEvent(new Event("visibilitychange"));
 }"""
+_MISDIRECT_SOCKETS = """window.WebSocket = class extends WebSocket {
+  constructor(url, protocols) {
+    super(`${url}/refused`, protocols);
+  }
+}"""
+
+
+def refuse_websockets(context: BrowserContext) -> None:
+    """Let the handshakes of pages that are loaded from now on fail, as behind some proxies."""
+    context.add_init_script(_MISDIRECT_SOCKETS)
 
 
 @contextmanager

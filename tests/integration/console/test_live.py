@@ -10,6 +10,7 @@ from pykvd import Client
 from pykvd.client import put
 from tests.integration.cluster.cluster import clustered
 from tests.integration.console.browser import console
+from tests.integration.console.outages import refuse_websockets
 
 if TYPE_CHECKING:
     from playwright.sync_api import Browser, Page
@@ -35,6 +36,20 @@ def test_what_others_write_appears(tab: Console, client: Client) -> None:
     see_changes(tab.open("#/key//live/first"), client, "/live/")
 
 
+@pytest.mark.parametrize("count", [4, pytest.param(8, marks=pytest.mark.long)])
+def test_more_windows_than_the_browser_has_connections_for_all_follow_a_folder(
+    browser: Browser, server: Server, client: Client, count: int
+) -> None:
+    with console(browser, server.url) as tab:
+        for number in range(count):
+            if number:
+                tab.new_window()
+            tab.open("#/keys//windows/")
+            client.put("/windows/key", f"value {number}")
+            for page in tab.context.pages:
+                page.get_by_role("cell", name=f"value {number}").wait_for()
+
+
 def test_requests_that_are_dropped_are_sent_again(
     browser: Browser, server: Server, client: Client
 ) -> None:
@@ -51,6 +66,7 @@ def test_requests_that_are_dropped_are_sent_again(
             route.abort("connectionreset")
 
     with console(browser, server.url) as tab:
+        refuse_websockets(tab.context)
         tab.context.route("**", drop)
         see_changes(tab.open("#/key//dropped/first"), client, "/dropped/")
         assert (

@@ -10,11 +10,13 @@ import pytest
 
 from pykvd import Client
 from tests.harness import PYKVD, running, wait_until
+from tests.harness.freezing import frozen
 from tests.integration.console.browser import console
 from tests.integration.console.outages import (
     copy_directory,
     in_background,
     out_of_sight,
+    refuse_websockets,
     restore_directory,
     restore_snapshot,
 )
@@ -25,6 +27,7 @@ if TYPE_CHECKING:
     from playwright.sync_api import Browser, Locator, Page
 
     from tests.harness import Server
+    from tests.integration.console.browser import Console
 
 #: The address of each view, and the element in which it shows the name of the store's state.
 LIVE_VIEWS = {
@@ -43,6 +46,14 @@ OTHER_VIEWS = {
 WATCH = "#/watch//app/"
 LOAD = "#/load"
 NUMBERS = count()
+#: The ten seconds between two checks, and the five for which a check may go unanswered.
+MISSED_CHECK_MS = 15_000
+#: Without the long timeout of reads, only a missed check can tell that the server is silent.
+DISABLE_READ_TIMEOUTS = "() => { AbortSignal.timeout = () => new AbortController().signal; }"
+HOLD_HEALTH_REPORTS = """() => {
+  const send = fetch;
+  fetch = (url, options) => (/doctor$/.test(url) ? new Promise(() => {}) : send(url, options));
+}"""
 
 
 def write_state(client: Client) -> str:
@@ -62,6 +73,13 @@ def write_state(client: Client) -> str:
 
 def banner(page: Page, text: str) -> Locator:
     return page.locator("#verdict summary", has_text=text)
+
+
+def open_healthy(tab: Console, address: str) -> Page:
+    """Open an address with a health report that does not depend on the machine's load."""
+    tab.page.route("**/doctor", lambda route: route.fulfill(json={"status": "ok", "summary": ""}))
+    banner(tab.open(address), "Healthy").wait_for()
+    return tab.page
 
 
 class Tabs:
@@ -140,21 +158,110 @@ def own_server() -> Iterator[Server]:
         yield server
 
 
-def test_the_banner_is_not_healthy_while_changes_cannot_be_followed(tab, client):
+def test_the_banner_is_not_healthy_while_changes_cannot_be_followed(browser, server, client):
     client.put("/blocked/key", "first")
-    page = tab.page
-    page.route("**/doctor", lambda route: route.fulfill(json={"status": "ok", "summary": ""}))
-    tab.open("#/keys//blocked/")
-    banner(page, "Healthy").wait_for()
-    page.route("**/v3/watch", lambda route: route.fulfill(status=502, body="Bad Gateway"))
-    with in_background(page):
-        client.put("/blocked/key", "second")
-    page.get_by_role("cell", name="second").wait_for()
-    banner(page, "Out of date").wait_for()
-    assert banner(page, "Healthy").count() == 0
-    page.unroute("**/v3/watch")
-    banner(page, "Healthy").wait_for()
-    page.unroute("**/doctor")
+    with console(browser, server.url) as tab:
+        refuse_websockets(tab.context)
+        page = open_healthy(tab, "#/keys//blocked/")
+        page.get_by_role("cell", name="first").wait_for()
+        page.route("**/v3/watch", lambda route: route.fulfill(status=502, body="Bad Gateway"))
+        with in_background(page):
+            client.put("/blocked/key", "second")
+        page.get_by_role("cell", name="second").wait_for()
+        banner(page, "Out of date").wait_for()
+        assert banner(page, "Healthy").count() == 0
+        page.unroute("**/v3/watch")
+        banner(page, "Healthy").wait_for()
+
+
+def test_a_frozen_server_makes_the_page_out_of_date_until_it_responds(browser, server, client):
+    client.put("/frozen/key", "first")
+    with console(browser, server.url) as tab:
+        tab.page.clock.install()
+        page = open_healthy(tab, "#/key//frozen/key")
+        page.locator("pre.value", has_text="first").wait_for()
+        page.evaluate(DISABLE_READ_TIMEOUTS)
+        with frozen(server.pid):
+            page.clock.run_for(MISSED_CHECK_MS)
+            banner(page, "Out of date").wait_for()
+            page.locator("#lost", has_text="not responding").wait_for()
+        client.put("/frozen/key", "second")
+        page.locator("pre.value", has_text="second").wait_for()
+        banner(page, "Healthy").wait_for()
+
+
+def test_a_health_report_that_is_overdue_ends_healthy(browser, server):
+    with console(browser, server.url) as tab:
+        tab.page.clock.install()
+        page = open_healthy(tab, "#/access")
+        page.evaluate(HOLD_HEALTH_REPORTS)
+        page.clock.run_for(MISSED_CHECK_MS)
+        banner(page, "Health unknown").wait_for()
+
+
+@pytest.mark.long
+def test_windows_without_websockets_say_when_they_have_no_connection_left(browser, server, client):
+    client.put("/crowded/key", "first")
+    with console(browser, server.url) as tab:
+        refuse_websockets(tab.context)
+        for number in range(3):
+            if number:
+                tab.new_window()
+            tab.open("#/keys//crowded/").get_by_role("cell", name="first").wait_for()
+        first, *others = tab.context.pages
+        banner(first, "Out of date").wait_for()
+        client.put("/crowded/key", "second")
+        for page in others:
+            page.close()
+        first.get_by_role("cell", name="second").wait_for()
+        banner(first, "Out of date").wait_for(state="detached")
+
+
+def open_past(tab: Console, client: Client) -> list[Page]:
+    """Write a key, and show its table and its value as of that revision."""
+    revision = client.put("/app/key", "replaced").revision
+    tab.open(f"#/keys//app/?rev={revision}")
+    tab.new_window()
+    tab.open(f"#/key//app/key?rev={revision}")
+    expect_in_panes(tab.context.pages, "replaced")
+    return tab.context.pages
+
+
+def expect_in_panes(pages: list[Page], text: str) -> None:
+    for page in pages:
+        page.locator(".pane").get_by_text(text).wait_for()
+
+
+def test_views_of_the_past_show_a_restored_store_once_it_has_their_revision(browser, own_server):
+    copy_directory(own_server)
+    with console(browser, own_server.url) as tab:
+        with Client(own_server.endpoint) as client:
+            pages = open_past(tab, client)
+        own_server.stop()
+        restore_directory(own_server)
+        own_server.start()
+        expect_in_panes(pages, "future revision")
+        with Client(own_server.endpoint) as client:
+            client.put("/app/key", "restored")
+        expect_in_panes(pages, "restored")
+        for page in pages:
+            page.get_by_role("treeitem", name="app/").wait_for()
+            banner(page, "Out of date").wait_for(state="detached")
+
+
+@pytest.mark.long
+def test_views_of_the_past_show_a_store_that_was_restored_in_the_background(browser, own_server):
+    copy_directory(own_server)
+    with console(browser, own_server.url) as tab:
+        with Client(own_server.endpoint) as client:
+            pages = open_past(tab, client)
+        with in_background(*pages):
+            own_server.stop()
+            restore_directory(own_server)
+            own_server.start()
+            with Client(own_server.endpoint) as client:
+                client.put("/app/key", "restored")
+        expect_in_panes(pages, "restored")
 
 
 def log_in(page: Page) -> None:
@@ -170,6 +277,38 @@ def require_login(client: Client) -> None:
     client.auth.add_role("root")
     client.auth.grant_role("root", "root")
     client.auth.enable()
+
+
+def test_the_login_dialog_closes_when_the_store_needs_no_login_any_more(browser, own_server):
+    with (
+        Client(own_server.endpoint, user="root", password="pw") as root,
+        console(browser, own_server.url) as tab,
+    ):
+        root.put("/app/key", "readable")
+        require_login(root)
+        page = tab.open("#/key//app/key")
+        dialog = page.get_by_role("dialog", name="Log in")
+        dialog.wait_for()
+        root.auth.disable()
+        with in_background(page):
+            pass
+        dialog.wait_for(state="detached")
+        page.locator("pre.value", has_text="readable").wait_for()
+
+
+@pytest.mark.long
+def test_windows_with_a_login_follow_a_folder_without_holding_connections(browser, own_server):
+    with (
+        Client(own_server.endpoint, user="root", password="pw") as root,
+        console(browser, own_server.url) as tab,
+    ):
+        require_login(root)
+        for number in range(4):
+            if number:
+                tab.new_window()
+            log_in(tab.open("#/keys//app/"))
+            root.put("/app/key", f"value {number}")
+            expect_in_panes(tab.context.pages, f"value {number}")
 
 
 @pytest.mark.long

@@ -24,6 +24,7 @@ const NO_TOKEN = "etcdserver: invalid auth token";
 const OLD_TOKEN = "etcdserver: revision of auth store is old";
 const DENIED = "etcdserver: permission denied";
 const NO_LEADER = "etcdserver: no leader";
+const FUTURE = "etcdserver: mvcc: required revision is a future revision";
 const NO_SPACE = "etcdserver: mvcc: database space exceeded";
 
 /** Whether a call failed because the user's roles do not allow it. */
@@ -35,7 +36,10 @@ export const isLacking = (error) => error instanceof ApiError && (error.status =
 /** Whether a read failed because its revision is compacted, or lies in the future. */
 export const isOutOfRange = (error) => error instanceof ApiError && error.code === OUT_OF_RANGE;
 
-/** Whether the same read would fail again. */
+/** Whether a read failed because the store has not reached its revision yet, as after a restore. */
+export const isFuture = (error) => error instanceof ApiError && error.message === FUTURE;
+
+/** Whether the same read would fail again, at least until the store changes. */
 export const isFinal = (error) => isDenied(error) || isLacking(error) || isOutOfRange(error);
 
 /** Whether a request or its response exceeded a limit of the server, so that a smaller one may work. */
@@ -65,6 +69,9 @@ const PAUSE_MS = 200;
 const PAUSE_MAX_MS = 3000;
 /** The timeout after which a read is sent again. */
 const READ_TIMEOUT_MS = 30000;
+/** How long a request that costs the server little may go unanswered. */
+export const PATIENCE_MS = 5000;
+const SILENT = "The server is not responding.";
 /** What a proxy answers while the server behind it is down. */
 const GATEWAY_ERRORS = [502, 503, 504];
 
@@ -134,7 +141,7 @@ async function request(path, body, { signal, streams, waits = READS.test(path) }
       return reply;
     } catch (caught) {
       if (signal?.aborted) throw caught;
-      error = caught instanceof ApiError ? caught : new ApiError(0, UNAVAILABLE, "The server is not responding.");
+      error = caught instanceof ApiError ? caught : new ApiError(0, UNAVAILABLE, SILENT);
     }
     // A learner never answers reads, however long one waits.
     const passing = error.code === UNAVAILABLE && !error.message.includes("learner");
@@ -226,33 +233,83 @@ export async function stream(path, requests, receive, signal) {
     const lines = (rest + value).split("\n");
     rest = lines.pop();
     for (const line of lines) {
-      if (!line) continue;
-      const message = JSON.parse(line);
-      // Only a watch that was running: after a refused one, showing the page again would not end.
-      const revoked = message.error ? needsLogin(message.error) : message.result.cancel_reason && !message.result.created;
-      if (revoked && !signal?.aborted) document.dispatchEvent(new Event("revoked"));
-      if (message.error) {
-        throw new ApiError(message.error.http_code, message.error.code, message.error.message);
-      }
-      noteHeader(message.result.header);
-      await receive(message.result);
+      if (line) await receive(resultOf(JSON.parse(line), signal));
     }
   }
 }
 
-let probing = null;
+/** The result in a message of a stream. Throws ApiError if the message is an error. */
+function resultOf({ result, error }, signal) {
+  // Only a watch that was running: after a refused one, showing the page again would not end.
+  const revoked = error ? needsLogin(error) : result.cancel_reason && !result.created;
+  if (revoked && !signal?.aborted) document.dispatchEvent(new Event("revoked"));
+  if (error) throw new ApiError(error.http_code, error.code, error.message);
+  noteHeader(result.header);
+  return result;
+}
 
-/** Find out whether the same store still answers, for pages that would otherwise send no request. */
-export function probeStore() {
-  if (contact.lost) return;
-  probing ??= request("cluster/member/list", {}, {})
-    .catch((error) => {
-      // A restarted server has forgotten the token, and does not tell who it is without a new one.
-      if (token && !login && needsLogin(error)) interrupted();
-    })
-    .finally(() => {
-      probing = null;
+/**
+ * As `stream`, for watches. They use a WebSocket, because all windows of a browser share six HTTP
+ * connections to a server. If the socket does not start, an ordinary request takes its place: that
+ * passes every proxy, and tells why it fails.
+ */
+export async function streamWatch(requests, receive, signal) {
+  const hasStarted = await watchOnSocket(requests, receive, signal);
+  if (!hasStarted) await stream("watch", requests, receive, signal);
+}
+
+/** Run watches on a WebSocket until it closes. Resolves to whether it has delivered a result. */
+async function watchOnSocket(requests, receive, signal) {
+  signal.throwIfAborted();
+  const socket = new WebSocket(new URL("watch", ROOT).href.replace(/^http/, "ws"), token ? ["Bearer", token] : []);
+  const listening = new AbortController();
+  let hasStarted = false;
+  try {
+    await new Promise((resolve, reject) => {
+      signal.addEventListener("abort", () => reject(signal.reason), { signal: listening.signal });
+      setTimeout(() => hasStarted || resolve(), PATIENCE_MS);
+      socket.onclose = resolve;
+      socket.onopen = () => requests.forEach((each) => socket.send(JSON.stringify(each)));
+      socket.onmessage = ({ data }) => {
+        try {
+          const message = JSON.parse(data);
+          hasStarted ||= Boolean(message.result);
+          if (hasStarted) receive(resultOf(message, signal));
+          else resolve();
+        } catch (error) {
+          reject(error);
+        }
+      };
     });
+  } finally {
+    listening.abort();
+    socket.close();
+  }
+  return hasStarted;
+}
+
+let isProbing = false;
+
+/**
+ * Find out whether the same store still answers, for pages that would otherwise send no request.
+ * A frozen server keeps its streams open, so only this shows that they have stopped.
+ * The event "unguarded" announces that a login which is being asked for is no longer needed.
+ */
+export async function probeStore() {
+  if (contact.lost || isProbing) return;
+  isProbing = true;
+  // The request stays open after this time, so that its response ends the outage.
+  const overdue = setTimeout(() => contact.lost || reached(SILENT), PATIENCE_MS);
+  try {
+    if (!login) await request("cluster/member/list", {}, {});
+    else if (!(await request("auth/status", {}, {})).enabled) document.dispatchEvent(new Event("unguarded"));
+  } catch (error) {
+    // A restarted server has forgotten the token, and does not tell who it is without a new one.
+    if (token && !login && needsLogin(error)) interrupted();
+  } finally {
+    clearTimeout(overdue);
+    isProbing = false;
+  }
 }
 
 /** The verdict of `pykvctl doctor`. It needs neither a leader nor a login, but tells more with one. */

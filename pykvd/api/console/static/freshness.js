@@ -4,7 +4,7 @@
 // and after a restore it may belong to another history, even with the same cluster ID. A view is out
 // of date from the break until it has been read again, and the banner says so.
 
-import { contact, isFinal } from "./api.js";
+import { contact, isFinal, isFuture } from "./api.js";
 
 const RETRY_MS = 3000;
 /** The shortest time between two reloads of a view, so that a stream which always breaks causes little load. */
@@ -26,8 +26,9 @@ export function setOutOfDate(owner, isStale) {
  * Reads a part of the page, and reads it again after each interruption, until `signal` is aborted.
  *
  * `read(signal)` reads and draws; its signal is aborted when the next read begins. `fail(error)` shows
- * why a read failed. If the error is final, `fail` must remove the old data; after other errors the
- * read is retried. A view with `everyMs` is also read that often, while the tab is visible.
+ * why a read failed. If the error is final, `fail` must remove the old data. The read is retried after
+ * other errors, and while its revision lies in the future. A view with `everyMs` is also read that
+ * often, while the tab is visible.
  */
 export class View {
   constructor({ signal, read, fail, everyMs = null }) {
@@ -76,7 +77,7 @@ export class View {
       this.cancel();
       this.fail(error);
       if (isFinal(error)) this.hasData = false;
-      if (!isFinal(error) || pause !== null) pause = RETRY_MS;
+      if (!isFinal(error) || isFuture(error) || pause !== null) pause = RETRY_MS;
       setOutOfDate(this, this.hasData);
     }
     if (pause !== null) this.timer = setTimeout(() => this.refresh(), pause);

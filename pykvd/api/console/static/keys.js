@@ -234,7 +234,8 @@ function showKey(pane, route, go) {
       current = null;
       replace(body, failure(error));
     },
-    ranges: () => (route.revision ? [] : [{ level, key: toBase64(key), range_end: "" }]),
+    ranges: () => [{ level, key: toBase64(key), range_end: "" }],
+    isPast: route.revision > 0,
   });
 
   async function read(attempt) {

@@ -79,8 +79,8 @@ export function showListing(root, route, { go, signal, onCount }) {
   let refreshing = 0;
 
   // A search is not repeated at each write; it may read much.
-  const watched = () => (revision || box.value || !page ? [] : [{ level, key: toBase64(page.from ?? start), range_end: toBase64(page.to ?? end) }]);
-  const live = new Live({ signal, ranges: watched, read: (attempt) => read(target, attempt), fail });
+  const watched = () => (box.value || !page ? [] : [{ level, key: toBase64(page.from ?? start), range_end: toBase64(page.to ?? end) }]);
+  const live = new Live({ signal, ranges: watched, read: (attempt) => read(target, attempt), fail, isPast: revision > 0 });
   signal.addEventListener("abort", () => clearTimeout(typing));
   box.addEventListener("input", () => {
     clearTimeout(typing);

@@ -1,6 +1,6 @@
-// Follows ranges of keys with one stream. Hidden pages hold none: browsers have few connections.
+// Follows ranges of keys with one stream. Hidden pages hold none: without WebSockets, browsers have few connections.
 
-import { isFinal, pair, stream } from "./api.js";
+import { isFinal, pair, streamWatch } from "./api.js";
 import { setOutOfDate, View } from "./freshness.js";
 
 const WATCHERS = 100;
@@ -15,11 +15,15 @@ const OVERLAP_MS = 1000;
  * `ranges()` tells what to follow, the most important first: `{level, key, range_end}`, where
  * `level.apply` takes events, some of them twice, and `level.revision` is what it was read at.
  * `signal`, `read` and `fail` are those of `View`.
+ *
+ * A view with `isPast` shows an earlier revision, which only a restore can change. It holds a stream
+ * without events, to notice each break.
  */
 export class Live {
-  constructor({ signal, read, fail, ranges }) {
+  constructor({ signal, read, fail, ranges, isPast = false }) {
     this.signal = signal;
     this.ranges = ranges;
+    this.isPast = isPast;
     this.current = null;
     /** The open streams, the newest last. */
     this.streams = [];
@@ -69,7 +73,7 @@ export class Live {
     this.followed.clear();
   }
 
-  /** End the oldest streams: browsers have six connections to a server, and no more. */
+  /** End the oldest streams: without WebSockets, each takes one of the browser's six connections. */
   end(count) {
     for (const each of this.streams.splice(0, Math.max(0, count))) each.abort();
   }
@@ -81,7 +85,7 @@ export class Live {
   }
 
   async follow() {
-    const ranges = this.ranges().slice(0, WATCHERS);
+    const ranges = this.ranges().slice(0, this.isPast ? 1 : WATCHERS);
     if (!ranges.length || document.hidden) {
       this.drop();
       setOutOfDate(this, false);
@@ -97,7 +101,8 @@ export class Live {
       create_request: {
         key,
         range_end,
-        start_revision: this.followed.has(level) ? 0 : level.revision + 1,
+        start_revision: this.isPast || this.followed.has(level) ? 0 : level.revision + 1,
+        filters: this.isPast ? ["NOPUT", "NODELETE"] : [],
       },
     }));
     const levels = new Map();
@@ -124,7 +129,7 @@ export class Live {
       }
     };
     // However a stream ends, by a compaction, a restart or a proxy, changes may be missing from then on.
-    await stream("watch", requests, receive, controller.signal).catch(() => {});
+    await streamWatch(requests, receive, controller.signal).catch(() => {});
     if (!controller.signal.aborted) this.reload();
   }
 }

@@ -4,7 +4,13 @@ import { session } from "./api.js";
 import { button, dialog, failure, h, replace } from "./dom.js";
 
 async function ask(expired) {
+  const asking = new AbortController();
   const entered = await dialog("Log in", (close) => {
+    const goOnWithout = () => {
+      session.leave();
+      close(true);
+    };
+    document.addEventListener("unguarded", goOnWithout, { signal: asking.signal });
     const name = h("input", { autocomplete: "username", autofocus: true, required: true, value: session.user });
     const password = h("input", { type: "password", autocomplete: "current-password", required: true });
     const told = h("div", {}, h("p", {}, expired ? "The session has expired." : "This server requires authentication."));
@@ -27,6 +33,7 @@ async function ask(expired) {
       h("footer", {}, button("Log in", undefined, { kind: "primary", type: "submit" })),
     );
   });
+  asking.abort();
   if (!entered) throw new Error("Log in to see this.");
   document.dispatchEvent(new Event("session"));
 }

@@ -1,6 +1,6 @@
 // The tree of keys: levels that are read when they are opened, page by page, and kept up to date.
 
-import { below, counts, isFinal } from "./api.js";
+import { below, counts, isFinal, isFuture } from "./api.js";
 import { after, compare, equal, prefixEnd, show, toBase64 } from "./bytes.js";
 import { failure, h, icon } from "./dom.js";
 import { count, counted } from "./format.js";
@@ -238,7 +238,7 @@ class Level {
     try {
       await this.refresh();
     } catch (error) {
-      if (!isFinal(error)) throw error;
+      if (!isFinal(error) || isFuture(error)) throw error;
       this.fail(error);
       return;
     }
@@ -373,7 +373,7 @@ class Level {
 
 /**
  * `select(row)` is called when the user picks a key or folder.
- * At a `revision` other than 0 the tree is that of the past, which does not change.
+ * At a `revision` other than 0 the tree is that of the past, which only a restore changes.
  */
 export class Tree {
   constructor({ select, separator, revision = 0 }) {
@@ -391,7 +391,8 @@ export class Tree {
       signal: this.signal,
       read: () => this.reload(),
       fail: (error) => this.root.fail(error),
-      ranges: () => (revision ? [] : this.ranges()),
+      ranges: () => this.ranges(),
+      isPast: revision > 0,
     });
     this.timer = setTimeout(() => this.poll(), POLL_MS);
     this.interrupt = () => {

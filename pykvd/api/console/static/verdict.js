@@ -1,11 +1,12 @@
 // The verdict of `pykvctl doctor`, as a banner on every page. It also says when the page is out of date.
 
-import { probeStore, verdict } from "./api.js";
+import { PATIENCE_MS, probeStore, verdict } from "./api.js";
 import { h, icon, replace } from "./dom.js";
 import { isOutOfDate } from "./freshness.js";
 
 const POLL_MS = 10000;
 const TITLES = { ok: "Healthy", warning: "Warning", critical: "Critical", unknown: "Health unknown" };
+const NO_REPORT = { status: "unknown", summary: "The server returned no health report." };
 
 /** A text in which commands stand between backticks. */
 const withCode = (text) => text.split("`").map((part, at) => (at % 2 ? h("code", {}, part) : part));
@@ -48,16 +49,27 @@ export function showVerdict(banner) {
     clearTimeout(timer);
     const own = (asked += 1);
     if (document.hidden) return;
-    probeStore();
-    // An old verdict must not stay when there is no new one.
-    const found = await verdict().catch(() => ({ status: "unknown", summary: "The server returned no health report." }));
+    // "Healthy" ends when the next verdict is late. A warning stays until it fails: trouble slows the doctor.
+    timer = setTimeout(() => {
+      if (report?.status === "ok") report = NO_REPORT;
+      draw();
+    }, PATIENCE_MS);
+    const found = await verdict().catch(() => NO_REPORT);
     if (own !== asked) return;
+    clearTimeout(timer);
     report = found;
     draw();
     timer = setTimeout(look, POLL_MS);
   }
 
-  for (const event of ["session", "contact", "interrupted", "visibilitychange"]) document.addEventListener(event, look);
+  const probe = () => document.hidden || probeStore();
+  for (const event of ["session", "contact", "interrupted", "visibilitychange"]) {
+    document.addEventListener(event, probe);
+    document.addEventListener(event, look);
+  }
   for (const event of ["contact", "freshness"]) document.addEventListener(event, draw);
+  // The probe has its own timer, so that it does not wait for a verdict that never comes.
+  setInterval(probe, POLL_MS);
+  probe();
   look();
 }

@@ -1,7 +1,7 @@
 // Any prefix as a live table of changes. A log cannot be read again like other views: after a break it
 // continues if the store still has its history, and otherwise a row marks the gap.
 
-import { contact, isDenied, isOutOfRange, isSamePair, pair, range, session, stream } from "./api.js";
+import { contact, isDenied, isOutOfRange, isSamePair, pair, range, session, streamWatch } from "./api.js";
 import { prefixRange, show, toAddress, toBase64, typable } from "./bytes.js";
 import { button, failure, h, replace, table } from "./dom.js";
 import { count, counted, exact, time } from "./format.js";
@@ -156,7 +156,7 @@ export function mount(root, route, { go }) {
       confirm();
     };
     const requests = ranges.map((each) => ({ create_request: { ...each, start_revision: positions.get(each.key) ?? 0 } }));
-    return stream("watch", requests, receive, signal);
+    return streamWatch(requests, receive, signal);
   }
 
   function skipTo(compacted) {
