@@ -2,7 +2,9 @@
 
 #: Private names that have changed, such as {"pykvd.daemon.users": "pykvd.daemon.callers"}, and the
 #: wording of help and hints. The words are replaced in the old tests, which then run as before.
-RENAMED: dict[str, str] = {}
+RENAMED: dict[str, str] = {
+    "mvcc.store import Event": "mvcc.store import KeyEvent as Event",
+}
 
 #: Tests that must fail, each with its reason: `FILE::TEST`, `FILE::TEST[CASE]`, or a `FILE` that
 #: cannot be imported. No program that was right may notice the difference.
