@@ -25,7 +25,7 @@ REQUESTS = """async () => {
 
 
 @pytest.mark.parametrize("workers", [0, 1])
-def test_a_page_under_a_foreign_name_reaches_nothing(browser, workers):
+def test_a_page_under_an_unlisted_host_name_cannot_reach_the_api(browser, workers):
     metrics = free_port()
     flags = ["--enable-v2", "--enable-ui", "--host-whitelist=*,listed.test", f"--workers={workers}"]
     with (
@@ -58,7 +58,9 @@ def test_a_page_under_a_foreign_name_reaches_nothing(browser, workers):
     ("address", "refusal"),
     [("#/key/k", "The roles of ann do not allow"), ("#/watch/k", "Your roles do not let you read")],
 )
-def test_an_open_page_shows_the_loss(browser, address, refusal):
+def test_an_open_page_shows_the_denial_and_no_new_values_once_access_is_revoked(
+    browser, address, refusal
+):
     with (
         running(PYKVD, ["--bcrypt-cost=4"]) as server,
         pykvd.Client(server.endpoint, user="root", password="pw") as root,

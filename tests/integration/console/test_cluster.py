@@ -17,7 +17,9 @@ if TYPE_CHECKING:
 pytestmark = pytest.mark.long
 
 
-def test_a_member_is_killed_under_the_page(browser: Browser) -> None:
+def test_the_cluster_page_shows_a_killed_member_and_can_transfer_leadership(
+    browser: Browser,
+) -> None:
     with clustered(("n1", "<b>n2", "n3")) as cluster:
         cluster.start()
         here, lost, _ = cluster
@@ -49,7 +51,7 @@ def test_a_member_is_killed_under_the_page(browser: Browser) -> None:
                 assert cluster.leader() is target
 
 
-def test_without_a_majority_the_keys_page_says_why_it_has_none(browser: Browser) -> None:
+def test_without_a_quorum_the_keys_page_says_why_it_shows_no_keys(browser: Browser) -> None:
     with clustered(("n1", "n2")) as cluster:
         cluster.start()
         here, lost = cluster

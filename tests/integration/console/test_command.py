@@ -31,7 +31,9 @@ def address(server: Server) -> Iterator[tuple[str, str]]:
         yield url.netloc, url.path
 
 
-def test_calls_go_on_to_the_server(address: tuple[str, str], client: Client) -> None:
+def test_pykvctl_ui_serves_the_page_and_forwards_calls_to_the_server(
+    address: tuple[str, str], client: Client
+) -> None:
     endpoint, secret = address
     client.put("k", "value")
     assert b"<script" in get(endpoint, f"{secret}/ui/").body
@@ -41,7 +43,7 @@ def test_calls_go_on_to_the_server(address: tuple[str, str], client: Client) -> 
     assert (refused.status, refused.json["message"]) == (400, "etcdserver: key is not provided")
 
 
-def test_streams_too(address: tuple[str, str], client: Client) -> None:
+def test_pykvctl_ui_forwards_watch_streams(address: tuple[str, str], client: Client) -> None:
     endpoint, secret = address
     revision = client.put("watched", "x").revision
     with Connection(endpoint) as connection:
@@ -52,7 +54,9 @@ def test_streams_too(address: tuple[str, str], client: Client) -> None:
             assert line
 
 
-def test_the_address_is_secret(address: tuple[str, str]) -> None:
+def test_pykvctl_ui_refuses_requests_without_its_secret_path_or_with_a_foreign_host(
+    address: tuple[str, str],
+) -> None:
     endpoint, secret = address
     assert get(endpoint, "/ui/").status == 404
     assert call(endpoint, "/v3/kv/range", {"key": "aw=="}).status == 404
@@ -62,7 +66,7 @@ def test_the_address_is_secret(address: tuple[str, str]) -> None:
 
 
 @pytest.mark.etcd
-def test_a_real_etcd_has_a_console_too(browser: Browser) -> None:
+def test_pykvctl_ui_shows_the_history_and_health_of_a_real_etcd(browser: Browser) -> None:
     with (
         running(ETCD) as etcd,
         Client(etcd.endpoint) as client,

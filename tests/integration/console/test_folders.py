@@ -75,7 +75,7 @@ def file(name: str, content: bytes) -> dict[str, Any]:
     return {"name": name, "mimeType": "application/octet-stream", "buffer": content}
 
 
-def test_a_folder_is_a_table_with_pages(tab: Console, client: Client) -> None:
+def test_a_folder_is_shown_as_a_paged_searchable_table(tab: Console, client: Client) -> None:
     fill(client, "/table/", 120)
     lease = client.lease(600)
     client.put("/table/000", "value 0", lease=lease)
@@ -100,7 +100,9 @@ def test_a_folder_is_a_table_with_pages(tab: Console, client: Client) -> None:
 
 
 @long
-def test_a_rename_is_shown_first_and_guarded(tab: Console, client: Client) -> None:
+def test_a_rename_is_previewed_and_writes_nothing_if_its_keys_changed_meanwhile(
+    tab: Console, client: Client
+) -> None:
     fill(client, "/old/", 150)
     lease = client.lease(600)
     client.put("/old/leased", "x", lease=lease)
@@ -155,7 +157,7 @@ def test_a_renamed_folder_stays_a_folder(
 
 
 @long
-def test_a_prefix_that_is_no_folder_loses_keys_only_on_request(
+def test_keys_of_sibling_prefixes_are_deleted_only_after_explicit_confirmation(
     tab: Console, client: Client
 ) -> None:
     client.put("/shop-prod/db", "1")
@@ -229,7 +231,7 @@ def export(tab: Console, prefix: str, extension: str, folder: Path) -> Path:
 
 @long
 @pytest.mark.parametrize("extension", ["json", "yaml", "jsonl"])
-def test_any_bytes_make_the_round_trip(
+def test_export_and_import_preserve_arbitrary_bytes(
     tab: Console, client: Client, tmp_path: Path, extension: str
 ) -> None:
     prefix = f"/trip-{extension}/"
@@ -256,7 +258,7 @@ def test_any_bytes_make_the_round_trip(
 
 @long
 @pytest.mark.parametrize("extension", ["json", "yaml", "jsonl"])
-def test_pykvctl_has_the_same_files(
+def test_the_console_and_pykvctl_can_import_each_others_exports(
     tab: Console, client: Client, tmp_path: Path, extension: str
 ) -> None:
     prefix = f"/both-{extension}/"
@@ -272,7 +274,7 @@ def test_pykvctl_has_the_same_files(
 
 
 @long
-def test_an_import_may_end_with_dashes(tab: Console, client: Client) -> None:
+def test_a_yaml_import_may_end_with_a_document_separator(tab: Console, client: Client) -> None:
     dialog = review(tab, "#/keys//end/", "Import", [file("a.yaml", b"---\n/end/a: 1\n---\n")])
     finish(dialog, "Import 1 key")
     assert below(client, "/end/") == {b"a": b"1"}
@@ -308,7 +310,9 @@ def test_a_bad_file_is_refused_with_its_line(
 
 @long
 @pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
-def test_a_file_as_windows_saves_it(tab: Console, client: Client, encoding: str) -> None:
+def test_a_file_with_windows_encodings_and_line_ends_is_imported(
+    tab: Console, client: Client, encoding: str
+) -> None:
     text = f"# by hand\r\n/{encoding}/zip: 007\r\n"
     dialog = review(tab, "#/keys", "Import", [file("a.yml", text.encode(encoding))])
     finish(dialog, "Import 1 key")

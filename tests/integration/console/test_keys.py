@@ -33,7 +33,9 @@ def test_the_tree_opens_level_by_level(tab: Console, client: Client) -> None:
 
 
 @pytest.mark.long
-def test_a_link_offers_the_keys_before_it(tab: Console, client: Client) -> None:
+def test_a_deep_link_selects_its_key_and_can_load_the_earlier_keys(
+    tab: Console, client: Client
+) -> None:
     names = [f"{number:03}" for number in range(250)]
     for name in names:
         client.put(f"/deep/{name}", "x")
@@ -70,7 +72,7 @@ def test_the_editor_highlights_and_checks_yaml(tab: Console, client: Client) -> 
     page.get_by_text("/edit/yaml is saved").wait_for()
 
 
-def test_escape_asks_before_it_discards(tab: Console, client: Client) -> None:
+def test_escape_in_the_editor_asks_before_discarding_changes(tab: Console, client: Client) -> None:
     client.put("/edit/kept", '{"a": 1}')
     page = tab.open("#/key//edit/kept")
     page.get_by_role("button", name="Edit").click()
@@ -87,7 +89,7 @@ def test_escape_asks_before_it_discards(tab: Console, client: Client) -> None:
     assert client.get("/edit/kept").value == b'{"a": 1}'
 
 
-def test_keys_and_values_stay_text(tab: Console, client: Client) -> None:
+def test_html_in_keys_and_values_is_shown_as_plain_text(tab: Console, client: Client) -> None:
     client.put(HOSTILE, "<script>alert(2)</script>")
     page = tab.open()
     page.get_by_role("treeitem", name=HOSTILE).click()
@@ -97,7 +99,9 @@ def test_keys_and_values_stay_text(tab: Console, client: Client) -> None:
 
 
 @pytest.mark.long
-def test_the_keyboard_is_enough(tab: Console, client: Client) -> None:
+def test_keys_can_be_browsed_edited_and_searched_by_keyboard_alone(
+    tab: Console, client: Client
+) -> None:
     client.put("/walk/a", "first")
     client.put("/walk/b", "second")
     page = tab.open("#/keys//walk/")
@@ -118,7 +122,7 @@ def test_the_keyboard_is_enough(tab: Console, client: Client) -> None:
 
 
 @pytest.mark.long
-def test_a_search_finds_what_stands_inside(tab: Console, client: Client) -> None:
+def test_a_key_search_matches_substrings_regardless_of_case(tab: Console, client: Client) -> None:
     client.put("/find/the/Needle/here", "x")
     page = tab.open("#/keys//find/")
     page.get_by_label("Search keys").fill("needle")
@@ -146,7 +150,9 @@ def test_a_change_is_shown_before_it_is_saved(tab: Console, client: Client) -> N
 
 
 @pytest.mark.long
-def test_a_change_does_not_run_over_another_one(tab: Console, client: Client) -> None:
+def test_saving_over_a_concurrent_change_shows_the_conflict_first(
+    tab: Console, client: Client
+) -> None:
     client.put("/race/k", "before")
     page = tab.open("#/key//race/k")
     page.get_by_role("button", name="Edit").click()
@@ -162,7 +168,7 @@ def test_a_change_does_not_run_over_another_one(tab: Console, client: Client) ->
     assert client.get("/race/k").value == b"mine"
 
 
-def test_a_folder_is_deleted_with_its_count(tab: Console, client: Client) -> None:
+def test_deleting_a_folder_requires_typing_its_key_count(tab: Console, client: Client) -> None:
     for number in range(12):
         client.put(f"/gone/{number}", "x")
     client.put("/gonebutnot", "x")
@@ -181,7 +187,9 @@ def test_a_folder_is_deleted_with_its_count(tab: Console, client: Client) -> Non
     assert client.get("/gone/3") is None
 
 
-def test_spaces_at_the_ends_are_marked(tab: Console, client: Client) -> None:
+def test_leading_and_trailing_spaces_in_keys_and_values_are_made_visible(
+    tab: Console, client: Client
+) -> None:
     client.put_many({"/ends/db": "secret", "/ends/db ": " a b\xa0\n", "/ends/ db": "line\n"})
     page = tab.open("#/keys//ends/")
     for name in ("db", "db\\x20", "\\x20db"):

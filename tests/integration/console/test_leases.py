@@ -50,7 +50,7 @@ def test_a_semaphore_has_its_name_and_all_its_holders(tab, client):
         assert card(page, "api") == {"Held by 25 of 25": 25, "1 other waits": 1}
 
 
-def test_semaphores_with_nested_names_are_apart(tab, client):
+def test_semaphores_with_nested_names_get_separate_cards(tab, client):
     with (
         client.semaphore("net/host", 2),
         client.lock("net/log"),

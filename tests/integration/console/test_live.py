@@ -31,7 +31,7 @@ def see_changes(page: Page, client: Client, folder: str) -> None:
     page.get_by_role("treeitem", name="second", exact=True).wait_for(state="detached")
 
 
-def test_what_others_write_appears(tab: Console, client: Client) -> None:
+def test_writes_of_other_clients_appear_on_an_open_page(tab: Console, client: Client) -> None:
     client.put("/live/first", "1")
     see_changes(tab.open("#/key//live/first"), client, "/live/")
 
@@ -109,7 +109,7 @@ def test_a_folder_is_live_below_hundreds_of_others(tab: Console, client: Client)
 
 
 @pytest.mark.long
-def test_a_folder_that_was_empty_comes_back(
+def test_a_folder_vanishes_with_its_last_key_and_reappears_with_a_new_key(
     browser: Browser, server: Server, client: Client
 ) -> None:
     client.put("/back/folder/k", "x")
@@ -125,7 +125,7 @@ def test_a_folder_that_was_empty_comes_back(
 
 
 @pytest.mark.long
-def test_a_server_that_comes_back_is_followed_on(browser: Browser) -> None:
+def test_open_pages_resume_live_updates_after_a_server_restart(browser: Browser) -> None:
     with clustered(("n1",)) as cluster:
         cluster.start()
         (server,) = cluster
@@ -147,7 +147,9 @@ def test_a_server_that_comes_back_is_followed_on(browser: Browser) -> None:
 @pytest.mark.long
 @pytest.mark.parametrize("order", [1, -1], ids=["ascending", "descending"])
 @pytest.mark.parametrize("rest", ["", "/k"], ids=["keys", "folders"])
-def test_an_open_folder_stays_short(tab: Console, client: Client, order: int, rest: str) -> None:
+def test_an_open_folder_that_grows_shows_at_most_200_rows_until_more_are_requested(
+    tab: Console, client: Client, order: int, rest: str
+) -> None:
     folder = f"/grows{order}{len(rest)}/"
     client.put(f"{folder}a", "x")
     page = tab.open(f"#/keys/{folder}")

@@ -34,7 +34,9 @@ def fill(client: Client) -> None:
         client.maintenance.hash_kv()  # forces a commit; the quota counts only the file
 
 
-def test_the_way_out_of_nospace(browser: Browser) -> None:
+def test_the_console_guides_through_compaction_defrag_and_clearing_a_nospace_alarm(
+    browser: Browser,
+) -> None:
     # The member would otherwise lift the alarm before the test clicks the third button.
     flags = [f"--quota-backend-bytes={2 << 20}", "--auto-disarm=false"]
     with running(PYKVD, flags) as server, Client(server.endpoint) as client:
@@ -56,7 +58,9 @@ def test_the_way_out_of_nospace(browser: Browser) -> None:
         client.put("big", b"again")
 
 
-def test_a_snapshot_is_a_file(tab: Console, tmp_path: Path) -> None:
+def test_the_console_downloads_a_snapshot_that_pykvctl_can_read(
+    tab: Console, tmp_path: Path
+) -> None:
     # The window in which a file is picked is out of reach here; without it the browser downloads.
     tab.page.add_init_script("delete window.showSaveFilePicker")
     page = tab.open("#/cluster")
@@ -72,7 +76,9 @@ def test_a_snapshot_is_a_file(tab: Console, tmp_path: Path) -> None:
     assert "stale" not in page.get_by_text("The snapshot's size is").inner_text()
 
 
-def test_a_snapshot_of_a_member_without_a_leader_may_be_old(browser: Browser) -> None:
+def test_a_snapshot_of_a_member_without_a_leader_warns_that_it_may_be_stale(
+    browser: Browser,
+) -> None:
     with clustered() as cluster, console(browser, cluster["n1"].url) as tab:
         cluster.start()
         tab.page.add_init_script("delete window.showSaveFilePicker")

@@ -56,7 +56,7 @@ def paths(found: dict[str, Any]) -> list[tuple[bytes, int]]:
         (b"/a", b"", [(key, 0) for key in sorted(KEYS) if key.startswith(b"/a")]),
     ],
 )
-def test_keys_and_folders(
+def test_the_names_api_lists_the_keys_and_folders_below_a_prefix(
     endpoint: str, prefix: bytes, separator: bytes, expected: list[tuple[bytes, int]]
 ) -> None:
     found = paths(names(endpoint, prefix, separator))
@@ -75,14 +75,14 @@ def test_a_long_list_comes_in_pages(endpoint: str) -> None:
     assert found == paths(names(endpoint, b""))
 
 
-def test_a_key_tells_when_it_was_written_and_whether_it_ends(endpoint: str) -> None:
+def test_a_listed_key_has_its_mod_revision_and_whether_it_is_leased(endpoint: str) -> None:
     with Client(endpoint) as client, client.lease(60) as lease:
         revision = client.put("/leased", "", lease=lease).revision
         (found,) = names(endpoint, b"/lease")["names"]
         assert (found["mod_revision"], found["leased"]) == (str(revision), True)
 
 
-def test_names_of_the_past(endpoint: str) -> None:
+def test_the_names_api_lists_the_keys_of_a_past_revision(endpoint: str) -> None:
     with Client(endpoint) as client:
         revision = client.put("/then/a/1", "").revision + 3
         client.put("/then/a/2", "")
@@ -100,7 +100,7 @@ def test_names_of_the_past(endpoint: str) -> None:
     assert late["message"] == "etcdserver: mvcc: required revision is a future revision"
 
 
-def test_names_of_the_past_behind_many_keys_that_it_lacked(endpoint: str) -> None:
+def test_a_listing_at_a_past_revision_pages_past_many_newer_keys(endpoint: str) -> None:
     many = {f"/queue/{number}": "" for number in range(6000)}
     with Client(endpoint) as client:
         before = client.put("/queue/z", "").revision

@@ -56,7 +56,9 @@ def settle(page: Any) -> None:
 
 
 @pytest.mark.parametrize("scheme", ["light", "dark"])
-def test_axe_finds_nothing_serious(browser: Browser, server: Server, scheme: str) -> None:
+def test_no_page_has_serious_accessibility_violations(
+    browser: Browser, server: Server, scheme: str
+) -> None:
     axe = pytest.importorskip("axe_playwright_python.sync_playwright").Axe()
     # Axe is a script from elsewhere, which the page would not let in.
     with console(browser, server.url, color_scheme=scheme, bypass_csp=True) as tab:
@@ -79,7 +81,7 @@ def test_every_page_fits_a_phone(browser: Browser, server: Server) -> None:
         assert page.evaluate(CUT_OFF) == []
 
 
-def test_every_page_has_the_verdict(tab: Console) -> None:
+def test_every_page_has_a_health_banner_with_the_doctors_findings(tab: Console) -> None:
     for address in ADDRESSES:
         banner = tab.open(address).locator("#verdict")
         banner.get_by_text("leader: default").wait_for(state="attached")
@@ -109,7 +111,7 @@ def test_a_watch_is_a_live_table(tab: Console, client: Client) -> None:
     assert "/watched/<b>" in rows.nth(1).inner_text()
 
 
-def test_who_holds_a_lock_and_who_waits(tab: Console, client: Client) -> None:
+def test_the_leases_page_names_a_locks_holder_and_its_waiters(tab: Console, client: Client) -> None:
     with client.lock("build/main"), client.lease(60) as lease:
         client.put(f"build/main/{lease.id:x}", "", lease=lease)
         page = tab.open("#/leases")
@@ -122,7 +124,7 @@ def test_who_holds_a_lock_and_who_waits(tab: Console, client: Client) -> None:
         card.get_by_role("link", name="Owner of services/builder-2").wait_for()
 
 
-def test_the_cluster_says_how_it_is(tab: Console) -> None:
+def test_the_cluster_page_shows_member_state_and_events_and_can_defragment(tab: Console) -> None:
     page = tab.open("#/cluster")
     member = page.get_by_role("region", name="default")
     member.get_by_text("leader").wait_for()

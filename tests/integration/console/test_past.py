@@ -13,7 +13,7 @@ if TYPE_CHECKING:
 pytestmark = pytest.mark.long
 
 
-def test_a_value_of_the_past_comes_back(tab: Console, client: Client) -> None:
+def test_an_old_value_can_be_restored_from_a_keys_history(tab: Console, client: Client) -> None:
     for value in ("one", "two", "three"):
         client.put("/past/k", value)
     page = tab.open("#/key//past/k?tab=history")
@@ -25,7 +25,7 @@ def test_a_value_of_the_past_comes_back(tab: Console, client: Client) -> None:
     assert client.get("/past/k").value == b"one"
 
 
-def test_deleted_keys_come_back_together(tab: Console, client: Client) -> None:
+def test_selected_deleted_keys_are_restored_together(tab: Console, client: Client) -> None:
     for name in ("a", "b", "c"):
         client.put(f"/lost/{name}", f"value of {name}")
     client.delete("/lost/", prefix=True)
@@ -39,7 +39,9 @@ def test_deleted_keys_come_back_together(tab: Console, client: Client) -> None:
     assert client.get("/lost/c") is None
 
 
-def test_the_tree_as_of_a_revision(tab: Console, client: Client) -> None:
+def test_the_tree_of_a_past_revision_can_be_shown_and_compared_with_now(
+    tab: Console, client: Client
+) -> None:
     client.put("/then/old", "x")
     revision = client.put("/then/kept", "before").revision
     client.delete("/then/old")
@@ -59,7 +61,9 @@ def test_the_tree_as_of_a_revision(tab: Console, client: Client) -> None:
     page.locator(".diff td.added:not(.number)", has_text="after").wait_for()
 
 
-def test_two_moments_are_compared(tab: Console, client: Client) -> None:
+def test_comparing_two_revisions_shows_the_diff_of_a_changed_key(
+    tab: Console, client: Client
+) -> None:
     first = client.put("/moments/k", "one").revision
     second = client.put("/moments/k", "two").revision
     client.put("/moments/k", "three")

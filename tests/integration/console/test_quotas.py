@@ -10,7 +10,7 @@ from tests.integration.pykvctl.runner import run_cli
 pytestmark = pytest.mark.long
 
 
-def test_set_edit_and_delete(browser):
+def test_a_quota_can_be_set_edited_and_deleted_on_the_cluster_page(browser):
     with (
         running(PYKVD) as server,
         Client(server.endpoint) as client,

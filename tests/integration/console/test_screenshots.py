@@ -58,7 +58,9 @@ def fill(client: Client) -> None:
         client.put(f"/shop/services/api-{number}", f"10.0.0.{number}", lease=client.lease(3600))
 
 
-def test_pictures(browser: Browser, tmp_path: Path) -> None:
+def test_the_manuals_screenshots_can_be_taken_from_a_live_cluster(
+    browser: Browser, tmp_path: Path
+) -> None:
     out = Path(os.environ.get("PYKVD_SCREENSHOTS", tmp_path))
 
     def shoot(page: Page, name: str, *wanted: str) -> None:

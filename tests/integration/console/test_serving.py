@@ -56,23 +56,23 @@ def test_the_page_allows_its_own_scripts_alone(endpoint: str) -> None:
     assert policy["frame-ancestors"] == "'none'"
 
 
-def test_the_short_address_leads_there(endpoint: str) -> None:
+def test_ui_without_a_trailing_slash_redirects_to_the_console(endpoint: str) -> None:
     assert get(endpoint, "/ui").headers["location"] == "/ui/"
 
 
 @pytest.mark.parametrize("path", ["/ui/nothing", "/ui/files.py", "/ui/%2e%2e/files.py", "/ui//"])
-def test_nothing_else_is_served(endpoint: str, path: str) -> None:
+def test_paths_outside_the_consoles_files_are_not_served(endpoint: str, path: str) -> None:
     assert get(endpoint, path).status in {404, 307}
 
 
-def test_a_copy_of_the_browser_is_still_good(endpoint: str) -> None:
+def test_scripts_are_gzipped_and_a_matching_etag_gets_304(endpoint: str) -> None:
     first = get(endpoint, "/ui/app.js", Accept_Encoding="gzip")
     assert b"addEventListener" in gzip.decompress(first.body)
     again = get(endpoint, "/ui/app.js", If_None_Match=first.headers["etag"])
     assert (again.status, again.body) == (304, b"")
 
 
-def test_nothing_can_be_posted(endpoint: str) -> None:
+def test_a_post_to_the_console_gets_405(endpoint: str) -> None:
     with Connection(endpoint) as connection:
         assert connection.request("POST", "/ui/").status == 405
 
@@ -85,11 +85,11 @@ def test_other_names_for_this_machine_are_refused(endpoint: str, host: str) -> N
 
 
 @pytest.mark.parametrize("host", ["localhost:2379", "127.0.0.1", "[::1]:2379", "pykvd.localhost"])
-def test_the_names_of_this_machine_are_good(endpoint: str, host: str) -> None:
+def test_the_console_is_served_under_local_host_names(endpoint: str, host: str) -> None:
     assert get(endpoint, "/ui/", host).status == 200
 
 
-def test_it_is_off_where_other_machines_come_in() -> None:
+def test_the_console_is_off_by_default_on_a_public_address() -> None:
     with pykvd.serve(everywhere()) as server:
         endpoint = f"127.0.0.1:{server.port}"
         assert get(endpoint, "/ui").headers["location"] == "/ui/"
@@ -98,18 +98,18 @@ def test_it_is_off_where_other_machines_come_in() -> None:
         assert b"with --enable-ui to" in answer.body
 
 
-def test_without_the_gateway_its_flag_is_named() -> None:
+def test_without_the_json_gateway_the_console_names_the_flag_to_enable_it() -> None:
     with pykvd.serve(Config(enable_grpc_gateway=False), port=0) as server:
         assert b"with --enable-grpc-gateway to" in get(server.endpoint, "/ui/").body
 
 
-def test_the_root_leads_only_browsers_there(endpoint: str) -> None:
+def test_the_root_path_redirects_only_browsers_to_the_console(endpoint: str) -> None:
     assert get(endpoint, "/", Accept="text/html,*/*;q=0.8").headers["location"] == "/ui/"
     assert get(endpoint, "/", Accept="*/*").status == 404
     assert get(endpoint, "/other", Accept="text/html").status == 404
 
 
-def test_it_can_be_asked_for_everywhere() -> None:
+def test_enable_ui_serves_the_console_on_a_public_address_for_whitelisted_hosts() -> None:
     config = everywhere(enable_ui=True, host_whitelist=("console.example", "*"))
     with pykvd.serve(config) as server:
         endpoint = f"127.0.0.1:{server.port}"
@@ -139,18 +139,18 @@ def test_it_can_be_asked_for_everywhere() -> None:
         (DENO | {"Accept_Encoding": "identity", "Range": "bytes=0-"}, 421),
     ],
 )
-def test_only_programs_may_use_any_name(
+def test_only_non_browser_clients_may_use_any_host_name(
     endpoint: str, headers: dict[str, str], status: int
 ) -> None:
     assert get(endpoint, "/version", "any.example", **headers).status == status
 
 
-def test_it_can_be_turned_off() -> None:
+def test_the_console_gives_404_when_enable_ui_is_false() -> None:
     with pykvd.serve(Config(enable_ui=False), port=0) as server:
         assert get(server.endpoint, "/ui/").status == 404
 
 
-def test_metrics_come_without_it() -> None:
+def test_the_metrics_port_does_not_serve_the_console() -> None:
     metrics = parse_urls(f"http://127.0.0.1:{free_port()}")
     with pykvd.serve(Config(enable_ui=True, listen_metrics_urls=metrics), port=0):
         endpoint = metrics[0].address
@@ -158,7 +158,7 @@ def test_metrics_come_without_it() -> None:
         assert get(endpoint, "/ui/").status == 404
 
 
-def test_all_of_it_is_small(endpoint: str) -> None:
+def test_all_console_files_together_stay_below_the_size_limit(endpoint: str) -> None:
     folder = pykvd.__path__[0] + "/api/console/static"
     from pathlib import Path
 

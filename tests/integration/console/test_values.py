@@ -25,7 +25,7 @@ def pod(name: str, namespace: str) -> bytes:
     return b"k8s\0" + field(1, kind) + field(2, field(1, metadata))
 
 
-def test_json_as_yaml_and_as_bytes(tab: Console, client: Client) -> None:
+def test_a_json_value_can_be_viewed_as_yaml_and_as_hex(tab: Console, client: Client) -> None:
     client.put("/value/json", '{"regions": ["eu", "us"]}')
     page = tab.open("#/key//value/json")
     page.get_by_role("tab", name="YAML").click()
@@ -34,7 +34,9 @@ def test_json_as_yaml_and_as_bytes(tab: Console, client: Client) -> None:
     page.get_by_text("7b 22 72 65").wait_for()
 
 
-def test_an_object_of_kubernetes_has_a_name(tab: Console, client: Client) -> None:
+def test_a_kubernetes_object_is_shown_with_its_kind_name_and_namespace(
+    tab: Console, client: Client
+) -> None:
     client.put("/registry/pods/default/web", pod("web-1", "shop"))
     page = tab.open("#/key//registry/pods/default/web")
     for text in ("Pod", "web-1", "shop"):

@@ -41,7 +41,7 @@ def bounds(samples: Iterable[object]) -> set[str]:
 
 @pytest.mark.etcd
 @pytest.mark.skipif(not ETCD.installed(), reason="Debian's etcd-server is not installed")
-def test_what_both_have_is_alike() -> None:
+def test_metrics_shared_with_etcd_have_the_same_types_labels_and_buckets() -> None:
     with (
         running(PYKVD, ["--metrics=extensive"]) as ours,
         running(ETCD, ["--metrics=extensive"]) as theirs,

@@ -253,7 +253,7 @@ async def break_everything(cluster: Together, leader: str, scrapes: Scrapes) -> 
         await node.writes.proposals.execute(Command.PUT, request)
 
 
-async def test_what_dashboards_and_alerts_name_exists_and_moves(
+async def test_every_metric_in_dashboards_and_alerts_exists_and_changes(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(archive_state, "PAUSE_MAX_S", 0.1)

@@ -148,7 +148,7 @@ def test_the_audit_log_has_each_change_with_its_client():
         assert SECRET not in server.log_text()
 
 
-def test_gateway_and_v2_are_followed_too():
+def test_gateway_and_v2_requests_appear_in_the_audit_and_slow_request_logs():
     with running(PYKVD, ["--audit-log=writes", "--enable-v2", *EVERY_REQUEST]) as server:
         body = json.dumps({"key": base64.b64encode(b"/json").decode()}).encode()
         urllib.request.urlopen(f"{server.url}/v3/kv/put", body).close()

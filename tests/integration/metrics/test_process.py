@@ -45,7 +45,7 @@ def text(home: Path, name: str = "log") -> str:
 
 
 @pytest.mark.parametrize("abstract", [False, True])
-def test_the_service_manager_is_told(tmp_path: Path, abstract: bool) -> None:
+def test_systemd_is_notified_of_readiness_and_shutdown(tmp_path: Path, abstract: bool) -> None:
     name = f"@pykvd-test-{os.getpid()}-{time.monotonic_ns()}" if abstract else f"{tmp_path}/notify"
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager:
         manager.bind("\0" + name[1:] if abstract else name)
@@ -76,7 +76,7 @@ def test_sighup_reopens_the_log_at_once(tmp_path: Path) -> None:
     assert "received signal; shutting down" in lines
 
 
-def test_rotation_by_size(tmp_path: Path) -> None:
+def test_a_log_file_over_its_size_limit_is_rotated(tmp_path: Path) -> None:
     flags = ("--enable-log-rotation", '--log-rotation-config-json={"maxsize": 1}')
     (tmp_path / "log").write_text("x" * (1 << 20) + "\n")
     with process(tmp_path, *flags):

@@ -86,7 +86,7 @@ async def test_requests_are_timed_from_their_arrival(tmp_path: Path) -> None:
         assert found[name, frozenset({("type", "Range"), ("success", "true")})] == 1
 
 
-async def test_everyday_transactions_count_as_transactions(tmp_path: Path) -> None:
+async def test_simple_put_transactions_are_counted_as_txn_and_not_as_put(tmp_path: Path) -> None:
     server = Server(config(tmp_path))
     async with server, connected(server) as client:
         for lease in (0, 0, 5):
@@ -152,7 +152,7 @@ async def test_streams_count_their_messages(tmp_path: Path) -> None:
         assert read(server.metrics)["etcd_debugging_mvcc_watch_stream_total", frozenset()] == 0
 
 
-async def test_versions_of_clients_are_bounded(tmp_path: Path) -> None:
+async def test_the_client_version_label_has_a_bounded_number_of_values(tmp_path: Path) -> None:
     server = Server(config(tmp_path))
     async with server, connected(server) as client:
         status: Any = client.channel.unary_unary("/etcdserverpb.Maintenance/Status")
@@ -181,7 +181,7 @@ async def test_extensive_metrics_time_the_calls(tmp_path: Path) -> None:
             assert 0 < found["grpc_server_handling_seconds_sum", name] < 10
 
 
-async def test_http_serves_them_and_counts_health(tmp_path: Path) -> None:
+async def test_metrics_are_served_over_http_and_count_health_checks(tmp_path: Path) -> None:
     server = Server(config(tmp_path))
     async with server, connected(server) as client:
         await client.put(b"k")
@@ -196,7 +196,7 @@ async def test_http_serves_them_and_counts_health(tmp_path: Path) -> None:
         assert found["etcd_server_health_success_total", frozenset()] == 1
 
 
-async def test_calls_through_the_gateway_count_too(tmp_path: Path) -> None:
+async def test_json_gateway_calls_are_counted_in_the_grpc_metrics(tmp_path: Path) -> None:
     server = Server(config(tmp_path))
     async with server:
         base = f"http://{server.endpoint}/v3/kv"
@@ -210,7 +210,7 @@ async def test_calls_through_the_gateway_count_too(tmp_path: Path) -> None:
             assert found["grpc_server_handled_total", name] == 1
 
 
-async def test_streams_through_the_gateway_count_too(tmp_path: Path) -> None:
+async def test_json_gateway_streams_are_counted_in_the_grpc_metrics(tmp_path: Path) -> None:
     server = Server(config(tmp_path, metrics="extensive"))
     async with server, connected(server) as client:
         await client.put(b"k", bytes(200_000))
@@ -261,7 +261,7 @@ def fetch(url: str, body: bytes | None = None, timeout: str = "") -> tuple[str, 
         raise
 
 
-async def test_two_servers_of_a_process_keep_their_own(tmp_path: Path) -> None:
+async def test_two_servers_in_one_process_have_separate_metrics(tmp_path: Path) -> None:
     one, two = Server(config(tmp_path / "1")), Server(config(tmp_path / "2"))
     async with one, two, connected(one) as client:
         await client.put(b"k")

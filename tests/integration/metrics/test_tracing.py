@@ -70,7 +70,7 @@ async def calls(
         tracer.close()
 
 
-async def test_a_sampled_caller_is_the_parent(tmp_path: Path) -> None:
+async def test_a_sampled_traceparent_becomes_the_parent_of_the_span(tmp_path: Path) -> None:
     traces = Traces()
     await calls(tmp_path, traces, 0, {"traceparent": SAMPLED}, {"traceparent": UNSAMPLED}, {})
     (span,) = traces.spans
@@ -89,20 +89,24 @@ async def test_a_sampled_caller_is_the_parent(tmp_path: Path) -> None:
     }
 
 
-async def test_a_share_of_the_others_is_sampled(tmp_path: Path) -> None:
+async def test_calls_without_a_traceparent_are_sampled_at_the_configured_rate(
+    tmp_path: Path,
+) -> None:
     traces = Traces()
     await calls(tmp_path, traces, 500_000, *[{}] * 40, {"traceparent": UNSAMPLED})
     assert 10 < len(traces.spans) < 30
 
 
-async def test_a_failed_call_has_its_code(tmp_path: Path) -> None:
+async def test_the_span_of_a_failed_call_records_its_grpc_status_code(tmp_path: Path) -> None:
     traces = Traces()
     await calls(tmp_path, traces, 1_000_000, {}, key=b"")
     (span,) = traces.spans
     assert (span.attributes or {})["rpc.grpc.status_code"] == 3
 
 
-async def test_a_fault_of_the_server_is_an_error(tmp_path: Path) -> None:
+async def test_server_faults_mark_a_span_as_error_and_client_mistakes_do_not(
+    tmp_path: Path,
+) -> None:
     """What a client did wrong is not."""
     traces = Traces()
     tracer = CallTracer(traces.provider, 1_000_000, Random(1))
@@ -211,7 +215,9 @@ async def test_streams_of_the_gateway_are_traced_too(
     }
 
 
-async def test_a_server_with_tracing_serves_though_nobody_collects(tmp_path: Path) -> None:
+async def test_a_server_with_tracing_serves_while_its_collector_is_unreachable(
+    tmp_path: Path,
+) -> None:
     options = config(
         tmp_path,
         enable_distributed_tracing=True,
@@ -229,7 +235,7 @@ async def test_a_server_with_tracing_serves_though_nobody_collects(tmp_path: Pat
             assert not thread.is_alive()
 
 
-def test_nothing_is_loaded_where_nobody_asks() -> None:
+def test_importing_the_server_does_not_load_opentelemetry() -> None:
     program = (
         "import sys, pykvd.server.member;"
         "sys.exit(any(name.startswith('opentelemetry') for name in sys.modules))"
@@ -237,7 +243,9 @@ def test_nothing_is_loaded_where_nobody_asks() -> None:
     assert subprocess.run([sys.executable, "-c", program], check=False).returncode == 0
 
 
-async def test_missing_packages_are_named(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_tracing_without_opentelemetry_fails_and_names_the_package_to_install(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setitem(sys.modules, "opentelemetry.sdk.resources", None)
     server = Server(config(tmp_path, enable_distributed_tracing=True))
     with pytest.raises(ConfigError, match="pip install opentelemetry-sdk"):

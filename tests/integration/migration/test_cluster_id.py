@@ -36,14 +36,14 @@ def id_of(server):
 
 @pytest.mark.etcd
 @pytest.mark.parametrize("way", ["directory", "snapshot", "migrate-from"])
-def test_a_move_from_etcd(way):
+def test_a_migration_from_etcd_gets_a_new_cluster_id(way):
     with running(newest_etcd()[1]) as server:
         before = id_of(server)
         move(server, way)
         assert id_of(server) != before
 
 
-def test_one_restore_after_another():
+def test_each_successive_restore_gets_a_new_cluster_id():
     with running(PYKVD) as server:
         ids = {id_of(server)}
         for _ in range(2):

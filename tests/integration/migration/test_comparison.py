@@ -38,13 +38,13 @@ async def test_pages_follow_the_size_of_the_values(pair, monkeypatch):
     assert set(limits[2:]) == {10}
 
 
-async def test_another_value_in_a_later_page_is_found(pair):
+async def test_the_comparison_finds_a_different_value_in_a_later_page(pair):
     for client, value in zip(pair, ("one", "another"), strict=True):
         await client.put("k250", value)
     assert await compare_keys(*pair, 5) == (False, ONE_BY_ONE)
 
 
-async def test_a_last_key_that_only_one_has_is_found(pair):
+async def test_the_comparison_finds_a_last_key_that_only_one_cluster_has(pair):
     source, copy = pair
     await source.delete("k298", "l")
     await copy.delete("k299")

@@ -54,7 +54,9 @@ def killed(
 
 
 @pytest.mark.etcd
-def test_after_a_kill(killed: tuple[Path, dict[str, object], int], tmp_path: Path) -> None:
+def test_the_data_directory_of_a_killed_etcd_converts_without_loss(
+    killed: tuple[Path, dict[str, object], int], tmp_path: Path
+) -> None:
     data, told, newest = killed
     server = Server(PYKVD, tmp_path)
     ctl("snapshot", "restore", "--from-data-dir", data, "--data-dir", server.data)
@@ -66,7 +68,7 @@ def test_after_a_kill(killed: tuple[Path, dict[str, object], int], tmp_path: Pat
 
 
 @pytest.mark.etcd
-def test_after_a_kill_before_a_snapshot_was_installed(
+def test_an_etcd_killed_before_installing_a_received_snapshot_converts_without_loss(
     killed: tuple[Path, dict[str, object], int], tmp_path: Path
 ) -> None:
     data, told, _ = killed
@@ -113,7 +115,9 @@ def test_a_directory_in_use_is_refused(tmp_path: Path) -> None:
         server.kill()
 
 
-def test_what_is_no_directory_of_etcd(tmp_path: Path) -> None:
+def test_converting_a_directory_that_is_not_etcds_is_refused_with_the_reason(
+    tmp_path: Path,
+) -> None:
     (tmp_path / "member" / "db").mkdir(parents=True)
     words = ("snapshot", "restore", f"--from-data-dir={tmp_path}", f"--data-dir={tmp_path / 'x'}")
     assert ctl(*words, fails=True).endswith(
@@ -127,7 +131,7 @@ def test_what_is_no_directory_of_etcd(tmp_path: Path) -> None:
 
 
 @pytest.mark.etcd
-def test_a_server_started_there_says_how_to_convert(
+def test_a_server_started_on_etcds_data_directory_says_how_to_convert_it(
     killed: tuple[Path, dict[str, object], int], tmp_path: Path
 ) -> None:
     data = Path(shutil.copytree(killed[0], tmp_path / "data"))

@@ -37,7 +37,9 @@ def assert_refused_as_same(source: str, destination: str, *flags: str) -> None:
 
 @pytest.mark.etcd
 @pytest.mark.parametrize("kind", [PYKVD, newest_etcd()[1]], ids=lambda kind: kind.name)
-def test_one_server_under_two_names_is_refused_before_any_write(kind: Kind, tmp_path: Path) -> None:
+def test_migrating_a_server_to_itself_under_another_name_is_refused_before_any_write(
+    kind: Kind, tmp_path: Path
+) -> None:
     with running(kind) as server, Client(server.endpoint, timeout=60) as client:
         client.put("lock", "holder", lease=client.lease(600))
         before = visible(client, revision_of(client))
@@ -81,7 +83,7 @@ def twins(kind: Kind) -> Iterator[tuple[Server, Server]]:
 @pytest.mark.etcd
 @pytest.mark.parametrize("kind", [PYKVD, newest_etcd()[1]], ids=lambda kind: kind.name)
 @pytest.mark.parametrize("lead", [0, 1], ids=["equal logs", "the source one entry ahead"])
-def test_another_cluster_with_the_same_id_is_a_destination(kind: Kind, lead: int) -> None:
+def test_another_cluster_with_the_same_id_is_accepted_as_destination(kind: Kind, lead: int) -> None:
     with twins(kind) as (source, destination), ExitStack() as stack:
         old = stack.enter_context(Client(source.endpoint, timeout=60))
         new = stack.enter_context(Client(destination.endpoint, timeout=60))
@@ -191,7 +193,9 @@ def test_a_new_leader_knows_that_the_migration_has_ended() -> None:
         assert new.get("lock")
 
 
-def test_a_restored_snapshot_of_a_migrated_cluster_can_be_filled(tmp_path: Path) -> None:
+def test_a_restored_snapshot_of_a_migrated_cluster_is_accepted_as_destination(
+    tmp_path: Path,
+) -> None:
     with moving(PYKVD, PYKVD) as move:
         hold_and_move(move)
         move.new.put("key", "1")

@@ -91,7 +91,7 @@ def values_seen(watch, count: int) -> list[bytes]:
     return [watch.get(60).value for _ in range(count)]
 
 
-def test_offline_to_pykvd_and_back_under_a_client_that_stays(tmp_path: Path) -> None:
+def test_a_watch_and_a_lock_survive_an_offline_migration_to_pykvd_and_back(tmp_path: Path) -> None:
     server = Server(ETCD, tmp_path)
     with ExitStack() as stack:
         stack.callback(server.kill)
@@ -190,7 +190,7 @@ def hold_lock(client: Client):
     return lease
 
 
-def test_live_to_pykvd_with_a_second_member() -> None:
+def test_a_live_migration_to_a_growing_pykvd_cluster_keeps_locks_and_watch_history() -> None:
     with moving(ETCD, PYKVD) as move, ExitStack() as stack:
         start_etcd_anew(move.source)
         first = move.destination
@@ -245,7 +245,7 @@ def follow_back(move: Move) -> None:
     move.wait_for("level at")
 
 
-def test_live_back_to_etcd_with_a_pause() -> None:
+def test_a_paused_live_migration_back_to_etcd_keeps_locks_and_watch_history() -> None:
     with moving(PYKVD, ETCD) as move, move.old.watch("key") as watch:
         lease = hold_lock(move.old)
         restore_for_etcd(move.source, move.destination)

@@ -105,13 +105,13 @@ def converted(data: Path, home: Path) -> dict[object, object]:
         server.kill()
 
 
-def test_a_kill_and_a_partition() -> None:
+def test_etcd_directories_convert_without_loss_after_a_kill_and_a_partition() -> None:
     check_history(1, [History.kill, History.partition])
 
 
 @pytest.mark.long
 @pytest.mark.parametrize("round_", range(20))
-def test_random_faults(round_: int) -> None:
+def test_etcd_directories_convert_without_loss_after_random_faults(round_: int) -> None:
     seed = new_seed()
     print(f"seed {seed}, round {round_}, etcd {newest_etcd()[0]}")
     faults = (History.kill, History.partition, History.far_behind)

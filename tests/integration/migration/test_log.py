@@ -13,7 +13,7 @@ def indexes(directory: Path, index: int) -> list[int]:
     return [entry.index for entry in read_tail(directory, index).entries]
 
 
-def test_entries_behind_an_index(tmp_path: Path) -> None:
+def test_reading_etcds_wal_returns_the_entries_after_a_given_index(tmp_path: Path) -> None:
     write_log(tmp_path, [(0, [*entries(1, 5), HardState(commit=4)]), (6, [*entries(6, 9)])])
     assert indexes(tmp_path, 0) == list(range(1, 10))
     assert indexes(tmp_path, 7) == [8, 9]
@@ -21,13 +21,13 @@ def test_entries_behind_an_index(tmp_path: Path) -> None:
     assert read_tail(tmp_path, 3).commit == 4
 
 
-def test_entries_of_a_new_leader_replace_others(tmp_path: Path) -> None:
+def test_entries_of_a_new_leader_replace_conflicting_wal_entries(tmp_path: Path) -> None:
     write_log(tmp_path, [(0, [*entries(1, 6), *entries(4, 5, term=2)])])
     found = read_tail(tmp_path, 2).entries
     assert [(entry.index, entry.term) for entry in found] == [(3, 1), (4, 2), (5, 2)]
 
 
-def test_a_snapshot_of_another_member_is_where_the_log_goes_on(tmp_path: Path) -> None:
+def test_the_wal_continues_from_the_index_of_a_received_snapshot(tmp_path: Path) -> None:
     records = [*entries(1, 5), Snapshot(index=3, term=1), Snapshot(index=40), *entries(41, 42)]
     write_log(tmp_path, [(0, records)])
     assert read_tail(tmp_path, 2).start == 40
@@ -35,7 +35,9 @@ def test_a_snapshot_of_another_member_is_where_the_log_goes_on(tmp_path: Path) -
 
 
 @pytest.mark.parametrize("database", [4, 5, 6])
-def test_entries_that_the_database_has_replace_later_ones(tmp_path: Path, database: int) -> None:
+def test_overwritten_wal_entries_are_dropped_even_if_their_replacements_are_applied(
+    tmp_path: Path, database: int
+) -> None:
     write_log(tmp_path, [(0, [*entries(1, 40), *entries(4, 6, term=2)])])
     assert indexes(tmp_path, database) == list(range(database + 1, 7))
 
@@ -48,7 +50,7 @@ def test_a_received_snapshot_replaces_a_longer_log(tmp_path: Path, database: int
     assert (tail.start, tail.entries) == (max(database, 20), [])
 
 
-def test_a_snapshot_that_the_member_took_replaces_nothing(tmp_path: Path) -> None:
+def test_a_local_snapshot_record_discards_no_wal_entries(tmp_path: Path) -> None:
     write_log(tmp_path, [(0, [*entries(1, 9), HardState(commit=6), Snapshot(index=5, term=1)])])
     assert indexes(tmp_path, 4) == [5, 6, 7, 8, 9]
     assert indexes(tmp_path, 6) == [7, 8, 9]
@@ -64,7 +66,7 @@ def test_a_snapshot_counts_only_once_it_is_committed(tmp_path: Path, index: int)
     assert indexes(tmp_path, 2) == list(range(3, 42))
 
 
-def test_logs_that_etcd_refuses(tmp_path: Path) -> None:
+def test_a_wal_with_gaps_missing_commits_or_unknown_records_is_refused(tmp_path: Path) -> None:
     logs = {
         "entry 7 follows entry 5": [*entries(1, 5), *entries(7, 7)],
         "entry 9 is committed, but the log ends with entry 5": [
@@ -89,7 +91,7 @@ def test_an_empty_last_file_has_no_entries(tmp_path: Path) -> None:
     assert indexes(tmp_path, 3) == [4, 5]
 
 
-def test_an_older_file_may_be_gone_but_no_needed_one(tmp_path: Path) -> None:
+def test_a_missing_wal_file_is_an_error_only_if_its_entries_are_needed(tmp_path: Path) -> None:
     write_log(tmp_path, [(0, [*entries(1, 5)]), (6, [*entries(6, 9)]), (10, [*entries(10, 11)])])
     first, second, _ = sorted(tmp_path.iterdir())
     first.unlink()
@@ -103,7 +105,7 @@ def test_an_older_file_may_be_gone_but_no_needed_one(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("left", [3, 700, 1500])
-def test_what_a_crash_left_unfinished_is_no_entry(tmp_path: Path, left: int) -> None:
+def test_a_wal_record_torn_by_a_crash_is_ignored(tmp_path: Path, left: int) -> None:
     """Whole sectors were not written, or the file ends."""
     write_log(tmp_path, [(0, [*entries(1, 5, size=3000)])])
     (path,) = tmp_path.iterdir()
@@ -114,7 +116,7 @@ def test_what_a_crash_left_unfinished_is_no_entry(tmp_path: Path, left: int) -> 
         assert indexes(tmp_path, 2) == [3, 4]
 
 
-def test_damage_is_told_with_its_place(tmp_path: Path) -> None:
+def test_a_corrupt_wal_record_is_reported_with_file_and_offset(tmp_path: Path) -> None:
     write_log(tmp_path, [(0, [*entries(1, 5)])])
     (path,) = tmp_path.iterdir()
     content = bytearray(path.read_bytes())

@@ -53,7 +53,9 @@ def same(servers: tuple[Server, Server], newest: int) -> bool:
     return True
 
 
-def test_from_etcd_while_it_is_written_to(servers: tuple[Server, Server], tmp_path: Path) -> None:
+def test_a_migration_from_etcd_under_write_load_preserves_every_revision(
+    servers: tuple[Server, Server], tmp_path: Path
+) -> None:
     etcd, ours = servers
     change(etcd, 0)
     words = ["migrate-from", etcd.endpoint, f"--data-dir={ours.data}", "--max-txn-ops=3"]
@@ -90,7 +92,9 @@ def test_from_etcd_while_it_is_written_to(servers: tuple[Server, Server], tmp_pa
         command.communicate()
 
 
-def test_back_to_etcd(servers: tuple[Server, Server], tmp_path: Path) -> None:
+def test_a_migration_back_to_etcd_preserves_the_keys_and_refuses_another_source(
+    servers: tuple[Server, Server], tmp_path: Path
+) -> None:
     _, ours = servers
     ours.start()
     change(ours, 0)

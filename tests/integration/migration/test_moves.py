@@ -24,7 +24,7 @@ def outlast_a_lease(client: Client) -> None:
     wait_until(lambda: lease.id not in client.leases(), "a lease to expire", pause=0.1)
 
 
-def test_a_copy_changes_nothing_by_itself_until_a_client_renews_a_lease() -> None:
+def test_a_destination_expires_no_leases_until_a_client_renews_a_lease_there() -> None:
     with moving(PYKVD, PYKVD) as move:
         move.destination.flags += ("--auto-compaction-retention=1s",)
         kept, abandoned = move.old.lease(600), move.old.lease(TTL)
@@ -49,7 +49,7 @@ def test_a_copy_changes_nothing_by_itself_until_a_client_renews_a_lease() -> Non
         wait_until(lambda: not move.new.count("service"), "the lease to expire", pause=0.1)
 
 
-def test_the_verdict_names_differences_and_finish_needs_none() -> None:
+def test_differences_between_the_clusters_are_reported_and_block_finish() -> None:
     with moving(PYKVD, PYKVD) as move:
         move.old.auth.add_role("reader")
         move.old.auth.add_user("ann", "first")
@@ -82,7 +82,7 @@ def test_a_destination_with_other_keys_is_refused() -> None:
 
 @pytest.mark.in_ci("pykvd")
 @pytest.mark.parametrize("source", [PYKVD, ETCD], ids=lambda kind: kind.name)
-def test_large_revisions_and_compactions_are_repeated(source: Kind) -> None:
+def test_large_revisions_and_compactions_are_replayed_at_the_destination(source: Kind) -> None:
     with moving(source, PYKVD, "--max-request-bytes=6000000") as move:
         move.destination.flags += ("--max-request-bytes=200000", "--max-txn-ops=2")
         lease = scattered_lease(move.old)
@@ -109,7 +109,7 @@ def scattered_lease(client: Client) -> object:
 
 
 @pytest.mark.etcd
-def test_an_idle_source_that_is_compacted_at_its_head() -> None:
+def test_a_source_compacted_at_its_head_is_refused_only_if_the_destination_lags() -> None:
     with moving(ETCD, PYKVD) as move:
         move.old.put("key", "1")
         move.old.compact(move.old.put("key", "2").revision, physical=True)
@@ -132,7 +132,7 @@ def test_v2_keys_are_left_behind_only_on_request() -> None:
         move.begin("--skip-v2")
 
 
-def test_a_copy_leaves_the_expiry_of_v2_keys_to_the_source() -> None:
+def test_a_destination_leaves_the_expiry_of_v2_keys_to_the_source() -> None:
     with moving(PYKVD, PYKVD, "--enable-v2") as move:
         move.destination.flags += ("--enable-v2",)
         call(move.source, "PUT", "keys/kept?value=v")
@@ -145,7 +145,7 @@ def test_a_copy_leaves_the_expiry_of_v2_keys_to_the_source() -> None:
 
 
 @pytest.mark.long
-def test_members_that_join_a_copy_keep_its_leases_frozen() -> None:
+def test_members_that_join_a_migration_destination_keep_its_leases_frozen() -> None:
     with moving(PYKVD, PYKVD) as move, ExitStack() as stack:
         lease = move.old.lease(TTL)
         lease.keep_alive()
@@ -189,7 +189,7 @@ def test_a_destination_at_the_first_feature_level_is_written_to_by_transactions(
 
 @pytest.mark.etcd
 @pytest.mark.long
-def test_the_way_back_outlasts_a_pause_only_while_etcd_is_stopped() -> None:
+def test_a_paused_migration_back_to_etcd_keeps_leases_only_while_etcd_is_stopped() -> None:
     with moving(PYKVD, ETCD) as move:
         lease, scattered = move.old.lease(TTL), scattered_lease(move.old)
         lease.keep_alive()
@@ -286,14 +286,14 @@ def check_random_move(source: Kind, destination: Kind, seed: int, rounds: int) -
 
 
 @pytest.mark.etcd
-def test_random_load_and_faults() -> None:
+def test_a_migration_under_seeded_load_and_faults_ends_with_identical_clusters() -> None:
     check_random_move(newest_etcd()[1], PYKVD, seed=1, rounds=1)
 
 
 @pytest.mark.etcd
 @pytest.mark.long
 @pytest.mark.parametrize("way", ["from etcd", "from etcd", "to etcd", "between pykvds"] * 4)
-def test_new_random_load_and_faults(way: str) -> None:
+def test_migrations_under_random_load_and_faults_end_with_identical_clusters(way: str) -> None:
     seed = new_seed()
     print(f"seed {seed}")
     etcd = newest_etcd()[1]

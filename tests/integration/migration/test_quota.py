@@ -43,7 +43,7 @@ def ours(tmp_path):
     server.kill()
 
 
-def test_conversions(etcd, ours, tmp_path):
+def test_each_conversion_recommends_a_quota_that_leaves_room_for_writes(etcd, ours, tmp_path):
     quota = quota_in(ctl(etcd, f"snapshot restore {tmp_path}/etcd.db --data-dir={ours.data}"))
     assert quota in ctl(etcd, f"snapshot convert {tmp_path}/etcd.db {tmp_path}/converted.db")
     assert quota in ctl(etcd, f"snapshot save {tmp_path}/saved.db --format=pykvd")
@@ -55,7 +55,7 @@ def test_conversions(etcd, ours, tmp_path):
     write(ours, 1)
 
 
-def test_migrate_from(etcd, ours, tmp_path):
+def test_migrate_from_recommends_a_quota_that_leaves_room_for_writes(etcd, ours, tmp_path):
     ctl(etcd, f"snapshot restore {tmp_path}/etcd.db --data-dir={ours.data}")
     ours.flags = ("--quota-backend-bytes=7500000",)
     ours.start()

@@ -34,7 +34,9 @@ def etcd(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Path, dict[
         server.kill()
 
 
-def test_there_and_back(etcd: tuple[Path, dict[str, object], int], tmp_path: Path) -> None:
+def test_a_snapshot_moved_from_etcd_to_pykvd_and_back_gives_the_same_responses(
+    etcd: tuple[Path, dict[str, object], int], tmp_path: Path
+) -> None:
     file, expected, newest = etcd
     revisions = range(COMPACTED, newest + 1)
     # It would lift the alarm of the unknown member after a second.
@@ -59,7 +61,9 @@ def test_there_and_back(etcd: tuple[Path, dict[str, object], int], tmp_path: Pat
         theirs.kill()
 
 
-def test_convert_undoes_convert(etcd: tuple[Path, dict[str, object], int], tmp_path: Path) -> None:
+def test_converting_a_snapshot_to_etcds_format_and_back_keeps_its_status(
+    etcd: tuple[Path, dict[str, object], int], tmp_path: Path
+) -> None:
     file, _, _ = etcd
     ours, theirs, again = (tmp_path / name for name in ("ours.db", "theirs.db", "again.db"))
     assert ctl("snapshot", "convert", file, ours) == f"Snapshot of pykvd saved at {ours}\n"
@@ -69,7 +73,7 @@ def test_convert_undoes_convert(etcd: tuple[Path, dict[str, object], int], tmp_p
     assert ctl("snapshot", "convert", file, ours, fails=True) == f"Error: {ours} exists"
 
 
-def test_damage_is_told_with_its_page_and_leaves_nothing(
+def test_a_damaged_snapshot_is_reported_with_its_page_and_leaves_no_output(
     etcd: tuple[Path, dict[str, object], int], tmp_path: Path
 ) -> None:
     file, _, _ = etcd
@@ -93,7 +97,7 @@ def test_damage_is_told_with_its_page_and_leaves_nothing(
     assert list(tmp_path.iterdir()) == [damaged]
 
 
-def test_a_revision_can_be_bumped(
+def test_restoring_an_etcd_snapshot_can_bump_and_compact_the_revision(
     etcd: tuple[Path, dict[str, object], int], tmp_path: Path
 ) -> None:
     file, _, newest = etcd

@@ -33,7 +33,7 @@ def sample(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFact
     return make_sample(kind, tmp_path_factory.mktemp("sample"))
 
 
-def test_files_answer_as_etcd_did(sample: Sample) -> None:
+def test_offline_commands_on_etcd_snapshots_give_the_results_that_etcd_gave(sample: Sample) -> None:
     file = sample.snapshot
     # Before 3.6 the tool tells no version, and counts the rows of all tables as keys.
     status = {"version": ""} | sample.status | {"totalKey": LIVE_KEYS}
@@ -46,7 +46,9 @@ def test_files_answer_as_etcd_did(sample: Sample) -> None:
     assert ctl("snapshot", "verify", file).splitlines()[-1] == f"{file} is sound"
 
 
-def test_a_member_answers_as_etcd_did(sample: Sample, tmp_path: Path) -> None:
+def test_a_member_restored_from_an_etcd_snapshot_responds_as_etcd_did(
+    sample: Sample, tmp_path: Path
+) -> None:
     server = Server(PYKVD, tmp_path)
     ctl("snapshot", "restore", sample.snapshot, "--data-dir", server.data)
     try:
@@ -67,14 +69,16 @@ def test_a_member_answers_as_etcd_did(sample: Sample, tmp_path: Path) -> None:
         server.kill()
 
 
-def test_after_a_clean_stop(sample: Sample, tmp_path: Path) -> None:
+def test_the_directory_of_a_cleanly_stopped_etcd_converts_with_the_same_hash(
+    sample: Sample, tmp_path: Path
+) -> None:
     ctl("snapshot", "restore", f"--from-data-dir={sample.data}", f"--data-dir={tmp_path / 'new'}")
     store = tmp_path / "new" / "member" / "db" / "1" / "data.mdb"
     assert ctl("hashkv", store) == f"{sample.hash_kv}, {NEWEST}, {COMPACTED}\n"
     assert ctl("snapshot", "verify", store).endswith("is sound\n")
 
 
-def test_the_whole_log_makes_the_database(sample: Sample, tmp_path: Path) -> None:
+def test_replaying_etcds_whole_wal_reproduces_its_database(sample: Sample, tmp_path: Path) -> None:
     member = sample.data / "member"
     assert replay(tmp_path, read_tail(member / "wal", 1).entries) == CHANGES
     with (

@@ -97,7 +97,9 @@ def errors(content: bytes, *flags: str) -> list[str]:
 
 
 @pytest.mark.parametrize("kind", PACKERS)
-def test_packed_snapshots_are_read(plain: Path, kind: str) -> None:
+def test_compressed_snapshots_can_be_inspected_converted_and_restored(
+    plain: Path, kind: str
+) -> None:
     Path("packed").write_bytes(PACKERS[kind](plain.read_bytes()))
     for command in (["status"], ["hashkv"], ["get", "--hex"]):
         assert ctl("snapshot", *command, "packed") == ctl("snapshot", *command, plain)
@@ -140,12 +142,14 @@ def test_standard_input_and_pipes_are_read(plain: Path) -> None:
     ],
     ids=range(9),
 )
-def test_other_files_are_named(content: bytes, text: str) -> None:
+def test_the_error_for_a_file_that_is_no_snapshot_says_what_the_file_is(
+    content: bytes, text: str
+) -> None:
     assert all(text in said for said in errors(content))
 
 
 @pytest.mark.parametrize("kind", [*PACKERS, "plain"])
-def test_a_file_that_is_cut_short_is_named(plain: Path, kind: str) -> None:
+def test_a_truncated_snapshot_is_reported_as_cut_short(plain: Path, kind: str) -> None:
     content = PACKERS.get(kind, bytes)(plain.read_bytes())
     for size in (len(content) // 2, 4096 + 32):
         for said in errors(content[:size]):
@@ -154,7 +158,9 @@ def test_a_file_that_is_cut_short_is_named(plain: Path, kind: str) -> None:
 
 @pytest.mark.parametrize("command", ["restore", "verify"])
 @pytest.mark.parametrize("cut", [1, 31])
-def test_a_cut_checksum_is_named(plain: Path, command: str, cut: int) -> None:
+def test_a_snapshot_truncated_in_its_checksum_restores_only_with_skip_hash_check(
+    plain: Path, command: str, cut: int
+) -> None:
     Path("file").write_bytes(plain.read_bytes()[:-cut])
     said = ctl("snapshot", command, "file", fails=True)
     assert said == "file is cut short: it ends inside its checksum"
@@ -180,14 +186,14 @@ def test_verify_finds_every_damaged_page_that_restore_finds(plain: Path) -> None
             ctl("snapshot", "restore", "file", f"--data-dir={page}")
 
 
-def test_verify_says_what_a_bare_data_file_needs(plain: Path) -> None:
+def test_verify_says_that_a_file_without_checksum_needs_skip_hash_check(plain: Path) -> None:
     Path("file").write_bytes(plain.read_bytes()[:-32])
     assert ctl("snapshot", "verify", "file").endswith("--skip-hash-check\nfile is sound\n")
     assert "note" not in ctl("snapshot", "verify", plain)
     ctl("snapshot", "restore", "file", "--skip-hash-check")
 
 
-def test_limits_of_unpacking(plain: Path) -> None:
+def test_oversized_deeply_nested_or_ambiguous_compressed_snapshots_are_refused(plain: Path) -> None:
     content = plain.read_bytes()
     for said in errors(gzip.compress(content), f"--max-unpacked-bytes={len(content) - 1}"):
         assert f"file unpacks to more than {len(content) - 1} bytes" in said
@@ -199,7 +205,9 @@ def test_limits_of_unpacking(plain: Path) -> None:
 
 
 @pytest.mark.parametrize("flags", [[], ["--format=etcd"]])
-def test_saving_to_standard_output_a_fifo_and_a_symlink(server: Server, flags: list[str]) -> None:
+def test_a_snapshot_can_be_saved_to_stdout_a_fifo_or_a_symlink(
+    server: Server, flags: list[str]
+) -> None:
     out, _, status = run_cli(["snapshot", "save", "-", *flags], environment(server))
     assert (status, os.listdir()) == (0, [])
     Path("out").write_bytes(out)
@@ -218,7 +226,7 @@ def test_saving_to_standard_output_a_fifo_and_a_symlink(server: Server, flags: l
         assert ctl("snapshot", "status", file).split(", ")[1:3] == ["21", "20"]
 
 
-def test_converting_from_and_to_a_pipe(plain: Path) -> None:
+def test_converting_from_stdin_to_stdout_gives_the_same_hash_as_with_files(plain: Path) -> None:
     out, _, status = run_cli(["snapshot", "convert", "-", "-"], {}, plain.read_bytes())
     assert (status, os.listdir()) == (0, [])
     ctl("snapshot", "convert", plain, "converted")

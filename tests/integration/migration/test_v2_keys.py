@@ -117,13 +117,17 @@ def check_random_changes(etcd: Server, ours: Server, seed: int, snapshot_count: 
 
 
 @pytest.mark.parametrize("snapshot_count", [50, 100_000])
-def test_random_changes(etcd: Server, ours: Server, snapshot_count: int) -> None:
+def test_v2_data_after_seeded_changes_converts_without_loss(
+    etcd: Server, ours: Server, snapshot_count: int
+) -> None:
     check_random_changes(etcd, ours, snapshot_count, snapshot_count)
 
 
 @pytest.mark.long
 @pytest.mark.parametrize("snapshot_count", [7, 50, 200, 100_000] * 4)
-def test_new_random_changes(etcd: Server, ours: Server, snapshot_count: int) -> None:
+def test_v2_data_after_random_changes_converts_without_loss(
+    etcd: Server, ours: Server, snapshot_count: int
+) -> None:
     seed = new_seed()
     print(f"seed {seed}")
     check_random_changes(etcd, ours, seed, snapshot_count)

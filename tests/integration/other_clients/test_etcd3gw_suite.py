@@ -15,7 +15,7 @@ TESTS = 39
 
 
 @pytest.mark.long
-def test_the_suite_of_etcd3gw(tmp_path: Path) -> None:
+def test_the_test_suite_of_etcd3gw_passes_against_the_json_gateway(tmp_path: Path) -> None:
     # All that the suite takes of oslotest, which is not a package that pykvd needs.
     (tmp_path / "oslotest").mkdir()
     (tmp_path / "oslotest" / "base.py").write_text(

@@ -62,7 +62,7 @@ def followed(server: Server, tmp_path: Path) -> Iterator[Path]:
         run.kill()
 
 
-def test_put_get_del(ctl: Etcdctl) -> None:
+def test_etcdctl_puts_gets_and_deletes_keys(ctl: Etcdctl) -> None:
     assert ctl.run("put", "a", "1") == "OK\n"
     assert ctl.run("put", "b", "2") == "OK\n"
     assert ctl.run("put", "a", "3", "--prev-kv") == "OK\na\n1\n"
@@ -75,13 +75,15 @@ def test_put_get_del(ctl: Etcdctl) -> None:
     assert "future revision" in ctl.run("get", "a", "--rev=99", status=1)
 
 
-def test_transactions(ctl: Etcdctl) -> None:
+def test_etcdctl_txn_takes_the_branch_that_its_comparison_selects(ctl: Etcdctl) -> None:
     script = 'create("t") = "0"\n\nput t new\n\nget t\n\n'
     assert ctl.run("txn", stdin=script) == "SUCCESS\n\nOK\n"
     assert ctl.run("txn", stdin=script) == "FAILURE\n\nt\nnew\n"
 
 
-def test_watch(ctl: Etcdctl, followed: Path) -> None:
+def test_etcdctl_watch_prints_puts_and_deletes_of_the_watched_keys(
+    ctl: Etcdctl, followed: Path
+) -> None:
     ctl.run("put", "w/1", "v")
     ctl.run("put", "other", "v")
     ctl.run("del", "w/1")
@@ -90,7 +92,7 @@ def test_watch(ctl: Etcdctl, followed: Path) -> None:
     assert followed.read_text() == expected
 
 
-def test_leases(ctl: Etcdctl) -> None:
+def test_etcdctl_grants_inspects_renews_and_revokes_a_lease(ctl: Etcdctl) -> None:
     lease = ctl.run("lease", "grant", "60").split()[1]
     ctl.run("put", "l", "v", f"--lease={lease}")
     assert f"lease {lease} granted with TTL(60s)" in ctl.run("lease", "timetolive", lease)
@@ -102,7 +104,9 @@ def test_leases(ctl: Etcdctl) -> None:
     assert "already expired" in ctl.run("lease", "timetolive", lease)
 
 
-def test_maintenance(ctl: Etcdctl, tmp_path: Path) -> None:
+def test_etcdctl_compaction_status_hashkv_and_snapshot_save_succeed(
+    ctl: Etcdctl, tmp_path: Path
+) -> None:
     for number in range(20):
         ctl.run("put", "m", str(number))
     assert ctl.run("compaction", "10", "--physical") == "compacted revision 10\n"
@@ -119,17 +123,17 @@ def test_maintenance(ctl: Etcdctl, tmp_path: Path) -> None:
     assert saved.stat().st_size % 512 == 32
 
 
-def test_alarms(ctl: Etcdctl) -> None:
+def test_etcdctl_lists_and_disarms_no_alarms_on_a_healthy_member(ctl: Etcdctl) -> None:
     assert ctl.run("alarm", "list") == ""
     assert ctl.run("alarm", "disarm") == ""
 
 
-def test_members(ctl: Etcdctl, server: Server) -> None:
+def test_etcdctl_member_list_shows_the_members_name_and_urls(ctl: Etcdctl, server: Server) -> None:
     [member] = ctl.json("member", "list")["members"]
     assert member["name"] == "default"
     assert member["clientURLs"] == [server.url]
     assert member["peerURLs"] == [f"http://127.0.0.1:{server.peer_port}"]
 
 
-def test_locks_and_elections(ctl: Etcdctl) -> None:
+def test_etcdctl_lock_runs_its_command(ctl: Etcdctl) -> None:
     assert ctl.run("lock", "name", "echo", "held") == "held\n"

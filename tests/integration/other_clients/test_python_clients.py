@@ -24,7 +24,7 @@ def run(command: list[str]) -> "subprocess.CompletedProcess[str]":
 
 
 @pytest.mark.parametrize("session", ["aetcd_session", "pyetcd_session"])
-def test_a_whole_session(server: Server, session: str) -> None:
+def test_third_party_python_clients_complete_a_whole_session(server: Server, session: str) -> None:
     program = [sys.executable, str(HERE / "sessions" / f"{session}.py"), str(server.client_port)]
     done = run(program)
     assert done.stdout.split() == PARTS, done.stderr
@@ -34,7 +34,9 @@ def test_a_whole_session(server: Server, session: str) -> None:
 @pytest.mark.in_ci("aetcd-pykvd*", "pyetcd-{module}*")
 @pytest.mark.parametrize("order", ["pykvd.pb.{name}, {module}", "{module}, pykvd.pb.{name}"])
 @pytest.mark.parametrize("module", ["aetcd", "pyetcd"])
-def test_generated_code_coexists(module: str, order: str) -> None:
+def test_our_protobuf_modules_load_beside_those_of_other_clients_in_either_order(
+    module: str, order: str
+) -> None:
     """Both descriptor sets load in one process, in either order, and stay apart."""
     names = ["kv_pb2", "auth_pb2", "rpc_pb2", "v3lock_pb2", "v3election_pb2", "health_pb2"]
     imports = "\n".join("import " + order.format(name=name, module=module) for name in names)

@@ -32,13 +32,13 @@ def program(client_wheel, tmp_path_factory) -> Path:
     return install_client(client_wheel, tmp_path_factory.mktemp("client"), "pykvctl") / "pykvctl"
 
 
-def test_no_command_is_left_out():
+def test_the_client_installation_tests_cover_every_pykvctl_command():
     lines = [f"{line} " for line in (*WORKING, *ON_A_TERMINAL, *WRITING, *NEED_THE_SERVER)]
     assert [name for name in CATALOG if not any(x.startswith(f"{name} ") for x in lines)] == []
 
 
 @pytest.mark.timeout(600)
-def test_commands_work(process, tmp_path):
+def test_commands_work_in_a_client_only_installation(process, tmp_path):
     CertificateAuthority(tmp_path).issue("me")
     failed = {}
     for entry in WORKING:
@@ -52,7 +52,7 @@ def test_commands_work(process, tmp_path):
 
 @pytest.mark.in_ci("--help-*", "top-*")
 @pytest.mark.parametrize(("line", "expected"), ON_A_TERMINAL.items())
-def test_commands_work_on_a_terminal(process, line, expected):
+def test_terminal_commands_work_in_a_client_only_installation(process, line, expected):
     ours, theirs = os.openpty()
     shown = b""
     with subprocess.Popen(**process(line), stdin=theirs, stdout=theirs, stderr=theirs) as started:
@@ -68,7 +68,7 @@ def test_commands_work_on_a_terminal(process, line, expected):
     assert b"Error" not in shown
 
 
-def test_a_migration_is_resumed(process):
+def test_migrate_from_resumes_in_a_client_only_installation(process):
     arguments = process("migrate-from {url} --until-level")
     with running(PYKVD) as destination:
         arguments["env"]["ETCDCTL_ENDPOINTS"] = destination.url
@@ -77,7 +77,7 @@ def test_a_migration_is_resumed(process):
 
 
 @pytest.mark.parametrize("line", WRITING)
-def test_commands_write(process, server, line):
+def test_long_running_commands_write_keys_in_a_client_only_installation(process, server, line):
     with Client(server.endpoint) as client, subprocess.Popen(**process(line)) as started:
         try:
             wait_until(lambda: client.range("/written/", prefix=True).count, "a key")
@@ -85,7 +85,7 @@ def test_commands_write(process, server, line):
             started.kill()
 
 
-def test_the_other_commands_say_what_to_install(process, tmp_path):
+def test_commands_that_need_the_server_package_say_what_to_install(process, tmp_path):
     subprocess.run(**process("snapshot save s.db"), capture_output=True, check=True)
     for line in NEED_THE_SERVER:
         done = subprocess.run(**process(line), input="", capture_output=True, check=False)

@@ -32,7 +32,9 @@ def server(tmp_path):
 
 
 @pytest.mark.parametrize("kind", ["sync", "async"])
-def test_every_call_works(python, server, tmp_path, kind):
+def test_every_client_method_works_in_an_installation_without_extras(
+    python, server, tmp_path, kind
+):
     for file in (Path(__file__).with_name("every_call.py"), blocked.__file__):
         shutil.copy(file, tmp_path)
     methods = output(python, "every_call.py", kind, server.url, cwd=tmp_path, env={})

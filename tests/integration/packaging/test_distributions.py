@@ -112,7 +112,7 @@ def test_the_wheel_suits_a_package_index(wheel: Path) -> None:
     check_for_an_index(wheel)
 
 
-def test_the_source_distribution_can_be_read(sdist: Path) -> None:
+def test_the_source_distribution_contains_the_packages_readme_and_license(sdist: Path) -> None:
     with tarfile.open(sdist) as archive:
         names = {name.partition("/")[2] for name in archive.getnames()}
     assert package_files() | {"README.md", "LICENSE", "pyproject.toml"} <= names

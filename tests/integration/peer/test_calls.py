@@ -22,7 +22,9 @@ if TYPE_CHECKING:
     from pathlib import Path
 
 
-async def test_answers_and_errors_come_back(stations: list[Station]) -> None:
+async def test_a_forwarded_call_returns_the_peers_response_or_error(
+    stations: list[Station],
+) -> None:
     network = stations[0].network
     assert await network.call(2, "echo", b"\x00payload", 60.0) == b"echo:\x00payload"
     assert await network.call(3, "", b"", 60.0) == b":"
@@ -34,7 +36,9 @@ async def test_answers_and_errors_come_back(stations: list[Station]) -> None:
         await network.call(2, "break", b"", 60.0)
 
 
-async def test_many_at_once(stations: list[Station]) -> None:
+async def test_concurrent_forwarded_calls_each_get_their_own_response(
+    stations: list[Station],
+) -> None:
     network = stations[0].network
     answers = await asyncio.gather(*(network.call(2, "n", b"%d" % n, 60.0) for n in range(300)))
     assert answers == [b"n:%d" % n for n in range(300)]
@@ -102,7 +106,7 @@ async def test_a_joining_member_fetches_the_members(stations: list[Station]) -> 
     assert await fetch_members(urls, 60.0) == (CLUSTER, [b"one", b"", b"three"])
 
 
-async def test_fetching_members_tells_what_went_wrong_everywhere(
+async def test_a_failed_fetch_of_members_reports_the_error_of_each_url(
     tmp_path: Path, no_leaks: None
 ) -> None:
     silent = socket.create_server(("127.0.0.1", 0))
@@ -116,7 +120,7 @@ async def test_fetching_members_tells_what_went_wrong_everywhere(
     silent.close()
 
 
-def test_nothing_is_written_between_a_close_and_its_report() -> None:
+def test_a_closed_connection_is_not_written_to_before_its_loss_is_reported() -> None:
     """There uvloop raises an error for a write."""
 
     async def flush_late(port: int) -> None:
@@ -139,7 +143,9 @@ def test_nothing_is_written_between_a_close_and_its_report() -> None:
         uvloop.run(flush_late(silent.getsockname()[1]))
 
 
-async def test_a_task_whose_call_timed_out_is_no_cycle(stations: list[Station]) -> None:
+async def test_a_task_whose_call_timed_out_is_freed_without_the_garbage_collector(
+    stations: list[Station],
+) -> None:
     network = stations[0].network
     await network.call(2, "echo", b"", 60.0)
     with collector_off():

@@ -28,7 +28,7 @@ async def dial_server(url):
 @pytest.mark.parametrize(
     ("dial", "protocol"), [(dial_peer, PeerChannel), (dial_server, ClientDriver)]
 )
-def test_no_timer_goes_on_writing_to_it(dial, protocol):
+def test_a_cancelled_dial_leaves_no_protocol_object_alive(dial, protocol):
     def alive():
         gc.collect()
         return sum(type(each) is protocol for each in gc.get_objects())

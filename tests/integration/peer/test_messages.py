@@ -52,7 +52,9 @@ async def test_a_peer_that_has_ended_is_reported_as_refusing(build: Builder) -> 
     assert one.handler.links[:2] == [Link.UP, Link.DOWN]
 
 
-async def test_a_refusal_does_not_count_while_the_peer_is_heard(build: Builder) -> None:
+async def test_a_refused_dial_is_not_reported_while_the_peer_still_sends_messages(
+    build: Builder,
+) -> None:
     one, two = await build(1), await build(2)
     async with Proxy(two.port) as proxy:
         one.network.set_peer(2, [proxy.url])
@@ -62,7 +64,9 @@ async def test_a_refusal_does_not_count_while_the_peer_is_heard(build: Builder) 
     assert set(one.handler.links[1:]) == {Link.DOWN}
 
 
-async def test_messages_of_one_turn_are_one_batch(stations: list[Station]) -> None:
+async def test_messages_sent_in_one_event_loop_iteration_form_one_batch(
+    stations: list[Station],
+) -> None:
     one, two, _ = stations
     await connected(*stations)
     sent = [append(2, 1, number) for number in range(1, 6)]
@@ -95,7 +99,7 @@ async def test_a_commit_index_travels_with_the_next_append(stations: list[Statio
 
 
 @pytest.mark.quick
-async def test_beside_a_partner_appends_travel_with_the_next_message(
+async def test_appends_to_the_follower_not_needed_for_quorum_wait_for_its_next_message(
     stations: list[Station], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     one, two, three = stations
@@ -112,7 +116,7 @@ async def test_beside_a_partner_appends_travel_with_the_next_message(
     assert three.handler.batches == [[append(3, 1, 1), append(3, 1, 2)]]
 
 
-async def test_a_lone_append_beside_a_partner_leaves_with_its_commit_index(
+async def test_an_append_delayed_for_a_second_follower_is_batched_with_its_commit_index(
     stations: list[Station], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     one, _, three = stations
@@ -126,7 +130,7 @@ async def test_a_lone_append_beside_a_partner_leaves_with_its_commit_index(
     assert three.handler.batches == [sent]
 
 
-async def test_a_commit_index_waits_only_between_close_appends(
+async def test_a_commit_index_is_delayed_only_while_appends_come_in_quick_succession(
     stations: list[Station], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     one, two, _ = stations
@@ -179,7 +183,9 @@ async def test_restart_of_a_member_is_noticed_and_overcome(stations: list[Statio
     assert one.network.statistics().peers[2].connections == 2
 
 
-async def test_a_member_that_returns_is_dialled_when_it_speaks(build: Builder) -> None:
+async def test_a_restarted_peer_is_redialled_without_backoff_once_it_connects(
+    build: Builder,
+) -> None:
     """Not only after the longest pause."""
     patient = replace(QUICK, backoff_min=60.0, backoff_max=60.0)
     one, two = await build(1, limits=patient), await build(2)
@@ -192,7 +198,9 @@ async def test_a_member_that_returns_is_dialled_when_it_speaks(build: Builder) -
     await connected(one, two)
 
 
-async def test_new_urls_are_used(stations: list[Station]) -> None:
+async def test_a_peer_whose_urls_changed_is_reached_at_its_new_address(
+    stations: list[Station],
+) -> None:
     one, two, _ = stations
     await connected(*stations)
     await two.stop()
@@ -202,7 +210,9 @@ async def test_new_urls_are_used(stations: list[Station]) -> None:
     await eventually(lambda: one.network.connected_since(2) is not None, "the new address")
 
 
-async def test_a_dead_connection_is_found_by_silence(stations: list[Station]) -> None:
+async def test_dialling_a_peer_that_never_responds_fails_with_an_error(
+    stations: list[Station],
+) -> None:
     one, _, _ = stations
     silent = socket.create_server(("127.0.0.1", 0))
     port = silent.getsockname()[1]
@@ -228,7 +238,9 @@ async def test_a_connection_that_went_silent_is_replaced(build: Builder) -> None
         await connected(one, two)
 
 
-async def test_cuts_lose_messages_but_keep_their_order_and_are_reported(build: Builder) -> None:
+async def test_dropped_connections_are_reported_and_never_reorder_or_duplicate_messages(
+    build: Builder,
+) -> None:
     one, two = await build(1), await build(2)
     introduce(one, two)
     async with Proxy(two.port) as proxy:
@@ -260,7 +272,7 @@ async def test_cuts_lose_messages_but_keep_their_order_and_are_reported(build: B
         (0xC0FFEE, 5, "etcdserver: member ID mismatch: this is 2, not 5"),
     ],
 )
-async def test_strangers_are_refused(
+async def test_a_connection_with_the_wrong_cluster_or_member_id_is_refused(
     build: Builder, cluster_id: int, known_as: int, text: str
 ) -> None:
     one, two = await build(1, cluster_id=cluster_id), await build(2)
@@ -273,7 +285,9 @@ async def test_strangers_are_refused(
     assert two.handler.batches == []
 
 
-async def test_a_removed_member_learns_it_at_once_and_on_return(stations: list[Station]) -> None:
+async def test_a_removed_member_learns_of_its_removal_at_once_and_after_a_restart(
+    stations: list[Station],
+) -> None:
     one, two, three = stations
     await connected(*stations)
     two.network.removed.add(1)
@@ -293,14 +307,16 @@ async def test_a_removed_member_learns_it_at_once_and_on_return(stations: list[S
     await eventually(lambda: one.handler.removed == 2, "the refusal on return")
 
 
-async def test_a_removed_member_learns_it_from_the_successor_of_its_peer(build: Builder) -> None:
+async def test_a_removed_member_learns_of_its_removal_from_the_replacement_of_its_peer(
+    build: Builder,
+) -> None:
     removed, successor = await build(1), await build(5)
     successor.network.removed.update((1, 2))
     removed.network.set_peer(2, [successor.url])
     await eventually(lambda: removed.handler.removed == 1, "the news")
 
 
-async def test_a_removal_counts_only_from_a_recorded_url(build: Builder) -> None:
+async def test_a_removal_notice_is_believed_only_from_a_recorded_peer_url(build: Builder) -> None:
     one, original, clone = await build(1), await build(3), await build(2)
     one.network.set_peer(1, [one.url])
     one.network.set_peer(2, [original.url])
@@ -360,7 +376,9 @@ async def test_a_peer_that_reads_nothing_costs_bounded_memory(build: Builder) ->
     await eventually(lambda: vote in two.handler.messages, "the vote")
 
 
-async def test_unix_sockets(build: Builder, tmp_path: Path) -> None:
+async def test_raft_messages_are_delivered_over_unix_sockets(
+    build: Builder, tmp_path: Path
+) -> None:
     one, two = await build(1), await build(2)
     await two.server.listen_unix(str(tmp_path / "peer.sock"))
     two.network.set_peer(1, [one.url])
@@ -369,13 +387,15 @@ async def test_unix_sockets(build: Builder, tmp_path: Path) -> None:
     await eventually(lambda: bool(two.handler.messages), "the message")
 
 
-async def test_a_url_that_needs_tls_is_refused_without(stations: list[Station]) -> None:
+async def test_an_https_peer_url_is_refused_if_tls_is_not_configured(
+    stations: list[Station],
+) -> None:
     one = stations[0]
     one.network.set_peer(7, ["https://127.0.0.1:2380"])
     text = "needs TLS, which is not configured"
     await eventually(lambda: text in one.network.statistics().peers[7].error, "the reason")
 
 
-async def test_snapshots_do_not_go_with_messages(stations: list[Station]) -> None:
+async def test_sending_a_snapshot_as_an_ordinary_message_raises(stations: list[Station]) -> None:
     with pytest.raises(ValueError, match="SNAPSHOT"):
         stations[0].network.send([snapshot_message(2, 1)])

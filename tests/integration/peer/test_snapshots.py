@@ -56,7 +56,9 @@ def make_file(tmp_path: Path, size: int) -> tuple[Path, bytes]:
 
 
 @pytest.mark.parametrize("size", [0, 1, QUICK.chunk_bytes, 3 * QUICK.chunk_bytes + 1])
-async def test_arrives_whole(pair: tuple[Station, Station], tmp_path: Path, size: int) -> None:
+async def test_a_sent_snapshot_arrives_intact_and_leaves_no_scratch_file(
+    pair: tuple[Station, Station], tmp_path: Path, size: int
+) -> None:
     one, two = pair
     path, data = make_file(tmp_path, size)
     message = snapshot_message(2, 1)
@@ -67,7 +69,9 @@ async def test_arrives_whole(pair: tuple[Station, Station], tmp_path: Path, size
     assert one.network.statistics().peers[2].snapshot_size == 0
 
 
-async def test_a_member_that_has_moved_gets_it_where_it_is(build: Builder, tmp_path: Path) -> None:
+async def test_a_member_that_has_moved_receives_its_snapshot_at_the_new_address(
+    build: Builder, tmp_path: Path
+) -> None:
     """It has its new URL recorded only after it has caught up."""
     one, two = await build(1), await build(2)
     one.network.set_peer(2, [f"unix://{tmp_path}/gone"])
@@ -94,7 +98,7 @@ async def test_the_file_is_synced_while_it_arrives(
 
 
 @pytest.mark.long
-async def test_a_cut_in_the_middle_of_50_mib_resumes(
+async def test_a_50_mib_transfer_resumes_after_a_dropped_connection(
     pair: tuple[Station, Station], tmp_path: Path
 ) -> None:
     one, two = pair
@@ -112,7 +116,7 @@ async def test_a_cut_in_the_middle_of_50_mib_resumes(
     assert [received == data for _, received in two.handler.snapshots] == [True]
 
 
-async def test_a_restarted_receiver_goes_on_with_what_it_had(
+async def test_a_restarted_receiver_resumes_from_its_partial_file(
     pair: tuple[Station, Station], tmp_path: Path
 ) -> None:
     one, two = pair
@@ -177,7 +181,7 @@ async def test_a_damaged_chunk_is_sent_again(pair: tuple[Station, Station], tmp_
     assert [received == data for _, received in two.handler.snapshots] == [True]
 
 
-async def test_a_damaged_remnant_is_found_by_the_digest(
+async def test_a_corrupt_partial_file_is_detected_and_the_snapshot_sent_again(
     pair: tuple[Station, Station], tmp_path: Path
 ) -> None:
     """After a crash the tail of the partial file may be anything."""
@@ -221,7 +225,7 @@ async def test_a_newer_snapshot_replaces_what_is_left_of_an_older_one(
     await newer
 
 
-async def test_a_member_that_caught_up_without_the_rest_removes_it(
+async def test_a_member_that_caught_up_otherwise_deletes_its_partial_snapshot(
     pair: tuple[Station, Station], tmp_path: Path
 ) -> None:
     one, two = pair
@@ -234,7 +238,7 @@ async def test_a_member_that_caught_up_without_the_rest_removes_it(
             await asyncio.sleep(0.01)
 
 
-async def test_a_cut_while_installing_does_not_disturb_it(
+async def test_a_connection_lost_during_installation_installs_the_snapshot_only_once(
     pair: tuple[Station, Station], tmp_path: Path
 ) -> None:
     """Nor is the file sent twice: the next attempt waits for the installation."""
@@ -302,7 +306,9 @@ async def test_a_stop_after_a_lost_connection_waits_for_the_write(
     assert [each.read_bytes() for each in two.scratch_files] == [data]
 
 
-async def test_too_large_and_unreadable_ones_fail(build: Builder, tmp_path: Path) -> None:
+async def test_sending_an_oversized_or_unreadable_snapshot_reports_failure(
+    build: Builder, tmp_path: Path
+) -> None:
     one, two = await build(1), await build(2, limits=replace(QUICK, max_snapshot_bytes=MIB))
     introduce(one, two)
     path, _ = make_file(tmp_path, MIB + 1)
@@ -338,7 +344,7 @@ async def test_a_slow_link_carries_zstd_if_the_receiver_knows_it(
     assert [received == data for _, received in two.handler.snapshots] == [True]
 
 
-async def test_an_older_sender_gets_the_answers_that_it_knows(build: Builder) -> None:
+async def test_an_older_sender_gets_only_response_types_that_it_knows(build: Builder) -> None:
     one, two = await build(1), await build(2, limits=replace(QUICK, progress_bytes=1))
     introduce(one, two)
     channel = await PeerChannel.connect(two.url, QUICK)
@@ -353,7 +359,7 @@ async def test_an_older_sender_gets_the_answers_that_it_knows(build: Builder) ->
     await channel.wait_closed()
 
 
-async def test_each_attempt_is_read_as_it_arrives(
+async def test_the_receiver_is_notified_as_the_file_of_each_transfer_attempt_grows(
     pair: tuple[Station, Station], tmp_path: Path
 ) -> None:
     one, two = pair
@@ -390,7 +396,7 @@ def _offer(size: int) -> bytes:
         ([_offer(5), _offer(5)], "peer: a snapshot has one offer"),
     ],
 )
-async def test_broken_transfers(
+async def test_a_malformed_transfer_is_rejected_with_its_reason_and_installs_nothing(
     pair: tuple[Station, Station], parts: list[bytes], text: str
 ) -> None:
     _, two = pair
@@ -452,7 +458,9 @@ async def test_both_ends_log_why_a_transfer_failed(
     assert "Traceback" not in caplog.text
 
 
-async def test_a_snapshot_takes_the_space_of_the_spool(pair, tmp_path, monkeypatch) -> None:
+async def test_an_incoming_snapshot_evicts_spooled_data_when_the_disk_is_full(
+    pair, tmp_path, monkeypatch
+) -> None:
     spool.Spool(tmp_path, None, quota=0).take(chunk := spool.Chunk(bytes(100)))
     monkeypatch.setattr(shutil, "disk_usage", lambda _: SimpleNamespace(free=0))
     path, data = make_file(tmp_path, 100)

@@ -23,7 +23,7 @@ def test_each_fixture_outlasts_a_patch_in_either_order(pytester, patch):
     run(pytester, SUITE, "-k", f"[{patch}]").assert_outcomes(passed=4)
 
 
-def test_only_the_server_uses_the_real_disk(pytester, monkeypatch):
+def test_with_a_fake_filesystem_only_the_server_uses_the_real_disk(pytester, monkeypatch):
     temporary, kept = pytester.mkdir("temporary"), pytester.path / "kept"
     monkeypatch.setenv("TMPDIR", str(temporary))
     result = run(

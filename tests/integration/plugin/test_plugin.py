@@ -32,7 +32,9 @@ def test_each_test_gets_a_server_of_its_own(pytester: pytest.Pytester) -> None:
     result.assert_outcomes(passed=3)
 
 
-def test_a_cluster_with_its_faults(pytester: pytest.Pytester) -> None:
+def test_the_cluster_fixture_follows_its_marker_and_can_inject_faults(
+    pytester: pytest.Pytester,
+) -> None:
     result = run(
         pytester,
         """
@@ -70,7 +72,9 @@ def test_a_cluster_with_its_faults(pytester: pytest.Pytester) -> None:
     result.assert_outcomes(passed=3)
 
 
-def test_flags_for_a_server(pytester: pytest.Pytester) -> None:
+def test_the_marker_passes_flags_to_the_server_and_rejects_unknown_flags(
+    pytester: pytest.Pytester,
+) -> None:
     result = run(
         pytester,
         """
@@ -109,7 +113,7 @@ def test_the_data_of_failed_tests_is_kept_where_asked(pytester: pytest.Pytester)
     assert all((path / "member" / "wal").is_dir() for path in kept.iterdir())
 
 
-def test_nothing_is_kept_by_default(
+def test_the_data_of_failed_tests_is_deleted_by_default(
     pytester: pytest.Pytester, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     (pytester.path / "temporary").mkdir()
@@ -126,7 +130,7 @@ def test_help_names_the_option_and_the_fixtures(pytester: pytest.Pytester) -> No
     result.stdout.fnmatch_lines(["pykvd_server*", "pykvd_cluster*", "etcd_client*"])
 
 
-def test_runs_that_do_not_use_it_load_no_server() -> None:
+def test_importing_the_plugin_loads_no_server_modules() -> None:
     program = "import sys, pykvd.testing.plugin; print(*(m for m in sys.modules if 'pykvd' in m))"
     done = subprocess.run(
         [sys.executable, "-W", "error", "-c", program], check=True, capture_output=True, text=True
@@ -142,7 +146,7 @@ def test_the_package_announces_the_plugin() -> None:
     assert project["entry-points"]["pytest11"] == {"pykvd": "pykvd.testing.plugin"}
 
 
-def test_it_loads_without_what_pytest_6_and_pluggy_1_0_lack() -> None:
+def test_the_plugin_imports_without_apis_that_pytest_6_and_pluggy_1_0_lack() -> None:
     program = (
         "import pytest; new = pytest.hookimpl; "
         "del pytest.StashKey, pytest.Parser, pytest.Config, pytest.TestReport; "
@@ -208,7 +212,7 @@ def test_the_marker_sets_a_fixed_port(pytester):
     result.assert_outcomes(passed=1)
 
 
-def test_options_that_cannot_apply_get_a_warning_and_others_none(pytester):
+def test_only_marker_options_that_cannot_apply_get_a_warning(pytester):
     pytester.makepyfile(
         """
         import pytest

@@ -37,7 +37,7 @@ def names(*records, loss):
     return {" ".join(sorted(map(str, image))) for image in images(records, loss)}
 
 
-def test_a_page_has_any_version_since_its_sync():
+def test_after_a_power_cut_a_page_holds_any_version_since_its_last_sync():
     records = write(b"0"), write(b"1"), *sync(A), write(b"2"), write(b"3")
     assert contents(*records) == {b"1", b"2", b"3"}
     assert contents(*records, loss=Loss.ALL) == {b"1"}
@@ -74,7 +74,9 @@ def test_a_synchronous_write_covers_only_its_own_pages():
         (sync(TOP), {"a b"}, {"a b"}),
     ],
 )
-def test_the_two_models_of_names(syncs, ordered, unordered):
+def test_unsynced_directory_entries_are_lost_in_order_or_arbitrarily_by_loss_mode(
+    syncs, ordered, unordered
+):
     assert names(CREATE_A, CREATE_B, *syncs, loss=Loss.ORDERED) == ordered
     assert names(CREATE_A, CREATE_B, *syncs, loss=Loss.ANY) == unordered
 
@@ -84,7 +86,7 @@ def test_a_directory_whose_name_is_lost_takes_its_files_along():
     assert names(*records, loss=Loss.ANY) == {"", "a a/b"}
 
 
-def test_a_removed_file_may_return():
+def test_a_removed_file_may_reappear_until_its_directory_is_synced():
     records = CREATE_A, *sync(TOP), Record(Op.REMOVE, TOP, 0, b"a")
     assert names(*records, loss=Loss.ANY) == {"", "a"}
     assert names(*records, *sync(TOP), loss=Loss.ANY) == {""}

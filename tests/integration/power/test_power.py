@@ -31,7 +31,7 @@ SCENARIOS = {
         ("commands", 0, 20),
     ],
 )
-def test_a_few_cuts(new_trial, name, seed, random_cuts):
+def test_acknowledged_writes_survive_a_few_power_cuts(new_trial, name, seed, random_cuts):
     scenario, members = SCENARIOS[name]
     with new_trial(members, seed, random_cuts) as trial:
         scenario(trial)
@@ -40,7 +40,7 @@ def test_a_few_cuts(new_trial, name, seed, random_cuts):
 @pytest.mark.long
 @pytest.mark.parametrize("block", range(2))
 @pytest.mark.parametrize("name", SCENARIOS)
-def test_many_cuts(new_trial, name, block):
+def test_acknowledged_writes_survive_many_random_power_cuts(new_trial, name, block):
     scenario, members = SCENARIOS[name]
     (seed,) = new_seeds(block, 1)
     with new_trial(members, seed, random_cuts=48 // members) as trial:

@@ -37,7 +37,7 @@ def both_proxies(proxy):
 
 
 @pytest.mark.parametrize("route", ["proxy", "both_proxies"])
-def test_watches_that_start_at_once_get_their_own_events(request, route):
+def test_watches_created_concurrently_get_their_own_events(request, route):
     """The proxy confirms every second watch early, because another client has it too."""
     endpoint = request.getfixturevalue(route)
     keys = [f"{route}/{number}".encode() for number in range(40)]
@@ -120,7 +120,7 @@ def test_a_history_begins_after_the_last_compaction(member, proxy):
 
 
 @pytest.mark.parametrize("also_ours", [False, True], ids=["proxy", "both_proxies"])
-def test_a_long_past_is_whole_although_another_client_watches_the_same_keys(also_ours):
+def test_a_long_history_is_complete_although_another_client_watches_the_same_keys(also_ours):
     """etcd sends 1000 revisions in a batch; after the first, its proxy merges equal watches."""
 
     async def main(endpoint):
@@ -146,7 +146,7 @@ def test_a_long_past_is_whole_although_another_client_watches_the_same_keys(also
         asyncio.run(main(outer.endpoint))
 
 
-def test_a_user_who_may_not_watch_all_keys_is_told_why_a_search_fails():
+def test_prefix_history_explains_its_failure_to_a_user_who_may_not_watch_all_keys():
     with (
         running(PYKVD, ["--bcrypt-cost=4"]) as server,
         in_front_of([server.endpoint], Intermediary.ETCD_PROXY) as front,
@@ -167,7 +167,7 @@ def test_a_user_who_may_not_watch_all_keys_is_told_why_a_search_fails():
                 client.history("app/", prefix=True)
 
 
-def test_a_search_fails_with_the_reason_if_the_namespace_hides_the_last_revision(member):
+def test_prefix_history_explains_its_failure_if_a_namespace_hides_the_last_revision(member):
     with (
         in_front_of([member], Intermediary.ETCD_PROXY, "--namespace=tenant/") as front,
         pykvd.Client(member, timeout=TIMEOUT) as direct,

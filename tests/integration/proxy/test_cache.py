@@ -37,7 +37,7 @@ async def read(proxy):
     await caller.close()
 
 
-async def test_reads_that_differ_in_tracing_headers_share_an_answer(proxy, read):
+async def test_reads_that_differ_in_tracing_headers_share_a_cached_response(proxy, read):
     names = ["traceparent", "tracestate", "baggage", "x-request-id", "x-b3-spanid"]
     await read(b"a")
     for name in names:
@@ -46,7 +46,7 @@ async def test_reads_that_differ_in_tracing_headers_share_an_answer(proxy, read)
 
 
 @pytest.mark.parametrize("name", ["token", "authorization", "cookie", "x-api-key"])
-async def test_reads_that_differ_in_a_possible_login_share_no_answer(proxy, read, name):
+async def test_reads_that_differ_in_credential_headers_share_no_cached_response(proxy, read, name):
     await read(b"a")
     for user in ("alice", "bob"):
         await read(b"a", (name, user))

@@ -20,7 +20,7 @@ from tests.integration.proxy.processes import gateway, secure_config, started
 from tests.integration.tls.processes import key_flags, secure
 
 
-async def test_a_gateway_passes_tls_through_and_by_dead_members(tmp_path: Path) -> None:
+async def test_a_gateway_passes_tls_through_and_skips_dead_members(tmp_path: Path) -> None:
     authority = CertificateAuthority(tmp_path)
     pair = authority.issue("server")
     config = secure_config(tmp_path, pair)
@@ -63,12 +63,14 @@ async def test_a_gateway_passes_tls_through_and_by_dead_members(tmp_path: Path) 
         ("grpc-proxy start --trusted-ca-file=ca.pem", "--trusted-ca-file needs --cert-file"),
     ],
 )
-def test_what_is_refused(words: str, text: str, capfd: pytest.CaptureFixture[str]) -> None:
+def test_invalid_proxy_command_lines_exit_with_an_explanation(
+    words: str, text: str, capfd: pytest.CaptureFixture[str]
+) -> None:
     assert run(words.split()) == 1
     assert text in capfd.readouterr().err
 
 
-async def test_a_grpc_proxy_registers_and_tells_how_it_is() -> None:
+async def test_a_grpc_proxy_registers_itself_and_serves_health_and_metrics() -> None:
     port, stop = free_port(), asyncio.Event()
     address, url = f"127.0.0.1:{port}", f"http://127.0.0.1:{port}"
     async with Server() as server, server.client() as direct:
@@ -121,7 +123,7 @@ async def test_a_grpc_proxy_asks_a_member_for_few_metrics_at_a_time(monkeypatch)
     assert 0 < most <= 8
 
 
-async def test_failed_renewals_are_reported_and_the_members_metrics_follow_a_new_ca(tmp_path):
+async def test_failed_certificate_renewals_are_reported_and_metrics_work_with_a_new_ca(tmp_path):
     old = CertificateAuthority(tmp_path, "old", ends=5 * DAY)
     new = CertificateAuthority(tmp_path, "new", ends=500 * DAY)
     of_member = old.issue("member")

@@ -50,7 +50,9 @@ async def server() -> AsyncIterator[Server]:
 
 
 @PROXIES
-async def test_plain_members(start: Start, records: Records, server: Server) -> None:
+async def test_proxies_find_plaintext_members_through_srv_records(
+    start: Start, records: Records, server: Server
+) -> None:
     """They are taken if asked for, under the plain name of the service or one with a suffix."""
     stop, port = asyncio.Event(), free_port()
     for name, suffix in (("etcd-client", ""), ("etcd-client-blue", "blue")):
@@ -70,7 +72,7 @@ async def test_plain_members(start: Start, records: Records, server: Server) -> 
 
 
 @PROXIES
-async def test_members_with_a_certificate_for_the_domain(
+async def test_proxies_accept_discovered_members_only_with_a_certificate_for_the_domain(
     start: Start, records: Records, tmp_path: Path
 ) -> None:
     # As with etcd the file of authorities may hold an intermediate one alone.

@@ -75,7 +75,7 @@ FLAGS = {
 }
 
 
-def test_no_flag_is_taken_in_silence(
+def test_every_flag_takes_effect_or_warns_that_it_has_none(
     monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]
 ) -> None:
     seen: list[FrontOptions] = []
@@ -103,7 +103,9 @@ def test_no_flag_is_taken_in_silence(
     assert (seen[-1], capfd.readouterr().err) == (FrontOptions(), "")
 
 
-def test_switches_take_values_and_lists_add_up(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_boolean_flags_take_values_and_repeated_list_flags_accumulate(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     seen = []
 
     async def start(_stop: asyncio.Event, *front: FrontOptions, **gateway: object) -> None:
@@ -162,7 +164,9 @@ def handshake(address: str, version: ssl.TLSVersion) -> ssl.SSLSocket:
     return context.wrap_socket(socket.create_connection((host, int(port)), 60))
 
 
-async def test_tls_versions_suites_and_validity(tmp_path: Path, server: Server) -> None:
+async def test_the_proxy_obeys_its_tls_version_cipher_and_validity_flags(
+    tmp_path: Path, server: Server
+) -> None:
     common = f"--endpoints={server.endpoint}", "--auto-tls", f"--data-dir={tmp_path}"
     suite = "TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384"
     flags = "--tls-max-version=TLS1.2", f"--listen-cipher-suites={suite}"
@@ -196,7 +200,7 @@ def events(address: str, pings: int) -> Iterator[h2.events.Event]:
             yield from wire.receive_data(data)
 
 
-async def test_limits_towards_clients_and_members(server: Server) -> None:
+async def test_the_proxy_obeys_its_message_size_stream_and_keepalive_flags(server: Server) -> None:
     async with (
         started(
             f"--endpoints={server.endpoint}",
@@ -229,7 +233,7 @@ async def test_limits_towards_clients_and_members(server: Server) -> None:
     assert any(isinstance(each, h2.events.PingReceived) for each in heard)
 
 
-async def test_members_are_followed(tmp_path: Path) -> None:
+async def test_the_proxy_updates_its_endpoints_from_the_member_list(tmp_path: Path) -> None:
     """A proxy that was told of one address learns of that which the cluster gives."""
     url = URL.parse(f"http://127.0.0.1:{free_port()}")
     config = Config(
@@ -258,7 +262,9 @@ async def test_members_are_followed(tmp_path: Path) -> None:
 
 
 @pytest.mark.long
-async def test_silent_members_are_given_up(server: Server) -> None:
+async def test_the_proxy_fails_over_from_a_member_that_ignores_keepalive_pings(
+    server: Server,
+) -> None:
     """By default that takes fifteen seconds."""
 
     class Silent(asyncio.Protocol):

@@ -55,7 +55,7 @@ def watchers(server: Server) -> int:
 
 
 @pytest.mark.parametrize("count", [50, pytest.param(1000, marks=pytest.mark.long)])
-async def test_many_watchers_cost_the_member_one(
+async def test_equal_watches_of_many_clients_share_one_watch_at_the_member(
     count: int, server: Server, client: AsyncClient
 ) -> None:
     revision = (await client.put("job", "0")).revision
@@ -76,7 +76,9 @@ async def _is(value: bool) -> bool:
     return value
 
 
-async def test_watches_begin_now_or_in_the_past(client: AsyncClient, server: Server) -> None:
+async def test_watches_from_now_and_from_a_past_revision_get_their_events_and_merge(
+    client: AsyncClient, server: Server
+) -> None:
     first = (await client.put("a", "1")).revision
     async with client.watch("a") as now, client.watch("a", start_revision=first) as past:
         await client.put("a", "2")
@@ -91,7 +93,9 @@ async def test_watches_begin_now_or_in_the_past(client: AsyncClient, server: Ser
             await late.get(timeout=30)
 
 
-async def test_a_watch_outlives_its_member(client: AsyncClient, server: Server) -> None:
+async def test_a_proxied_watch_survives_a_restart_of_the_member(
+    client: AsyncClient, server: Server
+) -> None:
     async with client.watch("a") as watch:
         port = server.port
         await server.stop()
@@ -104,7 +108,9 @@ async def test_a_watch_outlives_its_member(client: AsyncClient, server: Server) 
         assert (await watch.get(timeout=30)).value == b"2"
 
 
-async def test_renewals_are_joined(client: AsyncClient, server: Server) -> None:
+async def test_concurrent_lease_renewals_share_one_stream_to_the_member(
+    client: AsyncClient, server: Server
+) -> None:
     lease = await client.lease(60)
     left = await asyncio.gather(*(lease.refresh() for _ in range(50)))
     assert set(left) == {60}
@@ -131,7 +137,7 @@ async def test_local_reads_are_cached_until_a_write(proxy: GrpcProxy, port: int)
     await client.channel.close()
 
 
-async def test_a_namespace_hides_all_else(server: Server) -> None:
+async def test_a_namespaced_proxy_confines_clients_to_its_prefix(server: Server) -> None:
     async with (
         server.client() as direct,
         GrpcProxy(Upstream([server.endpoint]), namespace=b"app/") as proxy,
@@ -152,7 +158,9 @@ async def test_a_namespace_hides_all_else(server: Server) -> None:
 
 
 @pytest.mark.parametrize("namespace", [b"", b"app/"])
-async def test_range_streams_come_through(server: Server, namespace: bytes) -> None:
+async def test_range_streams_and_their_errors_pass_through_the_proxy(
+    server: Server, namespace: bytes
+) -> None:
     """In parts, with the keys that the client knows, and errors as the member gives them."""
     async with GrpcProxy(Upstream([server.endpoint]), namespace=namespace) as proxy:
         port = await proxy.listen("127.0.0.1", 0)
@@ -171,7 +179,7 @@ async def test_range_streams_come_through(server: Server, namespace: bytes) -> N
         await client.channel.close()
 
 
-async def test_members_are_the_proxies(server: Server) -> None:
+async def test_member_list_through_a_proxy_returns_the_registered_proxies(server: Server) -> None:
     upstream = Upstream([server.endpoint])
     async with (
         GrpcProxy(upstream, advertised="proxy:1", registry="proxies") as proxy,

@@ -49,7 +49,7 @@ async def enable_auth(client: AsyncClient) -> None:
     await client.auth.enable()
 
 
-async def test_clients_are_not_the_user_of_the_certificate(tmp_path: Path) -> None:
+async def test_clients_do_not_inherit_the_user_of_the_proxys_certificate(tmp_path: Path) -> None:
     ca = CertificateAuthority(tmp_path)
     root = ca.issue("root")
     config = secure_config(tmp_path, root)
@@ -70,7 +70,9 @@ async def test_clients_are_not_the_user_of_the_certificate(tmp_path: Path) -> No
         await call.upstream.close()
 
 
-async def test_health_with_auth_and_without_a_member(tmp_path: Path) -> None:
+async def test_the_health_probe_passes_with_auth_and_fails_without_a_reachable_member(
+    tmp_path: Path,
+) -> None:
     async with (
         Server(Config(bcrypt_cost=4, listen_peer_urls=()), data_dir=tmp_path, port=0) as server,
         server.client() as direct,
@@ -100,7 +102,9 @@ async def test_the_cache_ends_when_a_member_enables_auth(tmp_path: Path, monkeyp
         await call.upstream.close()
 
 
-async def test_gos_client_hears_of_the_loss_of_its_last_watch(tmp_path: Path, monkeypatch) -> None:
+async def test_the_go_client_gets_a_stream_error_when_its_last_watch_loses_permission(
+    tmp_path: Path, monkeypatch
+) -> None:
     monkeypatch.setattr("pykvd.proxy.watches.drops_cancel_reason", lambda _: True)
     async with secured(tmp_path, port=0) as member:
         await member.grant([(READ, b"k", b"")])
@@ -134,7 +138,9 @@ async def both() -> AsyncIterator[tuple[Caller, Caller]]:
         await inside.upstream.close()
 
 
-async def test_leases_with_keys_outside(both: tuple[Caller, Caller]) -> None:
+async def test_leases_with_keys_outside_the_namespace_are_hidden_and_protected(
+    both: tuple[Caller, Caller],
+) -> None:
     member, inside = both
     assert [each.ID for each in (await inside(methods.LEASE_LEASES)).leases] == [1]
     assert (await inside(methods.LEASE_TIME_TO_LIVE, ID=3, keys=True)).keys == [b"b"]
@@ -149,7 +155,9 @@ async def test_leases_with_keys_outside(both: tuple[Caller, Caller]) -> None:
     assert [pair.key for pair in left.kvs] == [b"app", b"app/b", b"app0"]
 
 
-async def test_names_and_history_are_those_of_the_namespace(both: tuple[Caller, Caller]) -> None:
+async def test_key_listings_and_deleted_keys_are_limited_to_the_namespace(
+    both: tuple[Caller, Caller],
+) -> None:
     member, inside = both
 
     async def names(**fields) -> tuple[list[bytes], bytes]:
@@ -171,7 +179,9 @@ async def test_names_and_history_are_those_of_the_namespace(both: tuple[Caller, 
     assert [each.key for each in found.keys] == [b"a/1", b"b"]
 
 
-async def test_errors_are_the_members(both: tuple[Caller, Caller]) -> None:
+async def test_invalid_requests_get_the_same_errors_from_the_proxy_as_from_the_member(
+    both: tuple[Caller, Caller],
+) -> None:
     for caller in both:
         with pytest.raises(RpcError, match="error unmarshalling request") as caught:
             await caller.upstream.unary(methods.PUT.path, b"\xff")

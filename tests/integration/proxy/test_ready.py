@@ -14,7 +14,9 @@ from tests.integration.proxy.processes import gateway
 
 
 @pytest.mark.parametrize("proxy", ["gateway", "grpc-proxy", "fallback"])
-async def test_ready_is_sent_once_it_listens(proxy, tmp_path, monkeypatch):
+async def test_each_proxy_notifies_systemd_of_readiness_once_it_listens(
+    proxy, tmp_path, monkeypatch
+):
     monkeypatch.chdir(tmp_path)  # the path of a socket must be short
     monkeypatch.setenv("NOTIFY_SOCKET", "notices")
     port, stop = free_port(), asyncio.Event()

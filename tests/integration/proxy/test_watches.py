@@ -144,7 +144,7 @@ def test_a_shared_watch_resumes_for_those_who_may_still_read(scene: Scene) -> No
     assert of_root.failure or revisions(of_root, second) == [first, second]
 
 
-def test_restarts_and_a_restore(scene: Scene) -> None:
+def test_proxied_watches_survive_member_restarts_and_end_after_a_restore(scene: Scene) -> None:
     server, copy = scene.server, scene.server.home / "copy"
     watches = [scene.watch(), scene.watch()]
     first = scene.put()
@@ -171,7 +171,9 @@ def test_restarts_and_a_restore(scene: Scene) -> None:
     assert revisions(new, scene.put()) == [first + 1]
 
 
-def test_a_watch_from_now_beside_others(scene: Scene) -> None:
+def test_a_new_watch_starts_at_the_current_revision_whatever_other_watches_exist(
+    scene: Scene,
+) -> None:
     future, notified = scene.watch(start_revision=10**6), scene.watch(progress_notify=True)
     old = scene.watch()
     revision = max(scene.put(key=b"other") for _ in range(3))
@@ -202,7 +204,7 @@ def test_a_slow_reader_leaves_the_shared_watch_and_joins_it_again(scene: Scene) 
     scene.wait_for_watchers(1)
 
 
-def test_reads_and_renewals_are_judged_one_by_one(scene: Scene) -> None:
+def test_cached_reads_and_shared_renewals_are_authorised_per_request(scene: Scene) -> None:
     """Neither the cache nor a shared stream of renewals carries a verdict to another request."""
     enable_auth(scene.member)
     root, ann = as_root(scene.member), as_ann(scene.member)

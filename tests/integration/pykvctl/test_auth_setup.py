@@ -60,7 +60,7 @@ def initialised() -> tuple[Path, pykvd.Config, dict[str, str], dict[str, str]]:
     return home, config, here, root
 
 
-def test_with_certificates() -> None:
+def test_auth_app_with_certificates_confines_an_application_to_its_prefix() -> None:
     home, config, here, root = initialised()
     with pykvd.serve(config, data_dir="data"):
         assert "auth is off" in ctl(root, "auth", "app", "shop", "/shop/")[1]
@@ -83,7 +83,9 @@ def test_with_certificates() -> None:
         assert not (home / "users/other").exists()
 
 
-def test_an_application_uses_queues_and_leaves_no_denial(caplog: pytest.LogCaptureFixture) -> None:
+def test_an_application_can_use_queues_without_denials_in_the_log(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
     _, config, here, root = initialised()
     with pykvd.serve(config, data_dir="data"):
         ctl(root, "auth", "init")
@@ -102,7 +104,7 @@ def test_an_application_uses_queues_and_leaves_no_denial(caplog: pytest.LogCaptu
             assert "request denied" in caplog.text
 
 
-def test_after_a_leak() -> None:
+def test_auth_app_guides_the_replacement_of_a_leaked_certificate() -> None:
     home, config, here, root = initialised()
     app = partial(ctl, root, "auth", "app")
     with pykvd.serve(config, data_dir="data"):
@@ -135,7 +137,7 @@ def test_after_a_leak() -> None:
         assert "if one was lost" in app("shop", "/shop/")[1]
 
 
-def test_with_passwords_and_after_an_interrupted_run() -> None:
+def test_auth_init_sets_up_passwords_and_can_be_rerun_after_an_interruption() -> None:
     config = pykvd.Config(bcrypt_cost=4)
     with pykvd.serve(config, data_dir="data", port=0) as server:
         guest = {"ETCDCTL_ENDPOINTS": server.endpoint}

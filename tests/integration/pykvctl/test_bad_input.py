@@ -64,7 +64,7 @@ def failure(words: list[str], environ: dict[str, str] | None = None) -> tuple[st
     ],
     ids=" ".join,
 )
-def test_unreachable_servers(words: list[str]) -> None:
+def test_an_unreachable_server_gives_one_deadline_error_line(words: list[str]) -> None:
     """One line, after the time that the user has given."""
     text, status = failure([DEAD, SHORT, *words])
     assert text == "Error: context deadline exceeded"
@@ -78,21 +78,21 @@ def answering(reply: bytes) -> Iterator[str]:
         yield f"127.0.0.1:{port}"
 
 
-def test_servers_that_speak_something_else() -> None:
+def test_a_server_with_another_protocol_gives_a_deadline_error() -> None:
     for reply in (b"", b"HTTP/1.1 400 Bad Request\r\n\r\n", b"\0" * 100, os.urandom(64)):
         with answering(reply) as endpoint:
             text, status = failure([f"--endpoints={endpoint}", SHORT, "get", "k"])
         assert (text, status) == ("Error: context deadline exceeded", 1)
 
 
-def test_tls_that_the_server_does_not_speak(server: Server) -> None:
+def test_https_to_a_plaintext_server_gives_a_deadline_error(server: Server) -> None:
     words = [f"--endpoints=https://{server.endpoint}", SHORT, "get", "k"]
     assert failure(words) == ("Error: context deadline exceeded", 1)
     words.append("--insecure-skip-tls-verify")
     assert failure(words) == ("Error: context deadline exceeded", 1)
 
 
-def test_names_that_are_no_utf8(server: Server) -> None:
+def test_invalid_utf8_is_refused_in_user_names_and_accepted_in_keys(server: Server) -> None:
     """Names of users and roles are text on the wire; all else is bytes."""
     environ = environment(server)
     for words in (
@@ -115,7 +115,7 @@ def test_names_that_are_no_utf8(server: Server) -> None:
 @pytest.mark.parametrize(
     "endpoint", [NOT_UTF8, "\0", "http://", "unix://", "[::1", "a:b:c", "%", " "]
 )
-def test_odd_endpoints(endpoint: str) -> None:
+def test_a_malformed_endpoint_gives_an_error_and_status_1(endpoint: str) -> None:
     out, err, status = run_cli([f"--endpoints={endpoint}", SHORT, "get", "k"], {})
     assert (out, status) == (b"", 1)
     assert err.splitlines()[-1].startswith(b"Error: ")
@@ -123,7 +123,9 @@ def test_odd_endpoints(endpoint: str) -> None:
 
 @pytest.mark.long
 @pytest.mark.parametrize("unbuffered", ["", "1"])
-def test_huge_output_into_a_closed_pipe(server: Server, unbuffered: str) -> None:
+def test_huge_output_into_a_closed_pipe_ends_silently_by_sigpipe(
+    server: Server, unbuffered: str
+) -> None:
     """`| head` ends it by SIGPIPE, as it ends etcdctl."""
     environ = environment(server) | {"PYTHONUNBUFFERED": unbuffered}
     for number in range(4):
@@ -146,7 +148,7 @@ def test_huge_output_into_a_closed_pipe(server: Server, unbuffered: str) -> None
 
 
 @pytest.mark.parametrize("words", [["--help"], ["get", "--help"], ["version"], ["no-command"]])
-def test_nobody_reads(words: list[str]) -> None:
+def test_any_output_into_a_closed_pipe_ends_the_program_by_sigpipe(words: list[str]) -> None:
     """Whatever is written, also outside of commands."""
     reader, writer = os.pipe()
     os.close(reader)
@@ -155,7 +157,7 @@ def test_nobody_reads(words: list[str]) -> None:
     assert done.returncode == -signal.SIGPIPE
 
 
-def test_closed_streams(server: Server) -> None:
+def test_closed_standard_streams_cause_no_traceback(server: Server) -> None:
     """Descriptors that the caller has closed."""
     environ = environment(server)
     assert run_cli(["put", "k", "v"], environ)[2] == 0
@@ -167,7 +169,7 @@ def test_closed_streams(server: Server) -> None:
 
 
 @pytest.mark.parametrize("words", [["put", "k", "v"], ["--help"], ["get", "-h"], ["member"]])
-def test_a_full_disk(server: Server, words: list[str]) -> None:
+def test_stdout_on_a_full_disk_gives_a_no_space_error(server: Server, words: list[str]) -> None:
     with open("/dev/full", "wb", buffering=0) as full:
         err = io.BytesIO()
         assert run(words, Streams(io.BytesIO(), full, err), environment(server)) == 1
@@ -178,7 +180,9 @@ def test_a_full_disk(server: Server, words: list[str]) -> None:
     ("words", "status"),
     [(["get"], 128), (["get", "k", "--rev=999"], 1), (["get", "k"], 0), (["bogus"], 1)],
 )
-def test_a_full_disk_below_standard_error(server: Server, words: list[str], status: int) -> None:
+def test_stderr_on_a_full_disk_still_gives_the_right_exit_status(
+    server: Server, words: list[str], status: int
+) -> None:
     """What cannot be told is told by the status."""
     with open("/dev/full", "wb", buffering=0) as full:
         assert run(words, Streams(io.BytesIO(), io.BytesIO(), full), environment(server)) == status
@@ -211,7 +215,7 @@ words_of = st.lists(st.one_of(st.sampled_from(ODD), st.sampled_from(FLAGS), text
 )
 @given(command=st.sampled_from(COMMANDS), words=words_of, stdin=st.binary(max_size=30))
 @example(command=("snapshot", "verify"), words=["-"], stdin=b"\0")
-def test_any_words(
+def test_arbitrary_arguments_give_a_known_exit_status_and_no_traceback(
     tmp_path: Path,
     monkeypatch: pytest.MonkeyPatch,
     command: tuple[str, ...],
@@ -230,7 +234,7 @@ def test_any_words(
     assert status == 0 or err or (command[-1] == "verify" and b"DAMAGED" in out)
 
 
-def test_a_full_disk_below_interactive_watches(server: Server) -> None:
+def test_an_interactive_watch_exits_with_an_error_when_stdout_is_full(server: Server) -> None:
     """The thread of a watch cannot write: the command ends."""
     environ = environment(server)
     assert run_cli(["put", "k", "v"], environ)[2] == 0
@@ -248,7 +252,7 @@ def test_a_full_disk_below_interactive_watches(server: Server) -> None:
     assert (err.getvalue(), status) == (b"Error: no space left on device\n", 1)
 
 
-def test_snapshots_that_cannot_be_written(
+def test_an_unwritable_snapshot_file_gives_etcdctls_error_and_status(
     server: Server, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """In the words of etcdctl, and with its status."""

@@ -42,11 +42,11 @@ def expected(command: str) -> Outcome:
 
 
 @pytest.mark.parametrize("command", ["check perf --load=huge", "check datascale --load=huge"])
-def test_unknown_loads(command: str) -> None:
+def test_an_unknown_load_size_is_refused_as_by_etcdctl(command: str) -> None:
     assert outcome_of(*run_cli(command.split(), {})) == expected(f"etcdctl {command}")
 
 
-def test_keys_in_the_way(server: Server) -> None:
+def test_check_refuses_to_run_if_its_prefix_has_keys(server: Server) -> None:
     environ = environment(server)
     for prefix, command in ((PERF_PREFIX, "check perf"), (SCALE_PREFIX, "check datascale")):
         assert run_cli(["put", f"{prefix}x", "1"], environ)[2] == 0
@@ -64,7 +64,7 @@ def session_of(server: Server) -> tuple[Session, BytesIO]:
     return Session(Streams(BytesIO(), out, BytesIO()), environment(server), {}), out
 
 
-def test_a_load_keeps_its_pace(server: Server) -> None:
+def test_the_generated_load_never_exceeds_the_requested_rate(server: Server) -> None:
     """Never faster than asked for; and what it wrote is counted."""
     session, out = session_of(server)
     workload = Workload(rate=100, clients=10, seconds=2)
@@ -126,7 +126,9 @@ GOOD = Results(times=[0.001] * 150, took=1.0)
     ],
     ids=["good", "too few", "too slow", "errors"],
 )
-def test_verdicts(results: Results, lines: list[str]) -> None:
+def test_check_perf_prints_pass_or_fail_according_to_the_measurements(
+    results: Results, lines: list[str]
+) -> None:
     out = BytesIO()
     session = Session(Streams(BytesIO(), out, BytesIO()), {}, {})
     failed = False
@@ -139,7 +141,7 @@ def test_verdicts(results: Results, lines: list[str]) -> None:
 
 
 @pytest.mark.long
-def test_datascale(server: Server) -> None:
+def test_check_datascale_prints_what_etcdctl_prints_and_leaves_no_keys(server: Server) -> None:
     """As in the transcript, the bar left out; nothing stays behind."""
     command = "check datascale --auto-compact --auto-defrag"
     out, err, status = run_cli(command.split(), environment(server))
@@ -159,7 +161,7 @@ def without_figures(line: str) -> str:
     return line.rstrip("0123456789") if "revision" in line else line
 
 
-def test_ctrl_c_ends_it_early_and_cleans_up(server: Server) -> None:
+def test_ctrl_c_ends_check_perf_with_a_verdict_and_deletes_its_keys(server: Server) -> None:
     """With a verdict on the time there was; at a terminal a bar is drawn."""
     master, slave = pty.openpty()
     process = Forked(
@@ -208,7 +210,7 @@ def test_ctrl_c_while_the_bar_starts_leaves_the_cursor_visible(monkeypatch):
     assert terminal.getvalue().endswith(show)
 
 
-def test_a_pace_without_a_rate_ends_with_its_count(server: Server) -> None:
+def test_a_load_without_a_rate_limit_stops_after_its_request_count(server: Server) -> None:
     assert len(short_load(environment(server)).times) == 100
     assert keys(server, "/count/").count(b"/count/") == 100
 
@@ -225,7 +227,7 @@ def test_refused_writes_are_told_as_etcdctl_tells_them() -> None:
     assert set(results.errors) == {"etcdserver: request is too large"}
 
 
-def test_an_endpoint_that_is_none(server: Server) -> None:
+def test_a_load_with_a_malformed_endpoint_fails_with_the_reason(server: Server) -> None:
     environ = environment(server)
     environ["ETCDCTL_ENDPOINTS"] += ",127.0.0.1:port"
     with pytest.raises(CommandError, match=r"'http://127.0.0.1:port' has no valid port"):
@@ -233,7 +235,7 @@ def test_an_endpoint_that_is_none(server: Server) -> None:
 
 
 @pytest.mark.long
-def test_perf_for_a_minute(server: Server) -> None:
+def test_a_full_check_perf_run_passes_and_leaves_no_keys(server: Server) -> None:
     out, err, status = run_cli(["check", "perf"], environment(server))
     lines = out.decode().splitlines()
     assert (err, status) == (b"", 0)

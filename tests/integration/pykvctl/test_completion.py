@@ -124,7 +124,7 @@ def shell(request: pytest.FixtureRequest, folder: Path) -> Iterator[Shell]:
     started.close()
 
 
-def test_a_script_in_the_function_path(folder: Path) -> None:
+def test_zsh_completion_works_when_installed_in_the_function_path(folder: Path) -> None:
     """As packages install it for zsh: the first Tab runs the file, later ones its function."""
     if shutil.which("zsh") is None:
         pytest.skip("zsh is not installed")
@@ -137,7 +137,9 @@ def test_a_script_in_the_function_path(folder: Path) -> None:
 
 
 @pytest.mark.long
-def test_the_tab_key(shell: Shell, subtests: pytest.Subtests) -> None:
+def test_tab_completes_commands_flags_values_and_file_names(
+    shell: Shell, subtests: pytest.Subtests
+) -> None:
     """Commands, flags, values, and names of files where files are expected."""
     for keys, words in {
         "histo\tk": ["history", "k"],

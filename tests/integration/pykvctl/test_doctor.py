@@ -33,7 +33,7 @@ def steady(verdict):
     return verdict | {"findings": findings, "status": None, "exit": None}
 
 
-def test_from_well_to_leaderless():
+def test_doctor_reports_each_stage_as_a_cluster_loses_members_and_quorum():
     with clustered() as cluster:
         cluster.start()
         leader, (first, second) = cluster.leader(), cluster.followers()
@@ -78,7 +78,7 @@ def test_from_well_to_leaderless():
         assert (out, reason in err.decode()) == (b"", True)
 
 
-def test_any_server_and_the_local_console(server):
+def test_doctor_and_the_local_console_give_the_same_summary_of_a_server(server):
     found = doctor(server.url)
     assert found["summary"].endswith(
         " leads; 1 of 1 members is up; the cluster survives no failure"
@@ -118,7 +118,7 @@ def test_a_window_out_of_range_is_refused():
             assert (answer.status, b"at most 300 seconds" in answer.body) == (400, True)
 
 
-def test_no_server():
+def test_doctor_reports_an_unreachable_cluster_as_critical():
     endpoint = f"127.0.0.1:{free_port()}"
     out, err, status = run_cli(["--endpoints", endpoint, "doctor"], {})
     assert (err, status) == (b"", 2)

@@ -58,7 +58,7 @@ def paused_export(server, *words):
 
 
 @pytest.mark.parametrize("name", ["SIGINT", "SIGTERM", "SIGHUP", "SIGQUIT"])
-def test_a_signal_ends_an_export_whose_reader_has_paused_and_marks_its_stream(server, name):
+def test_a_signal_ends_a_blocked_export_and_marks_its_output_as_failed(server, name):
     number = signal.Signals[name]
     export = paused_export(server)
     resource.prlimit(export.pid, resource.RLIMIT_CORE, (0, 0))
@@ -67,7 +67,7 @@ def test_a_signal_ends_an_export_whose_reader_has_paused_and_marks_its_stream(se
     assert export.communicate()[0].endswith(FAILED)
 
 
-def test_an_interrupted_export_to_dev_stdout_marks_its_stream(server):
+def test_an_interrupted_export_to_dev_stdout_marks_its_output_as_failed(server):
     export = paused_export(server, "/dev/stdout")
     export.terminate()
     assert export.communicate(60)[0].endswith(FAILED)
@@ -156,7 +156,7 @@ def test_an_export_to_a_descriptor_appends(server, tmp_path, redirection):
 
 
 @pytest.mark.parametrize("prefix", ["/ap/", "/leased/"])
-def test_an_empty_export_names_the_kept_file_which_can_be_imported(cli, good, prefix):
+def test_an_empty_export_reports_an_importable_backup_of_the_file_it_replaces(cli, good, prefix):
     good.chmod(0o640)
     out, err, status = cli("export", prefix, good)
     assert (status, out.startswith(b"Exported 0 keys")) == (0, True)
@@ -165,7 +165,7 @@ def test_an_empty_export_names_the_kept_file_which_can_be_imported(cli, good, pr
     assert cli("import", kept)[0] == b"0 added, 0 changed, 0 deleted, 1 unchanged\n"
 
 
-def test_a_kept_file_is_neither_replaced_nor_kept_twice(cli, good):
+def test_repeated_empty_exports_neither_overwrite_nor_duplicate_backup_files(cli, good):
     for text in (GOOD, b"a: 1\n", GOOD, b"a: 1\n"):
         good.write_bytes(text)
         assert cli("export", "/ap/", good)[2] == 0
@@ -176,7 +176,7 @@ def test_a_kept_file_is_neither_replaced_nor_kept_twice(cli, good):
     }
 
 
-def test_a_file_is_kept_on_a_file_system_without_hard_links(cli, good, monkeypatch):
+def test_an_empty_export_backs_up_the_old_file_also_without_hard_links(cli, good, monkeypatch):
     def refuse(*_):
         raise OSError(errno.EPERM, "Operation not permitted")
 

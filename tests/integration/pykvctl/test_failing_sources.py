@@ -264,7 +264,9 @@ def test_a_snapshot_that_is_cut_in_its_checksum_is_converted_with_a_warning(sour
 
 @pytest.mark.parametrize("command", ["convert", "salvage"])
 @each_failure_or_empty
-def test_no_file_is_replaced_by_one_from_a_cut_snapshot(source, tmp_path, failure, command):
+def test_a_truncated_input_snapshot_never_overwrites_an_existing_output_file(
+    source, tmp_path, failure, command
+):
     stream = cut(source.snapshot.read_bytes(), failure)
     good = shutil.copy(source.snapshot, tmp_path)
     before = files_in(tmp_path)

@@ -104,7 +104,7 @@ def test_a_signal_ends_a_mirror(server, client, number):
         assert status_after(outer, number) == 128 + number
 
 
-def test_a_server_that_lacks_the_memory_to_stop_ends(tmp_path):
+def test_a_server_that_runs_out_of_memory_while_stopping_still_exits(tmp_path):
     with first_process("-c", STUCK, cwd=tmp_path) as outer:
         assert outer.wait(60)
         assert b"out of memory" in outer.stderr.read()

@@ -50,7 +50,7 @@ def test_a_refusal_by_the_proxy_is_not_blamed_on_the_server():
     assert "nothing listens" not in shown(words, 1, environ=environ)
 
 
-def test_a_snapshot_says_whose_version_it_names(tmp_path):
+def test_snapshot_save_labels_the_version_as_etcd_api_only_on_a_terminal(tmp_path):
     with pykvd.serve() as server:
         words = ["snapshot", "save", str(tmp_path / "s.db"), f"--endpoints={server.endpoint}"]
         assert shown(["pykvctl", *words]).endswith("\netcd API version 3.6.0\n")

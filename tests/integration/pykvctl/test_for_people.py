@@ -13,7 +13,7 @@ from tests.integration.pykvctl.secured import secured
 from tests.integration.pykvctl.terminals import on_pty
 
 
-def test_members_by_name():
+def test_member_commands_accept_names_in_place_of_ids():
     with clustered(["db1", "node"]) as cluster:  # the first is also a hexadecimal number
         cluster.start()
         both = ["--endpoints", ",".join(member.url for member in cluster), "--command-timeout=30s"]
@@ -46,7 +46,7 @@ def test_a_snapshot_of_several_endpoints_says_what_to_type(server, tmp_path):
     assert run_cli(words, environ | {name: value})[2] == 0
 
 
-def test_the_hint_of_leave_chooses_no_member(server):
+def test_member_leave_with_several_endpoints_asks_for_a_member_without_suggesting_any(server):
     shown = on_pty(["member", "leave"], {"ETCDCTL_ENDPOINTS": f"{server.url},{server.url}"}, 128)
     assert b"hint: name the member: put ETCDCTL_ENDPOINTS=URL before the command" in shown
 
@@ -63,7 +63,7 @@ def test_a_timeout_comes_with_its_reason():
     assert b"connection refused" in on_pty(words, {}, 1)
 
 
-def test_plain_text_at_a_tls_port(tmp_path, monkeypatch):
+def test_plaintext_to_a_tls_port_gets_a_hint_to_use_https(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     CertificateAuthority(tmp_path).issue("server")
     with secured(tmp_path) as server:
@@ -71,7 +71,9 @@ def test_plain_text_at_a_tls_port(tmp_path, monkeypatch):
         assert b"if this is a TLS port, use https://" in on_pty(words, {}, 1)
 
 
-def test_a_certificate_that_is_refused_after_the_handshake(tmp_path, monkeypatch):
+def test_a_client_certificate_refused_after_the_handshake_is_reported_as_such(
+    tmp_path, monkeypatch
+):
     monkeypatch.chdir(tmp_path)
     authority = CertificateAuthority(tmp_path)
     own, revoked = authority.issue("server"), authority.issue("me")

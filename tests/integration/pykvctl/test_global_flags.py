@@ -50,7 +50,7 @@ def bare(server: Server) -> dict[str, str]:
         f"http://{DEAD},{{0}}",
     ],
 )
-def test_forms_of_endpoints(one: Server, form: str) -> None:
+def test_every_form_of_endpoint_works_as_flag_and_as_variable(one: Server, form: str) -> None:
     """Also with a dead one in front: the next is tried."""
     endpoints = form.format(one.endpoint, one.client_port)
     assert run_cli([f"--endpoints={endpoints}", "get", "k"], bare(one)) == FOUND
@@ -63,7 +63,7 @@ def test_a_flag_given_twice_appends(one: Server) -> None:
     assert run_cli(words, bare(one)) == FOUND
 
 
-def test_unix_sockets(tmp_path: Path) -> None:
+def test_a_unix_socket_endpoint_works_while_its_server_runs(tmp_path: Path) -> None:
     path = tmp_path / "socket"
     with running(PYKVD, [f"--listen-client-urls=unix://{path}"]) as server:
         words = [f"--endpoints=unix://{path}", "put", "k", "v"]
@@ -73,7 +73,7 @@ def test_unix_sockets(tmp_path: Path) -> None:
     assert err.endswith(b"Error: context deadline exceeded\n")
 
 
-def test_fail_over_while_an_endpoint_hangs(one: Server) -> None:
+def test_a_command_fails_over_from_a_hung_endpoint_after_the_dial_timeout(one: Server) -> None:
     """A listener that never answers costs the dial timeout, then the next one is asked."""
     with socket.create_server(("127.0.0.1", 0)) as silent:
         endpoints = f"127.0.0.1:{silent.getsockname()[1]},{one.endpoint}"
@@ -110,7 +110,9 @@ def names() -> Iterator[Records]:
         yield records
 
 
-def test_endpoints_from_dns(one: Server, names: Records) -> None:
+def test_endpoints_from_srv_records_override_the_endpoints_flag(
+    one: Server, names: Records
+) -> None:
     """They win over the flag; a dead one is passed over."""
     names["_etcd-client._tcp.cluster.test."] = [
         (20, 0, one.client_port, "localhost."),
@@ -125,13 +127,17 @@ def test_endpoints_from_dns(one: Server, names: Records) -> None:
     assert b"Failed to get the status of endpoint http://localhost:1 (" in err
 
 
-def test_the_service_name_has_a_suffix(one: Server, names: Records) -> None:
+def test_discovery_srv_name_adds_a_suffix_to_the_service_looked_up(
+    one: Server, names: Records
+) -> None:
     names["_etcd-client-blue._tcp.cluster.test."] = [(0, 0, one.client_port, "localhost.")]
     words = ["--discovery-srv=cluster.test", "--discovery-srv-name=blue", "get", "k"]
     assert run_cli(words, bare(one)) == FOUND
 
 
-def test_names_without_records(one: Server, names: Records) -> None:
+def test_a_discovery_domain_without_srv_records_gives_a_lookup_error(
+    one: Server, names: Records
+) -> None:
     names.clear()
     out, err, status = run_cli(["--discovery-srv=cluster.test", "get", "k"], bare(one))
     assert (out, status) == (b"", 1)
@@ -179,7 +185,7 @@ def test_endpoints_have_a_short_flag_before_the_command(server: Server) -> None:
     assert run_cli(["-C", server.endpoint, "get", "k"], {})[0] == b"k\nv\n"
 
 
-def test_a_range_may_come_in_pieces(one: Server) -> None:
+def test_get_with_stream_prints_the_same_as_a_plain_get(one: Server) -> None:
     assert run_cli(["get", "k", "--stream"], environment(one)) == FOUND
 
 
@@ -197,7 +203,7 @@ def test_the_only_member_cannot_leave(server: Server) -> None:
     assert run_cli(["member", "leave"], environment(server)) == (b"", words, 128)
 
 
-def test_a_token_stands_in_place_of_a_user() -> None:
+def test_a_token_flag_authenticates_without_a_user_name() -> None:
     with running(PYKVD, ["--bcrypt-cost=4"]) as guarded:
         environ = environment(guarded)
         for words in ("user add root:pw", "user grant-role root root", "auth enable"):
@@ -209,7 +215,7 @@ def test_a_token_stands_in_place_of_a_user() -> None:
         assert run_cli([f"--auth-jwt-token={token}", "put", "k", "v"], environ)[0] == b"OK\n"
 
 
-def test_hexadecimal_ids_of_an_added_member(server: Server) -> None:
+def test_the_hex_id_printed_by_member_add_works_for_member_remove(server: Server) -> None:
     environ, form = environment(server), ["-w", "json", "--hex"]
     add = ["member", "add", "b", "--learner", "--peer-urls=http://127.0.0.1:1", *form]
     answer = json.loads(run_cli(add, environ)[0])

@@ -271,7 +271,9 @@ def replay(
 
 
 @pytest.mark.parametrize(("replay", "name"), cases(), indirect=["replay"])
-def test_transcript(replay: Replay, name: str, subtests: "pytest.Subtests") -> None:
+def test_replayed_etcdctl_transcripts_give_the_same_output_and_status(
+    replay: Replay, name: str, subtests: "pytest.Subtests"
+) -> None:
     """Every step of a transcript ends as it was recorded."""
     for step in read_transcript(name):
         if step.command.startswith("head -c 1048576"):

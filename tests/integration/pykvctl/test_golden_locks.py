@@ -136,7 +136,7 @@ def single_calls(name: str) -> list[Step]:
 @pytest.mark.parametrize(
     ("name", "revision"), [("17-lock.txt", 1), ("18-elect.txt", 43)], ids=["lock", "elect"]
 )
-def test_transcript(
+def test_replayed_lock_and_elect_transcripts_give_the_same_output_and_status(
     server: Server, replay: Replay, name: str, revision: int, subtests: pytest.Subtests
 ) -> None:
     start_at_revision(server, revision)
@@ -160,7 +160,9 @@ def test_a_lock_whose_output_fails_is_given_back(replay: Replay) -> None:
     assert replay.keys("mylock") == 0
 
 
-def test_a_second_holder_waits(replay: Replay, tmp_path: Path) -> None:
+def test_a_second_lock_command_waits_until_the_first_has_finished(
+    replay: Replay, tmp_path: Path
+) -> None:
     step = step_like("17-lock.txt", r"lock mylock sleep 1 & ")
     gate = tmp_path / "gate"
     first = replay.start(f"lock second -- sh -c 'until [ -e {gate} ]; do sleep 0.02; done'")

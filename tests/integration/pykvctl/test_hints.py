@@ -159,7 +159,7 @@ def test_a_terminal_is_told_that_a_value_is_awaited(ctl, member, command):
         assert ctl(line, Terminal, stdin=Terminal()) == (0, [])
 
 
-def test_each_restore_names_the_other(ctl):
+def test_snapshot_restore_and_backup_restore_suggest_each_other_for_the_wrong_input(ctl):
     Path("archive").mkdir()
     Path("s.db").touch()
     assert "backup restore" in the_hint(ctl("snapshot restore archive --data-dir new", Terminal)[1])
@@ -193,17 +193,17 @@ def test_a_lease_takes_the_units_that_its_hint_names(member, text, ttl):
 
 
 @pytest.mark.parametrize("command", ["backup restore", "backup prune", "hosts restore"])
-def test_the_help_has_the_name_that_refusals_and_guides_use(command):
+def test_help_lists_the_timeline_flag_that_errors_and_guides_mention(command):
     assert b"  --timeline=" in run_cli([*command.split(), "--help"], {})[0]
 
 
-def test_a_watch_of_a_folder(ctl):
+def test_watching_a_key_that_ends_in_a_slash_suggests_the_prefix_flag(ctl):
     assert "`pykvctl watch /app/ --prefix`" in ctl("watch /app/ --rev=-1", Terminal)[1][0]
 
 
 @pytest.mark.parametrize("stderr", [io.BytesIO, Terminal])
 @pytest.mark.parametrize("line", ["get k", "watch k", "member list", "endpoint health"])
-def test_the_peer_port(ctl, member, line, stderr):
+def test_connecting_to_the_peer_port_gets_a_hint_that_says_so(ctl, member, line, stderr):
     status, lines = ctl(line, stderr, str(member.config.listen_peer_urls[0]))
     assert status
     assert "peer port" in the_hint(lines)
@@ -211,14 +211,14 @@ def test_the_peer_port(ctl, member, line, stderr):
 
 @pytest.mark.parametrize("stderr", [io.BytesIO, Terminal])
 @pytest.mark.parametrize("endpoint", ["ap.pykvd", "/srv/my app"])
-def test_a_mistyped_directory(ctl, endpoint, stderr):
+def test_a_mistyped_directory_as_endpoint_gets_a_no_such_directory_hint(ctl, endpoint, stderr):
     status, lines = ctl("get k --command-timeout=200ms", stderr, endpoint)
     assert status == 1
     assert "missing port in address" in "".join(lines)
     assert "there is no such directory" in lines[-1]
 
 
-def test_an_undo_of_a_prefix(ctl, member):
+def test_undo_of_a_deleted_prefix_without_the_flag_suggests_a_working_command(ctl, member):
     assert ctl("put /gone/a 1") == ctl("put /gone/b 2") == ctl("del /gone/ --prefix") == (0, [])
     status, lines = ctl("undo /gone/")
     assert status == 1
@@ -257,7 +257,7 @@ def test_help_says_what_is_easy_to_miss(command, words):
     assert words in " ".join(run_cli([*command.split(), "--help"], {})[0].decode().split())
 
 
-def test_a_compacted_revision(ctl):
+def test_reading_a_compacted_revision_hints_at_the_oldest_revision_or_a_backup(ctl):
     with pykvd.serve() as server, server.client() as db:
         db.compact([db.put("k", value) for value in "abc"][-1].revision)
         for flag in ("--rev=2", "--at=1d"):
@@ -283,7 +283,7 @@ def test_a_full_prefix_gets_no_advice_to_compact(ctl, line):
     assert lines[-1].startswith('No room in the quota of "a/"')
 
 
-def test_a_full_store(tmp_path):
+def test_a_put_over_the_space_quota_suggests_running_doctor(tmp_path):
     with pykvd.serve(pykvd.Config(quota_backend_bytes=1), data_dir=tmp_path, port=0) as full:
         words = ["put", "k", "v", "--command-timeout=60s"]
         lines = run_cli(words, {"ETCDCTL_ENDPOINTS": full.endpoint})[1].decode().splitlines()
@@ -292,7 +292,7 @@ def test_a_full_store(tmp_path):
 
 
 @pytest.mark.parametrize("line", ["snapshot restore s.db", "backup restore archive --latest"])
-def test_a_restore_without_a_cluster_says_what_it_has_made(ctl, tmp_path, line):
+def test_a_restore_without_initial_cluster_says_that_it_made_a_single_member(ctl, tmp_path, line):
     config = pykvd.Config(backup_to=str(tmp_path / "archive"))
     with pykvd.serve(config, data_dir=tmp_path / "source", port=0) as source:
         source.client().put("k", "v")
@@ -311,7 +311,7 @@ def test_a_restore_without_a_cluster_says_what_it_has_made(ctl, tmp_path, line):
     assert "usual flags" in said
 
 
-def test_restores(ctl):
+def test_snapshot_restore_hints_how_to_start_on_the_restored_directory(ctl):
     assert ctl("snapshot save s.db")[0] == 0
     assert all(each.startswith("{") for each in ctl("snapshot restore s.db")[1])
     assert "--data-dir" in the_hint(ctl("snapshot restore s.db")[1])
@@ -341,5 +341,5 @@ def test_a_tiny_file_is_no_snapshot(ctl):
 
 
 @pytest.mark.parametrize("command", ["list", "prune"])
-def test_the_key_of_an_archive_is_not_that_of_tls(ctl, command):
+def test_backup_list_and_prune_with_key_file_hint_that_they_need_no_key(ctl, command):
     assert "needs no key" in the_hint(ctl(f"backup {command} archive --key-file k")[1])

@@ -100,7 +100,7 @@ def test_calls_streams_and_pages_go_through_the_proxy(proxy, far):
         ("11.1.2.3:1", "10.0.0.0/8", False),
     ],
 )
-def test_which_endpoints_are_direct(endpoint, no_proxy, direct):
+def test_no_proxy_and_the_endpoint_decide_whether_the_proxy_is_bypassed(endpoint, no_proxy, direct):
     chosen = proxy_for(Endpoint.parse(endpoint), {"https_proxy": "p:3", "NO_PROXY": no_proxy})
     assert chosen == ("" if direct else "http://p:3")
 
@@ -114,19 +114,21 @@ def test_which_endpoints_are_direct(endpoint, no_proxy, direct):
         ("always", "localhost", [""]),
     ],
 )
-def test_the_order_of_the_routes(mode, host, routes):
+def test_the_proxy_mode_and_host_decide_the_order_of_direct_and_proxied_routes(mode, host, routes):
     assert Router(mode, {"HTTPS_PROXY": "p:3"}).routes(Endpoint.parse(host)) == routes
 
 
 @ours
 @pytest.mark.parametrize(("mode", "is_read"), [("auto", True), ("always", False)])
-def test_pages_are_not_read_through_an_unusable_proxy(proxy, near, monkeypatch, mode, is_read):
+def test_metrics_are_not_fetched_through_an_unsupported_socks_proxy(
+    proxy, near, monkeypatch, mode, is_read
+):
     monkeypatch.setenv("HTTPS_PROXY", f"socks5://{proxy.address}")
     assert bool(read_metrics(parse_endpoint(near), from_flags({"proxy": mode}), 30)) == is_read
     assert proxy.targets == []
 
 
-def test_a_program_chooses_grpcio(server):
+def test_locks_and_watches_work_with_an_explicit_grpcio_transport(server):
     with Client([f"127.0.0.1:{free_port()}", server.endpoint], transport=GrpcioTransport) as client:
         with client.lock("chosen"):
             revision = client.put("chosen", "v").revision
@@ -276,7 +278,9 @@ def test_a_write_whose_answer_the_proxy_loses_is_applied_once(proxy, near):
 
 @ours
 @pytest.mark.usefixtures("proxy")
-def test_the_error_names_both_routes(far, connect, monkeypatch):
+def test_the_connection_error_names_both_the_direct_and_the_proxied_failure(
+    far, connect, monkeypatch
+):
     monkeypatch.setenv("HTTPS_PROXY", f"me:secret@127.0.0.1:{free_port()}")
     with pytest.raises(Unavailable, match=r"refused; through HTTPS_PROXY: .*refused") as raised:
         connect(far)()
@@ -378,7 +382,7 @@ def run_program(*arguments):
 
 
 @ours
-def test_a_child_prefers_the_direct_route(proxy, near, far):
+def test_a_forked_child_prefers_the_direct_route(proxy, near, far):
     run_program(near, "fork")
     run_program(far, "fork")
     assert proxy.targets == [near, far, far]

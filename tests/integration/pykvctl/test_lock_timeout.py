@@ -5,7 +5,7 @@ from pykvd.common.version import STORAGE_VERSION
 from tests.integration.pykvctl.runner import run_cli
 
 
-def test_each_command_of_etcdutl_takes_it(tmp_path):
+def test_each_etcdutl_command_accepts_the_timeout_flag(tmp_path):
     file, directory = str(tmp_path / "backup.db"), f"--data-dir={tmp_path / 'data'}"
     with pykvd.serve() as server:
         flags = ["--endpoints", server.endpoint, "--dial-timeout=60s"]

@@ -27,7 +27,7 @@ def large():
 
 
 @pytest.mark.parametrize("command", ["compaction --physical 2", "defrag", "endpoint hashkv"])
-def test_the_deadline_grows_unless_one_is_given(large, command, monkeypatch):
+def test_the_deadline_grows_with_the_store_unless_a_timeout_is_given(large, command, monkeypatch):
     deadlines = []
 
     def unary(_client, method, _request, timeout_s, **_):

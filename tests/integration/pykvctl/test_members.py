@@ -189,7 +189,7 @@ def start_when_listed(cluster: Cluster, step: Step) -> None:
                 member.start()
 
 
-def test_members_come_and_go(tmp_path: Path) -> None:
+def test_adding_promoting_and_removing_members_matches_etcdctls_transcript(tmp_path: Path) -> None:
     """From one member to three, by way of a learner, and back."""
     with clustered(("n1",), (*QUICK, "--initial-cluster-token=golden")) as cluster:
         cluster["n1"].start()
@@ -204,7 +204,9 @@ def test_members_come_and_go(tmp_path: Path) -> None:
                 assert cluster["n3"].wait_exit() == 0
 
 
-def test_three_members(tmp_path: Path) -> None:
+def test_endpoint_and_move_leader_commands_on_three_members_match_etcdctls_transcripts(
+    tmp_path: Path,
+) -> None:
     """A cluster is looked at, its leader is chosen, its members stop and start."""
     with clustered() as cluster:
         cluster.start()

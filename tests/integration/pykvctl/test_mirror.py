@@ -66,7 +66,7 @@ def _ends(marks: dict[str, str]) -> list[str]:
     return [mark if mark.endswith(" ") else f"{mark} " for mark in marks]
 
 
-def test_transcript(
+def test_make_mirror_matches_etcdctls_recorded_transcript(
     empty: tuple[Server, Server],
     tmp_path_factory: pytest.TempPathFactory,
     subtests: pytest.Subtests,
@@ -103,7 +103,7 @@ def test_transcript(
             assert replayed(actual, command) == recorded(step.outcome, command)
 
 
-def test_transactions_stay_whole(empty: tuple[Server, Server]) -> None:
+def test_keys_of_one_transaction_are_mirrored_in_one_revision(empty: tuple[Server, Server]) -> None:
     """Keys that changed together have one revision in the destination too."""
     source, destination = empty
     put(source, a="0")
@@ -129,7 +129,9 @@ def test_max_txn_ops_splits_what_is_too_large(empty: tuple[Server, Server]) -> N
     assert [lines.count(line) for line in dict.fromkeys(lines)] == [3, 3, 1]
 
 
-def test_a_revision_is_where_it_goes_on(empty: tuple[Server, Server]) -> None:
+def test_a_mirror_with_rev_copies_only_changes_from_that_revision_on(
+    empty: tuple[Server, Server],
+) -> None:
     """With --rev what is older is not copied, and the prefix stays."""
     source, destination = empty
     put(source, src_old="1")
@@ -140,7 +142,9 @@ def test_a_revision_is_where_it_goes_on(empty: tuple[Server, Server]) -> None:
         wait_for(destination, {"src/new": "2"})
 
 
-def test_a_compacted_revision_ends_it(empty: tuple[Server, Server]) -> None:
+def test_a_mirror_from_a_compacted_revision_exits_with_an_error(
+    empty: tuple[Server, Server],
+) -> None:
     source, destination = empty
     put(source, a="1", b="2", c="3")
     out, _, _ = run_cli(["get", "c", "-w", "fields"], environment(source))
@@ -152,7 +156,9 @@ def test_a_compacted_revision_ends_it(empty: tuple[Server, Server]) -> None:
     assert err == b"Error: etcdserver: mvcc: required revision has been compacted\n"
 
 
-def test_it_outlives_both_clusters(empty: tuple[Server, Server]) -> None:
+def test_a_mirror_loses_nothing_when_source_and_destination_are_killed(
+    empty: tuple[Server, Server],
+) -> None:
     """Kills of the source and the destination lose nothing."""
     source, destination = empty
     put(source, a="1")
@@ -182,7 +188,7 @@ def test_large_stores_are_copied_page_by_page(empty: tuple[Server, Server]) -> N
     assert pairs(destination) == pairs(source)
 
 
-def test_a_mirror_that_fails_stops_reporting(empty, monkeypatch) -> None:
+def test_a_failed_mirror_stops_its_background_threads(empty, monkeypatch) -> None:
     source, destination = empty
     with pykvd.Client(source.endpoint) as client:
         client.compact([client.put("a", "4") for _ in range(3)][-1].revision)
@@ -214,7 +220,9 @@ def often_reporting(source: Server, destination: Server, out: int) -> "subproces
     )
 
 
-def test_the_count_is_told_from_time_to_time(empty: tuple[Server, Server]) -> None:
+def test_a_mirror_prints_its_key_count_periodically_until_its_output_closes(
+    empty: tuple[Server, Server],
+) -> None:
     """Every half minute; here more often. It ends when its output is closed."""
     source, destination = empty
     put(source, a="1", b="2")
@@ -229,7 +237,7 @@ def test_the_count_is_told_from_time_to_time(empty: tuple[Server, Server]) -> No
     cast("BinaryIO", process.stderr).close()
 
 
-def test_a_full_disk_below_the_counts_is_no_harm(empty: tuple[Server, Server]) -> None:
+def test_a_mirror_keeps_running_when_stdout_is_on_a_full_disk(empty: tuple[Server, Server]) -> None:
     source, destination = empty
     with open("/dev/full", "wb") as full:
         process = often_reporting(source, destination, full.fileno())
@@ -243,7 +251,9 @@ def test_a_full_disk_below_the_counts_is_no_harm(empty: tuple[Server, Server]) -
 
 
 @pytest.mark.parametrize("side", ["source", "destination"])
-def test_an_unreachable_side_is_waited_for(servers: tuple[Server, Server], side: str) -> None:
+def test_a_mirror_waits_silently_for_an_unreachable_cluster_until_ctrl_c(
+    servers: tuple[Server, Server], side: str
+) -> None:
     """Silently, until Ctrl-C."""
     endpoint = "127.0.0.1:1" if side == "source" else servers[0].endpoint
     target = "127.0.0.1:1" if side == "destination" else servers[1].endpoint

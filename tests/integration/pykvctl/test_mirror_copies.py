@@ -160,7 +160,7 @@ def test_the_bookmark_of_another_source_starts_a_copy_that_deletes_nothing(sourc
     assert destination.pairs("/app/").keys() == {"/app/first", "/app/second", "/app/last"}
 
 
-def test_a_source_that_was_emptied_under_its_old_id_leaves_the_copy(destination):
+def test_a_source_emptied_under_its_old_cluster_id_does_not_empty_the_copy(destination):
     with side(GOLDEN_IDS) as source:
         for number in range(3):
             source.put(f"/app/{number}")
@@ -195,7 +195,7 @@ def test_a_source_that_lost_its_data_deletes_no_key_when_the_bookmark_is_deleted
     assert destination.pairs("/app/").keys() == {*copied, "/app/new"}
 
 
-def test_an_origin_of_format_1_resumes_at_its_bookmark(source, destination):
+def test_a_mirror_with_a_format_1_origin_record_resumes_at_its_bookmark(source, destination):
     source.put("/app/1", "/app/2")
     cluster_id = source.client.maintenance.status().cluster_id
     origin = (
@@ -232,7 +232,9 @@ def test_a_key_of_another_program_is_not_taken_for_a_bookmark(source, destinatio
     assert destination.pairs() == {key: value}
 
 
-def test_a_key_of_the_source_does_not_replace_the_origin(source, destination):
+def test_a_source_key_that_would_overwrite_the_mirrors_origin_record_is_refused(
+    source, destination
+):
     source.put(ORIGIN)
     lines = failure(source, destination.endpoint, [f"--bookmark={BOOKMARK}"])
     assert "would replace this mirror's own" in lines[0]
@@ -273,7 +275,9 @@ def test_a_resumed_first_copy_deletes_only_its_own_deleted_keys(source, destinat
     assert destination.pairs("/app/") == source.pairs("/app/") | others
 
 
-def test_keys_whose_writer_is_forgotten_stay_with_a_warning(source, destination):
+def test_keys_of_unknown_origin_after_a_destination_compaction_stay_with_a_warning(
+    source, destination
+):
     destination.put("/app/before")
     stop_in_the_first_copy(source, destination)
     source.client.delete("/app/a")
@@ -284,7 +288,7 @@ def test_keys_whose_writer_is_forgotten_stay_with_a_warning(source, destination)
     assert {"/app/a", "/app/before"} <= destination.pairs().keys()
 
 
-def test_keys_that_were_put_back_together_with_the_origin_are_not_the_mirrors(source, destination):
+def test_foreign_keys_restored_together_with_the_origin_record_are_not_deleted(source, destination):
     catch_up(source, destination)
     origin = destination.pairs()[ORIGIN]
     destination.client.delete("", prefix=True)
@@ -293,7 +297,7 @@ def test_keys_that_were_put_back_together_with_the_origin_are_not_the_mirrors(so
     assert "/app/theirs" in destination.pairs()
 
 
-def test_the_way_out_of_a_compaction_leads_to_an_exact_copy(source, destination):
+def test_following_the_hint_after_a_compaction_error_gives_an_exact_copy(source, destination):
     many = [f"/app/many/{number}" for number in range(300)]
     source.put("/app/kept", "/app/edited", *many)
     catch_up(source, destination)
@@ -322,7 +326,7 @@ class Terminal(io.BytesIO):
     ("word", "advice"),
     [("--rev=2", "again without --rev; keys that"), (APP[1], f'delete the key "{BOOKMARK}"')],
 )
-def test_a_mirror_without_an_origin_names_the_way_out_on_a_terminal(
+def test_a_compacted_bookmark_without_an_origin_record_gets_a_hint_on_a_terminal(
     source, destination, word, advice
 ):
     source.compact()

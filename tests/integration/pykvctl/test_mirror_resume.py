@@ -108,7 +108,7 @@ def _write_something(client: Client, numbers: random.Random) -> None:
         client.put(keys[0], value)
 
 
-def test_every_change_is_made_once(servers: tuple[Server, Server]) -> None:
+def test_each_change_is_mirrored_exactly_once_despite_kills(servers: tuple[Server, Server]) -> None:
     """Whatever is killed in the middle of heavy writes: the same changes, together and in order."""
     source, destination = servers
     # From the beginning, so that the histories can be compared.
@@ -142,7 +142,9 @@ def test_every_change_is_made_once(servers: tuple[Server, Server]) -> None:
     assert history(destination, "k/last") == split
 
 
-def test_nothing_is_copied_again(servers: tuple[Server, Server]) -> None:
+def test_a_restarted_mirror_does_not_repeat_its_initial_copy(
+    servers: tuple[Server, Server],
+) -> None:
     """Neither by a mirror that was stopped after the copy nor by the one after it."""
     source, destination = servers
     words = [*WORDS, destination.endpoint]
@@ -174,7 +176,9 @@ def test_changes_of_other_keys_move_the_bookmark() -> None:
             wait_until(lambda: "k/a" in pairs(destination), "a change", WAIT_S)
 
 
-def test_a_compaction_while_it_was_away_ends_it(servers: tuple[Server, Server]) -> None:
+def test_a_mirror_whose_bookmark_was_compacted_exits_with_an_error(
+    servers: tuple[Server, Server],
+) -> None:
     source, destination = servers
     words = ["make-mirror", *WORDS, destination.endpoint]
     write(destination, (BOOKMARK, "2 0"))
@@ -184,7 +188,9 @@ def test_a_compaction_while_it_was_away_ends_it(servers: tuple[Server, Server]) 
     assert run_cli(words, environment(source)) == (b"", error, 1)
 
 
-def test_a_bookmark_that_is_not_its_own(servers: tuple[Server, Server]) -> None:
+def test_a_mirror_stops_if_its_bookmark_is_foreign_or_moved_by_another_writer(
+    servers: tuple[Server, Server],
+) -> None:
     """Another value, or one that another mirror moves: it writes nothing more."""
     source, destination = servers
     words = ["make-mirror", *WORDS, destination.endpoint]

@@ -55,7 +55,7 @@ def restored(tmp_path_factory):
 
 
 @pytest.mark.parametrize("line", TABLES, ids=lambda line: line[:20])
-def test_what_is_copied_is_whole(restored, line):
+def test_values_that_users_copy_from_tables_are_not_cut_at_80_columns(restored, line):
     environ, paths = restored
     words = [paths.get(each, each) for each in shlex.split(line)]
 

@@ -45,14 +45,18 @@ def lines(member: Member, words: str) -> tuple[list[str], list[str], int]:
 
 
 @pytest.mark.parametrize("words", ["put k v", "get k", "lease grant 10", "user add u:p"])
-def test_requests_say_what_is_missing(left: tuple[Member, str], words: str) -> None:
+def test_requests_without_a_quorum_time_out_and_explain_why(
+    left: tuple[Member, str], words: str
+) -> None:
     member, reason = left
     out, (first, second), status = lines(member, words)
     assert "context deadline exceeded" in first
     assert (out, second, status) == ([], reason, 1)
 
 
-def test_an_import_says_what_is_missing(left: tuple[Member, str], tmp_path) -> None:
+def test_an_import_without_a_quorum_times_out_and_explains_why(
+    left: tuple[Member, str], tmp_path
+) -> None:
     member, reason = left
     (file := tmp_path / "keys.yaml").write_text("k: v\n")
     out, told, status = lines(member, f"import {file}")
@@ -60,19 +64,23 @@ def test_an_import_says_what_is_missing(left: tuple[Member, str], tmp_path) -> N
     assert (out, told[1:], status) == ([], [reason], 1)
 
 
-def test_the_member_list_is_that_of_the_member(left: tuple[Member, str]) -> None:
+def test_member_list_without_a_quorum_shows_the_local_view_and_fails(
+    left: tuple[Member, str],
+) -> None:
     member, reason = left
     out, err, status = lines(member, "member list -w json")
     assert {each["name"] for each in json.loads(out[0])["members"]} == {"n1", "n2", "n3"}
     assert (err, status) == ([LATE, reason, ALONE], 1)
 
 
-def test_keys_are_listed_as_the_member_has_them(left: tuple[Member, str]) -> None:
+def test_ls_without_a_quorum_shows_the_local_keys_and_fails(left: tuple[Member, str]) -> None:
     member, reason = left
     assert lines(member, "ls -r") == (["a", "a/b"], [LATE, reason, ALONE], 1)
 
 
-def test_health_is_told_of_every_member(left: tuple[Member, str]) -> None:
+def test_endpoint_health_without_a_quorum_still_reports_every_member(
+    left: tuple[Member, str],
+) -> None:
     member, reason = left
     out, err, status = lines(member, "endpoint health --cluster -w json")
     assert len(json.loads(out[0])) == 3

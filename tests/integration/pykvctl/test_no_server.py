@@ -34,7 +34,7 @@ WAIT_S = 60.0
         "snapshot save saved",
     ],
 )
-def test_ends_within_the_command_timeout(
+def test_commands_without_a_server_fail_within_the_command_timeout(
     words: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.chdir(tmp_path)

@@ -30,14 +30,14 @@ def test_an_empty_endpoint_is_not_healthy(server):
         ("\nput doc 1\n\n\nput other 2\n", 'after the failure requests: "put other 2"'),
     ],
 )
-def test_txn_refuses_what_it_would_drop(server, text, reason):
+def test_txn_refuses_input_that_it_would_otherwise_silently_ignore(server, text, reason):
     _, err, status = run_cli(["txn"], environment(server), text.encode())
     assert (status, reason in err.decode()) == (3, True), err
     assert run_cli(["get", "doc"], environment(server))[0] == b""
 
 
 @pytest.mark.parametrize("end", ["\n\nget k\n", "\n", ""])
-def test_txn_may_end_after_a_request(server, end):
+def test_txn_input_may_end_without_the_closing_blank_lines(server, end):
     text = f"""ver("none") = "0"\n\nput here '{{"a": {len(end)}}}'{end}"""
     assert run_cli(["txn"], environment(server), text.encode()) == (b"SUCCESS\n\nOK\n", b"", 0)
     assert run_cli(["get", "here"], environment(server))[0] == b'here\n{"a": %d}\n' % len(end)

@@ -88,7 +88,7 @@ def endpoint(request: pytest.FixtureRequest) -> Iterator[str]:
     server.stop(None)
 
 
-def test_nonsense(
+def test_commands_end_with_a_known_status_when_the_server_sends_garbage(
     endpoint: str, tmp_path_factory: pytest.TempPathFactory, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.chdir(tmp_path_factory.mktemp("cwd"))
@@ -103,7 +103,9 @@ def test_nonsense(
         assert status == 0 or out or err, name
 
 
-def test_servers_that_hang(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_commands_fail_instead_of_hanging_on_a_frozen_server(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """One that is stopped takes connections and says nothing."""
     monkeypatch.chdir(tmp_path)
     with running(kind_from_environment("PYKVCTL_TEST_SERVER", PYKVD)) as server:
@@ -119,7 +121,7 @@ def test_servers_that_hang(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> N
                 assert run_cli([SHORT, "--dial-timeout=300ms", *words], environ)[2] != 0
 
 
-def test_watches_that_say_nothing() -> None:
+def test_history_times_out_when_its_watch_gets_no_response() -> None:
     """The key is told, its history is not: there is a limit to waiting for that, too."""
     ended = threading.Event()
     pair = kvpb.KeyValue(key=b"k", mod_revision=5, create_revision=2, version=2)

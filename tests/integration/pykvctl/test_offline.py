@@ -64,7 +64,7 @@ def utl(*words: str | Path) -> tuple[str, str, int]:
     return out.decode(), err.decode(), status
 
 
-def test_transcript(
+def test_offline_commands_match_etcdutls_recorded_transcript(
     data: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, subtests: pytest.Subtests
 ) -> None:
     with running(PYKVD) as server:
@@ -225,14 +225,14 @@ def test_a_member_is_restored_from_the_path_that_etcd_has(data: Path, tmp_path: 
         ),
     ],
 )
-def test_bad_arguments(
+def test_offline_commands_refuse_bad_arguments_with_an_error_and_status(
     words: list[str], error: str, status: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.chdir(tmp_path)
     assert utl(*words) == ("", f"Error: {error}\n", status)
 
 
-def test_there_is_one_version_of_the_storage(data: Path) -> None:
+def test_migrate_accepts_only_the_current_storage_version(data: Path) -> None:
     _, err, status = utl("migrate", "--data-dir", data, "--target-version=3.6")
     assert status == 0
     assert json.loads(err)["msg"] == "storage version up-to-date"
@@ -264,7 +264,7 @@ def snapshot_of(data: Path) -> dict[Path, bytes]:
     }
 
 
-def test_a_sound_directory(data: Path) -> None:
+def test_verify_calls_a_healthy_directory_sound_and_changes_nothing(data: Path) -> None:
     before = snapshot_of(data)
     out, err, status = utl("verify", "--data-dir", data)
     assert (err, status) == ("", 0)
@@ -322,7 +322,7 @@ def test_a_torn_tail_is_a_note(data: Path) -> None:
     assert f"note: {segment.parent}: a crash left an unfinished write" in out
 
 
-def test_a_missing_segment(data: Path) -> None:
+def test_verify_reports_a_missing_wal_segment_as_damage(data: Path) -> None:
     for segment in (data / "member" / "wal").glob("*.wal"):
         segment.unlink()
     out, _, status = utl("verify", "--data-dir", data)
@@ -374,7 +374,9 @@ def append(framed: bytes, record_id: int) -> Change:
         (lambda env: env.write([], [3 << MAIN_SHIFT], {}), "version 3 follows version 1"),
     ],
 )
-def test_what_is_wrong_with_the_store_is_told(data: Path, change: Change, text: str) -> None:
+def test_verify_names_each_kind_of_store_damage_and_how_to_recover(
+    data: Path, change: Change, text: str
+) -> None:
     opened = Environment(store_of(data))
     change(opened)
     opened.close()
@@ -416,7 +418,7 @@ def test_the_place_of_a_damaged_record_is_told(data: Path) -> None:
     assert 0 < place - int(damage[1]) < 50
 
 
-def test_a_flipped_byte_of_a_value(data: Path) -> None:
+def test_verify_reports_a_flipped_value_byte_as_a_checksum_mismatch(data: Path) -> None:
     file = store_of(data) / "data.mdb"
     content = bytearray(file.read_bytes())
     places = [match.start() for match in re.finditer(b"qux", content)]
@@ -430,7 +432,7 @@ def test_a_flipped_byte_of_a_value(data: Path) -> None:
 
 
 @pytest.mark.parametrize("kept", [0, 5000, 20_000])
-def test_a_data_file_that_was_cut_short(data: Path, kept: int) -> None:
+def test_verify_reports_a_truncated_data_file_as_damage(data: Path, kept: int) -> None:
     file = store_of(data) / "data.mdb"
     file.write_bytes(file.read_bytes()[:kept])
     out, err, status = utl("verify", "--data-dir", data)
@@ -438,7 +440,7 @@ def test_a_data_file_that_was_cut_short(data: Path, kept: int) -> None:
     assert f"damage: {file} at byte " in out
 
 
-def test_pages_that_kill_their_reader(data: Path) -> None:
+def test_verify_reports_pages_that_crash_lmdb_as_damage(data: Path) -> None:
     """LMDB trusts its pages; whatever becomes of its process, the command says what it is."""
     file = store_of(data) / "data.mdb"
     content = bytearray(file.read_bytes())
@@ -458,7 +460,7 @@ def test_pages_that_kill_their_reader(data: Path) -> None:
         (-1, "note", "of term 7, where the log holds one of 2"),
     ],
 )
-def test_a_store_that_is_not_where_the_log_is(
+def test_verify_reports_a_mismatch_between_the_applied_index_and_the_log(
     data: Path, index: int, severity: str, text: str
 ) -> None:
     environment_of = Environment(store_of(data))

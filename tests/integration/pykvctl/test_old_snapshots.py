@@ -65,7 +65,7 @@ def warned(endpoint, folder):
     return found
 
 
-def test_a_member_that_is_cut_off(tmp_path, caplog):
+def test_a_snapshot_from_a_partitioned_member_warns_that_it_may_be_stale(tmp_path, caplog):
     with pykvd.serve_cluster(3) as cluster:
         leader = cluster.leader()
         lonely, other = (each for each in cluster.members if each is not leader)
@@ -82,7 +82,9 @@ def test_a_member_that_is_cut_off(tmp_path, caplog):
         assert OLD in str(shown[0].message)
 
 
-def test_a_leader_that_has_just_been_cut_off(tmp_path, monkeypatch):
+def test_a_snapshot_from_a_just_partitioned_leader_warns_that_it_may_be_stale(
+    tmp_path, monkeypatch
+):
     monkeypatch.setattr("pykvd.client.services.snapshots.CONFIRM_S", 0.1)
     with pykvd.serve_cluster(3) as cluster:
         leader = cluster.leader()
@@ -92,7 +94,7 @@ def test_a_leader_that_has_just_been_cut_off(tmp_path, monkeypatch):
 
 @pytest.mark.skipif(not ETCD.installed(), reason="needs etcd")
 @pytest.mark.filterwarnings("ignore:the cluster has no majority")
-def test_an_etcd_without_a_majority(tmp_path, monkeypatch):
+def test_a_snapshot_from_an_etcd_without_a_quorum_warns_that_it_may_be_stale(tmp_path, monkeypatch):
     with running(ETCD) as server:
         assert warned(server.endpoint, tmp_path) == set()
         with pykvd.Client(server.endpoint) as client:

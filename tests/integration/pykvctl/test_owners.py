@@ -69,26 +69,26 @@ def run(command):
         "backup restore ../archive --latest --data-dir=data --replace",
     ],
 )
-def test_the_files_keep_their_owner(home, command):
+def test_offline_commands_run_by_root_preserve_file_ownership(home, command):
     (home / "data/member/LOCK").unlink()
     status, err = run(command)
     assert (status, owners(home)) == (0, {USER}), err
 
 
-def test_a_volume_of_roots_gets_the_owner_of_its_earlier_member(home):
+def test_a_restore_into_a_root_owned_volume_takes_the_owner_of_the_earlier_member(home):
     os.chown("data", 0, 0)
     os.rename("data/member", "data/member.set-aside-1")
     assert run("snapshot restore ../backup.db --data-dir=data")[0] == 0
     assert (owners(home / "data/member"), os.stat("data").st_uid) == ({USER}, 0)
 
 
-def test_a_log_elsewhere_keeps_its_owner(home):
+def test_a_restore_by_root_keeps_the_owner_of_a_separate_wal_dir(home):
     os.rename("data/member/wal", "../wal")
     assert run("snapshot restore ../backup.db --data-dir=data --wal-dir=../wal --replace")[0] == 0
     assert owners(home.parent / "wal") == {USER}
 
 
-def test_a_directory_of_open_keeps_its_owner(home):
+def test_a_restore_by_root_keeps_the_owner_of_a_pykvd_open_directory(home):
     pykvd.open("app").wait_stopped()
     give(home)
     status, err = run("snapshot restore ../backup.db --data-dir=app --replace")
@@ -104,13 +104,15 @@ def test_the_folder_of_a_cluster_keeps_its_owner(home):
 
 
 @pytest.mark.parametrize("command", ["salvage data/member/db/1/data.mdb", "convert ../backup.db"])
-def test_a_new_copy_of_a_store_stays_roots(home, command):
+def test_a_new_snapshot_copy_made_by_root_stays_owned_by_root(home, command):
     assert run(f"snapshot {command} copy.db")[0] == 0
     assert (owners(home / "copy.db"), owners(home / "data")) == ({(0, 0)}, {USER})
 
 
 @pytest.mark.parametrize("command", ["snapshot save", "export k"])
-def test_saved_files_are_roots_unless_they_replace_one_in_a_private_directory(home, command):
+def test_files_saved_by_root_stay_roots_unless_they_replace_a_file_in_a_private_directory(
+    home, command
+):
     with pykvd.serve() as server:
         assert run(f"--endpoints={server.endpoint} {command} saved")[0] == 0
         assert os.stat("saved").st_uid == 0
@@ -179,7 +181,7 @@ def disk(home):
 
 
 @pytest.mark.parametrize("user", [0, USER[0], 12345])
-def test_the_folder_of_a_new_file_is_followed_each_night(disk, save, user):
+def test_root_can_repeatedly_save_snapshots_into_a_symlinked_folder(disk, save, user):
     os.chown(disk, user, user)
     (disk / "monday").mkdir()
     for name in ("latest", "latest", "monday/saved"):
@@ -188,11 +190,11 @@ def test_the_folder_of_a_new_file_is_followed_each_night(disk, save, user):
 
 
 @pytest.mark.parametrize("command", ["salvage data/member/db/1/data.mdb", "convert ../backup.db"])
-def test_the_folder_of_a_new_copy_is_followed(disk, command):
+def test_root_can_write_a_new_snapshot_copy_into_a_symlinked_folder(disk, command):
     assert (run(f"snapshot {command} linked/copy.db")[0], os.listdir(disk)) == (0, ["copy.db"])
 
 
-def test_a_link_to_a_file_in_the_users_folder_is_followed_each_night(home, save):
+def test_root_can_repeatedly_save_through_a_symlink_into_the_users_own_folder(home, save):
     Path("latest").symlink_to("data/saved")
     give(home)
     assert [save("latest")[0] for _ in range(2)] == [0, 0]
@@ -220,7 +222,7 @@ def test_a_link_inside_a_data_directory_is_checked_though_the_member_is_roots(di
     assert ("root does not follow it" in err, os.listdir(disk)) == (True, [])
 
 
-def test_the_folder_of_roots_own_data_directory_is_followed(disk):
+def test_root_follows_a_symlinked_parent_of_its_own_data_directory(disk):
     restore = "snapshot restore ../backup.db --data-dir=linked/new --wal-dir=linked/wal"
     for command in (
         restore,
@@ -232,7 +234,7 @@ def test_the_folder_of_roots_own_data_directory_is_followed(disk):
         assert (status, owners(disk)) == (0, {(0, 0)}), err
 
 
-def test_a_store_of_roots_in_the_users_linked_directory_is_given_back(home):
+def test_defrag_by_root_returns_a_root_owned_store_to_the_owner_of_its_linked_directory(home):
     Path("linked").symlink_to("data")
     give(home)
     os.chown("data/member/db/1/data.mdb", 0, 0)

@@ -91,7 +91,7 @@ def test_history_says_what_compaction_has_taken(
     assert json.loads(cli("history", "k", "-w", "json"))["compactRevision"] == compacted
 
 
-def test_history_of_a_deleted_key(cli: Cli) -> None:
+def test_history_of_a_deleted_key_ends_with_its_deletion_until_compacted(cli: Cli) -> None:
     write_past(cli)
     cli("del", "k")
     assert cli.lines("history", "k") == [*PAST, ["8", "DELETE", "deleted"]]
@@ -99,7 +99,7 @@ def test_history_of_a_deleted_key(cli: Cli) -> None:
     assert len(cli("history", "k").splitlines()) == 1
 
 
-def test_history_of_many_changes(cli: Cli) -> None:
+def test_history_lists_all_of_thirty_changes_in_order(cli: Cli) -> None:
     for number in range(30):
         cli("put", "many", str(number))
     assert [int(cells[0]) for cells in cli.lines("history", "many")] == list(range(2, 32))
@@ -120,7 +120,7 @@ def test_history_tells_times(ours: Cli) -> None:
     assert before - 2 <= calendar.timegm(moment) <= time.time()
 
 
-def test_diff(cli: Cli) -> None:
+def test_diff_lists_the_keys_that_differ_between_two_revisions(cli: Cli) -> None:
     write_past(cli)
     cli("put", "k/a", "tab\there")
     assert cli("diff", "2", "8").splitlines() == [
@@ -147,7 +147,7 @@ def test_diff(cli: Cli) -> None:
 
 
 @pytest.mark.in_ci("pykvd")
-def test_diff_of_more_than_a_page(cli: Cli) -> None:
+def test_diff_and_tree_miss_no_key_across_page_boundaries(cli: Cli) -> None:
     """Pages end at keys that are the beginning of the next one, too."""
     names = [f"n{number:04d}{tail}" for number in range(800) for tail in ("", "a", "b")]
     for start in range(0, len(names), 100):
@@ -174,7 +174,7 @@ def test_undo_goes_back_one_change(cli: Cli) -> None:
     assert cli.fails("undo")[1] == 128
 
 
-def test_undo_needs_the_value_before(cli: Cli) -> None:
+def test_undo_fails_if_the_previous_value_was_compacted(cli: Cli) -> None:
     write_past(cli)
     cli("put", "k", "4")
     cli("compaction", "8")
@@ -185,7 +185,7 @@ def test_undo_needs_the_value_before(cli: Cli) -> None:
     assert cli("get", "k") == "k\n4\n"
 
 
-def test_undo_and_leases(cli: Cli) -> None:
+def test_undo_reattaches_a_live_lease_and_needs_a_flag_for_an_ended_lease(cli: Cli) -> None:
     lease = cli("lease", "grant", "1000").split()[1]
     cli("put", "k", "leased", "--lease", lease)
     cli("put", "k", "free")
@@ -219,7 +219,7 @@ def test_undo_refuses_what_changed_meanwhile(cli: Cli, monkeypatch: pytest.Monke
         assert cli("get", key) == f"{key}\nlater\n"
 
 
-def test_undo_of_a_prefix(cli: Cli) -> None:
+def test_undo_with_prefix_restores_deleted_keys_and_skips_keys_changed_since(cli: Cli) -> None:
     for words in ("put /app/a 1", "put /app/b 2", "del /app/ --prefix", "put /app/b later"):
         cli(*words.split())
     assert cli.fails("undo", "/app/")[0].endswith("`pykvctl undo /app/ --prefix`")
@@ -272,7 +272,9 @@ def test_undo_of_a_prefix_fails_if_it_restores_nothing(cli: Cli) -> None:
         (["del /p/a1"], 1),
     ],
 )
-def test_an_undo_that_falls_short_prints_the_revert(ours: Cli, damage, status) -> None:
+def test_an_incomplete_undo_suggests_a_revert_command_that_finishes_the_job(
+    ours: Cli, damage, status
+) -> None:
     for key in ("a1", "a2", "b1", "b2"):
         ours("put", f"/p/{key}", "good")
     for words in damage:
@@ -316,7 +318,7 @@ def test_undo_after_a_compaction_names_backups(cli: Cli) -> None:
         assert (status, "backup restore" in hint, "--rev" in hint) == (1, True, False)
 
 
-def test_undo_says_what_it_does_with_an_expiry(cli: Cli) -> None:
+def test_undo_reports_how_it_treats_changes_of_a_keys_ttl(cli: Cli) -> None:
     for words in ("put t v1", "put t v2", "put t v2 --ttl 600"):
         cli(*words.split())
     out, err, _ = warned(cli, "undo", "t")
@@ -352,7 +354,7 @@ def test_undo_that_loses_its_server_says_how_to_go_on(monkeypatch: pytest.Monkey
         assert db.count("/app/", prefix=True) == 200
 
 
-def test_history_of_a_prefix(cli: Cli) -> None:
+def test_history_of_a_prefix_summarises_the_changes_of_each_revision(cli: Cli) -> None:
     for words in ("put /app/a 1", "put /app/b 2", "put o x", "put /app/a 3", "del /app/ --prefix"):
         cli(*words.split())
     rows = [
@@ -370,7 +372,7 @@ def test_history_of_a_prefix(cli: Cli) -> None:
     assert (found["compactRevision"], found["changes"][1]["deleted"]) == (4, 2)
 
 
-def test_tree(cli: Cli) -> None:
+def test_tree_prints_key_counts_and_sizes_for_each_prefix(cli: Cli) -> None:
     for key, value in (("a/b/c", "x"), ("a/b/d", "yyyy"), ("a/e", "z"), ("/r//1", "q"), ("a", "")):
         cli("put", key, value)
     assert cli("tree").splitlines() == [
@@ -394,7 +396,7 @@ def test_tree(cli: Cli) -> None:
 # Times
 
 
-def test_get_at_a_time(ours: Cli) -> None:
+def test_get_at_a_time_returns_the_value_that_the_key_had_then(ours: Cli) -> None:
     ours("put", "k", "1")
     between = time_that_shows(ours, "1")
     ours("put", "k", "2")
@@ -427,13 +429,15 @@ def test_get_at_a_time(ours: Cli) -> None:
         ),
     ],
 )
-def test_bad_times(ours: Cli, words: list[str], text: str, status: int) -> None:
+def test_get_refuses_an_invalid_at_time_with_an_error(
+    ours: Cli, words: list[str], text: str, status: int
+) -> None:
     assert ours.fails("get", "k", *words) == (f"Error: {text}", status)
 
 
 @pytest.mark.etcd
 @pytest.mark.skipif(not ETCD.installed(), reason="etcd is not installed")
-def test_a_server_that_cannot_tell_times() -> None:
+def test_get_at_a_time_against_etcd_fails_and_suggests_rev() -> None:
     with running(ETCD) as server:
         cli = Cli(server)
         out, err, status = run_cli(["get", "k", "--at=10m"], cli.environ)
@@ -441,7 +445,7 @@ def test_a_server_that_cannot_tell_times() -> None:
         assert (out, err.decode(), status) == (b"", f"Error: {text}\n", 1)
 
 
-def test_a_transaction_has_no_times(ours: Cli) -> None:
+def test_txn_refuses_a_get_with_the_at_flag(ours: Cli) -> None:
     _, err, status = run_cli(["txn"], ours.environ, b"\nget k --at 10m\n\n\n")
     assert (err, status) == (b"Error: invalid txn request: get k --at 10m\n", 3)
 
@@ -477,7 +481,7 @@ def test_top_prints_once_into_a_pipe(kind: Kind) -> None:
         "rm k",
     ],
 )
-def test_nobody_answers(line: str) -> None:
+def test_history_commands_report_an_unreachable_server_and_exit_with_1(line: str) -> None:
     words = ["--endpoints=127.0.0.1:1", "--command-timeout=1s", *line.split()]
     out, err, status = run_cli(words, {})
     assert (out, status) == (b"", 1)
@@ -487,7 +491,7 @@ def test_nobody_answers(line: str) -> None:
     assert "connect: connection refused" in err.decode()
 
 
-def test_keys_are_bytes(cli: Cli) -> None:
+def test_history_diff_tree_and_undo_escape_keys_that_are_not_utf8(cli: Cli) -> None:
     key = os.fsdecode(b"k\xff/\x01")
     cli("put", key, os.fsdecode(b"\xfe"))
     assert cli.lines("history", key) == [["2", "PUT", "1", "created", '"\\xfe"']]
@@ -496,7 +500,7 @@ def test_keys_are_bytes(cli: Cli) -> None:
     assert cli("undo", key) == 'undid revision 2: "k\\xff/\\x01" deleted\n'
 
 
-def test_a_compaction_keeps_a_span_of_time(ours: Cli) -> None:
+def test_compaction_with_keep_retains_the_history_of_the_given_duration(ours: Cli) -> None:
     write_past(ours)
     assert ours("compaction", "--keep=1d") == "nothing to compact\n"
     assert ours.lines("history", "k") == PAST

@@ -36,7 +36,7 @@ def test_values_of_the_largest_size_pass(server: Server) -> None:
     assert run_cli(["put", "big", "--max-request-bytes=5"], environ, b"x")[2] == 1
 
 
-def test_ctrl_c_kills_without_a_word() -> None:
+def test_ctrl_c_ends_a_waiting_command_by_sigint_without_a_traceback() -> None:
     """A command without a deadline, waiting for a server, ends by the signal itself."""
     words = [*PROGRAM, "--endpoints=127.0.0.1:1", "--debug", "lease", "list"]
     process = subprocess.Popen(words, stdout=subprocess.PIPE, stderr=subprocess.PIPE)

@@ -69,7 +69,9 @@ def hold_up(monkeypatch, terminal, name):
         ("import - --dry-run", "Txn", b"importing: 0 of 2 keys", rb'\S*\+ "k/new".*\n1 added.*\n'),
     ],
 )
-def test_the_line_is_shown_and_leaves_no_trace(cli, monkeypatch, line, method, shown, left):
+def test_a_slow_command_shows_a_progress_line_and_erases_it(
+    cli, monkeypatch, line, method, shown, left
+):
     terminal = Terminal()
     hold_up(monkeypatch, terminal, method)
     cli(line, terminal, terminal)
@@ -77,7 +79,7 @@ def test_the_line_is_shown_and_leaves_no_trace(cli, monkeypatch, line, method, s
     assert re.fullmatch(left, terminal.screen())
 
 
-def test_a_stopped_member_is_defragmented_with_the_line(cli, monkeypatch):
+def test_a_slow_offline_defrag_shows_a_progress_line_and_erases_it(cli, monkeypatch):
     terminal, defragment = Terminal(), directory.defragment
 
     def slowly(*args):
@@ -92,7 +94,9 @@ def test_a_stopped_member_is_defragmented_with_the_line(cli, monkeypatch):
     assert b"defragmenting: " not in terminal.screen()
 
 
-def test_a_snapshot_is_saved_with_a_bar_and_synced_with_the_line(cli, monkeypatch):
+def test_snapshot_save_shows_a_bar_while_fetching_and_a_progress_line_while_syncing(
+    cli, monkeypatch
+):
     terminal = Terminal()
     publish = SnapshotFile.publish
 
@@ -118,7 +122,7 @@ class Pipe(io.BytesIO):
 @pytest.mark.parametrize(
     ("line", "method"), [("export k/", "Range"), ("import - --dry-run", "Txn")]
 )
-def test_a_transfer_into_a_pipe_shows_the_line(cli, monkeypatch, line, method):
+def test_a_slow_export_or_import_into_a_pipe_shows_a_progress_line(cli, monkeypatch, line, method):
     terminal = Terminal()
     hold_up(monkeypatch, terminal, method)
     assert cli(line, Pipe(), terminal) == 0
@@ -128,7 +132,7 @@ def test_a_transfer_into_a_pipe_shows_the_line(cli, monkeypatch, line, method):
 @pytest.mark.parametrize(
     ("line", "kind"), [*((line, Terminal) for line in PRINTING), ("get k/ --prefix", Pipe)]
 )
-def test_the_line_is_gone_while_output_may_reach_the_screen(cli, monkeypatch, line, kind):
+def test_the_progress_line_is_erased_before_output_is_written(cli, monkeypatch, line, kind):
     terminal, plain = Terminal(), kind()
     running_lines = []
 
@@ -166,7 +170,7 @@ def test_a_warning_gets_a_line_of_its_own():
 
 
 @in_tmux
-def test_a_slow_get_on_a_real_terminal(filled):
+def test_a_slow_get_on_a_real_terminal_shows_progress_and_then_only_its_result(filled):
     seen = threading.Event()
 
     def hold_up_the_pair(piece):
@@ -234,7 +238,7 @@ def test_an_import_without_a_terminal_warns_and_ends_by_the_signal(stalling, num
 
 
 @in_tmux
-def test_the_question_of_another_program_in_the_pipe_stays(monkeypatch):
+def test_the_progress_line_does_not_overwrite_another_programs_prompt(monkeypatch):
     script = '{ printf "Continue? " >&2; read answer; } | "$@"'
     monkeypatch.setattr(tmux, "PROGRAM", ["sh", "-c", script, "sh", *tmux.PROGRAM])
     with Tmux(["snapshot", "status", "-"], {}) as terminal:
@@ -247,14 +251,14 @@ def test_the_question_of_another_program_in_the_pipe_stays(monkeypatch):
     ("script", "answer"),
     [('"$@"', "False"), ('stty -echo; "$@"', "True"), ('set -m; "$@" & wait', "True")],
 )
-def test_a_prompt_or_another_job_takes_the_terminal(monkeypatch, script, answer):
+def test_a_terminal_in_use_by_a_prompt_or_another_job_is_detected(monkeypatch, script, answer):
     code = "from pykvctl.terminal.platforms import is_taken; print(is_taken(2))"
     monkeypatch.setattr(tmux, "PROGRAM", ["sh", "-c", script, "sh", sys.executable, "-c", code])
     with Tmux([], {}) as terminal:
         assert terminal.until(bool, "the answer").split()[0] == answer
 
 
-def test_a_taken_terminal_gets_no_line(cli, monkeypatch):
+def test_a_terminal_in_use_by_another_program_gets_no_progress_line(cli, monkeypatch):
     terminal, looks = Terminal(), []
     monkeypatch.setattr(platforms, "is_taken", lambda descriptor: not looks.append(descriptor))
     terminal.fileno = lambda: 2

@@ -77,7 +77,7 @@ def check(step: Step, actual: Outcome) -> None:
     assert replayed(actual, step.command) == recorded(expected, step.command)
 
 
-def test_transcript(
+def test_password_prompts_match_etcdctls_recorded_transcript(
     server: Server, tmp_path_factory: pytest.TempPathFactory, subtests: pytest.Subtests
 ) -> None:
     typed = typed_lines()

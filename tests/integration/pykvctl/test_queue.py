@@ -120,7 +120,7 @@ def test_retry_warns_of_the_items_that_lose_their_names(cli, client, name):
     assert run_cli(["queue", "retry", name, "--all"], cli.environ)[1] == b""
 
 
-def test_an_interrupted_retry_says_how_far_it_came(cli, client, name, monkeypatch):
+def test_an_interrupted_retry_reports_how_many_items_it_put_back(cli, client, name, monkeypatch):
     queue, put_back = with_failed(client.queue(name), "a", "b", "c"), BaseQueue.put_back
 
     def interrupted(self, item):
@@ -161,7 +161,9 @@ def test_an_item_of_a_nested_queue_returns_to_that_queue(cli, client, name, inne
     assert drained(queue) == [b"job"]
 
 
-def test_all_retries_each_item_once_although_it_fails_again(cli, client, name, monkeypatch):
+def test_retry_all_requeues_each_item_only_once_although_it_fails_again(
+    cli, client, name, monkeypatch
+):
     values = [b"%d" % number for number in range(40)]  # more than a page
     client.put_many({f"__failed/{name}/{at:034}/1": value for at, value in enumerate(values)})
     queue, put_back = client.queue(name), BaseQueue.put_back
@@ -183,7 +185,7 @@ def test_all_retries_each_item_once_although_it_fails_again(cli, client, name, m
     assert [item.value for item in client.range(name, prefix=True)] == values[3:5] + values[6:]
 
 
-def test_a_namespace(cli, client, name):
+def test_queue_commands_list_and_retry_items_inside_a_namespace(cli, client, name):
     queue = with_failed(client.namespace("/shop/").queue(name), "a", "b")
     place = name, "--namespace=/shop/"
     assert "failed\t2" in cli("queue", "status", *place)
@@ -240,7 +242,7 @@ def test_bad_input_changes_nothing(cli, client, name):
     assert client.range("data").revision == revision
 
 
-def test_a_tenant_with_a_quota():
+def test_retry_all_stops_at_a_tenants_quota_and_reports_the_items_put_back():
     with running(PYKVD, ["--bcrypt-cost=4"]) as server, pykvd.Client(server.endpoint) as client:
         cli = Cli(server)
         with_failed(client.namespace("/shop/").queue("jobs"), "a", "b", "c")
@@ -268,7 +270,7 @@ def test_a_silent_server_ends_the_command():
     assert (status, b"deadline exceeded" in told) == (1, True)
 
 
-def test_completion_and_the_short_names_of_quota():
+def test_queue_subcommands_complete_and_the_abbreviations_q_and_qu_still_mean_quota():
     offered = run_cli(["__complete", "queue", ""], {})[0].decode()
     assert [line.split("\t")[0] for line in offered.splitlines()] == ["status", "failed", "retry"]
     for word in ("q", "qu"):

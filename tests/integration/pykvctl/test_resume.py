@@ -168,7 +168,7 @@ def test_closed_pipe_ends_quietly(server: Server) -> None:
     assert (line + out, err) == (b"PUT\n141\n", b"")
 
 
-def test_a_lock_is_taken_although_the_answer_is_lost(server: Server) -> None:
+def test_a_lock_is_acquired_and_released_although_a_response_is_lost(server: Server) -> None:
     """The second attempt finds the key of the first one."""
     lost: list[bytes] = []
 

@@ -38,7 +38,7 @@ def named(text, ending):
     return os.fsdecode(shell.stdout).split("\0")[:-1]
 
 
-def test_it_says_what_it_does(client, cli):
+def test_revert_restores_a_prefix_and_reports_each_kind_of_change(client, cli):
     client.put_many({"/a/changed": "1", "/a/gone": "1", "/a/same": "1"})
     good = client.delete("/a/gone").revision - 1
     client.put_many({"/a/changed": "2", "/a/new": "2", "/b": "2"})
@@ -60,7 +60,7 @@ keys that have or had a lease, neither changed nor put back: 1
     assert list(values(client)) == [b"/a/changed", b"/a/gone", b"/a/same", b"/a/session", b"/b"]
 
 
-def test_the_summary_on_a_terminal(client, cli):
+def test_revert_on_a_terminal_summarises_kept_and_skipped_keys_and_how_to_undo(client, cli):
     good = client.put("/a/changed", "1").revision
     client.put_many({"/a/changed": "2", "/a/new": "2"})
     client.put_many({"/a/x": "", "/a/y": ""}, ttl=600)
@@ -74,7 +74,7 @@ def test_the_summary_on_a_terminal(client, cli):
 
 
 @pytest.mark.parametrize("prefix", [b"", b"app", b"-x/", b"it's $a/", b"\xff\n", "é".encode()])
-def test_the_named_command_takes_it_back(client, server, prefix):
+def test_the_undo_command_that_revert_prints_restores_the_previous_state(client, server, prefix):
     client.put_many({prefix + b"changed": "1", prefix + b"gone": "1"})
     then, good = values(client), client.delete(prefix + b"gone").revision - 1
     client.put_many({prefix + b"changed": "2", prefix + b"new": "2"})
@@ -88,7 +88,9 @@ def test_the_named_command_takes_it_back(client, server, prefix):
 
 
 @pytest.mark.parametrize("failure", [KeyboardInterrupt, errors.DeadlineExceeded])
-def test_after_a_stop_it_goes_on_or_back(client, cli, monkeypatch, failure):
+def test_an_interrupted_revert_prints_working_commands_to_finish_or_undo_it(
+    client, cli, monkeypatch, failure
+):
     def fail():
         raise failure
 
@@ -103,7 +105,7 @@ def test_after_a_stop_it_goes_on_or_back(client, cli, monkeypatch, failure):
     assert values(app) == dict.fromkeys(MANY, b"bad")
 
 
-def test_a_concurrent_write_is_no_success(client, cli, monkeypatch):
+def test_a_concurrent_write_is_kept_and_makes_revert_fail(client, cli, monkeypatch):
     good = spoil(app := client.namespace("/a/"))
     before_second_write(monkeypatch, lambda: app.put("200", "theirs"))
     _, err, status = warned(cli, "revert", "/a/", f"--rev={good}")
@@ -118,7 +120,7 @@ NEIGHBOURS = '3, in "/t/10/", "/t/11/"; "/t/1/" leaves them out'
 
 
 @pytest.mark.parametrize("flags", [[], ["--dry-run"], ["--any-prefix"]], ids=str)
-def test_a_script_is_warned_of_neighbours(client, cli, flags):
+def test_a_script_is_warned_when_the_prefix_also_matches_sibling_prefixes(client, cli, flags):
     good = spoil(client, TENANTS)
     _, err, status = warned(cli, "revert", "/t/1", f"--rev={good}", *flags)
     assert (status, NEIGHBOURS in err) == (0, "--any-prefix" not in flags)
@@ -126,7 +128,7 @@ def test_a_script_is_warned_of_neighbours(client, cli, flags):
 
 
 @pytest.mark.parametrize(("typed", "status"), [(b"yes\n", 0), (b"\n", 1), (b"\x04", 1)])
-def test_a_person_is_asked_before_the_first_write(client, cli, typed, status):
+def test_revert_on_a_terminal_asks_before_it_touches_sibling_prefixes(client, cli, typed, status):
     good = spoil(client, TENANTS)
     shown = on_pty(["revert", "/t/1", f"--rev={good}"], cli.environ, status, typed)
     assert shown.decode().count(NEIGHBOURS) == 1
@@ -134,7 +136,9 @@ def test_a_person_is_asked_before_the_first_write(client, cli, typed, status):
 
 
 @pytest.mark.parametrize("words", ["/t/1 --any-prefix", "/t/1 --dry-run", "/t/1/", "/t/10"])
-def test_nobody_is_asked_without_need(client, cli, words):
+def test_revert_asks_nothing_on_a_dry_run_with_any_prefix_or_without_affected_siblings(
+    client, cli, words
+):
     client.put("/t/100/intact", "good")
     good = spoil(client, TENANTS)
     shown = on_pty(["revert", f"--rev={good}", *words.split()], cli.environ, typed=b"\n")
@@ -142,7 +146,7 @@ def test_nobody_is_asked_without_need(client, cli, words):
 
 
 @pytest.mark.parametrize("lost", [b"/t/1/plan", b"/t/1", b"/t/10/a"])
-def test_taking_back_includes_neighbours_only_if_it_must(client, cli, lost):
+def test_undoing_a_revert_touches_sibling_prefixes_only_if_the_revert_did(client, cli, lost):
     client.put_many(TENANTS)
     good = client.delete(lost).revision - 1
     out, _, _ = warned(cli, "revert", "/t/1", f"--rev={good}")
@@ -152,7 +156,9 @@ def test_taking_back_includes_neighbours_only_if_it_must(client, cli, lost):
 
 
 @pytest.mark.parametrize("prefix", ["carts/", "-it's/"])
-def test_the_named_commands_repair_leased_keys(client, cli, monkeypatch, tmp_path, prefix):
+def test_the_commands_that_revert_suggests_repair_leased_keys(
+    client, cli, monkeypatch, tmp_path, prefix
+):
     monkeypatch.chdir(tmp_path)
     app = client.namespace(prefix)
     app.put_many(dict.fromkeys("abcd", "good"), ttl=600)
@@ -188,7 +194,7 @@ def test_bad_input_changes_nothing(client, cli, words, text, status):
     assert (out, text in err, code, now(client)) == ("", True, status, newest), err
 
 
-def test_a_time_until_it_is_compacted():
+def test_revert_to_a_time_works_until_compaction_and_then_suggests_a_backup():
     with running(PYKVD) as server:
         cli = Cli(server)
         cli("put", "k", "good")
@@ -202,7 +208,7 @@ def test_a_time_until_it_is_compacted():
             assert re.search("available revision is 4:.*`pykvctl backup restore --into`", hint)
 
 
-def test_memory_does_not_follow_the_values():
+def test_reverting_100_mb_of_values_takes_little_extra_memory():
     """In a process of its own, because tracemalloc does not see protobuf's messages."""
     program = """
 import sys

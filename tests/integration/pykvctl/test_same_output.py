@@ -249,7 +249,7 @@ def sides(tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[Side]]:
 
 
 @pytest.mark.parametrize("formats", [in_turn, pytest.param(expanded, marks=pytest.mark.long)])
-def test_same_output(
+def test_commands_print_the_same_against_pykvd_and_etcd(
     sides: list[Side],
     subtests: pytest.Subtests,
     formats: Callable[[list[str]], list[str]],
@@ -260,7 +260,9 @@ def test_same_output(
             assert pykvd.run(line) == etcd.run(line)
 
 
-def test_same_events(sides: list[Side], subtests: pytest.Subtests) -> None:
+def test_watches_print_the_same_events_against_pykvd_and_etcd(
+    sides: list[Side], subtests: pytest.Subtests
+) -> None:
     etcd, pykvd = sides
     for line in [*expanded(WRITES), *KEYS]:
         assert pykvd.run(line).status == etcd.run(line).status

@@ -66,7 +66,7 @@ def folder(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return folder
 
 
-def test_transcript(
+def test_snapshot_commands_match_etcdctls_recorded_transcript(
     folder: Path, monkeypatch: pytest.MonkeyPatch, subtests: pytest.Subtests
 ) -> None:
     monkeypatch.chdir(folder)
@@ -83,7 +83,9 @@ def test_transcript(
     assert made == ["default.etcd", "r10.etcd", "r7.etcd", "r9.etcd", "restored.etcd"]
 
 
-def test_the_table_is_drawn_as_all_are(folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_snapshot_status_table_has_aligned_rows_and_centred_headers(
+    folder: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.chdir(folder)
     lines = run_cli(["snapshot", "status", "backup.db", "-w", "table"], {})[0].decode().splitlines()
     assert len({len(line) for line in lines}) == 1
@@ -94,7 +96,7 @@ def test_the_table_is_drawn_as_all_are(folder: Path, monkeypatch: pytest.MonkeyP
 
 @pytest.mark.etcd
 @pytest.mark.skipif(shutil.which("etcdctl") is None, reason="etcdctl is not installed")
-def test_a_file_that_etcdctl_saved(tmp_path: Path) -> None:
+def test_a_snapshot_saved_by_etcdctl_can_be_inspected_and_restored(tmp_path: Path) -> None:
     file = tmp_path / "backup.db"
     with running(PYKVD) as server:
         assert run_cli(["put", "foo", "bar"], environment(server))[2] == 0
@@ -198,7 +200,9 @@ def test_every_member_has_all_keys_at_all_revisions(saved: Saved, cluster: Clust
             assert refused.text == "etcdserver: mvcc: required revision has been compacted"
 
 
-def test_the_history_can_be_watched(saved: Saved, cluster: Cluster) -> None:
+def test_a_restored_cluster_serves_watches_of_the_snapshots_history(
+    saved: Saved, cluster: Cluster
+) -> None:
     request = rpc.WatchCreateRequest(key=b"\0", range_end=b"\0", start_revision=COMPACTED + 1)
     with Client(cluster["n2"].endpoint) as client, WatchStream(client) as stream:
         watch = stream.create(request).watch_id
@@ -218,7 +222,7 @@ def test_leases_live_on_with_their_keys(cluster: Cluster) -> None:
         assert 0 < left.TTL <= LEASE_TTL
 
 
-def test_the_members_are_those_of_the_new_cluster(cluster: Cluster) -> None:
+def test_a_restored_cluster_lists_only_its_new_members(cluster: Cluster) -> None:
     with Client(cluster["n1"].endpoint) as client:
         members = client.call(MEMBER_LIST, rpc.MemberListRequest(linearizable=True)).members
     assert {(each.name, tuple(each.peerURLs), each.isLearner) for each in members} == {
@@ -227,7 +231,9 @@ def test_the_members_are_those_of_the_new_cluster(cluster: Cluster) -> None:
 
 
 @pytest.mark.quick
-def test_the_new_cluster_goes_on_from_there(saved: Saved, cluster: Cluster) -> None:
+def test_a_restored_cluster_continues_from_the_snapshots_revision(
+    saved: Saved, cluster: Cluster
+) -> None:
     follower = cluster.followers()[0]
     answer = follower.call(PUT, rpc.PutRequest(key=b"new", value=b"z"))
     assert answer.header.revision == saved.revision + 1
@@ -237,7 +243,9 @@ def test_the_new_cluster_goes_on_from_there(saved: Saved, cluster: Cluster) -> N
     assert cluster.wait_equal() == saved.revision + 1
 
 
-def test_a_bump_is_noticed(saved: Saved, tmp_path: Path) -> None:
+def test_a_restore_with_bump_revision_continues_from_the_bumped_revision(
+    saved: Saved, tmp_path: Path
+) -> None:
     """Clients of the old cluster, ahead of the snapshot or behind, learn that time has passed."""
     server = Server(PYKVD, tmp_path)
     flags = ["--bump-revision=1000", "--mark-compacted"]
@@ -269,7 +277,7 @@ def test_a_bump_is_noticed(saved: Saved, tmp_path: Path) -> None:
         server.kill()
 
 
-def test_what_is_altered_on_its_way_is_noticed(tmp_path: Path) -> None:
+def test_a_snapshot_altered_in_transit_fails_its_checksum_and_is_not_saved(tmp_path: Path) -> None:
     with running(PYKVD) as server:
         assert run_cli(["put", "k", "MARKED"], environment(server))[2] == 0
         with relayed(server, lambda piece: piece.replace(b"MARKED", b"MARKET")) as endpoint:

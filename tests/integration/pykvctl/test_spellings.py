@@ -14,7 +14,7 @@ SPELLINGS = [
 ]
 
 
-def test_endpoints(tmp_path, monkeypatch):
+def test_each_endpoint_spelling_works_for_both_pykvctl_and_the_client(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     config = pykvd.Config(
         listen_client_urls=f"http://127.0.0.1:0,unix://{tmp_path}/s",
@@ -34,7 +34,7 @@ def test_endpoints(tmp_path, monkeypatch):
 @pytest.mark.parametrize(
     "text", ["", ",", "a..b:1", "\udcff:1", "h:x", "h:1/x", "tcp://h:1", "unix:"]
 )
-def test_no_endpoint(text):
+def test_a_malformed_endpoint_is_refused_by_both_pykvctl_and_the_client(text):
     with pytest.raises(ValueError, match="endpoint"):
         pykvd.Client(text)
     limits = ["--dial-timeout=50ms", "--command-timeout=200ms"]

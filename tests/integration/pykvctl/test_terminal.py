@@ -38,14 +38,16 @@ DRAWN = ["history os/name", "history os/ --prefix", "diff 2 0", "tree", "--help"
 
 
 @pytest.mark.parametrize("line", DRAWN)
-def test_people_get_colours(filled: Server, line: str) -> None:
+def test_output_on_a_terminal_is_coloured(filled: Server, line: str) -> None:
     environ = {k: v for k, v in environment(filled).items() if k not in {"NO_COLOR", "TERM"}}
     assert ESCAPE in on_pty(line.split(), environ)
 
 
 @pytest.mark.parametrize("line", DRAWN)
 @pytest.mark.parametrize("variable", [("TERM", "dumb"), ("TERM", "")], ids=str)
-def test_others_get_what_pipes_get(filled: Server, line: str, variable: tuple[str, str]) -> None:
+def test_dumb_terminals_get_the_same_plain_output_as_pipes(
+    filled: Server, line: str, variable: tuple[str, str]
+) -> None:
     environ = environment(filled) | dict([variable])
     piped, _, _ = run_cli(line.split(), environ)
     assert on_pty(line.split(), environ).replace(b"\r\n", b"\n") == piped
@@ -125,7 +127,7 @@ def test_top_refreshes_in_place(filled: Server) -> None:
 
 
 @in_tmux
-def test_top_on_a_member_that_dies() -> None:
+def test_top_shows_connection_refused_and_keeps_running_when_a_member_dies() -> None:
     with running(PYKVD) as server:
         words = ["top", "--interval=200ms", "--cluster=false"]
         with Tmux(words, environment(server)) as terminal:
@@ -205,7 +207,7 @@ def test_a_long_search_shows_its_progress(filled: Server) -> None:
 @pytest.mark.parametrize(
     "line", ["get k --at {}", "export k --at {}", "revert k/ --at {}", "diff {} 0"]
 )
-def test_people_see_the_time_that_was_understood(filled: Server, line: str) -> None:
+def test_the_parsed_time_is_echoed_only_on_a_terminal(filled: Server, line: str) -> None:
     words = line.format("2025-01-02_14.20").split()
     shown = b'"2025-01-02_14.20" is 2025-01-02 14:20:00 '
     assert shown in on_pty(words, environment(filled), None)

@@ -48,7 +48,7 @@ def is_like_a_path(name, text):
     return bool(LIKE_A_PATH.search(name) or LIKE_A_PATH.search(text or ""))
 
 
-def test_all_flags_of_pykvctl(home):
+def test_every_path_flag_of_pykvctl_expands_a_tilde(home):
     flags = {("", each) for each in GLOBAL_OPTIONS}
     for name, _ in leaves(ROOT):
         command = ROOT
@@ -69,7 +69,7 @@ def test_all_flags_of_pykvctl(home):
     }
 
 
-def test_all_options_of_the_server(home):
+def test_every_path_option_of_the_server_expands_a_tilde(home):
     names = [each.name for each in fields(pykvd.Config)]
     options = [OPTIONS[name.replace("_", "-")] for name in names]
     given = {each.field_name: "~/name" for each in options if each.kind is PATH}
@@ -86,7 +86,7 @@ def test_all_options_of_the_server(home):
     }
 
 
-def test_all_flags_of_the_proxies(home):
+def test_every_path_flag_of_the_proxies_expands_a_tilde(home):
     def paths(group):
         flags = [each for each in group.commands["start"].params if each.type is STRING]
         return {each.name for each in flags if is_like_a_path(each.long, each.help)}
@@ -116,7 +116,7 @@ def python_parameters():
                         yield f"{function.__qualname__.removesuffix('.__init__')}.{each.name}"
 
 
-def test_all_parameters_in_python_are_tried_below():
+def test_the_tilde_tests_cover_every_path_parameter_of_the_python_api():
     tried = {
         *("open.path", "open_async.path", "serve.data_dir", "Server.data_dir", "open_log.outputs"),
         *("serve_cluster.data_dir", "BackgroundCluster.data_dir", "Config.from_file.path"),
@@ -140,7 +140,7 @@ def test_all_parameters_in_python_are_tried_below():
     assert set(python_parameters()) == tried | no_options
 
 
-def test_paths_of_servers_and_clients(home):
+def test_server_and_client_path_parameters_expand_a_tilde(home):
     async def open_async():
         await (await pykvd.open_async("~/async")).wait_stopped()
 
@@ -158,7 +158,7 @@ def test_paths_of_servers_and_clients(home):
     assert {tls.ca, tls.cert, tls.key} == {f"{home}/name"}
 
 
-def test_paths_of_backups_in_python_and_as_arguments(home):
+def test_backup_paths_expand_a_tilde_in_python_and_on_the_command_line(home):
     (home / "key").write_text("ab" * 32)
     config = pykvd.Config(backup_to="~/archive", backup_key_file="~/key")
     with pykvd.serve(config, data_dir="~/data", port=0) as server, server.client() as client:
@@ -184,7 +184,7 @@ def test_paths_of_backups_in_python_and_as_arguments(home):
     assert ({"one", "two", "w"} - set(os.listdir(home)), os.listdir()) == (set(), [])
 
 
-def test_the_command_pykvd(home):
+def test_the_pykvd_command_expands_a_tilde_in_its_data_and_log_paths(home):
     url = f"http://127.0.0.1:{free_port()}"
     flags = [f"--listen-client-urls={url}", f"--advertise-client-urls={url}"]
     flags += [f"--listen-peer-urls=http://127.0.0.1:{free_port()}"]

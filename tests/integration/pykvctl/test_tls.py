@@ -73,7 +73,9 @@ def replay(server: Server, folder: Path, step: Step, timeout: str) -> Outcome:
     return replayed(actual, step.command)
 
 
-def test_transcript(folder: Path, subtests: pytest.Subtests) -> None:
+def test_commands_over_tls_match_etcdctls_recorded_transcript(
+    folder: Path, subtests: pytest.Subtests
+) -> None:
     """The server is started again, to ask for certificates, where the transcript does so."""
     steps = read_transcript(NAME)
     [saved] = [step.number for step in steps if "snapshot save" in step.command]
@@ -111,7 +113,9 @@ def test_verification_can_be_skipped(server: SecureServer, scheme: str) -> None:
     [(("node.invalid",), DAY), ((), DAY), (LOCAL, -DAY)],
     ids=["of another name", "without a name", "expired"],
 )
-def test_any_certificate_will_do(folder: Path, hosts: tuple[str, ...], ends: timedelta) -> None:
+def test_skipping_verification_accepts_expired_or_misnamed_server_certificates(
+    folder: Path, hosts: tuple[str, ...], ends: timedelta
+) -> None:
     authority = CertificateAuthority(folder, "elsewhere")
     authority.issue("server", hosts=hosts, begins=-2 * DAY, ends=ends)
     with secured(folder) as server:
@@ -151,7 +155,7 @@ def test_a_watch_without_verification_outlives_the_server(server: SecureServer) 
         live.finish()
 
 
-def test_watches_and_every_endpoint_over_tls(server: SecureServer) -> None:
+def test_watch_and_cluster_wide_endpoint_health_work_over_tls(server: SecureServer) -> None:
     words = [f"--endpoints={server.url}", "--cacert=ca.pem"]
     environ = plain_environment(server)
     out, err, status = run_cli([*words, "endpoint", "health", "--cluster"], environ)
@@ -161,7 +165,9 @@ def test_watches_and_every_endpoint_over_tls(server: SecureServer) -> None:
     assert run_cli(watch, environ, enough=lambda out: out.count(b"\n") == 3)[0] == b"PUT\nk\nv\n"
 
 
-def test_a_mirror_over_tls(server: SecureServer) -> None:
+def test_make_mirror_copies_keys_with_separate_tls_flags_for_the_destination(
+    server: SecureServer,
+) -> None:
     """The flags of the destination are its own."""
     words = [
         f"--endpoints={server.url}",
@@ -200,14 +206,14 @@ def test_files_that_cannot_be_used_are_named(folder: Path) -> None:
         assert (err.decode().startswith(f"Error: tls: {text}"), status) == (True, 128), err
 
 
-def test_an_authority_in_der_is_named(folder: Path) -> None:
+def test_a_ca_file_in_der_format_is_refused_as_not_pem(folder: Path) -> None:
     shutil.copy("ca.pem", "ca.der")
     to_der(Path("ca.der"))
     _, err, status = run_cli(["--endpoints=https://127.0.0.1:1", "--cacert=ca.der", "get", "a"], {})
     assert (err, status) == (b"Error: tls: ca ca.der: it is DER, not PEM\n", 128)
 
 
-def test_a_load_over_tls(folder: Path) -> None:
+def test_the_load_generator_works_over_mutual_tls(folder: Path) -> None:
     """Which has a transport of its own."""
     with secured(folder, *VERIFY) as server:
         environ = plain_environment(server) | {
@@ -242,7 +248,7 @@ def test_a_watch_goes_on_with_renewed_certificates(folder: Path) -> None:
 
 
 @pytest.mark.parametrize("command", ["put k v", "endpoint status", "doctor"])
-def test_certificates_from_pipes(folder, command):
+def test_certificates_and_keys_can_be_read_from_pipes(folder, command):
     files = "--cacert <(cat ca.pem) --cert <(cat client.pem) --key <(cat client-key.pem)"
     with secured(folder, *VERIFY) as server:
         line = f'"$0" -m pykvctl --endpoints {server.url} --command-timeout 60s {command} {files}'

@@ -75,7 +75,7 @@ def test_a_lock_is_kept_and_released_with_a_new_token(server: Server) -> None:
             live.finish()
 
 
-def test_users_and_passwords(server: Server) -> None:
+def test_credentials_work_as_flags_and_variables_and_wrong_passwords_fail(server: Server) -> None:
     """All ways to name them, as flags and as variables; a wrong one ends before the command."""
     environ = environment(server)
     put(server, "k")
@@ -95,7 +95,7 @@ def test_users_and_passwords(server: Server) -> None:
     assert err.endswith(b"Error: etcdserver: user name is empty\n")
 
 
-def test_a_load_has_a_token(server: Server) -> None:
+def test_the_load_generator_authenticates_as_the_given_user(server: Server) -> None:
     """From a client of its own."""
     assert len(short_load(environment(server) | {"ETCDCTL_USER": "root:p"}).times) == 100
     assert set(short_load(environment(server)).errors) == {"etcdserver: user name is empty"}

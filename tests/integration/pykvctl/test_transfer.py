@@ -40,7 +40,7 @@ def stored(client):
 
 @pytest.mark.in_ci("pykvd-*")
 @pytest.mark.parametrize("form", ["yaml", "json", "jsonl"])
-def test_a_revision_comes_back(client, cli, tmp_path, form):
+def test_importing_an_export_restores_the_keys_of_its_revision(client, cli, tmp_path, form):
     for start in range(0, 1100, 100):
         client.txn().then(*(put(f"/a/{n}", f"{n:03}") for n in range(start, start + 100))).commit()
     revision = client.put(b"/a/\xff", b"\0\xfe").revision
@@ -53,7 +53,7 @@ def test_a_revision_comes_back(client, cli, tmp_path, form):
     assert cli("import", file)[0] == "0 added, 0 changed, 0 deleted, 1101 unchanged\n"
 
 
-def test_dry_run_and_prune(client, cli):
+def test_dry_run_only_lists_changes_and_prune_deletes_unleased_extra_keys(client, cli):
     for key in ("/a/changed", "/a/old", "/a/same", "/b"):
         client.put(key, "1")
     client.put("/a/lock", "1", lease=client.lease(600))
@@ -120,7 +120,9 @@ def test_a_concurrent_write_is_not_overwritten(client, cli, monkeypatch):
     assert stored(client) == {b"b": b"theirs"}
 
 
-def test_writes_ahead_of_a_long_import_are_not_replaced_in_silence(client, cli, monkeypatch):
+def test_a_long_import_warns_when_it_prunes_keys_that_another_client_just_wrote(
+    client, cli, monkeypatch
+):
     commit = GuardedWriter._commit
 
     def after_another_client(self, batch):
@@ -162,7 +164,7 @@ def test_pipes_get_decoded_values_only_on_request(client, cli):
     assert cli("undo", "k", "--dry-run", "--keys-only")[0].endswith('"k" restored\n')
 
 
-def test_an_answer_of_get_is_imported(client, cli):
+def test_the_json_output_of_get_can_be_imported(client, cli):
     kept = {b"/a/empty": b"", b"/a/\xff": b"\0\xfe"}
     for key, value in kept.items():
         client.put(key, value)
@@ -253,12 +255,12 @@ def test_one_line_of_100_mb_takes_little_memory(server, tmp_path, start, item, e
     assert said in (done.stdout + done.stderr).splitlines()[-1]
 
 
-def test_an_empty_file_is_named(cli):
+def test_importing_an_empty_file_warns_that_it_has_no_keys(cli):
     assert cli("import", "-")[1:] == ("Warning: - has no keys\n", 0)
 
 
 @pytest.mark.parametrize("deleted", ["/shop/jobs/", "/shop/"])
-def test_jobs_that_lose_their_delay_are_named(client, cli, server, deleted):
+def test_import_warns_of_queue_jobs_that_lose_their_delay(client, cli, server, deleted):
     queue = client.namespace("/shop/").queue("jobs")
     queue.put("waiting")
     job = f'"/shop/{queue.put("tomorrow", delay=86_400).decode()}"'

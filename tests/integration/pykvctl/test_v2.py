@@ -87,7 +87,9 @@ STORY = [
 ]
 
 
-def test_story(server: Server, subtests: pytest.Subtests) -> None:
+def test_a_session_of_v2_style_commands_gives_the_expected_output(
+    server: Server, subtests: pytest.Subtests
+) -> None:
     for number, (line, *expected) in enumerate(STORY):
         with subtests.test(msg=line, number=number):
             out, err, status = told(server, line)
@@ -98,7 +100,7 @@ def test_values_come_from_standard_input(server: Server) -> None:
     assert told(server, "set a", b"piped\n") == ("piped\n\n", "", 0)
 
 
-def test_a_ttl_is_a_lease(server: Server) -> None:
+def test_set_with_a_ttl_attaches_the_key_to_a_lease(server: Server) -> None:
     assert told(server, "set k v --ttl 1000")[2] == 0
     leases = told(server, "lease list")[0].splitlines()
     assert leases[0] == "found 1 leases"
@@ -108,7 +110,7 @@ def test_a_ttl_is_a_lease(server: Server) -> None:
     assert told(server, "lease list")[0].startswith("found 1 leases")
 
 
-def test_the_old_flag_for_addresses(server: Server) -> None:
+def test_the_v2_flags_for_peers_still_select_endpoints(server: Server) -> None:
     words = ["-C", server.endpoint, "cluster-health"]
     out, err, status = run_cli(words, {})
     assert (out.splitlines()[-1], err, status) == (b"cluster is healthy", b"", 0)
@@ -116,14 +118,14 @@ def test_the_old_flag_for_addresses(server: Server) -> None:
 
 
 @pytest.mark.parametrize("name", INSTEAD)
-def test_what_has_no_meaning_names_what_to_type(name: str) -> None:
+def test_an_unsupported_v2_command_names_its_replacement(name: str) -> None:
     out, err, status = run_cli([name, "--recursive", "--snap=x", "--ttl=5", "-z"], {})
     assert (out, status) == (b"", 1)
     assert err.decode() == f"Error: {name} is a command of etcd v2: {INSTEAD[name]}\n"
     assert "`pykvctl " in err.decode()
 
 
-def test_no_member_can_be_asked() -> None:
+def test_cluster_health_exits_with_4_if_no_member_is_reachable() -> None:
     words = ["-C", "127.0.0.1:1", "--command-timeout=2s", "cluster-health"]
     out, err, status = run_cli(words, {})
     assert out == b"cluster may be unhealthy: failed to list members\n"
@@ -132,7 +134,7 @@ def test_no_member_can_be_asked() -> None:
     assert status == 4
 
 
-def test_forever() -> None:
+def test_cluster_health_forever_keeps_running_until_interrupted() -> None:
     with running(PYKVD) as server:
         process = Forked(
             "pykvctl",
@@ -157,7 +159,9 @@ def cluster() -> Iterator[Cluster]:
         yield started
 
 
-def test_members_fall_one_after_the_other(cluster: Cluster) -> None:
+def test_cluster_health_reports_degraded_and_then_unavailable_as_members_die(
+    cluster: Cluster,
+) -> None:
     environ = environment(cluster.leader())
     alive = cluster.leader()
     dead = [member for member in cluster if member is not alive]

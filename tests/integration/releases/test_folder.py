@@ -8,7 +8,7 @@ pytestmark = pytest.mark.interop
 
 
 @pytest.mark.parametrize("old", ["0.6.0"], indirect=True)
-def test_its_history_continues_in_both_directions(old, tmp_path):
+def test_a_cluster_folders_history_survives_upgrades_and_downgrades(old, tmp_path):
     *python, start = old.command
     released = [*python, start.replace("pykvd.__main__", "pykvctl.__main__")]
     today = [*python, "import pykvctl.__main__"]

@@ -214,7 +214,7 @@ class Rollout:
 
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize("seed", seeds(10, short=1))
-def test_up_back_and_up_again_under_load(old, seed, tmp_path):
+def test_upgrade_rollback_and_second_upgrade_under_load_lose_no_data(old, seed, tmp_path):
     archive = tmp_path / "archive"
     backups = () if "0.1.0" in old.name else (f"--backup-to={archive}", "--backup-lag=1s")
     with clustered(flags=(*QUICK, *SHORT_LOG, "--bcrypt-cost=4", *backups)) as cluster:

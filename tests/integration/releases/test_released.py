@@ -56,7 +56,7 @@ def test_each_difference_is_reported(tree, capfd):
     }
 
 
-def test_it_refuses_to_test_other_code(tree, monkeypatch):
+def test_the_released_tests_refuse_to_run_against_another_copy_of_pykvd(tree, monkeypatch):
     monkeypatch.setenv("PYTHONPATH", str(tree.with_name("release")))
     with pytest.raises(SystemExit, match=r"would get pykvd from .*/release/pykvd"):
         command.run(tree, ["--version"])

@@ -54,7 +54,7 @@ def test_a_refused_addition_names_the_member_that_is_in_the_way(server, client):
     assert hint.startswith(f"hint: first promote or remove {learner.id:x} (http")
 
 
-def test_a_change_that_cannot_be_printed_was_made(server, client):
+def test_a_member_change_whose_output_fails_says_that_it_was_applied(server, client):
     status, hint = ctl(server, f"member add n2 --learner --peer-urls {unused_url()} -w fields")
     assert (status, len(client.cluster.members())) == (4, 2)
     assert hint.startswith("hint: the change was applied anyway")
@@ -92,7 +92,7 @@ def test_defrag_tells_people_what_is_left_to_do(server, client):
 
 @pytest.mark.etcd
 @pytest.mark.skipif(not ETCD.installed(), reason="etcd is not installed")
-def test_a_server_that_cannot_be_surveyed_keeps_its_answers():
+def test_rescue_commands_against_etcd_give_its_plain_results_without_advice():
     with running(ETCD) as etcd:
         assert ctl(etcd, "member remove 1234") == (1, "Error: etcdserver: member not found")
         assert ctl(etcd, "defrag") == ctl(etcd, "alarm disarm") == (0, "")
@@ -100,7 +100,7 @@ def test_a_server_that_cannot_be_surveyed_keeps_its_answers():
 
 @pytest.mark.etcd
 @pytest.mark.skipif(not ETCD.installed(), reason="etcd is not installed")
-def test_a_store_from_etcd_has_no_times(tmp_path):
+def test_times_on_a_store_from_etcd_are_refused_with_advice_to_name_a_revision(tmp_path):
     with running(ETCD) as etcd, pykvd.Client(etcd.endpoint) as client:
         client.put("k", "v")
         client.maintenance.save_snapshot(tmp_path / "s.db")
@@ -114,7 +114,7 @@ def test_a_store_from_etcd_has_no_times(tmp_path):
         assert run_cli(["get", "k", "--rev=2"], environ)[0] == b"k\nv\n"
 
 
-def test_a_history_without_values_does_not_hold_them(server, client):
+def test_history_with_keys_only_does_not_keep_the_values_in_memory(server, client):
     count, size = 200, 200_000
     for number in range(count):
         client.put("k", bytes([number // 2]) * size)

@@ -191,7 +191,7 @@ async def closed(server, connect):
 @pytest.mark.parametrize(
     "ending", [answered, waited_in_vain, refused, timed_out, cancelled, connection_lost, closed]
 )
-async def test_no_call_leaves_its_bytes(kind, ending):
+async def test_the_client_keeps_no_request_or_response_of_an_ended_call(kind, ending):
     clients = []
 
     def connect(**options):

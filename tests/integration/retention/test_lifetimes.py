@@ -80,7 +80,7 @@ def left_behind(site, lifetimes):
 
 @pytest.mark.in_ci("member")
 @pytest.mark.parametrize("name", SITES)
-def test_what_has_ended_is_freed(name):
+def test_long_lived_objects_are_freed_without_the_garbage_collector_once_they_end(name):
     start, lifetimes = SITES[name]
     with ExitStack() as stack:
         found = left_behind(start(stack), lifetimes)

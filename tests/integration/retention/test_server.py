@@ -40,7 +40,7 @@ WAYS = [
 ]
 
 
-def test_every_method_has_a_request():
+def test_the_retention_tests_have_a_request_for_every_rpc_method():
     assert {name for name, _ in succeeding(b"", 0, 0)} | NEVER_OK == set(METHODS)
     assert {name for name, _ in failing(b"")} >= NEVER_OK
 
@@ -114,7 +114,7 @@ class Calls:
         for number, (front, kinds) in enumerate(WAYS)
     ],
 )
-def test_no_call_leaves_its_bytes(front, kinds):
+def test_no_server_process_keeps_a_request_or_response_of_an_ended_call(front, kinds):
     with collector_off(), ExitStack() as stack:
         members = Members(stack, front)
         for kind in kinds:

@@ -32,7 +32,7 @@ COUNT = 150
     ],
     ids=["leases", "accounts", "logins", "locks"],
 )
-def test_what_has_come_and_gone_leaves_no_objects(
+def test_repeated_operations_leak_no_memory_threads_or_descriptors(
     churn: Callable[[PatientClient, int], None], allowed: int
 ) -> None:
     """`allowed` is how many pieces of memory may stay for each time."""

@@ -191,7 +191,9 @@ async def trial(sound: Sound, seed: int) -> str:
     return verdict
 
 
-async def test_a_member_is_refused_or_right(sound: Sound) -> None:
+async def test_a_member_with_a_corrupted_store_refuses_to_start_or_serves_correct_data(
+    sound: Sound,
+) -> None:
     verdicts = Counter([await trial(sound, seed) for seed in range(24)])
     assert verdicts["refused"] > 10
 
@@ -220,7 +222,9 @@ def test_records_are_salvaged_without_the_pages_that_lead_to_them(
 
 @pytest.mark.long
 @pytest.mark.parametrize("part", range(20))
-async def test_a_member_is_refused_or_right_in_new_trials(sound: Sound, part: int) -> None:
+async def test_a_member_with_new_random_corruption_refuses_to_start_or_serves_correct_data(
+    sound: Sound, part: int
+) -> None:
     first = new_seed()
     verdicts = Counter([await trial(sound, first + number) for number in range(50)])
     assert verdicts["right"]

@@ -53,7 +53,7 @@ READS = {
 @pytest.mark.parametrize(
     "read", ["get", *(pytest.param(each, marks=pytest.mark.long) for each in ("range", "watch"))]
 )
-def test_the_first_read_finds_it_and_no_keys_are_served_after_that(restarted, read: str) -> None:
+def test_a_read_of_a_corrupt_value_makes_the_member_stop_serving_keys(restarted, read: str) -> None:
     change_on_disk(restarted)
     with pykvd.Client(restarted.endpoint, timeout=1.5) as client:
         for attempt in (READS[read], lambda client: client.get("before")):
@@ -68,7 +68,7 @@ def test_the_first_read_finds_it_and_no_keys_are_served_after_that(restarted, re
     wait_until(lambda: "pykvctl snapshot salvage" in restarted.log_text(), "the advice")
 
 
-def test_a_member_stops_at_a_write_that_needs_the_value(restarted: Server) -> None:
+def test_a_member_stops_at_a_write_that_needs_a_corrupt_value(restarted: Server) -> None:
     """It may not refuse the write: other members would carry it out."""
     change_on_disk(restarted)
     with pykvd.Client(restarted.endpoint, timeout=5) as client, pytest.raises(EtcdError) as error:
@@ -79,7 +79,9 @@ def test_a_member_stops_at_a_write_that_needs_the_value(restarted: Server) -> No
 
 
 @pytest.mark.parametrize("flags", [(), pytest.param(("--hold-level",), marks=pytest.mark.long)])
-def test_a_lone_member_finds_it_without_a_read(flags: tuple[str, ...]) -> None:
+def test_a_single_member_finds_a_corrupt_value_by_its_background_check(
+    flags: tuple[str, ...],
+) -> None:
     def metric(name: str) -> float:
         return float(
             fetch(server.endpoint, "/metrics").body.split(f"\n{name} ".encode())[1].split()[0]
@@ -94,7 +96,7 @@ def test_a_lone_member_finds_it_without_a_read(flags: tuple[str, ...]) -> None:
         wait_until(lambda: metric("pykvd_store_corrupt"), "the next one", pause=0.1)
 
 
-def test_no_snapshot_backup_or_defragmentation_copies_it(tmp_path: Path) -> None:
+def test_no_snapshot_backup_or_defragmentation_copies_a_corrupt_value(tmp_path: Path) -> None:
     flags = [f"--backup-to={tmp_path}", "--backup-every=1s"]
     with running(PYKVD, flags) as server, pykvd.Client(server.endpoint) as client:
         client.put("key", RIGHT)
@@ -118,7 +120,7 @@ def test_no_snapshot_backup_or_defragmentation_copies_it(tmp_path: Path) -> None
         assert "record 2.0 differs from its checksum" in str(finding)
 
 
-def test_a_changed_permission_gets_into_no_snapshot() -> None:
+def test_a_corrupt_role_permission_makes_the_snapshot_fail() -> None:
     with running(PYKVD) as server, pykvd.Client(server.endpoint) as client:
         client.auth.add_role("reader")
         client.auth.grant_permission("reader", "read", RIGHT)

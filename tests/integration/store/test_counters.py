@@ -40,7 +40,7 @@ async def worker():
 
 
 @pytest.mark.parametrize("limit", LIMITS)
-async def test_call_numbers_of_a_worker(worker, limit):
+async def test_a_workers_streams_get_their_messages_across_the_call_number_limit(worker, limit):
     front, main, heard = worker
     head, start = Mock(path="/Watch"), front.streams(["/Watch"])["/Watch"]
     streams = [Mock(head=head, metadata={}, peer="", common_name="") for _ in range(8)]
@@ -61,7 +61,7 @@ async def test_call_numbers_of_a_worker(worker, limit):
 
 
 @pytest.mark.parametrize("limit", LIMITS)
-async def test_epochs_of_a_worker_s_cache(worker, limit):
+async def test_a_workers_cache_epoch_can_pass_integer_width_limits(worker, limit):
     front, main, heard = worker
     front._cache.epoch = limit - 1
     main.send(channel.ANSWER, 0, False)
@@ -76,7 +76,7 @@ def write_and_watch(client):
     return revisions
 
 
-def test_stream_ids(monkeypatch):
+def test_a_client_reconnects_when_its_http2_stream_ids_run_out(monkeypatch):
     made = []
 
     def aged(*arguments, make=shared.ClientConnection, **options):
@@ -91,7 +91,7 @@ def test_stream_ids(monkeypatch):
 
 
 @pytest.mark.parametrize("limit", LIMITS)
-def test_revisions(tmp_path, limit):
+def test_writes_watches_and_compaction_work_across_integer_limits_of_the_revision(tmp_path, limit):
     snapshot, data = tmp_path / "snapshot", tmp_path / "data"
     with pykvd.serve() as server, server.client() as client:
         client.maintenance.save_snapshot(snapshot)
@@ -105,7 +105,9 @@ def test_revisions(tmp_path, limit):
 
 
 @pytest.mark.parametrize("limit", LIMITS)
-def test_receipts_auth_revisions_and_log_segments(tmp_path, monkeypatch, limit):
+def test_receipt_auth_revision_and_wal_segment_counters_can_pass_integer_limits(
+    tmp_path, monkeypatch, limit
+):
     def age(kind, counter):
         def load(self, *tables, real=kind.load):
             real(self, *tables)
@@ -138,7 +140,9 @@ def test_receipts_auth_revisions_and_log_segments(tmp_path, monkeypatch, limit):
 
 @pytest.mark.one_in_ci
 @pytest.mark.parametrize("limit", [2**32, 2**31, 2**62])
-async def test_indexes_terms_proposals_and_reads(tmp_path, monkeypatch, limit):
+async def test_a_cluster_works_across_integer_limits_of_raft_indexes_and_terms(
+    tmp_path, monkeypatch, limit
+):
     monkeypatch.setattr("pykvd.store.datadir.storage.BOOTSTRAP_ENTRY", (limit - 12, limit - 2))
     async with together(tmp_path) as cluster:
         for node in map(cluster.node, cluster.servers):
@@ -158,7 +162,7 @@ async def test_indexes_terms_proposals_and_reads(tmp_path, monkeypatch, limit):
 
 
 @pytest.mark.parametrize("limit", [2**47, 2**63])
-def test_lease_ids(limit):
+def test_lease_ids_stay_positive_and_unique_at_the_counters_limit(limit):
     ids = LeaseIds(member_id=1, first=0)
     ids._next = limit - 3
     assert len({each for _ in range(8) if 0 < (each := ids()) < 2**63}) == 8

@@ -52,7 +52,7 @@ class Worker:
 
 @pytest.mark.long
 @pytest.mark.timeout(900)
-def test_the_longest_stall_of_a_running_client(tmp_path: Path) -> None:
+def test_defragmentation_stalls_no_request_of_a_running_client_for_long(tmp_path: Path) -> None:
     # On a disk, not in memory as other tests.
     server = Server(PYKVD, tmp_path, ["--quota-backend-bytes=8589934592"])
     server.start()

@@ -88,13 +88,13 @@ def small(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[Started]:
         yield server
 
 
-def test_a_full_disk_is_called_that(small: Started) -> None:
+def test_a_full_disk_is_logged_as_no_space_left_on_device(small: Started) -> None:
     small.fill()
     assert "no space left on device (mdb_" in small.log
 
 
 @pytest.mark.long
-def test_a_limit_of_files_is_called_that(tmp_path: Path) -> None:
+def test_a_file_size_limit_is_logged_as_file_too_large(tmp_path: Path) -> None:
     home = tmp_path / "home"
     home.mkdir()
     with Started(["sh", "-c", WITH_SMALL_FILES, "sh", "8192"], home) as server:
@@ -102,7 +102,9 @@ def test_a_limit_of_files_is_called_that(tmp_path: Path) -> None:
         assert "file too large (mdb_" in server.log
 
 
-def test_a_copy_that_finds_no_room_is_refused_and_leaves_the_room_to_others(small: Started) -> None:
+def test_a_defragmentation_without_disk_space_is_refused_and_writes_continue(
+    small: Started,
+) -> None:
     small.put(600)
     for _ in range(2):
         refused = small.client.attempt(DEFRAGMENT)
@@ -128,7 +130,9 @@ def test_a_backup_needs_no_room_on_the_disk(small: Started) -> None:
 
 @pytest.mark.long
 @pytest.mark.parametrize("small", ["400m"], indirect=True)
-async def test_lists_borrow_a_small_volume_until_the_store_needs_it(small: Started) -> None:
+async def test_spooled_range_responses_are_dropped_when_the_store_needs_their_disk_space(
+    small: Started,
+) -> None:
     def put_megabytes(count: int, prefix: bytes) -> int:
         for number in range(count):
             request = rpc.PutRequest(key=b"%b%d" % (prefix, number), value=bytes(1 << 20))

@@ -12,7 +12,9 @@ async def hashed(client: Client, revision: int = 0) -> tuple[int, int, int, int]
     return told.hash, told.compact_revision, told.hash_revision, told.header.revision
 
 
-async def test_a_revision_that_deletes_everything_and_makes_a_key_again(tmp_path: Path) -> None:
+async def test_hashkv_matches_etcd_when_a_revision_deletes_all_keys_and_recreates_a_key(
+    tmp_path: Path,
+) -> None:
     async with serving(tmp_path) as client:
         for key, value in ((b"a", b"1"), (b"b", b"2"), (b"a", b"3")):
             await client.put(key, value)
@@ -27,7 +29,9 @@ async def test_a_revision_that_deletes_everything_and_makes_a_key_again(tmp_path
         assert await hashed(client, 5) == (4029087323, 3, 5, 6)
 
 
-async def test_a_compaction_of_the_revision_that_deleted_the_last_key(tmp_path: Path) -> None:
+async def test_hashkv_matches_etcd_after_compacting_the_deletion_of_the_last_key(
+    tmp_path: Path,
+) -> None:
     async with serving(tmp_path) as client:
         await client.put(b"a", b"1")
         await client.put(b"b", b"2")

@@ -82,7 +82,7 @@ KINDS = (
 
 
 @pytest.mark.parametrize("workers", [0, pytest.param(1, marks=pytest.mark.long)])
-async def test_the_bytes_are_those_of_an_answer_that_is_built_whole(member, workers):
+async def test_an_incrementally_written_response_equals_a_response_built_whole(member, workers):
     async with member(workers) as (server, client):
         await client.put(b"k0700", bytes(1_200_000))
         await client.put(b"k1400", b"")
@@ -110,7 +110,7 @@ async def test_a_list_far_above_the_limit_costs_little_memory(member, workers):
         assert received + len(reader.data) > SIZE > 3 * peak
 
 
-async def test_a_put_passes_the_lists_of_a_worker(member):
+async def test_a_put_through_a_worker_is_not_blocked_by_unread_large_ranges(member):
     """They wait in the main process, and not in the channel or the worker."""
     async with member(1, limit=1 << 30) as (server, client), listing(server, **KINDS[-1]) as reader:
         await reader.take(1)
@@ -118,7 +118,7 @@ async def test_a_put_passes_the_lists_of_a_worker(member):
         assert server._running.listener.budget.used > SIZE - (1 << 20)
 
 
-async def test_a_sort_above_the_share_of_a_worker(member):
+async def test_a_sorted_range_above_a_workers_memory_share_is_still_served_whole(member):
     async with member(2, limit=8 << 20) as (server, _), listing(server, **KINDS[-1]) as reader:
         assert await reader.take() == OK
         assert reader.message == built_whole(server, **KINDS[-1])
@@ -159,7 +159,7 @@ async def test_no_reader_is_refused_because_others_read(member, kind, workers):
 
 
 @pytest.mark.usefixtures("_patient")
-async def test_json_waits_for_its_memory(member):
+async def test_concurrent_large_json_ranges_all_complete(member):
     def listed(port):
         body = json.dumps({"key": "aw==", "range_end": "bA=="}).encode()
         with urlopen(f"http://127.0.0.1:{port}/v3/kv/range", body, timeout=60) as response:
@@ -202,7 +202,7 @@ def temporary_files():
     [{"revision": 15}, {"sort_order": "DESCEND", "sort_target": "MOD", "limit": 1000}],
     ids=["old", "sorted"],
 )
-async def test_the_rest_of_an_answer_waits_in_files_until_it_is_read(member, options):
+async def test_the_unread_rest_of_a_response_is_spooled_to_files_until_it_is_read(member, options):
     async with member(limit=8 << 20) as (server, client), listing(server, **options) as reader:
         expected = built_whole(server, **options)
         await reader.take(1)
@@ -214,7 +214,7 @@ async def test_the_rest_of_an_answer_waits_in_files_until_it_is_read(member, opt
 
 
 @pytest.mark.usefixtures("_full_disk")
-async def test_without_room_on_the_disk_it_waits_in_memory(member):
+async def test_an_unread_response_stays_in_memory_if_the_disk_has_no_room(member):
     """A quarter of the limit may be kept, of which only half is taken while the disk has room."""
     async with member(limit=3 * SIZE) as (server, client), listing(server) as reader:
         expected = built_whole(server)
@@ -224,7 +224,9 @@ async def test_without_room_on_the_disk_it_waits_in_memory(member):
         assert reader.message == expected
 
 
-async def test_an_idle_member_frees_the_files_when_its_disk_fills(member, monkeypatch, caplog):
+async def test_an_idle_member_drops_spooled_responses_when_its_disk_fills(
+    member, monkeypatch, caplog
+):
     async with member(limit=8 << 20) as (server, client), listing(server) as reader:
         await reader.take(1)
         await delete_and_compact(client, physical=True)
@@ -234,7 +236,7 @@ async def test_an_idle_member_frees_the_files_when_its_disk_fills(member, monkey
         assert "the disk needs the space of the temporary files" in caplog.text
 
 
-async def test_the_files_of_all_answers_have_one_limit(member, monkeypatch, caplog):
+async def test_the_spool_files_of_all_responses_share_one_size_limit(member, monkeypatch, caplog):
     monkeypatch.setattr(spool, "CLIENT_BYTES", SIZE)
     monkeypatch.setattr(spool, "CLIENT_QUOTAS", 0)
     async with member(limit=8 << 20) as (server, client), AsyncExitStack() as stack:
@@ -247,7 +249,7 @@ async def test_the_files_of_all_answers_have_one_limit(member, monkeypatch, capl
         assert "temporary files may take only 6.0 MB" in caplog.text
 
 
-async def test_a_stalled_reader_keeps_the_space_of_no_other(member):
+async def test_spool_space_of_finished_readers_is_freed_although_another_reader_stalls(member):
     async with member(limit=8 << 20) as (server, client), AsyncExitStack() as stack:
         readers = []
         for _ in range(3):
@@ -299,7 +301,9 @@ async def as_a_watch(port):
         (as_a_watch, 0),
     ],
 )
-async def test_a_read_that_fits_nowhere_is_cut_so_that_clients_repeat_it(member, read, workers):
+async def test_a_read_that_fits_neither_memory_nor_disk_is_reset_and_clients_retry_it(
+    member, read, workers
+):
     async with (
         member(workers, limit=6 << 20) as (server, client),
         valve_to(server.addresses[-1][1]) as valve,
@@ -312,7 +316,7 @@ async def test_a_read_that_fits_nowhere_is_cut_so_that_clients_repeat_it(member,
 
 
 @pytest.mark.usefixtures("_full_disk")
-async def test_so_is_a_download_that_keeps_a_replaced_file_on_a_full_disk(member):
+async def test_a_snapshot_download_pinning_a_replaced_file_on_a_full_disk_is_aborted(member):
     path = "/etcdserverpb.Maintenance/Snapshot"
     async with (
         member() as (server, client),
@@ -364,7 +368,7 @@ async def test_the_lists_of_one_slow_connection_keep_no_other_waiting(member, op
 
 @pytest.mark.usefixtures("_impatient")
 @pytest.mark.parametrize("options", [{}, KINDS[-1]], ids=["plain", "sorted"])
-async def test_stalled_readers_hold_no_other_back(member, options):
+async def test_stalled_readers_do_not_block_other_large_reads(member, options):
     async with member(limit=10 << 20) as (server, client), AsyncExitStack() as stack:
         for each in (options, {}, {}):
             stalled = await stack.enter_async_context(listing(server, **each))
@@ -373,7 +377,7 @@ async def test_stalled_readers_hold_no_other_back(member, options):
         assert await stalled.take() == OK
 
 
-async def test_a_damaged_record_ends_an_answer(member, caplog):
+async def test_a_damaged_record_resets_the_response_instead_of_being_sent(member, caplog):
     async with member() as (server, _), listing(server) as reader:
         await reader.take(1)
         file = store_file(server._node.local.directory.parent)
@@ -385,7 +389,9 @@ async def test_a_damaged_record_ends_an_answer(member, caplog):
 @pytest.mark.usefixtures("_patient")
 @pytest.mark.parametrize("path", [methods.RANGE.path, RANGE_STREAM.path])
 @pytest.mark.parametrize("is_compacted", [False, True])
-async def test_only_the_loss_of_its_own_right_ends_an_answer(member, is_compacted, path):
+async def test_a_permission_change_ends_only_the_responses_of_users_who_lost_access(
+    member, is_compacted, path
+):
     async with member() as (server, client), AsyncExitStack() as stack:
         endpoint = f"127.0.0.1:{server.addresses[-1][1]}"
         auth = (await stack.enter_async_context(AsyncClient(endpoint))).auth
@@ -434,7 +440,7 @@ async def test_an_answer_that_ends_early_leaves_no_reference_cycle(member):
         assert server._running.listener.budget.recount() == 0
 
 
-async def test_the_client_repeats_a_list_that_ends_in_its_middle(member, monkeypatch):
+async def test_the_client_retries_a_range_whose_response_breaks_off(member, monkeypatch):
     """Its first answer is longer than was measured, as if the store had changed."""
     measure, errors = long_reads.measure_range, [0, 5000]
 

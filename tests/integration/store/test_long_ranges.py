@@ -287,7 +287,9 @@ async def test_others_are_answered_while_a_long_range_is_read(
         ({"min_mod_revision": 1}, "RangeStream does not support revision filters"),
     ],
 )
-async def test_what_cannot_be_streamed(tmp_path: Path, options: dict[str, Any], text: str) -> None:
+async def test_range_streams_with_unsupported_options_return_unimplemented(
+    tmp_path: Path, options: dict[str, Any], text: str
+) -> None:
     async with serving(tmp_path) as client:
         with pytest.raises(grpc.aio.AioRpcError) as caught:
             await streamed(client, rpc.RangeRequest(**ALL, **options))

@@ -60,7 +60,9 @@ async def fill(client: Client, keys: int = 300, size: int = 30_000) -> None:
     await eventually(is_in_the_file, "the commit of what was put")
 
 
-async def test_defragmentation_beside_writes(tmp_path: Path) -> None:
+async def test_defragmentation_during_writes_shrinks_the_store_and_loses_no_write(
+    tmp_path: Path,
+) -> None:
     async with serving(tmp_path) as client:
         await fill(client)
         await client.delete(b"fill-", b"fill.")
@@ -87,7 +89,7 @@ async def test_defragmentation_beside_writes(tmp_path: Path) -> None:
         assert (await client.hash_kv()).hash == hashed.hash
 
 
-async def test_a_snapshot_beside_writes_is_one_moment(tmp_path: Path) -> None:
+async def test_a_snapshot_taken_during_writes_is_consistent_at_one_revision(tmp_path: Path) -> None:
     async with serving(tmp_path / "data") as client:
         await fill(client)
         async with writing(client) as writer:
@@ -146,7 +148,9 @@ async def test_a_start_removes_what_was_left_of_a_received_snapshot(tmp_path: Pa
         assert list(incoming.iterdir()) == []
 
 
-async def test_a_physical_compaction_beside_writes(tmp_path: Path) -> None:
+async def test_a_physical_compaction_during_writes_keeps_live_keys_and_survives_a_restart(
+    tmp_path: Path,
+) -> None:
     async with serving(tmp_path, compaction_batch_limit=10) as client:
         async with writing(client) as writer:
             for _ in range(3):
@@ -164,7 +168,7 @@ async def test_a_physical_compaction_beside_writes(tmp_path: Path) -> None:
         assert (await client.hash_kv()).hash == kept.hash
 
 
-async def test_compaction_by_age(tmp_path: Path) -> None:
+async def test_periodic_auto_compaction_keeps_compacting_old_revisions(tmp_path: Path) -> None:
     """tests/simulation/test_auto_compaction.py has the exact times."""
     started = time.monotonic()
     async with serving(tmp_path, auto_compaction_retention="1s") as client:

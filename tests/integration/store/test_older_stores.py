@@ -32,7 +32,9 @@ def fill(client: pykvd.Client, *, compacted: bool) -> None:
 
 @pytest.mark.parametrize("compacted", [pytest.param(False, marks=pytest.mark.long), True])
 @pytest.mark.parametrize("version", newest_in_ci(RELEASES))
-def test_a_released_store(version: str, compacted: bool, tmp_path: Path) -> None:
+def test_a_store_of_an_older_release_starts_and_gains_checksums(
+    version: str, compacted: bool, tmp_path: Path
+) -> None:
     server = Server(released(version, tmp_path), tmp_path)
     try:
         server.start()

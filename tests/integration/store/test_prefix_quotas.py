@@ -49,7 +49,7 @@ def client(server):
         connected.delete("", prefix=True)
 
 
-def test_the_command_line(server, client):
+def test_quota_commands_set_enforce_and_report_a_prefix_quota(server, client):
     client.put("/a/1", "12345")
     shown = '"/a/": bytes 9 B of 500 MB, keys 1 of 1, enforced'
     assert ctl(server, "quota", "set", "/a/", "--bytes", "500MB", "--keys", 1)[1] == f"{shown}\n"
@@ -91,7 +91,7 @@ def test_the_command_line(server, client):
         ["a" * 257, "--keys=1"],
     ],
 )
-def test_invalid_quotas(server, client, words):
+def test_an_invalid_quota_is_refused_and_not_stored(server, client, words):
     status, _, lines = ctl(server, "quota", "set", *words)
     assert status
     assert lines[0].startswith("Error: ")
@@ -118,7 +118,7 @@ def test_a_lease_that_expires_makes_room(server, client):
         client.put("a3", "v")
 
 
-def test_writes_of_the_v2_api(server, client):
+def test_a_v2_write_over_a_prefix_quota_is_refused(server, client):
     client.quotas.set("", max_bytes=1000)
     request = urllib.request.Request(
         f"{server.url}/v2/keys/a", b"value=" + b"v" * 1000, method="PUT"
@@ -211,7 +211,9 @@ def restored(server, home, *words):
         other.kill()
 
 
-def test_snapshots(server, client, tmp_path):
+def test_snapshots_keep_quotas_and_conversion_to_etcds_format_warns_of_their_loss(
+    server, client, tmp_path
+):
     client.quotas.set("a", max_keys=1)
     client.put("a1", "v")
     assert ctl(server, "snapshot", "save", tmp_path / "ours")[2] == []

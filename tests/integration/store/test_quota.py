@@ -35,7 +35,9 @@ async def fill(client: Client) -> int:
     pytest.fail("the quota refused nothing")
 
 
-async def test_the_way_out_of_a_full_store(tmp_path: Path) -> None:
+async def test_a_full_store_takes_writes_again_after_compaction_defrag_and_disarm(
+    tmp_path: Path,
+) -> None:
     async with serving(tmp_path, quota_backend_bytes=QUOTA, auto_disarm=False) as client:
         count = await fill(client)
         assert 10 < count < 100
@@ -112,7 +114,9 @@ async def test_an_alarm_that_a_client_raised_stays(tmp_path: Path) -> None:
         assert await client.alarm(rpc.AlarmRequest.GET) == [rpc.NOSPACE]
 
 
-async def test_retention_makes_room_alone(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_auto_compaction_and_auto_defrag_recover_a_full_store_unattended(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Keys fill the store and are deleted; a first defragmentation fails."""
     defragment, failures = Backend.defragment, [OSError("no room for a copy")]
 
@@ -140,7 +144,7 @@ async def test_retention_makes_room_alone(tmp_path: Path, monkeypatch: pytest.Mo
     assert not failures
 
 
-async def test_a_negative_quota_is_none(tmp_path: Path) -> None:
+async def test_a_negative_quota_disables_the_space_limit(tmp_path: Path) -> None:
     async with serving(tmp_path, quota_backend_bytes=-1) as client:
         for number in range(50):
             await client.put(b"k%04d" % number, VALUE)

@@ -54,7 +54,7 @@ def may_unshare() -> bool:
 
 @pytest.mark.long
 @pytest.mark.skipif(not may_unshare(), reason="needs root and network namespaces")
-def test_a_released_cluster_goes_on(tmp_path: Path) -> None:
+def test_a_cluster_left_by_a_released_version_restarts_with_all_its_data(tmp_path: Path) -> None:
     unpack(FOLDER / "members.tar.xz", tmp_path)
     command = ["unshare", "--net", "--pid", "--fork", "--kill-child", sys.executable, "-c", SCRIPT]
     child = subprocess.run(

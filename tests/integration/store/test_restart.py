@@ -104,7 +104,9 @@ async def test_an_expired_lease_takes_its_keys_along(tmp_path: Path) -> None:
         assert (await client.time_to_live(7)).TTL == -1
 
 
-async def test_a_directory_of_another_name_is_told_and_the_member_renamed(tmp_path: Path) -> None:
+async def test_starting_a_directory_under_another_name_warns_and_renames_the_member(
+    tmp_path: Path,
+) -> None:
     path, data = tmp_path / "log", tmp_path / "data"
     async with serving(data, name="before"):
         pass
@@ -131,7 +133,7 @@ async def test_a_second_server_on_a_directory_is_refused(tmp_path: Path) -> None
         assert len((await client.all()).kvs) == 1
 
 
-async def test_a_start_that_fails_leaves_the_directory_to_the_next(tmp_path: Path) -> None:
+async def test_a_failed_start_releases_the_data_directory_for_a_retry(tmp_path: Path) -> None:
     """In the same process too: a program that embeds a server may fix the cause and retry."""
     async with serving(tmp_path) as client:
         await client.put(b"k")
@@ -148,7 +150,9 @@ async def test_a_start_that_fails_leaves_the_directory_to_the_next(tmp_path: Pat
         assert len((await client.all()).kvs) == 1
 
 
-async def test_a_damaged_table_leaves_the_directory_to_the_next(tmp_path: Path) -> None:
+async def test_a_start_failing_on_a_damaged_table_releases_the_data_directory(
+    tmp_path: Path,
+) -> None:
     async with serving(tmp_path) as client:
         await client.put(b"k")
     (place,) = (tmp_path / "member" / "db").iterdir()
@@ -170,7 +174,7 @@ async def test_a_damaged_table_leaves_the_directory_to_the_next(tmp_path: Path) 
         assert len((await client.all()).kvs) == 1
 
 
-async def test_a_port_in_use_leaves_the_directory_to_the_next(tmp_path: Path) -> None:
+async def test_a_start_failing_on_a_port_in_use_releases_the_data_directory(tmp_path: Path) -> None:
     async with Server(config(tmp_path / "a")) as first:
         host, port = first.addresses[0]
         taken = Config.from_args(

@@ -93,7 +93,9 @@ def refuse(monkeypatch, owner, name, error):
 
 
 @pytest.mark.parametrize("number", ADVICE)
-def test_what_the_system_refuses_to_lmdb_is_no_damage(data, monkeypatch, number):
+def test_resource_errors_from_lmdb_get_advice_and_are_not_reported_as_damage(
+    data, monkeypatch, number
+):
     refuse(monkeypatch, lmdb, "open", lmdb_error(number))
     with pytest.raises(OSError, match=ADVICE[number]), pykvd.serve(data_dir=data):
         pass
@@ -127,7 +129,7 @@ def test_a_restore_without_space_for_the_log_changes_nothing(data, monkeypatch):
     assert (status, b"hint: free some space" in err, os.listdir(data)) == (1, True, ["member"])
 
 
-def test_members_that_lack_readers_raise_no_alarm(monkeypatch, caplog):
+def test_running_out_of_lmdb_reader_slots_raises_no_corruption_alarm(monkeypatch, caplog):
     config = pykvd.Config(corrupt_check_time=0.1, unsafe_no_fsync=True)
     with pykvd.serve_cluster(3, config) as cluster, cluster.client() as client:
         client.put("k", "v")

@@ -204,7 +204,9 @@ WATCH_ENDS = {stop: "stopped", snapshot: "compacted"}
         *product([page, json_page], ["direct", "worker"], [stop]),
     ],
 )
-async def test_a_client(member, emptied, monkeypatch, consume, way, maintenance):
+async def test_a_slow_client_gets_its_whole_response_and_does_not_block_maintenance(
+    member, emptied, monkeypatch, consume, way, maintenance
+):
     monkeypatch.setattr(proxy_module, "GRACE_S", TIMEOUT_S)
     async with AsyncExitStack() as stack:
         starting = member(workers=int(way == "worker"), quota_backend_bytes=QUOTA)
@@ -281,7 +283,9 @@ async def restart(scene):
 
 
 @pytest.mark.parametrize("maintenance", [compaction, defragmentation, restart])
-async def test_a_follower_on_a_slow_link(member, tmp_path, caplog, maintenance):
+async def test_a_follower_on_a_slow_link_catches_up_despite_maintenance_on_the_leader(
+    member, tmp_path, caplog, maintenance
+):
     own, other = (parse_urls(f"http://127.0.0.1:{free_port()}") for _ in range(2))
     options = {"snapshot_count": 1, "snapshot_catchup_entries": 0, "quota_backend_bytes": QUOTA}
     options |= {"listen_peer_urls": own, "initial_advertise_peer_urls": own}

@@ -26,7 +26,7 @@ def slow_watchers(port: int) -> int:
     raise AssertionError("no such metric")
 
 
-async def test_values_wait_in_the_store(tmp_path: Path) -> None:
+async def test_a_slow_election_observer_gets_every_value_once_it_reads(tmp_path: Path) -> None:
     async with Server(config(tmp_path)) as server, connected(server) as client:
         campaign = electionpb.CampaignRequest(name=b"n")
         leader = (await client.call(methods.CAMPAIGN, campaign)).leader

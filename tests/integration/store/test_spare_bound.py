@@ -62,7 +62,7 @@ def disarm(cluster):
     "event",
     [restart, *(pytest.param(it, marks=pytest.mark.long) for it in (move_the_lead, disarm))],
 )
-def test_only_a_compaction_renews_it(event):
+def test_only_a_compaction_renews_the_spare_space_of_a_full_store(event):
     with pykvd.serve_cluster(3, pykvd.Config(quota_backend_bytes=QUOTA)) as cluster:
         first = cluster.leader()
         fill(first)
@@ -77,7 +77,7 @@ def test_only_a_compaction_renews_it(event):
         assert use_up(cluster.leader())[0] > 10
 
 
-def test_a_follower_that_has_not_committed_at_the_alarm_gets_no_more(monkeypatch):
+def test_a_follower_with_uncommitted_writes_at_the_alarm_grants_no_extra_spare_space(monkeypatch):
     monkeypatch.setattr("pykvd.cluster.space.owner.INTERVAL", 3600)
     config = pykvd.Config(quota_backend_bytes=QUOTA, backend_batch_interval="1h")
     with pykvd.serve_cluster(3, config) as cluster:
@@ -95,7 +95,7 @@ def test_a_follower_that_has_not_committed_at_the_alarm_gets_no_more(monkeypatch
     [({"backend_batch_limit": 1}, 50_000), ({"backend_batch_interval": "1h"}, 800_000)],
     ids=["committed", "uncommitted"],
 )
-def test_a_follower_that_did_not_look_during_the_alarm_gets_no_more(
+def test_a_follower_that_did_not_poll_during_the_alarm_grants_no_extra_spare_space(
     monkeypatch, commits, value_bytes
 ):
     monkeypatch.setattr("pykvd.cluster.space.owner.INTERVAL", 3600)
@@ -107,7 +107,7 @@ def test_a_follower_that_did_not_look_during_the_alarm_gets_no_more(
         assert max(use_up(member)[1] for member in cluster) < size + SLACK
 
 
-def test_a_snapshot_brings_no_more(caplog):
+def test_installing_a_snapshot_grants_a_full_store_no_extra_spare_space(caplog):
     caplog.set_level("INFO")
     config = pykvd.Config(quota_backend_bytes=QUOTA, snapshot_count=5, snapshot_catchup_entries=1)
     with pykvd.serve_cluster(3, config) as cluster:
@@ -122,7 +122,7 @@ def test_a_snapshot_brings_no_more(caplog):
         assert use_up(behind)[1] < size + SLACK
 
 
-async def test_it_begins_where_writes_in_flight_have_ended(tmp_path):
+async def test_the_spare_space_is_measured_from_where_writes_in_flight_ended(tmp_path):
     with pykvd.serve(pykvd.Config(quota_backend_bytes=QUOTA), data_dir=tmp_path, port=0) as server:
         async with pykvd.AsyncClient(server.endpoint, timeout=60) as client:
             with suppress(NoSpace):

@@ -44,7 +44,9 @@ def test_a_port_in_use_leaves_no_founded_directory(tmp_path: Path, which: str) -
     assert not (tmp_path / "data").exists()
 
 
-def test_a_directory_that_cannot_be_made(tmp_path: Path) -> None:
+def test_a_data_directory_that_cannot_be_created_gives_an_error_without_traceback(
+    tmp_path: Path,
+) -> None:
     (tmp_path / "file").write_text("")
     done = started(f"--data-dir={tmp_path / 'file' / 'data'}", f"--listen-peer-urls={ANY}")
     assert done.returncode == 1
@@ -54,7 +56,7 @@ def test_a_directory_that_cannot_be_made(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("flag", ["--version", "--help"])
-def test_output_that_cannot_be_written(flag: str) -> None:
+def test_printing_to_a_full_stdout_exits_with_a_no_space_error(flag: str) -> None:
     with Path("/dev/full").open("w") as full:
         done = subprocess.run(
             [sys.executable, "-m", "pykvd", flag],

@@ -49,7 +49,9 @@ async def test_revisions_have_times_through_restarts_until_they_are_compacted(
         assert (await revision_at(client, end + SECOND)).compact_revision == 6
 
 
-async def test_a_time_before_everything_that_is_kept(tmp_path: Path) -> None:
+async def test_a_time_before_the_oldest_retained_revision_is_refused_as_compacted(
+    tmp_path: Path,
+) -> None:
     async with serving(tmp_path) as client:
         begin = time.time_ns()
         await client.put(b"k", b"1")
@@ -72,7 +74,9 @@ async def history(client: Client, **request: Any) -> pb.HistoryResponse:
     return await client.call(HISTORY, pb.HistoryRequest(**request))
 
 
-async def test_the_changes_of_a_key_from_the_newest_on(tmp_path: Path) -> None:
+async def test_key_history_lists_changes_newest_first_back_to_the_compaction(
+    tmp_path: Path,
+) -> None:
     async with serving(tmp_path) as client:
         for value in (b"1", b"2"):  # Revisions 2 and 3.
             await client.put(b"k", value)
@@ -97,7 +101,7 @@ async def test_the_changes_of_a_key_from_the_newest_on(tmp_path: Path) -> None:
         assert [each.revision for each in (await history(client, key=b"k")).changes] == [5]
 
 
-async def test_deleted_keys_that_can_be_brought_back(tmp_path: Path) -> None:
+async def test_deleted_keys_are_listed_until_their_deletion_is_compacted(tmp_path: Path) -> None:
     async def deleted(**request: Any) -> pb.DeletedResponse:
         return await client.call(DELETED, pb.DeletedRequest(**request))
 

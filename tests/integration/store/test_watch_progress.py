@@ -9,7 +9,9 @@ from pykvd.pb import rpc_pb2 as rpc
 from tests.integration.store.serving import TIMEOUT_S, serving
 
 
-async def test_a_watch_is_silent_until_its_start_is_there(tmp_path: Path) -> None:
+async def test_a_watch_gets_no_progress_notices_before_its_start_revision_exists(
+    tmp_path: Path,
+) -> None:
     """Of progress that is asked for, and of periodic progress."""
     interval = {"watch_progress_notify_interval": 0.1}
     async with serving(tmp_path, **interval) as client:

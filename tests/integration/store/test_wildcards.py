@@ -44,7 +44,9 @@ def families(port: int) -> list[str]:
         pytest.param(["0.0.0.0", "[::1]"], 0, marks=pytest.mark.long),
     ],
 )
-def test_all_ports_of_a_server(hosts: list[str], workers: int) -> None:
+def test_every_wildcard_port_of_a_server_listens_on_ipv4_and_ipv6(
+    hosts: list[str], workers: int
+) -> None:
     ports = {kind: free_port() for kind in ("client", "client-http", "peer", "metrics")}
     flags = [
         f"--listen-{kind}-urls=" + ",".join(f"http://{host}:{port}" for host in hosts)
@@ -56,7 +58,7 @@ def test_all_ports_of_a_server(hosts: list[str], workers: int) -> None:
         assert "one IP family" not in server.log_text()
 
 
-def test_a_family_that_another_program_has_is_left_to_it() -> None:
+def test_a_wildcard_port_whose_ipv6_side_is_taken_listens_on_ipv4_with_a_log_line() -> None:
     port = free_port()
     with (
         socket.create_server(("::1", port), family=socket.AF_INET6),
@@ -65,7 +67,7 @@ def test_a_family_that_another_program_has_is_left_to_it() -> None:
         assert "listening on one IP family only" in server.log_text()
 
 
-async def test_the_tcp_gateway() -> None:
+async def test_the_tcp_gateway_on_a_wildcard_address_listens_on_ipv4_and_ipv6() -> None:
     forwarder = Forwarder([], 60.0)
     try:
         assert families(await forwarder.listen("0.0.0.0", 0)) == ["127.0.0.1", "::1"]

@@ -27,7 +27,7 @@ def let_in(kind: Kind, papers: Papers, *flags: str) -> set[str]:
 
 
 @pytest.mark.etcd
-def test_both_let_in_the_same(papers: Papers) -> None:
+def test_pykvd_and_etcd_accept_the_same_client_certificates(papers: Papers) -> None:
     if not ETCD.installed():
         pytest.skip("etcd is not installed")
     crl = papers.ca.revoke(papers.clients["revoked"].serial, der=True, file="both.crl")

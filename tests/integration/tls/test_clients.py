@@ -52,7 +52,9 @@ def open_to_all(papers: Papers) -> Iterator[SecureServer]:
         yield server
 
 
-def test_grpcio(papers: Papers, verifying: SecureServer) -> None:
+def test_grpcio_is_served_only_with_a_valid_client_certificate(
+    papers: Papers, verifying: SecureServer
+) -> None:
     assert put_and_get(verifying.endpoint, papers.ca, papers.alice) == b"b"
     for name in (None, "stranger", "expired", "not yet valid", "server only", "revoked"):
         pair = papers.clients[name] if name else None
@@ -65,7 +67,9 @@ def test_grpcio(papers: Papers, verifying: SecureServer) -> None:
 
 
 @pytest.mark.parametrize("version", ["-tls1_2", "-tls1_3"])
-def test_openssl(papers: Papers, verifying: SecureServer, version: str) -> None:
+def test_openssl_verifies_the_server_and_negotiates_h2(
+    papers: Papers, verifying: SecureServer, version: str
+) -> None:
     command = ["openssl", "s_client", "-connect", verifying.endpoint, "-alpn", "h2", version]
     command += ["-CAfile", str(papers.ca.file), "-verify_return_error"]
     keys = ["-cert", str(papers.alice.cert), "-key", str(papers.alice.key)]
@@ -74,7 +78,9 @@ def test_openssl(papers: Papers, verifying: SecureServer, version: str) -> None:
     assert "Verification: OK" in shown
 
 
-def test_openssl_with_a_version_of_old(papers: Papers, verifying: SecureServer) -> None:
+def test_a_tls_1_1_handshake_is_refused_with_a_protocol_version_alert(
+    papers: Papers, verifying: SecureServer
+) -> None:
     done = run(
         *("openssl", "s_client", "-connect", verifying.endpoint, "-tls1_1"),
         *("-cipher", "ALL:@SECLEVEL=0"),
@@ -85,7 +91,9 @@ def test_openssl_with_a_version_of_old(papers: Papers, verifying: SecureServer) 
 
 
 @pytest.mark.parametrize("program", ["etcdctl", "pykvctl"])
-def test_command_lines(papers: Papers, verifying: SecureServer, program: str) -> None:
+def test_etcdctl_and_pykvctl_need_a_valid_client_certificate_if_the_server_verifies(
+    papers: Papers, verifying: SecureServer, program: str
+) -> None:
     command = [program, f"--endpoints={verifying.url}", "--command-timeout=2s"]
     trusting = [*command, f"--cacert={papers.ca.file}"]
     keys = [f"--cert={papers.alice.cert}", f"--key={papers.alice.key}"]
@@ -105,7 +113,7 @@ def test_command_lines(papers: Papers, verifying: SecureServer, program: str) ->
 
 
 @pytest.mark.parametrize("program", ["etcdctl", "pykvctl"])
-def test_command_lines_whose_server_asks_for_nothing(
+def test_etcdctl_and_pykvctl_need_only_the_right_ca_if_the_server_asks_for_no_certificate(
     papers: Papers, open_to_all: SecureServer, program: str
 ) -> None:
     plain = [program, f"--endpoints={open_to_all.endpoint}", "--command-timeout=2s"]
@@ -122,7 +130,7 @@ def test_command_lines_whose_server_asks_for_nothing(
     assert run(*secured, ca, "endpoint", "health").returncode == 0
 
 
-def test_pykvctl_says_why(
+def test_pykvctl_explains_why_a_tls_connection_failed(
     papers: Papers, verifying: SecureServer, open_to_all: SecureServer
 ) -> None:
     def error(server: SecureServer, *flags: str) -> str:
@@ -136,7 +144,9 @@ def test_pykvctl_says_why(
     assert "error reading server preface" in done.stderr
 
 
-def test_log_lines(papers: Papers, verifying: SecureServer) -> None:
+def test_the_log_announces_client_tls_and_never_contains_the_private_key(
+    papers: Papers, verifying: SecureServer
+) -> None:
     messages = [line["msg"] for line in verifying.log()]
     assert "starting with client TLS" in messages
     assert "serving client traffic securely" in messages
@@ -168,7 +178,7 @@ def test_a_renewed_certificate_needs_no_restart(tmp_path: Path) -> None:
             put_and_get(server.endpoint, old)
 
 
-def test_plain_and_tls_beside_each_other(papers: Papers) -> None:
+def test_a_server_serves_a_tls_port_and_a_plain_unix_socket_with_a_warning(papers: Papers) -> None:
     with secure(*key_flags(papers.server)) as server:
         path = server.home / "plain.sock"
         server.stop()
@@ -180,7 +190,7 @@ def test_plain_and_tls_beside_each_other(papers: Papers) -> None:
         assert any(warning in line["msg"] for line in server.log())
 
 
-def test_tls_on_a_unix_socket(papers: Papers) -> None:
+def test_etcdctl_can_write_over_tls_on_a_unix_socket(papers: Papers) -> None:
     with secure(*key_flags(papers.server)) as server:
         path = server.home / "s.sock"
         server.stop()
@@ -204,7 +214,7 @@ def test_tls_on_a_unix_socket(papers: Papers) -> None:
         (["--auto-tls", "--cipher-suites=TLS_NO"], 'unexpected TLS cipher suite "TLS_NO"'),
     ],
 )
-def test_what_does_not_start(flags: list[str], text: str) -> None:
+def test_invalid_tls_flags_stop_the_start_with_an_explanation(flags: list[str], text: str) -> None:
     with pytest.raises(ServerError) as caught, secure(*flags):
         pass
     assert text in str(caught.value).replace("\\", "")
@@ -219,7 +229,7 @@ def test_stopping_does_not_wait_for_half_open_handshakes(papers: Papers) -> None
             assert time.monotonic() - begin < 8
 
 
-def test_a_server_that_ends_connections_while_they_are_used(papers: Papers) -> None:
+def test_a_connection_closed_during_a_write_gives_an_error_and_no_sigpipe(papers: Papers) -> None:
     """To write to such a connection is a failure of the call, never the process's end by SIGPIPE.
 
     What TLS is spoken to without verification goes through a socket of this process's own.

@@ -69,7 +69,7 @@ async def test_the_common_name_is_the_user(
     assert reply == user + b":"
 
 
-async def test_messages_of_all_sizes(papers: Papers) -> None:
+async def test_messages_of_all_sizes_pass_through_tls_unchanged(papers: Papers) -> None:
     """Around the 16 KiB of a record, and many records."""
     async with serving(settings(papers.server)) as port:
         for size in (0, 1, 16_000, 16_384, 16_385, 100_000, 1_500_000):
@@ -77,7 +77,7 @@ async def test_messages_of_all_sizes(papers: Papers) -> None:
             assert await asyncio.to_thread(call, port, papers, None, message) == b":" + message
 
 
-async def test_a_plain_client_on_a_tls_port(
+async def test_a_plaintext_client_on_a_tls_port_is_disconnected_and_logged(
     papers: Papers, caplog: pytest.LogCaptureFixture
 ) -> None:
     async with serving(settings(papers.server)) as port:
@@ -89,12 +89,12 @@ async def test_a_plain_client_on_a_tls_port(
         assert rejections(caplog) == [NOT_TLS, NOT_TLS]
 
 
-async def test_a_tls_client_on_a_plain_port(papers: Papers) -> None:
+async def test_a_tls_client_on_a_plaintext_port_is_disconnected(papers: Papers) -> None:
     async with serving(None) as port:
         assert await visited(port, client_context(papers.ca.file)) in {CLOSED, "EOF"}
 
 
-async def test_who_only_looks_whether_the_port_is_open_is_no_warning(
+async def test_a_port_probe_that_sends_nothing_logs_no_warning(
     papers: Papers, caplog: pytest.LogCaptureFixture
 ) -> None:
     caplog.set_level("DEBUG", "pykvd.tls")
@@ -115,14 +115,16 @@ async def test_who_only_looks_whether_the_port_is_open_is_no_warning(
         ("TLS1.2", "TLS1.2", "TLSv1_3", "remote error: tls: protocol version not supported"),
     ],
 )
-async def test_versions(papers: Papers, low: str, high: str, client: str, seen: str) -> None:
+async def test_only_tls_versions_between_the_configured_minimum_and_maximum_are_served(
+    papers: Papers, low: str, high: str, client: str, seen: str
+) -> None:
     context = client_context(papers.ca.file)
     context.minimum_version = context.maximum_version = ssl.TLSVersion[client]
     async with serving(settings(papers.server, min_version=low, max_version=high)) as port:
         assert await visited(port, context) == seen
 
 
-async def test_cipher_suites_by_gos_names(papers: Papers) -> None:
+async def test_only_cipher_suites_configured_by_their_go_names_are_accepted(papers: Papers) -> None:
     name = "TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384"
     async with serving(
         settings(papers.server, cipher_suites=(name,), max_version="TLS1.2")
@@ -162,7 +164,7 @@ async def test_a_stalled_handshake_is_cut_in_time(
         assert await visited(port, client_context(papers.ca.file)) == SERVED
 
 
-async def test_who_sends_its_handshake_by_drops_has_no_more_time(papers: Papers) -> None:
+async def test_a_trickled_handshake_does_not_extend_the_handshake_timeout(papers: Papers) -> None:
     """The time runs from the connection on, whatever comes meanwhile."""
     async with serving(settings(papers.server), limits=Limits(handshake_timeout=0.3)) as port:
         reader, writer = await asyncio.open_connection("127.0.0.1", port)
@@ -213,7 +215,7 @@ async def test_a_fleet_that_connects_at_once_loses_no_handshake(papers: Papers) 
                 writer.transport.abort()
 
 
-async def test_whatever_is_sent_the_listener_goes_on(
+async def test_the_listener_keeps_serving_after_damaged_handshakes_and_noise(
     papers: Papers, caplog: pytest.LogCaptureFixture
 ) -> None:
     """A real client's first flight with a few bytes damaged, and noise."""
@@ -300,7 +302,7 @@ async def test_no_handshake_timer_keeps_a_closed_server_in_memory(papers):
     assert closed() is None
 
 
-async def test_draining_says_goodbye(papers: Papers) -> None:
+async def test_draining_sends_goaway_and_close_notify_before_closing(papers: Papers) -> None:
     """GOAWAY, then close_notify, then the end of the socket: no client sees a truncation."""
     server = Server(unary={}, streams={}, limits=Limits(drain_ping_timeout=0.05))
     tls = TlsServer(settings(papers.server), "client")

@@ -54,14 +54,16 @@ def pykvctl(url: str, ca: CertificateAuthority, pair: Pair, *words: str):
     return run("pykvctl", f"--endpoints={url}", *files, *words, check=False)
 
 
-def test_they_are_accepted(server: SecureServer, ca: CertificateAuthority, odd: dict) -> None:
+def test_certificates_with_unusual_key_usage_that_etcd_accepts_are_accepted(
+    server: SecureServer, ca: CertificateAuthority, odd: dict
+) -> None:
     pair = ca.issue("client", **odd)
     put(server, ca, pair)
     done = pykvctl(server.url, ca, pair, "--command-timeout=50s", "get", "a")
     assert (done.returncode, done.stdout) == (0, "a\nb\n")
 
 
-def test_everything_else_is_still_checked(
+def test_certificates_with_unusual_key_usage_still_get_all_other_checks(
     server: SecureServer, ca: CertificateAuthority, odd: dict, tmp_path: Path
 ) -> None:
     def refused(pair: Pair, trusted: CertificateAuthority = ca, name: str = "127.0.0.1") -> bool:
@@ -106,7 +108,9 @@ def test_a_server_needs_the_usage_of_servers(ca: CertificateAuthority) -> None:
 
 
 @pytest.mark.long
-def test_peers_accept_them(ca: CertificateAuthority, odd: dict) -> None:
+def test_peers_accept_certificates_with_unusual_key_usage(
+    ca: CertificateAuthority, odd: dict
+) -> None:
     flags = *key_flags(ca.issue("peer", **odd), "peer-"), f"--peer-trusted-ca-file={ca.file}"
     with secure_cluster(lambda _: flags, ["n1", "n2"]) as cluster:
         cluster.start()

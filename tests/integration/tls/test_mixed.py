@@ -49,7 +49,7 @@ def version(connection: http.client.HTTPConnection) -> int:
         connection.close()
 
 
-def test_a_port_serves_both(papers: Papers) -> None:
+def test_one_port_serves_both_plaintext_and_tls(papers: Papers) -> None:
     parent = SHARED_MEMORY if SHARED_MEMORY.is_dir() else None
     with tempfile.TemporaryDirectory(prefix="pykvd-tls-", dir=parent) as home:
         server = MixedServer(PYKVD, Path(home), key_flags(papers.server))
@@ -69,7 +69,9 @@ def test_a_port_serves_both(papers: Papers) -> None:
             server.kill()
 
 
-async def test_rules_of_each_hold_on_a_port_of_both(papers: Papers) -> None:
+async def test_a_mixed_port_applies_the_checks_and_timeouts_of_both_plaintext_and_tls(
+    papers: Papers,
+) -> None:
     limits = Limits(preface_timeout=0.2, handshake_timeout=0.2)
     listener = Listener(unary={"/test/Who": who}, streams={}, limits=limits)
     tls = TlsServer(

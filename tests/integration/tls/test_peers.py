@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
 
-def test_mutual_tls_between_members(tmp_path: Path) -> None:
+def test_a_cluster_with_mutual_peer_tls_works_through_a_member_restart(tmp_path: Path) -> None:
     ca = CertificateAuthority(tmp_path)
     with secure_cluster(lambda name: mutual(ca, ca.issue(name))) as cluster:
         cluster.start()
@@ -111,7 +111,7 @@ def test_only_allowed_common_names_are_members(tmp_path: Path) -> None:
         wait_until(lambda: unreachable(cluster, "n1", text), "n1 to refuse it as a server")
 
 
-def test_certificates_name_where_members_are(tmp_path: Path) -> None:
+def test_a_peer_certificate_for_another_address_is_refused(tmp_path: Path) -> None:
     """One whose certificate is for another address is refused as a server; unless told not to
     look, also as a client."""
     ca = CertificateAuthority(tmp_path)
@@ -135,7 +135,7 @@ def test_certificates_name_where_members_are(tmp_path: Path) -> None:
         assert not rejected(cluster, "n2", text)
 
 
-def test_certificates_of_their_own_for_dialling(tmp_path: Path) -> None:
+def test_members_form_a_cluster_with_separate_peer_client_certificates(tmp_path: Path) -> None:
     """--peer-client-cert-file: a certificate for each direction."""
     ca = CertificateAuthority(tmp_path)
 
@@ -149,7 +149,7 @@ def test_certificates_of_their_own_for_dialling(tmp_path: Path) -> None:
         works(cluster, "n1", "n2", "n3")
 
 
-def test_members_with_certificates_of_their_own_making() -> None:
+def test_members_form_a_cluster_with_peer_auto_tls() -> None:
     with secure_cluster(lambda name: ["--peer-auto-tls"]) as cluster:
         cluster.start()
         works(cluster, "n1", "n2", "n3")

@@ -145,7 +145,7 @@ def run_after(steps, program, system_ca, *arguments):
     "steps",
     ["truststore", "pykvd truststore", "truststore pykvd extract", "truststore gevent"],
 )
-def test_clients_in_any_order_of_imports(steps, public, papers, system_ca):
+def test_clients_trust_only_the_named_ca_in_any_order_of_imports(steps, public, papers, system_ca):
     run_after(steps, CLIENTS, system_ca, public.url, papers.ca.file)
 
 

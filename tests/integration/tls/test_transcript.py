@@ -46,7 +46,9 @@ def check(step: Step, server: SecureServer, folder: Path) -> None:
     assert got == expected, f"step {step.number}: {command}"
 
 
-def test_transcript(papers: Papers, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_pykvctl_against_our_tls_server_matches_etcdctls_transcript(
+    papers: Papers, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     if shutil.which("curl") is None:
         pytest.skip("curl is not installed")
     for source, name in (

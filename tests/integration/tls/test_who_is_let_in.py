@@ -85,7 +85,7 @@ async def test_revoked_certificates_are_refused_on_both_listeners(
 
 
 @pytest.mark.parametrize("shown", [True, False])
-async def test_whom_a_revoked_authority_has_signed_is_refused(
+async def test_a_certificate_signed_by_a_revoked_intermediate_ca_is_refused(
     papers: Papers, caplog: pytest.LogCaptureFixture, tmp_path: Path, shown: bool
 ) -> None:
     """Also when the client leaves it out of its chain, because the server knows it anyway."""
@@ -220,7 +220,9 @@ async def test_peers_dial_from_the_addresses_of_their_certificates(
 
 
 @pytest.mark.parametrize("host", ["localhost", "127.0.0.1"])
-async def test_without_an_authority_nobody_is_asked(papers: Papers, host: str) -> None:
+async def test_without_a_trusted_ca_no_client_certificate_is_required(
+    papers: Papers, host: str
+) -> None:
     async with serving(settings(papers.server)) as port:
         assert await visited(port, client_context(papers.ca.file), host) == SERVED
         stranger = client_context(papers.ca.file, papers.clients["stranger"])

@@ -131,7 +131,7 @@ WAYS = [blocking, asynchronous, peer, http, gateway, doctor]
 
 
 @pytest.mark.parametrize("way", WAYS)
-def test_a_silent_first_address(dns, port, way):
+def test_dialling_moves_on_from_a_silent_first_address(dns, port, way):
     dns.answer = [SILENT, GOOD]
     way(dns.name, port)
 
@@ -146,7 +146,7 @@ def test_the_last_good_addresses_serve_while_dns_fails_or_hangs(dns, port, way):
 
 
 @pytest.mark.parametrize("way", [blocking, asynchronous, peer])
-def test_a_look_up_may_take_longer_than_connecting(dns, port, way):
+def test_a_dns_lookup_may_take_longer_than_the_dial_timeout(dns, port, way):
     dns.answering.clear()
     dns.delay = 0.8
     way(dns.name, port, **({"timeout": 0.5} if way is peer else {"times": Times(dial=0.5)}))
@@ -154,7 +154,7 @@ def test_a_look_up_may_take_longer_than_connecting(dns, port, way):
 
 @pytest.mark.parametrize("way", [blocking, asynchronous])
 @pytest.mark.parametrize("dial", [0.05, 9])
-def test_a_call_ends_while_its_one_look_up_hangs(dns, port, way, dial):
+def test_a_call_times_out_while_its_single_dns_lookup_hangs(dns, port, way, dial):
     dns.answering.clear()
     with pytest.raises(EtcdError, match=f"lookup {dns.name}: no answer from DNS"):
         way(dns.name, port, timeout=0.4, times=Times(dial=dial))
@@ -174,7 +174,7 @@ def test_a_look_up_that_the_deadline_cuts_short_hides_no_earlier_failure(dns, wa
         way(dns.name, free_port(), timeout=2, times=Times(dial=9))
 
 
-def test_a_name_that_has_moved_or_is_deleted(dns, port, monkeypatch):
+def test_a_dial_to_a_moved_or_deleted_dns_name_fails_with_the_reason(dns, port, monkeypatch):
     monkeypatch.setattr("pykvd.common.sockets.resolving.FRESH_WAIT_S", 60)
     peer(dns.name, port)
     dns.answer = ["127.0.0.3"]
@@ -188,14 +188,14 @@ def test_a_name_that_has_moved_or_is_deleted(dns, port, monkeypatch):
         peer(dns.name, port)
 
 
-def test_no_error_hides_a_refusal(dns):
+def test_a_refused_connection_is_reported_although_other_addresses_fail_differently(dns):
     dns.answer, port = [GOOD, UNROUTABLE, SILENT], free_port()
     every = "Connection refused.*unreachable.*no answer"
     with silent(port), pytest.raises(ConnectionRefusedError, match=every):
         peer(dns.name, port, timeout=0.5)
 
 
-def test_a_silent_address_does_not_hold_back_the_news_of_a_crash(dns):
+def test_a_silent_address_does_not_delay_reporting_a_crashed_peers_refusal(dns):
     dns.answer, port = [SILENT, GOOD], free_port()
     with silent(port):
         with socket.create_server((GOOD, port)):
@@ -221,7 +221,7 @@ def test_a_connection_that_is_reset_at_once_is_closed_only_once(monkeypatch):
     assert [sock.detach() for sock in connected] == [-1]
 
 
-def test_the_doctor_names_dns(dns, port):
+def test_doctor_blames_dns_when_the_lookup_hangs(dns, port):
     dns.answering.clear()
     flags = [f"--endpoints={dns.name}:{port}", "--dial-timeout=300ms"]
     first, second = json.loads(run_cli([*flags, "doctor", "-w", "json"], {})[0])["findings"]
@@ -229,19 +229,19 @@ def test_the_doctor_names_dns(dns, port):
     assert f"lookup {dns.name}: no answer from DNS" in second["text"]
 
 
-def test_pykvctl_names_dns(dns, port):
+def test_pykvctl_blames_dns_when_the_lookup_hangs(dns, port):
     dns.answering.clear()
     flags = [f"--endpoints={dns.name}:{port}", "--command-timeout=300ms"]
     assert f"lookup {dns.name}: no answer from DNS" in run_cli([*flags, "get", "k"], {})[1].decode()
 
 
-def test_forward_names_come_first_and_none_waits_for_another(dns, monkeypatch):
+def test_certificate_names_are_resolved_concurrently_and_before_a_reverse_lookup(dns, monkeypatch):
     monkeypatch.setattr("pykvd.net.tls.addresses.FORWARD_FIRST_S", 60)
     run(check_names([f"hung.{dns.name}", dns.name], GOOD))
     assert GOOD not in dns.asked
 
 
-def test_a_wildcard_needs_the_reverse_name(dns):
+def test_a_wildcard_certificate_name_is_checked_by_reverse_dns(dns):
     run(check_names([f"hung.{dns.name}", "*.back.test"], "127.0.0.9"))
     dns.answer = socket.EAI_AGAIN
     with pytest.raises(TlsError, match="no answer from DNS"):

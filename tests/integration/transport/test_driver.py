@@ -27,7 +27,7 @@ async def test_replies_of_one_read_leave_together(clients: list[Raw]) -> None:
         assert server.statistics().calls == 50
 
 
-async def test_preface_in_single_bytes(clients: list[Raw]) -> None:
+async def test_a_connection_preface_sent_byte_by_byte_is_accepted(clients: list[Raw]) -> None:
     async with running() as (_, _, target):
         raw = await Raw.connect(target, b"")
         clients.append(raw)
@@ -110,7 +110,9 @@ async def test_client_that_ignores_goaway_is_cut(clients: list[Raw]) -> None:
         await eventually(lambda: server.statistics().connections == 0)
 
 
-async def test_connection_limit(clients: list[Raw], caplog: pytest.LogCaptureFixture) -> None:
+async def test_connections_over_the_limit_are_refused_until_another_closes(
+    clients: list[Raw], caplog: pytest.LogCaptureFixture
+) -> None:
     async with running(Limits(max_connections=2)) as (server, _, target):
         for _ in range(2):
             raw = await Raw.connect(target)
@@ -198,7 +200,9 @@ async def test_a_flood_takes_turns_with_others(clients: list[Raw]) -> None:
         assert max(seen.count(turn) for turn in seen) <= 2 * (REQUESTS_SLICE_S / 0.001 + 1)
 
 
-async def test_large_reply_as_the_client_opens_its_window(clients: list[Raw]) -> None:
+async def test_a_large_response_arrives_whole_as_the_client_opens_its_window(
+    clients: list[Raw],
+) -> None:
     async with running() as (_, _, target):
         raw = await Raw.connect(target)
         clients.append(raw)
@@ -271,7 +275,7 @@ async def test_deadlines_far_and_near_share_one_timer(clients: list[Raw]) -> Non
         assert server.statistics().streams_open == 2
 
 
-async def test_the_time_that_deadlines_begin_at_is_never_old() -> None:
+async def test_deadlines_start_from_the_current_time_and_not_a_cached_loop_time() -> None:
     """A turn of the loop may take long; a deadline must not be over before the client's own."""
     async with running() as (server, _, _):
         begun = server.time()

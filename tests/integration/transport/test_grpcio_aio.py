@@ -64,7 +64,7 @@ def stream_stream(
     return channel.stream_stream(path)
 
 
-async def test_unary(live: Running) -> None:
+async def test_unary_calls_return_immediate_empty_and_deferred_responses(live: Running) -> None:
     _, _, channel = live
     echo = unary_unary(channel, ECHO)
     assert await echo(b"hello") == b"hello"
@@ -72,7 +72,9 @@ async def test_unary(live: Running) -> None:
     assert await echo(b"later") == b"here it is"
 
 
-async def test_many_calls_at_once_with_and_without_deadline(live: Running) -> None:
+async def test_concurrent_calls_with_and_without_deadlines_all_get_their_responses(
+    live: Running,
+) -> None:
     server, _, channel = live
     echo = unary_unary(channel, ECHO)
     calls = [
@@ -84,13 +86,13 @@ async def test_many_calls_at_once_with_and_without_deadline(live: Running) -> No
     assert server.statistics().streams_open == 0
 
 
-async def test_large_request_and_20_mb_reply(live: Running) -> None:
+async def test_a_2_mb_request_and_a_20_mb_response_arrive_whole(live: Running) -> None:
     _, _, channel = live
     assert len(await unary_unary(channel, ECHO)(bytes(2_000_000))) == 2_000_000
     assert len(await unary_unary(channel, SIZED)(b"20000000")) == 20_000_000
 
 
-async def test_status_and_text(live: Running) -> None:
+async def test_an_errors_status_code_and_non_ascii_text_reach_the_client(live: Running) -> None:
     _, _, channel = live
     with pytest.raises(grpc.aio.AioRpcError) as caught:
         await unary_unary(channel, FAIL)("Grüße, 100 %\n".encode())
@@ -105,7 +107,7 @@ async def test_status_and_text(live: Running) -> None:
         ("/no.Such/Nope", "unknown service no.Such"),
     ],
 )
-async def test_unknown_methods(live: Running, path: str, text: str) -> None:
+async def test_an_unknown_method_returns_unimplemented(live: Running, path: str, text: str) -> None:
     _, _, channel = live
     with pytest.raises(grpc.aio.AioRpcError) as caught:
         await unary_unary(channel, path)(b"x")
@@ -113,14 +115,14 @@ async def test_unknown_methods(live: Running, path: str, text: str) -> None:
     assert caught.value.details() == text
 
 
-async def test_metadata_text_and_binary(live: Running) -> None:
+async def test_text_and_binary_metadata_reach_the_handler(live: Running) -> None:
     _, _, channel = live
     metadata = (("token", "abc.def"), ("raw-bin", b"\x00\xff\x01"))
     reply = await unary_unary(channel, METADATA)(b"", metadata=metadata)
     assert reply == repr(("abc.def", b"\x00\xff\x01")).encode()
 
 
-async def test_gzip_requests(live: Running) -> None:
+async def test_gzip_compressed_requests_are_decompressed(live: Running) -> None:
     _, _, channel = live
     echo = unary_unary(channel, ECHO)
     reply = await echo(b"squeeze" * 1000, compression=grpc.Compression.Gzip)
@@ -134,7 +136,7 @@ async def test_deflate_requests_are_refused(live: Running) -> None:
     assert caught.value.code() == grpc.StatusCode.UNIMPLEMENTED
 
 
-async def test_too_large_message() -> None:
+async def test_an_oversized_message_is_refused_and_the_connection_stays_usable() -> None:
     async with running(Limits(max_message_bytes=1000)) as (_, _, target), channel_to(target) as ch:
         with pytest.raises(grpc.aio.AioRpcError) as caught:
             await unary_unary(ch, ECHO)(bytes(1_000_000))
@@ -145,7 +147,7 @@ async def test_too_large_message() -> None:
         assert await unary_unary(ch, ECHO)(b"still there") == b"still there"
 
 
-async def test_deadline(live: Running) -> None:
+async def test_an_expired_deadline_fails_the_call_and_frees_its_stream(live: Running) -> None:
     server, service, channel = live
     with pytest.raises(grpc.aio.AioRpcError) as caught:
         await unary_unary(channel, NEVER)(b"", timeout=0.1)
@@ -154,7 +156,7 @@ async def test_deadline(live: Running) -> None:
     await eventually(lambda: server.statistics().streams_open == 0)
 
 
-async def test_cancellation(live: Running) -> None:
+async def test_cancelling_a_call_notifies_its_handler(live: Running) -> None:
     _, service, channel = live
     call = unary_unary(channel, NEVER)(b"")
     waiting = asyncio.ensure_future(call)
@@ -175,13 +177,15 @@ async def test_closed_channel_ends_calls() -> None:
         await asyncio.gather(unary, return_exceptions=True)
 
 
-async def test_server_streaming(live: Running) -> None:
+async def test_a_server_stream_delivers_all_messages_in_order(live: Running) -> None:
     _, _, channel = live
     received = [message async for message in unary_stream(channel, COUNT)(b"500 10")]
     assert received == [b"%d" % number + bytes(10) for number in range(500)]
 
 
-async def test_server_streaming_more_than_all_windows(live: Running) -> None:
+async def test_a_server_stream_larger_than_all_flow_control_windows_completes(
+    live: Running,
+) -> None:
     _, _, channel = live
     total = 0
     async for message in unary_stream(channel, COUNT)(b"300 100000"):
@@ -189,7 +193,7 @@ async def test_server_streaming_more_than_all_windows(live: Running) -> None:
     assert total > 30_000_000
 
 
-async def test_client_streaming(live: Running) -> None:
+async def test_a_client_stream_delivers_all_messages_to_the_handler(live: Running) -> None:
     _, _, channel = live
 
     async def numbers() -> AsyncIterator[bytes]:
@@ -199,7 +203,7 @@ async def test_client_streaming(live: Running) -> None:
     assert await stream_unary(channel, SUM)(numbers()) == b"499500"
 
 
-async def test_bidirectional_streaming(live: Running) -> None:
+async def test_a_bidirectional_stream_answers_each_message_and_ends_with_ok(live: Running) -> None:
     _, _, channel = live
     call = stream_stream(channel, CHAT)()
     for word in (b"one", b"two", b"three"):
@@ -210,7 +214,9 @@ async def test_bidirectional_streaming(live: Running) -> None:
     assert await call.code() == grpc.StatusCode.OK
 
 
-async def test_stream_handler_errors(live: Running, caplog: pytest.LogCaptureFixture) -> None:
+async def test_stream_handler_errors_become_statuses_and_unexpected_exceptions_are_logged(
+    live: Running, caplog: pytest.LogCaptureFixture
+) -> None:
     _, _, channel = live
     outcomes = []
     with caplog.at_level(logging.ERROR):
@@ -314,7 +320,7 @@ async def test_server_pings_keep_a_living_client() -> None:
         assert server.statistics().connections == 1
 
 
-async def test_unix_socket(tmp_path: Path) -> None:
+async def test_calls_are_served_on_a_unix_socket_which_is_removed_at_close(tmp_path: Path) -> None:
     peers: list[str] = []
 
     def who(call: Call, message: bytes) -> bytes:

@@ -71,37 +71,39 @@ def stream_stream(channel: grpc.Channel, path: str) -> grpc.StreamStreamMultiCal
     return channel.stream_stream(path)
 
 
-def test_unary_calls_in_a_row(channel: grpc.Channel) -> None:
+def test_sequential_unary_calls_each_get_their_response(channel: grpc.Channel) -> None:
     echo = unary_unary(channel, ECHO)
     for number in range(200):
         assert echo(b"%d" % number, timeout=10) == b"%d" % number
 
 
-def test_large_message_both_ways(channel: grpc.Channel) -> None:
+def test_a_2_mb_message_passes_in_both_directions(channel: grpc.Channel) -> None:
     assert len(unary_unary(channel, ECHO)(bytes(2_000_000), timeout=10)) == 2_000_000
 
 
-def test_deadline(channel: grpc.Channel) -> None:
+def test_an_unanswered_call_fails_with_deadline_exceeded(channel: grpc.Channel) -> None:
     with pytest.raises(grpc.RpcError) as caught:
         unary_unary(channel, NEVER)(b"", timeout=0.1)
     assert caught.value.code() == grpc.StatusCode.DEADLINE_EXCEEDED
 
 
-def test_server_streaming(channel: grpc.Channel) -> None:
+def test_a_server_stream_delivers_all_messages(channel: grpc.Channel) -> None:
     assert len(list(unary_stream(channel, COUNT)(b"1000 1000", timeout=20))) == 1000
 
 
-def test_client_streaming(channel: grpc.Channel) -> None:
+def test_a_client_stream_delivers_all_messages_to_the_handler(channel: grpc.Channel) -> None:
     numbers = (b"%d" % number for number in range(300))
     assert stream_unary(channel, SUM)(numbers, timeout=20) == b"44850"
 
 
-def test_bidirectional_streaming(channel: grpc.Channel) -> None:
+def test_a_bidirectional_stream_answers_each_message_in_order(channel: grpc.Channel) -> None:
     replies = stream_stream(channel, CHAT)(iter([b"a", b"b", b"c"]), timeout=20)
     assert list(replies) == [b"A", b"B", b"C"]
 
 
-def test_cancelling_a_stream(channel: grpc.Channel, background: Background) -> None:
+def test_cancelling_a_stream_leaves_the_channel_usable(
+    channel: grpc.Channel, background: Background
+) -> None:
     before = background.server.statistics().calls
     call = unary_stream(channel, COUNT)(b"1000000 100000")
     next(call)

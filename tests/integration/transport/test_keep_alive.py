@@ -42,21 +42,21 @@ def wait_probed(port):
 
 
 @pytest.mark.parametrize("way", [Way.MEMBER, Way.WORKERS, Way.PROXY])
-def test_clients_and_what_they_connect_to(way):
+def test_client_connections_have_tcp_keepalive_at_both_ends(way):
     with entrance(PYKVD, way) as door, pykvd.Client(door.endpoint, timeout=60) as client:
         client.put("key", "value")
         wait_probed(int(door.endpoint.rpartition(":")[2]))
         wait_probed(door.server.client_port)
 
 
-def test_peers():
+def test_peer_connections_have_tcp_keepalive():
     with clustered(("n1", "n2")) as cluster:
         cluster.start()
         for member in cluster:
             wait_probed(member.peer_port)
 
 
-async def test_tls_through_the_gateway():
+async def test_tls_connections_through_the_gateway_have_tcp_keepalive():
     port = free_port()
     with running(PYKVD, ["--auto-tls", f"--listen-client-urls=https://127.0.0.1:{port}"]):
         gateway = Forwarder([("127.0.0.1", port)])
@@ -71,7 +71,7 @@ async def test_tls_through_the_gateway():
             await gateway.close()
 
 
-async def test_a_long_poll_in_http():
+async def test_an_http_long_poll_has_tcp_keepalive():
     with running(PYKVD, ["--enable-v2"]) as server:
         poll = asyncio.create_task(
             fetch("GET", f"{server.url}/v2/keys/key?wait=true", tls=ssl.create_default_context())

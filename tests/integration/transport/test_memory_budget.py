@@ -26,7 +26,9 @@ def half_sent(client: Raw, size: int) -> bytes:
     )
 
 
-async def test_half_sent_messages(clients: list[Raw]) -> None:
+async def test_the_largest_half_sent_request_is_ended_when_the_budget_is_exceeded(
+    clients: list[Raw],
+) -> None:
     budget = MemoryBudget(LIMIT)
     async with running(budget=budget) as (server, _, target):
         sizes = [100_000, 500_000, 300_000, 200_000]
@@ -49,7 +51,9 @@ async def test_half_sent_messages(clients: list[Raw]) -> None:
         assert budget.used == 0
 
 
-async def test_unread_replies(clients: list[Raw]) -> None:
+async def test_the_largest_unread_response_is_ended_when_the_budget_is_exceeded(
+    clients: list[Raw],
+) -> None:
     budget = MemoryBudget(LIMIT)
     async with running(budget=budget) as (_, _, target):
         for size in (b"300000", b"600000", b"200000"):

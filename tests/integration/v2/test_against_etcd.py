@@ -154,7 +154,9 @@ def servers() -> Iterator[tuple[Server, Server]]:
         yield ours, etcd
 
 
-def test_keys(servers: tuple[Server, Server]) -> None:
+def test_v2_key_requests_get_the_same_responses_as_from_etcd(
+    servers: tuple[Server, Server],
+) -> None:
     different = []
     for line in KEYS.strip().splitlines():
         method, path, form = (line + " ").split(" ", 2)
@@ -204,7 +206,7 @@ def watched(server: Server) -> dict[str, list[str]]:
     return seen
 
 
-def test_watches(servers: tuple[Server, Server]) -> None:
+def test_v2_watches_get_the_same_events_as_from_etcd(servers: tuple[Server, Server]) -> None:
     ours, theirs = map(watched, servers)
     assert ours == theirs
     assert len(ours["/s?wait=true&stream=true&recursive=true"]) == 6
@@ -282,7 +284,9 @@ GET /auth/roles/guest -
 """
 
 
-def test_users_and_rights(servers: tuple[Server, Server]) -> None:
+def test_v2_user_and_permission_requests_get_the_same_responses_as_from_etcd(
+    servers: tuple[Server, Server],
+) -> None:
     different = []
     for line in USERS.strip().splitlines():
         method, path, body = (line + "  ").split(" ", 2)
@@ -315,7 +319,9 @@ GET /auth
 """
 
 
-def test_members_and_unknown_paths(servers: tuple[Server, Server]) -> None:
+def test_v2_member_requests_and_unknown_paths_get_the_same_responses_as_from_etcd(
+    servers: tuple[Server, Server],
+) -> None:
     different = []
     for line in MEMBERS.strip().splitlines():
         method, path, body = (line + "  ").split(" ", 2)
@@ -323,7 +329,9 @@ def test_members_and_unknown_paths(servers: tuple[Server, Server]) -> None:
     assert not different, "\n".join(different)
 
 
-def test_shape_of_members_and_statistics(servers: tuple[Server, Server]) -> None:
+def test_v2_members_and_statistics_have_the_same_json_shape_as_etcds(
+    servers: tuple[Server, Server],
+) -> None:
     for path in ("members", "members/leader", "stats/self", "stats/store", "stats/leader"):
         ours, theirs = (shape(ask(server, "GET", f"/v2/{path}").fields) for server in servers)
         assert ours == theirs, path

@@ -76,7 +76,7 @@ def test_keys_expire_when_their_time_is_over_and_not_before(cluster: Clocks) -> 
         until_everywhere(cluster, f"short/{name}", 404)
 
 
-def test_members_write_at_the_same_time(cluster: Clocks) -> None:
+def test_concurrent_writes_on_all_members_get_unique_consecutive_indexes(cluster: Clocks) -> None:
     """Each change has an index of its own, and all members have the same in the end."""
 
     def write(name: str) -> list[int]:
@@ -92,7 +92,7 @@ def test_members_write_at_the_same_time(cluster: Clocks) -> None:
         assert [node["createdIndex"] for node in found["nodes"]] == sorted(indexes)
 
 
-def test_no_condition_is_judged_by_an_old_state(cluster: Clocks) -> None:
+def test_conditional_writes_on_any_member_see_the_latest_state(cluster: Clocks) -> None:
     """What one member has written every other one knows, also if it has to refuse."""
     writer, *others = cluster.leader(), *(each for each in cluster if each is not cluster.leader())
     for number in range(100):

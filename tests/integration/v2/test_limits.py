@@ -32,7 +32,7 @@ def test_deleting_a_directory_ends_the_ttls_in_it(server: Server) -> None:
     assert (found.status, int(found.index)) == (200, deleted + 3)
 
 
-def test_the_limit_of_depth(server: Server) -> None:
+def test_keys_deeper_than_the_limit_are_refused_without_a_write(server: Server) -> None:
     assert status(server, "PUT", "deep" + "/a" * 255) == 201
     before = ask(server, "GET", "/v2/keys/").index
     for method, key, cause in (

@@ -24,7 +24,7 @@ def server() -> Iterator[Server]:
         yield server
 
 
-def test_what_programs_use(server: Server) -> None:
+def test_python_etcd_can_read_write_watch_and_lock(server: Server) -> None:
     client = etcd.Client(port=server.client_port, allow_reconnect=True)
     client.write("/nodes/n1", "1")
     client.write("/nodes", "2", append=True)
@@ -64,7 +64,7 @@ EtcdProcessHelper.run = run
 
 @pytest.mark.long
 @pytest.mark.timeout(300)
-def test_its_own_tests(tmp_path: Path) -> None:
+def test_the_test_suite_of_python_etcd_passes_against_pykvd(tmp_path: Path) -> None:
     """They start the program `etcd` and use it."""
     program = tmp_path / "etcd"
     program.write_text(f'#!/bin/sh\nexec "{sys.executable}" -m pykvd --enable-v2 "$@"\n')

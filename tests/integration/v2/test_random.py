@@ -57,7 +57,9 @@ def answer(server: Server, *request: str) -> Answer:
 
 
 @pytest.mark.parametrize("steps", [600, pytest.param(10_000, marks=pytest.mark.long)])
-def test_the_same_answers_and_no_writes_while_idle(steps: int) -> None:
+def test_random_v2_requests_get_etcds_responses_and_an_idle_server_writes_nothing(
+    steps: int,
+) -> None:
     rng = random.Random(SEED)
     with running(PYKVD, ["--enable-v2"]) as ours, running(ETCD, ["--enable-v2"]) as etcd:
         servers = ours, etcd

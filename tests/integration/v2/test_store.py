@@ -23,7 +23,7 @@ def put(server: Server, key: str, form: str) -> None:
     assert ask(server, "PUT", f"/v2/keys/{key}", form).status in (200, 201)
 
 
-def test_off_by_default() -> None:
+def test_the_v2_api_is_off_by_default_and_its_404_names_the_flag() -> None:
     with running(PYKVD) as server:
         answer = ask(server, "GET", "/v2/keys/hello")
     assert answer.status == 404
@@ -38,7 +38,7 @@ def test_v3_clients_see_the_keys(server: Server) -> None:
     assert json.loads(value)["value"] == "x"
 
 
-def test_what_other_programs_write_there_is_passed_over(server: Server) -> None:
+def test_foreign_v3_keys_under_the_v2_prefix_are_ignored(server: Server) -> None:
     with pykvd.Client(server.endpoint) as client:
         for key in ("keys/odd", "events/999", "leases/odd", "auth/users/odd", "other"):
             client.put(f"/_etcd/v2/{key}", "no JSON")
@@ -68,7 +68,9 @@ def test_a_restart_keeps_keys_history_and_ttl(server: Server) -> None:
         assert json.loads(watch.line())["action"] == "expire"
 
 
-def test_many_write_at_the_same_time(server: Server) -> None:
+def test_concurrent_v2_writes_get_consecutive_indexes_and_see_earlier_writes(
+    server: Server,
+) -> None:
     """They share transactions, and yet each change sees all that were made before it."""
     before = int(ask(server, "GET", "/v2/keys/").index)
 
@@ -101,7 +103,7 @@ def test_many_write_at_the_same_time(server: Server) -> None:
     assert events == list(range(before + 1, before + 122))
 
 
-def test_a_snapshot_has_them(server: Server, tmp_path: Path) -> None:
+def test_a_restored_snapshot_has_the_v2_keys_and_index(server: Server, tmp_path: Path) -> None:
     put(server, "saved", "value=1")
     index = ask(server, "GET", "/v2/keys/saved").index
     backup = str(tmp_path / "backup.db")
@@ -118,7 +120,7 @@ def test_a_snapshot_has_them(server: Server, tmp_path: Path) -> None:
     put(server, "saved", "value=3")
 
 
-def test_a_compaction_costs_nothing(server: Server) -> None:
+def test_a_v3_compaction_keeps_the_v2_watch_history(server: Server) -> None:
     put(server, "compacted", "value=1")
     with pykvd.Client(server.endpoint) as client:
         client.compact(client.put("x", "y").revision)
@@ -127,7 +129,7 @@ def test_a_compaction_costs_nothing(server: Server) -> None:
     assert ask(server, "GET", path).fields["node"]["value"] == "1"
 
 
-def test_a_stream_from_the_past_goes_on(server: Server) -> None:
+def test_a_streaming_watch_from_a_past_index_delivers_past_and_new_events(server: Server) -> None:
     """etcd sends a stream the first past event, and then nothing any more."""
     put(server, "stream", "value=1")
     index = ask(server, "GET", "/v2/keys/stream").index

@@ -123,7 +123,7 @@ NAMES = {
 }
 
 
-def test_transcripts(subtests: pytest.Subtests) -> None:
+def test_v2_etcdctl_prints_what_it_printed_against_etcd(subtests: pytest.Subtests) -> None:
     with serving() as server:
         for name, index in NAMES.items():
             now = int(ask(server, "GET", "/v2/keys/").index)
@@ -149,7 +149,9 @@ ADDED = "567f1a0b2c903b19"
 STOPPED = {12: ["n3"], 15: ["n2"], 21: ["n1"]}
 
 
-def test_transcript_of_a_cluster(subtests: pytest.Subtests) -> None:
+def test_v2_etcdctl_on_a_cluster_prints_what_it_printed_against_etcd(
+    subtests: pytest.Subtests,
+) -> None:
     with clustered(flags=["--enable-v2"]) as cluster:
         cluster.start()
         lead_to(cluster, "n3")

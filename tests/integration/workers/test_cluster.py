@@ -27,7 +27,7 @@ def test_reads_through_any_member_see_every_write() -> None:
 
 
 @pytest.mark.long
-def test_nothing_is_left_of_a_store_that_was_replaced() -> None:
+def test_a_workers_cache_is_invalidated_when_its_member_installs_a_snapshot() -> None:
     """A member sleeps while the key changes that its worker has a copy of, and gets a snapshot."""
     flags = (*QUICK, "--workers=1", "--snapshot-count=10", "--snapshot-catchup-entries=5")
     with clustered(flags=flags) as cluster:

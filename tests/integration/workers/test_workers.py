@@ -68,7 +68,7 @@ def test_reads_see_what_others_have_written(clients: list[Client]) -> None:
         assert {client.get("seen") for client in clients} == {None}
 
 
-def test_copies_do_not_outlive_a_long_write(clients: list[Client]) -> None:
+def test_worker_caches_are_invalidated_by_a_large_range_delete(clients: list[Client]) -> None:
     for first in range(0, 1100, 100):
         clients[0].txn().then(*(put(f"many/{first + each}", "v") for each in range(100))).commit()
     for _ in range(3):
@@ -77,13 +77,15 @@ def test_copies_do_not_outlive_a_long_write(clients: list[Client]) -> None:
     assert {client.get("many/7") for client in clients} == {None}
 
 
-def test_large_values_come_and_go(clients: list[Client]) -> None:
+def test_workers_return_the_current_value_as_it_changes_between_small_and_large(
+    clients: list[Client],
+) -> None:
     for size in (10, 100_000, 20, 1_000_000, 0):
         clients[0].put("large", bytes(size))
         assert {len(client.get("large").value) for client in clients} == {size}
 
 
-def test_watches_and_leases(clients: list[Client]) -> None:
+def test_watches_on_all_workers_see_a_leased_put_and_its_revocation(clients: list[Client]) -> None:
     with ExitStack() as stack:
         watches = [stack.enter_context(client.watch("w", prefix=True)) for client in clients]
         lease = clients[0].lease(60)
@@ -96,7 +98,7 @@ def test_watches_and_leases(clients: list[Client]) -> None:
             ]
 
 
-def test_long_streams(clients: list[Client]) -> None:
+def test_a_large_snapshot_streams_completely_through_a_worker(clients: list[Client]) -> None:
     """A snapshot is far larger than what may be under way to a client."""
     for number in range(12):
         clients[0].put(f"filling/{number}", os.urandom(1_000_000))
@@ -112,7 +114,7 @@ def test_a_slow_watcher_misses_nothing(clients: list[Client]) -> None:
     assert got == [b"%d" % number for number in range(40)]
 
 
-def test_errors_come_in_their_own_words(clients: list[Client]) -> None:
+def test_errors_pass_through_a_worker_with_their_original_text(clients: list[Client]) -> None:
     with pytest.raises(EtcdError, match="required revision is a future revision"):
         clients[0].get("k", revision=10**9)
 
@@ -205,7 +207,9 @@ def listening(pid: int) -> int:
     return sum(each in names for each in descriptors(pid))
 
 
-def test_rights_hold_for_what_was_copied(server: Server, clients: list[Client]) -> None:
+def test_permissions_are_enforced_for_values_cached_in_workers(
+    server: Server, clients: list[Client]
+) -> None:
     root = clients[0]
     root.put("secret", "1")
     for client in clients:
@@ -229,7 +233,7 @@ def test_rights_hold_for_what_was_copied(server: Server, clients: list[Client]) 
     assert {client.get("secret").value for client in clients} == {b"2"}
 
 
-def test_its_port_is_taken(server: Server) -> None:
+def test_a_second_server_cannot_share_the_port_of_a_server_with_workers(server: Server) -> None:
     """Workers share a port among themselves, and with no other server."""
     with running(PYKVD) as other:
         other.stop()
@@ -238,7 +242,7 @@ def test_its_port_is_taken(server: Server) -> None:
             other.start()
 
 
-def test_a_worker_of_another_version() -> None:
+def test_a_worker_of_another_version_exits_and_asks_for_a_server_restart() -> None:
     """After an upgrade a server that still runs cannot start new workers, and hears why."""
     command = [sys.executable, "-m", "pykvd.server.workers", "0", "0.0.1"]
     done = subprocess.run(command, capture_output=True, text=True, check=False)
@@ -246,7 +250,7 @@ def test_a_worker_of_another_version() -> None:
     assert "restart the server" in done.stderr
 
 
-def test_the_end() -> None:
+def test_workers_exit_when_the_main_process_stops_or_is_killed() -> None:
     """Workers leave with the main process, however it ends."""
     with running(PYKVD, ["--workers=1"]) as one:
         (worker,) = workers(one)
