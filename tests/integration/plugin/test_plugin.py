@@ -240,7 +240,7 @@ def test_only_marker_options_that_cannot_apply_get_a_warning(pytester):
     result = pytester.runpytest_subprocess(*PLUGIN)
     result.assert_outcomes(passed=6, warnings=5)
     for name in ("listen_client_urls", "name", "members", "auto_tls", "5"):
-        result.stdout.fnmatch_lines([f"*test_options_that*.py:*: RuntimeWarning: {name} *"])
+        result.stdout.fnmatch_lines([f"*test_only_marker*.py:*: RuntimeWarning: {name} *"])
 
 
 @pytest.mark.parametrize("is_loaded_first", [True, False])
