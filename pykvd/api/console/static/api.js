@@ -70,7 +70,7 @@ const PAUSE_MAX_MS = 3000;
 /** The timeout after which a read is sent again. */
 const READ_TIMEOUT_MS = 30000;
 /** How long a request that costs the server little may go unanswered. */
-export const PATIENCE_MS = 5000;
+export const QUICK_TIMEOUT_MS = 5000;
 const SILENT = "The server is not responding.";
 /** What a proxy answers while the server behind it is down. */
 const GATEWAY_ERRORS = [502, 503, 504];
@@ -267,7 +267,7 @@ async function watchOnSocket(requests, receive, signal) {
   try {
     await new Promise((resolve, reject) => {
       signal.addEventListener("abort", () => reject(signal.reason), { signal: listening.signal });
-      setTimeout(() => hasStarted || resolve(), PATIENCE_MS);
+      setTimeout(() => hasStarted || resolve(), QUICK_TIMEOUT_MS);
       socket.onclose = resolve;
       socket.onopen = () => requests.forEach((each) => socket.send(JSON.stringify(each)));
       socket.onmessage = ({ data }) => {
@@ -299,7 +299,7 @@ export async function probeStore() {
   if (contact.lost || isProbing) return;
   isProbing = true;
   // The request stays open after this time, so that its response ends the outage.
-  const overdue = setTimeout(() => contact.lost || reached(SILENT), PATIENCE_MS);
+  const overdue = setTimeout(() => contact.lost || reached(SILENT), QUICK_TIMEOUT_MS);
   try {
     if (!login) await request("cluster/member/list", {}, {});
     else if (!(await request("auth/status", {}, {})).enabled) document.dispatchEvent(new Event("unguarded"));

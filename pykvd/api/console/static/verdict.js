@@ -1,6 +1,6 @@
 // The verdict of `pykvctl doctor`, as a banner on every page. It also says when the page is out of date.
 
-import { PATIENCE_MS, probeStore, verdict } from "./api.js";
+import { QUICK_TIMEOUT_MS, probeStore, verdict } from "./api.js";
 import { h, icon, replace } from "./dom.js";
 import { isOutOfDate } from "./freshness.js";
 
@@ -53,7 +53,7 @@ export function showVerdict(banner) {
     timer = setTimeout(() => {
       if (report?.status === "ok") report = NO_REPORT;
       draw();
-    }, PATIENCE_MS);
+    }, QUICK_TIMEOUT_MS);
     const found = await verdict().catch(() => NO_REPORT);
     if (own !== asked) return;
     clearTimeout(timer);
