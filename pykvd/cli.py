@@ -67,7 +67,7 @@ class _Program(Group):
     """The command `pykvd`, which runs the server unless its first word names a subcommand."""
 
     def find(self, line: Line, words: list[str]) -> tuple[click.Command, list[str]]:
-        """Only the first word can name a command; without one the line is the server's."""
+        """Return the subcommand that the first word names, or else the server's command."""
         if words and words[0] in self.names():
             return self.load(words[0]), words[1:]
         if words and not words[0].startswith("-") and self.similar(words[0]):
@@ -189,8 +189,8 @@ def _serve(config: Config, *, is_readable: bool) -> int:
         return 1
     to_files = not STREAMS.issuperset(config.log_outputs)
     if to_files:
-        # Tools that rotate logs send SIGHUP: ignore it until the loop installs its handler.
-        # Until then each line opens its file by name.
+        # Tools that rotate logs send SIGHUP, which would end the process. Ignore it until the event
+        # loop installs its handler: until then the log file is opened anew for each line anyway.
         signal.signal(signal.SIGHUP, lambda *_: None)
     # Raise the garbage collector's thresholds before the imports, which make many permanent
     # objects.

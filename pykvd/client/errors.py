@@ -47,7 +47,7 @@ class EtcdError(Exception):
         """Further keys of a `put_many`, of which either all are written or none."""
 
 
-# The base classes, one for each gRPC code.
+# The following classes are the base classes of the API's errors, one for each gRPC code.
 
 
 class InvalidArgument(EtcdError):
@@ -123,7 +123,7 @@ class DeadlineExceeded(Unavailable, TimeoutError):
     default_code = Code.DEADLINE_EXCEEDED
 
 
-# Errors that this client raises itself.
+# The client raises the following errors itself; they do not come from a server.
 
 
 class PermanentlyUnavailable(Unavailable):
@@ -209,7 +209,7 @@ class TooManyClients(EtcdError):
     text = "too many clients"
 
 
-# Errors of keys, values and transactions.
+# Servers return the following errors for requests about keys, values and transactions.
 
 
 class EmptyKey(InvalidArgument):
@@ -333,7 +333,7 @@ class LeaseTTLTooLarge(OutOfRange):
     text = "etcdserver: too large lease TTL"
 
 
-# Errors of membership changes.
+# Servers return the following errors for changes of the cluster's membership.
 
 
 class MemberExists(FailedPrecondition):
@@ -390,7 +390,7 @@ class ClusterIDMismatch(FailedPrecondition):
     text = "etcdserver: cluster ID mismatch"
 
 
-# Errors of users, roles and logins.
+# Servers return the following errors for requests about users, roles and logins.
 
 
 class RootUserNotExist(FailedPrecondition):
@@ -489,7 +489,7 @@ class AuthOldRevision(InvalidArgument):
     text = "etcdserver: revision of auth store is old"
 
 
-# Errors of the cluster's state.
+# Servers return the following errors when the cluster's state prevents a request.
 
 
 class NoLeader(Unavailable):
@@ -652,10 +652,10 @@ BY_TEXT: dict[str, type[EtcdError]] = {
 }
 """The class of each text of the API."""
 BY_TEXT |= {
-    # etcd spelled the text in this way before 3.7.
+    # Before 3.7, etcd spelled "canceled" with two l's, so accept that text too.
     "etcdserver: request cancelled": RequestCanceled,
     "etcdserver: context deadline exceeded": DeadlineExceeded,
-    # Some calls of etcd 3.5 leave out the prefix "etcdserver: ".
+    # Some calls of etcd 3.5 leave out the prefix "etcdserver: ", so accept these texts too.
     "auth: user name is empty": UserEmpty,
     "auth: invalid auth token": InvalidAuthToken,
     "auth: permission denied": PermissionDenied,

@@ -64,7 +64,7 @@ class CallError(RpcError):
         absent: bool = False,
         permanent: bool = False,
     ) -> None:
-        # etcd may send its own timeout as UNKNOWN.
+        # etcd may report its own timeout with the code UNKNOWN; turn that into DEADLINE_EXCEEDED.
         timed_out = code == Code.UNKNOWN and message == DEADLINE
         super().__init__(Code.DEADLINE_EXCEEDED if timed_out else code, message)
         self.sent = sent

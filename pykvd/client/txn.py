@@ -52,7 +52,7 @@ _is_read: Final = methodcaller("HasField", "request_range")
 
 
 def _always_true(_: Condition) -> bool:
-    # Warn but stay true, because `if guard: txn.when(guard)` must not drop a guard.
+    # Warn but return True, so that `if condition: txn.when(condition)` still adds the condition.
     warn_caller(
         "a condition is always true in Python: give it to txn().when(), and join several with "
         "commas instead of `and`; for what the client knows, test lock.locked or election.leading"
@@ -234,7 +234,7 @@ class Draft:
     """
 
     _engine: Engine | None = None
-    #: Without an engine, the namespace of the first operation that has one.
+    #: The namespace of a draft that belongs to no client: that of its first operation that has one.
     _adopted: bytes | None = None
     _is_committed = False
 

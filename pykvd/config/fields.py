@@ -13,7 +13,7 @@ if TYPE_CHECKING:
     Also = TypeVar("Also")
 
     class Converted(Generic[Held, Also]):
-        """Type checkers take the type of a dataclass's argument from its field's `__set__`."""
+        """Tells type checkers that a field holds `Held`, but its argument may also be `Also`."""
 
         def __get__(self, instance: object, owner: object) -> Held: ...
         def __set__(self, instance: object, value: Held | Also) -> None: ...

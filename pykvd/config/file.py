@@ -47,7 +47,8 @@ def _all_keys() -> dict[Keys, Flag]:
     keys: dict[Keys, Flag] = {
         (flag.name,): flag for flag in flags if _SECURITY.search(str((flag.name, flag.file_path)))
     }
-    # etcd's older sample files repeat the prefix "peer-" inside the section of peer security.
+    # Also accept keys with the prefix "peer-" inside the section of peer security, as etcd's older
+    # sample files have them.
     keys |= {(_PEER, flag.name): flag for flag in flags if flag.name.startswith("peer-")}
     return keys | {tuple(map(str.lower, flag.file_path)): flag for flag in flags if flag.file_path}
 
@@ -208,7 +209,8 @@ def _report_unknown(path: str, entry: _Entry) -> None:
     # is only a template for `<<` is exempt.
     inner = entry.value.value if isinstance(entry.value, yaml.MappingNode) else ()
     names = (entry.name, similar, *(str(key.value) for key, _ in inner))
-    # The type stubs allow a mark without a buffer, but only a loader of a stream makes such a mark.
+    # The type is ignored because the stubs allow a YAML position without a text buffer. That only
+    # happens when a stream is parsed, and here a string is.
     has_anchor = (mark := entry.value.start_mark).buffer[mark.pointer] == "&" and bool(inner)  # type: ignore[index]
     is_template = entry.name.startswith(("x-", ".")) or (has_anchor and not similar)
     # Text that was pasted from a web page may be indented with no-break spaces, which YAML takes as

@@ -58,9 +58,10 @@ def _close_inherited() -> None:
 
 def _lock(files: Files) -> int | None:
     """Lock the directory until the process ends, and return the descriptor; None if taken."""
-    # If the mode cannot be set, the daemon warns once it has a log.
+    # Ignore a failure to set the folder's mode here; the daemon warns of it once it has a log.
     with suppress(OSError):
-        # Copied folders and mounted volumes come with other modes.
+        # Make the folder private at each start: copied folders and mounted volumes come with other
+        # modes.
         os.chmod(os.curdir, 0o700)
     lock = os.open(basename(files.lock), os.O_RDWR | os.O_CREAT, 0o600)
     try:

@@ -103,7 +103,7 @@ class Attachment:
         self._waiting_for = _SILENT
         #: The time until which no restart of the daemon is tried, and why the last restart failed.
         self._backoff = (-math.inf, "")
-        #: How many attempts in a row have found the store lost.
+        #: How many attempts in a row have found that the client's store was removed or replaced.
         self._losses = 0
         self._supervisor_pid = 0
         self._pins = Pins()
@@ -198,8 +198,8 @@ class Attachment:
             self._start = start
         self._wait_for_start(deadline)
         if reason := self._backoff[1]:
-            # Only a repeated loss of the store is permanent: to join a cluster, a daemon first
-            # drops its store, and then records why.
+            # Give up for good only if the store was found missing twice. A daemon that joins a
+            # cluster first drops its store and only then records why, so one miss may be harmless.
             if self._losses > 1:
                 # Imported here, where the transport has already loaded it; at the top of the file
                 # it would delay the daemon's launch.
@@ -307,7 +307,7 @@ class Attachment:
         raise OpenError(f"the server died {STARTS} times at its start: see {self.files.home}")
 
     def _use_legacy(self, hello: Hello, deadline: float) -> Outcome:
-        """Attach to a daemon of 0.5 as a tool, the only way that it admits another release.
+        """Attach to a daemon of 0.5 in the role "tool", the only one open to other releases.
 
         Such a daemon cannot hand over to a successor.
         """
@@ -387,7 +387,8 @@ class Attachment:
                 match response:
                     case Launched(pid):
                         spawning.reap(child, exiting=True)
-                        # If this is a container's first process, it has to reap the daemon.
+                        # Remember the daemon's process id: if this is a container's first process,
+                        # the daemon becomes its child and has to be reaped.
                         child = pid
                         self._run_preparation()
                     case Ready(table=table):
@@ -453,7 +454,8 @@ def _concerns(hello: Hello, failure: Failed) -> bool:
     """Return whether a daemon of this release would fail as another caller's daemon has."""
     if failure.release == VERSION:
         return True
-    # A tool starts its own server only if the other release is too old to read the data.
+    # After another release's daemon has failed, a tool such as pykvctl launches its own only if
+    # that release was too old to read the data.
     return hello.role == "tool" and WRITTEN_BY_NEWER not in failure.reason
 
 
@@ -476,12 +478,13 @@ def _is_open(connection: socket.socket) -> bool:
 
     After `Ready`, a connection becomes readable only when its daemon ends or hands over.
     """
-    # eventlet removes `poll`, and its `select` refuses a socket that another greenlet waits for.
+    # Under eventlet use the original `poll`: eventlet removes it, and its `select` refuses a socket
+    # that another greenlet waits for.
     patcher = sys.modules.get("eventlet.patcher")
     poll = patcher.original("select").poll() if patcher else select.poll()
     try:
         poll.register(connection, select.POLLIN)
-    # Another thread has closed the connection.
+    # If another thread has closed the connection, it counts as not open.
     except ValueError:
         return False
     return not poll.poll(0)

@@ -38,8 +38,8 @@ class Callers(Generic[T]):
         #: The `Hello` message of each admitted caller, and of each that waits for the daemon's end.
         self.hellos: dict[T, Hello] = {}
         self.admitted: set[T] = set()
-        #: The callers that asked for this start's new settings or code. None once the server is
-        #: ready, or if nothing is new.
+        #: The callers that asked for the new settings or release with which this daemon is
+        #: starting. The value is None once the server is ready, or if nothing is new.
         self.proposers: set[T] | None = None
         #: The one caller that may start a successor of this daemon, if any.
         self.restarter: T | None = None
@@ -151,7 +151,9 @@ class Callers(Generic[T]):
             if self.hellos or now >= self._idle_since + LINGER_S:
                 self.ending = True
         elif self.proposers is not None and self.proposers.isdisjoint(self.admitted):
-            self.ending = True  # whoever proposed the new settings has left; the old ones return
+            # All callers that asked for the new settings have left before the server was ready.
+            # End, so that the others start a daemon with the old settings.
+            self.ending = True
 
 
 def listed(processes: Iterable[str]) -> str:

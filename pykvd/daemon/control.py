@@ -88,8 +88,8 @@ class Control:
             self._state = state
             if isinstance(state, Ready):
                 callers.proposers = None
-            # Only the proposers are told of a failure. The other callers see this daemon end, and
-            # start one with the old settings.
+            # Report a failed start only to the callers that asked for the new settings. The other
+            # callers see this daemon end, and start one with the old settings.
             proposers = callers.proposers if isinstance(state, Failed) else None
             for caller in proposers or callers.admitted:
                 send(caller, state)
@@ -127,7 +127,8 @@ class Control:
             self._selector.unregister(self._seat.listener)
             for caller in callers.admitted:
                 send(caller, Waiting("it is restarting"))
-            # Callers that arrived while it was ending are not handed over: they ask again.
+            # Callers that arrived while this daemon was ending are not handed to its successor:
+            # they connect again by themselves.
             kept = {
                 caller: hello
                 for caller, hello in callers.hellos.items()
@@ -177,7 +178,9 @@ class Control:
             case Arrival.ASKS_AGAIN:
                 caller.shutdown(socket.SHUT_RDWR)
             case Arrival.SUCCESSOR | Arrival.AWAITS_END:
-                pass  # `_end` hands over, and the exit closes the connections
+                # Nothing to do now: `_end` hands over to the successor, and the process's exit
+                # closes the connections of those who wait for it.
+                pass
 
     def _completed(self, caller: socket.socket, hello: Hello) -> Hello:
         origin = hello.directory or self._directory

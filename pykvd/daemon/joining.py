@@ -83,7 +83,7 @@ def _was_written(storage: Storage) -> bool:
 
 
 def separation(member: RunningMember, directory: str) -> OpenError | None:
-    """Return an error if a lone member's `Config` reaches a cluster that it is not in."""
+    """Return an error if a single-member store finds a separate cluster at its peers' URLs."""
     node = member.node
     if not node or not node.event_log.joinable:
         return None

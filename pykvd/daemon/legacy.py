@@ -7,7 +7,8 @@ from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
 
-#: sock_diag(7): a request for all connected unix sockets, with their files and peers.
+#: The constants of a netlink request (see sock_diag(7)) for all connected unix sockets, with their
+#: files and peers.
 _NETLINK_SOCK_DIAG = 4
 _BY_FAMILY = 20
 _DUMP = 0x301

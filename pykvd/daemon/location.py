@@ -30,7 +30,8 @@ def make_home(files: Files) -> None:
         return
     if directories.is_member_folder(files.directory):
         raise OpenError(directories.MEMBER_FOLDER)
-    # A volume belongs to whoever can write to it first: Kubernetes leaves root as its owner.
+    # Check the directory's owner only if we cannot write to it: Kubernetes leaves root as the owner
+    # of a volume that is meant for us.
     if not os.access(files.directory, os.W_OK):
         check_owner(files.directory)
     check_owner(os.path.join(files.directory, "member"))
@@ -54,7 +55,7 @@ def check_owner(path: str) -> None:
 def _is_handed_over(path: str) -> bool:
     """Whether a private folder was opened to our group alone, as Kubernetes' fsGroup does."""
     found = os.stat(path)
-    # In a public directory such as /tmp, anyone could have created the folder.
+    # Do not trust a folder in a public directory such as /tmp, where anyone could have created it.
     is_public = os.stat(os.path.dirname(path)).st_mode & stat.S_ISVTX
     is_our_group = found.st_gid in {os.getegid(), *os.getgroups()}
     return found.st_mode & 0o77 == stat.S_IRWXG and is_our_group and not is_public

@@ -99,7 +99,8 @@ class _File:
             raise
 
     def _take(self) -> None:
-        with suppress(OSError):  # some file systems have no modes
+        # Ignore a failure, because some file systems have no modes.
+        with suppress(OSError):
             # Let the daemon read the file, also if root uses the daemon of another user.
             os.fchmod(self._fd, 0o644)
         # Use `flock`, because a `lockf` lock ends when the process closes any descriptor of the

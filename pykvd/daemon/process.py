@@ -44,7 +44,8 @@ if TYPE_CHECKING:
 REPORT_S = 0.2
 #: Seconds between the daemon's checks of its running server.
 CHECK_S = 1.0
-#: A lone store may see another cluster in this many checks in a row before the daemon fails.
+#: A single-member store fails if it finds a separate cluster at its peers' addresses in more than
+#: this many checks in a row.
 SEPARATE_CHECKS = 2
 
 _log = get_logger("daemon")
@@ -80,7 +81,8 @@ def run(files: Files, seat: handover.Seat | None, starter: socket.socket, hello:
 
             drop_unwritten(config, pins)
         if config.listen_peer_urls and not Path(files.directory, "member").exists():
-            # Save the settings now, or a later caller without a Config would start a lone store.
+            # Save the settings of a new cluster member before its first start. Otherwise a later
+            # caller without a Config would start a single-member store here.
             remember(files, settings, pins)
         seat = seat._replace(callers={**seat.callers, starter: hello})
         control = Control(files, pins, seat, settings, starter if is_new else None)
@@ -95,13 +97,15 @@ def _last_and_next(files: Files, hello: Hello) -> tuple[Settings | None, Setting
         if hello.settings is None:
             raise
         return None, hello.settings
-    # A caller that reconnects uses the stored settings: another may have changed them since.
+    # A caller that reconnects uses the stored settings instead of its own, because another caller
+    # may have changed them since.
     keeps = hello.step == "return" and os.path.exists(files.settings)
     return last, last if keeps or hello.settings is None else hello.settings
 
 
 def _take_over(files: Files, hello: Hello) -> handover.Seat | None:
-    # Imported while the old server still serves, so the pause is short.
+    # Import the server before taking over, while the old daemon still serves, to keep the pause in
+    # service short.
     from pykvd.server import process  # noqa: PLC0415
 
     process.raise_limit()
@@ -150,12 +154,13 @@ class _Daemon:
         self._config = config
         self._control = control
         self._has_port = len(config.listen_urls) > 1
-        #: The file with the Raft term and time of the last idle stop, for `_downtime` and 0.5.
+        #: The file with the Raft term and the time at which the daemon last stopped for lack of
+        #: callers. `_downtime` reads it, and so does release 0.5.
         self._stopped = pins.path(files.stopped)
         self._term = 0
         self._table = _make_table(config)
         self._ready = asyncio.Event()
-        #: The server, once callers may have written to it.
+        #: The server, set once it has started and so may have taken writes; None before that.
         self._served: Server | None = None
 
     def serve(self) -> int:
@@ -180,7 +185,8 @@ class _Daemon:
             if self._served and not code:
                 self._record_unarchived(self._served._unarchived)
             if self._term and self._control.was_idle and not code:
-                # On a full disk the time of the stop is not recorded.
+                # Recording the time of the stop is optional, so ignore a failure, as on a full
+                # disk.
                 with suppress(OSError):
                     durable.write_file(self._stopped, f"{self._term} {time.time()}\n".encode())
         except Exception:
@@ -218,7 +224,8 @@ class _Daemon:
             await sleep_on_beat(CHECK_S)
             if node := server._node:
                 node.feature_level.hold(holds=self._holds_level)
-                # Allow a few checks, so that of two lone stores the one that is starting gives up.
+                # If two single-member stores find each other, the one that is just starting should
+                # fail. So this running one waits for a few checks before it does.
                 separate = separate + 1 if node.event_log.joinable else 0
                 if separate > SEPARATE_CHECKS:
                     self._fails_if_separate(server)
@@ -255,7 +262,8 @@ class _Daemon:
             home = self._pins.path(self._files.home)
             await reaper.reap(server, home)
             self._served = server
-            # Assume a crash, until an orderly stop records something else.
+            # Record now that the backup archive may lack changes, in case of a crash. An orderly
+            # stop replaces or removes that record.
             self._record_unarchived("its server has failed or was killed")
             self._finish_start(running.warning)
             await reaper.keep_reaping(server, home)
@@ -286,7 +294,8 @@ class _Daemon:
         """
         with suppress(OSError, ValueError):
             last_term, stopped = map(float, self._stopped.read_text().split())
-            # Each start raises the term by one, so no other server has used the directory since.
+            # Each start raises the Raft term by one. So if the term is just one higher, no other
+            # server has used the directory since the recorded stop.
             if term == last_term + 1 and not self._has_port:
                 return max(0.0, time.time() - stopped)
         return 0.0

@@ -112,7 +112,7 @@ class Ready(NamedTuple):
 
 
 class Restart(NamedTuple):
-    """Tells the caller to launch a successor; no other caller may while this connection lasts."""
+    """The daemon's response that this caller, and no other, shall launch a new daemon."""
 
     optional: bool
     """Whether a caller that cannot launch one may use this daemon instead."""

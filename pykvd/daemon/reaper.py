@@ -46,13 +46,13 @@ async def keep_reaping(server: Server, home: Path) -> None:
 
 
 async def reap(server: Server, home: Path) -> None:
-    """Free what ended processes hold. Their files go last, so that a later daemon can finish."""
+    """Free the locks of dead processes, and only then remove the files that list them."""
     with suppress(OSError, RpcError):
         for path, records in (await asyncio.to_thread(_of_the_dead, home)).items():
             if not (node := server._running and server._running.node):
                 return
-            # Send an empty write, to wait for the dead process's last write, which may still grant
-            # a lease.
+            # Commit an empty write first, as a barrier: the dead process's last write may still be
+            # in flight, and may grant one of the leases to revoke.
             await node.writes.proposals.execute(Command.TXN, rpc.TxnRequest(), ITSELF)
             if ends := list(_ends(node.applier, records)):
                 await asyncio.gather(*(node.writes.proposals.execute(*end, ITSELF) for end in ends))
@@ -69,7 +69,8 @@ def _of_the_dead(home: Path) -> dict[Path, bytes]:
                 # Remove an empty file while holding its lock, so that a process that has just made
                 # it notices.
                 path.unlink()
-            # If the file is gone, its client was closed meanwhile.
+            # Skip a file that was removed after we opened it: its client has closed in an orderly
+            # way.
             elif path.exists():
                 found[path] = records[: len(records) - len(records) % RECORD.size]
     return found

@@ -116,7 +116,8 @@ def remembered(files: Files, hello: Hello) -> Settings:
     except (ValueError, KeyError, TypeError):
         raise OpenError(f"{files.settings} is damaged: open it with its Config") from None
     if hello.role == "tool" and not compatible(release, VERSION):
-        # A start may upgrade the data, which would lock the application out.
+        # Refuse to start the server from a pykvctl of another release. It might upgrade the data's
+        # format, which the program that owns the directory could then no longer read.
         raise OpenError(
             f"its application has pykvd {release}, and this is {VERSION}: "
             "start the application first, or use its own pykvctl"
@@ -128,7 +129,8 @@ def remembered(files: Files, hello: Hello) -> Settings:
         paths = {name: str(settings.get(name)) for name in _PLACES}
         names = [name for name, at in paths.items() if os.path.isabs(at) and not os.path.exists(at)]
     else:
-        # A copy must not use the original's files, ports or place in the cluster.
+        # The directory is a copy of the one for which the settings were stored. Refuse settings
+        # that would make it use the original's files, ports or place in the cluster.
         shared = (*_PLACES, *CLUSTER, "log_outputs")
         names = [name for name in settings if name in shared or name.endswith("_urls")]
     if names:
@@ -168,7 +170,8 @@ def _peer_defaults(config: Config, settings: Settings) -> Settings:
     scheme = "https" if config.peer_cert_file or config.peer_auto_tls else "http"
     like = URL.parse(f"{scheme}://localhost:2380")
     listed = {parse_address(each, like) for each in config.join if not each.startswith("_")}
-    # A single name may stand for many hosts, which must not each start a cluster.
+    # Take the `join` addresses for the list of members only if there are several. A single name may
+    # stand for many hosts, which must not each start a cluster.
     members = listed if len(listed) > 1 else set()
     own = _own_url(config, settings, members)
     # Behind NAT the member's own address is not local, so listen on all addresses.
@@ -201,7 +204,8 @@ def _local_address(host: str) -> str:
             with suppress(OSError), socket.socket(family) as probe:
                 probe.bind(place)
                 address = str(place[0])
-                # Debian maps a host's own name to 127.0.1.1, where the others cannot reach it.
+                # If the host's name resolves to loopback, as Debian's 127.0.1.1, listen on all
+                # addresses instead, or the other members could not connect.
                 is_alias = ip_address(address).is_loopback and host not in {address, "localhost"}
                 return "0.0.0.0" if is_alias else address  # noqa: S104
     return ""

@@ -22,7 +22,9 @@ def spawn(directory: str) -> tuple[int, socket.socket]:
     """Start a launcher; returns its ID and the other end of its standard streams."""
     command = [_python(), "-P", "-m", "pykvd.daemon", directory]
     environment = {**os.environ, "PYTHONPATH": os.pathsep.join(_import_path())}
-    environment.pop("NOTIFY_SOCKET", None)  # systemd would take our state for the application's
+    # Keep the daemon from notifying systemd, which would take its state for that of the program
+    # that has launched it.
+    environment.pop("NOTIFY_SOCKET", None)
     ours, theirs = socket.socketpair()
     with theirs:
         try:

@@ -183,7 +183,7 @@ class BackgroundCluster:
         *,
         ports: Sequence[tuple[int, int]] = (),
     ) -> None:
-        """`ports` has each member's ports for clients and for peers; by default free ones."""
+        """Create `size` members without starting them, on the given `ports` or on free ones."""
         self._remove: Callable[[], object] | None = None
         home = data_dir
         if home is None:

@@ -210,8 +210,8 @@ class Feed:
         #: The watch's ID on the stream to the member, once the member has confirmed the watch.
         self._watch_id: int | None = None
         self._fragments: list[rpc.WatchResponse] = []
-        #: The marker watches that check an old etcd's progress reports on the present stream; None
-        #: if the members need no check.
+        #: Checks an old etcd's unreliable progress reports on the present stream, by opening probe
+        #: watches ("markers"); None if the members need no check.
         self._markers: Markers | None = None
         self._progress: asyncio.Future[rpc.ResponseHeader | None] | None = None
         self._adopt([subscriber])
@@ -251,8 +251,8 @@ class Feed:
         subscriber = next(iter(self._subscribers))
         if self._watch_id != FIRST_WATCH_ID:
             # The endpoint is etcd's grpc-proxy, which numbers watches itself and drops progress
-            # requests. That proxy would also merge a marker watch with other clients' watches of
-            # these keys, and so cancel them.
+            # requests, so report no progress. A probe watch is no way out: that proxy would merge
+            # it with other clients' watches of these keys, and so cancel them.
             self._answer_progress(None)
         elif self._feeds.version is None:
             self._feeds.fetch_version(subscriber.metadata)
@@ -416,15 +416,14 @@ class Feed:
                 self._merge()
 
     def _without_markers(self, response: rpc.WatchResponse) -> rpc.WatchResponse | None:
-        """Filter out the responses about marker watches; returns the response to act on, if any."""
+        """Filter out the responses about our probe watches; return the one to act on, if any."""
         if self._markers is None:
             return response
         try:
             return self._markers.receive(response)
         except MarkerRefusedError:
-            # The token has expired, so a new watch would be refused too, while this watch still
-            # works. etcd's progress report cannot be checked now, so report only what was
-            # delivered.
+            # The login token has expired, so etcd refuses the probe watches that check its progress
+            # report, while this watch still works. Report only the revision that was delivered.
             response.header.revision = min(self.next - 1, self._revision)
             self._answer_progress(response.header)
             return None
@@ -448,8 +447,8 @@ class Feed:
         if now < seen:
             self._fail(not_resumed(f"the cluster went back from revision {seen} to {now}"))
         elif not self.next:
-            # A watch without a start revision must begin after all acknowledged writes, which this
-            # member has not applied yet.
+            # A watch without a start revision must begin after all acknowledged writes. This member
+            # has not applied them yet, so use the revision of the linearizable read.
             header.revision = now
 
     def _confirm(self, subscriber: Subscriber, response: rpc.WatchResponse) -> None:

@@ -54,7 +54,7 @@ _METHODS: Final = {
 
 
 class GrpcProxy:
-    """One proxy on the running loop; `upstream` belongs to it.
+    """A gRPC proxy for a cluster, on the running event loop; it closes `upstream` when it ends.
 
     `namespace` is put before all keys. `advertised` replaces the members' addresses in member
     lists, and `registry` is the key under which the cluster's proxies register; either may be
@@ -107,8 +107,8 @@ class GrpcProxy:
             methods.PUT.path: self._put,
             methods.DELETE_RANGE.path: self._delete_range,
             methods.TXN.path: self._txn,
-            # A compaction passes even a namespace: history is cluster-wide, and programs such as
-            # Kubernetes have to compact it.
+            # Forward a compaction even if the proxy is limited to a namespace: history is
+            # cluster-wide, and programs such as Kubernetes have to compact it.
             methods.COMPACT.path: self._clearing(self._pass(methods.COMPACT.path)),
             methods.LEASE_REVOKE.path: self._clearing(self._leases.revoke),
             methods.LEASE_TIME_TO_LIVE.path: self._leases.time_to_live,
@@ -149,7 +149,7 @@ class GrpcProxy:
             self._expiry_timer.cancel()
         await self.upstream.close()
 
-    # Calls that are forwarded unchanged
+    # The following methods serve the calls that the proxy forwards unchanged.
 
     def _check_passes(self, path: str) -> None:
         if self.namespace.prefix and path not in WITHOUT_KEYS:
@@ -173,7 +173,8 @@ class GrpcProxy:
                 reply = await inner(payload, deadline, metadata)
             finally:
                 self.cache.clear()
-            # Every response begins with a header, so the message that has only a header decodes it.
+            # Read the header by decoding the reply as a CompactionResponse, which has nothing else:
+            # every response of the API begins with a header.
             self._wrote(rpc.CompactionResponse.FromString(reply).header)
             return reply
 
@@ -360,8 +361,8 @@ class GrpcProxy:
             )
         except RpcError as error:
             if error.code == Code.PERMISSION_DENIED:
-                # Every user may list the members, but not every user may read the proxies'
-                # registrations.
+                # Return no proxies instead of failing: every user may list the members, but not
+                # every user may read the keys under which the proxies register.
                 return []
             raise
         found = []
@@ -383,7 +384,8 @@ class GrpcProxy:
         except TimeoutError:
             return "GET ERROR:context deadline exceeded"
         except RpcError as error:
-            # A member checks permissions after the quorum has confirmed the read.
+            # A refusal for lack of permission counts as healthy, because a member checks
+            # permissions only after the quorum has confirmed the read.
             refused = Failure.of(error) in {Failure.USER_EMPTY, Failure.PERMISSION_DENIED}
             return "" if refused else f"GET ERROR:{error.message}"
         return ""

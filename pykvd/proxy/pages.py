@@ -36,7 +36,7 @@ class Pages:
     def __init__(
         self, members: Sequence[str], tls: UpstreamTls | None, serving: TlsServer | None = None
     ) -> None:
-        """`members` are the members' URLs. `tls` is for the members, `serving` for clients."""
+        """Set up the pages for the `members` URLs; `tls` is towards them, `serving` to clients."""
         self.proxy: GrpcProxy | None = None
         self._members = members
         self._tls = tls or UpstreamTls()

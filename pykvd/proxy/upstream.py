@@ -67,7 +67,7 @@ _log = get_logger("proxy")
 
 
 class Upstream:
-    """The members, with connections that are made when they are needed."""
+    """The proxy's connections to the cluster's members, which are dialled when needed."""
 
     def __init__(
         self,
@@ -76,7 +76,7 @@ class Upstream:
         times: Times | None = None,
         limits: ClientLimits = DEFAULT_LIMITS,
     ) -> None:
-        """Raise ValueError for an invalid endpoint, and if there is none."""
+        """Set up a transport to each endpoint; raises ValueError for an invalid one, or none."""
         self._settings = tls, times, limits
         self._transports = {text: self._transport(text) for text in endpoints}
         self._pool = Pool(self._transports)

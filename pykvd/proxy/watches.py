@@ -22,10 +22,11 @@ if TYPE_CHECKING:
 #: The proxy stops reading a client's watch stream while this many requests wait behind a create
 #: request.
 WAITING_REQUESTS: Final = 100
-#: The members are asked at most this often for one progress request of a client. A round fails if
-#: events overtake its result.
+#: How many times the proxy asks the members to answer one progress request of a client. It asks
+#: again if newer events have reached the client before the answer.
 PROGRESS_ROUNDS: Final = 10
-#: Seconds after which a newer progress request replaces a round that a member has ignored.
+#: Seconds after which the proxy stops waiting for a member's progress report, and asks again for a
+#: client's newer request.
 PROGRESS_TIMEOUT: Final = 1.0
 _NO_WATCH: Final = -1
 

@@ -69,7 +69,9 @@ class Addresses(PeriodicTask):
         return own.peer_urls if own else self._urls
 
     async def _record(self) -> None:
-        with suppress(ValueError):  # `member update` accepts invalid URLs
+        # A recorded URL that cannot be parsed counts as different; `member update` accepts such
+        # URLs.
+        with suppress(ValueError):
             recorded = [URL.parse(url) for url in self._recorded]
             own = self._config.initial_advertise_peer_urls
             if same_listeners(own, recorded, await asyncio.to_thread(look_up, [*own, *recorded])):

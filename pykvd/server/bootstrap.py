@@ -38,7 +38,8 @@ JOIN_TIMEOUT = 10.0
 #: Seconds that a member without --join waits for its peers to respond.
 ASKING_TIMEOUT = 1.0
 
-#: The file with a member's bootstrap promises to its peers; removed once it has data.
+#: The file in which a member keeps its votes on who founds a new cluster; removed once the member
+#: has data.
 PROMISES = "founders.json"
 
 #: Logged if a discovery option is set although there is data.
@@ -89,7 +90,8 @@ def refusal_of(stop: startup_policy.Stop, memory: KnownCluster) -> BootstrapErro
     with suppress(OSError):
         memory.note(f"the cluster has gone on with {names or 'other members'}")
         if stop.cause is startup_policy.StopCause.CLONE:
-            # Without this record, the clone would rejoin once its original is removed.
+            # Record that this copy of another member has left. Otherwise it would rejoin the
+            # cluster once its original is removed.
             record_leaving(memory.path.parent)
     return ForgottenError(stop)
 
@@ -179,8 +181,8 @@ async def _join_or_bootstrap(
             each.name: [URL.parse(url) for url in each.urls] for each in outcome.initial_members
         }
         bootstrap = new_cluster(config.name, named, config.initial_cluster_token)
-        # Any cluster that this member has seen since its bootstrap vote is the one that it now
-        # founds.
+        # Forget the cluster that this member has seen at its peers since it voted to bootstrap:
+        # that is the same cluster which it now founds with them.
         acceptor.known_cluster.forget()
         identity = bootstrap.identity._replace(cluster_id=outcome.cluster_id)
         return bootstrap._replace(identity=identity)
@@ -252,7 +254,7 @@ async def _initial(config: Config) -> _Initial:
         raise FullClusterError(error.peer_urls) from None
     except DiscoveryError as error:
         raise BootstrapError(str(error)) from None
-    # Only a service name is given, without a domain to look it up in.
+    # No members can be discovered: --discovery-srv-name is given without a domain to look it up in.
     return _Initial({}, own, token)
 
 

@@ -120,11 +120,12 @@ class Lifecycle:
             check_data_dir(self._config)
             while isinstance(error := await self._run(), OthersLostError) or self._rejoins(error):
                 await self._replace(error)
-        # The error is reported by whoever owns this Lifecycle.
+        # Catch every error and return it: whoever owns this Lifecycle reports it.
         except Exception as raised:  # noqa: BLE001
             error = raised
         if isinstance(error, OSError) and error.filename:
-            # Show a pinned path by its ordinary name.
+            # Files are opened through the data directory's descriptor. Show the file's ordinary
+            # path in the error instead.
             error.filename = format(error.filename)
         if isinstance(error, RemovedWhileConnectedError) and not self._is_leaving:
             _record_removal(self.member.directory.member)
@@ -137,7 +138,8 @@ class Lifecycle:
     async def _run(self) -> BaseException:
         """Start the member and wait until it fails; returns why."""
         error = await self._unless_failed(self._serve())
-        # The loss of the data directory may first show as another error, even as corruption.
+        # If the data directory was removed or replaced, report that instead: it may first show as
+        # another error, even as corruption.
         error = self._pins.loss() or error
         if isinstance(error, InvariantError):
             error = StaleError(f"the log does not fit what the other members have: {error}")
@@ -173,7 +175,8 @@ class Lifecycle:
         member = self.member.directory.member
         pinned_paths.verify(member.parent)
         self._record_forcing()
-        # The member is still in its cluster, so an earlier request to leave has failed.
+        # The member has started in its cluster, so an earlier request to leave has failed. Remove
+        # the files that say that it has left.
         (member / LEFT).unlink(missing_ok=True)
         for removal_file in removal_files(member.parent):
             removal_file.unlink()
@@ -183,7 +186,7 @@ class Lifecycle:
         await (self._leave_when_corrupt() if config.on_damage == "rejoin" else asyncio.Future())
 
     def _record_forcing(self) -> None:
-        """Keep the next start from expelling the members that join from now on."""
+        """Record that --force-new-cluster was used, so that the next start does not repeat it."""
         directory = self.member.directory.member.parent
         if not self._has_force_flag:
             (directory / FLAG_USED).unlink(missing_ok=True)
@@ -195,7 +198,8 @@ class Lifecycle:
 
     def _rejoins(self, error: BaseException) -> bool:
         if isinstance(error, ForgottenError) and error.cause is StopCause.CLONE:
-            # A clone never was a member, so it must not rejoin.
+            # A server that runs on a copy of another member's data never was a member, so it must
+            # not rejoin.
             return False
         removed_before = isinstance(error, RemovedError) and not self.serving
         unusable = removed_before or isinstance(error, DamagedError)
@@ -248,7 +252,8 @@ class Lifecycle:
         self.task.cancel()
         await asyncio.wait({self.task, self._closing or self.task})
         if self.serving and self._config.leave_on_stop and not kill:
-            # The removal may be seen before the response, or without it.
+            # Ask to leave, but stop waiting if the member fails first: it may apply its own removal
+            # before the response comes, or never get one.
             error = await self._unless_failed(self.leave())
             if isinstance(error, RpcError):
                 await asyncio.wait([self._failed], timeout=self._config.election_timeout / 1000)

@@ -53,7 +53,8 @@ class InProcessTransport:
         if services is None:
             failure = self._host.failure
             text = with_hint(f"{NOT_RUNNING}: {failure}" if failure else NOT_RUNNING)
-            # After other failures, the program can start the server again on the same store.
+            # Only a lost data directory or a removed member is permanent. After other failures, the
+            # program can start the server again on the same store.
             permanent = isinstance(failure, LostError | RemovedError)
             raise CallError(Code.UNAVAILABLE, text, sent=False, permanent=permanent)
         self._check_caller(services)

@@ -45,7 +45,8 @@ def memory_use_within_limits() -> tuple[int, int] | None:
     if not (memory := memory_use()):
         return None
     used, left = memory
-    # Resource limits also count memory that is only reserved, such as the stacks of threads.
+    # Compare `ulimit` limits with the virtual sizes, because they also count memory that is only
+    # reserved, such as the stacks of threads.
     for kind, counted in ((resource.RLIMIT_DATA, "VmData:"), (resource.RLIMIT_AS, "VmSize:")):
         if (limit := resource.getrlimit(kind)[0]) != resource.RLIM_INFINITY:
             left = min(left, limit - (_sum(Path("/proc/self/status"), counted) << 10))
@@ -73,7 +74,8 @@ def _limits(cgroups: Path, membership: Path) -> Iterator[tuple[Path, int]]:
             name = "memory.limit_in_bytes"
         else:
             continue
-        # A container may see its own cgroup as the root, whatever its path is outside.
+        # Check every ancestor up to the root too: a container may see its own cgroup as the root,
+        # whatever its path is outside.
         group = root / path.lstrip("/")
         for directory in (group, *group.parents):
             limit = _read(directory / name).strip()

@@ -49,7 +49,7 @@ class MaintenanceTasks:
         tls: "MemberTls | None" = None,
         archive: "Archive | None" = None,
     ) -> None:
-        """Create the tasks; `tls` serves metrics and calls to new members, `archive` backups."""
+        """Create the member's background tasks, such as compaction and backups, unstarted."""
         self._node = node
         self._config = config
         gates = config.feature_gates

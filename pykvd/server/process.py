@@ -110,7 +110,8 @@ def run(
     already uses of the data directory. `unattended` is for a member without an operator.
     """
     if sys.__stderr__:
-        # Reading a part of the store that its disk no longer has ends the process with SIGBUS.
+        # Print a traceback at fatal signals: reading a memory-mapped part of the store that its
+        # disk no longer has ends the process with SIGBUS.
         faulthandler.enable(sys.__stderr__, all_threads=False)
     if os.getpid() == 1:
         _exit_at_alarm()
@@ -135,7 +136,7 @@ def _exit_at_alarm() -> None:
     The handler is C's `_exit`, since one in Python needs memory, and a main thread that runs.
     """
     try:
-        # Python may be built without ctypes.
+        # Imported here, with a fallback, because Python may be built without ctypes.
         import ctypes  # noqa: PLC0415
     except ImportError:
         signal.signal(signal.SIGALRM, lambda number, _: os._exit(number))
@@ -221,7 +222,8 @@ def _describe(error: Exception) -> str:
 def raise_limit() -> None:
     """Use all descriptors that the system allows the process, as Go's programs do."""
     _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    # macOS reports no hard limit, and refuses a soft one above its OPEN_MAX.
+    # Use macOS's OPEN_MAX if there is no hard limit: macOS reports none, but refuses a higher soft
+    # limit.
     soft = 10_240 if hard == resource.RLIM_INFINITY else hard
     with suppress(OSError, ValueError):
         resource.setrlimit(resource.RLIMIT_NOFILE, (soft, hard))

@@ -29,7 +29,7 @@ _log = get_logger("server")
 def may_rejoin(config: Config, reason: BaseException) -> bool:
     """Whether the options allow rejoining as a new member after this error."""
     if config.force_new_cluster:
-        # A member that forces a new cluster has the cluster's last copy of the data.
+        # Rejoining sets the data aside, and a member that forces a new cluster has their last copy.
         return False
     if isinstance(reason, DamagedError):
         return config.on_damage == "rejoin" and not reason.is_alone

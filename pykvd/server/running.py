@@ -103,7 +103,8 @@ class RunningMember:
         unattended: Unattended | None = None,
     ) -> None:
         self._config = config
-        #: Pinned paths: the member reaches its files only through these.
+        #: The member's paths, tied to the open data directory even if that is moved. The member
+        #: reaches its files only through these.
         self.directory = directory
         self._on_failure = on_failure
         #: Call it with an error to stop serving at once, also during a stop, and report the error.
@@ -144,7 +145,7 @@ class RunningMember:
         config = self._config
         _warn_of_large_requests(config)
         warn_of_fallbacks()
-        # First the steps that can reject the configuration without leaving anything behind.
+        # Begin with the steps that can reject the configuration before anything is written to disk.
         archive = open_archive(config)
         self._tls = None if config.needs_no_tls else _member_tls(config, self.directory)
         tokens = _tokens(config)
@@ -163,8 +164,8 @@ class RunningMember:
         )
         self._refusing.callback(guard.stop)
         await self._listen_to_peers()
-        # The member already listens to peers while it asks them, because they may have a leftover
-        # --force-new-cluster too.
+        # With a --force-new-cluster left over from an earlier start, ask whether the peers still
+        # run. This member listens already, because they may be asking it for the same reason.
         if has_leftover_force:
             if not storage.fresh and await guard.has_lost_others(logged_urls):
                 raise OthersLostError
@@ -176,7 +177,8 @@ class RunningMember:
         await self._join(node, maintenance, guard)
         if unattended:
             await unattended.start()
-        # Not for a daemon, which knows whether watches will resume, and calls `catch_up` if not.
+        # Compact the history that fell due during the stop. A daemon of `pykvd.open` skips this,
+        # and calls `catch_up` itself if no watches need that history to resume.
         else:
             await maintenance.resume()
         await self._listen_to_clients(node, maintenance)
@@ -214,14 +216,15 @@ class RunningMember:
         if node:
             node.close()
 
-    # The phases of a start
+    # The following methods are the phases of a start.
 
     async def _open_storage(self) -> tuple[Storage, Mapping[str, str]]:
         """Open the storage, bootstrapping if it is empty; also returns member names it learnt."""
         config = self._config
         loop = asyncio.get_running_loop()
         if not (has_data(config) or config.socket_reuse_port):
-            # A failed start must leave neither a directory nor a registration for discovery.
+            # Check that the ports are free before bootstrapping, so that a failed start leaves
+            # neither a directory nor a registration for discovery.
             check_free((*config.listen_peer_urls, *config.listen_client_urls))
         dialler = self._tls and self._tls.dialler
         member = self.directory.member
@@ -352,7 +355,7 @@ class RunningMember:
         self._refusing.callback(self.in_process.close)
         self._closing.push_async_callback(_refuse_posts, self.in_process)
 
-    # Helpers for the phases of a start
+    # The following methods are helpers for the phases of a start.
 
     def _add(self, part: Listener | Endpoints | Workers) -> None:
         """Register a part that serves clients, so that a stop drains and closes it."""

@@ -52,9 +52,9 @@ BLANK_INTERVAL = 0.05
 ABSTAINING_INTERVAL = 0.05
 #: Longest time, in seconds, between two log lines about members that do not respond.
 SILENCE_MAX = 600.0
-#: Seconds for which a member that was forced beside a running majority tells that majority to stop.
-#: The majority polls every `INTERVAL`. If it learns of this only later, it has served meanwhile,
-#: and goes on.
+#: Seconds for which a member started with --force-new-cluster, although a majority of the old
+#: cluster still runs, tells that majority to stop. The majority polls every `INTERVAL`. If it
+#: learns of this only later, it has served meanwhile, and goes on.
 EXPELLING_SECONDS = 15.0
 
 ANOTHER_CLUSTER = "the other members belong to another cluster"
@@ -123,7 +123,8 @@ class SplitBrainGuard:
         here = set(advertised(config))
         self._has_moved = bool(here and recorded and here.isdisjoint(recorded.peer_urls))
         self._is_blank = self._raft.log_state().last == BOOTSTRAP_ENTRY
-        # --force-new-cluster has only taken effect once the log is applied up to here.
+        # The commit index at the start. --force-new-cluster has only taken effect once the log is
+        # applied up to this index.
         self._first_commit = self._raft.status().commit
         self._old_copy = OldCopy(local.directory)
         if config.force_new_cluster:
@@ -146,7 +147,8 @@ class SplitBrainGuard:
         own = self._own_state()
         while True:
             await self._ask(logged_urls)
-            # Reset the flag, so that `start` still waits for a round of polling of its own.
+            # This poll must not count as the first one of `start`, which has to wait for fresh
+            # responses.
             self._has_asked = False
             reports = self._contacts.reports().states
             if any(relations.would_expel(own, each) for _, each in reports):
@@ -182,7 +184,7 @@ class SplitBrainGuard:
             await asyncio.sleep(min(max(BLANK_INTERVAL, waited / 10), INTERVAL))
 
     async def _poll_for_majority(self) -> None:
-        """Learn whether the operator forces this member on purpose beside a running majority."""
+        """Before forcing a new cluster, check if a majority still runs and must be told to stop."""
         # Imported late, so that a lone member starts without it.
         from pykvd.cluster.discovery.survey import Survey  # noqa: PLC0415
 
@@ -273,7 +275,7 @@ class SplitBrainGuard:
             )
         )
 
-    # Polling the other members
+    # The following methods poll the other members for their state.
 
     def _recorded_urls(self) -> list[str]:
         others = (
@@ -328,8 +330,8 @@ class SplitBrainGuard:
         reports = PeerReports(self._contacts.responses)
         for other in reports.responding:
             self._note(own, other)
-        # Look for copies only in fresh responses: in older ones, a survivor that has forced a new
-        # cluster would still appear as a member, beside itself.
+        # Look for members that run on copied data only in fresh responses. In older ones, a member
+        # that has since forced a new cluster would appear twice, and pass for its own copy.
         with suppress(OSError):
             self._copies.note(relations.copies(own, self._contacts.reports()))
         self._report(self._survey)
@@ -371,7 +373,8 @@ class SplitBrainGuard:
         try:
             hello = json.loads(request)
             if "standing" not in hello:
-                # Older releases take any member that responds for one without data.
+                # The caller is of an older release, which assumes that any member that answers this
+                # call has no data. This member has data, so refuse the call.
                 raise RpcError(Code.UNIMPLEMENTED, "this member has data")
             caller = caller_of(hello)
         except (ValueError, TypeError, KeyError, AttributeError) as error:
@@ -417,7 +420,7 @@ class SplitBrainGuard:
             expels=self._now() < self._expels_until,
         )
 
-    # Acting on the decision of `startup_policy`
+    # The following methods act on `startup_policy`'s decision whether the member may vote.
 
     def _decide(self) -> startup_policy.Decision:
         log = self._raft.log_state()

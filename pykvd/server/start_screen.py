@@ -55,7 +55,7 @@ def _rows(config: Config, urls: Sequence[URL], *, has_auth: bool) -> list[tuple[
     http_urls = [url for url in http_urls if not url.is_unix and url.port]
     if config.discovery_only:
         return rows + [("Try", f"curl '{url}/new?size=3'") for url in http_urls[:1]]
-    # Without --enable-ui, the console responds only at a loopback address.
+    # Without --enable-ui, the web console responds only at a loopback address, so show no other.
     if config.enable_ui is None:
         http_urls = [url for url in http_urls if is_loopback(url.host)]
     if http_urls and not missing_flags(config):
@@ -96,7 +96,8 @@ def _dialable(config: Config, urls: Sequence[URL]) -> list[URL]:
     """Return the URLs by which a client on this machine reaches the listening `urls`."""
     found = []
     for url in urls:
-        # A certificate names the advertised host, but seldom the address that is bound.
+        # Find the advertised URLs for this port: a certificate names the advertised host, but
+        # seldom the address that is bound.
         advertised = [
             each
             for each in config.advertise_client_urls
@@ -131,7 +132,8 @@ def _command_to_try(config: Config, url: URL, *, has_auth: bool) -> str:
 
 
 def _tls_flags(config: Config) -> list[str]:
-    # With --auto-tls, no CA has signed the server's certificate.
+    # With --auto-tls, no CA has signed the server's certificate, so the client must skip verifying
+    # it.
     if not config.cert_file:
         return ["--insecure-skip-tls-verify"]
     # The CA for client certificates may not have signed the server's, so trust the server's

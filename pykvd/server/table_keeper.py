@@ -13,7 +13,7 @@ if TYPE_CHECKING:
 
 
 class TableKeeper:
-    """Opens and closes the change table as a member's auth and membership change.
+    """Turns the table that validates clients' caches on or off as auth and membership change.
 
     It serves one run of the member, and acts before the response to the call that caused a change.
     """
@@ -32,7 +32,7 @@ class TableKeeper:
         self._follow()
 
     def stop(self) -> None:
-        """Close the table for good: what the store holds from now on may be another history."""
+        """Stop validating clients' caches for good: the store may be replaced from now on."""
         self._table.is_retired = True
         self._close()
 

@@ -35,7 +35,7 @@ class Unattended(NamedTuple):
 
 
 class UnattendedTasks(PeriodicTask):
-    """Reserves disk space, keeps lease expiries across stops, and runs the change table.
+    """A daemon's extra tasks: reserving disk space, saving lease expiries, validating caches.
 
     It serves one run of a member without an operator.
     """
@@ -54,7 +54,8 @@ class UnattendedTasks(PeriodicTask):
             self._table.start()
         node = self._node
         if node.peers.network:
-            # In a cluster, the leader keeps the leases' clocks.
+            # Only a single member saves its leases' expiry times. In a cluster, the leader tracks
+            # them.
             return
         lessor = node.applier.lessor
         term = node.applier.header.term

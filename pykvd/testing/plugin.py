@@ -143,7 +143,8 @@ def _fixture_name(attribute: str, value: Any) -> str | None:
     """The name by which tests ask for a module's attribute; None if that is not a fixture."""
     if type(value) is not type(etcd_client):
         return None
-    # Before pytest 8.4, a fixture was a function with a marker.
+    # Before pytest 8.4, a fixture was a function that kept its name in this attribute; later ones
+    # have `name`.
     marker = getattr(value, "_pytestfixturefunction", None)
     return marker.name or attribute if marker else getattr(value, "name", None)
 

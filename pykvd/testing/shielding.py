@@ -18,11 +18,12 @@ from pykvd.common.files.pinned_paths import PinnedPath
 from pykvd.daemon import preloading
 
 _COPIED = ("asyncio", "fcntl", "io", "os", "pathlib", "shutil", "tempfile", "time")
-#: Further modules that are copied, because they define functions of those in `_COPIED`.
+#: Further modules of which the server gets copies that mocks cannot reach, because they define
+#: functions of those in `_COPIED`.
 _COPIED_TOO = ("genericpath", "posixpath", "pathlib._abc", "pathlib._local")
 _SHIELDED = (*preloading.PACKAGES, "config.paths", "embedded", "testing.plugin")
-#: Modules that keep following a test's patches. Clients read certificates with `pem`. PyJWT checks
-#: the tokens of `options` by the test's time.
+#: Modules that are not shielded from a test's mocks: clients read certificates with `pem`, and
+#: PyJWT checks the tokens of `options` by the test's time.
 _EXPOSED = ("pykvd.common.certificates.pem", "pykvd.store.auth.options")
 #: The server's modules get their own `open`. It is wrapped, because pyfakefs would recognise and
 #: replace the built-in function.

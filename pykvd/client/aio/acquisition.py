@@ -28,7 +28,7 @@ _callers: dict[object, tuple[object, object]] = {}
 
 
 def _running() -> object:
-    """The present task; outside of one, the thread."""
+    """Return the running asyncio task, or the current thread outside of a task."""
     with contextlib.suppress(RuntimeError):
         if task := asyncio.current_task():
             return task
@@ -36,7 +36,7 @@ def _running() -> object:
 
 
 def _was_made_for(task: asyncio.Task[Any], code: object) -> bool:
-    """False if a coroutine of the program awaits the call. A task factory may wrap any call."""
+    """Whether `task` may have been created just to run the coroutine with this `code`."""
     is_plain = task.get_loop().get_task_factory() is None
     return not is_plain or getattr(task.get_coro(), "cr_code", None) is code
 

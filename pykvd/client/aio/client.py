@@ -512,8 +512,6 @@ class AsyncClient:
         """Compact the history before a revision; `physical` waits until the records are removed."""
         await self._runner.run(calls.compact(self._engine, revision, timeout, physical=physical))
 
-    # History, undo and revert.
-
     @overload
     async def history(
         self,
@@ -743,7 +741,7 @@ class AsyncClient:
     def _session(self, ttl: Duration, lease: Lease | None = None) -> Session[Lease]:
         return Session(self._engine, ttl, lease, self._lease)
 
-    # Recipes, compatible with those of etcd's Go client.
+    # The recipes below (locks, elections, barriers, queues) are compatible with etcd's Go client.
 
     def lock(
         self,

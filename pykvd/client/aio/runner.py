@@ -48,7 +48,7 @@ class Runner(PerProcess):
     def __init__(
         self, dial: Callable[[str], AsyncTransport], *, redials: bool = False, tracing: bool = False
     ) -> None:
-        """Set up the runner; `redials` says that `dial` also works in a forked child."""
+        """Set up a runner that connects with `dial`; with `redials`, also in a forked child."""
         self.dial = dial
         self._redials = redials
         self._tracing = tracing
@@ -144,7 +144,8 @@ class Runner(PerProcess):
         """Call `close` now if that is safe and not deferred, else soon on the event loop."""
         self._check_process()
         loop = self._loop
-        # Outside of a task, as in a signal handler, the loop may sleep and must be woken.
+        # Outside of a task, as in a signal handler, the event loop may be asleep. Then `close` goes
+        # through `call_soon_threadsafe`, which wakes the loop.
         if loop is None or (not defer and _is_in_task_of(loop)):
             close()
         elif not self.closed:
@@ -152,7 +153,7 @@ class Runner(PerProcess):
                 loop.call_soon_threadsafe(close)
 
     async def end(self, work: Callable[[], Awaitable[T]]) -> T | None:
-        """Await a function that ends something at a server; a task is never reentrant."""
+        """Await `work`, a release at a server; unlike the blocking runner, never defer it."""
         return await work()
 
     async def close(self, wake: Callable[[], None]) -> None:

@@ -115,7 +115,8 @@ class Attempts:
             reply = yield Send(endpoint, path, envelope or self.data, self.until, metadata)
             response = decode(self._method.response, reply)
         except BaseException as failure:
-            # The caller was cancelled or interrupted, but the request may still arrive.
+            # If the caller was cancelled or interrupted, the request may still reach the server, so
+            # record that its outcome is unknown.
             if not isinstance(failure, CallError):
                 self._doubt()
             raise
@@ -145,7 +146,7 @@ class Attempts:
 
     def _give_up(self, error: BaseException) -> None:
         """Report that an identified write may have been applied, unless `error` rules that out."""
-        # pykvctl starts without this module; for a `Client` it is loaded already.
+        # Imported late, so that pykvctl starts sooner; a `Client` has loaded the module already.
         from pykvd.common.etcd.errors import FINAL_REFUSALS  # noqa: PLC0415
 
         in_doubt = self.in_doubt

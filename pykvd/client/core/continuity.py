@@ -10,7 +10,7 @@ from pykvd.client.errors import StoreRolledBack
 
 
 class Epoch:
-    """The time between two rollbacks. A response counts for the epoch of its request."""
+    """A period in which the store was not rolled back, with the highest revision seen in it."""
 
     def __init__(self, revision: int = 0) -> None:
         self.revision = revision
@@ -66,7 +66,7 @@ class Continuity:
             self._is_established = True
 
     def resolve(self, position: int, actual: int) -> StoreRolledBack | None:
-        """Settle the doubt with the store's `actual` revision, from a linearizable read.
+        """Decide from the store's `actual` revision whether a rollback has hit this watch.
 
         Returns the error that ends the watch if the store was rolled back. A position that no epoch
         has reached is in the future, and the watch goes on waiting for it.

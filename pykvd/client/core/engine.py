@@ -94,7 +94,7 @@ class Engine(PerProcess):
         self._sync_due = self.clock() if sync_interval is not None else math.inf
         self.seen = SeenRevisions()
         self.deleted_ranges = DeletedRanges()
-        # The keys and names below include their namespace.
+        # The keys and names in the two tables below are stored with their namespace's prefix.
         self.warned: Recent[tuple[str, bytes], bool] = Recent(1024)
         """The kind of each misuse that was reported, and the recipe's name."""
         self.touch_leases: Recent[tuple[bytes, int], tuple[int, int]] = Recent(65_536)
@@ -125,7 +125,8 @@ class Engine(PerProcess):
         return self._watches.get(side) or self._make_watches(side)
 
     def _make_watches(self, side: bool) -> Watches:
-        # Most commands of pykvctl do without this module; for a `Client` it is loaded already.
+        # Imported late, because most commands of pykvctl need no watches. A `Client` has loaded the
+        # module already.
         from pykvd.client.core.watch_multiplexer import Watches  # noqa: PLC0415
 
         watches = self._watches.setdefault(side, Watches(self, self._signal))
@@ -176,14 +177,14 @@ class Engine(PerProcess):
         data = arguments.message(request, self._max_request_bytes)
         deadline = self.deadline(timeout)
         writes = (method.changes or not method.repeatable) and method.path in IDENTIFIED
-        # A grant gets no identity: a retry would get the first response, whose lease may have
-        # expired since.
+        # A write identity lets the server answer a retry with the first attempt's response. A lease
+        # grant gets none, because the lease in that response may have expired since.
         identified = writes and self._identifies() and method is not methods.GRANT
         attempts = Attempts(self, deadline, method, request, data, only=endpoint, on_doubt=in_doubt)
         attempts.identified = identified
         plan = self._call(attempts, extension)
-        # Record a job's writes to its claimed item. A guarded transaction is always a recipe's own
-        # write, such as the end of a claim.
+        # While this client has claimed queue items, record its writes to them, to tell those from a
+        # producer's. Skip guarded transactions: only recipes send them, as when a claim ends.
         if writes and self.claimed and method is not methods.GUARDED_TXN:
             return recorded(self.claimed, request, plan)
         return plan

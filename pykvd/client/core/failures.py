@@ -7,7 +7,8 @@ from typing import Final
 from pykvd.client import errors
 from pykvd.common.status import Code, RpcError
 
-#: Part of gRPC's own refusal of a message; the rest names the sizes, and varies by library.
+#: This text identifies gRPC's error for a message that is too large. The rest of that error names
+#: the sizes, and varies by library.
 _BEYOND_GRPC_LIMIT: Final = "larger than max"
 _NO_LOGIN: Final = frozenset(
     {errors.InvalidAuthToken.text, errors.AuthOldRevision.text, errors.UserEmpty.text}

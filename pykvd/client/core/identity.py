@@ -45,7 +45,7 @@ _NO_TICKET: Final = Ticket(0, 0, -math.inf)
 
 
 class WriteIdentity:
-    """The identity of a series of writes, each of which ends before the next begins."""
+    """A writer's id and sequence number, by which servers apply a retried write only once."""
 
     def __init__(self) -> None:
         self.id = platforms.urandom(16)
@@ -55,14 +55,14 @@ class WriteIdentity:
 
 
 class WriteIdentities:
-    """The idle writers of a client in one process, and its tickets by endpoint."""
+    """A process's pool of unused write identities, and the ticket from each endpoint."""
 
     def __init__(self) -> None:
         self.tickets: dict[str, Ticket] = {}
         self.idle: deque[WriteIdentity] = deque(maxlen=IDLE_WRITERS)
 
     def take(self) -> WriteIdentity:
-        """Take the last used idle writer, which members most likely remember, or make a new one."""
+        """Take the identity used last, which members most likely remember, or make a new one."""
         try:
             return self.idle.pop()
         except IndexError:
@@ -93,7 +93,8 @@ def write(engine: Engine, attempts: Attempts, extension: Extension | None) -> Pl
 
     def attempt(endpoint: str, metadata: Metadata) -> Plan[Any]:
         nonlocal ticket
-        # Once an attempt may have been applied, all later ones must use its ticket.
+        # The server recognizes a retry only under the same ticket. So take a new ticket only while
+        # no earlier attempt can have been applied.
         if attempts.identified and not attempts.in_doubt:
             ticket = writers.tickets.get(endpoint, _NO_TICKET)
             if ticket.until <= engine.clock():
@@ -145,8 +146,8 @@ def _fetch_ticket(engine: Engine, endpoint: str, deadline: float) -> Plan[Ticket
     except CallError as failure:
         if retry.blames_member(failure) or not failure.sent:
             raise _unsent(failure) from None
-        # Any refusal means that there are no tickets, not only Unimplemented: a gateway may forbid
-        # the methods that it does not know.
+        # Treat any refusal, not only Unimplemented, as "this endpoint issues no tickets for
+        # identified writes": a gateway may forbid the methods that it does not know.
         given = pb.Ticket()
         seconds = TICKET_S
     engine.pool.exists()

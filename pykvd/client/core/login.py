@@ -59,7 +59,7 @@ class Refusals:
     """Counts how often the tokens of one call, or of attempts to open a stream, were refused."""
 
     def __init__(self, login: Login | None, only: str | None = None) -> None:
-        """Start counting; `only` is the endpoint of a call that cannot go to another one."""
+        """Set up one call's count of refused tokens; `only` is its fixed endpoint, if any."""
         self._login = login
         self._only = only
         self._logins = 0
@@ -89,7 +89,8 @@ class Refusals:
         self._logins += 1
         self._offered = None
         if self._only in login.own_tokens:
-            # Try the shared token again: by now the members may accept the same tokens.
+            # This endpoint's own login token was refused. Go back to the token that all endpoints
+            # share: by now the members may accept the same tokens.
             login.own_tokens.pop(self._only, None)
         elif self._only and members_may_differ:
             login.own_tokens[self._only] = None

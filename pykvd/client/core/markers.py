@@ -29,7 +29,7 @@ _ALL_WATCHES: Final = -1
 
 
 def needs_markers(version: str) -> bool:
-    """Whether a cluster may have members with unreliable progress reports, by one's version."""
+    """Whether etcd of this version may send wrong progress reports, which need checking."""
     return version.startswith(("3.4.", "3.5."))
 
 
@@ -40,7 +40,7 @@ def may_have_more(response: rpc.WatchResponse) -> bool:
 
 
 class MarkerRefusedError(CallError):
-    """etcd has refused a marker, usually because the token of the stream has expired.
+    """etcd has refused a probe watch (a marker), usually because the stream's token has expired.
 
     The watch itself goes on, because etcd checks a token only when a watch is created.
     """
@@ -55,7 +55,7 @@ class Markers:
     def __init__(
         self, watch: rpc.WatchCreateRequest, watch_id: int, send: Callable[[bytes], None]
     ) -> None:
-        """Set up the markers, which take the ids above `watch_id`; `send` writes to the stream."""
+        """Prepare the probe watches that check `watch`; `send` writes a request to its stream."""
         self._send = send
         self._watch_id = watch_id
         self._marker = rpc.WatchCreateRequest(
@@ -72,7 +72,7 @@ class Markers:
         """The progress report that is held back until those markers are cancelled."""
 
     def ask_progress(self) -> None:
-        """Request a report, or the marker that must come first."""
+        """Ask etcd for a progress report, or first send the probe watch that must precede it."""
         if not self._rounds:
             self._send(PROGRESS_REQUEST)
         elif not self._is_pending:
@@ -92,7 +92,8 @@ class Markers:
                 self._rounds = _ROUNDS
             return response
         if response.created and response.canceled:
-            # The latest etcd releases, whose progress reports are sound, refuse a marker at once.
+            # The latest etcd releases, whose progress reports are sound, refuse a marker (our probe
+            # watch) at once as compacted. That counts as its end; any other refusal is an error.
             if not response.cancel_reason.endswith(Failure.COMPACTED.text):
                 self._is_pending = False
                 self._report = None
@@ -103,13 +104,14 @@ class Markers:
             self._rounds = _ROUNDS
             self.ask_progress()
         elif response.compact_revision and self._is_pending_marker(response.watch_id):
-            # Cancel the marker, or etcd would go on counting it as a watch that is behind.
+            # Cancel the marker (our probe watch), or etcd would go on counting it as a watch that
+            # is behind.
             self._request(rpc.WatchRequest(cancel_request={"watch_id": response.watch_id}))
             return self._marker_ended()
         return None
 
     def _is_pending_marker(self, watch_id: int) -> bool:
-        """Whether a cancellation is for the marker at the server, and no duplicate.
+        """Whether a cancellation is for the probe watch that is open now, and no duplicate.
 
         With hundreds of watches behind, etcd sends a cancellation more than once.
         """

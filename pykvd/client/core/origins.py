@@ -24,7 +24,7 @@ _TAG: Final = b"\xc2\xa3\x09"
 
 
 def set_origin(part: Message, prefix: bytes) -> None:
-    """Record the namespace in which a part was made."""
+    """Tag a transaction's operation or condition with the namespace in which it was made."""
     part.MergeFromString(_encoded(prefix))
 
 
@@ -41,12 +41,12 @@ def origin_of(part: Message) -> bytes | None:
 
 
 def set_guard(condition: Compare, prefix: bytes) -> None:
-    """Record a condition's namespace and key. Programs still see the key without the prefix."""
+    """Tag a condition on a lock's key with its namespace, so that it works in any other."""
     condition.MergeFromString(_encoded(prefix) + _encoded(condition.key))
 
 
 def guarded_key(condition: Compare) -> bytes:
-    """The complete key of a guard; empty for other conditions, or if the program has changed it."""
+    """Return a condition's key with its namespace, if `set_guard` tagged that key; else empty."""
     fields = UnknownFieldSet(condition)
     if len(fields) == 2 and fields[0].field_number == _FIELD and fields[1].data == condition.key:
         return bytes(fields[0].data) + condition.key
@@ -54,7 +54,7 @@ def guarded_key(condition: Compare) -> bytes:
 
 
 def resolved(request: TxnRequest) -> TxnRequest:
-    """Return a copy to send outside any namespace: guards have complete keys, and no tags."""
+    """Copy a Txn for sending: drop namespace tags, and prefix the keys that `set_guard` tagged."""
     copy = TxnRequest()
     copy.CopyFrom(request)
     copy.DiscardUnknownFields()

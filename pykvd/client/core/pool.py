@@ -199,7 +199,7 @@ class Pool:
         return due
 
     def probe_failed(self, endpoint: str, seconds: float) -> None:
-        """Record, besides `failed`, that a probe has ended after so many seconds."""
+        """Record a failed health probe; if it ran until its timeout, the endpoint hangs."""
         state = self._states.get(endpoint)
         if state is not None:
             state.probed_until = 0.0

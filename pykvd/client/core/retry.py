@@ -45,7 +45,8 @@ def should_retry(failure: CallError, *, repeatable: bool, alone: bool) -> bool:
         return False  # the client was closed
     if _is_local_refusal(failure):
         return not alone
-    # Any change of auth fails the requests that it overtakes, also those with a certificate.
+    # Retry AuthOldRevision: any change of users or roles fails the requests that are in flight,
+    # also those that log in by certificate, and they were not carried out.
     if not failure.sent or kind_of(failure) is errors.AuthOldRevision:
         return True
     return repeatable and failure.code in _GAVE_UP
@@ -79,7 +80,8 @@ def may_be_applied(failure: CallError) -> bool:
     """Whether a server may have carried out the call, or still may, if it changes anything."""
     if failure.message.startswith(BUFFERS_FULL):
         return True
-    # A call that the server refused with its own text was not carried out.
+    # A call that the server refused with one of etcd's known error texts was not carried out,
+    # unless that error is a kind of Unavailable or Cancelled.
     words = errors.BY_TEXT.get(failure.message)
     worded = words is not None and not issubclass(words, errors.Unavailable | errors.Cancelled)
     return (
@@ -98,6 +100,7 @@ def translate(failure: CallError, *, repeatable: bool) -> errors.EtcdError:
     if failure.permanent and code == Code.UNAVAILABLE:
         return errors.PermanentlyUnavailable(message, maybe_applied=uncertain)
     if message not in errors.BY_TEXT and code == Code.CANCELLED and failure.sent:
-        # Servers end a call in this way when its time is over, or when they stop.
+        # Servers send CANCELLED when a call's time is over, or when they stop. The caller did not
+        # cancel, so report the server as unavailable.
         code, message = Code.UNAVAILABLE, f"the server gave the call up: {message}"
     return errors.from_status(code, message, maybe_applied=uncertain)

@@ -78,7 +78,7 @@ class Pause(NamedTuple):
 
 
 class Finish(NamedTuple):
-    """Run a plan; the result is its result.
+    """A step that runs a plan to its end, even if the caller leaves, and gives its result.
 
     A caller that is cancelled leaves at once, and so does one whose deadline has passed, with
     TimeoutError; the plan continues in the background.

@@ -40,7 +40,7 @@ WRITE_ROUNDS: Final = 10
 write that ends a long wait has a span.
 """
 
-#: OpenTelemetry's stand-in, which starts to work when the program sets a provider.
+#: The client's tracer. It records nothing until the program sets an OpenTelemetry provider.
 _tracer = trace.get_tracer("pykvd.client", VERSION)
 #: The traced call whose plan is running, set only while that plan computes its next step. The
 #: thread's id is included, as the plan may start another thread.
@@ -133,13 +133,16 @@ class _Call:
         if isinstance(error, EtcdError):
             span.set_attribute("db.response.status_code", str(int(error.code)))
         self._failed.append(_Failed(span, error, clocks.time_ns()))
-        if self._has_ended:  # the caller has given up on a write that went on
+        # A write may go on after its caller has given up and the call has ended. Then end the span
+        # right away.
+        if self._has_ended:
             self.end(error)
 
     def end(self, failure: BaseException | None) -> None:
         """End the spans that were kept; `failure` is what the call raises."""
         self._has_ended = True
-        # The thread of an abandoned write may take the last span concurrently.
+        # Ignore an empty queue: the thread of a write whose caller has given up may take the last
+        # span concurrently.
         with suppress(IndexError):
             while True:
                 failed = self._failed.popleft()
@@ -161,7 +164,8 @@ def _traced_request(method: Method[Any, Any], plan: Plan[T]) -> Plan[T]:
     call, thread = _current.get((None, 0))
     if call is None or thread != threading.get_ident() or not call.admit(method):
         return (yield from plan)
-    # For an extension that the server lacks, this first step raises before there is a span.
+    # Run the plan's first step before starting the span, so that a request for a feature that the
+    # server is known to lack raises without leaving a span.
     first = next(plan)
     name = method.path.rpartition("/")[2]
     attributes = {"db.system.name": "pykvd", "db.operation.name": name}
@@ -174,7 +178,8 @@ def _traced_request(method: Method[Any, Any], plan: Plan[T]) -> Plan[T]:
         call.request_failed(span, failure)
         raise
     finally:
-        # The pauses between attempts do not count as rounds of the call.
+        # Only a call's first rounds of requests get spans. Restore the count of rounds, so that the
+        # pauses between this request's retries do not use them up.
         call.round = began_in
     span.end()
     return result

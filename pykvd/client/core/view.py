@@ -69,11 +69,12 @@ class _View:
             self.namespace.enter_put(entered)
         elif isinstance(entered, rpc.TxnRequest):
             self.namespace.enter_txn(entered, reads_guards=True)
-            # Drop the namespace tags; see `origins`.
+            # Drop the unknown protobuf fields in which `origins` records each operation's
+            # namespace: they are not meant for the server.
             entered.DiscardUnknownFields()
         else:
-            # A request without keys is not copied, because the caller may change it between
-            # attempts.
+            # Return a request without keys itself, not a copy, so that a change that the caller
+            # makes between attempts takes effect.
             return request
         return entered
 

@@ -69,7 +69,7 @@ class Creations:
         return watcher
 
     def take_requests(self) -> Iterator[bytes]:
-        """The requests to send now: those whose confirmations can be told from all others."""
+        """Yield the queued create requests; one at a time if the server picks its own watch ids."""
         while self._unsent and (self.server_keeps_ids or not self._under_way):
             watcher = self._unsent.popleft()
             if watcher.over:

@@ -25,7 +25,7 @@ READ_TIMEOUT: Final = 10.0
 
 
 class Doubts:
-    """The watches of one stream that may have been hit by a rollback, until a read tells.
+    """Checks by a read whether the store was rolled back under the watches of one stream.
 
     One read serves all watches that were in doubt when it began.
     """

@@ -311,7 +311,8 @@ class Watches:
         for watcher in self._watchers:
             watcher.detached()
 
-    # The following methods are called only by the caller that reads the stream for all.
+    # The waiting callers take turns at reading the shared stream. Only the one that reads it now
+    # calls the following methods.
 
     def _lead(
         self, watcher: AnyWatcher, ready: Callable[[], bool], deadline: float | None
@@ -357,7 +358,7 @@ class Watches:
             for one in self._watchers:
                 self._creations.add(one)
             self._send_create_requests()
-            # All watches were closed while the stream was being opened.
+            # Close the new stream again if all watches were closed while it was being opened.
             if not self._watchers:
                 self._drop()
 
@@ -472,8 +473,9 @@ class Watches:
             self._detach(found)
             found.detached()
         elif not self._creations.server_keeps_ids and may_have_more(response):
-            # etcd's proxy takes the watch for current after this batch. If another client watches
-            # the same keys, it merges the two and drops the further batches. A new watch gets them.
+            # After one batch of past events, etcd's grpc-proxy treats the watch as caught up. If
+            # another client watches the same keys, it merges the two and drops the further batches.
+            # So create the watch anew to get them.
             self._cancel(found.watch_id)
             found.detached()
             self._creations.add(found)
@@ -511,7 +513,8 @@ class Watches:
                 ending = errors.PermanentlyUnavailable(failure.message, code=failure.code)
                 self._end(watcher, ending)
             return
-        # Changes of users and roles may overtake any number of logins.
+        # AuthOldRevision does not end the watches: users or roles may change right after each of
+        # any number of logins, so log in and try again.
         is_overtaken = engine.has_login and kind_of(failure) is errors.AuthOldRevision
         if failure.code not in _TRANSIENT and not is_overtaken:
             for watcher in list(self._watchers):
@@ -519,13 +522,15 @@ class Watches:
             return
         engine.pool.failed(self._endpoint, now, absent=failure.absent, cause=failure)
         if failure.code == Code.DEADLINE_EXCEEDED and len(engine.pool) == 1:
-            # A load balancer may give calls to the members in turn. Attempts at a fixed interval
-            # fall into step with lease renewals, and then always reach the same hung member.
+            # Randomize the timeout. A load balancer may give calls to the members in turn; attempts
+            # at a fixed interval would fall into step with lease renewals, and always reach the
+            # same hung member.
             self._longest_silence = OPEN_TIMEOUT * int.from_bytes(platforms.urandom(1)) / 0xFF
         if self._lost_at is None:
             self._lost_at = now
             self._failed_at = []
-        # The outage is known to last only until the start of a round in which all endpoints fail.
+        # Measure the outage only up to the start of the latest round of attempts, in which every
+        # endpoint has failed. One of them may have come back since.
         self._failed_at = [*self._failed_at, now][-len(engine.pool) :]
         outage = self._failed_at[0] - self._lost_at
         for watcher in list(self._watchers):

@@ -38,7 +38,7 @@ _STATUS_TEXT: Final = re.compile(r"rpc error: code = \w+ desc = (.*)", re.DOTALL
 
 
 class WatchPosition:
-    """The position of a watch, which messages of the server advance. Pure.
+    """Tracks the revision at which a watch would resume, from the server's messages. No I/O.
 
     Invariant: all events below `next_revision` that the watch is to see were handed out, none at or
     above it was; 0 until the server has confirmed a watch that starts now.
@@ -236,7 +236,8 @@ class BaseWatcher(Generic[T]):
     def receive(self, response: rpc.WatchResponse, size: int) -> None:
         """Keep the events of a message of `size` bytes; raises EtcdError if it ends the watch."""
         revision = response.header.revision
-        # etcd's proxy confirms with the requested revision, which the store may not have reached.
+        # etcd's grpc-proxy confirms a watch with the requested start revision, which the store may
+        # not have reached. So such a header does not count as the store's revision.
         is_echo = response.created and revision == self._progress.start_revision
         events = self.read(response)
         if events:
@@ -260,7 +261,8 @@ class BaseWatcher(Generic[T]):
         """Record that the watch has lost its stream, and so its id."""
         self.watch_id = -1
         self._progress.detached()
-        # An interrupt in `receive` may have advanced the position past events that were not kept.
+        # Go back to the position after the last stored event: an interrupt in `receive` may have
+        # advanced it past events that were not stored.
         self._progress.next_revision = self._next_revision
 
     def end(self, failure: errors.EtcdError | None) -> None:
@@ -311,8 +313,8 @@ class ProgramWatcher(Watcher):
     @property
     def revision(self) -> int:
         """The revision up to which all of the watch's events have been handed out."""
-        # A signal handler may ask, so this takes no lock. It reads the buffers in the order in
-        # which events move through them, and so overlooks none.
+        # Take no lock, because a signal handler may read this property. Reading the buffers in the
+        # order in which events move through them ensures that no event is overlooked.
         following = self._next_revision or self._seen_before + 1
         for event in self._events[:1]:
             following = event.revision

@@ -38,7 +38,7 @@ OnLost = Literal["warn", "raise", "ignore"]
 
 
 class Recipe(Protocol):
-    """The state of one contender."""
+    """The interface of one attempt to hold a lock, a leadership or a queue's item."""
 
     @property
     def acquired(self) -> bool:
@@ -133,14 +133,15 @@ class Acquisitions(Generic[U]):
 
     @contextlib.contextmanager
     def within(self, statement: Statement) -> Iterator[None]:
-        """Make calls, also those of a subclass, apply to the statement's acquisition."""
+        """Within this context, make calls such as `release` act on what `statement` acquired."""
         before = _within.get()
         cell = dict[object, Statement]({self: statement})
         try:
             _within.set(cell)
             yield
         finally:
-            # Tasks and threads that have copied the context must stop seeing the statement too.
+            # Empty the shared dict instead of only resetting the context variable, so that tasks
+            # and threads that have copied the context stop seeing this `with` statement too.
             cell.clear()
             _within.set(before)
 
@@ -210,7 +211,8 @@ class Acquisitions(Generic[U]):
             return self.ending()  # `__enter__` was mocked, or called by hand
         use: U = statement.acquisition
         statement.acquisition = None
-        # The block may have released its acquisition and acquired a new one.
+        # If the `with` block has released the lock and acquired it again, the newer acquisition is
+        # the one to release.
         if not use.active:
             for later in self._holding():
                 if later.owner() is use.owner() and not later.in_block:

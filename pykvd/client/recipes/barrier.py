@@ -77,7 +77,8 @@ class Barrier:
         """Open the barrier."""
         found = only((yield from read(self._engine, range_request(self._name))))
         if found is not None:
-            # A delayed copy of this request must not open a barrier that was closed again.
+            # Delete only the key that was just read: a delayed copy of this request must not open a
+            # barrier that was closed again.
             same = create_revision(self._name) == found.create_revision
             draft = Draft().when(same).then(delete(self._name))
             yield from commit(self._engine, draft, guarded=True)

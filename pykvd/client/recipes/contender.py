@@ -130,8 +130,8 @@ class ContenderKey:
             if done is not None:
                 return done
             poll_at = None
-            # A key without a lease outlives the lease, so no event reports the lease's end: poll
-            # for it.
+            # If the key in our way has lost its lease, no watch event will report that our lease
+            # has ended, so poll the lease.
             if self._is_unleased:
                 yield from through_outages(
                     self._engine, partial(self._check_lease, deadline), deadline
@@ -199,8 +199,8 @@ class ContenderKey:
             yield from undo(self._engine, attempt, failure, deadline, stays=self._stays)
 
     def _stays(self) -> bool:
-        # A candidate that may not write a signature key cannot tell its own key from that of a
-        # later candidate.
+        # Keep retrying the deletion only if we can tell our key from a later candidate's: by its
+        # revision, by a unique value, or by the signature key that holds our token.
         is_recognizable = bool(self.revision or self._unique or self._signature)
         return is_recognizable and self._shared is not None and is_kept(self._shared)
 
@@ -208,8 +208,8 @@ class ContenderKey:
         try:
             yield from self.leave(timeout, *also)
         except errors.PermissionDenied:
-            # The permission may come back. But if another program renews the lease, only the
-            # servers know when there is nothing left to wait for.
+            # Raise, so that the deletion is retried: the permission may come back. Stop only if the
+            # servers say that the lease has ended, and with it the key.
             info = yield from leases.time_to_live(self._engine, self._lease_id, timeout, keys=False)
             if info.ttl >= 0:
                 raise
@@ -217,8 +217,8 @@ class ContenderKey:
     def leave(self, timeout: float | None, *also: Operation) -> Plan[None]:
         """Delete the key and apply `also` in the same transaction; a no-op if the key is gone."""
         self._left.append(True)
-        # After a refusal this call does without the void and signature keys. The next call tries
-        # them again, since the permission may be back.
+        # Use local copies of the two helper keys (see the module's docstring): after a refusal this
+        # call does without them, but the next call tries them again.
         marker = self._void
         signature = self._signature
         while self.revision or self._doubtful:
@@ -244,11 +244,12 @@ class ContenderKey:
             except errors.NoSpace:
                 if not void:
                     raise
-                # No void key is needed: a late create request would find no room either.
+                # The store is full, so do without the void key, which blocks a delayed create
+                # request: such a request would find no room either.
                 marker = b""
                 continue
             except errors.LeaseNotFound:
-                # The key was deleted together with its lease.
+                # The lease has ended and has taken the key with it, so nothing is left to delete.
                 self.vanished = True
             self.revision = 0
             self._doubtful = False
@@ -273,8 +274,8 @@ class ContenderKey:
             except errors.PermissionDenied:
                 if not self._void:
                     raise
-                # The user's role covers only the contenders' keys, so do without the two extra
-                # keys.
+                # The user's role may cover only the contenders' keys. Retry without the two helper
+                # keys that guard against delayed requests (the void key and the signature key).
                 self._void = self._signature = b""
                 continue
             if done.succeeded:

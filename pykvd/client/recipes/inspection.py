@@ -24,7 +24,8 @@ if TYPE_CHECKING:
 
 PAGE: Final = 1000
 """The largest number of failed items in one response."""
-# The name of a failed item ends with what `unique_key` has added, if anything, and a revision.
+# Splits the name of a failed queue item into its original name and the suffixes: that of
+# `unique_key`, if any, and a revision.
 _FAILED: Final = re.compile(
     rb"(?P<folder>(?:[^/]*/)*?)(?:\d{34}/\d{19}|(?P<plain>\d{34}|\d{19})|\d{16}|(?P<name>[^/]*))"
     rb"(?:/at-\d+/[^/]*)?/\d+"

@@ -29,7 +29,8 @@ def _checked_grace(grace: Duration | None, ttl: int) -> float:
     """The seconds that work gets to stop; raises TypeError or ValueError."""
     if grace is None:
         return ttl / 4
-    # Renewals leave two thirds of the time to live, and need some of it themselves.
+    # Allow at most half of the ttl: a renewal is due when two thirds of it are left, and needs some
+    # time itself before the grace period begins.
     if (seconds := arguments.seconds("grace", grace)) > ttl / 2:
         raise ValueError(f"grace: {grace} is more than half of the ttl")
     return seconds
@@ -53,8 +54,8 @@ class Term(Generic[L]):
     @property
     def leading(self) -> bool:
         """Whether the work may go on."""
-        # The flag stays false after a late renewal. Otherwise `lead` would take work that stopped
-        # for the lost term for finished work.
+        # Once false, the flag stays false, even if a late renewal revives the lease. Otherwise work
+        # that stopped because leadership was lost would look to `lead` as if it had finished.
         self._is_leading = self._is_leading and self.lease.alive
         return self._is_leading
 

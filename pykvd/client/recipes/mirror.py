@@ -41,9 +41,9 @@ if TYPE_CHECKING:
 
 V = TypeVar("V")
 
-#: Bytes counted for each key in addition to the key and its value.
+#: Bytes that each key counts against `max_bytes`, in addition to the key and its value.
 KEY_OVERHEAD: Final = 200
-#: Keys in a page at most.
+#: The most keys that one request reads while the mirror loads its prefix.
 LARGEST_PAGE: Final = 10_000
 #: Seconds between attempts after a failure that will last, such as a missing permission.
 REFUSED_PAUSE: Final = 5.0
@@ -98,7 +98,8 @@ class Replica(Generic[V]):
         self._decode = decode
         self.on_change = on_change
         self._max_bytes = arguments.integer("max_bytes", max_bytes, 1)
-        #: Deleted keys are `_ABSENT` for a moment, so that one `update` shows a whole revision.
+        #: The mirrored values by key. A deleted key is first set to `_ABSENT` and then removed, so
+        #: that a single `dict.update` shows readers all changes of a revision at once.
         self.data: dict[str, V] = {}
         self.count = 0
         self.revision = 0
@@ -241,8 +242,8 @@ class Replica(Generic[V]):
         values = {n: _ABSENT if each.deleted else self._value(each.kv) for n, each in last.items()}
         with self._lock:
             if revision <= self.revision:
-                # `wait` has already advanced past this revision, having found that its changes
-                # cancel out.
+                # Skip these events: `wait` has already advanced the mirror past their revision,
+                # having found that the changes cancel out.
                 return []
             growth = sum(size - self._sizes.get(name, 0) for name, size in sizes.items())
             self._bytes = self._within_limit(self._bytes + growth)

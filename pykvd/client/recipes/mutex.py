@@ -149,7 +149,8 @@ class Mutex(Generic[L]):
         count.key = self._prefix
         count.range_end = prefix_end(self._prefix)
         count.count_only = True
-        # Use the quota's spare room: the clean-up of a full store may need this lock.
+        # Let this write exceed the storage quota a little: the program that cleans up a full store
+        # may need this lock.
         fields = WriteRequest(spare_room=True)
         try:
             done = yield from self.session.begin_with(lease_id, request, fields, deadline)

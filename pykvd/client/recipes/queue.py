@@ -156,7 +156,8 @@ class BaseQueue:
         name = key.removeprefix(self.prefix)
         failed = delete(self.aside + name + b"/0", self.aside + name + b"/:")
         draft = Draft().then(get(key, keys_only=True), get(self.claims + name))
-        # `_restore` may have put the item back under a key with this suffix.
+        # Also delete `<key>/at-...`, where `_restore` puts back an item that a cancelled `get` had
+        # removed.
         draft.then(delete(key + b"/at-", prefix=True))
         draft.then(nested(Draft().when(version(key) == 0).then(failed)))
         owned = self.prefix, self.claims, self.delays, self.attempts, self.returns, self.repeats
@@ -202,7 +203,7 @@ class BaseQueue:
         )
         draft.then(get(self.claims, prefix=True))
         revision, (items, failed, bookkeeping) = yield from self.checks.read(draft, None)
-        # A claim may outlive its item.
+        # A claim may outlive its item, so look up whether each claimed item still exists.
         claims = [each for each in bookkeeping if each.lease]
         keys = [self.prefix + each.key.removeprefix(self.claims) for each in claims]
         created = yield from batches.create_revisions(self.engine, keys, revision)
@@ -217,8 +218,8 @@ class BaseQueue:
         item = yield from self._remove_first(items, deadline)
         if item is None:
             return None
-        # The member's check can miss a lock's key: it cannot see keys that are still in the log,
-        # and members of 0.8.0 do not check.
+        # Check here too that the removed key is an item and not a lock's key. The member's check
+        # cannot see keys that are still in the log, and members of 0.8.0 do not check.
         if is_no_item(item):
             items.note_holder()
             self.checks.refuse_holder(item, is_deleted=True)
@@ -261,7 +262,8 @@ class BaseQueue:
                 removed.extend(done.responses[0].previous)
             return removed[0] if removed else None
 
-        # A deadline makes the blocking client write in another thread, safe from interrupts.
+        # Always set a deadline: with one, the blocking client makes the write in another thread,
+        # where Ctrl-C cannot interrupt it.
         deadline = deadline or self.engine.deadline(None)
         give_back = partial(self._give_back, removed)
         try:
@@ -297,7 +299,7 @@ def _state(created: int, claim: KeyValue | None) -> str:
 
     `created` is the item's create revision, or 0 if there is no item.
     """
-    # A claim that is older than its item was left by a deleted one.
+    # Ignore a claim that is older than its item: it was left by a deleted item of the same key.
     if not (created and claim and claim.lease) or claim.create_revision < created:
         return "waiting" if created else "gone"
     is_delay = claim.create_revision == created or claim.value == DELAYED

@@ -92,7 +92,8 @@ class NameChecks:
         """Warn if the key of an item, or of a failed one, was made by a queue below this one."""
         if not key.startswith(self._prefix):
             key = key.removeprefix(FAILED).rpartition(b"/")[0]
-        # A name that a program has given may end with a number too, but not with our 34 digits.
+        # Warn only of keys that pykvd has generated, which end in 34 digits. A key that a program
+        # has chosen may end with a number too, without belonging to a nested queue.
         if len(owner := queue_of(key)) > len(self._prefix) and is_generated(key):
             text = (
                 f"the queue {quoted(self._name)} takes {quoted(key)}, an item of the queue "
@@ -110,7 +111,8 @@ class NameChecks:
             if not page.more:
                 return
             paging.advance_page(request, page.kvs, SCAN_PAGE)
-            # Skip a backlog of our own items, whose times or priorities begin with the same digits.
+            # Jump over this queue's own items, whose keys begin with the same digits (of a time or
+            # a priority), instead of reading a long backlog.
             if own := _OWN_ITEM.match(page[-1].key, len(prefix)):
                 request.key = prefix + own[0][:4] + b":"  # ":" is the byte after "9"
 
@@ -138,7 +140,7 @@ class NameChecks:
         return done.revision, results[:asked]
 
     def _inner_claims(self) -> dict[bytes, Operation]:
-        """Return reads that count the queue's claims in namespaces; none if they may be denied."""
+        """Return reads that look for this queue's claims made through namespaces, if allowed."""
         if (reads := _claims_by_namespace(self._name)) and self._user is None:
             # Ask for the user only once, because that may read a certificate.
             self._user = self._engine.user()

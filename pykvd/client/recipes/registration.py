@@ -90,7 +90,7 @@ class Registrar(Generic[L]):
 
     def _check(self) -> Plan[None]:
         lease = yield from self._session.begin(None)
-        # The registration was closed while the lease was being granted.
+        # If the registration was closed while the lease was being granted, revoke the lease again.
         if self.closed:
             yield from self._session.give_up(None, None)
             return

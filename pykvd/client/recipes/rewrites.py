@@ -66,13 +66,14 @@ class ClaimedItem:
         return self.pair.version + (len(self.own.revisions) if self.on_rewrite == "auto" else 0)
 
     def new_job(self, now: KeyValue, deadline: float | None) -> Plan[KeyValue | None]:
-        """Return the last write up to `now` that is a new job, or None if all were progress.
+        """Return a producer's last write to the item; None if only this worker has written.
 
         Raises Compacted if progress has overwritten the new job and its revision is compacted.
         """
         if self.on_rewrite != "auto":
             return now if self.on_rewrite == "deliver" else None
-        # Copy the unanswered writes before the revisions, since a response may arrive meanwhile.
+        # Copy the writes that await a response first, and the confirmed revisions second. A write
+        # whose response arrives in between is then in at least one of the copies.
         unconfirmed = set(self.own.unconfirmed)
         revisions = sorted(
             each for each in self.own.revisions.copy() if each >= now.create_revision
@@ -91,7 +92,7 @@ class ClaimedItem:
         return pair
 
     def adopt(self, now: KeyValue, job: KeyValue, deadline: float | None) -> Plan[None]:
-        """Switch to the new job, and write its value again if progress has overwritten it."""
+        """Switch to a producer's new job, and restore its value if this worker overwrote it."""
         self.pair = now
         self.on_rewrite = "progress"  # a further write must not keep the claim from ending
         if job == now:
@@ -107,7 +108,8 @@ class ClaimedItem:
 
     def is_at(self, expected: int | None) -> list[Condition]:
         """Conditions that the item exists, with the expected version if there is one."""
-        # In the usual case nothing was written, and one condition is enough.
+        # Usually nobody has written the item since it was claimed; then comparing its mod revision
+        # is enough.
         if expected == self.pair.version:
             return [mod_revision(self.key) == self.pair.mod_revision]
         exists = create_revision(self.key) == self.pair.create_revision
@@ -118,8 +120,8 @@ class ClaimedItem:
         return now is not None and now.create_revision == self.pair.create_revision
 
     def _is_touched_progress(self, pair: KeyValue, deadline: float | None) -> Plan[bool]:
-        # A `touch` of the claimed value looks like a producer's put of the same job with a `ttl`,
-        # so it does not count as progress.
+        # A `touch` of the value that was claimed looks like a producer's put of the same job with a
+        # `ttl`. So treat it as a new job, not as this worker's note of its progress.
         if not (pair.lease and self.own.revisions) or pair.value == self.pair.value:
             return False
         before = yield from self._before(pair, deadline)

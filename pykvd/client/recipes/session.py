@@ -72,7 +72,7 @@ class Session(Generic[L]):
     def __init__(
         self, engine: Engine, ttl: Duration, given: L | None, make: Callable[[int, int, float], L]
     ) -> None:
-        """`make` turns the id, the time to live and `granted_at` of a lease into an object."""
+        """Set up a session on the `given` lease, or on its own, whose object `make` creates."""
         self.engine = engine
         self.given = given is not None
         """Whether the lease is the caller's, and stays when the recipe is over."""
@@ -99,7 +99,7 @@ class Session(Generic[L]):
         return Session(self.engine, self.ttl, self.given_lease, self._make)
 
     def guard(self, condition: Condition) -> Condition:
-        """Make a condition on the recipe's key mean that key in any client's transaction."""
+        """Tag a condition on the recipe's key, so that it works in a Txn of any namespace."""
         set_guard(condition, prefix_of(self.engine))
         return condition
 
@@ -128,8 +128,8 @@ class Session(Generic[L]):
         self.granted_at = self.engine.clock()
         fields.leases.add(ID=lease_id, TTL=self.ttl)
         lease = self._make(lease_id, self.ttl, self.granted_at)
-        # Report the lease before sending the request, since the process may die before the
-        # response.
+        # Tell `on_owned`, which has a dead process's leases revoked, before sending the request:
+        # the process may die before the response.
         if engine.on_owned:
             engine.on_owned(lease_id, 0, lease.lost.is_set)
         try:
@@ -138,7 +138,8 @@ class Session(Generic[L]):
                 return None
             self.lease = lease
             self.ends_with_key = True
-            # A retry gets the response of the first attempt, so the lease may be old by now.
+            # Renew the lease if that is due already: a retry gets the response of the first
+            # attempt, so the lease may have been granted long ago.
             if engine.clock() - self.granted_at > self.ttl / RENEWALS:
                 yield from leases.renew_once(engine, lease_id, bounded(engine, deadline), self.ttl)
         except errors.LeaseNotFound:

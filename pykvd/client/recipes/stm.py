@@ -47,7 +47,7 @@ PAUSES_PER_EXTRA_RUN: Final = 3
 
 
 class Read(NamedTuple):
-    """A key as a run has read it."""
+    """The result of reading one key in a software transaction, with the revision of the read."""
 
     revision: int
     """The store's revision at the read."""
@@ -196,7 +196,8 @@ class Run:
         if key in self._known:
             self.keep({key: self._known[key]})
         try:
-            # This reads twice if a concurrent read fixes the snapshot meanwhile.
+            # Loop, because a concurrent read may fix the snapshot's revision meanwhile. The key is
+            # then read again at that revision.
             while key not in self.reads:
                 self.keep((yield from self.memory.fetch([key], self.snapshot)))
         except errors.Compacted:

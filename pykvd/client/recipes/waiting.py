@@ -109,7 +109,8 @@ def until_put(
         try:
             return (yield from first_event(engine, request, deadline, missed)).kv
         except errors.Compacted as gone:
-            # The key may have been put in the compacted history; after a rollback, at any revision.
+            # The awaited put may lie in the compacted history, so look for the key with a read.
+            # After a rollback of the store, accept a put at any revision.
             revision = 0 if isinstance(gone, errors.StoreRolledBack) else revision
             newer = requests.range_request(key, prefix=prefix, min_mod_revision=revision, limit=1)
             found = yield from through_outages(
@@ -159,7 +160,8 @@ def until_deleted(
         try:
             yield from first_event(engine, request, deadline, missed)
         except errors.Compacted:
-            # The key may have been deleted in the compacted part of the history.
+            # The awaited deletion may lie in the compacted history, so read whether the key still
+            # exists.
             reading = partial(read, engine, requests.range_request(key), deadline)
             found = yield from through_outages(engine, reading, deadline)
             pair = only(found)

@@ -20,12 +20,14 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
-#: Modules that call a program's functions and overridden methods, and hold no lock meanwhile.
+#: Modules that call a program's functions and overridden methods, and hold no lock meanwhile. A
+#: call back into pykvd from there is safe, and does not count as reentrant.
 _INTERFACES: Final = frozenset(
     [f"pykvd.client.sync.{name}" for name in ("client", "leading", "live", "recipes", "stm")]
     + ["pykvd.client.runtime.statements", "pykvd.daemon.opening", "pykvd.daemon.sync"]
 )
-#: Functions of `threading` and `logging` that hold a lock which closing an object may need too.
+#: Functions of `threading` and `logging` that hold a lock which closing an object may need too. A
+#: call that interrupts one of them counts as reentrant.
 _LOCKING: Final = frozenset({"Event.wait", "Handler.handle"})
 
 
@@ -63,7 +65,7 @@ class Closable(Protocol):
 
 
 class Canceller(Protocol):
-    """The runner of either client."""
+    """The part of a client's runner (blocking or asyncio) that closes watches and the like."""
 
     finalizers: Finalizers
 

@@ -48,10 +48,10 @@ class Statement:
         return statement if _is_exit_of(statement.exit(), manager) else cls()
 
     def at_end(self, then: Callable[[], None]) -> object:
-        """Call `then` when the statement is over, unless the result is dropped before."""
+        """Call `then` when the `with` statement ends, as long as the returned object is kept."""
         found = self.exit()
-        # An `__exit__` that was looked up on the class may be dropped at any time, so its end means
-        # nothing.
+        # The statement is over when Python drops its bound `__exit__`. An `__exit__` that was
+        # looked up on the class may be dropped at any time, so that one is not watched.
         return weakref.ref(found, lambda _: then()) if isinstance(found, partial) else None
 
     def abandon_if_collected(self) -> bool:
@@ -70,8 +70,8 @@ class Statement:
 
 def _is_exit_of(found: object, manager: object) -> bool:
     if isinstance(found, FunctionType):
-        # If a wrapper has replaced `__exit__` in the class, all statements share one lookup, so it
-        # cannot be matched.
+        # Match only if the class still has our descriptor. If a wrapper has replaced `__exit__`,
+        # all `with` statements share one lookup, and cannot be told apart.
         kinds = [kind for kind in type(manager).__mro__ if found.__name__ in vars(kind)]
         return bool(kinds) and isinstance(vars(kinds[0])[found.__name__], _Exit)
     return isinstance(found, partial) and found.args[0] is manager
@@ -93,7 +93,8 @@ class _Exit(partial[Any]):
             found = FunctionType(method.__code__, method.__globals__, closure=method.__closure__)
             found.__kwdefaults__ = {"_statement": statement}
             update_wrapper(found, method)
-        # Use a `partial`: no frame, and so no traceback, refers to it and keeps it alive.
+        # Bind the method with a `partial`: no frame, and so no traceback, refers to that object, so
+        # it is freed exactly when the `with` statement ends.
         else:
             found = partial(method, manager, _statement=statement)
         # The weak reference has a callback, so that the collector of every Python version clears it
@@ -111,5 +112,6 @@ def with_statement(method: F) -> F:
         if not (_statement and _statement.abandon_if_collected()):
             method(*arguments, _statement=_statement)
 
-    # The event loop ends a collected asynchronous generator in a task, which may wait.
+    # `__aexit__` needs no guard against the garbage collector: the event loop ends a collected
+    # asynchronous generator in a task, where waiting is safe.
     return cast("F", _Exit(method if inspect.iscoroutinefunction(method) else blocking_exit))

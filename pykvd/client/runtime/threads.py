@@ -42,7 +42,7 @@ def under_eventlet() -> bool:
 
 
 def _is_patched() -> bool:
-    # This quick test comes first, because every call of a client asks.
+    # Test for the module first, which is quick: this function runs in every call of a client.
     if "greenlet" not in sys.modules:
         return False
     return _has_patched("gevent.monkey", "is_module_patched") or under_eventlet()
@@ -73,7 +73,8 @@ def make_thread(work: Callable[[], None], name: str = "pykvd-client") -> threadi
             work()
         finally:
             _real_threads.discard(threading.get_native_id())
-            # Patching changes the ident, under which `threading` then fails to find the thread.
+            # Monkey-patching by gevent changes a running thread's ident. Move its entry to the new
+            # ident, or `threading` would fail to find the thread when it ends.
             active = vars(threading).get("_active", {})
             if threading.get_ident() != ident and ident in active:
                 active[threading.get_ident()] = active.pop(ident)
@@ -171,7 +172,8 @@ def _as_real(run: Callable[[], None]) -> None:
         run()
     finally:
         _real_threads.discard(threading.get_native_id())
-        # If the work has logged, `threading` has a dummy for this thread, and would keep it.
+        # Logging makes `threading` register a dummy object for this raw thread. Remove it, or it
+        # would stay for ever.
         vars(threading).get("_active", {}).pop(ident, None)
 
 
@@ -226,5 +228,5 @@ def _start(run: Callable[[], None]) -> bool:
     except RuntimeError as error:
         if "new thread" in str(error):
             return False
-        # Any other RuntimeError comes from a signal handler.
+        # Any other RuntimeError was raised by a signal handler, and must reach the program.
         raise

@@ -105,7 +105,8 @@ class Deletions:
             self._follow_lease(event)
             if not event.deleted:
                 self._written(event.kv)
-        # An event has no `previous` if a compaction has just removed that version.
+        # Fall back to the event's own key: it has no `previous` if a compaction has just removed
+        # that version.
         if pairs := [event.previous or event.kv for event in events if event.deleted]:
             self._deleted(pairs)
 
@@ -120,8 +121,9 @@ class Deletions:
     def _written(self, pair: KeyValue) -> None:
         if deletion := self._by_key.pop(pair.key, None):
             deletion.missing.discard(pair.key)
-            # Once the emptying is being repaired, forget the expiry, or a second undo would take it
-            # back too.
+            # A key of the deletion that emptied the prefix is written again, so that deletion is
+            # being repaired. Forget the last lease expiry, or a second undo would restore its keys
+            # too.
             if deletion is self.emptying:
                 self.expiry = None
                 self.repaired = self.newest
@@ -170,7 +172,7 @@ class Deletions:
         return len(found.keys) > 1 or not self.expiry or len(self.expiry.missing) <= 1
 
     def unrestored(self) -> list[UndoCandidate]:
-        """The deletions with missing keys, except everyday work; the oldest first."""
+        """Return the deletions whose keys are still missing, oldest first, except routine ones."""
         return sorted(set(self._by_key.values()), key=lambda each: each.revision)
 
     def others(self, revision: int) -> list[UndoCandidate]:
@@ -189,8 +191,8 @@ class Deletions:
         """Return the deletions that a user could mean as well as `chosen`, however recent it is."""
         rest = [each for each in self.unrestored() if each is not chosen]
         rivals = _earlier_parts(chosen, rest) if len(chosen.keys) == 1 else []
-        # A single key was more likely deleted by the application, which knows nothing of the
-        # accident.
+        # If the chosen deletion is of one key or is not the last change, it may be a program's
+        # routine work, so a far larger deletion may be the one that the user wants undone.
         if len(chosen.keys) == 1 or (chosen.missing and chosen is not self.last):
             rivals += [each for each in rest if len(each.missing) > FAR_MORE * len(chosen.keys)]
         if not chosen.missing:

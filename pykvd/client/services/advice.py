@@ -24,7 +24,8 @@ if TYPE_CHECKING:
     from pykvd.client.core.steps import Plan
 
 MEMBERS: Final = Method(OVERVIEW_MEMBERS, pb.MembersRequest, pb.MembersResponse, repeatable=True)
-#: The timeout of a survey. The member that responds waits 2 s for silent members.
+#: The timeout for asking one member for the status of all. That member itself waits 2 s for silent
+#: members.
 SURVEY_S: Final = 5.0
 #: The errors that `why_refused` explains.
 REFUSALS: Final = (
@@ -158,7 +159,7 @@ def after_adding(response: rpc.MemberAddResponse, name: str = "") -> Iterator[st
     """Yield warnings about a member that was added, and is to be started as `name`."""
     added = response.member
     voters = [each for each in response.members if not each.isLearner]
-    # A member has no name until its first start.
+    # Count the voters that have a name: a member has none until its first start.
     if not added.isLearner and 2 * sum(bool(each.name) for each in voters) <= len(voters):
         yield (
             f"the cluster has no majority now, and takes no writes until "
@@ -209,7 +210,8 @@ def still_full(members: Sequence[pb.MemberStatus]) -> Iterator[str]:
         "--auto-compaction-retention limits the history"
     )
     worst = max((each.status for each in full), key=lambda status: status.dbSize)
-    # Members hold the same data; those that use more have not finished a compaction.
+    # All members hold the same data, so the smallest size in use is what the data need. Larger ones
+    # have not finished a compaction.
     needed = min(each.status.dbSizeInUse for each in members if each.HasField("status"))
     if needed < SHORT * worst.dbSizeQuota:
         way = "`pykvctl defrag --cluster` frees the unused space"

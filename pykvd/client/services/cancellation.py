@@ -126,7 +126,8 @@ def finished(
     pending = _PendingWrite(write, partial(_undo_in_background, attempt, stays))
     try:
         until = None if deadline is None else deadline + GRACE
-        # `run` returns None only if the write was abandoned, and then nobody waits here.
+        # The result is never None here: `run` returns None only after this caller has abandoned the
+        # write, and so has stopped waiting.
         result: T = yield Finish(pending.run(), until)
     except GeneratorExit:
         raise

@@ -51,7 +51,7 @@ def time_left(engine: Engine, key: Data, timeout: Duration | None) -> Plan[float
     while found := (yield from calls.get(engine, request, engine.left(deadline))):
         if not found.lease:
             return math.inf
-        # The lease has expired, and the key is about to be deleted.
+        # The key still has the lease that was just found expired, so it is about to be deleted.
         if found.lease == ended:
             return 0
         info = yield from leases.time_to_live(

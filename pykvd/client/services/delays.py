@@ -59,7 +59,8 @@ def cut_short(
     ended since.
     """
     before = yield from delayed(engine, keys, deletion - 1, timeout)
-    # A delay that the deletion has spared kept running, so it may have ended by now.
+    # If the deletion removed an item but not the key that times its delay, that delay kept running.
+    # Leave out the items whose delay has ended by now.
     running = yield from delayed(engine, before, deletion, timeout)
     ended = running - (yield from delayed(engine, running, 0, timeout))
     return sorted(before - ended)

@@ -90,7 +90,7 @@ def _listed(
         if not (response.more and response.changes) or len(newest_first) == limit:
             break
         request.before_revision = newest_first[-1]
-    # Revision 1 is the empty store.
+    # Revision 1 is the empty store, so a compaction up to it has removed nothing.
     compacted = response.compact_revision if response.compact_revision > 1 else 0
     return compacted, [revision for revision in reversed(newest_first) if revision > compacted]
 

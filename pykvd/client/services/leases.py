@@ -176,7 +176,8 @@ def renew_once(
         if response.TTL <= 0:
             raise errors.LeaseNotFound
         if granted_ttl > response.TTL:
-            # The lease id may have been granted again since, with a shorter time to live.
+            # A TTL below the granted one means either that the lease was not renewed, or that its
+            # id was granted again with a shorter time to live. Ask the server which.
             found = yield from time_to_live(engine, lease_id, timeout, keys=False)
             if found.granted_ttl > response.TTL:
                 raise errors.Unavailable(NOT_RENEWED)
@@ -201,14 +202,14 @@ def keep_alive(
 
     def attempt(endpoint: str, metadata: Metadata) -> Plan[rpc.LeaseKeepAliveResponse]:
         now = engine.clock()
-        # If the lease has outlived its time to live, no member was able to end it, so there is no
-        # hurry.
+        # Use short timeouts only while the lease can still be saved. If it is alive past its
+        # expiry, no member was able to end it, so there is no hurry.
         seconds = attempt_timeout(expires - now, ttl) if now < expires else RENEWAL_MAX
         until = min(call.until, now + seconds)
         try:
             yield from attempts.attempt(endpoint, metadata, [lease_id], on_response, until)
         except TimeoutError:
-            # The response to an earlier attempt may have arrived meanwhile.
+            # A timeout is no failure if the response to an earlier attempt has arrived meanwhile.
             if not responses:
                 raise CallError(Code.DEADLINE_EXCEEDED, DEADLINE) from None
         return responses[0]
@@ -229,7 +230,8 @@ class Renewal:
         self.lost = False
         self.on_lost = on_lost
         self.renewed(ttl, since)
-        #: Whether a server has renewed the lease; until then `expires` may be too late.
+        #: Whether a server has confirmed a renewal. Until then `expires` is an estimate, and the
+        #: lease may end earlier.
         self.confirmed = False
 
     def renewed(self, ttl: int, now: float) -> None:
@@ -238,7 +240,8 @@ class Renewal:
         self.confirmed = True
         self.due = now + ttl / RENEWALS
         self.expires = now + ttl
-        #: The most renewals on this lease's next stream; 0 if its renewal was refused.
+        #: How many renewals may share a stream with this lease's next one. Refusals halve the
+        #: number, to find the lease at fault; 0 means that it is this one.
         self.batch = sys.maxsize
 
     def refused(self, suspects: int, now: float) -> None:
@@ -392,7 +395,8 @@ class Keeper:
             if self._renewals.get(renewal.lease_id) is renewal:
                 self.remove(renewal.lease_id)
                 renewal.lose("it has expired or was revoked")
-        # The response to an earlier attempt may come after that to a later one.
+        # Responses to several attempts may come out of order, so never let a late one shorten a
+        # confirmed expiry.
         elif not renewal.confirmed or sent + response.TTL >= renewal.expires:
             renewal.renewed(response.TTL, sent)
 

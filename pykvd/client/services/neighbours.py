@@ -10,7 +10,7 @@ NAMED: Final = 10
 
 
 class Neighbours:
-    """Counts the keys that match a prefix only in the middle of a name, and notes their folders."""
+    """Counts the keys that a prefix probably matches by mistake, as `app` matches `apple/x`."""
 
     def __init__(self, prefix: bytes) -> None:
         self._prefix = prefix
@@ -18,7 +18,7 @@ class Neighbours:
         self.count = 0
 
     def note(self, key: bytes) -> None:
-        """Count a key that has the prefix if the prefix ends in the middle of one of its names."""
+        """Count a key if the prefix ends in the middle of one of its path's segments."""
         if is_beside(key, self._prefix):
             self.count += 1
             if len(self._names) <= NAMED:

@@ -113,7 +113,8 @@ class ProxiedSearch:
         all_keys.prev_kv = self._wanted.prev_kv
         try:
             events = yield from self._first_batch(all_keys, self._timeout)
-        # etcd's grpc-proxy 3.4 cancels a forbidden watch without giving a reason.
+        # WatchCanceled counts as a denial too: etcd's grpc-proxy 3.4 cancels a forbidden watch
+        # without giving a reason.
         except (errors.PermissionDenied, errors.WatchCanceled):
             obstacle = "this user may not watch all keys instead"
             events = yield from self._first_batch(self._wanted, LAST_WAIT_S)

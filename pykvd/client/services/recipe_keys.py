@@ -21,14 +21,16 @@ FAILED: Final = b"__failed/"
 DELAYED: Final = b"delayed"
 """The value of a claim that only times the delay before the next attempt."""
 
-# The end of an item's key. After a priority, if any, come the time and random digits, or the time
-# or counter of etcd's recipes.
+# Matches the end of a queue item's key: a priority, if any, and then the time and random digits, or
+# the time or counter of etcd's recipes.
 _ITEM: Final = re.compile(
     rb"/(\d{5}/)?(\d{34}|\d{19}|(?<=/\d{5}/)\d{16})((/\d{19})?/at-\d+)?(/\d+){0,2}\Z"
 )
-# The void key and signature key of a contender, and the keys of a double barrier.
+# Matches the helper keys of locks and elections (`<name>`, NUL, hex digits), and the waiters' keys
+# of a double barrier.
 _HELPER: Final = re.compile(rb"(\x00[0-9a-f]{1,16}|/waiters/\d+)\Z")
-# The value of a lock or semaphore: none in etcd's, a token after host and process in ours.
+# Matches the value of a lock's or semaphore's key: empty in etcd's recipe; host, process id and a
+# token in ours.
 _HOLDER: Final = re.compile(rb"\A\Z|(\A| pid \d+ )[0-9a-f]{16}\Z")
 
 
@@ -50,8 +52,8 @@ def may_be_held(pair: KeyValue) -> bool:
 
 
 def ends_work(deleted: list[KeyValue]) -> bool:
-    """Whether deleted keys include a claim or a signature, which shows that a recipe did it."""
-    # The claim of a delayed item belongs to no worker.
+    """Whether a deletion is a queue's or election's own work, judged by its helper keys."""
+    # A deleted key that only delayed an item looks like a claim, but shows no worker's activity.
     if any(map(delayed_item, deleted)):
         return False
     return any(

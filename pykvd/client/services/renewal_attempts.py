@@ -80,7 +80,8 @@ class RenewalAttempts:
                 until = max(deadline, self._engine.clock() + RETRY_LIFETIME)
                 opening = Open(endpoint, path, until, metadata, self._should_reconnect())
                 yield Finish(self._exchange(opening, lease_ids, on_response), deadline)
-            # A first attempt is the usual case, and needs no further thread or task.
+            # Run a first attempt, the usual case, directly. Only a retry needs a thread or task of
+            # its own, to go on after the deadline.
             else:
                 opening = Open(endpoint, path, deadline, metadata)
                 yield from self._exchange(opening, lease_ids, on_response)

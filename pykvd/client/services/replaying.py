@@ -106,7 +106,8 @@ class Replay:
         """Create the watch for the search, with the options that the server's version needs."""
         try:
             status = yield from calls.status(self._engine, None, self._timeout)
-        # No etcd release that needs marker watches refuses a Status call.
+        # The old etcd releases whose progress reports need checking never refuse a Status call, so
+        # after a refusal search without that check.
         except errors.PermissionDenied:
             return _Search(self._engine, create, marked=False, may_be_whole=False)
         is_etcd = status.version != API_VERSION
@@ -192,7 +193,7 @@ def compact_revision(engine: Engine, keys: rpc.RangeRequest, timeout: Duration |
     with contextlib.suppress(errors.Compacted):
         yield from calls.range_(engine, oldest, timeout)
         return 0
-    # Only the refusal of a watch tells the compacted revision.
+    # Provoke the refusal of a watch from revision 1: only that error tells the compacted revision.
     try:
         yield from Replay(engine, keys, 1, timeout).run(1, lambda _: None)
     except errors.Compacted as error:

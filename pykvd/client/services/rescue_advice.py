@@ -44,7 +44,8 @@ def command_line(name: str, key: bytes, *flags: str) -> str:
 
 def revert_command(prefix: bytes, revision: int | str, *flags: str, prune: bool = False) -> str:
     """The command that takes a prefix back to a revision."""
-    # A shell would end the argument at a NUL byte, and so widen the prefix.
+    # Suggest a Python call for a prefix with a NUL byte: a shell would cut the argument there, and
+    # so widen the prefix.
     if b"\0" in prefix:
         return f"Client.{revert_call(prefix, revision, prune=prune)}"
     is_wide = not prefix or (prune and ends_within_name(prefix))

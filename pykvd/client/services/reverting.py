@@ -250,7 +250,8 @@ class Revert:
 
     def _count_leased(self, now: KeyValue | None, then: KeyValue | None) -> None:
         self._counts["leased"] += 1
-        # A lock that was released since is no damage.
+        # Do not report a lock's key, or a key that did not exist then, as one that the revert has
+        # failed to restore.
         if not then or is_held(then):
             return
         if not then.lease:

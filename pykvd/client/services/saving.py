@@ -64,7 +64,8 @@ class SnapshotFile:
     def close(self) -> None:
         """Remove the file unless it was published."""
         if self._file:
-            # Closing fails if the file's buffer does not fit on the disk.
+            # Ignore an error of closing, as when the buffer does not fit on the disk: the temporary
+            # file must still be removed.
             with suppress(OSError):
                 self._file.close()
             if self.part:

@@ -171,7 +171,7 @@ class Snapshot:
     def _receive(self) -> Plan[bytes | None]:
         if self._stream is None:
             self._stream, data = yield from self._start
-            # `close` was called while there was no stream to cancel.
+            # If `close` was called while the stream was being opened, cancel the stream now.
             if self.closed:
                 self.close()
             if warning := self._freshness.warning:

@@ -45,8 +45,8 @@ class Choice:
         self._without_lease = without_lease
         self._compacted = 0
         self._deletions = Deletions(0)
-        # The next three attributes leave out deletions that are final because their lease has
-        # ended.
+        # The next three attributes hold candidates for the undo. They leave out deletions that
+        # cannot be undone because the keys' lease has ended.
         self._doubtful: list[UndoCandidate] = []
         self._expiries: list[UndoCandidate] = []
         self.last = 0
@@ -88,8 +88,9 @@ class Choice:
         request = requests.delete_request(self._prefix, prefix=True)
         since = engine.clock() - AT_ONCE.total_seconds()
         own = engine.deleted_ranges.last(prefix_of(engine), request, since)
-        # A later deletion of a single key is more likely the application's work. One of several
-        # keys is a deletion like our own, and supersedes it.
+        # This client's deletion is no longer the one to undo if a later one has emptied the prefix
+        # of several keys. A later deletion of a single key is more likely routine work, and is
+        # ignored.
         is_outdated = any(
             each.revision > own and each.emptied and len(each.missing) > 1
             for each in self._deletions.unrestored()
@@ -132,7 +133,7 @@ class Choice:
             raise _offering(errors.AmbiguousUndo, text, listed)
 
     def _last_doubtful(self) -> Plan[int]:
-        """Return the revision of the last doubtful deletion, or raise NothingToUndo.
+        """Return the revision of the last deletion that may be routine, or raise NothingToUndo.
 
         The deletion is chosen only if it is undone at once and no other deletion could be meant.
         """

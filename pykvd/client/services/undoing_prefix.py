@@ -132,12 +132,12 @@ class PrefixUndo:
                 moments[min(expired.values())] += len(expired)
             if moments or self._choice.unrestored() or isinstance(error, errors.LeaseNotFound):
                 error.add_note((yield from self._advice(moments)))
-            # No deletion is known, but values may have been overwritten.
+            # No deletion is known, but values may have been overwritten, so suggest a revert.
             else:
                 error.add_note(self._going_back({}))
             raise
 
-    # Choosing the deletion
+    # The following methods choose the deletion to undo.
 
     def _choose(self) -> Plan[_Work]:
         """Choose the deletion of the whole prefix, or else a last deletion of several keys.
@@ -154,12 +154,13 @@ class PrefixUndo:
 
     def _of_whole_prefix(self) -> Plan[_Work]:
         if own := self._choice.own():
-            # KeyChanged means that a later deletion has taken the keys of this client's deletion.
+            # Try this client's own deletion first. KeyChanged means that a later deletion has
+            # removed those keys again; then fall back to the one that emptied the prefix.
             with suppress(errors.KeyChanged):
                 return (yield from self._prepare(own))
         return (yield from self._prepare((yield from self._choice.emptying())))
 
-    # Choosing the keys to restore
+    # The following methods choose the keys to restore.
 
     def _prepare(self, revision: int, *, is_named: bool = False) -> Plan[_Work]:
         """Work out what an undo of this revision does with each key, without writing.
@@ -267,7 +268,7 @@ class PrefixUndo:
             )
         return error
 
-    # Putting the keys back
+    # The following methods write the deleted keys back.
 
     def _undo(self, work: _Work) -> Plan[UndoResult]:
         revision = work.revision
@@ -311,7 +312,7 @@ class PrefixUndo:
                     restored.append(kv)
 
         prefix = prefix_of(self._engine)
-        # Each key counts twice, since the condition has it too.
+        # Count each key's bytes twice: it appears in the put and in the condition that guards it.
         sizes = [len(prefix) + 2 * len(kv.key) + len(kv.value) for kv in pairs]
         try:
             yield from batches.in_batches(self._engine, sizes, send, lambda max_ops: max_ops - 1)
@@ -321,7 +322,7 @@ class PrefixUndo:
             raise
         return restored
 
-    # Reporting what could not be restored
+    # The following methods report what the undo could not restore.
 
     def _report(self, work: _Work, others: list[Deletion], moments: Counter[int]) -> Plan[None]:
         reasons = []
@@ -338,8 +339,8 @@ class PrefixUndo:
         ):
             if keys:
                 reasons.append(f"keys {which}: {len(keys)}, such as {quote(min(keys))}")
-                # A revert skips leased keys, but the expired keys were still permanent at their
-                # revision.
+                # Count the keys that the suggested revert would restore. It skips leased keys,
+                # except the expired ones, which had no lease yet at the revision to revert to.
                 mended = keys if keys is expired else set(keys) - work.leased
                 moments[moment] += len(mended)
         if reasons or others:

@@ -511,8 +511,6 @@ class Client:
         """Compact the history before a revision; `physical` waits until the records are removed."""
         self._runner.run(calls.compact(self._engine, revision, timeout, physical=physical))
 
-    # History, undo and revert.
-
     @overload
     def history(
         self,
@@ -734,7 +732,7 @@ class Client:
     def _session(self, ttl: Duration, lease: Lease | None = None) -> Session[Lease]:
         return Session(self._engine, ttl, lease, self._lease)
 
-    # Recipes, compatible with those of etcd's Go client.
+    # The recipes below (locks, elections, barriers, queues) are compatible with etcd's Go client.
 
     def lock(
         self,

@@ -128,7 +128,8 @@ class _Contest(Generic[C]):
                 is_ending = True
                 with self._acquisitions.within(block):
                     self._end_for_block()
-                # A subclass's override of the release may not have passed the call on.
+                # Give up the lock or leadership here too, in case a subclass has overridden
+                # `release` or `resign` without calling the base method.
                 if is_owner:
                     _abandon(use)
         except block_ends.logged_errors(failure, is_strict=self._block.is_strict) as problem:
@@ -208,8 +209,8 @@ class Lock(_Contest["mutex.Mutex[Lease]"]):
         """
         deadline = arguments.deadline(timeout)
         text = f"the {self._kind} is held already"
-        # Acquiring again would deadlock, unless this call runs apart from its caller, who can then
-        # still release the lock.
+        # A caller that already holds the lock would wait for itself, so raise. The exception is a
+        # call in a task of its own, whose caller goes on and can still release the lock.
         if len(self._acquisitions.all_own()) >= self._n and not Acquisition.is_delegated():
             raise RuntimeError(text)
         orphans = self._acquisitions.orphans() if blocking and deadline is None else []
@@ -338,7 +339,7 @@ class Election(_Contest["election.Candidacy[Lease]"]):
         self.resign()
 
     def _is_lost(self, recipe: election.Candidacy[Lease]) -> bool:
-        # Resigning inside the block is no loss.
+        # A leader that has resigned inside the `with` block does not count as having lost the lead.
         return not recipe.holds if recipe.acquired else recipe.deposed
 
     def proclaim(self, value: Data) -> None:

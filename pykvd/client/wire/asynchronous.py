@@ -126,7 +126,8 @@ class AsyncioTransport:
         try:
             async with asyncio.timeout(max(0.0, deadline - clocks.monotonic())):
                 return await shield(awaited)
-        except OSError as error:  # also TimeoutError and ssl.SSLError
+        # OSError includes TimeoutError and ssl.SSLError.
+        except OSError as error:
             # The caller's deadline may have come during the DNS look-up; then report the look-up's
             # last error.
             dns = None if awaited.done() else forward(self._endpoint.host).error
@@ -143,8 +144,8 @@ class AsyncioTransport:
     async def _connect(self) -> ClientDriver:
         """Dial, and return the connection to use: the new one, unless another dial was faster."""
         if self._connection is not None and self._connection.pinged_too_often:
-            # Forget the connection now, so that a failed dial does not double the ping interval
-            # again.
+            # Forget the connection that the server ended for too many pings now. Otherwise, if the
+            # dial below fails, the next one would double the ping interval again.
             self._connection = None
             self._times = with_fewer_pings(self._times, self._endpoint.text)
         connection = await dial(self._endpoint, self._tls, self._times, self._limits)

@@ -5,7 +5,8 @@ from typing import Any, TypeVar
 T = TypeVar("T", bound=type[Any])
 
 _NAME = "carries_any_method"
-#: pykvd's own transport classes with `carries_any_method`, and the original `unary` of each.
+#: pykvd's own transport classes, which can carry methods beyond etcd's API, each with its original
+#: `unary`, so that a patched one can be detected.
 _OURS: dict[object, object] = {}
 
 
@@ -30,6 +31,6 @@ def carries_any_method(transport: Any) -> bool:
     kind = transport if isinstance(transport, type) else type(transport)
     if kind in _OURS:
         return getattr(transport.unary, "__func__", transport.unary) is _OURS[kind]
-    # The class that sets the attribute must not be one of pykvd's. If no class sets it, a wrapper's
-    # `__getattr__` has passed it on, which does not count.
+    # A subclass or wrapper of pykvd's transports must opt in by setting the attribute in its own
+    # class. One that is inherited from pykvd or forwarded by `__getattr__` does not count.
     return next((each not in _OURS for each in kind.__mro__ if _NAME in vars(each)), False)

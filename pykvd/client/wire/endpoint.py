@@ -93,8 +93,8 @@ def _is_host(host: str) -> bool:
     if host.isascii():
         return all(0 < len(label) < 64 for label in host.removesuffix(".").split("."))
     try:
-        # The resolver encodes a name in this way, and its UnicodeError would not be handled as an
-        # OSError.
+        # Try the idna encoding now. The resolver would do the same later, and raise a UnicodeError
+        # where callers handle only OSError.
         return bool(host.encode("idna"))
     except UnicodeError:
         return False

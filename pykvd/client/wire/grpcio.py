@@ -131,7 +131,8 @@ class GrpcioTransport:
         if code == Code.DEADLINE_EXCEEDED and not details.startswith("etcdserver: "):
             return CallError(code, DEADLINE)
         if code in {Code.INTERNAL, Code.UNKNOWN} and details.startswith(_CUT):
-            # A reverse proxy reports in this way that it has lost the server.
+            # A reverse proxy that has lost the server resets the response, so report that as
+            # UNAVAILABLE.
             return CallError(Code.UNAVAILABLE, details)
         if not details.startswith(_NEVER_SENT):
             return CallError(code, details)
@@ -141,7 +142,8 @@ class GrpcioTransport:
 
     def _renew_files(self) -> None:
         """Connect with the certificates that are on disk now: the old ones may have expired."""
-        # An unreadable file is probably being replaced; it is checked again at the next failure.
+        # Ignore an unreadable certificate file, which is probably being replaced; it is read again
+        # at the next failure.
         with self._lock, suppress(OSError):
             files = self._read_files()
             if files != self._files and not self._closed:

@@ -55,7 +55,8 @@ def with_fewer_pings(times: Times, endpoint: str) -> Times:
 
     gRPC requires twice the interval (gRFC A8, client-side keepalive).
     """
-    # Pings were never closer than the checks, however short the interval was.
+    # Double the interval that was really in effect: pings are never sent more often than every
+    # `KEEPALIVE_PAUSE`, however short the configured interval is.
     interval = 2 * max(in_seconds(times.keepalive_interval), KEEPALIVE_PAUSE)
     logger().warning(
         "%s ended a connection for too many pings; the keepalive interval is now %g s",

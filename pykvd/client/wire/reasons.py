@@ -73,7 +73,8 @@ def dial_failure(error: OSError, endpoint: Endpoint, deadline: float, *, secure:
     text = f"{CANNOT_CONNECT} {endpoint.text}: {dial_reason(error, secure=secure)}"
     if endpoint.text.endswith(".pykvd") or os.path.isdir(endpoint.text):
         text = with_hint(text, USE_OPEN)
-    # A timeout at the caller's deadline is less informative than an earlier failure.
+    # Report a timeout at the caller's own deadline as DEADLINE_EXCEEDED, so that the caller can
+    # prefer an earlier attempt's more informative error.
     late = isinstance(error, TimeoutError) and clocks.monotonic() >= deadline - TIMER_SLACK_S
     code = Code.DEADLINE_EXCEEDED if late else Code.UNAVAILABLE
     permanent = isinstance(error, PermanentDialError)
@@ -82,6 +83,7 @@ def dial_failure(error: OSError, endpoint: Endpoint, deadline: float, *, secure:
 
 def _nothing_listens(error: OSError) -> bool:
     if isinstance(error, FileNotFoundError):
-        # A missing unix socket has no filename in its error; a missing certificate has one.
+        # Only a missing unix socket means that no server listens. Its error has no filename, unlike
+        # that of a missing certificate.
         return error.filename is None
     return isinstance(error, ConnectionRefusedError) and not isinstance(error, PartlyRefusedError)

@@ -67,7 +67,7 @@ def opened(call: Call) -> bool:
 
 
 class _Waiter:
-    """A thread that sleeps until its call has changed or it is its turn to lead."""
+    """Lets a thread sleep until its call has changed, or it must take over reading the socket."""
 
     __slots__ = ("_lock", "_set")
 
@@ -233,7 +233,8 @@ class Connection:
         with self._lock:
             self._flush()
             self._leading = True
-            # The server's preface may have come with the end of the TLS handshake.
+            # Process what TLS has buffered: the server's HTTP/2 preface may have come with the end
+            # of the handshake.
             if self._session is not None:
                 self._core.receive(self._session.decrypt(b"")[0])
         try:
@@ -262,7 +263,8 @@ class Connection:
     def _wait(self, call: Call, deadline: float | None, ready: Callable[[Call], bool]) -> None:
         while True:
             with self._lock:
-                # An interrupt has closed the connection while this call was ending.
+                # An interrupt may have closed the connection without giving this call a status, so
+                # fail the call here.
                 if self._core.closed and call.code is None:
                     call.code = Code.UNAVAILABLE
                     call.text = TORN
@@ -389,7 +391,8 @@ class Connection:
             events = POLLIN | POLLOUT if self._polling_out else POLLIN
             self._poll.modify(self._sock.fileno(), events)
             self._wake_leader()
-        # A failed write ends all calls, so no reading thread will come to close the sockets.
+        # Close the sockets here if the write has failed: that ends all calls, so no reading thread
+        # will come to do it.
         self._settle()
 
     def _wake_leader(self) -> None:

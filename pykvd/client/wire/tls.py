@@ -42,7 +42,7 @@ class _Loaded(NamedTuple):
 
 @dataclass(frozen=True)
 class TLS:
-    """How to trust the server and who we are; paths of PEM files.
+    """A client's TLS settings: the PEM files of the trusted CAs, its certificate and its key.
 
     Without `ca` the system's CAs are trusted. `cert` and `key` go together. Files that
     change are read again for the next connection.

@@ -93,7 +93,8 @@ class Worker:
         server.budget.reason = server.budget.reason.replace("--", "a worker's share of --")
         server.counters.copy_from(setup.counters)
         self._dropped_before = setup.counters.log_lines_dropped
-        # The counted connections ended with the previous worker.
+        # Clear the connection counts inherited from the previous worker: its connections ended with
+        # it.
         server.counters.certificates.connections.clear()
         return server
 
@@ -141,7 +142,8 @@ def main() -> None:
         signal.signal(number, signal.SIG_IGN)
     descriptor, version = sys.argv[1:]
     if version != VERSION:
-        # The channel protocol differs between versions.
+        # Exit, because the protocol between the main process and its workers differs between
+        # versions.
         sys.exit(f"pykvd {version} runs, but {VERSION} is installed by now: restart the server")
     gc.set_threshold(*GC_THRESHOLDS)
     with asyncio.Runner(loop_factory=new_event_loop) as runner:

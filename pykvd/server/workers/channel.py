@@ -23,42 +23,71 @@ if TYPE_CHECKING:
 
 # The kinds of record that a worker sends. A record's number identifies a call, a stream or a set of
 # request headers.
-HEAD: Final = 1  # headers that calls refer to; payload: pickled `link.Head`
-FORGET_HEADS: Final = 2
-CALL: Final = 3  # extra: its head; payload: the request
-STREAM: Final = 4  # extra: its head
-REQUEST: Final = 5  # payload: a message of a stream
-LAST: Final = 6  # the client has half-closed the stream
-CONSUMED: Final = (
-    7  # extra: bytes of a stream or of parts that the client's connection has consumed
-)
-GONE: Final = 8  # the client's call or stream is over
-COPY: Final = 9  # payload: a key that the worker wants to cache
-ASK: Final = 10  # may the cache be read now? extra: the number of waiting Ranges
-DROP_COPIES: Final = 11  # extra: the epoch that begins
-COUNTERS: Final = 12  # payload: pickled `Counters`
-READY: Final = 13  # the worker is serving
-TLS_FILES: Final = 33  # payload: a pickled list of `LoadedFile`
 
-# The kinds of record that the main process sends.
-SETUP: Final = 14  # payload: pickled `setup.Setup`
-REPLY: Final = 15  # payload: the response
-FAILURE: Final = 16  # a call failed; extra: the status; payload: its text
+# Defines request headers that later calls refer to by number; the payload is a pickled `link.Head`.
+HEAD: Final = 1
+FORGET_HEADS: Final = 2
+# Starts a unary call; `extra` is the number of its headers, and the payload is the request.
+CALL: Final = 3
+# Starts a streaming call; `extra` is the number of its headers.
+STREAM: Final = 4
+# Carries one message that the client has sent on a stream.
+REQUEST: Final = 5
+LAST: Final = 6  # the client has half-closed the stream
+# Reports in `extra` how many bytes of a stream or a large reply the client has consumed.
+CONSUMED: Final = 7
+GONE: Final = 8  # the client's call or stream is over
+# Asks the main process for a key, given in the payload, that the worker wants to cache.
+COPY: Final = 9
+# Asks whether the worker's cache is up to date; `extra` is the number of reads that wait for that.
+ASK: Final = 10
+# Says that the worker has emptied its cache; `extra` is the cache's new generation (epoch).
+DROP_COPIES: Final = 11
+# Reports the worker's metrics, as a pickled `Counters`.
+COUNTERS: Final = 12
+READY: Final = 13  # the worker is serving
+# Reports the TLS files that the worker has loaded, as a pickled list of `LoadedFile`.
+TLS_FILES: Final = 33
+
+# The main process sends its workers the following kinds of record.
+
+# Gives the worker its settings, as a pickled `setup.Setup`.
+SETUP: Final = 14
+# Ends a unary call; the payload is the response.
+REPLY: Final = 15
+# Fails a unary call; `extra` is the gRPC status code, and the payload is the error's text.
+FAILURE: Final = 16
 HEADERS: Final = 17  # send a stream's response headers
-MESSAGE: Final = 18  # payload: a framed message
-OWN_MESSAGE: Final = 19  # payload: a message that goes to one client alone, not framed
+# Sends a stream's client the payload, which already has its gRPC framing.
+MESSAGE: Final = 18
+# Sends a stream's client a message that no other stream shares; the worker adds the gRPC framing.
+OWN_MESSAGE: Final = 19
 AGAIN: Final = 20  # repeat the last MESSAGE on another stream
-FINISH: Final = 21  # end a stream; fields as in FAILURE
-PAUSE: Final = 22  # do not read the client's messages
+# Ends a stream; `extra` is the gRPC status code, and the payload is the error's text.
+FINISH: Final = 21
+# Tells the worker to stop reading a stream's messages from the client, until RESUME.
+PAUSE: Final = 22
 RESUME: Final = 23
-ANSWER: Final = 24  # responds to ASK; extra: 1 for yes; payload: the response header
-COPIED: Final = 25  # number: bytes of the key; extra: epoch; payload: key and copy
-TOO_LARGE: Final = 26  # extra: epoch; payload: a key whose record is too large to cache
-DRAIN: Final = 27  # extra: the grace period for calls, in milliseconds
-REFUSAL: Final = 28  # instead of ANSWER: fail all waiting reads; fields as in FAILURE
-HOLD: Final = 29  # extra: 1 to hold back requests of a connection, else 0; payload: its address
-BEGIN: Final = 30  # a response in parts; extra: its size
-PART: Final = 31  # payload: its next bytes
+# Answers ASK: `extra` is 1 if the worker may read its cache, and the payload is the response
+# header.
+ANSWER: Final = 24
+# Fills the worker's cache: the payload is a key and its response, the number is the key's length,
+# and `extra` is the cache's generation (epoch).
+COPIED: Final = 25
+# Says that the key in the payload is too large to cache; `extra` is the cache's generation (epoch).
+TOO_LARGE: Final = 26
+# Tells the worker to stop; `extra` is the time that calls get to finish, in milliseconds.
+DRAIN: Final = 27
+# Answers ASK by failing all reads that wait for the cache, with a status code and text as in
+# FAILURE.
+REFUSAL: Final = 28
+# Tells the worker to hold back (`extra` is 1) or admit (0) the requests of the connection whose
+# address is the payload.
+HOLD: Final = 29
+# Begins a large response that is sent in parts; `extra` is its total size.
+BEGIN: Final = 30
+# Carries the next bytes of a response that BEGIN has announced.
+PART: Final = 31
 END: Final = 32
 
 

@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from pykvd.net.transport.request import RequestHead
     from pykvd.net.transport.service import PartedCall
 
-#: Most request heads that the main process remembers for one worker.
+#: The most sets of request headers that the main process remembers for one worker.
 MAX_HEADS = 4096
 #: A worker reports the bytes that a client has consumed once there are this many. The main process
 #: stops sending at a far larger number of unread bytes.
@@ -48,13 +48,14 @@ class Front:
         self._heads: dict[RequestHead, int] = {}
         self._number = 0
         self._calls: dict[int, PartedCall] = {}
-        #: Bytes of replies in parts that were not yet reported as consumed, by call.
+        #: For each call whose reply comes in parts: the bytes that were passed to the client's
+        #: connection, and not yet reported to the main process as consumed.
         self._unreported: dict[int, int] = {}
         self._streams: dict[int, _Receiver] = {}
         self._message = b""
         self._cache = ReadCache()
-        #: The cached reads for the next ASK record, and those that wait for the response to the
-        #: last.
+        #: Reads that wait for the main process to confirm that the cache is up to date: those for
+        #: the next ASK record, and those of the ASK in flight.
         self._reads: list[_Read] = []
         self._asked: list[_Read] = []
         self._armed = False
@@ -149,7 +150,7 @@ class Front:
         if call := self._take(number):
             call.end_reply()
 
-    # Reads of single keys, which the worker may serve from its cache
+    # The following methods handle reads of single keys, which the worker may serve from its cache.
 
     def _range(self, call: Call, request: bytes) -> None:
         key = key_to_copy(request) if self._loop.time() >= self._refused_until else None

@@ -161,7 +161,8 @@ class Link:
     def _pop_stream(self, number: int) -> RelayedStream | None:
         stream = self._streams.pop(number, None)
         if self._message and not self._streams:
-            # Send an empty message to no stream, so that both sides forget the last shared message.
+            # Both processes keep the last stream message, to repeat it cheaply. No stream is left,
+            # so replace it with an empty one to free its memory.
             self.message(0, b"", 0)
         return stream
 
@@ -180,7 +181,7 @@ class Link:
 
     def _copy(self, _number: int, _extra: int, key: bytes) -> None:
         if not self._checks_callers:
-            # After corruption is found, no read of the cache is allowed anyway.
+            # Skip the key if the store is corrupt: the worker may then not read its cache anyway.
             with suppress(CorruptStoreError):
                 self._send_copy(key, self._copied.add(key, self._applier.store.get(key)))
 

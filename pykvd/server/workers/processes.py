@@ -102,7 +102,8 @@ class Workers:
         """Bind the one address of `urls` for every worker; returns it. Raises OSError."""
         url = urls[0]
         if not self._config.socket_reuse_port:
-            # With SO_REUSEPORT the bind would succeed even if another server has the port.
+            # Check first that the port is free: the workers bind with SO_REUSEPORT, which would
+            # succeed even if another server has the port.
             check_free([url])
         secure = any(each.is_secure for each in urls)
         plain = not all(each.is_secure for each in urls)

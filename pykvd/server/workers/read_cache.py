@@ -51,7 +51,7 @@ class CachedKeys:
         self._keys: set[bytes] = set()
 
     def add(self, key: bytes, framed: bytes | None) -> bytes | None:
-        """Track a key, with its record if it exists; returns the copy, None if it is too large."""
+        """Note that the worker caches a key; return the response to cache, None if too large."""
         if framed and len(framed) > RECORD_BYTES:
             return None
         self._keys.add(key)
