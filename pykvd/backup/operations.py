@@ -212,7 +212,8 @@ def restore_moment(
             if_missing=if_missing,
         )
     except (RestoreError, OSError):
-        # Another process of the application has restored the store first.
+        # With `if_missing`, the failure is no error if another process has restored the store
+        # meanwhile.
         if if_missing and has_store(target):
             return None
         raise

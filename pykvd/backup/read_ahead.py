@@ -54,7 +54,7 @@ class _Download:
                 self._beginning.append(block)
                 if sum(map(len, self._beginning)) >= BLOCK_BYTES:
                     break
-        # The error is raised later, if the object is used.
+        # Keep a download's error for the reader, so that it is raised only if the object is used.
         except BaseException as error:  # noqa: BLE001
             self._outcome.put(error)
         else:

@@ -36,7 +36,7 @@ from pykvd.store.mvcc.tables import (
 )
 from pykvd.store.mvcc.timeline import RevisionTimes
 
-#: Records that are removed from a store in one transaction.
+#: The number of records that are removed from a store in one transaction.
 REMOVED_AT_ONCE = 10_000
 DATA_FILE = "data.mdb"
 _END = (1 << 96) - 1
@@ -172,7 +172,8 @@ class _Builder:
             (LEASE_TABLE, key): LeaseRow(LeaseRow.decode(value).ttl).encode()
             for key, value in leases.items()
         }
-        # An alarm is about a member, and the new cluster has none of the old ones.
+        # Remove all alarms: each is about a member, and the new cluster has none of the old
+        # members.
         alarms = [key for key, _ in self._environment.table(ALARM_TABLE)]
         entries |= {(ALARM_TABLE, key): None for key in alarms}
         # The stored quota usage is the snapshot's and outdated. Remove it, so that the first start

@@ -172,7 +172,8 @@ def _attempt(
         times = partial(times_of, archive, directory=directory)
         locator = Locator(archive, catalog, lineage, time_ns, times)
     plan = locator.locate() if locator else catalog.plan(moment.revision, moment.cluster_id)
-    # The past in a snapshot of a rolled-back store lacks what was written and then lost.
+    # The history in a snapshot of a rolled-back store lacks the writes that the rollback lost. So
+    # if a retired timeline has the requested moment too, make the user choose.
     includes = moment.includes
     if plan.keys_only and includes and (others := catalog.retired_with(lineage, includes)):
         raise ArchiveError(

@@ -53,7 +53,7 @@ class _SortedPairs:
 @contextmanager
 def selected(file: Path, selection: Selection) -> Iterator[Iterable[KeyValue]]:
     """Yield the selected live pairs of a data file in key order, sorted in a file beside it."""
-    # Python may be built without sqlite3.
+    # Import sqlite3 only here, because Python may be built without it.
     import sqlite3  # noqa: PLC0415
 
     try:

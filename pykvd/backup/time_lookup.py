@@ -65,11 +65,13 @@ class Locator:
             for position, (name, _) in enumerate(run):
                 before, since, until, dated = self._periods[name]
                 if dated and since <= time_ns <= until:
-                    # Prefer an object dated at this time to one whose timestamp was raised to it.
+                    # Prefer an archived object whose own timestamp covers the requested time to an
+                    # object whose timestamp was only raised to keep the order.
                     is_raised = min(before.until, name.until) < since == time_ns
                     if position == 0 and min(name.until, time_ns) < until:
                         is_raised = True
-                    # Count the objects of the run that end at or before the time.
+                    # Count the archived objects of this unbroken run that end at or before the
+                    # requested time.
                     count = position + 1 if time_ns == until else max(1, position)
                     places.append((is_raised, timeline, run, count, name))
         if not places:
@@ -98,13 +100,14 @@ class Locator:
         base = plan.snapshot
         if self._after == base and found.base_ns > base.until + TOLERANCE_NS:
             raise self._doubt((base.last, base.until, found.base_ns))
-        # Format 1 dates changes by time samples, and the store takes no sample shortly before one
-        # that is dated in the future.
+        # Archive format 1 dates changes by the store's (time, revision) samples, which are missing
+        # shortly before a sample that is dated in the future. So refuse a result whose sample does
+        # not fit the requested time.
         is_sampled = plan.loose and self._after and found.revision > self._after.last
         if is_sampled and not 0 < found.time_ns <= self._time_ns:
             raise self._doubt()
 
-    # Errors for a time that cannot be restored
+    # The methods below build the errors for a time that cannot be restored.
 
     def _crossings(self) -> Iterator[tuple[RestorableTimeline, Name, Name]]:
         """Yield the successive objects whose timestamps lie on both sides of the time."""
@@ -132,7 +135,8 @@ class Locator:
         found = known or list(islice(self._candidates(), CANDIDATES_MAX))
         shown = [f"revision {r} (from {show_time(a)} to {show_time(b)})" for r, a, b in found]
         listed = "; ".join(dict.fromkeys(shown))
-        # Suggest the shortest period: a long one may be due to a jump of the clock.
+        # Suggest the candidate revision with the shortest period of time: a long period may be due
+        # to a jump of the clock.
         near = min(found, key=lambda each: each[2] - each[1])[0] if found else self._closest()
         reason = f"a clock was wrong around {show_time(self._time_ns)}: name a revision instead"
         reason += f"; candidates by their labels: {listed}" if listed else ""

@@ -186,7 +186,8 @@ class Facts:
     def is_up(self, member: MemberFacts) -> bool:
         """Whether a member responded to the doctor, or a responding member is connected to it."""
         if member.frozen:
-            # A frozen member's peers still count it as connected for some seconds.
+            # A frozen member is down, although its peers still count it as connected for some
+            # seconds.
             return False
         return member.answers or any(self.seen(member, "etcd_network_active_peers", "Remote"))
 

@@ -74,8 +74,8 @@ def application_stopped(data_dir: Path) -> Iterator[Path | None]:
                 f"{owner.user}: use sudo -u '#{owner.user}'"
             )
         yield Path(wal_dir) if wal_dir else None
-        # These files record the remaining time of the old store's leases, and must not apply to the
-        # new store.
+        # Remove the files that record the remaining time of the old store's leases: they must not
+        # apply to the new store.
         for name in (files.stopped, files.leases):
             Path(name).unlink(missing_ok=True)
 

@@ -160,8 +160,8 @@ def restore(
         else:
             fill_from_snapshot(snapshot, store, progress, skip_hash_check=skip_hash_check)
             with opened_after_check(store) as environment:
-                # This key names the archive from which the saved store was once restored. The new
-                # store does not come from that archive.
+                # Remove the entry that names the archive timeline from which the saved store was
+                # once restored. The new store comes from a snapshot file, not from that archive.
                 environment.write([], [], {(META_TABLE, PARENT_KEY): None})
         return bump_revision
 
@@ -340,8 +340,8 @@ def restored_cluster_id(bootstrap: Bootstrap, source: Environment, revision: int
     """
     tables = (MEMBER_TABLE, REMOVED_TABLE)
     old = {int.from_bytes(key, "big") for table in tables for key, _ in source.table(table)}
-    # A salvaged store lists no members, so the new members may have the old IDs. It gets a new
-    # cluster ID too.
+    # Keep the usual cluster ID only if all member IDs are known to be new. A salvaged store lists
+    # no members, so it gets a new cluster ID too.
     if old and old.isdisjoint(member.id for member in bootstrap.members):
         return bootstrap.identity.cluster_id
     former = int.from_bytes(dict(source.table(META_TABLE)).get(CLUSTER_KEY, b""), "big")

@@ -152,7 +152,8 @@ def comparing_digest(
     with closing(BackgroundDigest(file.fileno())) as digest:
         try:
             yield digest.grown
-        # The system has failed, so a copy may be incomplete, and its digest would mean nothing.
+        # After a system error do not compare the SHA-256: the copy may be incomplete, so a mismatch
+        # would mean nothing.
         except (OSError, MemoryError):
             raise
         except Exception:

@@ -85,7 +85,9 @@ def _kind_of(file: Path, name: str) -> str:
         with file.open("rb") as opened:
             head = opened.read(_HEAD_BYTES)
     except OSError:
-        return ""  # each command reports this in etcd's words
+        # Treat an unreadable file as not packed. Each command then reports the error in etcd's
+        # words.
+        return ""
     if not head:
         raise RestoreError(f"{name} is empty")
     if page := _PAGE.match(head):

@@ -337,7 +337,7 @@ class Raft:
             )
         )
 
-    # Storage and state machine
+    # The methods below take the reports of the storage and the state machine.
 
     def persisted(self, number: int) -> None:
         """Record that Readys up to `number` are durable, and notify the role."""

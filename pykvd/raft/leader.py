@@ -261,7 +261,7 @@ class Leader(RoleState):
         while self._early_changes and not self._changing:
             self._propose_for(*self._early_changes.popleft())
 
-    # Leadership transfer (thesis 3.10)
+    # The methods below transfer leadership (section 3.10 of the Raft thesis).
 
     def transfer_leader(self, target: int, /) -> None:
         """Bring `target` up to date and have it campaign; until then proposals are dropped."""

@@ -67,7 +67,9 @@ def _disagree(identified: Announcement, other: Announcement) -> bool:
     """Whether `other` has no identity, and lagging behind `identified` cannot explain that."""
     if not identified.identity or other.identity or other.is_silent:
         return False
-    # A member publishes its name only when the identity is on its disk, whatever the level is.
+    # A member publishes its name only after the cluster's identity is on its disk, at any feature
+    # level. So lag explains a missing identity only if both sides agree on whether it has
+    # published.
     return other.started != identified.peer_started
 
 

@@ -29,10 +29,12 @@ CLOSED: Final = (1 << 63) - 1
 _WORD: Final = struct.Struct("q")
 _DESCRIPTOR: Final = struct.Struct("i")
 _BYTES: Final = _WORD.size * (1 + SLOTS)
-#: Linux's numbers for seals, whose names some builds of Python lack.
+#: Linux's constants for sealing the size of a memory file, written out because some builds of
+#: Python lack them.
 _ADD_SEALS: Final = 1033
 _SEAL_SIZE: Final = 7
-#: Linux's `struct flock` for a whole file, and how it begins if another process has locked a table.
+#: A `struct flock` that asks Linux about the locks on a whole file, and the start of the reply if
+#: another process has locked the change table.
 _WHOLE_FILE: Final = struct.pack("hhqqi4x", fcntl.F_RDLCK, os.SEEK_SET, 0, 0, 0)
 _LOCKED: Final = struct.pack("hhqq", fcntl.F_WRLCK, os.SEEK_SET, 0, _BYTES)
 
@@ -117,7 +119,8 @@ def receive(connection: socket.socket, size: int) -> tuple[bytes, ChangeTable | 
     flags = getattr(socket, "MSG_CMSG_CLOEXEC", 0)
     try:
         data, attached, _, _ = connection.recvmsg(size, control_bytes, flags)
-    except BlockingIOError:  # under eventlet only `recv` waits
+    # eventlet makes sockets non-blocking, and only its `recv` waits. So wait there, and retry.
+    except BlockingIOError:
         connection.recv(1, socket.MSG_PEEK)
         data, attached, _, _ = connection.recvmsg(size, control_bytes, flags)
     for level, kind, content in attached:

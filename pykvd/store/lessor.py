@@ -108,11 +108,12 @@ class Lessor:
         self.primary = False
         #: Whether all lease clocks are stopped, even on the leader.
         self.frozen = False
-        # (due, id). A renewal only changes Lease.expiry; an entry that comes up too early is put
-        # back with the newer time. Entries that differ from their lease's `due` are outdated.
+        # The heap of lease expiries, as (due time, lease id). A renewal only changes Lease.expiry;
+        # an entry that comes up too early is put back with the newer time. Entries that differ from
+        # their lease's `due` are outdated.
         self._queue: list[tuple[float, int]] = []
-        #: The leases whose clocks `promote` has left for `start_clocks`. `_promoted` is the time
-        #: that they run from.
+        #: The leases whose countdowns `start_clocks` has yet to start after this member became
+        #: leader. `_promoted` is the time that they run from.
         self._unstarted: list[Lease] = []
         self._promoted = 0.0
         #: The seconds with a leader up to the last change of leader. `_led_since` is when the
@@ -303,7 +304,7 @@ class Lessor:
         """Start some clocks, backdated to the promotion; returns whether more are left."""
         for lease in self._unstarted[-STEP:]:
             lease.recording = 0
-            # A renewal may already have started this lease's clock.
+            # Skip a lease that was revoked, or whose countdown a renewal has already started.
             if lease.expiry == inf and self.leases.get(lease.id) is lease:
                 self._start(lease, self._promoted)
         del self._unstarted[-STEP:]

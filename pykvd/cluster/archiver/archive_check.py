@@ -80,7 +80,8 @@ class Inspector:
         if untried and (is_first or bad or is_affordable or not self._archive.is_remote):
             name, size = untried[0]
             lacks_key = self._archive.lacks_key(name)
-            # Only the first block is read, but the object store sends more than that.
+            # Count more than the first block, which is all that the key test reads: the object
+            # store sends more than that.
             self._tried_bytes += min(size, BYTES_MAX)
             self._unreadable = name if lacks_key else None
             if not lacks_key:

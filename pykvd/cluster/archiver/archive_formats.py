@@ -74,8 +74,9 @@ class Format2:
         self.is_spent = False
         #: No log object may end before the Raft entry with this index.
         self.first_end = 0
-        #: Up to this revision, a new snapshot's name would not show that it is older than objects
-        #: already in the archive.
+        #: The archive's last revision when the writer joined it. A snapshot up to this revision
+        #: must be known to be current, since its name would not show that it is older than the
+        #: archived objects.
         self.listed_revision = 0
 
     def new_timeline(self, own: Timeline, *, is_taken: bool) -> Timeline:
@@ -86,7 +87,8 @@ class Format2:
 
     def ends(self, timeline: RestorableTimeline) -> list[Name]:
         """Return the objects from which the writer may continue a timeline, the best first."""
-        # A change of leader can leave a hole before the last run, which this member may fill.
+        # Offer the ends of the last two unbroken runs of objects: a change of leader can leave a
+        # hole between them, which this member may be able to fill.
         return [run[-1].name for run in timeline.runs[-2:]]
 
     async def resume(self, name: Name) -> int | None:
@@ -137,17 +139,18 @@ class Format1(Format2):
     def __init__(self, source: Source, journal: Journal) -> None:
         super().__init__(source, journal)
         self._term = source.raft.term
-        #: The table changes that the next log repeats. If they are the complete tables, those were
-        #: read at revision `_read_at`.
+        #: The changes of users, roles and other tables that the next log object repeats. If they
+        #: are the complete tables, those were read at revision `_read_at`.
         self._repeated = Tables([])
         self._read_at = self._read_count = 0
-        #: The last revision at which logs without a new revision were written, and the `since` of
-        #: those logs.
+        #: The last revision at which log objects without key changes were written, and the start
+        #: time (`since`) in the names of those logs.
         self._keyless = (0, 0)
         self._quiet_ns = 0
         #: The revision, Raft index and timestamp of each recent object.
         self._dated: list[tuple[int, int, int]] = []
-        #: Whether the timeline has objects, whose table changes a snapshot may skip.
+        #: Whether the timeline already has objects. If so, a new snapshot may skip table changes
+        #: that came after them.
         self._has_past = False
 
     def new_timeline(self, own: Timeline, *, is_taken: bool) -> Timeline:
@@ -162,8 +165,8 @@ class Format1(Format2):
         self._dated = [(last, -1, each.until) for each in names]
         self._has_past = True
         if keyless := [each.since for each in names if is_keyless(each)]:
-            # If the order of these logs is in doubt, an undated log with the complete tables
-            # settles it.
+            # If the order of the logs without key changes is in doubt, give the next log no start
+            # time: an undated log with the complete tables settles the order.
             self._keyless = last, min(keyless) if timeline.plan_newest() else 0
         return [run[-1].name for run in timeline.runs[-1:]]
 
@@ -223,18 +226,21 @@ class Format1(Format2):
         """Return a log's timestamps and table changes, with those repeated from earlier logs."""
         until = self._in_order(end)
         if max(until, head.time_ns) - end.time_ns > RESOLUTION_NS:
-            # Leave the log undated: the timestamp that keeps it in order would date it too early.
+            # Give the log no start time, which marks it as undated: the timestamp that keeps it in
+            # order with the other objects would misdate its changes.
             since = 0
         if head.revision < self._keyless[0] == end.revision:
-            # This log replaces a lost one. With a date, it would look as if the clock was set back.
+            # This log replaces a lost log. Give it no start time, or its name would suggest that
+            # the clock was set back.
             since = 0
         if since and self._keyless[0] == head.revision:
             since = self._keyless[1]
         elif since:
             since = max(since, min(self._quiet_ns, earliest))
         repeated, complete = self._repeated
-        # All tables are repeated until a log leads on from a revision above `_read_at`.
-        # A restore can then tell a deposed leader's log, which lacks them.
+        # Repeat the complete tables in each log until one begins above the revision at which they
+        # were read, and changes keys. A restore can then recognize a deposed leader's log, which
+        # lacks them.
         if not (complete and (head.revision <= self._read_at or head.revision == end.revision)):
             repeated, complete = [e for e in repeated if e.revision >= head.revision], False
         changes = [*repeated, *self._journal.tables(head.entry, end.entry)]

@@ -90,7 +90,8 @@ class PositionKeeper:
         try:
             self.own = ArchivePosition.decode(self._path.read_bytes())
         except OSError:
-            # Without the file, assume the most: an older release may have archived.
+            # Without the file that records how far this store has archived, assume that its whole
+            # log may be archived: older releases archive without that file.
             self.own = ArchivePosition(OPEN)
         if self.own.until == OPEN:
             self.own = self.own._replace(until=source.raft.status().last_index)
@@ -134,7 +135,8 @@ class PositionKeeper:
         except RpcError as error:
             if error.code != Code.UNIMPLEMENTED:
                 return False
-            # Releases up to 0.9 archive without recording a position.
+            # Releases up to 0.9 do not record how far they have archived, so assume no upper bound
+            # for such a peer.
             position = ArchivePosition(OPEN)
         await self._merge(position)
         return True
@@ -156,5 +158,6 @@ class PositionKeeper:
         except OSError as error:
             _log.warn("failed to record how far the archive reaches", error=str(error))
             with suppress(OSError):
-                # An outdated archive position would look like a rollback.
+                # Remove the outdated record of how far this store has archived. Otherwise the
+                # archive would seem to be ahead of the store, as after a rollback.
                 self._path.unlink()

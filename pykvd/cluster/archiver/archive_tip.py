@@ -49,7 +49,8 @@ class TipFinder:
         own = timeline_of(self._source.local)
         if base and own.identity and base.timeline.identity == own.identity:
             end = await self._list(base)
-            # If the store has been copied, `base` may belong to the copy's timeline.
+            # If the store has been copied, the snapshot `base` may belong to the copy's timeline,
+            # so list the whole archive instead.
             has_copies = any(each.kind in COPIES for each in end.links)
             if end.timelines and end.timelines[-1].runs and not has_copies:
                 return end, False
@@ -85,8 +86,8 @@ class TipFinder:
         try:
             return int(await source.peers.ask_leader(ARCHIVED, b""))
         except RpcError as error:
-            # Releases up to 0.5, and a leader without --backup-to, do not serve the call for the
-            # archived revision.
+            # Releases up to 0.5, and a leader without --backup-to, do not report their archived
+            # revision. Use this member's own revision then.
             return source.applier.store.revision if error.code == Code.UNIMPLEMENTED else 0
 
     async def _list(self, since: Name | None) -> Catalog:

@@ -261,16 +261,16 @@ class ArchiveWriter:
         confirmed = await self._confirmed()
         now = self._journal.index, self._journal.revision
         if confirmed is not None and begun < now[0] and self._journal.doubted >= begun:
-            # A change that came during the confirmation was dated by a wrong clock, so its time
-            # cannot raise the log's timestamp.
+            # A change that arrived while a majority confirmed this member was dated by a wrong
+            # clock. Date the log by the present time instead of by that change.
             confirmed = self._machine.elapsed_ns()
         compress = is_slow or self.feed.waiting_bytes < LOG_BYTES
         is_last = False
         while not is_last:
             async with self._encoding:
                 head = self._checked(self.head)
-                # An upload and a spill may both run this loop, and the other task may already have
-                # encoded these changes.
+                # The task that uploads logs and the task that spills them to disk may both run this
+                # loop. Stop if the other task has already encoded these changes.
                 is_last = head is not origin and head.entry >= now[0]
                 if not is_last:
                     end, content = await self._read(self.feed, head, now)
@@ -332,11 +332,12 @@ class ArchiveWriter:
         times = [*steps[1::STEP], end.time_ns]
         dated = self._journal.doubted < head.entry and _ascend([head.time_ns, *times])
         if self.format.owes_log and confirmed is None and not steps:
-            # The tables in this log may have changed at any time since the previous object.
+            # Leave the log undated: its users, roles and other tables may have changed at any time
+            # since the previous archived object.
             dated = False
         if confirmed is None:
-            # The next log begins at this timestamp, so it must not come from a change that a wrong
-            # clock has dated.
+            # The next log begins at this log's end time. So use the present time if a wrong clock
+            # has dated this log's changes.
             end = self._raised(end) if dated else end._replace(time_ns=self._journal.now_ns())
         since, until, tables = self.format.log(head, end, head.time_ns if dated else 0, min(times))
         end = end._replace(time_ns=until)
@@ -371,7 +372,8 @@ class ArchiveWriter:
                     # Leave the snapshot undated: a wrong clock has dated its last changes.
                     first = first._replace(time_ns=0)
                 if not self._journal.covers(begun):
-                    # A snapshot from the next leader replaced the store, so its time is unknown.
+                    # A snapshot from the next leader has replaced the store, so the time of the
+                    # exported state is unknown. Clear the time, which prevents the upload.
                     end = end._replace(time_ns=0)
                 elif first.time_ns:
                     self._last_snapshot = end = self._raised(end) if confirmed is None else end
@@ -388,17 +390,19 @@ class ArchiveWriter:
         crc = Digest.decode(meta[DIGEST_KEY]).newest.crc if DIGEST_KEY in meta else 0
         first = max(int(meta.get(COMPACT_KEY, b"0")), EMPTY)
         newest = revision_of(export.newest())
-        # Entries up to `begun` were applied before a majority confirmed this member's state,
-        # whatever their timestamps say.
+        # With a majority's confirmation, ignore the timestamps of the entries up to `begun`: those
+        # entries were applied before the confirmation, whatever their timestamps say.
         steps = self._journal.steps(0 if confirmed is None else begun, entry)
         now_ns = self._journal.now_ns()
         since = until = self._timestamp(confirmed, 0, steps)
         oldest = first + 1 if first == EMPTY else first
-        # Just after a restore with a raised revision, there is no record to take a time from.
+        # Date the snapshot's start by its oldest record, if there is one. Just after a restore with
+        # a raised revision there is none.
         if oldest <= newest:
             since = min(until, self._source.applier.revision_times.time_of(oldest, until) or until)
-        # Without a majority, the snapshot's timestamp is that of the last write, by the clock of
-        # the member that accepted the write.
+        # Without a majority's confirmation, the snapshot has the time of the last write, by the
+        # clock of the member that accepted it. Leave the snapshot undated unless that time is
+        # recent.
         is_off = confirmed is None and not now_ns - TOLERANCE_NS <= until < now_ns
         since = 0 if is_off or self._journal.jumps > self._jumps else since
         return Tip(entry, first, 0, since), Tip(entry, max(newest, first), crc, until)
@@ -409,8 +413,9 @@ class ArchiveWriter:
         if not end.time_ns or (confirmed is None and end.revision <= self.format.listed_revision):
             raise ArchiveError("no majority confirms that this member is up to date")
         if confirmed is None and first.time_ns:
-            # Raise the timestamp again: a new leader learns where the archive ends only after it
-            # has pinned its state.
+            # Raise the snapshot's timestamp to that of the archive's last object again: a new
+            # leader learns where the archive ends only after it has pinned the state for the
+            # snapshot.
             end = self._raised(end)
         head = self.head
         journal = self._journal

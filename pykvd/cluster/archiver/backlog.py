@@ -46,11 +46,12 @@ class Backlog:
 
     async def spill(self, spool: Spool) -> None:
         """Move the waiting logs from memory to the spool on disk. Raises SpoolError."""
-        # No log is on disk, so the previous backlog has been uploaded.
+        # No waiting log is on disk, so the previous backlog has been uploaded. Forget the store
+        # size that limited it.
         if all(each.content.in_memory for each in self.logs):
             self._largest_store = 0
-        # Use the store's largest size: it may have shrunk since the snapshot that the logs wait
-        # for.
+        # Limit the backlog by the store's largest size, not its present size: the store may have
+        # shrunk since the snapshot whose upload the logs wait for.
         self._largest_store = max(self._largest_store, self._backend.size)
         size = sum(max(each.content.size, LEAST_BYTES) for each in self.logs)
         if size > self._largest_store + SLACK_BYTES:

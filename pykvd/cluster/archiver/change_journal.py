@@ -20,14 +20,14 @@ from pykvd.store.archive.changes import STEP, TableChange, is_kept, sampled_revi
 from pykvd.store.mvcc.tables import LEASE_TABLE, TIME_TABLE, LeaseRow
 from pykvd.store.mvcc.timeline import RESOLUTION_NS, TOLERANCE_NS
 
-#: With more steps or table changes than these, the journal forgets everything, even if the archive
-#: then has a gap.
+#: With more recorded Raft entries (steps) or table changes than these limits, the journal forgets
+#: everything, even if the archive then has a gap.
 STEPS_MAX = 1_000_000
 TABLE_CHANGES_MAX = 200_000
 #: When the journal is fuller than this share of its limits, archived changes are dropped and the
 #: others go to the spool.
 CROWDED = 0.75
-#: The journal drops old steps at this interval, in seconds.
+#: The journal drops its records of old Raft entries at this interval, in seconds.
 TRIM_S = 5.0
 #: Bytes of entries that are decoded in one loop iteration.
 ITERATION_BYTES = 64 << 10
@@ -86,10 +86,11 @@ class Journal:
     def _start_over(self, index: int) -> None:
         #: The journal knows all changes after the Raft entry with this index.
         self._start = index
-        #: Steps up to this Raft index were reconstructed by `reach_back`, and all carry this index.
+        #: The journal's records up to this Raft index were reconstructed afterwards by
+        #: `reach_back`, and all carry this index.
         self._reconstructed = index
-        #: The store's key index. A different object shows that a snapshot from the leader has
-        #: replaced the store.
+        #: The store's key index when the journal began. If the store has another index object
+        #: later, a snapshot from the leader has replaced the store.
         self._keys = self._store.index
         del self._steps[:], self._tables[:]
 
@@ -105,12 +106,16 @@ class Journal:
         """Record a step if the entry has changed anything (BatchListener)."""
         if self._store.revision != self._before or self._changed:
             now_ns = self.now_ns()
-            # Only a leader that has caught up applies an entry soon after it was proposed.
+            # To judge the entry's timestamp, find the earliest time at which it can have been
+            # proposed. Only on a leader that has caught up is that the present; other members may
+            # lag.
             since = now_ns if self._local.keeps_leases else self._origin + self._current_at
             if not since - TOLERANCE_NS <= time_ns <= now_ns + TOLERANCE_NS:
                 self.doubted = max(self.doubted, index - 1)
             else:
-                time_ns = min(time_ns, now_ns)  # the proposer's clock may be ahead of this one
+                # Never date a change in the future: the proposer's clock may be ahead of this
+                # member's.
+                time_ns = min(time_ns, now_ns)
             self._steps.extend((index, time_ns, self._before))
         self._applying = self._changed = False
 
@@ -149,7 +154,8 @@ class Journal:
     def covers(self, index: int) -> bool:
         """Return whether the journal knows all changes after the Raft entry `index`."""
         if self._applying and not self._committer.paused:
-            # Applying an entry has failed, and the store may have a part of its changes.
+            # Applying an entry has failed midway, so the store may have changes that the journal
+            # lacks.
             return False
         return self._store.index is self._keys and self._start <= index <= self.index
 
@@ -209,7 +215,8 @@ class Journal:
         if needed is not None and self.is_crowded:
             self._drop(needed)
         if self._fullness > 1 or self._store.index is not self._keys:
-            # The applied index follows a replaced store only some loop iterations later.
+            # Start over at the commit index: after a snapshot has replaced the store, the applied
+            # index is updated only some loop iterations later.
             self._start_over(raft.commit)
         if self._index_samples and now < self._index_samples[-1][0] + TRIM_S:
             return
@@ -268,7 +275,7 @@ class Journal:
     ) -> None:
         """Reconstruct the steps of revisions `first` to `end` from the store's time samples."""
         ordered = sorted((sampled_revision(value), key, value) for key, value in samples)
-        # A time of 0 marks revisions that no sample dates.
+        # A time of 0 means that the store has no time sample for these revisions.
         bounds = [(0, b"", b""), *ordered, (end, b"", b"")]
         steps = array("Q")
         tables = []

@@ -38,7 +38,8 @@ class Origin:
         self.parent = 0
         #: The parent timeline, if --if-missing has restored all of its data.
         self.absorbed: Timeline | None = None
-        #: The links to write, each with the earlier timeline that it names.
+        #: The links (archived records of how two timelines relate) that are still to be written,
+        #: each with the earlier timeline that it names.
         self.links: dict[Link, Timeline | None] = {}
 
     def _link(self, kind: LinkKind, *earlier: RestorableTimeline | None) -> None:
@@ -154,7 +155,8 @@ class Origin:
                 await self._compare_with_end(parent, meta)
         else:
             self._follows(LinkKind.FILE, replaced[-1] if replaced else None)
-        # What the replaced store lacked is still lost, except the timeline that was restored.
+        # The timelines whose data the replaced store lacked stay reported as lost for the new store
+        # too, except the timeline from which the new store was restored.
         for lost in (e for each in replaced for e in self._succession.lost(each)):
             self._link(
                 LinkKind.RETIRED if lost.id.number == self.parent else LinkKind.LACKS_DATA, lost
@@ -167,7 +169,8 @@ class Origin:
         The old container may have archived more between the restore and this start.
         """
         restored = Name.parse(meta.get(PARENT_END_KEY, b"").decode())
-        # A restore by a release up to 0.10 leaves PARENT_END_KEY as an earlier restore wrote it.
+        # Ignore a recorded end that belongs to another timeline: a restore by a release up to 0.10
+        # leaves PARENT_END_KEY as an earlier restore wrote it.
         if restored is None or restored.timeline != parent.id:
             return
         has_all = await is_unchanged_since(self._parts, parent, restored)
@@ -193,5 +196,6 @@ class Origin:
         succession = self._succession
         ids = {self._timeline.cluster_id, self._bootstrap_id}
         same = [each for each in self._catalog.timelines if ids & succession.cluster_ids(each)]
-        # A timeline without an identity may be this cluster's own, from before its upgrade.
+        # Leave out timelines without a cluster identity: they may be this cluster's own, from
+        # before its upgrade.
         return [each for each in succession.successors(same) if each.id.identity]

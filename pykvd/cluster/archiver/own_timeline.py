@@ -18,8 +18,8 @@ def timelines_like(catalog: Catalog, timeline_id: Timeline) -> list[RestorableTi
     """Return the timelines that differ from `timeline_id` only in number, the newest first."""
     own = timeline_id._replace(number=0)
     found = [each for each in catalog.timelines[::-1] if each.id._replace(number=0) == own]
-    # The last timeline of a lineage comes before those that it has replaced, whatever their
-    # timestamps say.
+    # Sort the timelines with the most ancestors first, so that a timeline comes before those that
+    # it has replaced, whatever their timestamps say.
     return sorted(found, key=lambda each: -len(catalog.lineage(each))) if found[1:] else found
 
 
@@ -29,8 +29,8 @@ async def find_own(parts: Parts, timelines: list[RestorableTimeline]) -> Restora
     If compaction has removed the proof, the same identity is enough. Format 1 has no identity.
     """
     unproven = None
-    # Try the longest timeline first: this store also had the last state of any timeline that it has
-    # left.
+    # Try the timeline that reaches furthest first. A timeline that this store has left would match
+    # too, since the store once had its last state.
     for timeline in sorted(timelines, key=lambda each: -each.newest.end):
         proof = await had_state(parts, timeline.newest)
         if proof:
@@ -58,8 +58,8 @@ async def _has_left(
 async def had_state(parts: Parts, name: Name) -> bool | None:
     """Return whether this store once had the state at an object's end; None if unknown."""
     if name.end > parts.journal.index or name.last > parts.journal.revision:
-        # The object is ahead of this member. A later leader wrote it, unless the data directory is
-        # an older copy: catch up first.
+        # The archived object is ahead of this member. A later leader may have written it, so catch
+        # up before concluding that the data directory is an older copy.
         await parts.source.reads.read_barrier()
     term = parts.source.raft.term_of(name.end)
     if name.end > parts.journal.index or (term and name.term and term != name.term):

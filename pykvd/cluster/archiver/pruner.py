@@ -27,7 +27,8 @@ from pykvd.store.archive.timeline import RestorableTimeline
 if TYPE_CHECKING:
     from pykvd.config import Config
 
-#: A store that still runs reacts to another store's object or link within this many of its checks.
+#: A running store notices what another store has written to the archive within this many of its
+#: periodic checks. Pruning waits that long for a reaction.
 RESPONSE_CHECKS = 2
 _NS = 10**9
 
@@ -66,16 +67,16 @@ class Pruner:
     ) -> None:
         """Reset the wait before pruning, when a writer has joined a timeline or begun one."""
         self._wait_s = max(self._response_s, _longest_silence_s(absorbed) if absorbed else 0)
-        #: Whether this leader has written a snapshot by which a clone can notice it. True for a new
-        #: timeline, which has no clone.
+        #: Whether this leader has written a snapshot, by which a clone that uses the same timeline
+        #: would notice it. True for a new timeline, which has no clone.
         self._is_announced = is_new_timeline
         #: The monotonic times from which pruning is allowed, and at which it is next due.
         self._allowed_from = 0.0 if is_new_timeline else inf
         self._due = inf
         #: The wall-clock time since which this leader or an earlier one has waited to prune.
         self._waiting_since_ns: int | None = None
-        #: The links about postponed pruning that this leader has removed, and those that it could
-        #: not remove.
+        #: The archive's records of postponed pruning that this leader has removed, and those that
+        #: it could not remove.
         self._removed: set[Link] = set()
         self._locked: set[Link] = set()
 
@@ -99,8 +100,8 @@ class Pruner:
 
         Returns False if the object store takes no write and may be full.
         """
-        # A link that cannot be deleted already records the postponed pruning, and further links
-        # would pile up.
+        # Write no further record of postponed pruning while an earlier record cannot be deleted:
+        # the earlier record suffices, and new ones would pile up.
         if self._waiting_since_ns and not self._locked:
             link = Link(
                 LinkKind.PRUNING_POSTPONED, 0, timeline.number, (0, 0), self._waiting_since_ns
@@ -121,7 +122,8 @@ class Pruner:
         if not own:
             return
         removed: list[Link] = []
-        # If links cannot be removed, no old backup can be removed either.
+        # Ignore a failure to remove the records of postponed pruning: no old backup could be
+        # removed then either.
         with suppress(StoreError):
             removed = await self._run(partial(self._archive.remove_links, own, timeline))
         self._removed.update(removed)
@@ -160,7 +162,8 @@ class Pruner:
                 _log.warn("failed to remove old backups", error=str(error))
             return 0
         if removed:
-            # Try the locked links again: their locks may have expired too.
+            # Try again to remove the records of postponed pruning that the object store had locked:
+            # their locks may have expired too.
             self._locked.clear()
         if expired:
             _log.info("removed old backups", objects=removed, locked=expired - removed)

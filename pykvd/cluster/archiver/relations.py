@@ -47,7 +47,8 @@ def report(parts: Parts, catalog: Catalog, own: Timeline, place: str) -> None:
         return
     state = parts.state
     succession = catalog.succession
-    # The advice is typed in another working directory.
+    # Make the archive's path absolute, because the user will run the advised command in another
+    # working directory.
     place = place if "://" in place else os.path.abspath(path_meant(place))
     lost = succession.lost(timeline)
     behind = notices.of_loss(catalog, timeline, lost, place, has_keys=parts.archive.has_keys)

@@ -42,9 +42,11 @@ class Reviewer:
     def start_over(self, whole: Catalog | None = None) -> None:
         """Forget earlier reviews; `whole` is a fresh listing of the whole archive, if any."""
         self._of_start = _Listing(whole, self._parts.state.clock()) if whole else None
-        #: The links that the last review of the archive found; None if a review is due.
+        #: The links (records of how timelines relate) that the last review of the archive found;
+        #: None if a review is due.
         self._links: set[Link] | None = None
-        #: The newest object of each timeline that is reported as lost, or was just absorbed.
+        #: The newest object of each other timeline that is watched for growth: one whose data this
+        #: store lacks, or from which it was just restored with --if-missing.
         self._watched: deque[Name] = deque()
         #: The snapshots of this store, and of the stores that it was restored from.
         self.snapshots: list[Archived] = []
@@ -71,7 +73,8 @@ class Reviewer:
         self._drop_old_listing()
         listing = self._of_start
         catalog = await self._review(writer, listing)
-        # The listing made at the start has objects that are about to be pruned.
+        # Do not reuse the archive's listing from the start: it has objects that are about to be
+        # pruned.
         self._of_start = None
         return catalog, self._parts.state.clock() - listing.ended_at if listing else 0.0
 
@@ -102,8 +105,8 @@ class Reviewer:
         if own:
             self._watched.extend(each.newest for each in catalog.succession.lost(own))
             if listing and writer.absorbed and (old := catalog.timeline(writer.absorbed)):
-                # Watch the absorbed timeline: if its store still runs, it adds objects and responds
-                # to no link.
+                # Watch the timeline from which --if-missing restored this store. If the old store
+                # still runs, only its new objects show that: it writes no link in response.
                 self._watched.append(old.newest)
             self.snapshots = [e for each in catalog.lineage(own) for e in each.snapshots]
         return catalog
@@ -115,7 +118,8 @@ class Reviewer:
         own = catalog.timeline(writer.timeline)
         if not own or any(each.later != own.id.number for each in _new_links(catalog, old.links)):
             return None
-        # In a deployment, the old container may archive its last writes after the new one's start.
+        # Check whether the parent timeline has grown: in a deployment, the old container may
+        # archive its last writes after the new container's start.
         parent = next((each for each in old.timelines if each.id.number == own.parent), None)
         if parent is None:
             return catalog

@@ -26,10 +26,11 @@ class SoleWriter:
         self._source = parts.source
         self._term = self._source.raft.term
         self._removed = len(self._source.applier.membership.removed)
-        #: The newest object of the last listing; another store would go on from there or later.
+        #: The newest object in the last listing of the archive. Objects that another store writes
+        #: into the timeline would follow it.
         self._listed: Name | None = None
-        #: The objects, from the last listing's newest on, that this writer has found, sent or
-        #: compared with the store.
+        #: The recent archived objects that are known to be this cluster's: those that this writer
+        #: found at its start, uploaded, or compared with the store.
         self._known: set[Name] = set()
         #: An object that another store wrote into this timeline, once one is found.
         self.foreign: Name | None = None

@@ -33,8 +33,8 @@ class Spiller:
         is_full = feed.pressure >= 1
         in_the_way = is_full or feed.is_in_the_way
         self._in_the_way_since = min(self._in_the_way_since, now) if in_the_way else math.inf
-        # At NOSPACE any unarchived change exceeds its allowed space. Spill at once only if uploads
-        # fail: a working archive takes the change in time.
+        # Under a NOSPACE alarm, even one unarchived change takes more space than it may. Spill it
+        # to disk at once only if uploads fail: a working archive uploads the change in time.
         is_late = (is_full and is_failing) or now >= self._in_the_way_since + GRACE_S
         return is_late or (writer.head is not None and self._journal.is_crowded)
 
@@ -46,7 +46,8 @@ class Spiller:
         """Spill the unarchived changes to disk; if that fails, leave a gap in the archive."""
         try:
             await writer.spill_changes()
-        # Whatever the error is, compaction cannot wait for the archive.
+        # Catch every error and accept a gap in the archive, because the store's compaction cannot
+        # wait.
         except Exception as error:  # noqa: BLE001
             _log.warn(
                 "compaction cannot wait for the archive, which will have a gap", error=str(error)

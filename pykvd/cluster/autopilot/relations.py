@@ -38,7 +38,7 @@ if TYPE_CHECKING:
 OTHER_TOKEN = "the --initial-cluster-token differs"  # noqa: S105 - a message
 
 
-# Comparing the membership histories of two members
+# The functions below compare the membership histories of two members.
 
 
 def _stages(state: MemberState) -> dict[int, int]:
@@ -97,7 +97,7 @@ def began_with_other_data(own: MemberState, other: MemberState) -> bool:
     return not other.has_data or own.initial_data.is_empty
 
 
-# Successors, copies, twins and clones
+# The functions below recognize members whose data directory or cluster was copied from another.
 
 
 def descends_from(later: MemberState, earlier: MemberState) -> bool:
@@ -180,8 +180,8 @@ def is_clone(own: MemberState, other: MemberState) -> bool:
         return False
     if is_twin(own, other) and not knows_more(other, own):
         return True
-    # If this member is still starting or has moved, it may instead run on an old disk of the member
-    # at the listed URLs. Only a member that has served in place can be sure of a clone.
+    # Take the other member for a clone only if this member has served and has not moved. Otherwise
+    # this member may itself be the copy, running on an old disk of the member at the listed URLs.
     there = other.member(own.member_id).peer_urls
     is_elsewhere = bool(there) and set(there).isdisjoint(own.itself.peer_urls)
     return is_elsewhere and own.has_served and not own.has_moved
@@ -193,7 +193,7 @@ def is_apart(own: MemberState, other: MemberState) -> bool:
     return is_foreign or is_twin(own, other) or is_clone(own, other)
 
 
-# Strangers: clusters with another --initial-cluster-token
+# The functions below recognize strangers: clusters with another --initial-cluster-token.
 
 
 def has_token(other: MemberState, token: str) -> bool:

@@ -172,9 +172,9 @@ def decide(disk: Empty | Data, reports: PeerReports) -> Decision:
             *_beside_forced(own, reports),
             *_beside_clones(own, reports),
             _with_entries(disk, [each for each in same_id if not is_clone(own, each)]),
-            # The member may have got its first entry from a peer with equal data before it met a
-            # peer with different data. As long as the cluster has not served, the member still
-            # waits.
+            # Wait if an initial member began with different data and the cluster has not served
+            # yet. That holds even with entries in the log, which may have come from a peer with
+            # equal data.
             _beside_other_data(own, reports) or Serve(),
         )
     if disk.was_restored_alone and len(own.members) == 1 and not own.removed:
@@ -196,13 +196,14 @@ def _strictest(*decisions: Decision) -> Decision:
     return min(decisions, key=lambda each: (Stop, Wait, Split, Serve).index(type(each)))
 
 
-# Decisions for a member without data
+# The functions below decide how a member without data starts.
 
 
 def _without_data(disk: Empty, reports: PeerReports) -> Decision:
     own = disk.newcomer.member
     accepted = cluster_of(disk.accepted, own, disk.token)
-    # If the cluster that this member accepted already runs, the "chosen" message was lost.
+    # Bootstrap also if the cluster whose proposal this member accepted already runs: the message
+    # that the proposal was chosen must have been lost.
     cluster_ids = {each.cluster_id for _, each in reports.states}
     if accepted and (disk.is_chosen or accepted.cluster_id in cluster_ids):
         return Bootstrap(accepted)
@@ -359,7 +360,7 @@ def _awaited(own: BootstrapMember, running: MemberState, token: str) -> tuple[Bo
     return named if own in named else ()
 
 
-# Decisions for a member with data
+# The functions below decide how a member with data starts.
 
 
 def _blank(disk: Data, reports: PeerReports, same_id: list[MemberState]) -> Decision:
@@ -375,8 +376,8 @@ def _blank(disk: Data, reports: PeerReports, same_id: list[MemberState]) -> Deci
         return Stop(StopCause.RESTORED, *predecessor)
     for other in same_id:
         for each in other.members:
-            # A member that has replaced this member under a new id has the same URLs. Without
-            # --join, an empty directory with these flags means that the replacement has lost its
+            # Stop also if a member with another id has run at this member's URLs: it replaced this
+            # member. Without --join, an empty directory means that the replacement has lost its
             # data too.
             replaces = not disk.joins and sorted(each.peer_urls) == sorted(own.peer_urls)
             if each.started and (each.id == own.id or replaces):
@@ -451,7 +452,9 @@ def _among_duplicates(disk: Data, same_id: list[MemberState]) -> Decision | None
         there = dict(other.addresses).get(own.member_id, here)
         is_elsewhere = other.member_id == own.member_id and there != here
         known = other.member(own.member_id)
-        # The members that have joined the duplicate know it by its name, also while it is down.
+        # Stop if the cluster knows this member's id under another address or name: another
+        # directory was restored as the same member. The name shows that even while the duplicate is
+        # down.
         if known.started and (is_elsewhere or disk.name not in ("", known.name)):
             return Stop(StopCause.DUPLICATE, known, other)
         if is_elsewhere and there < here:

@@ -85,8 +85,9 @@ class JoinLoop:
         self._highest_round = 0
         self._silence = 0.0
         self._begun = self._logged = self._now()
-        # Since when enough members for a bootstrap have responded. Listening starts only then,
-        # because a member with data may not have been able to reach them earlier either.
+        # Since when enough members for a bootstrap have responded. The wait for calls from an
+        # existing cluster starts only then, because that cluster may not have been able to reach
+        # them earlier either.
         self._complete: float | None = None
 
     async def run(self) -> Joined | startup_policy.Bootstrapped:
@@ -150,7 +151,7 @@ class JoinLoop:
         self._survey.reasons[url] = "its version does not support --join"
         return None
 
-    # Bootstrapping a new cluster
+    # The methods below bootstrap a new cluster.
 
     async def _bootstrap(
         self, voters: Mapping[str, Newcomer]

@@ -154,9 +154,9 @@ class AutoCompactor(PeriodicTask):
                     await self._compact(samples[0])
             elif self._overdue is not None:
                 if self._is_due(ticks):
-                    # Go by the elapsed ticks if the wall clock has jumped forward, so that a jump
-                    # ages no history. Never compact what this run has written: it is younger than
-                    # the retention.
+                    # If the wall clock has jumped forward, go by the elapsed time instead, so that
+                    # the jump does not make history look expired. Never compact what this run has
+                    # written: it is younger than the retention.
                     now = min(clock(), started + int(ticks * interval * 1e9))
                     self._overdue = min(self._expired_at(now), samples[0])
                 await self._compact(self._overdue)

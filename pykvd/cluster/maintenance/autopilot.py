@@ -239,7 +239,7 @@ class Autopilot(PeriodicTask):
             await self._change(Action.REMOVE, member, "it leaves", check)
         return b""
 
-    # Admitting new members that have no data yet
+    # The methods below admit new members that have no data yet.
 
     async def _join(self, payload: bytes) -> bytes:
         """Handle the join request of a member without data: the leader adds it as a learner."""

@@ -160,8 +160,8 @@ class MemberChecksums:
         """Wait until all applied changes are committed to the store's file."""
         committer = self._committer
         backend = self._store.backend
-        # Flush only if needed, because a flush syncs even if nothing has changed. A stopping member
-        # flushes anyway, so that the flush raises.
+        # Flush only if needed, because a flush syncs even if nothing has changed. On a stopping
+        # member flush anyway: the flush then raises, which ends the request.
         if committer.settled_index != committer.reached or backend.removing or self._local.stopping:
             await committer.flush()
 
@@ -229,7 +229,7 @@ class MemberChecksums:
         taken = self._sweeper.hashes.get(revision)
         return taken.hash if taken and taken.compact_revision == compacted else None
 
-    # Handlers of peer calls
+    # The methods below handle other members' requests for checksums.
 
     async def _serve_digest(self, payload: bytes) -> bytes:
         query = json.loads(payload)

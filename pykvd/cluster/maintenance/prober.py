@@ -79,7 +79,8 @@ class Prober(PeriodicTask):
         except RpcError:
             return
         seconds.observe(perf_counter() - started)
-        # Members of older releases respond to a ping without their time.
+        # Compare clocks only if the response has a time: older releases respond to a ping without
+        # it.
         if response:
             responded_ns = (sent_ns + clock.elapsed_ns()) // 2
             self._clocks_ns[member] = int.from_bytes(response, "big") - responded_ns

@@ -366,8 +366,8 @@ class Node:
             reason = f"{type(error).__name__}: {error}"
             error = ApplyError(f"entry {entry.index} of the log cannot be applied: {reason}")
         self.failed(error)
-        # `failed` does not halt the node during a graceful stop, but no further entry may be
-        # applied.
+        # Halt explicitly, so that no further entry is applied: `failed` does not halt the node
+        # during a graceful stop.
         self._halt()
 
     def _halt(self, why: Failure = Failure.STOPPED) -> None:

@@ -1,6 +1,8 @@
 """Passes what other members send on to the node's parts (`pykvd.cluster.peer.PeerHandler`)."""
 
-from asyncio import sleep  # by name, or compiled code would call a program's mock
+# Import `sleep` by name. Otherwise the compiled module would call the mock of a program that
+# patches `asyncio.sleep`.
+from asyncio import sleep
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from pathlib import Path

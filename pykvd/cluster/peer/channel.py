@@ -115,8 +115,8 @@ class PeerChannel(ClientDriver):
             async with asyncio.timeout(limit):
                 await over
         except TimeoutError as error:
-            # The timeout's traceback refers to this task, and would keep it alive in a reference
-            # cycle.
+            # Drop the TimeoutError's traceback, which refers to this task and would keep it alive
+            # in a reference cycle.
             drop_traceback(error)
             raise RpcError(Code.DEADLINE_EXCEEDED, DEADLINE) from None
         finally:
@@ -154,7 +154,7 @@ class PeerChannel(ClientDriver):
         """Allow keepalive pings even without open calls, which the peer listener accepts."""
         return True
 
-    # The methods of asyncio.Protocol.
+    # The methods below implement asyncio.Protocol.
 
     def pause_writing(self) -> None:
         """Stop writing: the socket's buffer is full."""

@@ -109,8 +109,8 @@ class Peer(Batcher):
                 async with asyncio.timeout_at(deadline):
                     await self._settled.wait()
             except TimeoutError as error:
-                # The timeout's traceback refers to this task, and would keep it alive in a
-                # reference cycle.
+                # Drop the TimeoutError's traceback, which refers to this task and would keep it
+                # alive in a reference cycle.
                 drop_traceback(error)
                 raise RpcError(Code.DEADLINE_EXCEEDED, DEADLINE) from None
         channel = self._channel
@@ -149,7 +149,8 @@ class Peer(Batcher):
         try:
             stream = channel.open(wire.STREAM, self._context.handshake(self.member_id).metadata())
         except RpcError:
-            # The connection is ending anyway, and the next connection sends the new handshake.
+            # Ignore the failure to open a stream: the connection is ending anyway, and the next
+            # connection sends the updated handshake.
             return
         self._use(channel, stream)
         old.changed = no_listener

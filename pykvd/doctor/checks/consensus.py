@@ -146,7 +146,8 @@ def voters(facts: Facts) -> Iterator[Finding]:
     voting = [each for each in facts.members if not each.member.isLearner]
     told = (each.metrics.value("pykvd_cluster_voters") or 0 for each in facts.members)
     count = len(voting) if facts.listed else int(max(told, default=0))
-    # Without a leader nobody can add or remove a member, so the advice would not work.
+    # Report an even number of voters only with a leader: without one, nobody could follow the
+    # advice to add or remove a member.
     if not count or count % 2 or not any(each.has_leader for each in facts.answering):
         return
     advice = "add a member"

@@ -130,7 +130,8 @@ def _fullest(facts: Facts) -> MemberFacts | None:
 def _way_to_room(member: MemberFacts) -> str:
     """The advice for what fills a member's file: free pages, history or live keys."""
     defragment = "`pykvctl defrag --cluster`"
-    # A large write can raise the alarm while the file is still well below the quota.
+    # A large write can raise NOSPACE while the file is still well below the quota. Compare the use
+    # with the file's size then.
     limit = member.size if member.size < FILLING * member.quota else member.quota
     if member.size_in_use < FILLING * limit:
         return f"free the unused space with {defragment}"
@@ -143,7 +144,8 @@ def _way_to_room(member: MemberFacts) -> str:
     revision = revision or (member.status.header.revision if member.status else 0)
     compacted = member.metrics.value("etcd_debugging_mvcc_compact_revision")
     if compacted == revision or member.metrics.value("pykvd_store_keys_with_history") == 0:
-        # A compaction leaves holes in pages, which count as in use until a defragmentation.
+        # Advise a defragmentation first after a compaction, which leaves holes in pages that still
+        # count as in use.
         first = "defragment first, unless you have since the last compaction; only then "
         advice = first + LIVE_KEYS if (compacted or 0) > 0 else LIVE_KEYS
         return f"live keys fill the store, so a compaction frees nothing: {advice}"
@@ -330,5 +332,5 @@ def _backup_error(member: MemberFacts) -> str:
 
 def _backup_age(member: MemberFacts) -> float | None:
     age = member.metrics.value("pykvd_backup_restorable_age_seconds")
-    # Release 0.2.0 has only the older metric.
+    # Fall back to the metric of the backup's lag, which is all that release 0.2.0 reports.
     return member.metrics.value("pykvd_backup_lag_seconds") if age is None else age

@@ -53,7 +53,8 @@ def certificates(facts: Facts) -> Iterator[Finding]:
             text = f'the certificate of the client "{name}" {_expiry(seconds)}'
             yield Finding(Severity.WARNING, text, "give that client a new one, and restart it")
     first = min([*(end.expires - facts.now for end in ends), *clients.values()], default=0)
-    # The certificates of a member whose handshake fails are unknown, and the likeliest to be bad.
+    # Do not report the certificates as fine if a member could not be examined: if its TLS handshake
+    # fails, its certificates are the likeliest to be bad.
     if first >= CERTIFICATE_WARNING_S and not unexamined:
         yield Finding(Severity.OK, f"the first certificate {_expiry(first)}")
 

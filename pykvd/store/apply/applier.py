@@ -280,7 +280,7 @@ class Applier:
         for key, value in entries:
             self.store.backend.set(TIME_TABLE, key, value)
 
-    # Commands that change keys
+    # The methods below apply the commands that change keys.
 
     def _put(self, request: PutOp) -> bytes:
         store = self.store
@@ -391,7 +391,7 @@ class Applier:
         self.hooks.compacted()
         return self.header.at(self.store.revision)
 
-    # Commands that change leases
+    # The methods below apply the commands that change leases.
 
     def _lease_grant(self, request: rpc.LeaseGrantRequest) -> bytes:
         ttl = self.grant(request, bound=False)
@@ -446,7 +446,7 @@ class Applier:
                 yield
         return b""
 
-    # Commands that change alarms and members
+    # The methods below apply the commands that change alarms and members.
 
     def _alarm(self, request: rpc.AlarmRequest) -> bytes:
         alarm = (request.memberID, request.alarm)

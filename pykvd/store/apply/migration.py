@@ -111,7 +111,8 @@ class MigrationState:
     ) -> bytes | Work[bytes]:
         """Apply a command other than FILL during a migration, which a client's write ends."""
         if command is Command.LEASE_REVOKE and caller == ITSELF:
-            # The leader proposed this lease expiry before the migration began and froze the leases.
+            # Refuse a lease's expiry: the leader proposed it before the migration began and froze
+            # all leases.
             raise RpcError(Code.FAILED_PRECONDITION, "pykvd: leases are frozen for migrate-from")
         before = self._store.revision
         outcome = run(request)

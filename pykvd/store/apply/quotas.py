@@ -239,7 +239,7 @@ class Quotas:
         value = QUOTA_USE.pack(quota.used_bytes, quota.used_keys) + quota.uncounted
         self._store.backend.set(META_TABLE, QUOTA_USE_KEY + quota.prefix, value)
 
-    # The commands that change quotas
+    # The methods below apply the commands that change quotas.
 
     def set(self, request: pb.QuotaSetRequest) -> bytes:
         """Apply a QUOTA_SET that `validate` has accepted. Raises RpcError."""

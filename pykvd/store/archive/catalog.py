@@ -196,7 +196,8 @@ class Catalog:
         """Describe the timelines that a lineage has retired and that fully restore a moment."""
         retired: dict[RestorableTimeline, None] = {}
         for timeline in reversed(lineage):
-            # If a timeline is already among the retired, so are all that it has retired.
+            # Skip a timeline that is already collected: the timelines that it has retired were
+            # collected with it.
             if timeline not in retired:
                 retired |= dict.fromkeys(self.succession.prunable(timeline))
         inside = set(lineage)
@@ -300,12 +301,14 @@ def stretches_of(timelines: Lineage, periods: dict[Name, Period]) -> Iterator[St
                 )
             )
         if stretches and own[0].keys_only and own[0].first <= stretches[-1].last <= own[0].last:
-            # The previous timeline restores these revisions fully, not only their keys.
+            # Begin this timeline's range where the previous timeline ends: that timeline restores
+            # the shared revisions fully, this one only their keys.
             own[0] = own[0]._replace(first=stretches[-1].last, since=stretches[-1].until)
         stretches += own
     yield from stretches[:1]
     for before, after in pairwise(stretches):
-        # Between two timelines time passes, in which users may change, even if keys do not.
+        # Time between two timelines counts as a gap even without missing revisions, because users
+        # and roles may have changed meanwhile.
         is_seam = after.history != before.history and not (before.gap or after.gap)
         is_apart = after.first > before.last or (is_seam and after.since > before.until)
         if is_apart and _is_one_store(before.history, after.history):

@@ -13,10 +13,12 @@ _FILE = re.compile(
     r"|(AWS|AZURE)_\w*TOKEN_FILE|AWS_CA_BUNDLE"
 )
 _IN_TEXT = re.compile(
-    r"(?<=://)[^\s/@:]*:[^\s@]*(?=@)"  # the user and password of a URL
-    # Tokens in the query of a URL.
+    # Match the user and password of a URL, so that they are hidden.
+    r"(?<=://)[^\s/@:]*:[^\s@]*(?=@)"
+    # Match the tokens in the query of a URL, so that they are hidden.
     r"|(?:(?<=[?&]sig=)|(?<=WebIdentityToken=))[^\s&\"]+"
-    # The text that the JSON parser quotes when it finds no service account.
+    # Match the text that the JSON parser quotes from an invalid service account key, which may be
+    # secret.
     r'|(?<=: string )\\?".*"'
 )
 
@@ -25,7 +27,8 @@ def hide_credentials(text: str) -> str:
     """Replace each credential with the name of its variable, or with stars."""
     for value, stand_in in sorted(_secrets(), key=lambda each: -len(each[0])):
         spellings = value, json.dumps(value, ensure_ascii=False)[1:-1], quote(value, safe="")
-        # Whole words only: the key of a test server may be as short as "a".
+        # Replace a credential only where it is a whole word: the key of a test server may be as
+        # short as "a".
         text = re.sub(rf"(?<!\w)(?:{'|'.join(map(re.escape, spellings))})(?!\w)", stand_in, text)
     return _IN_TEXT.sub("***", text)
 

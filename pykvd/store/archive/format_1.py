@@ -126,13 +126,13 @@ class TimelineOfFormat1(RestorableTimeline):
             return RestorePlan(base, whole, before.last, keys_only=True)
         changes = read(log)
         if time_ns < log.since:
-            # A log with the complete tables that begins at a snapshot does not show what the tables
-            # held before the log.
+            # Restore only the keys if the log replaces all tables (users, roles, leases) right
+            # after a snapshot: it does not show what the tables held before the log.
             unknown = changes.complete and point.kind is ObjectKind.SNAPSHOT
             return RestorePlan(base, whole, before.last, keys_only=unknown)
         steps = self.steps(log, changes)
-        # A change dated outside its log's period means a wrong clock. Before 0.4.0, the log's name
-        # does not say so.
+        # A change dated outside its log's period means a wrong clock, so refuse the time. Logs of
+        # releases before 0.4.0 do not flag that in their names.
         low = log.since - TOLERANCE_NS
         high = log.until + TOLERANCE_NS + RESOLUTION_NS
         if any(not low <= each.time_ns <= high for each in steps):
@@ -166,8 +166,8 @@ def _in_order(names: Sequence[Name], leaving: Name | None) -> bool:
     """
     logs = [each for each in names if each.kind is ObjectKind.LOG]
     keyless = [each for each in logs if is_keyless(each)]
-    # An undated object proves the order: only a writer that keeps its timestamps in order leaves
-    # objects undated.
+    # Trust the objects' order if one has no start time: only a writer that keeps its timestamps in
+    # order leaves objects undated.
     if not keyless or not all(each.since for each in (*names, leaving) if each):
         return True
     if any(each.since > each.until for each in keyless):
@@ -196,7 +196,8 @@ def follows(later: RestorableTimeline, timeline: RestorableTimeline) -> bool:
     if timeline.id.format > 1 or ahead < 0:
         return False
     if (is_old or not later.snapshots) and later.newest.last == timeline.newest.last:
-        # Both timelines end at the same revision, so only their timestamps could order them.
+        # Both timelines end at the same revision. Only their timestamps could order them, so
+        # neither counts as the continuation of the other.
         return False
     return later.id.cluster_id == timeline.id.cluster_id or (is_old and ahead >= BUMP_REVISION // 2)
 
@@ -236,7 +237,8 @@ class ReplayOfFormat1(Replay):
         cleared: Entries = {key: None for key in self._tables if complete and key[0] in TABLES}
         if complete and is_last and self._hides_changes(cleared, tables, at):
             if revision == at and not loose:
-                # Stop before this log, at the last state that is known to have the revision.
+                # Stop the replay before this log, at the last state that is known to belong to the
+                # requested revision.
                 return Part(at, {}, is_last=True)
             self.inexact = True
             self.known = min(at, name.last, key=lambda each: abs(each - revision))
@@ -261,8 +263,9 @@ class ReplayOfFormat1(Replay):
         else:
             previous = [each for each in before.tables if each.revision >= name.first]
         rest = changes.tables[len(previous) :]
-        # Another leader's tables may begin like the previous log's, but they end with the times of
-        # later revisions.
+        # A log from another leader may begin with the same table changes as the previous log,
+        # without repeating it. Recognize such a log by the old time samples in the rest of its
+        # changes.
         is_other = any(each.table == TIME_TABLE and each.revision <= name.first for each in rest)
         if previous and changes.tables[: len(previous)] == previous and not is_other:
             return rest, False

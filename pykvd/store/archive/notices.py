@@ -41,7 +41,8 @@ def of_loss(
         f"--replace --data-dir DIR{key_flag}`"
         for each in lost
     )
-    # A store that was restored from a lost timeline may be a rehearsal, or have taken over.
+    # A store that was restored from a lost timeline may be only a test of the backup, or may have
+    # taken over. So advise retiring this timeline only if its store is gone.
     restored = (e for e in catalog.succession.successors(lost) if e not in (*lost, timeline))
     if_gone = "".join(
         f"; if the store of {timeline.id.short} is gone, run {_retire(each, [timeline], place)}"

@@ -54,7 +54,8 @@ _IN_HEADERS = (
 )
 _LOCKED = re.compile(
     r"AccessDenied|403 Forbidden|ObjectLocked|WORM|[Rr]etentionPolicyNotMet|BlobImmutable"
-    # Within a batch, Azure gives only a status: no permission, immutable, or leased.
+    # Also match Azure's statuses for an object that cannot be deleted (no permission, immutable,
+    # leased): within a batch it gives no text.
     r"|\(code: (?:403|409|412)\)"
 )
 #: This text in an error shows that the object store supports batch deletion, and that one object
@@ -219,7 +220,8 @@ class ObjectStore:
             try:
                 self._library.delete(batches, [*paths])
             except self._errors as error:
-                # Object stores without batch deletion refuse it in many ways, also with 403 or 404.
+                # Fall back to single deletions after any error: object stores without batch
+                # deletion refuse it in many ways, also with 403 or 404.
                 knows_batches = _ERROR_OF_A_KEY in str(error)
                 return self._delete_each(batches if knows_batches else self._store, paths)
         return ()
@@ -300,7 +302,8 @@ def _duration(option: object) -> timedelta:
     text = _UNIT.sub(lambda unit: _SHORT_UNITS.get(unit[1], unit[1]), "".join(str(option).split()))
     try:
         return timedelta(seconds=parse_duration(text) / SECOND)
-    # The timeout is given in months or years.
+    # obstore also accepts months and years, which `parse_duration` does not. Treat so long a
+    # timeout as none.
     except ValueError:
         return _NO_TIMEOUT
 

@@ -121,8 +121,8 @@ def _ages(
         if interval <= 2 * usual or (doubted and in_order):
             age += min(interval, usual)
         else:
-            # One long interval may be a jump of the clock; several mean a cluster that is often
-            # down.
+            # Do not count the first long interval between snapshots as age: it may be a jump of the
+            # clock. Several long intervals mean a cluster that is often down, and do count.
             doubted = True
 
 

@@ -16,7 +16,8 @@ def remove_spent_links(archive: Archive, catalog: Catalog, own: RestorableTimeli
 
     `catalog` must list the whole archive. Raises StoreError.
     """
-    # An unreadable timeline only seems to have no object left.
+    # Remove nothing if a timeline's directory is unreadable: that timeline would wrongly seem to be
+    # fully pruned.
     if catalog.unreadable:
         return
     succession = catalog.succession

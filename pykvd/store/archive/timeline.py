@@ -107,7 +107,8 @@ class RestorableTimeline:
 
     def _connected(self) -> Iterator[list[Archived]]:
         """Yield the groups of objects that follow each other without a hole, in order."""
-        # An unreadable snapshot leaves no hole: nothing changed between the entries in its name.
+        # Keep unreadable snapshots in the chain of objects. They leave no hole, because nothing
+        # changed between the Raft entries in a snapshot's name.
         usable = [
             each
             for each in self.objects

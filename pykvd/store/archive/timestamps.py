@@ -53,7 +53,7 @@ def periods_of(lineage: Lineage, now_ns: int) -> dict[Name, Period]:
     for timeline in lineage:
         previous = {b.name: a.name for run in timeline.runs for a, b in pairwise(run)}
         starts = {run[0].name: _start_of(run, times) for run in timeline.runs}
-        # The earliest start of the logs, from here on, whose writer flagged a wrong clock.
+        # The earliest start time of this and the later logs whose names flag a wrong clock.
         flagged_from = inf
         for name, _ in reversed(timeline.objects):
             if name.kind is ObjectKind.LOG and not 0 < name.since <= name.until + TOLERANCE_NS:
@@ -93,7 +93,8 @@ def _is_lower_bound(name: Name, before: Name, stamp_before: int) -> bool:
     if name.last != before.last or not 0 < name.since <= name.until < stamp_before:
         return False
     if name.kind is ObjectKind.SNAPSHOT:
-        # If a snapshot's last change is older than this tolerance, its writer leaves it undated.
+        # Allow a snapshot's timestamp to lag by at most the tolerance: with an older last change,
+        # its writer would have left it undated.
         return stamp_before - name.until <= TOLERANCE_NS
     has_no_change = name.since == name.until
     is_concurrent = name.start < before.end
@@ -147,8 +148,8 @@ def trusted(lineage: Lineage, now_ns: int) -> dict[Name, int | None]:
     kept = _longest_ascent(times, past)
     found: dict[Name, int | None] = dict.fromkeys(names)
     if kept:
-        # A timestamp that is dropped at either end may be right, and those that it contradicts
-        # wrong. So trust neither.
+        # An out-of-order timestamp at either end of the sequence may be right, and the timestamps
+        # that it contradicts wrong. So trust neither.
         low = max((times[at] for at in past if at < kept[0]), default=-1)
         high = min((times[at] for at in past if at > kept[-1]), default=times[kept[-1]] + 1)
         for at in kept:

@@ -104,7 +104,7 @@ class AuthStore:
         for listener in self.listeners:
             listener()
 
-    # Checking a caller's permissions
+    # The methods below check a caller's permissions.
 
     def password_revision(self, name: str) -> int:
         """The revision since which this member knows the user with its present password.
@@ -169,7 +169,7 @@ class AuthStore:
         user = self.users.get(caller.user) if caller else None
         return user is not None and role in user.roles
 
-    # Turning auth on and off
+    # The methods below turn auth on and off.
 
     def enable(self) -> None:
         """Turn auth on, which needs a root user with the root role; the revision stays."""
@@ -192,7 +192,7 @@ class AuthStore:
         self._save(AUTH_TABLE, ENABLED, None)
         self._changed()
 
-    # Reading and changing users
+    # The methods below read and change users.
 
     def user(self, name: str) -> User:
         """Return a user; raises if it does not exist."""
@@ -260,7 +260,7 @@ class AuthStore:
         self._put_user(user)
         self._changed()
 
-    # Reading and changing roles
+    # The methods below read and change roles.
 
     def role(self, name: str) -> Role:
         """Return a role; raises if it does not exist."""

@@ -155,7 +155,7 @@ def put_response(revision: int) -> bytes:
     return _PUT_RESPONSES[len(text)] + text
 
 
-# Running long read-only transactions in steps
+# The code below runs long read-only transactions in steps.
 
 
 def ranges_of(ops: Sequence[Op]) -> list[RangeOp]:

@@ -215,7 +215,7 @@ class Store:
         self.revision = max(self.revision, loaded.revision, self.compact_revision)
         self.swept_revision = self.compact_revision
 
-    # Reading keys and ranges
+    # The methods below read keys and ranges.
 
     def check_revision(self, revision: int) -> None:
         """Raise CompactedError or FutureRevisionError when `revision` cannot be read."""

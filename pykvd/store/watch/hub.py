@@ -147,7 +147,7 @@ class Hub:
         else:
             callback()
 
-    # Adding and removing watchers
+    # The methods below add and remove watchers.
 
     def add(self, watcher: Watcher) -> None:
         """Start a watcher at its `next` revision; 0 means from the next change on."""
@@ -225,7 +225,7 @@ class Hub:
             self._lag(watcher)
         self.wake()
 
-    # Sending live events to synced watchers
+    # The methods below send live events to synced watchers.
 
     def notify(self, main: int, events: Events) -> None:
         """Queue the events of one revision; `flush` sends them."""
@@ -431,7 +431,7 @@ class Hub:
         if span[1]:
             self._advance(watcher, span[1])
 
-    # Sending history to lagging watchers
+    # The methods below send history to lagging watchers.
 
     def catch_up(self) -> None:
         """Work on a slice of history for lagging watchers; repeats while any can take events."""

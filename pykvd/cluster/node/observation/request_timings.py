@@ -273,8 +273,8 @@ class RequestTimings:
         self, call: Sender, prefix: str, request: Request, seconds: float, size: int, waited: float
     ) -> None:
         user = self.user_of(call)
-        # Count the time only for a read that waited. The time of any other read is counted with
-        # that of its gRPC handler, or in `counted`.
+        # Add the time to the client's usage only for a read that waited. The time of any other read
+        # is already counted with that of its gRPC handler, or in `counted`.
         if waited:
             self.usage.add(call.peer, user, first_key(request), seconds=seconds)
         if seconds > self._apply_limit:

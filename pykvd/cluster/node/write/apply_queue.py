@@ -6,7 +6,10 @@ whole, so after a crash the log replays all of it.
 """
 
 import asyncio
-from asyncio import sleep  # by name, or compiled code would call a program's mock
+
+# Import `sleep` by name. Otherwise the compiled module would call the mock of a program that
+# patches `asyncio.sleep`.
+from asyncio import sleep
 from collections import deque
 from collections.abc import Callable, Sequence
 

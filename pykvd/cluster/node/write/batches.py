@@ -122,7 +122,7 @@ class Batches:
         """Return whether a caller waits here for a response of `size` bytes that can be sent."""
         if not self._has_callers:
             return False
-        # Joining the pieces of the response takes `size` bytes of memory once more.
+        # Check for free memory too: joining the response's pieces takes another `size` bytes.
         return size <= RESPONSE_BYTES_MAX and memory.can_map(size + memory.STACK_BYTES)
 
     def apply(self, index: int, data: bytes) -> Work[None]:

@@ -125,7 +125,7 @@ class Contents:
         self.on_damage(str(reason))
         return CorruptStoreError(StoreDamagedError(self.file, -1, str(reason)))
 
-    # Reading records and tables
+    # The methods below read records and tables.
 
     def get(self, txn: Transaction, record_id: int) -> bytes:
         """Return the record with this id; its absence counts as damage."""
@@ -254,8 +254,8 @@ class Contents:
     def _opened(self, record_id: int, key: bytes, stored: bytes) -> bytes:
         if record_id < self.checked_from:
             if self._is_damaged:
-                # The file is known to be damaged and this record has no checksum of its own, so it
-                # may be the damaged record.
+                # Refuse a record without a checksum of its own once the file is known to be
+                # damaged: it may be the damaged record.
                 raise self.damaged(RECORDS_DIFFER)
             return stored
         if not is_intact(key, stored):
@@ -306,7 +306,7 @@ class Contents:
             raise self.damaged(table_differs(META_TABLE))
         return checksums
 
-    # Checking the parts of the file that no client reads
+    # The methods below check the parts of the file that no client reads.
 
     def store_checksum(self, txn: Transaction) -> StoreChecksum | None:
         """The checksum that the records should have; None if a release without it wrote last."""
@@ -344,7 +344,7 @@ class Contents:
             found, first = self.sum_slice(txn, first, NEVER - 1, STEP_RECORDS)
             yield found
 
-    # Writing records and tables with their checksums
+    # The methods below write records and tables with their checksums.
 
     def write(
         self, txn: Transaction, records: Records, deleted: Iterable[int], changes: Changes

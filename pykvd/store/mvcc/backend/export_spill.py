@@ -144,7 +144,8 @@ class ExportSpill:
 
     def _pieces(self, start: int) -> Iterator[bytes]:
         """The spilled bytes from `start` on; blocks."""
-        # The receiver has read everything, and the export's last chunk was not spilled.
+        # Yield nothing if the receiver has read the whole export: its last chunk was then never
+        # written to a temporary file.
         if start == self.export.size:
             return
         take = self._chunks.__getitem__ if self._receiver.reopens else self._chunks.pop

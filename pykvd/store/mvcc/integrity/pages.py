@@ -121,7 +121,7 @@ class Pages:
         self.wait: Callable[[int], int] | None = None
         self._claim(0, META_PAGES)
 
-    # Reading and checking whole trees
+    # The methods below read and check whole B+ trees.
 
     def tables(self) -> dict[str, Tree]:
         """The trees of the tables, by name."""
@@ -373,7 +373,7 @@ class Pages:
             raise self._damaged(number, "entries")
         return nodes
 
-    # Reading and checking single pages
+    # The methods below read and check single pages.
 
     def page(self, number: int) -> tuple[bool, bytes]:
         """Whether a page of a tree is a leaf, and its content."""

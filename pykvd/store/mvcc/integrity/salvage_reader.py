@@ -147,8 +147,9 @@ class SalvageReader:
             try:
                 self._pages.read_free_list()
             except StoreDamagedError:
-                # Without the free list, the search for orphans also finds free pages, which hold
-                # removed records. So the count proves nothing.
+                # Without LMDB's free list, the search for unreferenced pages also finds free pages,
+                # which hold removed records. A matching count of records then does not prove that
+                # none is missing.
                 is_count_exact = False
             yield from map(self._counted, self._orphans(with_free=not is_count_exact))
         if self.matches_checksum or (is_count_exact and self._found.records == self._count):
