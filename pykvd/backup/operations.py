@@ -164,7 +164,10 @@ def restore_moment(
     how_to_bump: str,
     if_missing: bool,
 ) -> Restored | None:
-    """Restore a `Moment` as `restore` does; `make_member` explains `how_to_bump`."""
+    """Make a new member's data directory from an archived revision, time or newest state.
+
+    This works as `restore` does; `make_member` explains `how_to_bump`.
+    """
     if exact and bump_revision:
         raise ArchiveError("an exact restore keeps the revision: give no bump")
     if if_missing and target.replaces:

@@ -159,7 +159,7 @@ class _Builder:
         return not is_last
 
     def finish(self) -> Rebuilt:
-        """Remove what is newer than the plan's end, and what belongs to the old members."""
+        """Finish the restored store: drop revisions past the target, and old members' alarms."""
         plan = self._plan
         replay = self._replay
         if plan.revision is not None and plan.revision < self._at:

@@ -144,7 +144,7 @@ def rebuild_moment(
 def _damage_in_advice(
     archive: Archive, catalog: Catalog, moment: Moment, error: ArchiveError
 ) -> BadObjectError | None:
-    """Read the objects of the revision that an error advises; returns the first bad one's error."""
+    """Check that the revision which an error suggests instead can be read; return any damage."""
     if isinstance(error, RefusedError) and error.nearest:
         plan = catalog.plan(error.nearest, moment.cluster_id)
         try:

@@ -58,7 +58,7 @@ class Locator:
             raise self._doubt() from None
 
     def _in_a_run(self) -> RestorePlan | None:
-        """Plan the restore if a reliably dated period has the time; of several, use the last."""
+        """Plan the restore from the last archived object that reliably covers the wanted time."""
         time_ns = self._time_ns
         places = []
         for timeline, run in self._runs:

@@ -20,7 +20,7 @@ _NONE = b"none 0"
 
 
 def record_replaced(store: Environment, old_data_dir: Path | None) -> None:
-    """Mark a store as restored, in the place of the stopped member in `old_data_dir` if any."""
+    """Record in a restored store which old store it replaces: that in `old_data_dir`, if any."""
     replaced = _describe(old_data_dir) if old_data_dir else _NONE
     store.write([], [], {(META_TABLE, REPLACED_KEY): replaced})
 

@@ -467,13 +467,13 @@ def _lift_corrupt(environment: Environment, report: RestoreReport) -> None:
 
 
 def _forget_ended_migration(environment: Environment) -> None:
-    """Let `migrate-from` fill the new cluster, although clients have used the old one."""
+    """Clear a restored store's record of a finished migration, so `migrate-from` may run again."""
     if dict(environment.table(META_TABLE)).get(MIGRATION_KEY) == MIGRATION_ENDED:
         environment.write([], [], {(META_TABLE, MIGRATION_KEY): None})
 
 
 def _bump(environment: Environment, amount: int, report: RestoreReport) -> None:
-    """Compact at a later revision, and raise the store's own revision to it."""
+    """Raise a restored store's revision by `amount`, and mark all earlier revisions compacted."""
     revision = revision_of(environment)
     bumped = revision + amount
     if bumped > _REVISION_MAX:

@@ -85,7 +85,7 @@ class Raft:
         self.role: RoleState = Follower(self)
         self._reset_election_timer()
 
-    # State
+    # The methods below report this member's Raft state.
 
     def hard_state(self) -> HardState:
         """Return the term, vote and commit index, which are persisted beside the log."""
@@ -100,7 +100,7 @@ class Raft:
         """Whether this member may campaign: it votes, and no snapshot is being installed."""
         return self.log.snapshot is None and self.conf.is_voter(self.id)
 
-    # Messages
+    # The methods below queue outgoing messages.
 
     def send(self, message: Message) -> None:
         """Queue a message; a vote request, granted vote or accepted append waits for the sync."""
@@ -112,7 +112,7 @@ class Raft:
         else:
             self.messages.append(message)
 
-    # Transitions (figure 4)
+    # The methods below change this member's role (figure 4 of the Raft paper).
 
     def _reset_election_timer(self) -> None:
         ticks = self.config.election_ticks
@@ -166,7 +166,7 @@ class Raft:
         self.logger.info("%x became leader at term %d", self.id, self.term)
         leader.begin_term()
 
-    # Elections
+    # The methods below time and start elections.
 
     def tick_election(self) -> None:
         """Advance a non-leader's election timer by one tick, and campaign when it expires (5.2)."""
@@ -214,7 +214,7 @@ class Raft:
         pending = log.slice(max(log.applied, log.offset) + 1, log.commit + 1)
         return any(entry.kind is EntryKind.CONF_CHANGE for entry in pending)
 
-    # Messages in
+    # The methods below process incoming messages.
 
     def step(self, message: Message) -> None:
         """Take a message from another member: rules on terms first, then votes, then the role."""

@@ -248,5 +248,5 @@ def _has_missed_two_terms(raft: Raft) -> bool:
 
 
 def _rank(request: Message) -> list[int]:
-    """Return a poll request's sort key: willing to lead, newest log, priority, lowest id."""
+    """Rank a pre-vote request's sender: willing to lead, newest log, priority, then lowest id."""
     return [int(not request.reject), request.log_term, request.index, request.hint, -request.sender]

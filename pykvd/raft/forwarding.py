@@ -110,7 +110,7 @@ class ProposalInbox:
         self._expected: dict[tuple[int, bytes], int] = {}
 
     def admit(self, message: Message) -> bool:
-        """Return whether a PROPOSE has its sender's next proposal; else send the number due."""
+        """Return whether a forwarded proposal is next in order; else tell its sender which is."""
         # Followers of releases up to 0.5 send each proposal only once, and without a number.
         if not message.index:
             return True

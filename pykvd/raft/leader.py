@@ -99,7 +99,7 @@ class Leader(RoleState):
         if handler is not None:
             handler(self, message)
 
-    # Commitment
+    # The methods below append and commit entries.
 
     def _append(self, kind: EntryKind, data: bytes) -> None:
         log = self.raft.log
@@ -148,7 +148,7 @@ class Leader(RoleState):
         if self._can_start_reads():
             self._start_reads()
 
-    # Proposals
+    # The methods below take proposals, the leader's own and forwarded ones.
 
     def propose(self, kind: EntryKind, data: bytes, /) -> None:
         """Append an entry, or raise `ProposalDropped` or `ConfChangeError`."""
@@ -217,7 +217,7 @@ class Leader(RoleState):
         except (ProposalDropped, ConfChangeError, MessageDecodeError) as error:
             self.raft.logger.info("%x drops proposal from %x: %s", self.raft.id, sender, error)
 
-    # Membership (6)
+    # The methods below handle membership changes (section 6 of the Raft paper).
 
     def conf_applied(self) -> None:
         """Adopt a new configuration; prepare to step down if this leader has no vote in it.
@@ -292,7 +292,7 @@ class Leader(RoleState):
         except ProposalDropped as error:
             self.raft.logger.info("%x drops transfer: %s", self.raft.id, error)
 
-    # Reads (thesis 6.4)
+    # The methods below confirm linearizable reads (section 6.4 of the Raft thesis).
 
     def _can_start_reads(self) -> bool:
         """Return whether reads wait, and an entry of this term is committed (thesis 6.4)."""

@@ -14,7 +14,10 @@ _LEFT_OVER = (
 
 
 class Announcement(NamedTuple):
-    """A member's state as announced to one peer. The defaults stand for 0.1.0 and 0.2.0."""
+    """The feature level and cluster identity that a member tells a peer when it connects.
+
+    The defaults stand for releases 0.1.0 and 0.2.0, which announce nothing.
+    """
 
     level: int = Level.BASE
     """The cluster's feature level at the member's applied index."""
@@ -64,7 +67,7 @@ def refusal(receiver: Announcement, sender: Announcement) -> str:
 
 
 def _disagree(identified: Announcement, other: Announcement) -> bool:
-    """Whether `other` has no identity, and lagging behind `identified` cannot explain that."""
+    """Whether `other` lacks the cluster identity although replication lag cannot explain that."""
     if not identified.identity or other.identity or other.is_silent:
         return False
     # A member publishes its name only after the cluster's identity is on its disk, at any feature

@@ -50,7 +50,10 @@ class ChangeTable:
     """
 
     def __init__(self, descriptor: int, access: int = mmap.ACCESS_READ) -> None:
-        """Map the table and own its descriptor. Raises OSError; ValueError for other formats."""
+        """Map the shared change table from `descriptor`, which this object then owns.
+
+        Raises OSError, and ValueError for a table of another format.
+        """
         self.descriptor = descriptor
         try:
             if os.pread(descriptor, _WORD.size, 0) != _WORD.pack(formats.DAEMON_TABLE):

@@ -189,7 +189,7 @@ class Lessor:
         return self._led + max(0.0, now - self._led_since)
 
     def time(self, now: float) -> float:
-        """Return the time by which leases expire: `now`, or the start of a stall just ended."""
+        """Return the time against which leases expire: `now`, or the start of a recent stall."""
         return now if now - self.awake_at < STALL_S else self.awake_at
 
     def _restart(self, lease: Lease, now: float) -> None:
@@ -301,7 +301,7 @@ class Lessor:
         self.start_clocks()
 
     def start_clocks(self) -> bool:
-        """Start some clocks, backdated to the promotion; returns whether more are left."""
+        """Start the next leases' countdowns from when leadership began; return if more are left."""
         for lease in self._unstarted[-STEP:]:
             lease.recording = 0
             # Skip a lease that was revoked, or whose countdown a renewal has already started.

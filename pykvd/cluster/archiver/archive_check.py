@@ -142,6 +142,6 @@ class Inspector:
 
 
 def _spread(snapshots: Sequence[Archived]) -> list[Archived]:
-    """Reorder snapshots as 0, 4, 2, 6, 1, 3, 5, 7, so that the first few span the whole time."""
+    """Reorder snapshots (0, 4, 2, 6, 1, ...) so that the first few checked span the whole time."""
     later = sorted(range(1, len(snapshots)), key=lambda each: each & -each, reverse=True)
     return [*snapshots[:1], *(snapshots[each] for each in later)]

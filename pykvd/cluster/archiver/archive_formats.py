@@ -80,7 +80,7 @@ class Format2:
         self.listed_revision = 0
 
     def new_timeline(self, own: Timeline, *, is_taken: bool) -> Timeline:
-        """Return the timeline to begin: the cluster's `own`, renumbered if that `is_taken`."""
+        """Return the id for a new timeline: `own`, or with a random number if `own` is taken."""
         if not is_taken:
             return own
         return own._replace(number=self._source.local.machine.rng.getrandbits(32))
@@ -92,7 +92,7 @@ class Format2:
         return [run[-1].name for run in timeline.runs[-2:]]
 
     async def resume(self, name: Name) -> int | None:
-        """Return the Raft index at which an object ends; None if later changes are forgotten."""
+        """Return the Raft index after which archiving resumes; None if later changes are lost."""
         is_covered = await self._journal.reach_back(name.end, name.last)
         return name.end if is_covered else None
 
@@ -111,7 +111,10 @@ class Format2:
         return end.time_ns
 
     def snapshot_is_head(self, end: Tip, export: Export) -> None:
-        """Note that the next log will follow a snapshot, before the upload reads `export`."""
+        """Note that the next log will follow this snapshot; only format 1 acts on that.
+
+        It is called before the upload reads `export`.
+        """
 
     def log(self, head: Tip, end: Tip, since: int, earliest: int) -> tuple[int, int, Tables]:
         """Return the start and end timestamps and the table changes of the next log object.
@@ -149,8 +152,8 @@ class Format1(Format2):
         self._quiet_ns = 0
         #: The revision, Raft index and timestamp of each recent object.
         self._dated: list[tuple[int, int, int]] = []
-        #: Whether the timeline already has objects. If so, a new snapshot may skip table changes
-        #: that came after them.
+        #: Whether the timeline already has objects. If so, the log after a new snapshot repeats
+        #: all tables, in case that snapshot gets lost.
         self._has_past = False
 
     def new_timeline(self, own: Timeline, *, is_taken: bool) -> Timeline:
@@ -159,7 +162,10 @@ class Format1(Format2):
         return own._replace(number=self._source.local.machine.rng.getrandbits(32))
 
     def ends(self, timeline: RestorableTimeline) -> list[Name]:
-        """Return only the end of the last run: names would not show a hole that a log spans."""
+        """Return the only object from which a format 1 writer may continue: the last usable one.
+
+        Names of format 1 would not show a hole that a log spans.
+        """
         last = self.listed_revision = timeline.newest.last
         names = [each.name for each in timeline.objects if each.name.last == last]
         self._dated = [(last, -1, each.until) for each in names]
@@ -208,7 +214,10 @@ class Format1(Format2):
         return tip.revision
 
     def quiet(self, time_ns: int) -> None:
-        """Let the next log begin at `time_ns`, so that its table changes count as later."""
+        """Note that nothing changed until `time_ns`, so that the next log is dated from then.
+
+        Its table changes then count as later than that time.
+        """
         self._quiet_ns = time_ns
 
     def snapshot_until(self, end: Tip) -> int:

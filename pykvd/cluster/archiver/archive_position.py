@@ -33,7 +33,7 @@ _log = get_logger("backup")
 
 
 class ArchivePosition(NamedTuple):
-    """An archive position: how far a store can have archived, and into which timeline.
+    """Records the last Raft index that this store may have archived, and into which timeline.
 
     The store has archived no Raft entry after `until`. From entry `since` on, it has written into
     the timeline with this `identity` and `number`.
@@ -54,7 +54,7 @@ class ArchivePosition(NamedTuple):
         return self.admits(name.timeline) and name.end <= self.until
 
     def merged(self, other: "ArchivePosition") -> "ArchivePosition":
-        """Combine two members' archive positions: the later timeline, and the higher `until`."""
+        """Combine two members' archive positions: the later timeline and the higher Raft index."""
         later = max(self, other, key=lambda each: (each.since, each.number))
         return later._replace(until=max(self.until, other.until))
 

@@ -114,7 +114,10 @@ class Attempts(Trouble):
     """Spaces the retries of failing work, and logs the first failure and the recovery."""
 
     def __init__(self, verb: str, doing: str, state: ArchiveState) -> None:
-        """Take the work's name in two forms, such as `archive changes` and `archiving changes`."""
+        """Set up the retries of one kind of archive work, which log lines name in two forms.
+
+        `verb` is a text such as `archive changes`, and `doing` one such as `archiving changes`.
+        """
         super().__init__(state)
         self._verb = verb
         self._doing = doing

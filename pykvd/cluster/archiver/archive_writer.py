@@ -89,7 +89,7 @@ class ArchiveWriter:
         if self.feed:
             self.feed.release()
 
-    # Choosing the timeline
+    # The methods below choose the timeline that the writer continues or begins.
 
     async def join(
         self, catalog: Catalog, *, leads: bool = True, shared: Timeline | None = None
@@ -151,7 +151,7 @@ class ArchiveWriter:
         self.tip = self.head = Tip(entry, name.last, name.crc, name.until)
         return True
 
-    # Timestamps
+    # The methods below compute the timestamps of archived objects.
 
     async def _confirmed(self) -> int | None:
         """Return a monotonic time at which a majority confirms that this member was current.
@@ -170,14 +170,18 @@ class ArchiveWriter:
         return began
 
     def _timestamp(self, confirmed: int | None, at_least_ns: int, steps: Sequence[int]) -> int:
-        """Return the timestamp for the state after `steps`, by the wall clock's present setting."""
+        """Return the wall-clock time for an archived object: when its state was last current.
+
+        That is the time of the majority's confirmation or of the last of `steps`, by the wall
+        clock's present setting.
+        """
         now_ns = self._journal.now_ns()
         if confirmed is not None:
             at_least_ns = now_ns - (self._machine.elapsed_ns() - confirmed)
         return min(max((at_least_ns, *steps[-STEP:][1:2])), now_ns)
 
     def _raised(self, end: Tip) -> Tip:
-        """Raise a timestamp that no majority confirmed to that of the earlier objects.
+        """Raise an object's unconfirmed timestamp so that it is not before earlier objects'.
 
         Otherwise a restore would conclude that a clock was set back.
         """
@@ -186,7 +190,7 @@ class ArchiveWriter:
         now_ns = self._journal.now_ns()
         return end._replace(time_ns=max([end.time_ns, *(e for e in earlier if e < now_ns)]))
 
-    # Log objects
+    # The methods below encode and upload log objects.
 
     @property
     def has_news(self) -> bool:
@@ -305,7 +309,10 @@ class ArchiveWriter:
         return end, (ids, records)
 
     def _checked(self, head: Tip | None) -> Tip:
-        """Return `head`; raise ArchiveError if it has moved or later changes are forgotten."""
+        """Return `head`, where the next log begins; raise ArchiveError if it is no longer valid.
+
+        It is invalid if it has moved, or if the journal has forgotten the changes after it.
+        """
         if self.head and not self._journal.covers(self.head.entry):
             self.drop()
         if head is None or head is not self.head:
@@ -351,7 +358,7 @@ class ArchiveWriter:
         """Note that the store has not changed since the last archived object."""
         self.format.quiet(self._journal.now_ns())
 
-    # Snapshots
+    # The methods below export and upload snapshots.
 
     @asynccontextmanager
     async def exporting(self) -> AsyncIterator[Callable[[], Awaitable[tuple[Name, int]]]]:

@@ -39,7 +39,10 @@ class ChangeFeed:
     """
 
     def __init__(self, source: Source, quota: int) -> None:
-        """`quota` is the limit of the store in bytes; 0 or less is none."""
+        """Set up the reading of a store's unarchived records; nothing is pinned yet.
+
+        `quota` is the limit of the store in bytes; 0 or less is none.
+        """
         self._source = source
         self._store = source.applier.store
         self._backend = source.applier.store.backend

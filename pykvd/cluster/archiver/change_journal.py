@@ -50,7 +50,10 @@ class Journal:
     """
 
     def __init__(self, source: Source, keep_s: float) -> None:
-        """Start recording. Steps are kept for `keep_s` seconds, and longer if `trim` needs them."""
+        """Start recording applied entries, and keep each record for at least `keep_s` seconds.
+
+        Records stay longer if `trim` needs them.
+        """
         self._local = source.local
         self._committer = source.committer
         self._raft = source.raft
@@ -103,7 +106,7 @@ class Journal:
         self._applying = True
 
     def batch_applied(self, index: int, time_ns: int) -> None:
-        """Record a step if the entry has changed anything (BatchListener)."""
+        """Record an applied entry's index and time if it changed anything (BatchListener)."""
         if self._store.revision != self._before or self._changed:
             now_ns = self.now_ns()
             # To judge the entry's timestamp, find the earliest time at which it can have been
@@ -160,7 +163,7 @@ class Journal:
         return self._store.index is self._keys and self._start <= index <= self.index
 
     def steps(self, after: int, last: int) -> Sequence[int]:
-        """Return the steps of the Raft entries after `after`, up to and including `last`."""
+        """Return the index, time and prior revision of each changing entry in `(after, last]`."""
         return self._steps[self._position(after) : self._position(last)]
 
     def tables(self, after: int, last: int) -> list[TableChange]:
@@ -169,7 +172,7 @@ class Journal:
         return self._tables[first:end]
 
     def _position(self, index: int) -> int:
-        """Return the position of the first step after an entry."""
+        """Return where in the journal's array the records after the Raft entry `index` begin."""
         positions = range(0, len(self._steps), STEP)
         return STEP * bisect_right(positions, index, key=self._steps.__getitem__)
 
@@ -206,7 +209,10 @@ class Journal:
         return self._fullness > CROWDED
 
     def trim(self, now: float, needed: int | None) -> None:
-        """Drop old steps, except those after the entry `needed`; `now` is monotonic."""
+        """Drop the records of old entries, except those after the Raft index `needed`.
+
+        `now` is monotonic.
+        """
         now_ns = self.now_ns()
         raft = self._raft.status()
         is_behind = self.index < raft.commit or self._raft.term_of(self.index) != raft.term
@@ -232,7 +238,7 @@ class Journal:
         del self._tables[: bisect_right(self._tables, self._start, key=_ENTRY)]
 
     async def reach_back(self, index: int, revision: int) -> bool:
-        """Extend the journal back to before this process, if only keys have changed since.
+        """Reconstruct the journal for entries before this start, if they changed only keys.
 
         `index` and `revision` name the state to reach. The Raft log shows what has changed, and the
         times of those changes are then known to a second. Returns whether `index` is covered.
@@ -273,7 +279,7 @@ class Journal:
     def _add_samples(
         self, samples: list[tuple[bytes, bytes]], first: int, end: int, latest: int
     ) -> None:
-        """Reconstruct the steps of revisions `first` to `end` from the store's time samples."""
+        """Reconstruct the journal's records of revisions `first` to `end` from time samples."""
         ordered = sorted((sampled_revision(value), key, value) for key, value in samples)
         # A time of 0 means that the store has no time sample for these revisions.
         bounds = [(0, b"", b""), *ordered, (end, b"", b"")]

@@ -49,12 +49,18 @@ class Origin:
             self.links[link] = each.id if each else None
 
     def _link_members(self, known_ids: set[int]) -> None:
-        """Record the cluster ID that these members would get on empty disks, if no link has it."""
+        """Record in the archive the cluster ID that these members would get on empty disks.
+
+        Nothing is recorded if a link has that ID already.
+        """
         if self._timeline.identity and not self.links and self._bootstrap_id not in known_ids:
             self._link(LinkKind.SAME_SERVER, None)
 
     def continues(self, timeline: RestorableTimeline) -> None:
-        """Find the links for a store that continues its timeline, perhaps a retired one."""
+        """Work out the links to other timelines for a store that continues its own timeline.
+
+        That timeline may be a retired one.
+        """
         self.parent = timeline.parent
         others = (each for each in self._succession.current() if each is not timeline)
         if self._timeline.identity:
@@ -68,7 +74,10 @@ class Origin:
         self._link(LinkKind.SPLIT, self._catalog.timeline(shared))
 
     async def begins(self) -> None:
-        """Find the links for a store that begins a timeline, since none leads to its state."""
+        """Work out which earlier timelines a store came from, when it begins a new timeline.
+
+        A store begins a timeline if none leads to its state.
+        """
         if not self._timeline.identity:
             return
         if ahead := own_timelines(self._catalog, self._source.local):
@@ -107,7 +116,7 @@ class Origin:
         self._link_members({self._timeline.cluster_id})
 
     def _of_former_identities(self, former: tuple[str, ...]) -> tuple[Timelines, Timelines]:
-        """Return the timelines of this store's former identities, as two lists.
+        """Return the timelines that this store wrote under its former cluster identities.
 
         The first has those left by --force-new-cluster, the second those before the last split.
         """
@@ -164,7 +173,7 @@ class Origin:
         self._link(LinkKind.LACKS_DATA, *(e for e in self._earlier_starts() if e not in replaced))
 
     async def _compare_with_end(self, parent: RestorableTimeline, meta: dict[bytes, bytes]) -> None:
-        """Link the restored timeline as lost if it has grown since the restore.
+        """Mark the restored timeline as having lost data if it has grown since the restore.
 
         The old container may have archived more between the restore and this start.
         """

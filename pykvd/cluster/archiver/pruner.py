@@ -65,7 +65,7 @@ class Pruner:
     def start_over(
         self, *, is_new_timeline: bool, absorbed: RestorableTimeline | None = None
     ) -> None:
-        """Reset the wait before pruning, when a writer has joined a timeline or begun one."""
+        """Restart the delay before old backups are pruned, when a writer takes up a timeline."""
         self._wait_s = max(self._response_s, _longest_silence_s(absorbed) if absorbed else 0)
         #: Whether this leader has written a snapshot, by which a clone that uses the same timeline
         #: would notice it. True for a new timeline, which has no clone.
@@ -113,7 +113,7 @@ class Pruner:
         return True
 
     async def resume(self, links: set[Link], timeline: Timeline) -> None:
-        """Take over the wait of a pruning that an earlier leader postponed.
+        """Count the time that an earlier leader already waited towards the delay before pruning.
 
         The link is removed, so that no clone finds it while this store runs.
         """

@@ -83,9 +83,10 @@ class SoleWriter:
         return self._listed is not None and name.order < self._listed.order
 
     def _has_own_term(self, name: Name) -> bool:
-        """Return whether an object has this lone member's Raft term, or a later term.
+        """Return whether an object's Raft term shows that this lone member did not write it.
 
-        Each start raises the term, so another process wrote it, such as an idle clone.
+        Each start raises the term. So an object with this member's term, or a later term, comes
+        from another process, such as an idle clone.
         """
         membership = self._source.applier.membership
         is_alone = len(membership.members) == 1 and len(membership.removed) == self._removed

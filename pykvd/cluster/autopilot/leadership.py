@@ -88,7 +88,10 @@ class TransferPolicy:
     """
 
     def __init__(self, member_id: int, timeout: float, failed: Container[int] = ()) -> None:
-        """`failed` has the members that have led lately, and may be in a crash loop."""
+        """Set up the leadership transfer policy of one leader, given the election `timeout`.
+
+        `failed` has the members that have led lately, and may be in a crash loop.
+        """
         self._id = member_id
         self._failed = failed
         self._timeout = timeout

@@ -141,7 +141,7 @@ def running_members(own: MemberState, reports: PeerReports) -> set[int]:
 
 
 def copies(own: MemberState, reports: PeerReports) -> set[str]:
-    """Return the identities of the reporting clusters that are copies beside their original.
+    """Return the identities of clusters that are copies of a cluster which still runs.
 
     A cluster that has split from this member's cluster is a copy if this cluster has a leader, or
     if the original of the reporting member still runs here. Copies that other members report count

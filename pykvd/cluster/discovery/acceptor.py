@@ -43,7 +43,10 @@ class BootstrapAcceptor:
     def __init__(
         self, initial_member: BootstrapMember, token: str, file: Path, join: Sequence[str] = ()
     ) -> None:
-        """Load earlier promises from `file`, where new ones are stored too."""
+        """Set up the bootstrap's Paxos acceptor, which keeps its promises in `file`.
+
+        Earlier promises are loaded from there.
+        """
         self.initial_member = initial_member
         #: A random token that distinguishes this process from another process with the same name.
         self.nonce = secrets.token_hex(8)
@@ -115,7 +118,10 @@ class BootstrapAcceptor:
         raise RpcError(Code.UNIMPLEMENTED, "this member has no data")
 
     def refuse_members(self, _call: Call, request: bytes) -> NoReturn:
-        """Refuse `Members`, by which a running member of 0.3.0 searches for moved members."""
+        """Refuse a request for the member list, as this member has no data; note who asked.
+
+        A running member of 0.3.0 searches for moved members with this call, `Members`.
+        """
         if request == wire.PRESENT_URLS:
             self.known_cluster.note("a member of it has called")
         raise RpcError(Code.UNIMPLEMENTED, "this member has no data")

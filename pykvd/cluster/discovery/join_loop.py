@@ -74,7 +74,10 @@ class JoinLoop:
         tls: TlsClient | None,
         on_wait: Callable[[str], None] = lambda _: None,
     ) -> None:
-        """After every round, `on_wait` gets a description of what the loop is waiting for."""
+        """Set up the polling of the --join addresses, which `run` starts.
+
+        After every round, `on_wait` gets a description of what the loop is waiting for.
+        """
         self._on_wait = on_wait
         self._acceptor = acceptor
         self._expected = config.bootstrap_expect

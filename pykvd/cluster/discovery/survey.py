@@ -55,7 +55,10 @@ class Survey:
         itself: Callable[[bytes], bytes] = bytes,
         timeout: float = TIMEOUT,
     ) -> None:
-        """Take --join from `config`; `itself` handles `Meet` at this member's own addresses."""
+        """Set up the calls to the --join addresses in `config`, each limited by `timeout`.
+
+        `itself` handles `Meet` at this member's own addresses.
+        """
         self._config = config if config and config.join else None
         self._tls = tls
         self._itself = itself

@@ -89,9 +89,10 @@ class MemberChecksums:
         *,
         replaces_itself: bool,
     ) -> None:
-        """With `replaces_itself` a corrupt member reports no checksum, so as to raise no alarm.
+        """Set up this member's checksums, and serve the peer calls that ask for them.
 
-        Such a member rejoins by itself, and an alarm would stop the cluster's writes.
+        With `replaces_itself` a corrupt member reports no checksum, so as to raise no alarm. Such a
+        member rejoins by itself, and an alarm would stop the cluster's writes.
         """
         self._local = local
         self._store = store
@@ -105,7 +106,7 @@ class MemberChecksums:
         peers.serve(TABLES, self._serve_tables)
         peers.serve(SHARED, self._serve_shared)
 
-    # Local checksums
+    # The methods below compute the checksums of this member's own data.
 
     def digest(self, origin: int, revisions: Iterable[int]) -> dict[str, int]:
         """Return the running checksum of all writes at these revisions and at the last commit.

@@ -28,7 +28,10 @@ class KeyComparison(PeriodicTask):
     """Regularly compares this member's JWT and backup keys with those of the other members."""
 
     def __init__(self, local: LocalMember, peers: Peers, keys: Mapping[str, bytes]) -> None:
-        """`keys` has the loaded keys by flag; the key of unencrypted backups is empty."""
+        """Set up the comparison of secret keys with other members, and serve their requests.
+
+        `keys` has the loaded keys by flag; the key of unencrypted backups is empty.
+        """
         super().__init__()
         self._local = local
         self._peers = peers

@@ -239,7 +239,7 @@ class Node:
         )
         self.peers.network = make_network(self.peer_events) if make_network else None
 
-    # Start
+    # The methods below start the node and keep it running.
 
     async def start(self) -> None:
         """Start the node, and wait until it leads or follows with its whole log applied."""
@@ -296,7 +296,7 @@ class Node:
         for callback in self.local.while_corrupt if self.local.corruption else ():
             callback()
 
-    # Stop
+    # The methods below stop the node, gracefully or after a failure.
 
     async def stop(self) -> None:
         """Stop gracefully: finish proposals, hand leadership over, flush the store, and close."""

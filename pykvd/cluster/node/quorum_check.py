@@ -31,10 +31,10 @@ class QuorumCheck:
         self._timeout = max(PROBE_S, local.config.election_timeout)
 
     async def by_writing(self, change: MemberChange) -> Failure | None:
-        """As leader, check a change by which members sync an empty entry; return any refusal.
+        """As leader, vet a membership change by seeing which members can sync an empty entry.
 
-        Nothing else shows a hung disk in an idle cluster, or a member that needs a snapshot. Raises
-        ProposalDropped.
+        Nothing else shows a hung disk in an idle cluster, or a member that needs a snapshot.
+        Returns the refusal, if any. Raises ProposalDropped.
         """
         raft = self._driver.raft
         raft.propose(b"")
@@ -59,9 +59,10 @@ class QuorumCheck:
         return await self._verdict(change, can_write)
 
     async def by_asking(self, change: MemberChange) -> Failure | None:
-        """Check a change by which members respond and report no stalled log; return any refusal.
+        """Vet a membership change by asking each member whether its log is stalled.
 
-        This is for a member that has no leader to check the change for it.
+        This is for a member that has no leader to check the change for it. Returns the refusal, if
+        any.
         """
         responses: dict[int, bool] = {}
 

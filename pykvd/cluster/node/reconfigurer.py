@@ -322,7 +322,7 @@ class MembershipFollower:
             self._disconnect(member_id)
 
     def role_changed(self, leader_before: int) -> None:
-        """After a change of leader, disconnect the old leader if it was removed, or leave.
+        """After a change of leader, disconnect a removed old leader, or leave if removed itself.
 
         A removed leader leads until a majority knows of its removal.
         """

@@ -38,7 +38,10 @@ class SnapshotTransfer:
         name: Callable[[int], str],
         spool: Spool,
     ) -> None:
-        """`name` names a member in log lines; `spool` buffers snapshots for slow receivers."""
+        """Set up the sending and installing of Raft snapshots for one member.
+
+        `name` names a member in log lines; `spool` buffers snapshots for slow receivers.
+        """
         self._receiver = Receiver("member", spool, reopens=True)
         self._name = name
         self._driver = driver

@@ -88,7 +88,10 @@ class Content(Protocol):
 
     @property
     def identity(self) -> Hashable:
-        """A value that is equal for two contents only if their bytes are, so as to resume."""
+        """A value that identifies the snapshot's bytes, so that a broken transfer can resume.
+
+        It is equal for two contents only if their bytes are.
+        """
 
     def open(self) -> BinaryIO:
         """Open the snapshot's content at its beginning; a file opened before becomes unusable."""

@@ -109,7 +109,10 @@ class PeerInbox:
         welcome: Callable[[wire.Handshake], None],
         left: Callable[[int], None],
     ) -> None:
-        """`welcome` may refuse each new stream; `left` is called after a sender's last stream."""
+        """Set up the receiver of peers' Raft streams, which passes their messages to `handler`.
+
+        `welcome` may refuse each new stream; `left` is called after a sender's last stream.
+        """
         self._validator = validator
         self._handler = handler
         self._welcome = welcome

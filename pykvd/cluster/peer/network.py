@@ -71,7 +71,10 @@ class PeerNetwork:
         tls: TlsClient | None = None,
         token: str = "",
     ) -> None:
-        """`scratch` is the directory of incoming snapshots; `tls` is for URLs that ask for it."""
+        """Set up one member's peer network, without any connection until `set_peer`.
+
+        `scratch` is the directory of incoming snapshots; `tls` is for URLs that ask for it.
+        """
         self.member_id = member_id
         self.cluster_id = cluster_id
         self.limits = limits or PeerLimits()

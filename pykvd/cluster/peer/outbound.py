@@ -73,7 +73,7 @@ class Peer(Batcher):
         """Return the peer's traffic totals, with the present size of its send queue."""
         return replace(self.totals, queued_messages=len(self.queue), queued_bytes=self.queue.size)
 
-    # Sending.
+    # The methods below send messages and calls to the peer.
 
     def _send_queue(self) -> None:
         channel = self._channel
@@ -120,7 +120,7 @@ class Peer(Batcher):
         request = wire.encode_call(kind, payload)
         return await channel.unary(wire.CALL, metadata, request, deadline - self._loop.time())
 
-    # The connection.
+    # The methods below keep the connection to the peer up.
 
     def set_urls(self, urls: Sequence[str]) -> None:
         """Dial these URLs from now on; an open connection stays, as the peer may not have moved."""

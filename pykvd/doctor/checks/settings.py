@@ -18,7 +18,7 @@ _REPLACE = "replace the file; it is read again without a restart"
 
 
 class _End(NamedTuple):
-    """A certificate's end in seconds since the epoch, with the words for a finding about it."""
+    """A certificate's expiry in seconds since the epoch, with the texts for a warning about it."""
 
     expires: float
     certificate: str

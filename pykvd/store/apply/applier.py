@@ -268,7 +268,9 @@ class Applier:
             self.lessor.emptied.clear()
 
     def changed(self, time_ns: int, before: int) -> None:
-        """Record that the store was at revision `before` until `time_ns`, if a sample is due.
+        """Sample the time of a change, if one is due, so that times can be mapped to revisions.
+
+        The sample says that the store was at revision `before` until `time_ns`.
 
         `time_ns` is the time at which the batch that changed the revision was made.
         """

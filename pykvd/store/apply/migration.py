@@ -109,7 +109,7 @@ class MigrationState:
         caller: Identity | None,
         run: Callable[..., bytes | Work[bytes]],
     ) -> bytes | Work[bytes]:
-        """Apply a command other than FILL during a migration, which a client's write ends."""
+        """Apply an ordinary command during a migration; a client's write ends the migration."""
         if command is Command.LEASE_REVOKE and caller == ITSELF:
             # Refuse a lease's expiry: the leader proposed it before the migration began and froze
             # all leases.

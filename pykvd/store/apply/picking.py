@@ -54,7 +54,10 @@ _Item = tuple[int, bytes]
 
 
 def is_template(request: TxnOp) -> bool:
-    """Return whether a Txn can serve as the template of a pick; one without a write only peeks."""
+    """Return whether a Txn is a valid template for a pick, which takes a queue's next item.
+
+    A template without a write only peeks.
+    """
     absent = (rpc.Compare.CREATE, rpc.Compare.EQUAL, 0)
     reads = [op for op in request.success if isinstance(op, RangeOp)]
     return (
@@ -68,7 +71,7 @@ def is_template(request: TxnOp) -> bool:
 
 
 def check_permissions(auth: AuthStore, caller: Identity | None, template: TxnOp) -> None:
-    """Raise unless the caller has permission for the whole prefixes that a pick may touch.
+    """Raise unless the caller may access the whole prefixes that taking a queue item may touch.
 
     Checking whole prefixes ensures that a refusal reveals nothing about their keys.
     """
@@ -206,7 +209,7 @@ class Picker:
         return TxnOp([], ops, [], single_keys=True)
 
     def sees_holder(self, template: TxnOp, order: int) -> Work[bool]:
-        """Whether a pick that is proposed now could take the key of a lock or a similar recipe."""
+        """Whether taking a queue's next item now could take the key of a lock or similar recipe."""
         lease_of = self._store.lease_of
         index = self._store.index
         if not lease_of:

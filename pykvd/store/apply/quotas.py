@@ -144,7 +144,10 @@ class Quotas:
 
     @property
     def has_headroom(self) -> bool:
-        """Whether the feature level allows headroom, and writes that no quota refuses."""
+        """Whether the feature level lets some writes exceed a full prefix's quota.
+
+        That level allows headroom, and writes that no quota refuses.
+        """
         return self._cluster.level >= Level.V0_4
 
     def load(self, meta: Mapping[bytes, bytes]) -> None:

@@ -71,7 +71,10 @@ class Catalog:
         return self._whole(map(_timeline, filter(None, kept)))
 
     def with_end(self, timeline_id: Timeline, revision: int, end: "Catalog") -> "Catalog":
-        """Return a copy in which one timeline, from `revision` on, is as `end` lists it."""
+        """Return a copy of the catalog with one timeline updated from the newer listing `end`.
+
+        The timeline's objects from `revision` on are replaced.
+        """
         old = self.timeline(timeline_id)
         new = end.timeline(timeline_id)
         objects = [each for each in old.objects if each.name.last < revision] if old else []
@@ -226,7 +229,10 @@ class Catalog:
         )
 
     def _alone(self, timeline: RestorableTimeline) -> list[Stretch]:
-        """Return the ranges of which a restore with --timeline gets at least the keys."""
+        """Return the revision ranges that one timeline restores by itself, fully or keys only.
+
+        This is what a restore with --timeline gets.
+        """
         stretches = stretches_of([timeline], periods_of([timeline], self.now_ns))
         return [e for e in stretches if e.keys_only or not e.gap]
 

@@ -190,7 +190,10 @@ def is_upgrade(child: RestorableTimeline, parent: RestorableTimeline) -> bool:
 
 
 def follows(later: RestorableTimeline, timeline: RestorableTimeline) -> bool:
-    """Return whether `later` continued or raised the revisions of a timeline of format 1."""
+    """Return whether the timeline `later` is the successor of a timeline of format 1.
+
+    A successor continues its revisions, or has raised them in a restore.
+    """
     ahead = later.oldest.last - timeline.newest.last
     is_old = later.id.format == 1
     if timeline.id.format > 1 or ahead < 0:

@@ -76,7 +76,10 @@ class ObjectStore:
     """An archive's storage in a bucket, or in a path of one; obstore finds the credentials."""
 
     def __init__(self, url: str) -> None:
-        """Raise ArchiveError if the library is missing or does not understand the URL."""
+        """Set up the clients for the bucket at `url`.
+
+        Raises ArchiveError if the library is missing or does not understand the URL.
+        """
         try:
             # Imported late, because obstore is an optional dependency.
             import obstore.exceptions  # noqa: PLC0415

@@ -13,7 +13,7 @@ Entries = dict[tuple[str, bytes], bytes | None]
 
 
 class Part(NamedTuple):
-    """The part of a log to apply: records up to `revision`, and `entries`."""
+    """The part of an archived log that a restore applies: records up to `revision`, table rows."""
 
     revision: int
     entries: Entries

@@ -12,7 +12,7 @@ from pykvd.store.archive.timeline import RestorableTimeline
 
 
 def remove_spent_links(archive: Archive, catalog: Catalog, own: RestorableTimeline) -> None:
-    """Remove the links of the absorbed and fully pruned timelines that precede `own`.
+    """Remove the link files of earlier timelines that `own` took over and has fully pruned.
 
     `catalog` must list the whole archive. Raises StoreError.
     """

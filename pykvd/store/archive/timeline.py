@@ -138,7 +138,9 @@ class RestorableTimeline:
         return RestorePlan(found, (), revision, keys_only=True) if found else None
 
     def plan_time(self, run: Run, count: int, point: Name, time_ns: int, read: Read) -> RestorePlan:
-        """Plan the restore of a time after a run's first `count` objects, up to `point`.
+        """Plan the restore of the state at `time_ns`, by finding the last change before it.
+
+        The time lies after the run's first `count` objects, and up to the object `point`.
 
         Raises UncertainTimeError.
         """

@@ -72,7 +72,10 @@ def periods_of(lineage: Lineage, now_ns: int) -> dict[Name, Period]:
 
 
 def timestamps_of(lineage: Lineage) -> dict[Name, int]:
-    """Return each object's timestamp, in order; a mere lower bound gets its predecessor's."""
+    """Return each archived object's timestamp, raised to its predecessor's if merely too early.
+
+    A timestamp is raised only if correct clocks explain it as a lower bound.
+    """
     stamps = {}
     for timeline in lineage:
         stamps[timeline.oldest] = timeline.oldest.until
@@ -116,7 +119,10 @@ def _start_of(run: Run, times: dict[Name, int | None]) -> int | None:
 
 
 def _disputed(times: dict[Name, int | None], stamps: dict[Name, int]) -> Iterator[tuple[int, int]]:
-    """Yield the times that the clocks behind untrusted or raised timestamps may have shown."""
+    """Yield the time ranges that a wrong clock has made ambiguous in an archive.
+
+    They are the times that the clocks behind untrusted or raised timestamps may have shown.
+    """
     for is_untrusted, group in groupby(times, lambda name: times[name] is None):
         if is_untrusted:
             untrusted = [stamps[each] for each in group]

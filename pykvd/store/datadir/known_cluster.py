@@ -29,7 +29,7 @@ class KnownCluster:
             durable.write_file(self.path, evidence.encode(errors="replace"))
 
     def forget(self) -> None:
-        """Allow a bootstrap again."""
+        """Delete the record of a known cluster, so that this member may bootstrap one again."""
         self.path.unlink(missing_ok=True)
 
     def refusal(self) -> str:

@@ -11,7 +11,9 @@ SPACING_NS = 3600 * 10**9
 
 
 class OldTimes:
-    """The file `member/old-times`: its format, then a time and a revision on each line.
+    """Keeps hourly (time, revision) samples that the store has dropped, for auto compaction.
+
+    The file `member/old-times` has its format, then a time and a revision on each line.
 
     A member without it only compacts later, so a file that cannot be read is replaced.
     """
@@ -29,7 +31,7 @@ class OldTimes:
         return max((revision for at, revision in self._samples if at <= time_ns), default=0)
 
     def is_due(self, time_ns: int) -> bool:
-        """Whether a sample of that time is far enough from the last."""
+        """Whether `time_ns` is far enough from the last saved sample for a new one to be saved."""
         return not self._samples or abs(time_ns - self._samples[-1][0]) >= SPACING_NS
 
     def note(self, time_ns: int, revision: int, *, compacted: int) -> None:

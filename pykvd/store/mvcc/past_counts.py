@@ -70,7 +70,7 @@ class PastCounts:
         return None
 
     def _near(self, key: bytes, end: bytes, revision: int) -> Iterator[_Near]:
-        """The next wider and narrower ranges that have the same end, or the same key."""
+        """Yield the cached counts of the closest ranges that share this range's start or end."""
         for other in _adjacent(self._by_end, (revision, end, key)):
             total = self._counts[revision, other, end]
             yield _Near(total, -1, (other, key)) if other < key else _Near(total, 1, (key, other))
@@ -98,7 +98,7 @@ class PastCounts:
 
 
 def _adjacent(ranges: list[_Range], wanted: _Range) -> list[bytes]:
-    """Find the sorted neighbours of `wanted` that differ only in their last bound; return those."""
+    """Return the other bound of the nearest cached ranges that share one bound with `wanted`."""
     position = bisect_left(ranges, wanted)
     beside = ranges[max(0, position - 1) : position + 1]
     return [each[2] for each in beside if each[:2] == wanted[:2]]

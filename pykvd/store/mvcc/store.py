@@ -389,7 +389,7 @@ class Store:
         kvs = self.backend.get_some(ids_of(entries), SMALL_STEPS * self.step * ITEM_BYTES)
         return RangeResult(kvs, limit < count, count) if len(kvs) == limit else None
 
-    # Writing keys
+    # The methods below write and delete keys.
 
     def set_hook(self, hook: ChangeHook, *, on: bool) -> None:
         """Add or remove a callback for changes of keys; a callback may call this while it runs."""
@@ -465,7 +465,7 @@ class Store:
         stored.span = min(keys), max(keys)
         return stored
 
-    # Compacting old revisions
+    # The methods below compact old revisions.
 
     def compact(self, revision: int) -> None:
         """Make revisions below `revision` unreadable. `sweep` removes their records."""

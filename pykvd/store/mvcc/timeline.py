@@ -106,7 +106,7 @@ class RevisionTimes:
         return entries
 
     def _unused(self, time_ns: int) -> int:
-        """The first time from this one on that no sample has: times are the table's keys."""
+        """Return the first time from `time_ns` on that no sample uses as its key in the table."""
         times = self._times
         while any(
             bisect_left(times, time_ns, first, last) < bisect_right(times, time_ns, first, last)
@@ -116,7 +116,7 @@ class RevisionTimes:
         return time_ns
 
     def _disputed(self, position: int) -> tuple[int, int]:
-        """The range (from, to) of samples that contradict each other at a break."""
+        """Return the positions (from, to) of samples that overlap where time jumps backwards."""
         times = self._times
         at = self._breaks.index(position)
         start = self._breaks[at - 1] if at else 0
@@ -127,7 +127,10 @@ class RevisionTimes:
         )
 
     def _outvoted(self) -> tuple[int, int] | None:
-        """The samples on the weaker side of the last break, None while that is undecided."""
+        """Return the samples to drop at the last backward jump in time: the side with fewer.
+
+        Returns None while that is undecided.
+        """
         position = self._breaks[-1]
         first, last = self._disputed(position)
         before = position - first
@@ -139,7 +142,7 @@ class RevisionTimes:
         return None
 
     def _drop(self, first: int, last: int) -> list[Entry]:
-        """Drop samples of a wrong clock; their changes become vague."""
+        """Drop the samples of a wrong clock, and mark their revisions as having no exact time."""
         revision = self._revisions[first]
         since = self._unused(self._times[first - 1] + RESOLUTION_NS) if first else 0
         entries = self._remove(first, last)

@@ -25,9 +25,9 @@ class DataDirLock:
     """
 
     def __init__(self, data_dir: Path, owner: owners.Owner | None = None) -> None:
-        """Create the directory (mode 0700) if need be; raises `DataDirLocked`, `OSError`.
+        """Lock the data directory, creating it (mode 0700) if need be.
 
-        A tool names the `owner` of a new file.
+        A tool names the `owner` of a new file. Raises `DataDirLocked`, `OSError`.
         """
         durable.make_directory(data_dir, 0o700)
         self.path = data_dir / LOCK_NAME

@@ -122,7 +122,10 @@ class SegmentReader:
         return Corruption(offset, f"{reason}, yet it was synced before byte {witness}", torn=False)
 
     def _find_witness(self, offset: int) -> int | None:
-        """Offset of a good frame which confirms that `offset` was durable, or None."""
+        """Find a later good frame that proves the bytes at `offset` were synced; return its offset.
+
+        Returns None if there is no such frame.
+        """
         at = self._data.find(MAGIC, offset + MAGIC_OFFSET)
         while at >= 0:
             try:

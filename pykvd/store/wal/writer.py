@@ -90,7 +90,9 @@ class WalWriter:
         self._tasks.put(_Submission(records, done))
 
     def commit_now(self, records: Sequence[Record]) -> bool:
-        """Make the records durable on the caller's thread, in a burst on a fast and idle disk.
+        """Sync records on the caller's thread if that is faster than the writer thread would be.
+
+        It is faster in a burst of writes on a fast and idle disk.
 
         Passing a single small batch to the thread and back takes as long as its sync. If it returns
         False, `submit` the records. Call it only when all earlier submissions with entries or a

@@ -399,7 +399,10 @@ class Hub:
                 yield
 
     def _congested(self, watcher: Watcher, revision: int) -> None:
-        """Unsync a congested watcher: it reads the events from a revision on from the store."""
+        """Treat a watcher whose client reads too slowly as lagging, from `revision` on.
+
+        It then reads its events from the store.
+        """
         watcher.next = max(watcher.next, revision)
         if watcher.synced:
             self._unsync(watcher)
@@ -412,7 +415,10 @@ class Hub:
         span: tuple[int, int],
         budget: Budget,
     ) -> Work[None]:
-        """Send events to a single watcher; `span` is (`first`, `last`) of `_deliver_portion`."""
+        """Send events to a single watcher, in fragments if it has asked for them.
+
+        `span` is (`first`, `last`) of `_deliver_portion`.
+        """
         if events:
             limit = self._fragment_bytes if watcher.fragment else 0
             built = yield from responses(header, watcher.id, events, limit, budget)

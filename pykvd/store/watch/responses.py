@@ -85,7 +85,10 @@ class Responses:
     def __init__(
         self, events: list[bytes], revisions: list[int], header: Callable[[int], bytes], last: int
     ) -> None:
-        """Make one response for each revision; with `last`, a single response at that revision."""
+        """Group encoded events into watch responses: one per revision, or with `last` only one.
+
+        That single response is at the revision `last`.
+        """
         #: The encoded header and the encoded events of each response.
         self._parts: list[tuple[bytes, bytes]] = []
         start = 0

@@ -51,7 +51,10 @@ class Leadership:
         log: LogWriter,
         name: Callable[[int], str],
     ) -> None:
-        """`name` gives the name of a member in log lines."""
+        """Set up the watch on this member's disks and the health reports that move leadership.
+
+        `name` gives the name of a member in log lines.
+        """
         self._local = local
         self._driver = driver
         self._raft = driver.raft

@@ -88,7 +88,9 @@ class Backlog:
         return max(self._least_share, HOLD_ABOVE // max(1, len(self._connections)))
 
     def _is_too_far_ahead(self, client: Client) -> bool:
-        """Return whether the backlog overflows although connections are held, due to this client.
+        """Return whether to refuse a client: the backlog overflows, and the client is a cause.
+
+        The backlog can overflow even though connections above their share start no new requests.
 
         The client is a cause if its connection is above its share, and its tenant has at least half
         of the average tenant's cost waiting.

@@ -57,7 +57,10 @@ class EntryLimit:
     """Adapts the size limit of Raft entries, `cost`, to their commit latency in seconds."""
 
     def __init__(self, largest: int) -> None:
-        """Leave room so that an entry still fits a peer message after `largest` more bytes."""
+        """Start with the lowest entry size limit, and cap it so that entries fit a peer message.
+
+        The cap leaves room for `largest` more bytes, by which an entry may exceed the limit.
+        """
         self._most = max(ENTRY_COST_MIN, min(ENTRY_COST_MAX, MAX_REQUEST_BYTES - largest))
         #: The highest cost of one command, in bytes. A command that a member has composed may be
         #: larger than the client's request.

@@ -95,7 +95,7 @@ class Bucket:
     """A tree of keys, values and buckets. All methods raise BoltError for corruption."""
 
     def __init__(self, data: mmap | bytes, meta: Meta, root: int, *, inline: int = 0) -> None:
-        """Read the tree from page `root`, or if that is 0 the one at byte `inline` of `data`."""
+        """Open a bbolt bucket at page `root`, or if that is 0 an inline one at byte `inline`."""
         self._data = data
         self._meta = meta
         #: The page number of the bucket's root; 0 for an inline bucket, which has no page of its

@@ -190,7 +190,7 @@ class Backend:
 
     @property
     def may_commit(self) -> bool:
-        """Whether a commit may begin: the backend is idle, or a full batch waits for a long job."""
+        """Whether a commit may begin: when idle, or to queue a full batch behind a long read."""
         is_full = self.uncommitted_bytes - self._committing_bytes >= QUEUED_BATCH_BYTES
         return self.idle or (is_full and self.reading > 0 and not self._installing)
 

@@ -211,7 +211,7 @@ class Export:
         return cast("BinaryIO", self.reader)
 
     def open_beside(self) -> Pipe:
-        """A second reader of the store's pages, which ends with `release`. Raises OSError."""
+        """Open a second reader of the export, valid until `release`. Raises OSError."""
         self._beside = self._copy()
         return self._beside
 

@@ -59,7 +59,7 @@ class ExportSpill:
         self._chunks: dict[int, Chunk] = {}
 
     def check(self) -> None:
-        """Spill if the export takes the store's space; end it if the spool cannot help."""
+        """Spill an export that costs too much space to temporary files; end it if that fails."""
         if self.export.path == self._backend.environment.path:
             self._check_growth()
         elif not self._is_spilling and self._receiver.spool.is_disk_short():
@@ -187,7 +187,7 @@ class Spills:
         await _spill(list(self._spills.values()))
 
     async def free_replaced(self, path: Path, size: int) -> None:
-        """Spill the exports that keep a replaced file, unless their copies would take more."""
+        """Move the exports of a replaced data file to temporary files, if that saves disk space."""
         spills = [each for each in self._spills.values() if each.export.path == path]
         if sum(each.export.size for each in spills) <= size:
             await _spill(spills)

@@ -309,7 +309,7 @@ class Pages:
         )
 
     def _join(self, number: int, page: bytes, below: list[tuple[int, int, bytes, bytes]]) -> None:
-        """Replace the last trees of `below` with the branch that points to them."""
+        """Check a branch page against the last subtrees in `below`, and merge them under it."""
         children, bounds = self._children(number, page, 0, b"", b"")
         trees = below[-len(children) :]
         if [each[0] for each in trees] != children:
@@ -441,7 +441,7 @@ class Pages:
         return memoryview(content)[at : at + size]
 
     def _read_file(self, number: int, size: int) -> bytes:
-        """Read `size` bytes from a page on, with more read-ahead the more of the last was used.
+        """Read `size` bytes from a page on; read further ahead if the last read-ahead was useful.
 
         Each call gives up the interpreter lock, and getting it back can take longer than reading.
         """

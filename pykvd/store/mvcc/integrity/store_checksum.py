@@ -50,7 +50,7 @@ class StoreChecksum(NamedTuple):
     def changed(
         self, ids: Sequence[int], values: Iterable[bytes], sign: int = 1
     ) -> "StoreChecksum":
-        """The checksum with these ids and the CRCs of `values`, or without them if `sign` is -1."""
+        """Return the checksum after adding these records, or removing them if `sign` is -1."""
         added = sign * (sum(ids) + sum(map(crc32c, values)))
         return StoreChecksum(self.records + sign * len(ids), (self.total + added) & _MASK)
 

@@ -79,7 +79,7 @@ def table_differs(table: str) -> str:
 def joint_checksum(
     checksum: StoreChecksum, table: str, entries: Entries, sign: int = 1
 ) -> StoreChecksum:
-    """The joint checksum with these entries, or without them if `sign` is -1."""
+    """Add entries to the shared checksum of leases, users and roles; `sign` -1 removes them."""
     if table not in JOINT_TABLES:
         return checksum
     pairs = list(entries)
@@ -88,7 +88,7 @@ def joint_checksum(
 
 
 def stored_joint_checksum(meta: Mapping[bytes, bytes], entries: int) -> StoreChecksum | None:
-    """The joint checksum in `meta`, if it is there and covers this many entries."""
+    """Return the stored checksum of leases, users and roles, if it covers this many entries."""
     return StoreChecksum.decode(
         meta.get(JOINT_CHECKSUM_KEY, b""), entries, meta.get(APPLIED_KEY, b"")
     )
