@@ -46,7 +46,8 @@ def _dispatch(words: Sequence[str], streams: Streams, environ: Mapping[str, str]
         words = ["version"]
     try:
         line = ROOT.read(list(words))
-        # A group has arguments only if the subcommand is an empty word or stands behind `--`.
+        # Report a command group's leftover argument as an unknown command. This happens only if the
+        # subcommand is an empty word or follows `--`.
         if isinstance(line.command, Group) and line.args:
             raise line.command.unknown_command(line, line.args[0])
     except CommandError as error:

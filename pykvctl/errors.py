@@ -117,8 +117,8 @@ def needs_package(error: ImportError) -> str:
         return remedy(error) or str(error)
     if not (error.name or "").startswith("pykvd"):
         return f'{error}: in a checkout of pykvd, run `pip install "./packaging/client[pykvctl]"`'
-    # On a platform where the server cannot run, say so and do not advise to install pykvd. That
-    # would help only --discovery-srv, which needs `pykvd.cluster`.
+    # On a platform where the server cannot run, say so instead of advising to install pykvd. The
+    # exception is --discovery-srv, whose module `pykvd.cluster` works there too.
     if (refusal := server_refusal("this command")) and error.name != "pykvd.cluster":
         return refusal
     return f"this needs {error.name}, which pykvd-client lacks: {REPLACE_CLIENT}"

@@ -44,7 +44,10 @@ LOGGER = "etcd-client"
 
 
 class Session:
-    """The context of a command. `given` has only the global flags of the command line."""
+    """The context of one pykvctl command: its streams, global flags and clients.
+
+    `given` has only the global flags of the command line.
+    """
 
     def __init__(
         self, streams: Streams, environ: Mapping[str, str], given: Mapping[str, Any]
@@ -86,7 +89,10 @@ class Session:
 
     @property
     def full_timeout_s(self) -> float:
-        """Deadline of the commands that do honour ETCDCTL_COMMAND_TIMEOUT."""
+        """The timeout in seconds from --command-timeout, or else ETCDCTL_COMMAND_TIMEOUT.
+
+        Only some commands honour the variable; the others use `timeout_s`.
+        """
         return self.flags.command_timeout / SECOND
 
     @cached_property
@@ -121,7 +127,7 @@ class Session:
 
     @cached_property
     def endpoints(self) -> list[Endpoint]:
-        """The endpoints: from DNS if asked for and there are any, else of the flag."""
+        """The endpoints found by --discovery-srv, if any, or else those of --endpoints."""
         flags = self.flags
         found: list[str] = []
         if flags.discovery_srv:
@@ -133,7 +139,7 @@ class Session:
         return parse_endpoints(found) or self.reach(flags.endpoints)
 
     def reach(self, texts: Iterable[str]) -> list[Endpoint]:
-        """The endpoints that the user has named, as addresses or as directories."""
+        """Parse endpoints that the user gave as addresses or as `pykvd.open` directories."""
         return parse_endpoints([self._reach(text) for text in texts])
 
     def _reach(self, text: str) -> str:

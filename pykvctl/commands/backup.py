@@ -44,7 +44,10 @@ def explained() -> Iterator[None]:
 
 
 def describe(restored: "Restored") -> str:
-    """Describe a restored state for a message: its revision, and its write or object time."""
+    """Return a restored state's revision and time as text for a message.
+
+    The time is that of the write if it is known, else the label of the archive's object.
+    """
     how = "written at" if restored.time_ns else "labelled"
     return f"revision {restored.revision}, {how} {format_time(restored.label_ns)}"
 
@@ -149,7 +152,8 @@ def verify(session: Session, args: list[str], key_file: str) -> None:
             )
     if found.problems:
         raise ReportedError
-    # A pipe keeps the released word "whole", because scripts match it.
+    # Say "intact" only on a terminal. Piped output keeps "whole", the word of earlier releases,
+    # because scripts match it.
     state = "intact" if session.streams.stdout.isatty() else "whole"
     text = f"{found.objects} objects ({human_bytes(found.size)}) are {state}"
     if found.objects:

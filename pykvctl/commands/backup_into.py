@@ -108,8 +108,8 @@ class WriteBack:
             try:
                 show_differences(session, self._noting_jobs(shown), heads, keys_only=keys_only)
             finally:
-                # Warn of freed jobs also after a failure: a rerun finds the jobs in place and
-                # cannot warn.
+                # Warn of delayed queue jobs that were restored without their delay, even after a
+                # failure: a rerun finds those jobs already restored and cannot warn.
                 warn_of_freed(session, self._added_jobs & self._delayed, dry_run=dry_run)
         self._sum_up(restored.revision, dry_run=dry_run)
 

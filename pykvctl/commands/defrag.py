@@ -44,7 +44,8 @@ def defrag(session: Session, args: list[str], cluster: bool, data_dir: str) -> N
         defragment_directory(session, data_dir)
         return
     endpoints = addressed_endpoints(session, cluster=cluster)
-    # The sizes before the defrag serve only for hints, which after a success only terminals get.
+    # Fetch the members' sizes before the defrag only on a terminal: they are needed only for the
+    # hints after a success, which scripts do not get.
     before = survey(session) if session.streams.stderr.isatty() else []
 
     failed = False

@@ -79,8 +79,8 @@ def make_mirror(session: Session, /, args: list[str], **flags: object) -> None:
             raise
         if bookmark and bookmark.origin:
             raise CommandError(str(error), hint=mirror.way_out(revision)) from None
-        # Scripts written for etcdctl, or for bookmarks that record no origin, expect only the
-        # error. So only a terminal gets the hint.
+        # Show the hint only on a terminal. Scripts expect the bare error if they were written for
+        # etcdctl, or for a --bookmark key that does not record the mirror's source.
         session.streams.error_line(f"Error: {error}")
         hint(session.streams, mirror.way_out(revision))
         raise ReportedError from None

@@ -148,7 +148,7 @@ def _revision(session: Session, prefix: bytes, rev: int, at: str) -> int:
 
 
 def _explained(session: Session, plan: Plan[T]) -> Plan[T]:
-    """Run a plan, keeping the client library's error texts and hints, which RequestError drops."""
+    """Run a client call, and keep its error's text and hints, which RequestError would drop."""
     try:
         return (yield from plan)
     except (errors.OutOfRange, errors.ResourceExhausted, errors.RequestTooLarge) as error:
@@ -199,8 +199,8 @@ def _summary(session: Session, done: RevertResult, *, dry_run: bool) -> Iterator
         f"{'would revert' if dry_run else 'reverted'} to revision {done.revision}: {done.added} "
         f"added, {done.changed} changed, {done.deleted} deleted, {done.unchanged} unchanged"
     )
-    # Scripts may read the summary, so only a terminal gets the plainer wording; a pipe keeps the
-    # released one.
+    # Use the plainer wording only on a terminal. Piped output keeps the wording of earlier
+    # releases, because scripts may parse the summary.
     is_for_people = is_fancy(session.streams.stdout, session.environ)
     if kept := done.newer - done.deleted:
         yield (

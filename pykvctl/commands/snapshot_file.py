@@ -176,6 +176,6 @@ def log_lone_member(session: Session, member: dict[str, str]) -> str:
         "--initial-advertise-peer-urls, and all with the same --initial-cluster NAME=URL,NAME=URL,"
         "...; with --join, restore only one, and start the others without data"
     )
-    # The log line is for runs without a terminal, as by ssh or a playbook, which get no hint.
+    # Log the notice too, because runs without a terminal (by ssh or a playbook) print no hints.
     session.log("info", text, caller=_CALLER)
     return text

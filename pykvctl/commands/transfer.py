@@ -212,7 +212,7 @@ def _import(
 
 @contextmanager
 def _reporting_writes(session: Session, job: Import) -> Iterator[None]:
-    """Report how far an import got if it stops early, and other clients' writes it replaced."""
+    """Report an import's progress if it stops early, and any concurrent writes it overwrote."""
 
     def outcome(advice: str = "") -> str:
         written = _keys(job.writer.written)
@@ -279,7 +279,7 @@ def _load(
     place: Callable[[Pair], Pair],
     progress: ProgressLine,
 ) -> None:
-    """Read and check the whole file; `place` gives a pair its key in the store."""
+    """Read and check the file to import; `place` maps each pair to its key in the store."""
     # Import late, because some builds of Python lack sqlite3 and only `import` needs it.
     import sqlite3  # noqa: PLC0415
 

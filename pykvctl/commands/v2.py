@@ -233,7 +233,7 @@ def _remove_below(session: Session, key: bytes) -> None:
 
 
 def _base(key: bytes) -> bytes:
-    """The prefix of the keys below `key`."""
+    """Return `key` with one trailing slash, the prefix of its children; empty stays empty."""
     return key.rstrip(b"/") + b"/" if key else b""
 
 
@@ -301,7 +301,8 @@ def names_below(keys: Iterator[bytes], base: bytes, *, deep: bool, mark: bool) -
     seen: set[bytes] = set()
     for key in keys:
         rest = key[len(base) :]
-        # A slash at the start of the remaining key is part of the first name, not a separator.
+        # If the key continues with a slash after the listed prefix, treat that slash as part of the
+        # first name and not as a separator.
         root = base + b"/" if rest.startswith(b"/") else base
         parts = key[len(root) :].split(b"/")
         for depth in range(1, len(parts) + 1 if deep else 2):

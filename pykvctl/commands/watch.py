@@ -46,7 +46,7 @@ class WatchOrder:
     def request(
         self, *, prefix: bool, rev: int, prev_kv: bool, progress: bool
     ) -> rpc.WatchCreateRequest:
-        """The request to the server; raises RangeConflictError."""
+        """Build the WatchCreateRequest for these keys and flags; raises RangeConflictError."""
         if len(self.keys) > 1 and prefix:
             raise RangeConflictError("`range_end` and `--prefix` are mutually exclusive")
         key = os.fsencode(self.keys[0])

@@ -72,7 +72,7 @@ class OutageTracker:
 
 
 class Attempts:
-    """Observes the attempts of one `pykvd.client` plan, and reports failures to `outage`.
+    """Observes the attempts of one client call, and reports their failures to `outage`.
 
     With `quiet`, failures lead to no notice.
     """
@@ -91,7 +91,7 @@ class Attempts:
         """The server of the last attempt."""
 
     def follow(self, plan: Plan[T]) -> Plan[T]:
-        """Carry out a plan and note how its attempts end."""
+        """Run a plan (the generator behind a client call), and record how each attempt ends."""
         advance: Callable[[], Step] = partial(next, plan)
         while True:
             try:
@@ -103,7 +103,8 @@ class Attempts:
                 step = step._replace(plan=self.follow(step.plan))
             try:
                 result = yield step
-            # Catch every exception, to throw it into the plan, which decides how to handle it.
+            # Catch every exception and throw it into the plan, the client library's generator for
+            # this call, which decides how to handle it.
             except BaseException as failure:  # noqa: BLE001
                 if isinstance(failure, CallError):
                     self.failure = failure
@@ -134,8 +135,8 @@ class Attempts:
         # both cases as the same timeout.
         if time.monotonic() >= self._deadline:
             return RequestError("DeadlineExceeded", DEADLINE)
-        # Use the last recorded failure only if it caused this error: it may stem from an earlier
-        # attempt, such as the refusal of a ticket.
+        # Report the last recorded failure only if it caused this error. That failure may belong to
+        # an earlier request of the same call, such as a refused Writes.Begin.
         is_cause = self.failure is not None and self.failure.message in error.message
         return request_error(self.failure if self.failure and is_cause else error)
 

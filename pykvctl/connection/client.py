@@ -292,11 +292,14 @@ class Client:
         return self.run(renewed, self.engine.deadline(timeout))
 
     def run(self, plan: Plan[T], deadline: float = math.inf) -> T:
-        """The result of a plan of `pykvd.client`; raises RequestError."""
+        """Run a plan (a `pykvd.client` call as a generator) and return its result.
+
+        Raises RequestError.
+        """
         return self._run(plan, Attempts(self._outage, deadline))
 
     def run_logged(self, plan: Plan[T], path: str, *, may_refuse: bool = False) -> T:
-        """Run a plan, and log its failure under the gRPC method `path`.
+        """Run a `pykvd.client` call, and log its failure under the gRPC method `path`.
 
         See `unary` for `may_refuse`.
         """

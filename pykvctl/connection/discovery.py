@@ -7,7 +7,7 @@ from pykvd.common.gotext.quoting import quote
 
 
 def discover(domain: str, suffix: str, streams: Streams, *, insecure: bool) -> list[str]:
-    """URLs of the endpoints, the encrypted ones first.
+    """Look up the endpoints' URLs in a domain's DNS SRV records; encrypted ones come first.
 
     `suffix` is appended to the name of the service. Unless `insecure`, plain text endpoints are
     left out, with a note on standard error. CommandError if there are no records of either kind.

@@ -21,7 +21,7 @@ class Endpoint(NamedTuple):
     """The ID of a member whose only address is a socket on another host; see `remote.py`."""
 
     def locate(self) -> Address:
-        """The host and port, or the path; raises ValueError with Go's text."""
+        """Return the host and port, or the socket path; raises ValueError in Go's words."""
         try:
             return Address.parse(self.text, needs_port=True)
         except EndpointError as error:
@@ -29,7 +29,7 @@ class Endpoint(NamedTuple):
 
 
 def parse_endpoint(text: str) -> Endpoint:
-    """The endpoint written as `text`; an empty one is `""`."""
+    """Parse a server address; an empty address is shown as two double quotes."""
     text = clean(text) or '""'
     scheme, address = split_scheme(text)
     prefix = "unix:" if scheme in UNIX else "localhost" if address.startswith(":") else ""

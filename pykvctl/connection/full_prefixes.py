@@ -52,7 +52,7 @@ def full_prefixes(client: "Client") -> list[Quota]:
 
 
 def with_advice(client: "Client", error: Exception) -> str:
-    """An error's text and notes; no advice to compact if a prefix is known to be full."""
+    """Return an error's text with its advice; omit compacting if a prefix quota is the cause."""
     notes = getattr(error, "__notes__", ())
     if FULL_PREFIX in notes and any(not each.use_hidden for each in full_prefixes(client)):
         notes = [FULL_PREFIX]

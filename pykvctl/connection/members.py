@@ -53,7 +53,7 @@ def survey(session: Session, timeout_s: float = advice.SURVEY_S) -> list[pb.Memb
 
 
 def find_member(session: Session, word: str, refusal: Callable[[ValueError], str] = str) -> int:
-    """The ID that a word spells, or on a terminal that of the member with this name.
+    """Parse a hexadecimal member ID; on a terminal, also look a member's name up.
 
     Raises BadArgumentsError, with `refusal`'s text if the word is neither.
     """

@@ -40,7 +40,7 @@ def first_to_respond(runner: Runner, endpoints: Sequence[str], timeout_s: float)
             if (found := outcomes.get(timeout=head_start_s)) is not None:
                 return found
             failed += 1
-    # OutageTracker for the remaining probes needs no timeout, because each ends at the deadline.
+    # Waiting for the remaining probes needs no timeout, because each probe ends at the deadline.
     return next((found for _ in endpoints[failed:] if (found := outcomes.get()) is not None), 0)
 
 

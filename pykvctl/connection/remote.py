@@ -27,8 +27,8 @@ def endpoints_of(
     if len(found) != 1 or not found[0].text.endswith(_SOCKET):
         return found
     if listed.header.member_id == member.ID and len(client.endpoints) == 1:
-        # This is the member that sent the list. Keep the endpoint that reached it, because a
-        # container may see its socket at another path.
+        # For the member that sent the member list, keep the endpoint that reached it instead of its
+        # advertised socket path, because a container may see that socket at another path.
         return list(client.endpoints)
     is_unique = sum(each.clientURLs == member.clientURLs for each in listed.members) == 1
     if is_unique and os.path.exists(found[0].address):

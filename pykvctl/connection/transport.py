@@ -144,7 +144,10 @@ def _check_size(message: bytes, limit: int) -> None:
 
 
 def _transport(endpoint: Endpoint, flags: GlobalFlags, router: Router) -> Transport | str:
-    """The transport, or what is wrong with the address: then each call fails, as in etcdctl."""
+    """Return an endpoint's transport, or an error text if its address is invalid.
+
+    With an invalid address each call fails, as in etcdctl.
+    """
     try:
         address = endpoint.locate()
     except ValueError as error:

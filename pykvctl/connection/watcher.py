@@ -69,7 +69,7 @@ class Watch(BaseWatcher[WatchUpdate]):
             yield from found
 
     def read(self, response: rpc.WatchResponse) -> list[WatchUpdate]:
-        """Return the message, without events that were already delivered."""
+        """Convert a watch response to updates, dropping events that were already delivered."""
         if response.watch_id >= FIRST_WATCH_ID and not self._watches.is_behind_etcds_proxy:
             # `-w protobuf` prints watch IDs, which count from 0 in etcdctl.
             response.watch_id -= FIRST_WATCH_ID

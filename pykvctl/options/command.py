@@ -68,7 +68,7 @@ def command(name: str, **attributes: Any) -> Callable[[Callable[..., Any]], Comm
 
 
 def flag(*names: str, **attributes: Any) -> Callable[[Any], Any]:
-    """Decorator: a flag of a command, with `type`, `default` and `help`."""
+    """Return a decorator that adds a flag to a command, given `type`, `default` and `help`."""
     return click.option(*names, cls=Option, **attributes)
 
 
@@ -103,7 +103,7 @@ def _is_dash(letter: str) -> bool:
 
 
 def _meant(name: str, flags: Mapping[str, Option]) -> str:
-    """Return a word with plain dashes if that spells a long flag or short flags, else ""."""
+    """Return the flag that a word spells once its typographic dashes are plain, else ""."""
     body = "".join("-" if _is_dash(letter) else letter for letter in name).lstrip("-")
     if f"--{body}" in flags:
         return f"--{body}"

@@ -133,7 +133,7 @@ def from_environment(given: Mapping[str, Any], environ: Mapping[str, str]) -> di
 
 
 def unrecognized(environ: Mapping[str, str], *, known: frozenset[str]) -> list[str]:
-    """The variables with our prefix that are neither a flag's nor in `known`.
+    """Return the ETCDCTL_* variables that belong to no flag and are not in `known`.
 
     Without their values, unlike in etcdctl: one may be a password under a misspelt name.
     """

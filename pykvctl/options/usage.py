@@ -53,7 +53,8 @@ def _command_sections(group: Group, path: list[str]) -> list[tuple[str, list[str
     topics: dict[str, list[tuple[str, str]]] = {topic: [] for topic in TOPICS}
     for name, entry in sorted(CATALOG.items()):
         if not entry.hidden:
-            # A new command has no summary yet when scripts/cli_docs.py asks for this text.
+            # Allow a missing summary: scripts/cli_docs.py renders this help before it has generated
+            # the summary of a new command.
             topics[entry.topic].append((name, SUMMARIES.get(name, "")))
     return [
         (f"{topic.upper()}:", [f"\t{row}" for row in _columns(found)])

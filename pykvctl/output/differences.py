@@ -62,7 +62,8 @@ def show_differences(
     present(
         session,
         lines=lambda: paragraphs if readable or decode else map("\t".join, rows),
-        # The other formats are refused, but as in etcdctl only after the work is done.
+        # Consume the differences even for an unsupported output format: etcdctl, too, does the work
+        # before it refuses the format.
         value=lambda: list(found),
         draw=lambda console: draw_lines(console, lines),
     )

@@ -63,7 +63,7 @@ def draw_table(columns: Sequence[str], rows: Rows) -> str:
 
 
 def fitted(columns: Sequence[str], rows: Rows, width: int) -> tuple[list[str], Rows, list[str]]:
-    """Columns and rows of a table that fits a width, and the columns that are left out.
+    """Shrink a table to a width; return its columns, its rows, and the columns left out.
 
     Empty columns go first, then `EXPENDABLE` ones; at last each cell gets a row of its own.
     """

@@ -77,7 +77,7 @@ def readable(value: bytes) -> Readable:
 def described(
     before: bytes | None, after: bytes | None, *, whole: bool = False
 ) -> tuple[str, list[str]]:
-    """A line about a change of a value, and the lines that changed; None is no value.
+    """Return a summary of a value's change, and its diff lines; None is a missing value.
 
     A Kubernetes object that is added or removed is only named, unless `whole` is set.
     """
@@ -216,7 +216,7 @@ def _fields(data: bytes) -> _Fields | None:
 
 
 def _message_lines(fields: _Fields, path: str, depth: int) -> Iterator[str]:
-    """A line for each field that is not empty, behind its path of field numbers."""
+    """Yield a line for each non-empty protobuf field, labelled with its path of field numbers."""
     for number, content in fields:
         name = _METADATA.get(number, number) if path == "metadata." else number
         here = "metadata" if (path, number) == ("", 1) else f"{path}{name}"

@@ -21,7 +21,7 @@ def renew(folder: ClusterFolder) -> list[str]:
 
 
 def expired(folder: ClusterFolder, hosts: Iterable[str]) -> str:
-    """Names an expired certificate or CA of the administrator or the hosts; empty if none is."""
+    """Describe the first expired certificate or CA of the administrator or hosts, else ""."""
     for holder in _holders(folder, hosts):
         certificate = read_certificates(holder / "tls.crt")[0]
         issuers = [x for x in read_certificates(holder / "ca.crt") if is_issuer(x, certificate)]

@@ -265,7 +265,8 @@ class ClusterFolder:
         """Return a warning if root has left root-owned files in another user's cluster folder."""
         try:
             return owners.not_given(self.path.rglob("*"), owners.owner_for(self.path), self.path)
-        # Another command is changing the folder, so skip the check of the files' owners.
+        # Skip the check of the files' owners if reading them fails, as it may while another command
+        # is changing the folder.
         except OSError:
             return ""
 
@@ -320,8 +321,9 @@ class ClusterFolder:
             if not (self._old / home.name).exists():
                 settings.parse(disk.read(home / "pykvd.conf"), home / "pykvd.conf")
                 kept = {name: (home / name).read_bytes() for name in _SETTINGS}
-                # Save the administrator's backup key with the old settings, so that a key which
-                # only the hosts have counts as an edit made on the hosts.
+                # Save the administrator's copy of backup.key with the 0.4.0 settings, against which
+                # the hosts are compared later. A different key on a host then counts as an edit
+                # made there.
                 disk.write_folder(self._old / home.name, kept | self._copies("backup.key"))
         shared, own = settings.split_old(
             {x: disk.read(self._old / x / "pykvd.conf") for x in self.hosts}
@@ -391,7 +393,7 @@ class ClusterFolder:
             raise CommandError("--rotate-ca was interrupted before it wrote the key: run it again")
 
     def holders(self) -> list[Path]:
-        """The folders that have a certificate.
+        """Return the folders of the hosts, the users and the administrator; each has a certificate.
 
         The administrator's is last, so that a step which was interrupted can be repeated.
         """

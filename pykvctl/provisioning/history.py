@@ -23,7 +23,10 @@ class FolderState(NamedTuple):
 
 
 def parse(data: bytes, source: object) -> list[FolderState]:
-    """The states, oldest first; folders and hosts of 0.5.0 have none. `source` is for errors."""
+    """Parse a cluster folder's `history` file into its recorded states, oldest first.
+
+    Folders and hosts of 0.5.0 have none. `source` names the file in errors.
+    """
     head, *lines = data.decode(errors="replace").splitlines() or [_HEAD]
     if head != _HEAD and head.startswith(_HEAD[:-1]):
         raise CommandError(f"{source} has format {head.split()[-1]}: it needs a newer pykvctl")

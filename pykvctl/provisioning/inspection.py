@@ -46,8 +46,9 @@ class Inspection:
                 if needs_pykvd and not self.states[host].release:
                     raise HostError(f"{host}: it has no /opt/pykvd: see `pykvctl hosts install`")
         witnesses = dict(self.states)
-        # A host without a running member may have been removed, and then its copy of the folder's
-        # history is too old to show a stale folder. So check the other hosts' copies too.
+        # Each host keeps a copy of the local cluster folder's change history, which reveals an
+        # outdated folder. A host without a running member may have been removed and have an old
+        # copy, so read the other hosts' copies too.
         if any(state.service != "running" for state in self.states.values()):
             for other in sorted(set(self.folder.hosts) - {*hosts, *self.skipped}):
                 with suppress(CommandError):
@@ -64,7 +65,10 @@ class Inspection:
         return witnesses
 
     def compare_users(self) -> None:
-        """Warn of the cluster's users that get no new certificate; once, when a member responds."""
+        """Warn of the cluster's users whose certificates this folder does not renew.
+
+        The check runs only once, as soon as a member responds.
+        """
         if not self._has_compared_users and (healthy := self.members.health().healthy):
             with suppress(RequestError):
                 for warning in mismatches.users(self.folder, self.members.users(min(healthy))):
@@ -80,7 +84,7 @@ class Inspection:
             self.compare_users()
 
     def check(self, release: str = "") -> dict[str, int]:
-        """Have each host's release check the settings, and show what differs; returns quotas."""
+        """Validate the settings on each host, and print the changes; return each host's quota."""
         quotas = {}
         for host, state in self.states.items():
             wanted = self.folder.settings(host)

@@ -31,7 +31,7 @@ RETRY_S = 3600
 
 
 class Backup(NamedTuple):
-    """A snapshot file on this machine, or else the arguments of `backup restore` on a host."""
+    """The source of a restore: a local snapshot file, or arguments for `backup restore`."""
 
     name: str
     """Identifies the backup across reruns, unlike the time that `--at 10m` stands for."""
@@ -82,7 +82,7 @@ class Unfinished(NamedTuple):
 
     @property
     def labels(self) -> list[str]:
-        """The label of this restore, then those of the unfinished restores it has replaced."""
+        """The name of this restore, then those of the unfinished restores it has replaced."""
         return list(accumulate(self.label.split("+"), "{}+{}".format))[::-1]
 
 
@@ -100,8 +100,8 @@ def restore(rollout: Rollout, backup: Backup, confirm: Callable[[str], None]) ->
     else:
         job = _begin(rollout, earlier, backup, health, confirm)
     for note in filter(Path.exists, map(rollout.folder.missed_restore, health.healthy)):
-        # A healthy host has the cluster's present data, so its note of a missed restore is
-        # obsolete.
+        # Delete the file that marks this host as having missed a restore: the host is healthy, so
+        # it has the cluster's present data.
         _delete(note)
 
     if rollout.step(job.first, "is_prepared", job.label):
@@ -137,8 +137,8 @@ def _continues(rollout: Rollout, earlier: Unfinished, backup: Backup, health: He
     revision = health.revision if health.healthy else _revision(rollout, first)
     if earlier.is_recent and (is_joining or revision == earlier.revision):
         return True
-    # The earlier restore took effect, and the user's intent is unclear: a retry must keep the
-    # writes since then, and a new restore must drop them. So do neither.
+    # Stop with an error: an earlier restore took effect, and this run could be either its retry,
+    # which must keep the writes since then, or a new restore, which must drop them.
     _delete(folder.restoring)
     raise CommandError(
         f"nothing was restored now: the restore {earlier.label} took effect earlier, and the "
@@ -271,10 +271,10 @@ def _revision(rollout: Rollout, host: str, label: str = "") -> int:
 
 
 def _raise_revision(rollout: Rollout, backup: Backup, host: str, label: str, served: int) -> int:
-    """Restore again with a higher bump, unless the new revision is far above the old cluster's.
+    """Redo a restore with a larger --bump-revision unless it is far above the old revision.
 
-    `served` is the old cluster's revision; if it is 0, the hosts' files are read instead.
-    Returns the new revision.
+    `served` is the old cluster's revision; if it is 0, the hosts' files are read instead. Returns
+    the new revision.
     """
     old = served or max(_revision(rollout, each) for each in rollout.states)
     needed = old + BUMP_REVISION // 2
@@ -287,7 +287,7 @@ def _raise_revision(rollout: Rollout, backup: Backup, host: str, label: str, ser
 
 
 def _prepare(rollout: Rollout, backup: Backup, host: str, label: str, revision: int) -> None:
-    """Restore beside the member's data, which also shows that the backup is usable."""
+    """Restore the backup into a directory beside the member's data, which proves it usable."""
     rollout.say(f"{host}: reading the backup")
     if backup.snapshot:
         found = rollout.step(

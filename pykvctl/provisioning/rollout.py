@@ -58,7 +58,7 @@ class Trials:
             self._remote.run(host, {}, "end_trial")
 
     def new_alarms(self, health: Health, due: Collection[str]) -> set[tuple[str, int]]:
-        """The alarms of a kind that was not active before some restarted host was changed."""
+        """Return the alarms whose kind has become active since a restarted host was changed."""
         before = [kinds for host, kinds in self._alarms_before.items() if host not in due]
         return {each for each in health.alarms if any(each[0] not in kinds for kinds in before)}
 
@@ -99,7 +99,7 @@ class Rollout(Inspection):
     """Carries out a `hosts` command: deploys settings or a release, or removes a host."""
 
     def apply(self, hosts: Sequence[str], *, dry_run: bool = False, aborts: bool = False) -> None:
-        """Give hosts what the folder has, and start or restart the members that need it.
+        """Deploy the cluster folder's files to the hosts, and (re)start members as needed.
 
         With `aborts` the user has agreed that running members return to their old data.
         """
@@ -142,7 +142,8 @@ class Rollout(Inspection):
             self.say(f"{host}: has pykvd {version}")
         # Inspect the hosts again, because the builds take minutes and their state may have changed.
         self.inspect(list(self.states), needs_pykvd=False)
-        # On a new host, switch to the release but start no member, because a restore may be next.
+        # On a new host, activate the installed release but start no member, because the user may
+        # want to restore a backup there next.
         for host in [host for host, state in self.states.items() if not state.present]:
             self.remote.run(host, {}, "switch", release.name)
             del self.states[host]
@@ -221,8 +222,8 @@ class Rollout(Inspection):
         except CommandError as error:
             raise CommandError("\n".join([str(error), *trials.put_back(due)])) from None
         trials.end()
-        # Try the check of users again: members may respond only now that they have new
-        # certificates.
+        # Check again for users whose certificates are not renewed: the members may be reachable
+        # only now that they have new certificates.
         self._compare_users_if_renewing()
 
     def _restart(self, due: set[str], release: str, health: Health, trials: Trials) -> None:
@@ -237,7 +238,8 @@ class Rollout(Inspection):
             due.remove(host)
             self.start(host, release)
 
-        # Start stopped hosts together: that costs no votes, and they may need each other.
+        # Start all stopped members at once: that cannot cost the quorum, and they may need each
+        # other to form one.
         for host in sorted(x for x in due - health.healthy if self.states[x].service != "running"):
             start(host)
         while True:
@@ -302,7 +304,7 @@ class Rollout(Inspection):
             )
 
     def _follow_abort(self, host: str) -> None:
-        """Give a host the data that it had before a restore which was given up."""
+        """Give a host its old data back, if it has missed the abort of a restore."""
         if (note := self.folder.missed_abort(host)).exists():
             for label in note.read_text().split():
                 if kept := self.step(host, "bring_back", label):

@@ -69,7 +69,7 @@ def _with_plain_blanks(line: str) -> str:
 
 
 def typed(text: str, source: object) -> dict[str, tuple[str, str]]:
-    """The value and the place of each variable; the generated copy of shared.conf is skipped."""
+    """Return each variable's value, file and line, skipping the embedded copy of shared.conf."""
     own = _COPY.sub(lambda copy: "\n" * copy[0].count("\n"), text)
     if "\0" in own:
         number = own.partition("\0")[0].count("\n") + 1
@@ -124,7 +124,7 @@ def describe(name: str, old: Settings, new: Settings) -> str:
 
 
 def with_shared(data: bytes, shared: str, source: object) -> bytes:
-    """A host's file with a new copy of the shared lines; refuses to drop an edit of the copy."""
+    """Return a host's pykvd.conf with its copy of shared.conf updated; raise if it was edited."""
     text = decode(data)
     # In 0.5.0 the checksum covered the original line ends of shared.conf, so also try the text
     # without normalising it.
@@ -155,7 +155,7 @@ def joined_hosts(text: str) -> set[str]:
 
 
 def has_copy(text: str) -> bool:
-    """Whether a host's file has the shared lines, unlike one of 0.4.0."""
+    """Whether a host's pykvd.conf embeds a copy of shared.conf, as those of 0.4.0 do not."""
     return bool(_COPY.search(text))
 
 
@@ -164,7 +164,7 @@ def _checksum(text: str) -> str:
 
 
 def split_old(texts: Mapping[str, str]) -> tuple[str, dict[str, str]]:
-    """What the files of 0.4.0 have in common, and the rest of each, by host."""
+    """Split release 0.4.0's pykvd.conf files into their shared lines and each host's own."""
     texts = {host: "\n".join(map(_with_plain_blanks, x.split("\n"))) for host, x in texts.items()}
     values = [parse(text, f"pykvd.conf of {host}") for host, text in texts.items()]
     uneven = {name for each in values for name in differing(each, values[0])}
@@ -211,6 +211,6 @@ def backup_keys(text: str) -> list[str]:
 
 
 def drops_backup_key(old: Settings, new: Settings) -> bool:
-    """Whether the key that encrypts the archive would be gone."""
+    """Whether the new settings lack the key with which the old ones encrypt backups."""
     had, has = (backup_keys(each.get("backup.key", "")) for each in (old, new))
     return bool(old.get("ETCD_BACKUP_TO") and had and had[0] not in has)

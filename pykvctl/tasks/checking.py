@@ -73,7 +73,7 @@ def show_errors(session: Session, results: "Results") -> None:
 
 
 def wait_until(session: Session, over: Callable[[], bool], total: int, position: Done) -> None:
-    """Wait until the end; on a terminal a bar shows the progress."""
+    """Wait until `over()` is true; on a terminal a bar shows the progress."""
     stderr = session.streams.stderr
     if not is_fancy(stderr, session.environ):
         while not over():

@@ -77,7 +77,7 @@ async def _logs_are_level(one: AsyncClient, other: AsyncClient) -> bool:
 
 
 async def _has_reached(client: AsyncClient, other: AsyncClient) -> bool:
-    """Whether the log behind `client` gets as long as the log behind `other` is now."""
+    """Whether the Raft index of `client`'s cluster reaches the present index of `other`'s."""
     index = await _log_index(other)
     for _ in range(INDEX_TRIES):
         if await _log_index(client) >= index:

@@ -30,7 +30,10 @@ RENEWAL_S = 0.5
 
 @dataclass
 class Batch:
-    """Changes of the source, to be made in the order of the fields (`migration_pb2.Changes`)."""
+    """A batch of the source cluster's changes, to apply in the order of this class's fields.
+
+    It corresponds to `migration_pb2.Changes`.
+    """
 
     grants: dict[int, int] = field(default_factory=dict)
     """TTLs by lease."""
@@ -80,8 +83,8 @@ class FilledDestination:
 
     async def _fill(self, request: FillRequest) -> FillResponse:
         request.session = self._session
-        # Only a batch of several parts needs the long timeout; one of a single part is applied
-        # within the default timeout.
+        # Use the long timeout only if a batch of changes is split over several Fill requests; a
+        # batch in one request is applied within the default timeout.
         return await call(self._client, FILL, request, LONG_S if request.offset else None)
 
 
@@ -92,10 +95,11 @@ def _event_message(event: Event) -> kv_pb2.Event:
 
 
 class PlainDestination:
-    """etcd, or an older pykvd: each revision becomes a transaction of at most `ops_max` operations.
+    """Writes a migration to etcd or an older pykvd, as one transaction for each revision.
 
-    Its leases only live while `renew` runs. If it `compares`, a transaction requires the revision
-    before it. etcd takes that as true, so another writer is noticed right after its first change.
+    A transaction has at most `ops_max` operations. The destination's leases only live while `renew`
+    runs. If it `compares`, a transaction requires the revision before it. etcd takes that as true,
+    so another writer is noticed right after its first change.
     """
 
     def __init__(self, client: AsyncClient, ops_max: int, *, compares: bool) -> None:
@@ -229,7 +233,7 @@ class PlainDestination:
 
 
 class MovedOnError(Exception):
-    """The destination has changed by other means, so that `revision` cannot be repeated."""
+    """Something else has changed the destination, so a change cannot keep its `revision`."""
 
     def __init__(self, revision: int) -> None:
         super().__init__(f"revision {revision} cannot be kept")

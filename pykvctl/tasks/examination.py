@@ -182,7 +182,7 @@ class Examination:
         return windows_of(snapshots)
 
     def _complete(self, member: rpc.Member, asked: list[MemberFacts]) -> MemberFacts:
-        """The facts of a listed member: from a given endpoint, or from its advertised URLs."""
+        """Collect a member's facts, from an endpoint already asked or its advertised URLs."""
         known = {each.member.name: each for each in asked}
         error = ""
         frozen = False

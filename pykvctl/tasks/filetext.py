@@ -123,9 +123,10 @@ class Tokens:
         return found[0]
 
     def strings_between(self, *separators: str, end: str = "") -> list[bytes]:
-        """Take a string behind each separator, and `end`, if the line goes on exactly like that.
+        """Read JSON strings in one go if the line has just these separators, then `end`.
 
-        Otherwise it takes nothing and returns no strings: reading by tokens then finds out why.
+        Each string follows one separator. If the line goes on differently, this takes nothing and
+        returns no strings: reading by tokens then finds out why.
         """
         text = self._text
         position = self._end
@@ -229,7 +230,7 @@ class Tokens:
         return data
 
     def record(self, first: str) -> dict[str, object]:
-        """The object that begins with the token just taken, by the faster standard parser."""
+        """Parse the JSON object that the token `first` opens, with the faster `json` module."""
         if first != "{":
             raise self.unexpected(first, "{")
         while True:

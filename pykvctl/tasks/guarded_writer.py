@@ -19,7 +19,7 @@ from pykvd.common.etcd.methods import TXN
 
 
 class GuardedWriter(GuardedWrites):
-    """Writes a stream of differences, with the errors of the command line."""
+    """Writes key changes unless the keys have changed meanwhile; raises pykvctl's error types."""
 
     def __init__(
         self,

@@ -23,7 +23,7 @@ ENVELOPE_BYTES = 18
 
 
 def moved(pair: Pair, prefix: bytes, to: bytes, *, any_prefix: bool) -> Pair:
-    """The pair with `to` in place of `prefix`; raises KeyFileError."""
+    """Return the pair with its key's `prefix` replaced by `to`; raises KeyFileError."""
     if not pair.key.startswith(prefix):
         raise KeyFileError(pair.line, f"{quote(pair.key)} is not below {quote(prefix)}")
     if to == prefix or not pair.key:
@@ -36,7 +36,7 @@ def moved(pair: Pair, prefix: bytes, to: bytes, *, any_prefix: bool) -> Pair:
 
 
 class Wanted:
-    """The checked pairs of a file, in a temporary database: sorted, and not all in memory."""
+    """The pairs to import, kept sorted in a temporary database so that they need not fit memory."""
 
     def __init__(self) -> None:
         # Import late, because some builds of Python lack sqlite3 and only `import` needs it.
@@ -122,7 +122,7 @@ class Import:
             progress(done := done + len(batch))
 
     def added_jobs(self) -> tuple[set[bytes], set[bytes]]:
-        """The items of queues that the store lacks: those known to be delayed, and the others."""
+        """Return the file's queue items that the store lacks, as (known to be delayed, others)."""
         client = self._client
         timeout_s = self._timeout_s
         items = list[Difference]()
@@ -159,7 +159,7 @@ class Import:
         return [pairs[0] if pairs else None for pairs in found]
 
     def surplus(self, prefix: bytes) -> Iterator[Difference]:
-        """Keys below the prefix that the file does not have; those with a lease stay."""
+        """Yield deletions of the prefix's keys that the file lacks, except keys with a lease."""
         self.spared = 0
         for pair in Pages(self._client, key_range(prefix, prefix=True), self._timeout_s):
             if self._wanted.line_of(pair.key):

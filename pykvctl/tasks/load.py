@@ -77,7 +77,10 @@ class Pace:
 
 @dataclass(frozen=True)
 class Load:
-    """Puts of random keys with `prefix`; sizes in bytes, the prefix not counted."""
+    """A test workload that puts random keys below `prefix`.
+
+    Sizes are in bytes, and do not count the prefix.
+    """
 
     prefix: bytes
     key_size: int

@@ -106,7 +106,7 @@ class Migration:
         return stop.is_set()
 
     async def _conclude_ended(self, refusal: str) -> None:
-        """Fail at a destination whose migration has ended, unless this run has nothing to do."""
+        """Raise because the migration has already ended, unless nothing is left to copy."""
         follower = Replicator(self.source, self.copy, FilledDestination(self.copy), self.tell)
         if not (self.until_level and await follower.is_identical()):
             raise CommandError(
@@ -172,7 +172,8 @@ class Migration:
     async def _destination(self) -> Destination:
         """Find out how the destination can be written to."""
         try:
-            # Probe for the Fill call. No store is at revision 0, so this request changes nothing.
+            # Test whether the destination has pykvd's Fill call for migrations. The request names
+            # revision 0, at which no store is, so it changes nothing.
             await call(self.copy, FILL, FillRequest(action=FillRequest.BEGIN))
         except errors.Unimplemented:
             return PlainDestination(self.copy, self.ops_max, compares=True)

@@ -43,7 +43,8 @@ class Mirror:
 
     def __post_init__(self) -> None:
         if self.bookmark:
-            # Updating the bookmark takes one operation of each transaction.
+            # Reserve one operation of each transaction for updating the bookmark, the key that
+            # stores the mirror's position.
             self.ops_max = max(1, self.ops_max - 1)
 
     def run(self, revision: int) -> None:
@@ -67,10 +68,8 @@ class Mirror:
             advice += "; that also deletes the copied keys that the source no longer has"
         return f"to copy all keys anew, {advice}"
 
-    # Starting or resuming a mirror that has a bookmark
-
     def _resume(self, bookmark: Bookmark, revision: int) -> MirrorPosition:
-        """Returns the position from which to follow, after a copy if one is needed."""
+        """Return the position at which mirroring resumes, first copying all keys if needed."""
         dest_revision = bookmark.read()
         sample = self.route.sample()
         own = Origin(
@@ -82,7 +81,8 @@ class Mirror:
         name = quote(bookmark.key)
         earlier = bookmark.origin
         if earlier and earlier.prefix != own.prefix and not sample.kvs:
-            # A mistyped prefix must not replace the bookmark of a working mirror.
+            # Refuse a --prefix that looks mistyped, so that it cannot overwrite the saved position
+            # (bookmark) of a working mirror.
             raise CommandError(
                 f"the source has no key below {quote(own.prefix)}, and the bookmark {name} is of a "
                 f"mirror from {quote(earlier.prefix)}",
@@ -131,13 +131,11 @@ class Mirror:
             self.warn("the source has compacted the revision of the unfinished copy; copying anew")
         pages = self._pages()
         ops = deletions(self.route, bookmark, pages.revision, self.warn)
-        # Each deletion is a nested transaction, for which the server wants room for one more
-        # operation below its limit.
+        # Make the batches one operation smaller: each deletion is a nested transaction, whose own
+        # operation counts against the server's limit too.
         for batch in _batches(ops, max(1, self.ops_max - 1)):
             bookmark.write(batch, MirrorPosition())
         return pages
-
-    # Copying all keys, and following later changes
 
     def _pages(self, revision: int = 0) -> Pages:
         bounds = key_range(self.route.prefix, prefix=True)
@@ -165,9 +163,9 @@ class Mirror:
                     raise RequestError(code, update.reason)
                 self._replay(update.response.events, start)
                 if update.is_progress:
-                    # Advance the bookmark also while only unmirrored keys change. Otherwise a
-                    # compaction of the source could pass its revision, and the mirror could not
-                    # resume.
+                    # Advance the mirror's saved position even if only unmirrored keys have changed.
+                    # Otherwise a compaction of the source could pass that revision, and the mirror
+                    # could not resume.
                     self._write([], MirrorPosition(update.response.header.revision + 1))
 
     def _replay(self, events: Iterable[kvpb.Event], start: MirrorPosition) -> None:
@@ -230,7 +228,7 @@ def _batches(ops: Iterable[rpc.RequestOp], ops_max: int) -> Iterator[list[rpc.Re
 
 
 def _mismatch(bookmark: Bookmark, own: Origin, source_revision: int) -> str:
-    """Why a bookmark is not that of the mirror `own`; empty if nothing shows that."""
+    """Return why a saved position (bookmark) does not fit the mirror `own`; else ""."""
     found = bookmark.origin or own
     if found.cluster_id != own.cluster_id:
         return f"is of another source, the cluster {quote(found.cluster_id)}"

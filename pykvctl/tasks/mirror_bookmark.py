@@ -20,7 +20,8 @@ from pykvd.common.gotext.quoting import quote
 from pykvd.pb import kv_pb2 as kvpb
 from pykvd.pb import rpc_pb2 as rpc
 
-#: The key that records what is mirrored (the origin) is the bookmark's key plus this suffix.
+#: A mirror stores its position in the --bookmark key. A second key, named like it plus this suffix,
+#: records the mirror's origin: its source cluster and prefixes.
 ORIGIN_SUFFIX = b".origin"
 ORIGIN_FORMAT = 1
 REPEATABLE_TXN = TXN.repeated()
@@ -87,14 +88,15 @@ class Bookmark:
         self.origin_key = key + ORIGIN_SUFFIX
         self.position = MirrorPosition()
         self.origin: Origin | None = None
-        #: False if the user may use the bookmark, but not the origin's key.
+        #: False if the user may use the key with the mirror's position, but not the `.origin` key
+        #: that records the mirror's source.
         self.keeps_origin = True
-        #: The values of the bookmark's and the origin's key as last read or written; None for a
-        #: missing key.
+        #: The values of the mirror's position key and `.origin` key as last read or written; None
+        #: for a missing key.
         self._values: dict[bytes, bytes | None] = {}
 
     def read(self) -> int:
-        """Read the bookmark and its origin, and return the destination's revision.
+        """Load the mirror's saved position and source, and return the destination's revision.
 
         Raises CommandError for a key of another program.
         """
@@ -133,9 +135,9 @@ class Bookmark:
             ) from None
 
     def record(self, origin: Origin, position: MirrorPosition) -> None:
-        """Write the origin and the position; an empty `position` removes the bookmark."""
-        # A value that is a lone number is read as a position, but it may belong to another program.
-        # Overwrite only a value in the mirror's exact format.
+        """Save the mirror's source and position; an empty `position` deletes the saved one."""
+        # Overwrite the position key only if its value has the mirror's exact format. A plain number
+        # also parses as a position, but may belong to another program.
         if self._values[self.key] not in (None, self.position.encode()):
             raise self._foreign()
         values = {self.key: position.encode() if position.revision else None}
@@ -151,14 +153,14 @@ class Bookmark:
         if position != self.position:
             values[self.key] = position.encode()
         elif self.origin and ops:
-            # Rewrite the origin, so that `source_revision_at` can recognise this revision as the
-            # mirror's.
+            # The position is unchanged, so rewrite the `.origin` key instead. `source_revision_at`
+            # recognises the mirror's transactions by a write to one of these two keys.
             values[self.origin_key] = self.origin.encode()
         self._commit(ops, values)
         self.position = position
 
     def _commit(self, ops: list[rpc.RequestOp], values: dict[bytes, bytes | None]) -> None:
-        """Apply operations and update the bookmark's keys in one transaction.
+        """Apply operations and update the mirror's position and origin keys in one transaction.
 
         Raises CommandError if another writer has changed one of these keys.
         """
@@ -190,8 +192,8 @@ class Bookmark:
             pair for each in response.responses for pair in each.response_range.kvs
         ]
         for pair in pairs:
-            # Version 1 proves nothing: an import or an undo may have created the bookmark's key in
-            # one revision with the keys of other programs.
+            # Ignore the write that created the mirror's position or origin key (version 1): an
+            # import or an undo may have made it, in one revision with other programs' keys.
             if pair.mod_revision == revision and pair.version > 1:
                 with suppress(TypeError, ValueError):
                     if pair.key == self.origin_key:

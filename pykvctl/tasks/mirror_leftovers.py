@@ -21,7 +21,7 @@ from pykvd.pb import rpc_pb2 as rpc
 def deletions(
     route: Route, bookmark: Bookmark, revision: int, warn: Callable[[str], None]
 ) -> Iterator[rpc.RequestOp]:
-    """Deletions of the mirror's keys that the source lacks at a revision.
+    """Yield operations that delete the mirrored keys which the source lacks at `revision`.
 
     Warnings count these keys, and the keys that stay in doubt. Raises RequestError.
     """

@@ -22,7 +22,7 @@ SAMPLE_KEYS = 16
 
 @dataclass
 class Route:
-    """The keys with `prefix` in the source get `new_prefix` in the destination.
+    """A mirror's two clusters, and its mapping of the source's `prefix` to `new_prefix`.
 
     Methods raise RequestError.
     """
@@ -37,11 +37,11 @@ class Route:
         return self.new_prefix + key[len(self.prefix) :]
 
     def sample(self) -> rpc.RangeResponse:
-        """The source's first pairs, with its ID and revision."""
+        """Read the source's first pairs; the response also has its cluster ID and revision."""
         return self.source.unary(RANGE, self._first(SAMPLE_KEYS), None)
 
     def lacks(self, sample: rpc.RangeResponse, revision: int) -> bool:
-        """Whether the destination shows no sign of a copy of the source before a revision."""
+        """Whether the destination seems to lack a copy of the source's keys before `revision`."""
         if all(pair.mod_revision >= revision for pair in sample.kvs):
             return False
         for pair in sample.kvs:

@@ -70,7 +70,7 @@ class NamedQueue:
         return is_back
 
     def warn_of_lost_names(self) -> None:
-        """Say if items that were put back had keys which their producer chose."""
+        """Warn if requeued items have lost the keys that their producer chose for them."""
         if not self._lost_names:
             return
         first, *others = self._lost_names

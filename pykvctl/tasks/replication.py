@@ -73,7 +73,8 @@ class Replicator:
         """The last revision that the destination has; 0 before it was checked."""
         self._compacted = 1
         self._leases: set[int] = set()
-        #: The source's leases at the start of the last round, and the known leases that had ended.
+        #: `_listed` has the source's leases at the start of the last replication round; `_ended`
+        #: has the leases that were known before and had ended by then.
         self._listed: set[int] = set()
         self._ended: set[int] = set()
         #: An event that was already taken from the watch, and that begins the next batch.
@@ -120,7 +121,7 @@ class Replicator:
         raise CommandError(f"{problem}: {cause}")
 
     async def _cause(self, revision: int) -> str:
-        """Cause and remedy if the destination used this revision to end a lease; else empty."""
+        """Return an explanation if a lease expiry used up this destination revision; else ""."""
         with suppress(Compacted, TimeoutError):
             async with self._copy.watch(
                 "", prefix=True, start_revision=revision, prev_kv=True
@@ -210,7 +211,7 @@ class Replicator:
         self._leases -= batch.revokes
 
     async def is_identical(self) -> bool:
-        """Whether nothing is left to copy; prints the comparison, if both have one revision."""
+        """Whether nothing is left to copy; prints a comparison if revisions and leases match."""
         self.applied = await revision_of(self._source)
         if await revision_of(self._copy) != self.applied:
             return False
@@ -242,7 +243,7 @@ class Replicator:
         return different
 
     async def _compare_leases(self) -> tuple[bool, str]:
-        """Compare the leases that the last round knew of: a busy source has others by now."""
+        """Compare both sides' leases as listed in the last round; a busy source has newer ones."""
         theirs = await granted_ttls(self._source, self._listed)
         ours = await granted_ttls(self._copy, theirs.keys() | self._ended)
         # The source may have granted the id of an ended lease again, with another TTL.
@@ -317,8 +318,8 @@ async def compare_auth(source: AsyncClient, copy: AsyncClient) -> tuple[bool, st
         if there.enabled != here.enabled:
             different.append("whether authentication is on")
         elif users and not different and there.revision > here.revision:
-            # No call returns the hash of a password, but each change of a password raises the auth
-            # revision.
+            # Passwords cannot be compared, because no call returns their hashes. But each password
+            # change raises the auth revision, so report a higher one at the source as a difference.
             lacking = there.revision - here.revision
             different.append(f"changes that only the source has: {lacking}, perhaps of passwords")
     return (False, some_of(different)) if different else (True, text)

@@ -57,7 +57,7 @@ def unreachable_members(response: rpc.MemberAddResponse) -> list[str]:
 
 
 def _client_url(peer_url: URL, members: Iterable[rpc.Member]) -> URL:
-    """An address for clients beside the peer URL, and no more exposed than the other members'."""
+    """Choose a new member's client URL from its peer URL, no more exposed than the others'."""
     if peer_url.is_unix:
         return URL.parse(f"{peer_url}-client")
     members = list(members)

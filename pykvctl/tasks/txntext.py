@@ -143,12 +143,14 @@ def _operation(command: Command, words: list[str], line: str) -> rpc.RequestOp:
         )
     flags = parsed.params
     if command is put:
-        # Standard input has the transaction, so the value must be in the line.
+        # Unlike the `put` command, never read a missing value from standard input, which carries
+        # the transaction's text.
         return rpc.RequestOp(request_put=put_request(parsed.args, lambda: b"", **flags))
     if command is get:
         del flags["print_value_only"], flags["stream"]
         if flags.pop("at"):
-            # Converting a time to a revision takes a separate call.
+            # Refuse --at: converting its time to a revision takes a separate call, which cannot be
+            # part of the transaction.
             raise FlagError("--at cannot be part of a transaction")
         return rpc.RequestOp(request_range=range_request(parsed.args, **flags))
     del flags["is_range"]

@@ -60,8 +60,9 @@ class ExportStream:
             self._file.write(b"\n" + FAILURE_LINE.encode())
             self._file.flush()
         except OSError:
-            # A full disk may have cut the last write between two records, which would parse.
-            # Truncate the file to the last complete write, which ends within a record.
+            # A full disk may have cut the export between two records, so that it would parse as
+            # complete. Truncate the file to the last complete write, which always ends within a
+            # record and so is a syntax error.
             if self._offset:
                 with suppress(OSError):
                     os.ftruncate(self._file.fileno(), self._offset)

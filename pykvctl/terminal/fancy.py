@@ -110,7 +110,7 @@ def present(
     value: Callable[[], object],
     draw: Callable[["Console"], None],
 ) -> None:
-    """Show a result in the chosen format: drawn on a terminal, else as lines or as a value."""
+    """Print a result: with `draw` on a terminal, else as plain `lines` or a JSON `value`."""
     printer = session.printer
     stdout = session.streams.stdout
     if printer.name == "simple" and is_fancy(stdout, session.environ):

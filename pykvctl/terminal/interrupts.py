@@ -85,7 +85,7 @@ def ending_by_signal() -> Iterator[None]:
 
     A shell stops its script at Ctrl-C only if the command ends by the signal, not with 130.
     """
-    # pykvctl runs inside another program, which owns the process and its signals.
+    # Leave the signals alone if pykvctl runs inside another program, which owns the process.
     if not _ending:
         yield
         return

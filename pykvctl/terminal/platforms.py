@@ -58,7 +58,7 @@ def without_echo(terminal: int) -> Iterator[None]:
 
 
 def is_taken(terminal: int) -> bool:
-    """Whether another job is in the foreground, or a pager or a password prompt hides the input."""
+    """Whether the terminal is in use by another foreground job, a pager or a password prompt."""
     if sys.platform != "win32":
         with suppress(OSError, termios.error):
             has_echo = termios.tcgetattr(terminal)[3] & termios.ECHO
@@ -102,7 +102,7 @@ def enlarge_pipe(stream: BinaryIO) -> None:
 
 
 def find_program(name: str) -> str:
-    """The file that a command names. Windows itself would try no other ending than `.exe`."""
+    """Find a command's program file, trying PATHEXT on Windows, which itself tries only `.exe`."""
     if sys.platform != "win32":
         return name
     endings = os.environ.get("PATHEXT", ".COM;.EXE;.BAT;.CMD").split(";")

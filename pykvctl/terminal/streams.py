@@ -102,7 +102,7 @@ def standard_streams() -> Streams:
 
 
 def _open(stream: TextIO | None, mode: str) -> BinaryIO:
-    """The bytes of a standard stream, which is None if the caller has closed its descriptor.
+    """Open a standard stream in binary mode, or the null device if the stream is closed (None).
 
     Unlike `stream.buffer` it writes all it is given also with PYTHONUNBUFFERED.
     """

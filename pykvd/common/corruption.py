@@ -9,12 +9,13 @@ ANY_WAY_OUT = (
 )
 #: A file of this name in --data-dir stands for --force-new-cluster at the next start only.
 FORCE_ONCE = "force-new-cluster"
-#: Advice on making a member a cluster of its own. Unlike the flag, the file cannot accidentally
-#: reach other members.
+#: The advice for turning a member into a cluster of its own. It names a file and not the flag
+#: --force-new-cluster, because a flag could accidentally reach other members too.
 FORCE_ADVICE = "make an empty file force-new-cluster in its --data-dir and restart it"
 #: The failure reason for a peer that responds at its address, but whose data directory is empty.
 NO_DATA = "it has no data, and waits to join"
-#: The start of the reason why an initial member does not vote.
+#: The start of the message that explains why an initial member refuses to vote: its data differ
+#: from the others'.
 OTHER_DATA = "the initial members began with different data"
 #: The advice for a member whose --join reaches another cluster.
 TWO_CLUSTERS = (

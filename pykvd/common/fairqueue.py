@@ -37,11 +37,11 @@ class _Shares:
     """
 
     def __init__(self) -> None:
-        #: The service received by the key that `first` returned last. A key that enters the queue
-        #: again starts no lower, so it earns no credit while idle.
+        #: The service (work done so far) of the tenant or connection that `first` returned last.
+        #: One that returns to the queue starts no lower, so it earns no credit while idle.
         self._floor = 0.0
-        #: The service with which a new key starts. It rises with every charge, or a stream of new
-        #: keys would always be ahead of an old one.
+        #: The service (work done so far) that a new tenant or connection starts with. It rises with
+        #: every charge; otherwise a stream of newcomers would starve the old ones.
         self._start = 0.0
         self._served: dict[str, float] = {}
         #: A heap of (service, order of arrival, key); `first` updates an entry's service after a
@@ -92,7 +92,7 @@ class _Shares:
             self._start += cost / (len(self._waiting) + 1)
 
     def surcharge(self, key: str, cost: float, most: float) -> None:
-        """Charge a key, but delay it by no more than `most` of the other keys' service."""
+        """Charge a key for extra work, but delay it by at most `most` of the others' work."""
         if self._waiting:
             debt = max(0.0, self._served.get(key, self._start) - self._floor)
             self.charge(key, max(0.0, min(cost, most / len(self._waiting) - debt)))
@@ -159,7 +159,7 @@ class FairQueue(Generic[T]):
             tenant.shares.charge(client.connection, cost)
 
     def surcharge(self, client: Client, cost: float, most: float) -> None:
-        """Count service beyond what was expected.
+        """Charge a client for work that has cost more than expected.
 
         On each level it delays the client by no more than `most` of the others' service together.
         """

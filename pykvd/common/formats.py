@@ -44,7 +44,10 @@ class NewerFormatError(Exception):
     """A file needs a newer pykvd. It is intact, and nothing was changed."""
 
     def __init__(self, source: object, version: int, known: int, what: str = "") -> None:
-        """`what` names an unknown part of the file; with it, `version` is a lower bound."""
+        """Build the error for `source`, whose format `version` is newer than the `known` one.
+
+        `what` names an unknown part of the file; with it, `version` is a lower bound.
+        """
         number = f"{version} or later" if what else str(version)
         super().__init__(
             f"{source} was {WRITTEN_BY_NEWER}, version {number} of its format"

@@ -45,7 +45,7 @@ _SCHEME = r"a URL begins with http:// or https://, as in http://\1"
 #: Maps patterns of error messages to hints, in which \1 is the pattern's group. The first match
 #: counts.
 HINTS = {
-    # Mistakes on pykvctl's command line
+    # The next hints are for mistakes on pykvctl's command line.
     **{
         f'unknown command "({words})" for "pykvctl"': f"type `pykvctl {meant}`"
         for words, meant in _COMMANDS.items()
@@ -68,7 +68,7 @@ HINTS = {
     ),
     "bad number of arguments$": "type `pykvctl watch KEY`, or `pykvctl watch PREFIX --prefix`",
     "unsupported output format": "the formats are simple, json, table, fields and protobuf",
-    # Invalid durations in flags, environment variables or a Config
+    # The next hints are for invalid durations in flags, environment variables or a Config.
     rf"bad TTL \(|(?i:[-_]ttl){_NO_NUMBER}": (
         "give whole seconds, bare or with a unit: 90, 10m or 2d"
     ),
@@ -85,7 +85,8 @@ HINTS = {
     ),
     f"(?i)[-_](time|timeout|interval|duration|after|every|lag){_NO_NUMBER}": _UNITS,
     "time: (invalid duration|missing unit|unknown unit)": _UNITS,
-    # Failed connections. The TLS hints name pykvctl's flags; a server has other ones.
+    # The next hints are for failed connections. Those about TLS name pykvctl's flags, which differ
+    # from a server's.
     r"unknown service etcdserverpb\.(KV|Watch|Lease|Cluster|Maintenance|Auth)\b": (
         "this looks like a peer port (usually 2380): use the client port (usually 2379)"
     ),
@@ -112,7 +113,7 @@ HINTS = {
     ),
     f'parse "{_ADDRESS}": first path segment': _SCHEME,
     f"URL scheme must be .* unixs: {_ADDRESS}$": _SCHEME,
-    # Requests that the store refuses because of an alarm or its quota
+    # The next hints are for requests that the store refuses because of an alarm or its quota.
     r"(alarm:|Alarm\(s\): .*)CORRUPT": (
         "CORRUPT: members hold different data and refuse to work; find out which with `pykvctl "
         "endpoint hashkv --cluster`, and replace it; if the alarm stays, `pykvctl alarm disarm`"
@@ -127,7 +128,7 @@ HINTS = {
         "`pykvctl doctor` says what is full, and how to free space; if it is history, start the "
         "servers with --auto-compaction-retention"
     ),
-    # Errors at the start of a server
+    # The next hints are for errors at the start of a server.
     f"flag provided but not defined: -(client-)?{_PLACE}$": (
         "host and port are given as two URLs, as in --listen-client-urls=http://127.0.0.1:3000 "
         "--advertise-client-urls=http://127.0.0.1:3000"
@@ -149,7 +150,7 @@ HINTS = {
         "`pykvctl snapshot restore FILE --data-dir DIR`"
     ),
     "^out of memory": "raise its limit (LimitDATA, LimitAS, ulimit -d, ulimit -v), or add memory",
-    # Errors while adding a member
+    # The next hints are for errors while adding a member.
     "error validating peerURLs": (
         "pykvctl member add was left out or got another URL, or has printed other settings"
     ),
@@ -174,7 +175,7 @@ HINTS = {
         "a quorum of members must be running and able to reach this one: check that its "
         "--listen-peer-urls has the address and port of its --initial-advertise-peer-urls"
     ),
-    # Errors while restoring a snapshot
+    # The next hints are for errors while restoring a snapshot.
     "not empty or could not be read$": (
         "name a new directory with --data-dir, or stop the server and add --replace, which sets "
         "its data aside"
@@ -187,7 +188,7 @@ HINTS = {
         r"correct --name, or list all members with their peer URLs, for example "
         r"--initial-cluster \1=http://localhost:2380"
     ),
-    # Mistakes in a program that embeds the server
+    # The next hint is for a mistake in a program that embeds the server.
     "embedded server is not running$": "call its start(), or use it in a `with` block",
 }
 

@@ -26,7 +26,8 @@ class Level(IntEnum):
 
 #: The highest level that this release can apply.
 HIGHEST = max(Level)
-#: A new store begins at level 1, so `hold_level` causes this warning in a new directory too.
+#: The warning that --hold-level keeps a store at feature level 1. It appears for a new data
+#: directory too, because every store begins at level 1.
 HELD_AT_BASE = (
     "hold_level (--hold-level) keeps this store at feature level 1: records have no checksums, "
     "quotas are refused, and a write that a restart interrupts fails; remove the option unless "

@@ -185,7 +185,8 @@ class MemoryWatch:
     def _handle(self, loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
         error = context.get("exception")
         if self._failed and error and is_shortage(error):
-            # The name is empty if the error arose in the host program's own code.
+            # Find the outermost pykvd module in the traceback; there is none if the error arose in
+            # the code of a program that embeds the server.
             outermost = next(iter(modules_of(error)), "")
             if outermost.startswith(_VITAL) or context["message"] == ENDED:
                 self._failed(error)

@@ -34,7 +34,7 @@ def _limit() -> int:
 
 
 def downloads() -> int:
-    """How many snapshot downloads may run at a time; their descriptors are kept too."""
+    """Return how many snapshot downloads may run at once; each has a descriptor reserved."""
     return max(1, min(DOWNLOADS_MAX, (_limit() - 2 * FOR_FILES) // 8))
 
 

@@ -44,7 +44,7 @@ def import_zstd() -> ModuleType:
 
 @cache
 def warn_once(effect: str, advice: str) -> None:
-    """Log a fallback, the first time that this process takes it."""
+    """Warn, once per process, that a fallback is used in place of something that is missing."""
     _log.warn(effect, advice=advice)
 
 

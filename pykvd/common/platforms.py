@@ -39,7 +39,8 @@ LONGEST_WAIT_S: Final = 0.5 if WINDOWS else 86400.0
 TIMER_SLACK_S: Final = 0.032 if WINDOWS else 0.002
 
 _NEEDS_UNIX: Final = "needs Linux or macOS: on Windows, run it in WSL or in pykvd's container image"
-#: Seconds between two checks of a socket that connects, where the loop cannot watch it.
+#: Seconds between two polls of a connecting socket, on event loops that cannot report when it
+#: becomes writable.
 _CONNECT_POLL_S: Final = 0.005
 #: Errors of file systems that have no F_FULLFSYNC, such as SMB.
 _NO_FULL_SYNC: Final = {errno.ENOTSUP, errno.EINVAL, errno.ENOTTY}
@@ -114,7 +115,7 @@ def new_poll() -> select.poll | _Select:
 def watching_writable(
     loop: AbstractEventLoop, numbers: Collection[int], writable: Callable[[], None]
 ) -> Iterator[float]:
-    """Have the loop call `writable` when a socket can be written; yields the longest wait."""
+    """Have the loop call `writable` when a socket is writable; yield the poll interval to use."""
     # Windows' default event loop cannot watch a socket, so the caller must poll.
     if WINDOWS:
         yield _CONNECT_POLL_S

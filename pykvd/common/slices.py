@@ -8,7 +8,8 @@ FIRST_PROBES = 3
 PROBE_EVERY = 16
 #: Only this many of the newest latency probes count.
 PROBES_KEPT = 5
-#: The most seconds that a varying latency adds to a slice.
+#: The most seconds by which a slice of disk work is lengthened to allow for jitter in the disk's
+#: latency.
 JITTER_MAX_S = 0.03
 
 

@@ -22,7 +22,7 @@ DISK_STALLED = "pykvd: the disk of this member hangs: ask another member"
 #: took effect.
 BUFFERS_FULL = "too many unfinished requests and unread replies"
 
-# Error texts of the Writes service (ADR 20).
+# The error texts of Writes, pykvd's gRPC service for writes that are safe to retry (ADR 20).
 FORGOTTEN = "pykvd: the cluster no longer knows whether it has applied this write"
 ANSWER_DROPPED = "pykvd: this write was carried out before, and its answer is not available"
 HOLDER_IN_QUEUE = "pykvd: a lock or a similar recipe has a key among the items of the queue"

@@ -78,7 +78,10 @@ class Pause:
 
 
 class Budget:
-    """Counts the items handled in a step, and the bytes of a response that `fits` may limit."""
+    """Counts the items handled in one step of long work, and the size of its response.
+
+    `fits` may limit that size.
+    """
 
     __slots__ = ("_fits", "_response_bytes", "is_dropped", "left", "step")
 
@@ -90,7 +93,7 @@ class Budget:
         self.is_dropped = False
 
     def keep(self, pieces: list[bytes], piece: bytes) -> None:
-        """Append a piece of the response to `pieces`, unless the response is dropped."""
+        """Append a piece of the response to `pieces`, unless the response has grown too large."""
         self._response_bytes += len(piece)
         if self._fits is not None and not self.is_dropped:
             self.is_dropped = not self._fits(self._response_bytes)

@@ -5,9 +5,9 @@ On an idle machine a wake-up costs more than the work of most timers, because th
 
 import asyncio
 
-#: Seconds between two beats, the moments at which periodic timers fire together. It is just under a
-#: quarter, so that the beats drift against a CPU limit's period; otherwise the measured loop lag
-#: would see only one phase of it.
+#: Seconds between two beats, the moments at which periodic timers fire together. It is just under
+#: 0.25, so that the beats drift against the period of a container's CPU limit; otherwise the event
+#: loop's lag would always be measured at the same point of that period.
 BEAT_S = 0.249
 #: A timer is shortened to no less than this fraction of the requested delay.
 LEAST = 0.9

@@ -227,9 +227,6 @@ def _enum_numbers(field: FieldDescriptor) -> dict[str, int]:
     return {value.name: value.number for value in field.enum_type.values}
 
 
-# Parsing of JSON values
-
-
 def _refuse(kind: str, name: str, value: object) -> NoReturn:
     if isinstance(value, (list, dict)):
         # The error shows only the brackets of an object or list, which may be large.
@@ -345,9 +342,6 @@ def _parse_unusual_bytes(name: str, value: str) -> bytes:
         return binascii.a2b_base64(text, strict_mode=True)
     except ValueError:
         _refuse("bytes", name, value)
-
-
-# Formatting of values as JSON text
 
 
 def _writer(field: FieldDescriptor) -> Callable[[Any], str]:

@@ -25,7 +25,7 @@ SUCCESS_HEADERS: Final = (
 
 
 class CallContext:
-    """The `transport.Caller` of a call that came as an HTTP request.
+    """The caller's address and metadata (`transport.Caller`) for a call made over HTTP.
 
     The call is counted in `counts` like a gRPC call; its duration only with `timed`.
     """

@@ -102,8 +102,8 @@ class Endpoints:
         http_urls = config.listen_client_http_urls
         await asyncio.sleep(PROBE_DELAY_ELECTION_TIMEOUTS * local.config.election_timeout)
         try:
-            # Check the attribute too: in Python 3.11 draining a listener may swallow the
-            # cancellation.
+            # Loop on `_standing_in` instead of relying on this task's cancellation alone: in Python
+            # 3.11, draining a listener may swallow the cancellation.
             while self._standing_in:
                 survives = is_survivor(local)
                 async with (

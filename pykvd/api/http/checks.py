@@ -61,7 +61,7 @@ class HealthChecks:
         backups: ArchiveState | None,
         serving: Callable[[], bool],
     ) -> None:
-        """`serving` says whether the member has started and accepts clients."""
+        """Set up a member's health checks; `serving` says whether it has finished starting."""
         self._local = local
         self._applier = applier
         self._reads = reads

@@ -208,7 +208,8 @@ def _applies(timings: RequestTimings) -> Iterator[Family]:
         "Applies and reads longer than --warning-apply-duration.",
         timings.slow,
     )
-    # Put is always included, so that dashboards have data from the start.
+    # Export the histogram of Put even before the first Put, so that dashboards have data from the
+    # start.
     applied = {("Put", True): Histogram(REQUEST_BOUNDS)} | timings.apply_seconds
     yield histograms(
         "etcd_server_apply_duration_seconds",

@@ -301,5 +301,6 @@ def quota_counts(applier: Applier) -> Iterator[Family]:
 
 @lru_cache(MAX_QUOTAS)
 def _labels(prefix: bytes) -> Labels:
-    # Quoting keeps the labels of different binary prefixes different.
+    # Escape the key prefix for the metric label, so that different binary prefixes get different
+    # labels.
     return labels(prefix=quote(prefix)[1:-1])

@@ -39,7 +39,10 @@ class Keys:
     """The HTTP handler of `/v2/keys`, which reads, changes and watches v2 keys."""
 
     def __init__(self, store: V2Store, users: Users | None, directory: str = "") -> None:
-        """Without `users`, check no permissions; with `directory`, resolve paths inside it."""
+        """Create the handler for the keys of `store`, with paths resolved inside `directory`.
+
+        Without `users`, it checks no permissions.
+        """
         self._store = store
         self._users = users
         self._directory = directory
@@ -213,6 +216,6 @@ class Watch:
 
     def _end(self) -> None:
         self._watches.remove(self._watcher)
-        # The watcher refers back to this object, which would leave a reference cycle.
+        # Drop the watcher's reference back to this object, to break the reference cycle.
         self._watcher.listener = None
         self._exchange.end()

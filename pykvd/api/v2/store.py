@@ -158,8 +158,6 @@ class V2Store:
         self._received.clear()
         self._applying = None
 
-    # Following the v3 keys
-
     def apply_events(self, responses: Iterable[bytes]) -> None:
         """Apply the events of serialized WatchResponses; many take several loop iterations."""
         self._received += responses
@@ -262,7 +260,7 @@ class V2Store:
         return event
 
     async def commit(self, guard: bytes, success: list[rpc.RequestOp], caller: Identity) -> bool:
-        """Run the operations if `guard` has the revision in `state`; returns whether they ran."""
+        """Run the operations unless key `guard` is newer than `state`; return whether they ran."""
         request = rpc.TxnRequest(
             compare=[
                 rpc.Compare(

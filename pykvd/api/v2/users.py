@@ -81,8 +81,6 @@ class Users:
                 handlers[f"/v2/auth/{name}/"] = self._handler(page)
         return handlers
 
-    # Checking the permissions of v2 requests
-
     @property
     def _enabled(self) -> bool:
         return self._store.state.auth_enabled

@@ -45,7 +45,7 @@ class Watcher:
 
 
 class Watches:
-    """All watchers of a member, and the history."""
+    """All v2 watchers of a member, and the recent events from which a watch can start."""
 
     def __init__(self) -> None:
         self.history: deque[V2Event] = deque(maxlen=CAPACITY)

@@ -55,7 +55,7 @@ class Store(Protocol):
         """Wait until `state` has caught up with the cluster. Raises V2Error."""
 
     async def commit(self, guard: bytes, success: list[rpc.RequestOp], caller: Identity) -> bool:
-        """Run the operations if `guard` has the revision in `state`; returns whether they ran."""
+        """Run the operations unless key `guard` is newer than `state`; return whether they ran."""
 
 
 @dataclass(slots=True, eq=False)
@@ -122,7 +122,7 @@ class ChangeWriter:
             self._queue.clear()
 
     def _admit(self) -> None:
-        """Fill the queue with changes for about two transactions."""
+        """Move about two transactions' worth of changes from the clients' fair queue to ours."""
         size = sum(len(each.request.value) for each in self._queue)
         while self._waiting and len(self._queue) < CONSIDERED_MAX and size < 2 * BYTES_AT_ONCE:
             client, pending = self._waiting.pop()
@@ -172,22 +172,22 @@ class ChangeWriter:
     def _may_share(
         self, first: _PendingChange, its: Change, pending: _PendingChange, change: Change
     ) -> bool:
-        """Whether quotas and the alarm NOSPACE would judge two changes alike."""
+        """Whether two changes may share a transaction: quotas and NOSPACE must treat them alike."""
         applier = self._applier
         if not (applier.quotas.by_prefix or applier.alarms):
             return True
         return not (first.alone or pending.alone) and self._account(its) == self._account(change)
 
     def _account(self, change: Change) -> tuple[bool, object]:
-        """Return how quotas count a change: whether it is unmetered, else its innermost quota."""
+        """Return whether a change is exempt from quotas, and else its innermost prefix quota."""
         if self._is_unmetered(change):
             return True, None
         covering = self._applier.quotas.covering(records.node_key(change.event.key))
         return False, next(covering, None)
 
     def _is_unmetered(self, change: Change) -> bool:
-        # Under the NOSPACE alarm only deletions are free: even a write of the same size grows the
-        # store, which keeps the old value.
+        # During a NOSPACE alarm only deletions are exempt from the quota: even a write of the same
+        # size grows the store, which keeps the old value.
         return bool(change.removed) if self._applier.alarms else not change.grows
 
     def _planner(self, pending: _PendingChange, ahead: int) -> Planner:
@@ -196,7 +196,7 @@ class ChangeWriter:
         return Planner(self._state.tree, self._loop.time(), pending.lease, expiry, ahead)
 
     async def _settle(self) -> None:
-        """Catch up with what other members have written before refusing anything."""
+        """Catch up with other members' writes, so that no change is refused on stale state."""
         present = list(self._queue)
         try:
             await self._store.settle()
@@ -314,7 +314,8 @@ def _must_wait(request: KeyRequest, touched: list[str]) -> bool:
 
     Such a request need not be planned yet.
     """
-    # The path of an in-order key or of an expiry is known only after planning.
+    # Assume no conflict for a key with a generated (in-order) name or for an expiry, because their
+    # paths are known only once the change is planned.
     if request.in_order or not request.path:
         return False
     return any(_is_related(request.path, other) for other in touched)

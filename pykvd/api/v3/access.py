@@ -26,7 +26,10 @@ Caller = Identity | None
 
 
 class Login(NamedTuple):
-    """A user, and the fingerprint of its password and permissions when its token was last valid."""
+    """The user of a long-running call, with a fingerprint of its password and permissions.
+
+    The fingerprint dates from when the user's token was last valid.
+    """
 
     user: str
     fingerprint: bytes
@@ -155,8 +158,8 @@ class Access:
         if identity is None:
             raise Failure.INVALID_TOKEN.error()
         if identity.revision < self._auth.password_revision(identity.user):
-            # The token is a JWT from before the user's password changed, or the user was created
-            # anew.
+            # Refuse a JWT that was issued before the user's password changed, or before the user
+            # was created anew.
             raise Failure.AUTH_OLD_REVISION.error()
         return identity
 
@@ -193,7 +196,7 @@ class Access:
             raise Failure.PERMISSION_DENIED.error()
 
     def recheck(self, caller: Caller) -> None:
-        """Raise if auth has changed since `permit`; for reads that span loop iterations."""
+        """Raise if auth has changed since the caller was permitted; long reads call this."""
         changed = self._auth.enabled if caller is None else caller.revision != self._auth.revision
         if changed:
             raise Failure.AUTH_OLD_REVISION.error()

@@ -43,14 +43,16 @@ POLL_S = 0.01
 # One connection's share of `--connection-memory-bytes`. Two connections that use up their shares
 # leave half of the memory for the requests of all others.
 SHARE = 1 / 4
-#: The fraction of the connection memory for reading ahead, and again for keeping unread bytes. Each
-#: is half a share, so both together take no more than one connection may.
+#: The fraction of `--connection-memory-bytes` that responses may use for reading ahead; the same
+#: fraction is allowed for bytes that slow clients have not read. Both together equal one
+#: connection's share.
 AHEAD_OR_KEPT_PART = 1 / 8
 #: A response up to this fraction of the connection memory (a quarter of a share) is "modest": it
 #: may overtake a large waiting response, which it delays only a little.
 MODEST_PART = 1 / 16
-#: Modest responses and kept bytes may fill this fraction of the connection memory. An overflowing
-#: budget ends calls until nine tenths are in use, so the fraction must be lower than that.
+#: Small ("modest") responses and bytes kept for slow clients may fill this fraction of
+#: `--connection-memory-bytes`. It must be below nine tenths, because an overflow of that limit ends
+#: calls until only nine tenths are in use.
 FULL_PART = 7 / 8
 
 
@@ -72,7 +74,8 @@ class Reservation:
     def __init__(self, memory: AnswerMemory, peer: str) -> None:
         self._memory = memory
         self.peer = peer
-        #: Bytes to build or write the response, bytes read ahead, and bytes kept for a slow client.
+        #: The reserved bytes by purpose: building or writing the response (`size`), reading ahead
+        #: (`ahead`), and keeping data that a slow client has not read (`kept`).
         self.size = self.ahead = self.kept = 0
         #: The response while it is being sent, which shows whether the client still reads.
         self.outgoing: Outgoing | None = None
@@ -253,7 +256,7 @@ class AnswerMemory:
 
 
 class _ConnectionUsage:
-    """The memory that connections use. The sums leave the stalled ones out."""
+    """The memory that each connection uses; totals omit clients that have stopped reading."""
 
     def __init__(self, by_peer: Counter[str], stalled: set[str], share: float) -> None:
         self.by_peer: Counter[str] = Counter()

@@ -93,8 +93,6 @@ class AuthService:
         methods |= {name: self._change(command) for name, command in CHANGES.items()}
         return {_PATH + name: handler for name, handler in methods.items()}
 
-    # Methods that change users, roles or the auth setting
-
     def _change(self, command: Command) -> UnaryHandler:
         kind = REQUEST_TYPES[command]
 
@@ -161,8 +159,6 @@ class AuthService:
 
         self._tasks.run(call, work())
 
-    # Logging in with a password
-
     def authenticate(self, call: Call, payload: bytes) -> None:
         """Exchange a name and a password for a token."""
         request = decode(rpc.AuthenticateRequest, payload)
@@ -209,8 +205,6 @@ class AuthService:
         if not right:
             raise Failure.AUTH_FAILED.error()
         return revision
-
-    # Methods that read users, roles or the auth setting
 
     def _read(
         self, call: Call, action: str, check: Callable[[Caller], None], response: Callable[[], R]

@@ -75,7 +75,8 @@ class ClusterService:
 
     def _admit(self, call: Call, what: str) -> None:
         self._access.require_admin(call, what)
-        # A member with a stalled disk would never apply the change, and so could not respond.
+        # Refuse the membership change while this member's disk is stalled: the member would never
+        # apply the change, and so could not respond.
         if self._log.is_stalled and not self._local.alone:
             raise RpcError(Code.UNAVAILABLE, DISK_STALLED)
 

@@ -103,7 +103,8 @@ class Guard:
         backend = self._applier.store.backend
         alarms = self._applier.alarms
         plain = methods.PLAIN.get(path, path)
-        # A new user's first write must not fail because this member has not applied the user yet.
+        # A lease grant by an unknown user waits until this member has caught up: it may be a new
+        # user's first write, which must not fail because the user is not applied here yet.
         is_grant = plain == methods.LEASE_GRANT.path
 
         def guarded(call: Call, payload: bytes) -> bytes | None:
@@ -175,7 +176,7 @@ class Guard:
         self._timer = loop.call_later(self._local.config.election_timeout, self._check)
 
     def _check(self) -> None:
-        """End streams with `hasleader` once no leader was known for CHECKS checks."""
+        """End the streams that require a leader after `CHECKS` checks in a row found none."""
         self._timer = None
         self._streams = {each: owner for each, owner in self._streams.items() if not each.done}
         self._missed = 0 if self._local.leader else self._missed + 1

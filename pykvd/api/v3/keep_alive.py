@@ -82,7 +82,8 @@ class KeepAliveStream:
             return
         renewal = _Renewal(start, is_whole=False)
         self._renewals.append(renewal)
-        # A leader queues no renewal: the client's lease must stay alive even while the disk stalls.
+        # Only a follower limits its concurrent renewals. A leader begins each at once, because the
+        # client's lease must stay alive even while the disk stalls.
         if len(self._tasks) < CALLS_AT_ONCE or self._local.is_leader:
             self._ask(lease_id, caller, renewal)
             return

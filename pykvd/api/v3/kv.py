@@ -292,8 +292,8 @@ class KVService:
         if write is not None and write.refuse_holders:
             write.refuse_holders = False
             check = self._refuse_holders(request, write)
-            # If the check yields, it needs several steps, as at the first pick from a long queue.
-            # Then finish it in a task.
+            # If the check for lock keys among a queue's items takes more than one step, as at the
+            # first read of a long queue, finish it in a task.
             for _ in check:
                 rest = partial(self._run_txn, call, request, payload, write, caller, valid=valid)
                 self._tasks.run(call, self._propose_after(call, check, rest))
@@ -302,8 +302,8 @@ class KVService:
             cost = max(_put_cost(request.success), _put_cost(request.failure))
             spare = write is not None and write.spare_room
             if not self._space.admit(cost, spare=spare):
-                # The transaction writes, so its permissions are checked again when it is applied,
-                # after the wait for room.
+                # Wait for room in the quota without checking permissions again: this transaction
+                # writes, so they are checked when it is applied.
                 again = partial(
                     self._run_txn, call, request, payload, write, caller, valid=valid, fits=True
                 )
@@ -372,7 +372,8 @@ class KVService:
 
     def _refuse_holders(self, template: TxnOp, write: WriteRequest) -> Work[None]:
         sees_holder = yield from self._applier.picker.sees_holder(template, write.pick)
-        # A retry must get the queue item that its first attempt has taken, so it is not refused.
+        # Refuse to take an item from a queue that contains a lock's key, unless this is a retry: a
+        # retry must get the item that its first attempt has taken.
         if sees_holder and not self._applier.receipts.has(write):
             raise RpcError(Code.FAILED_PRECONDITION, HOLDER_IN_QUEUE)
 
@@ -383,7 +384,7 @@ class KVService:
         propose()
 
     def peek(self, call: Call, template: TxnOp, order: int) -> None:
-        """Respond to a queue pick that only reads, without going through the Raft log."""
+        """Serve a read-only transaction on a queue's next item, without using the Raft log."""
         self._tasks.run(call, self._peek(call, template, order))
 
     async def _peek(self, call: Call, template: TxnOp, order: int) -> None:

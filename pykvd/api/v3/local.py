@@ -69,7 +69,7 @@ class LocalClient:
 
 
 class _Responses:
-    """The responses of a watch after the one that confirms it.
+    """Iterates over an in-process watch's responses, after the one that confirms its creation.
 
     Iteration raises RpcError when the watch is refused or cancelled, but not for a compaction,
     which is an ordinary response.

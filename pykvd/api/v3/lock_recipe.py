@@ -61,7 +61,7 @@ class LockRecipe:
         ).ID
 
     async def enter(self, lease: int, value: bytes = b"") -> Contender:
-        """Make or find the key of `lease`. If the call is cancelled, a new key is deleted."""
+        """Create or find this lease's key for the lock; a cancelled call deletes a new key."""
         key = self._prefix + f"{lease:x}".encode()
         entering = asyncio.ensure_future(self._enter(key, lease, value))
         try:
@@ -85,7 +85,7 @@ class LockRecipe:
         return response.header
 
     async def win(self, contender: Contender) -> rpc.ResponseHeader | None:
-        """Wait until the contender holds the name; returns None if its key or lease ends first.
+        """Wait until the contender holds the lock; return None if its key or lease ends first.
 
         Returns the header of the read that found the key to be the oldest: its revision rises from
         holder to holder. If the wait fails or is cancelled the key is deleted.
@@ -143,7 +143,7 @@ class LockRecipe:
             await anext(responses)
 
     async def holder(self) -> rpc.RangeResponse:
-        """Read the oldest key and its value, if there is one."""
+        """Read the key and value of the lock's holder, which is the oldest contender, if any."""
         return await self._client.call(methods.RANGE.path, self._oldest(), rpc.RangeResponse)
 
     async def holders(self) -> AsyncGenerator[Holder, None]:

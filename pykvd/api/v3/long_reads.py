@@ -79,7 +79,7 @@ class LongReads:
         await self._run(call.peer, partial(self._range, call, request))
 
     async def _run(self, peer: str, read: Callable[[Reservation], Awaitable[None]]) -> None:
-        """Run a read, and start it over whenever maintenance has taken its revision away.
+        """Run a read, and restart it whenever a compaction or snapshot releases its revision.
 
         If the request names a revision that is gone by then, the read itself refuses it.
         """

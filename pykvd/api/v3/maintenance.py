@@ -46,8 +46,9 @@ SNAPSHOT_READ = 1 << 20
 #: slots are taken.
 SNAPSHOT_IDLE_TIMEOUT_S = 60.0
 _SNAPSHOT_VERSION = rpc.SnapshotResponse(version=STORAGE_VERSION).SerializeToString()
-#: Seconds that a defragmentation waits for a running compaction, or half of its caller's time if
-#: that is more; etcd's tools allow five seconds for both together.
+#: A defragmentation waits for a running compaction for this many seconds, or for half of its
+#: caller's timeout if that is longer. By default etcd's tools allow five seconds for the wait and
+#: the defragmentation together.
 SWEEP_TIMEOUT_S = 3.0
 
 _VERSION = re.compile(r"v?([0-9]{1,9})\.([0-9]{1,9})(?:\.[0-9]+)?(?:[-+].*)?")

@@ -85,8 +85,8 @@ class MigrationService:
         endings = self._endings
         header = await self._proposals.execute(Command.FILL, request, caller, call)
         if self._endings != endings or (had_ended and self._applier.lessor.leases):
-            # A client's request ended the migration just before this BEGIN in the log, so undo the
-            # BEGIN with a FINISH.
+            # A client's request ended the migration just before this BEGIN was applied. BEGIN has
+            # restarted the migration, so end it again with a FINISH.
             request.action = FillRequest.FINISH
             # The FINISH fails if the client's next request has already ended the migration again.
             with suppress(RpcError):
@@ -104,8 +104,9 @@ class MigrationService:
 
 
 def _ended() -> RpcError:
-    # Every release of migrate-from stops at ALREADY_EXISTS. It would go on after ABORTED, and after
-    # FAILED_PRECONDITION, which it takes to mean feature level 1.
+    # Use ALREADY_EXISTS, because every release of `pykvctl migrate-from` stops at that code. It
+    # would go on after ABORTED, and after FAILED_PRECONDITION, which it takes to mean feature level
+    # 1.
     return RpcError(
         Code.ALREADY_EXISTS,
         "pykvd: the migration to this cluster has ended, by --finish or because a client has "

@@ -42,7 +42,7 @@ class Outlet(Outgoing, Protocol):
 
 
 class PacedAnswers:
-    """Sends a member's long responses at their clients' pace, and stores their unsent rests."""
+    """Sends a member's long responses as fast as clients read, and stores the unsent parts."""
 
     def __init__(self, memory: AnswerMemory, spool: Spool, stopwatch: Callable[[], float]) -> None:
         self.memory = memory
@@ -100,7 +100,7 @@ def report_cut(peer: str, error: SpoolError) -> None:
 
 
 def _until_wanted(steps: Pieces[None], pin: RevisionPin) -> Pieces[bool]:
-    """Yield steps until maintenance wants the pinned revision; return whether all were read."""
+    """Yield a response's parts until maintenance wants its revision; return whether it ended."""
     while not pin.is_wanted:
         if (pieces := next(steps, None)) is None:
             return True

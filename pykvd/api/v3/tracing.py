@@ -79,7 +79,7 @@ class CallTracer:
     """Wraps handlers so that each sampled call makes a span; a whole stream is one span."""
 
     def __init__(self, provider: TracerProvider, rate: int, rng: random.Random) -> None:
-        """Trace `rate` in a million calls, in addition to those whose clients ask for it."""
+        """Set up tracing of `rate` in a million calls, plus those whose clients ask for it."""
         from opentelemetry.trace import SpanKind  # noqa: PLC0415
         from opentelemetry.trace.propagation.tracecontext import (  # noqa: PLC0415
             TraceContextTextMapPropagator,
@@ -106,7 +106,8 @@ class CallTracer:
                 return handler(call, payload)
             call.on_end = ours = self._start(path, call)
             reply = handler(call, payload)
-            # The guard has replaced the tracing listener with its own, so notify both.
+            # If the `Guard`, which wraps every handler, has replaced tracing's `on_end` callback
+            # with its own, call both.
             if call.on_end is not ours:
                 call.on_end = partial(_tell_both, ours, call.on_end)
             return reply

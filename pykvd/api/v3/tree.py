@@ -79,7 +79,8 @@ class TreeService:
             else:
                 start = prefix_end(path)
                 response.names.add(path=path, keys=0 if revision else index.count(path, start))
-                # This range end means that no key can follow the folder.
+                # Stop if the folder's range end is the zero byte, which means that no key can sort
+                # after the folder.
                 if start == b"\0":
                     break
         return self._applier.present_header() + response.SerializeToString()

@@ -27,7 +27,7 @@ class BacklogOwner(Protocol):
 
 
 class WatchBacklog:
-    """Queues the watch responses for one slow client; `wake` makes the hub send more."""
+    """Queues the watch responses for one slow client; `wake` asks the store for more events."""
 
     def __init__(
         self, answers: PacedAnswers, stream: Stream, owner: BacklogOwner, wake: Callable[[], None]
@@ -37,14 +37,15 @@ class WatchBacklog:
         self._wake = wake
         self._reservation = answers.memory.reservation(stream.peer)
         self._rest = Rest(answers, self._reservation)
-        #: The number of responses in each part of `_rest`.
+        #: The number of watch responses in each part of `_rest`, the queue of unsent data.
         self._counts: deque[int] = deque()
-        #: The number of this stream's revision pins that maintenance is waiting for.
+        #: How many of this stream's watches keep old revisions pinned that maintenance, such as a
+        #: compaction, is waiting for.
         self._wanted = 0
         self._changed = asyncio.Event()
-        #: This event is set while all responses are stored in memory or files. Maintenance waits
-        #: for it before it asks the next watch, or the unstored responses of all watches would pile
-        #: up.
+        #: This event is set while all queued responses are stored in memory or files. Maintenance
+        #: waits for it before it makes the next slow watch release its old revisions; otherwise the
+        #: unstored responses of all watches would pile up.
         self._settled = asyncio.Event()
         #: The number of bytes that this backlog has written to the stream.
         self.size = 0
@@ -57,11 +58,11 @@ class WatchBacklog:
 
     @property
     def congested(self) -> bool:
-        """Whether the hub should pause: the backlog takes events only while a pin is wanted."""
+        """Whether to send no more events; they are accepted only to free a pinned revision."""
         return not self._wanted or self._rest.must_settle
 
     def take_history(self, pin: RevisionPin) -> None:
-        """Accept responses whatever the client's pace, until the hub releases this revision pin."""
+        """Accept a slow watch's events at any pace, until its pinned revision is released."""
         self._wanted += 1
         pin.when_released(self._released)
         pin.put_away = self._settled

@@ -91,7 +91,7 @@ def _extended_usage(der: bytes) -> int:
 
 @cache
 def _openssl() -> "CDLL | None":
-    """The library that the `ssl` module uses, if that module also shows verified chains."""
+    """Load the `ssl` module's OpenSSL library; None if `ssl` cannot show verified chains."""
     connection = getattr(_ssl, "_SSLSocket", None)
     if sys.implementation.name != "cpython" or not hasattr(connection, "get_verified_chain"):
         return None

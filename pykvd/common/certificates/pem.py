@@ -18,7 +18,7 @@ MISMATCH: Final = "tls: private key does not match public key"
 
 
 class PemError(ValueError):
-    """A certificate or key file cannot be used; the fields allow for etcd's wording of that."""
+    """A certificate or key file is unusable; the fields let callers word the error like etcd."""
 
     def __init__(self, role: str, path: str | Path, fault: str, text: str = "") -> None:
         super().__init__(text or f"tls: {role} {path}: {fault}")
@@ -38,7 +38,7 @@ def read_file(path: str | Path) -> bytes:
 
 
 def stamp(path: str | Path | None) -> tuple[int, ...]:
-    """A value that changes when the file does; empty if there is none."""
+    """Return a file's identity, size and times, to detect a change; empty if it is missing."""
     try:
         found = os.stat(path or "")
     except (OSError, ValueError):

@@ -3,8 +3,8 @@
 import re
 from typing import Final
 
-# Matches the helper keys of recipes: a lock contender's marker and signature, and the keys of a
-# double barrier.
+# Matches the helper keys of recipes: those that a lock contender writes beside its own key (the
+# lock's name, a zero byte and a hexadecimal number), and the keys of a double barrier.
 _HELPER: Final = re.compile(rb"(\x00-?[0-9a-f]{1,16}|/waiters/\d+|/ready)\Z")
 _LEASE: Final = re.compile(rb"/-?[1-9a-f][0-9a-f]{0,15}\Z")
 

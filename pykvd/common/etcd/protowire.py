@@ -7,7 +7,7 @@ ints, to compare with a byte; those of responses are bytes, to join.
 
 from typing import Final
 
-# Field tags of requests, as ints
+# The field tags of requests are ints, to be compared with a byte of the input.
 
 #: The tag of `key`, which is field 1 of RangeRequest, PutRequest and DeleteRangeRequest.
 REQUEST_KEY: Final = 0x0A
@@ -35,7 +35,7 @@ OP_RANGE: Final = 0x0A
 OP_PUT: Final = 0x12
 OP_DELETE: Final = 0x1A
 
-# Field tags of responses, as bytes
+# The field tags of responses are bytes, to be joined into the output.
 
 #: The tag of `header`, which is field 1 of every response.
 RESPONSE_HEADER: Final = b"\x0a"

@@ -36,7 +36,7 @@ def directory_meant(argument: str, name: str) -> str:
 
 
 def path_meant(path: str | os.PathLike[str]) -> str:
-    """Expand `~`, unless a file or a directory with files has that very name.
+    """Expand `~` in a path, unless a file or non-empty directory has that literal name.
 
     Earlier releases took the name as it was, and what they wrote there must still be found.
     """

@@ -76,7 +76,7 @@ def publishing(part: Path | str, target: Path | str) -> Iterator[None]:
 
 
 def part_for(target: Path) -> Path:
-    """An unused temporary name beside `target`; first removes what killed writers left there."""
+    """Return an unused temporary path beside `target`, after removing abandoned ones."""
     sweep(target.parent)
     # Keep 50 characters of the target's name: at up to four bytes each, the temporary name stays
     # within 255 bytes.

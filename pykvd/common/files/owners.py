@@ -81,8 +81,8 @@ def give_directory(path: Path, owner: Owner | None) -> None:
     top = open_descriptor(path, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW)
     try:
         if os.fstat(top).st_uid:
-            # The directory is not root's: the file system sets owners itself, or it is not the one
-            # that root has made.
+            # Change no owners if the directory is not root's: either the file system sets owners
+            # itself, or this is not the directory that root has just made.
             return
         with suppress(OSError):
             # Change owners from the bottom up: nobody else can alter a directory before it has been
@@ -96,7 +96,7 @@ def give_directory(path: Path, owner: Owner | None) -> None:
 
 
 def not_given(made: Iterable[Path], owner: Owner | None, *folders: Path) -> str:
-    """A warning if any of `made` is still root's, with the command that gives `folders` away."""
+    """Return a warning with a chown command for `folders` if root still owns any of `made`."""
     if not owner or all(each.lstat().st_uid for each in made):
         return ""
     names = shlex.join(sorted({str(each.resolve()) for each in folders}))

@@ -85,14 +85,18 @@ class _Pin(NamedTuple):
 
 
 class Pins:
-    """Pins files and directories until `close`. Any thread may use its paths."""
+    """Keeps files and directories open until `close`, so that paths follow them if they move.
+
+    Any thread may use its paths.
+    """
 
     def __init__(self) -> None:
-        #: The pin of each name; None if the file does not exist yet.
+        #: The open descriptor (pin) that is kept for each path; None if the file does not exist
+        #: yet.
         self._pinned: dict[Path, _Pin | None] = {}
         self._closed = False
-        #: The class of this object's pinned paths. It is a subclass, because in Python 3.11 a
-        #: derived path keeps nothing but its class.
+        #: Each `Pins` object has its own subclass of PinnedPath, which refers back to it: in Python
+        #: 3.11 a derived path, such as `path / name`, inherits only the class and no attributes.
         self.path: type[Path] = type("PinnedPath", (PinnedPath,), {"pins": self})
 
     def pin(self, path: Path | str) -> Path:
@@ -187,7 +191,7 @@ class _SystemPath(str):  # noqa: SLOT000
 
 
 class PinnedPath(PosixPath):
-    """A path that `Pins` has made."""
+    """A path whose system calls reach the file that `Pins` keeps open, or raise LostError."""
 
     pins: ClassVar[Pins]
 

@@ -53,7 +53,7 @@ _NAMES = {
 
 
 class Event:
-    """A message with its fields; the `msg` of a record."""
+    """A log message with its structured fields, stored as the `msg` of a `LogRecord`."""
 
     __slots__ = ("fields", "text")
 

@@ -104,8 +104,9 @@ class Race:
         self._next_at = 0.0
         accepted = self._name.accepted
         if isinstance(error, ConnectionRefusedError) and accepted.get(self._port) == address:
-            # The address that last accepted now refuses, so the server is gone. A fast election
-            # waits for that news, so this race gives silent addresses no more time.
+            # The address that accepted last time now refuses, so the server is gone. Stop waiting
+            # for its other, silent addresses, because an early leader election depends on learning
+            # this quickly.
             accepted.pop(self._port, None)
             self._has_gone = True
 

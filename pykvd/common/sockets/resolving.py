@@ -71,7 +71,7 @@ class Name:
 
     @contextmanager
     def asking(self, wake: Callable[[], object], limit_s: float) -> Iterator[float]:
-        """Begin or join a look-up; gives the seconds to wait for its thread to call `wake`."""
+        """Begin or join a DNS look-up; yield how many seconds to wait for it to call `wake`."""
         if self._ask is _addresses and _is_address(self._host):
             self._found = [self._host]
             yield 0.0
@@ -114,7 +114,8 @@ class Name:
             self._failure = NO_SUCH_HOST
         except OSError as error:
             if error.errno in _DENIALS.get(type(error), ()):
-                # The addresses of a deleted name may be somebody else's by now.
+                # DNS says that the name no longer exists, so forget its cached addresses, which may
+                # be somebody else's by now.
                 self._found = []
                 self._failure = NO_SUCH_HOST
             else:

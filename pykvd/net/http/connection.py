@@ -169,8 +169,6 @@ class HttpConnection(asyncio.Protocol):
         if exchange is not None:
             exchange.gone()
 
-    # Reading and serving requests.
-
     def _serve(self) -> None:
         """Serve the buffered requests, for as long as each gets its response immediately.
 
@@ -316,7 +314,8 @@ class HttpConnection(asyncio.Protocol):
             self._reading_paused = False
             self._transport.resume_reading()
 
-    # Support for an upgraded protocol (WebSocket), which lasts as long as the upgrade request.
+    # The methods below serve an upgraded protocol (WebSocket), which lasts as long as the upgrade
+    # request.
 
     @property
     def max_body_bytes(self) -> int:
@@ -390,8 +389,6 @@ class HttpConnection(asyncio.Protocol):
             self._owes_response = True
         else:
             self._exchange.on_drain()
-
-    # Timeouts for clients that send or read too slowly.
 
     def _watch_input(self) -> None:
         """Set the timeout for the next input: a request, its headers or its body."""

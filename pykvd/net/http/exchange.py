@@ -53,7 +53,7 @@ class Channel(Protocol):
 
 
 class Site(Protocol):
-    """The server's interface for a request, on HTTP/1.1 or HTTP/2."""
+    """What an HTTP/1.1 connection or HTTP/2 stream needs from the server to serve a request."""
 
     limits: HttpLimits
     budget: MemoryBudget

@@ -94,8 +94,6 @@ class WebSocket:
         self._connection.switch(handshake, self._take_event)
         return replace(head, method="POST", version="websocket", headers=headers)
 
-    # Handling the frames that the client sends.
-
     def _take_event(self) -> bool:
         """Handle one frame or a part of it; returns whether more may follow."""
         if self._request.done or self.waits():

@@ -31,7 +31,7 @@ class RevocationList:
     """The revoked serial numbers of a CRL file. Issuers and the list's signature are ignored."""
 
     def __init__(self, path: str) -> None:
-        """Read the file, PEM or DER. Raises TlsError."""
+        """Load the revocation list from a PEM or DER file. Raises TlsError."""
         # Fail closed: every certificate is refused while the revocation list cannot be read.
         self._revoked = Reloaded((path,), lambda: _read_revoked(path), keep_last_good=False)
 
@@ -124,7 +124,7 @@ class TlsServer(_CertificateRules):
     """The TLS context and client checks of listeners. `kind` (`client`, `peer`) is for logs."""
 
     def __init__(self, settings: TlsSettings, kind: str) -> None:
-        """Read the files. Raises TlsError."""
+        """Load the TLS files in `settings`, and build the listeners' context. Raises TlsError."""
         super().__init__(settings)
         self.kind = kind
         self._context = _reloaded_context(
@@ -164,7 +164,7 @@ class TlsClient(_CertificateRules):
     """The TLS context and server checks of outgoing connections."""
 
     def __init__(self, settings: TlsSettings) -> None:
-        """Read the files. Raises TlsError."""
+        """Build the client's TLS context now if `settings` names files. Raises TlsError."""
         super().__init__(settings)
         self._context: ReloadedContext | None = None
         if any((*client_key_pair(settings), settings.trusted_ca_file)):
@@ -220,7 +220,10 @@ class Dialler:
     """Runs a client's TLS handshake. Connect with `TlsLayer(dialler)`, then await `handshake`."""
 
     def __init__(self, tls: TlsClient, hostname: str) -> None:
-        """The certificate must be valid for `hostname`, unless `tls` has another name."""
+        """Prepare a handshake that checks the server's certificate against `hostname`.
+
+        A server name in the settings of `tls` takes precedence.
+        """
         self._tls = tls
         self._hostname = tls.settings.server_name or hostname
         self._done: asyncio.Future[None] = asyncio.get_running_loop().create_future()

@@ -194,8 +194,6 @@ class TlsLayer(asyncio.Transport, asyncio.Protocol):
             del self._object, self._encrypt, self._decrypt
         self._incoming = self._outgoing = ssl.MemoryBIO()
 
-    # Decrypting TLS records and sending OpenSSL's own messages.
-
     def _read(self) -> None:
         """Decrypt all complete records and pass them on together."""
         incoming = self._incoming

@@ -44,7 +44,10 @@ class ReloadedContext:
         certificates: Mapping[str, str],
         keys: Mapping[str, str],
     ) -> None:
-        """`certificates` and `keys` map flags to paths, which may be empty. Raises TlsError."""
+        """Build the TLS context with `make`, which runs again whenever the files change.
+
+        `certificates` and `keys` map flags to paths, which may be empty. Raises TlsError.
+        """
         self._certificate_paths = {flag: path for flag, path in certificates.items() if path}
         self._key_paths = {flag: path for flag, path in keys.items() if path}
         paths = (*self._certificate_paths.values(), *self._key_paths.values())

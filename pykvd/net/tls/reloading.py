@@ -24,7 +24,7 @@ class Reloaded(Generic[T]):
     def __init__(
         self, paths: tuple[str, ...], load: Callable[[], T], *, keep_last_good: bool
     ) -> None:
-        """Load at once. Raises TlsError.
+        """Load the value with `load`, and note the state of the files. Raises TlsError.
 
         keep_last_good: whether to use the former value while the new files are invalid, for example
         between replacing a certificate and its key. Values that forbid something must fail instead.

@@ -71,7 +71,7 @@ class MemoryBudget:
         self._asking: dict[Callable[[], None], None] = {}
 
     def lend(self, lent: int, wanted: int) -> int:
-        """Resize a connection's window loan from `lent` to at most `wanted`; returns the new loan.
+        """Resize the memory lent for a connection's receive window, and return the new amount.
 
         A connection gets at most half of what is left. A window that the client has cannot be taken
         back, so a loan is at most halved, unless none is wanted.

@@ -243,8 +243,6 @@ class GrpcStream(Http2Stream):
     def _fail_from_handler(self, code: int, text: str) -> None:
         self.fail(code, text)
 
-    # Assembling gRPC messages from the bytes of DATA frames.
-
     def data_received(self, buffer: bytes, start: int, stop: int, ended: bool) -> None:
         """Cut the byte stream into messages."""
         if self.done:

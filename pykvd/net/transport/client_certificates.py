@@ -61,7 +61,7 @@ def expiries(listeners: Sequence[ClientCertificates], now: float) -> dict[str, f
 
 
 def anchors(listeners: Sequence[ClientCertificates], now: float) -> set[bytes]:
-    """The DER of the CAs by which the certificates of `expiries` were accepted."""
+    """Return the DER of the CAs that vouch for the client certificates that are in use."""
     return {each.anchor for each in _in_use(listeners, now)}
 
 

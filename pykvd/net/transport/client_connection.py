@@ -61,7 +61,7 @@ class ClientConnection:
     def __init__(
         self, authority: str, *, secure: bool = False, limits: ClientLimits = DEFAULT_LIMITS
     ) -> None:
-        """`secure` sets the scheme of requests to https."""
+        """Set up an HTTP/2 client connection to `authority`; with `secure` it uses https."""
         self.calls: dict[int, Call] = {}
         """The open calls, by stream."""
         self.lost = ""
@@ -94,12 +94,11 @@ class ClientConnection:
         self._block_stream = self._block_flags = self._block_bytes = 0
         self._out: list[bytes | memoryview] = [_opening(limits)]
 
-    # Starting calls and producing output for the server.
-
     def start(self, path: str, metadata: Metadata, timeout: str) -> Call:
-        """Make a call, unless `lost`; `timeout` is the text of `grpc-timeout`, empty for none.
+        """Start a gRPC call; the connection must not be `lost`.
 
-        It is opened at once, or when the server allows another stream.
+        `timeout` is the text of `grpc-timeout`, empty for none. The call is opened at once, or when
+        the server allows another stream.
         """
         block = self._blocks.get((path, metadata, timeout))
         if block is None:
@@ -132,7 +131,7 @@ class ClientConnection:
             self._drop_unwanted_tail()
 
     def take(self, call: Call) -> bytes:
-        """Remove and return a call's oldest message, which must exist, so that more may be sent."""
+        """Pop a call's oldest received message, which must exist, and let the server send more."""
         message = call.messages.popleft()
         call.unread_bytes -= len(message)
         self._open_window(call)
@@ -251,7 +250,7 @@ class ClientConnection:
                 self._resume_sending(call)
 
     def _open_window(self, call: Call) -> None:
-        """Return receive window to the server, unless enough data is unread."""
+        """Send WINDOW_UPDATE for a call's stream, unless much of its data is still unread."""
         window = call.receive_window
         full = self._limits.stream_window_bytes
         if window < full // 2 and call.unread_bytes < full and call.code is None:
@@ -282,8 +281,6 @@ class ClientConnection:
         # Drop the listener, which refers back to its call, to break the reference cycle.
         changed, call.changed = call.changed, no_listener
         changed()
-
-    # Parsing the frames that the server sends.
 
     def receive(self, data: bytes) -> None:
         """Process received data."""
@@ -409,8 +406,8 @@ class ClientConnection:
         if self._block_bytes > MAX_HEADER_BLOCK_BYTES or not payload:
             raise Http2ConnectionError(ErrorCode.ENHANCE_YOUR_CALM, "header block too large")
         if len(self._block) > self._limits.max_header_list_bytes:
-            # Clear the cache, because the remainder of this oversized header block could equal a
-            # cached block.
+            # Clear the cache of decoded headers: the start of this oversized block is discarded,
+            # and the remainder could be mistaken for a cached block.
             self._decoded.clear()
             del self._block[: self._hpack.skip(bytes(self._block))]
         if flags & frames.END_HEADERS:

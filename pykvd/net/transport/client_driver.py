@@ -64,7 +64,7 @@ class ClientDriver(asyncio.Protocol):
         return self._connection.pinged_too_often
 
     def start(self, path: str, metadata: Metadata, timeout: str = "") -> Call:
-        """Start a call, unless `lost`; `timeout` is the text of `grpc-timeout`."""
+        """Start a gRPC call; the connection must not be `lost`. `timeout` is `grpc-timeout`."""
         call = self._connection.start(path, metadata, timeout)
         self._flush_soon()
         return call
@@ -99,7 +99,7 @@ class ClientDriver(asyncio.Protocol):
         self._flush_soon()
 
     def abort(self, reason: str) -> None:
-        """End all calls as CANCELLED and close at once; `gone` follows."""
+        """End all calls as CANCELLED and close at once; the future `gone` completes later."""
         self._connection.cancel_all(reason)
         self.flush()
         self._connection.close(reason)
@@ -108,8 +108,9 @@ class ClientDriver(asyncio.Protocol):
     def flush(self) -> None:
         """Write pending output now instead of at the end of the loop iteration."""
         out = self._connection.take_output()
-        # uvloop raises for a write to a closed transport, and reports the loss an iteration later.
-        # asyncio's TLS transport cannot be aborted after a second `close`.
+        # Do not touch a closing transport. uvloop would raise for a write, as it reports the lost
+        # connection only an iteration later; and asyncio's TLS transport cannot be aborted after a
+        # second `close`.
         if self.gone.done() or self._transport.is_closing():
             return
         if out:

@@ -97,7 +97,10 @@ class ServerConnection(ControlFrames):
         clock: Callable[[], float] = float,
         lend: Callable[[int, int], int] | None = None,
     ) -> None:
-        """Start the connection; `clock` gives the time that `receive` compares with `until`."""
+        """Set up the server's side of a new HTTP/2 connection from `peer`.
+
+        `clock` gives the time that `receive` compares with `until`.
+        """
         super().__init__(limits, wake, now, lend)
         self._clock = clock
         self.interrupted = False
@@ -139,8 +142,6 @@ class ServerConnection(ControlFrames):
             return head.metadata if head else {}
         except ValueError:
             return {}
-
-    # Parsing the frames that the client sends.
 
     def receive(self, data: bytes, now: float, until: float = inf) -> None:
         """Process data received at time `now`; the output is in `take_output`.
@@ -293,8 +294,6 @@ class ServerConnection(ControlFrames):
         else:
             self.on_control(data, start, stop, kind, flags, stream_id)
 
-    # Handling header blocks: new requests and trailers.
-
     def _on_headers(self, data: bytes, start: int, stop: int, flags: int, stream_id: int) -> None:
         """Process a HEADERS frame that has padding or priority, or that CONTINUATION follows."""
         start, stop = _strip_padding(data, start, stop, flags)
@@ -399,7 +398,10 @@ class ServerConnection(ControlFrames):
             stream.data_received(b"", 0, 0, ended=True)
 
     def _refuse(self, stream_id: int, code: ErrorCode, *, counted: bool = True) -> None:
-        """Reset a stream that was not opened; not `counted` if the client cannot know the limit."""
+        """Reset a stream instead of opening it; with `counted`, the reset counts as abuse.
+
+        It must not be `counted` if the client cannot know the limit that it has exceeded.
+        """
         self._remember_cut(stream_id)
         self.append(frames.rst_stream_frame(stream_id, code))
         if counted:
@@ -414,8 +416,6 @@ class ServerConnection(ControlFrames):
             self.guard.count_reset(self.now)
         else:
             self._refuse(stream_id, ErrorCode.NO_ERROR)
-
-    # Handling unusual DATA frames, and the memory that requests use.
 
     def _on_unusual_data(
         self, data: bytes, start: int, stop: int, flags: int, stream_id: int
@@ -473,8 +473,6 @@ class ServerConnection(ControlFrames):
         for stream in list(self.streams.values()):
             if stream.held:
                 stream.give_up(reason)
-
-    # Graceful shutdown and timeouts.
 
     def drain(self, now: float) -> None:
         """Stop accepting streams; close at once if the client has not sent its preface yet."""

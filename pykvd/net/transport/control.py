@@ -54,7 +54,11 @@ class ControlFrames(FrameSender):
         now: float,
         lend: Callable[[int, int], int] | None,
     ) -> None:
-        """With `lend` (`MemoryBudget.lend`) the connection's window follows its use."""
+        """Set up the connection's flow-control windows from `limits`.
+
+        With `lend` (`MemoryBudget.lend`), the receive window starts small and is sized by the
+        client's traffic.
+        """
         super().__init__(limits, wake, now)
         self.now = self._replenished_at = now
         self._lend = lend
@@ -99,8 +103,6 @@ class ControlFrames(FrameSender):
         else:
             # Frames of unknown types are ignored (RFC 9113 5.5), but count against the abuse limit.
             self.guard.count_idle_frame()
-
-    # Flow-control windows of the connection and its streams.
 
     def replenish_connection(self) -> None:
         """Refill the connection's receive window by sending WINDOW_UPDATE.
@@ -164,8 +166,6 @@ class ControlFrames(FrameSender):
             raise Http2ConnectionError(
                 ErrorCode.PROTOCOL_ERROR, f"frame on idle stream {stream_id}"
             )
-
-    # Handling RST_STREAM, PING and SETTINGS frames.
 
     def _on_rst_stream(self, start: int, stop: int, stream_id: int) -> None:
         if stop - start != 4:

@@ -22,7 +22,7 @@ Slot = dict["Expiring", None]
 
 
 class Expiring(Protocol):
-    """An item of the wheel, hashed by identity, with a deadline in seconds."""
+    """A call whose deadline (in seconds) a `DeadlineWheel` tracks; hashed by identity."""
 
     deadline: float | None
     slot: Slot | None
@@ -41,7 +41,7 @@ class DeadlineWheel:
     __slots__ = ("_arm", "_last", "_last_begin", "_last_end", "_slots", "_ticks")
 
     def __init__(self, arm: Callable[[float], None]) -> None:
-        """`arm(when)` is called when the earliest slot becomes earlier than before."""
+        """Create an empty timer wheel, which calls `arm(when)` to move its timer earlier."""
         self._slots: dict[int, Slot] = {}
         self._ticks: list[int] = []
         self._arm = arm

@@ -74,7 +74,7 @@ class Http2Protocol(asyncio.Protocol):
     """Connects one client socket to a `ServerConnection`, or passes it to another protocol."""
 
     def __init__(self, server: SocketOwner, acceptor: Acceptor | None = None) -> None:
-        """`acceptor` takes the socket if the client begins a TLS handshake."""
+        """Create the protocol for one socket; `acceptor` takes over if the client begins TLS."""
         self._server = server
         self._acceptor = acceptor
         self._transport: asyncio.Transport
@@ -320,7 +320,7 @@ class Http2Protocol(asyncio.Protocol):
     def _detach(self) -> None:
         """End the calls and send nothing more: the socket is closed or has another protocol."""
         self._lost = True
-        # While `dirty` stays set, the connection never asks to be flushed again.
+        # Set `dirty` for good, so that the detached connection never asks to be flushed again.
         self._connection.dirty = True
         self._connection.close()
         self._connection.return_window()

@@ -8,7 +8,7 @@ UNLIMITED_STREAMS: Final = 2**32 - 1
 class Limits(NamedTuple):
     """Bounds of one server. Sizes are bytes, times are seconds, and 0 turns a timeout off."""
 
-    # Limits on the size of requests.
+    # The fields below limit the size of requests.
     max_message_bytes: int = 1_572_864 + 524_288
     """One request message, compressed or not: etcd's max-request-bytes plus its fixed overhead."""
     max_buffered_request_bytes: int = 64 << 20
@@ -28,7 +28,7 @@ class Limits(NamedTuple):
     max_frame_bytes: int = 16 << 10
     """One frame's payload. This is HTTP/2's least; with more, streams alternate less often."""
 
-    # Limits on streams, flow-control windows and queued output.
+    # The fields below limit streams, flow-control windows and queued output.
     max_concurrent_streams: int = UNLIMITED_STREAMS
     """Open streams per connection.
 
@@ -64,8 +64,8 @@ class Limits(NamedTuple):
     """Queued replies of one client. Above it new calls are refused with REFUSED_STREAM, which
     clients retry. A single reply may be larger."""
 
-    # Limits against abusive clients, per connection. A useful frame resets the count of frames
-    # without content.
+    # The fields below limit abusive clients, per connection. A useful frame resets the count of
+    # frames without content.
     max_idle_frames: int = 10_000
     """Frames without content in a row: SETTINGS, PRIORITY, WINDOW_UPDATE, empty DATA.
 
@@ -81,7 +81,7 @@ class Limits(NamedTuple):
     max_handshakes: int = 10_000
     """TLS handshakes in progress, of all clients; above it the oldest is dropped."""
 
-    # Timeouts of handshakes, keepalive pings and closing connections.
+    # The fields below are the timeouts of handshakes, keepalive pings and closing connections.
     handshake_timeout: float = 10.0
     """From the connection's start to the end of the TLS handshake and of all checks."""
     preface_timeout: float = 10.0
@@ -99,7 +99,7 @@ class Limits(NamedTuple):
     goaway_linger: float = 1.0
     """After a fatal error, time for the client to read the reason before the socket is closed."""
 
-    # Settings of the server as a whole.
+    # The fields below apply to the server as a whole, and not to each connection.
     max_connections: int = 20_000
     """Open connections of one server; more are closed at once."""
     for_peers: bool = False

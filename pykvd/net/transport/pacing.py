@@ -39,7 +39,7 @@ QUEUE_BYTES: Final = 2 << 20
 
 
 def is_crowded(connection: ServerConnection, budget: MemoryBudget) -> bool:
-    """Whether partial requests exist, and the connection's buffer or the budget is 1/4 full."""
+    """Whether partial requests exist, and connection or server use 1/4 of their memory limit."""
     buffered = connection.buffered_request_bytes
     return buffered > connection.limits.max_buffered_request_bytes // 4 or (
         buffered > 0 and budget.used > budget.limit // 4
@@ -55,7 +55,7 @@ class ClientQueue:
         self._bytes = 0
 
     def is_long(self, connection: ServerConnection, received: int) -> bool:
-        """Count the bytes of a read; returns whether the request has waited too long."""
+        """Count received bytes; return whether a sampled request is stuck in the client's queue."""
         self._bytes += received
         if self._bytes < QUEUE_BYTES:
             return False
@@ -166,7 +166,7 @@ class Pacing:
             self._promised = most
 
     def _open(self, stream: Http2Stream) -> None:
-        """Return what was taken from a stream's window, up to the usual size."""
+        """Widen a stream's narrowed receive window again, up to the usual size."""
         left = stream.receive_window - self._narrowed_by
         increment = max(0, min(self._narrowed_by, self._connection.stream_window - left))
         stream.receive_window = left + increment

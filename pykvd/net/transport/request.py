@@ -88,7 +88,7 @@ class RequestHead:
 
     @property
     def metadata(self) -> Mapping[str, str | bytes]:
-        """As `Call.metadata`; raises ValueError for a `-bin` value that is not base64."""
+        """The request's metadata by name; raises ValueError if a `-bin` value is not base64."""
         if self._metadata is None:
             self._metadata = grpc.decode_metadata(self.fields)
         return self._metadata

@@ -64,7 +64,7 @@ _ANCHORS: Final = _make_anchors()
 
 
 class DeadlineBlocks:
-    """Caches one connection's requests whose fields, except the timeout, are all indexed."""
+    """Caches decoded request headers that are all HPACK indexes, apart from `grpc-timeout`."""
 
     __slots__ = ("_hpack", "_known")
 
@@ -99,7 +99,7 @@ class DeadlineBlocks:
         return head, timeout
 
     def learn(self, block: bytes, head: RequestHead, timeout: str | None) -> None:
-        """Cache the head of a block that was just decoded, if its other fields are indexed."""
+        """Cache a header block's result, if all fields but `grpc-timeout` are HPACK indexes."""
         hpack = self._hpack
         indexes, literal, rest = block.partition(_SAME_NAME)
         if not indexes or max(indexes) == 0xFF or min(indexes) < 0x80:
@@ -181,8 +181,8 @@ class RequestDecoder:
 
     def skip(self, part: bytes) -> int:
         """Skip part of an oversized header block; `decode` will raise HeaderListTooLargeError."""
-        # Clear the caches, because the remainder of this oversized header block could equal a
-        # cached block.
+        # Clear the caches of decoded headers: the start of this oversized block is discarded, and
+        # the remainder could be mistaken for a cached block.
         self._blocks.clear()
         self._with_deadlines.clear()
         try:

@@ -66,7 +66,7 @@ class Scheduler:
         self._jobs: FairQueue[Job] = FairQueue()
 
     def spend(self, seconds: float) -> None:
-        """Count the time of input that was handled at once."""
+        """Count the time spent on input that was handled directly, without being queued."""
         self._spent += seconds
         if self._spent > REQUESTS_SLICE_S:
             self._arm()

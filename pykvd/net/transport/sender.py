@@ -222,8 +222,6 @@ class FrameSender:
             self.dirty = True
             self._wake()
 
-    # Ending streams and closing the connection.
-
     def finish_stream(self, stream: Http2Stream) -> None:
         """End a complete response. If the peer is still sending, reset the stream (8.1)."""
         self.guard.data_sent = True

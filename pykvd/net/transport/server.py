@@ -94,8 +94,6 @@ class Server:
         self._empty: asyncio.Event | None = None
         self._draining = False
 
-    # Listening on TCP addresses and unix sockets.
-
     async def listen_tcp(
         self,
         host: str,
@@ -169,8 +167,8 @@ class Server:
         if self._tick_timer is None:
             self._loop = asyncio.get_running_loop()
             if isinstance(self._loop, asyncio.BaseEventLoop):
-                # Unlike uvloop's clock, asyncio's clock is exact, and a program may have patched
-                # it.
+                # Use the loop's own clock on asyncio: unlike uvloop's it is exact, and a program
+                # may have patched it.
                 self.time = self._loop.time
             self._empty = asyncio.Event()
             self._empty.set()
@@ -196,8 +194,6 @@ class Server:
 
     def _make_protocol(self) -> Http2Protocol:
         return Http2Protocol(self)
-
-    # Stopping the server, gracefully or at once.
 
     async def drain(self, timeout: float) -> None:  # noqa: ASYNC109 - the contract's name
         """Stop accepting, send GOAWAY to clients, end endless streams, then close the connections.
@@ -343,8 +339,6 @@ class Server:
         for protocol in dirty:
             protocol.flush()
 
-    # The timers for call deadlines and for connection timeouts.
-
     def _arm_deadlines(self, when: float) -> None:
         if self._deadline_timer is not None:
             self._deadline_timer.cancel()
@@ -392,8 +386,9 @@ def _close_listener(listener: asyncio.AbstractServer) -> None:
         with socket.socket(fileno=os.dup(each.fileno())) as copy, contextlib.suppress(OSError):
             copy.shutdown(socket.SHUT_RDWR)
     if isinstance(listener, asyncio.Server):
-        # Unlike uvloop, asyncio sets up an accepted connection an iteration later, and leaves it
-        # open without a protocol if its listener was closed in between.
+        # Stop accepting now, but close the listener an iteration later. Unlike uvloop, asyncio sets
+        # up an accepted connection only then, and would leak it if its listener were already
+        # closed.
         loop = listener.get_loop()
         for each in sockets:
             loop.remove_reader(each.fileno())

@@ -186,7 +186,7 @@ class Http(Protocol):
         """Make the protocol for a socket without HTTP/2; `peer` as in `Call`."""
 
     def open_stream(self, head: RequestHead) -> None:
-        """Set `open` and `target` of a request on HTTP/2 that is not a gRPC call."""
+        """Route a non-gRPC HTTP/2 request to the HTTP server, by `head.open` and `head.target`."""
 
 
 EndListener = Callable[[Any, int, int], None]

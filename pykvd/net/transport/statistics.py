@@ -82,7 +82,7 @@ class Counters:
         self.methods = other.methods
 
     def of_method(self, path: str, version: str = "unknown") -> MethodCounters:
-        """The counters of a method for a client version; after a few versions all are `unknown`."""
+        """Return a method's counters for a client version; surplus versions count as `unknown`."""
         versions = self.methods.setdefault(path, {})
         found = versions.get(version)
         if found is None:
