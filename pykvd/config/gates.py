@@ -9,7 +9,7 @@ from pykvd.config.options import Kind
 
 
 class Gate(NamedTuple):
-    """One feature gate: its stage (`alpha`, `beta`), its default, and its older flag."""
+    """One feature gate: its stage (`alpha`, `beta`), its default, and the flag it replaces."""
 
     stage: str
     default: bool

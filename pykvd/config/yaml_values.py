@@ -36,7 +36,7 @@ _BOOLS = dict.fromkeys(("y", "yes", "true", "on"), True) | dict.fromkeys(
 )
 #: Options that are comma-separated lists although their kind is not a list.
 _LISTS = frozenset({"initial-cluster", "feature-gates"})
-#: Options for which etcd takes an empty text as the default.
+#: Options for which an empty string in the file means the default value, as in etcd.
 _EMPTY_IS_DEFAULT = frozenset(
     {
         "auto-compaction-retention",

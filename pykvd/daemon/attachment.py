@@ -113,8 +113,8 @@ class Attachment:
         )
         self._finalizer.atexit = False
         self.owned_locks = OwnedLocks(self._pins.path(self.files.home))
-        #: The cache of a client that serves reads from memory, which that client sets. It gets the
-        #: change table of each daemon.
+        #: The read cache that the client has set, if any. Each newly attached daemon gives it the
+        #: shared table that tells which cached keys have changed.
         self.cache: ReadCache | None = None
         self._prepare: Callable[[], object] | None = None
 
@@ -174,7 +174,9 @@ class Attachment:
         if self._store.loss():
             settings = stored_settings(self.files)
             if settings.get("join") or (self._was_alone and in_cluster(settings)):
-                self._store.close()  # a member's new store gets the keys from its cluster
+                # A cluster member's store may be replaced, since the new one gets the keys from the
+                # cluster. So stop tracking the old one instead of failing.
+                self._store.close()
         if loss := self._pins.loss() or self._store.loss():
             raise _StoreLostError(f"{loss}: open the directory again")
 
@@ -355,8 +357,8 @@ class Attachment:
                             stack.pop_all()
                         return response
                     case Failed() if not _concerns(hello, response):
-                        # Another release's daemon has failed; this caller's own can start once that
-                        # one has ended.
+                        # The daemon that failed was of another release, so retry: this caller can
+                        # launch its own once that one has ended.
                         pass
                     case Refused() | Failed():
                         return response
@@ -451,7 +453,7 @@ class Attachment:
 
 
 def _concerns(hello: Hello, failure: Failed) -> bool:
-    """Return whether a daemon of this release would fail as another caller's daemon has."""
+    """Whether a daemon's failed start is final for this caller, or its own launch may work."""
     if failure.release == VERSION:
         return True
     # After another release's daemon has failed, a tool such as pykvctl launches its own only if

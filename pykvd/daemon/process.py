@@ -115,7 +115,7 @@ def _take_over(files: Files, hello: Hello) -> handover.Seat | None:
 
 
 def _pin(files: Files) -> Pins:
-    """Pin the directory that the launcher has locked, until the process ends."""
+    """Open the data directory for the process's lifetime, so that it is found even if moved."""
     pins = Pins()
     pins.pin(files.directory)
     home = pins.pin(files.home)
@@ -247,7 +247,7 @@ class _Daemon:
         reporting = asyncio.create_task(self._report(server))
         try:
             await server.wait_ready()
-        # The error of a failed start reaches the callers through `on_failure`.
+        # Do not report a failed start here: `on_failure` sends its error to the callers.
         except Exception:  # noqa: BLE001
             return
         finally:

@@ -53,7 +53,7 @@ class Files:
 
 
 class Hello(NamedTuple):
-    """A caller's first message. Without `settings` it takes those of the directory.
+    """A caller's first message to the daemon; without `settings`, the stored ones are used.
 
     A `tool` uses a daemon of any release. An `observer` only waits for the daemon's end.
     """
@@ -119,7 +119,7 @@ class Restart(NamedTuple):
 
 
 class Refused(NamedTuple):
-    """The daemon's response that other callers prevent the restart that this one needs.
+    """The daemon's refusal of a caller that needs a restart which other callers prevent.
 
     `release` is the daemon's.
     """

@@ -66,8 +66,8 @@ def _of_the_dead(home: Path) -> dict[Path, bytes]:
         with suppress(OSError), path.open("rb", buffering=0) as file:
             fcntl.flock(file, fcntl.LOCK_SH | fcntl.LOCK_NB)
             if not (records := file.read()):
-                # Remove an empty file while holding its lock, so that a process that has just made
-                # it notices.
+                # Remove an empty file while still holding its lock, so that a process that has just
+                # created it notices the removal and makes another.
                 path.unlink()
             # Skip a file that was removed after we opened it: its client has closed in an orderly
             # way.

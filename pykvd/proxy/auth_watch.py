@@ -18,7 +18,7 @@ _WITHOUT_EVENTS = rpc.WatchRequest(
 
 
 class AuthWatch:
-    """Calls `ended` once auth is turned on, or the member that would report it is lost."""
+    """Detects by a watch that auth gets enabled; calls `ended` then, or if the watch is lost."""
 
     def __init__(self, upstream: Upstream, ended: Callable[[], None]) -> None:
         self._upstream = upstream

@@ -133,7 +133,7 @@ class Batch:
 
 
 class Feeds:
-    """What all feeds of a proxy share: the members, the known revision, and the mergeable feeds."""
+    """The state shared by the proxy's watches at the members (feeds), so that they can merge."""
 
     def __init__(self, upstream: Upstream, namespace: Namespace) -> None:
         self.upstream = upstream
@@ -384,8 +384,8 @@ class Feed:
         create.watch_id = FIRST_WATCH_ID
         known = self._feeds.revision
         stream.send(rpc.WatchRequest(create_request=create).SerializeToString())
-        # Behind nginx a hung member needs this deadline: nginx sets no timeout before a stream's
-        # first response, and answers pings by itself.
+        # Set a deadline for the watch's confirmation, to detect a hung member behind nginx, which
+        # has no timeout before a stream's first response and answers pings by itself.
         deadline: float | None = clocks.monotonic() + self._confirm_timeout
         while self._subscribers and (message := await stream.receive(deadline)) is not None:
             response = self._without_markers(rpc.WatchResponse.FromString(message))
@@ -408,9 +408,9 @@ class Feed:
                 self._take(response)
                 is_etcds_proxy = self._watch_id != FIRST_WATCH_ID
                 if is_etcds_proxy and self.next > before and may_have_more(response):
-                    # etcd's grpc-proxy takes a watch for current after its first batch of history.
-                    # It may then merge the watch with another, which loses the further batches. A
-                    # new watch gets them.
+                    # After one batch of past events, etcd's grpc-proxy treats the watch as caught
+                    # up and may merge it with another, losing further batches. So end it and open a
+                    # new one.
                     return
             if self._subscribers:
                 self._merge()

@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
 
 class EventHistory:
-    """Adds the namespace's prefix to requests for names, history and quotas, and strips it."""
+    """Forwards pykvd's calls for key names, history and quotas within the proxy's namespace."""
 
     def __init__(self, upstream: Upstream, namespace: Namespace) -> None:
         self._upstream = upstream

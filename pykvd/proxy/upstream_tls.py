@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 
 
 class UpstreamTls(TLS):
-    """The proxy's TLS as a client of the members, with a server's reporting of loaded files."""
+    """The proxy's TLS settings towards the members, which can also list the loaded files."""
 
     @property
     def context(self) -> ssl.SSLContext:

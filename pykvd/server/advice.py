@@ -118,7 +118,8 @@ def _after_stop(config: Config, error: ForgottenError) -> str:
         purpose = f"it has been added again as {own.id:x}" if own else "to add it again"
         return f"{purpose}: {_entering(config, members, own)}"
     if error.cause is StopCause.DUPLICATE:
-        # A restore without a cluster's flags records localhost, where no newcomer would find it.
+        # Advise updating the other member's peer URLs if they differ from where it was reached: a
+        # restore without cluster flags records localhost, where no new member would find it.
         urls = dict(error.witness.addresses).get(other.id, other.peer_urls)
         update = _update(other, ",".join(urls)) if urls and urls != other.peer_urls else ""
         own = _listed(config, [each for each in members if each != other])

@@ -69,7 +69,7 @@ def check_threads() -> None:
 
 
 def check_streams() -> None:
-    """Raise RuntimeError if a standard stream is closed: libuv aborts if it gets that number."""
+    """Raise RuntimeError if descriptor 0, 1 or 2 is closed: libuv aborts if it reuses one."""
     for number in range(3):
         try:
             os.fstat(number)

@@ -179,8 +179,8 @@ class MaintenanceTasks:
         self._addresses.record_own()
         if self.archiver:
             self.archiver.start()
-        # Even without backups, a new member must learn the archive position, in case backups are
-        # turned on again.
+        # Even without backups, members exchange how far the cluster's changes were archived: a new
+        # member needs that if backups are turned on again.
         else:
             self._exchange = asyncio.create_task(self._positions.exchange())
         self.metrics.start()

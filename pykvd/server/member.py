@@ -227,8 +227,8 @@ class Server:
             async with limit:
                 await asyncio.wait((life.up, life.task), return_when=asyncio.FIRST_COMPLETED)
                 if self._awaits_promotion and (deadline := limit.when()):
-                    # The leader delays the promotion on purpose, so that wait does not count
-                    # against the start's timeout.
+                    # The leader deliberately waits before it promotes a learner, so extend the
+                    # start's timeout by that wait.
                     delay = (PAIRING_WAIT_PERIODS + 1) * self.config.stabilization_time
                     limit.reschedule(deadline + delay)
                     allowed += delay

@@ -37,7 +37,7 @@ def may_rejoin(config: Config, reason: BaseException) -> bool:
 
 
 async def stay_out(directory: Directory) -> None:
-    """Wait until a member that has left may return. Raises LostError."""
+    """Wait until the operator deletes the file that keeps this member out. Raises LostError."""
     path = directory.member / LEFT
     if path.exists():
         _log.warn(

@@ -82,7 +82,7 @@ class RemovedWhileConnectedError(RemovedError):
 
 
 class OthersLostError(Exception):
-    """No other member responds, so a leftover --force-new-cluster should take effect."""
+    """Raised if no peer responds, to restart with a leftover --force-new-cluster in effect."""
 
 
 class RunningMember:
@@ -107,7 +107,8 @@ class RunningMember:
         #: reaches its files only through these.
         self.directory = directory
         self._on_failure = on_failure
-        #: Call it with an error to stop serving at once, also during a stop, and report the error.
+        #: A function that takes an error, stops serving at once (also during a stop), and reports
+        #: the error.
         self.fail = on_failure
         self._network_type = network_type
         self._workers_type = workers_type

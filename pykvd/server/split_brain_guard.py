@@ -188,9 +188,9 @@ class SplitBrainGuard:
         # Imported late, so that a lone member starts without it.
         from pykvd.cluster.discovery.survey import Survey  # noqa: PLC0415
 
-        # Ask without sending this member's state. With its old identity, a clone would pass for a
-        # member that has moved; the others would connect to it, and then be told that it has
-        # removed them.
+        # Ask without sending this member's identity. A server that runs on a copy of a member's
+        # data would pass for that member at a new address; the others would connect to it, and then
+        # be told that it has removed them.
         survey = Survey(None, self._tls, timeout=ASKING_TIMEOUT)
         reports = PeerReports(await survey.ask_all(None, self._recorded_urls()))
         if relations.has_majority_responded(self._own_state(), reports):

@@ -145,7 +145,8 @@ def _tls_flags(config: Config) -> list[str]:
 
 
 def _how_to_stop() -> str:
-    with suppress(OSError):  # the terminal does not control this process
+    # `tcgetpgrp` fails if this process has no controlling terminal; then suggest `kill`.
+    with suppress(OSError):
         if os.tcgetpgrp(sys.stdin.fileno()) == os.getpgrp():
             return "Ctrl-C stops it"
     return f"`kill {os.getpid()}` stops it"

@@ -46,8 +46,8 @@ class Marker:
 
     def server_config(self, home: Path, ports: ExitStack) -> Config:
         """The configuration of a lone server in `home`. `ports` releases its free ports."""
-        # Warn only of the test's own marker. A marker on a class or a module may give the size for
-        # other tests, which use a cluster.
+        # Warn of a useless `members=` only in the test's own pytest marker. One on a class or a
+        # module may be meant for other tests, which use a cluster.
         own = [each for each in self._test.own_markers if each.name == self._name]
         if "pykvd_cluster" not in self._fixtures and any("members" in x.kwargs for x in own):
             self._warn("members", "only the fixture pykvd_cluster has several")
@@ -75,7 +75,7 @@ class Marker:
         return config if has_own_timing else quick(config)
 
     def _config(self, options: dict[str, Any]) -> Config:
-        # Temporary data need not survive a power failure.
+        # Skip fsync for a temporary directory, whose data need not survive a power failure.
         is_temporary = self.data_dir is None
         return Config(**{"unsafe_no_fsync": is_temporary, "listen_peer_urls": (), **options})
 

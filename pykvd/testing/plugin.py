@@ -91,7 +91,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    """Describe the marker, and leave the name `etcd_client` to a project that has its own."""
+    """Register the `pykvd` marker, and let another plugin's `etcd_client` override ours."""
     config.addinivalue_line(
         "markers",
         f"{MARKER}(members=3, **flags): size of pykvd_cluster, and flags of the servers by the "
@@ -160,7 +160,7 @@ def _require_unix() -> None:
 
 @contextmanager
 def _home(request: pytest.FixtureRequest, given: str | Path | None) -> Iterator[Path]:
-    """The directory for one test's data: the marker's, which stays, or else a temporary one."""
+    """Yield a test's data directory: the `given` one, which is kept, or a temporary one."""
     home = Path(tempfile.mkdtemp(prefix="pykvd-test-") if given is None else given)
     try:
         yield home

@@ -64,8 +64,8 @@ def by_caller(method: F) -> F:
 
     # Python's warning "was never awaited" should name the method.
     run.__qualname__ = method.__qualname__
-    # `call` cannot be an `async def`, which would not run until it is awaited. But mocks and
-    # decorators must take it for one.
+    # `call` must note the calling task at once, so it cannot be an `async def`, which runs only
+    # when awaited. Mark it as a coroutine function, for mocks and decorators.
     if sys.version_info >= (3, 12):
         inspect.markcoroutinefunction(call)
     else:
@@ -75,7 +75,7 @@ def by_caller(method: F) -> F:
 
 
 class Acquisition(BaseAcquisition[R]):
-    """One use of a recipe under asyncio: runs its plans, and abandons it if one fails."""
+    """One use of a lock, election or claim under asyncio, which is given up if a step fails."""
 
     def __init__(self, runner: Runner, recipe: R) -> None:
         super().__init__(recipe)
@@ -108,7 +108,7 @@ class Acquisition(BaseAcquisition[R]):
         return owner not in threading.enumerate()
 
     async def run(self, plan: Plan[T]) -> T:
-        """Run a plan of the recipe as `Runner.settle` does; any exception abandons the recipe."""
+        """Run a plan of this lock, election or claim; on any exception give up what it holds."""
         try:
             return await self._runner.settle(plan)
         except GeneratorExit:

@@ -37,7 +37,8 @@ class Renewer(PerProcess):
         """The `lost` event, which all `Lease` objects with this id share."""
         self._check_process()
         event = self._lost.get(lease_id)
-        if event is None or event.is_set():  # a new lease may have the id of a lost one
+        # An event that is already set belongs to a lost lease, whose id a new one may have.
+        if event is None or event.is_set():
             event = self._lost[lease_id] = asyncio.Event()
         return event
 

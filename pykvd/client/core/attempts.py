@@ -50,7 +50,7 @@ class Attempts:
         only: str | None = None,
         on_doubt: Callable[[], None] | None = None,
     ) -> None:
-        """Prepare the attempts; `data` is the serialized `request`.
+        """Set up the retry state of one call; `data` is the serialized `request`.
 
         For `on_doubt` see `in_doubt` of `Engine.call`.
         """
@@ -133,7 +133,7 @@ class Attempts:
         return isinstance(read, rpc.RangeRequest) and not (read.serializable or read.revision)
 
     def drop_identity(self) -> None:
-        """Go on as a plain write, because the endpoint does not support identities."""
+        """Go on as a plain write, because the endpoint cannot recognize retried writes."""
         self.identified = False
         if not self._method.repeatable:
             self.until = self.deadline
@@ -145,7 +145,7 @@ class Attempts:
             self.data = self._request.SerializeToString()
 
     def _give_up(self, error: BaseException) -> None:
-        """Report that an identified write may have been applied, unless `error` rules that out."""
+        """Tell the caller that a write may have been applied, unless `error` rules that out."""
         # Imported late, so that pykvctl starts sooner; a `Client` has loaded the module already.
         from pykvd.common.etcd.errors import FINAL_REFUSALS  # noqa: PLC0415
 
@@ -218,14 +218,16 @@ class Attempts:
         if retry.may_be_applied(failure):
             self._doubt()
         if failure.sent and failure.message in (FORGOTTEN, ANSWER_DROPPED):
-            # A retry would fail in the same way.
+            # The cluster no longer knows whether it applied this write, or no longer has its
+            # response. A retry would fail in the same way, so give up.
             return errors.Unavailable(failure.message)
         if retries or (failure.sent and retry.blames_member(failure)):
             engine.pool.failed(endpoint, now, absent=failure.absent, cause=failure)
         elif failure.sent:
             engine.pool.responded(endpoint, recovered=False)
         if not retries:
-            # A permanent failure says nothing about whether earlier attempts were applied.
+            # A permanent failure says nothing about earlier attempts, so set `maybe_applied` from
+            # their outcome.
             if failure.permanent:
                 error.maybe_applied = self.in_doubt and not reads
             return error

@@ -53,7 +53,7 @@ LOGIN_PAUSE: Final = 0.01
 
 
 class Engine(PerProcess):
-    """Makes plans for calls. Holds the endpoints, the login and the watches, no connection."""
+    """Builds each call as a plan: a generator of I/O steps, which either client can run."""
 
     #: The namespace that this engine's keys are in; set only in the engines of `core.view`.
     namespace: Namespace | None = None
@@ -78,7 +78,7 @@ class Engine(PerProcess):
         signal: Callable[[], Signal] = threading.Event,
         identifies: bool | Callable[[], bool] = False,
     ) -> None:
-        """Set up the engine; `identifies` says whether writes get an identity (ADR 20).
+        """Set up endpoints, login and limits; with `identifies`, retries apply once (ADR 20).
 
         If `identifies` is a function, it is asked before each write.
         """
@@ -113,7 +113,7 @@ class Engine(PerProcess):
 
     @property
     def writers(self) -> identity.WriteIdentities:
-        """The write identities and tickets of this process."""
+        """The writer ids and tickets of this process, by which servers recognize retries."""
         self._check_process()
         return self._writers
 
@@ -229,7 +229,7 @@ class Engine(PerProcess):
         return (yield from attempts.run(attempt))
 
     def as_request(self, method: Method[Any, Any], plan: Plan[Resp]) -> Plan[Resp]:  # noqa: ARG002
-        """Make a plan with its own attempts count as one request, for an engine that traces."""
+        """Trace a plan that makes its own retries as one request; this engine does not trace."""
         return plan
 
     def probe(self, now: float) -> Plan[None]:

@@ -65,8 +65,8 @@ def probe(pool: Pool, endpoint: str, clock: Callable[[], float], token: Metadata
             pool.failed(endpoint, clock(), absent=failure.absent, cause=failure)
             pool.probe_failed(endpoint, clock() - began)
             return
-    # The client is closed, or the endpoint is invalid. Callers get these errors from their own
-    # calls.
+    # End the probe quietly if the client is closed or the endpoint is invalid: callers get these
+    # errors from their own calls.
     except Exception:  # noqa: BLE001
         return
     pool.responded(endpoint)

@@ -31,7 +31,7 @@ ONLY_ETCD: Final = "this endpoint has only etcd's writes"
 
 
 class Ticket(NamedTuple):
-    """An endpoint's `pb.Ticket` for identified writes, and until when the client uses it.
+    """The ticket that an endpoint has issued for retry-safe writes, and when to replace it.
 
     The epoch is 0 if the endpoint gives no tickets.
     """
@@ -139,7 +139,7 @@ def _steady_fields(ticket: Ticket, writer: bytes, doubted: bool) -> bytes:
 
 
 def _fetch_ticket(engine: Engine, endpoint: str, deadline: float) -> Plan[Ticket]:
-    """Ask an endpoint for a ticket; raises CallError if another attempt has to be made."""
+    """Ask an endpoint for a ticket for retry-safe writes; raises CallError to try again."""
     try:
         given = decode(pb.Ticket, (yield Send(endpoint, WRITES_BEGIN, b"", deadline, ())))
         seconds = TICKET_S if given.epoch else RISING_S
@@ -159,14 +159,16 @@ def _fetch_ticket(engine: Engine, endpoint: str, deadline: float) -> Plan[Ticket
 def _for_retry(
     failure: CallError, writers: WriteIdentities, writer: WriteIdentity, attempts: Attempts
 ) -> CallError:
-    """Return a failed identified write's error, as "not sent" if a fresh retry is safe."""
+    """Return a failed write's error, marked as "not sent" if starting over is safe."""
     if failure.message == FORGOTTEN and not attempts.in_doubt:
-        # The write certainly was not applied, so it starts over with a new ticket.
+        # The cluster no longer remembers this writer's writes, but no attempt can have been
+        # applied. So start over with a new writer id and new tickets.
         writer.id = platforms.urandom(16)
         writer.doubted = False
         writers.tickets.clear()
         return _unsent(failure)
-    # This endpoint lacks the service for identified writes, but another one may have it.
+    # If this endpoint lacks pykvd's service for retry-safe writes, mark the write as not sent, so
+    # that another endpoint is tried.
     return _unsent(failure) if failure.code == Code.UNIMPLEMENTED else failure
 
 

@@ -12,7 +12,7 @@ if TYPE_CHECKING:
 
 
 class OwnWrites:
-    """What this client and its namespaces have done to one key."""
+    """A record of a client's puts to a claimed queue item, to tell them from a producer's."""
 
     def __init__(self) -> None:
         self.revisions: set[int] = set()
@@ -22,7 +22,7 @@ class OwnWrites:
 
 
 def recorded(claimed: dict[bytes, OwnWrites], request: object, call: Plan[Any]) -> Plan[Any]:
-    """Make the call of a write, and record what it does to the `claimed` keys."""
+    """Run a write's call, and record its puts to the queue items that this client has claimed."""
     puts = [(put, own) for put in puts_of(request) if (own := claimed.get(put.key))]
     if not puts:
         return (yield from call)

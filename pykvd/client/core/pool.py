@@ -121,7 +121,7 @@ class Pool:
         return any(state.refuses or state.skipped_until() <= now for state in others)
 
     def last_to_fail(self, leaderless: Collection[str], tried: Collection[str]) -> str:
-        """The endpoint that has worked most recently, of the `leaderless` and the untried ones."""
+        """Of the `leaderless` and the untried endpoints, return the one that worked last."""
         since = dict.fromkeys(leaderless, -math.inf)
         for endpoint, state in self._order:
             if endpoint in leaderless:

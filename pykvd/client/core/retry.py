@@ -64,7 +64,7 @@ def blames_member(failure: CallError) -> bool:
 
 
 def pause(failures: int, endpoints: int) -> float:
-    """Seconds to wait after `failures` consecutive failures: none within the first round."""
+    """Return the backoff in seconds; it is 0 until every endpoint has been tried in a round."""
     if failures % endpoints:
         return 0.0
     return float(min(PAUSE_MAX, PAUSE_MIN * 2 ** min(failures // endpoints - 1, 10)))

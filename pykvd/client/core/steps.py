@@ -37,7 +37,7 @@ class Signal(Protocol):
 
 
 class Send(NamedTuple):
-    """Make a unary call; the result is the reply's bytes, a failure CallError."""
+    """A step of a plan that makes a unary call; gives the reply's bytes, or raises CallError."""
 
     endpoint: str
     path: str
@@ -47,7 +47,7 @@ class Send(NamedTuple):
 
 
 class Open(NamedTuple):
-    """Open a stream; the result is the stream, a failure CallError."""
+    """A step of a plan that opens a stream; gives the stream, or raises CallError."""
 
     endpoint: str
     path: str
@@ -58,14 +58,14 @@ class Open(NamedTuple):
 
 
 class Receive(NamedTuple):
-    """Wait for a message of a stream: bytes, or None at its end; CallError or TimeoutError."""
+    """A step that gives a stream's next message or None; raises CallError or TimeoutError."""
 
     stream: Stream | AsyncStream
     deadline: float | None
 
 
 class Await(NamedTuple):
-    """Wait until a signal is set; a failure is TimeoutError."""
+    """A step of a plan that waits until an event is set, or raises TimeoutError."""
 
     signal: Signal
     deadline: float | None

@@ -64,7 +64,7 @@ _TRANSIENT: Final = frozenset(
 
 
 class Watches:
-    """The shared stream and its watches. Several threads may use it at a time.
+    """Runs all watches of a client on one gRPC stream. Several threads may use it at a time.
 
     Invariant: only the leader opens the stream and receives from it; everything else that changes
     here does so under the lock, which no thread holds while it waits.
@@ -77,7 +77,7 @@ class Watches:
         *,
         marked: rpc.WatchCreateRequest | None = None,
     ) -> None:
-        """Set up the stream's state; `signal` creates the event that a sleeping caller waits for.
+        """Set up an empty set of watches; `signal` creates the events on which callers sleep.
 
         `marked` is the request of the only watch, if its progress reports need `Markers`.
         """
@@ -121,7 +121,7 @@ class Watches:
 
     @property
     def is_behind_etcds_proxy(self) -> bool:
-        """Whether the watches were confirmed as etcd's grpc-proxy does it, under ids of its own."""
+        """Whether the server seems to be etcd's grpc-proxy, which picks its own watch ids."""
         return bool(self._by_id) and not self._creations.server_keeps_ids
 
     def wait(
@@ -253,7 +253,7 @@ class Watches:
         self._wake(watcher)
 
     def _attach(self, watcher: AnyWatcher) -> None:
-        """Create a new or parked watch on the server."""
+        """Create a watch on the server: a new one, or one paused for its slow consumer."""
         if watcher not in self._watchers:
             self._watchers[watcher] = None
             if self._stream is not None:
@@ -420,8 +420,9 @@ class Watches:
                 self._drop()
             raise
         if creating and not response.created and self.is_behind_etcds_proxy:
-            # etcd's grpc-proxy never responds to a request that its member has refused. All later
-            # requests wait for this one, so the events of other watches must not hide the silence.
+            # etcd's grpc-proxy never responds to a create request that its member has refused, and
+            # all later ones wait for it. So keep counting towards the timeout, even if events of
+            # other watches arrive.
             self._silence += engine.clock() - began
             if self._silence >= OPEN_TIMEOUT:
                 raise CallError(Code.DEADLINE_EXCEEDED, "no answer to a watch")

@@ -146,7 +146,7 @@ class Acquisitions(Generic[U]):
             _within.set(before)
 
     def entering(self, use: U, plan: Plan[T]) -> Plan[T]:
-        """Run the plan in which an acquisition waits and wins, and record it as waiting."""
+        """Run the plan that waits for a lock or lead, marking the acquisition as waiting."""
         use.waiting = True
         self._entered[use] = None
         try:

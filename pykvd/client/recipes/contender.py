@@ -61,7 +61,7 @@ class ContenderKey:
         shared: KeptLease | None,
         unique: bool = True,
     ) -> None:
-        """Describe the key without creating it yet.
+        """Set up a contender's key with its value and lease, without writing it yet.
 
         `shared` is the lease if it belongs to the caller. `unique` says that no other contender has
         the same `content`.

@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
 
 class ItemCounts:
-    """An item's counters as a claim has read them; only the claim's holder changes them."""
+    """The counts of a queue item's attempts, as read by the worker that has claimed it."""
 
     def __init__(
         self, queue: BaseQueue, item: KeyValue, attempts: KeyValue | None, returns: KeyValue | None
@@ -35,11 +35,11 @@ class ItemCounts:
         """The number of the item's earlier claims with `attempts`."""
 
     def are_older(self, revision: int) -> bool:
-        """Whether the counters belong to a job that had the item's key before this revision."""
+        """Whether the counters predate `revision`, and so were left by an earlier job."""
         return any(each.create_revision < revision for each in self._found)
 
     def reset(self, repeats: int = 0) -> list[Operation]:
-        """Operations that give the item new attempts, and store its `repeats` if there are any."""
+        """Return operations that reset the item's attempts, and store its redeliveries."""
         operations = [delete(self.attempts_key), delete(self.returns_key)]
         return [*operations, put(self.repeats_key, b"%d" % repeats)] if repeats else operations
 

@@ -65,7 +65,10 @@ class Term(Generic[L]):
 
 
 class Leadership(Generic[L]):
-    """Campaigns for one term after another. `renewed_until` is `leases.Keeper.renewed_until`."""
+    """Campaigns in an election again and again, and ends each term when its lease is at risk.
+
+    `renewed_until` is `leases.Keeper.renewed_until`.
+    """
 
     def __init__(
         self,

@@ -130,7 +130,8 @@ class Mutex(Generic[L]):
 
     def _new_entry(self, lease_id: int) -> ContenderKey:
         shared = self.session.given_lease
-        # The holders of a semaphore that share a lease need a token each to get different keys.
+        # A key is named after its lease. So add a random token for a semaphore's holders that share
+        # a lease, or they would get the same key.
         apart = new_token() + b"/" if shared and self.line.n > 1 else b""
         key = b"%b%b%x" % (self.line.prefix, apart, lease_id)
         return ContenderKey(self._engine, self._name, key, _holder(), lease_id, shared=shared)

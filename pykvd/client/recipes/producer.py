@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 
 
 class Producer:
-    """Puts items with one delay below `lane`, the prefix of their priority or of the queue."""
+    """Adds items to a queue below the prefix `lane`, all with the same delay."""
 
     def __init__(self, queue: BaseQueue, lane: bytes, delay: Duration) -> None:
         self._queue = queue

@@ -277,8 +277,8 @@ class BaseQueue:
         if removed and timeout >= UNDO_TIMEOUT:
             yield from self._restore(removed.pop())
         elif removed:
-            # Retrying the put could add the item twice, so this one attempt goes on after the
-            # caller stops waiting.
+            # Put the removed item back in a single attempt, which goes on after the caller stops
+            # waiting: a retry could add the item twice.
             restoring = self._restore(removed.pop())
             now = self.engine.clock()
             again = partial(self._give_back, removed)

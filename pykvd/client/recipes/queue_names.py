@@ -42,7 +42,7 @@ def is_no_item(pair: KeyValue) -> bool:
 
 @lru_cache(maxsize=1024)
 def _claims_by_namespace(name: bytes) -> dict[bytes, Operation]:
-    """Map each namespace that could begin a queue's name to a read that counts claims there."""
+    """For each way to split a queue's name into namespace and rest, build a count of claims."""
     ends = [each.end() for each in _SEPARATOR.finditer(name)][:NAMESPACES_MAX]
     return {
         name[:end]: get(name[:end] + CLAIMS + name[end:] + b"/", prefix=True, count_only=True)

@@ -60,7 +60,7 @@ class ClaimedItem:
 
     @property
     def version(self) -> int | None:
-        """The version that the key has if no new job was written; None if any version will do."""
+        """Return the item's version if only this worker has written it; None if any will do."""
         if self.on_rewrite == "progress":
             return None
         return self.pair.version + (len(self.own.revisions) if self.on_rewrite == "auto" else 0)
@@ -94,7 +94,8 @@ class ClaimedItem:
     def adopt(self, now: KeyValue, job: KeyValue, deadline: float | None) -> Plan[None]:
         """Switch to a producer's new job, and restore its value if this worker overwrote it."""
         self.pair = now
-        self.on_rewrite = "progress"  # a further write must not keep the claim from ending
+        # Stop treating writes as new jobs, or each further one could keep the claim from ending.
+        self.on_rewrite = "progress"
         if job == now:
             return
         # A lease from put(ttl=) ends with its last key, so it may be gone. Then write the job

@@ -60,7 +60,7 @@ class Read(NamedTuple):
 
 
 class Memory:
-    """Manages the runs of one STM function: begins and commits each, and pauses on conflict."""
+    """Runs a function as a software transaction (STM): commits it, and pauses on conflict."""
 
     def __init__(
         self,
@@ -69,7 +69,7 @@ class Memory:
         prefetch: Iterable[Data],
         timeout: Duration | None,
     ) -> None:
-        """Check the options; raises a TypeError or ValueError that names the bad argument."""
+        """Set up a software transaction; raises TypeError or ValueError for a bad option."""
         arguments.choice("isolation", isolation, get_args(Isolation))
         self.engine = engine
         self.is_snapshot = isolation in {"serializable_snapshot", "serializable"}
@@ -166,7 +166,8 @@ class Run:
     def put(self, request: rpc.PutRequest, *, ignore_lease: bool) -> None:
         """Buffer a put until the commit."""
         self._check_running()
-        # The server never sees the earlier buffered write, so take the lease from it here.
+        # With `ignore_lease`, take the lease from this transaction's earlier buffered write of the
+        # key, which the server never sees.
         if ignore_lease and request.key in self.writes:
             value, earlier = self.writes[request.key]
             if value is None:

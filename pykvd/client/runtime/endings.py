@@ -32,7 +32,7 @@ _LOCKING: Final = frozenset({"Event.wait", "Handler.handle"})
 
 
 def call_back(function: Callable[[T], object], argument: T) -> None:
-    """Call a program's function from a plan that holds nothing; its calls are not reentrant."""
+    """Call a program's callback, from which `is_reentrant` allows calls back into pykvd."""
     function(argument)
 
 
@@ -74,7 +74,7 @@ class Canceller(Protocol):
 
 
 class Closer:
-    """Closes a source on request, or when the program can no longer reach its `owner`."""
+    """Closes a watch, mirror or download on request, or when its `owner` is garbage collected."""
 
     def __init__(self, runner: Canceller, source: Closable, owner: object | None) -> None:
         self._runner = runner

@@ -83,7 +83,7 @@ def make_thread(work: Callable[[], None], name: str = "pykvd-client") -> threadi
 
 
 class Job(Generic[T]):
-    """Work in another thread, where no signal's handler raises, with the starter's context.
+    """Runs a function in another thread, safe from Ctrl-C, with the caller's context variables.
 
     Unlike `Thread.start` and `Event.wait`, its methods may be interrupted anywhere.
     """

@@ -224,7 +224,7 @@ def moments_before(deletions: list[UndoCandidate]) -> Counter[int]:
 
 
 def _covering(deletions: list[UndoCandidate]) -> Counter[int]:
-    """Return the fewest revisions that together have all missing permanent keys, with counts."""
+    """Return the fewest revisions that restore all missing unleased keys, each with a count."""
     moments = Counter[int]()
     moment = 0
     for each in sorted(deletions, key=lambda each: each.revision):
@@ -235,6 +235,6 @@ def _covering(deletions: list[UndoCandidate]) -> Counter[int]:
 
 
 def _is_data(pair: KeyValue) -> bool:
-    """Whether neither a recipe nor an expiry would delete the key."""
+    """Whether a key is ordinary data: it has no lease, and belongs to no queue or barrier."""
     is_barrier = pair.version == 1 and not pair.value
     return not (pair.lease or is_barrier or is_bookkeeping(pair.key) or queue_of(pair.key))

@@ -123,7 +123,7 @@ def _why_too_few(
 
 
 def _is_down(member: pb.MemberStatus) -> bool:
-    # Test the version, because a member of 0.1.0 responds without a status.
+    # A member that responded has a version. Its status is no sign, because 0.1.0 sends none.
     return not member.version
 
 

@@ -36,7 +36,7 @@ def logged_errors(failure: object, *, is_strict: bool) -> tuple[type[Exception],
     """Return the errors at a `with` block's end that are logged instead of raised."""
     if failure:
         return (Exception,)
-    # An embedded server that is closed responds with Cancelled.
+    # Cancelled counts as an outage too, because a closed embedded server responds with it.
     return () if is_strict else (errors.Unavailable, errors.ClientClosed, errors.Cancelled)
 
 

@@ -105,7 +105,7 @@ def new_id() -> int:
 
 
 def _revoke_late(engine: Engine, lease_ids: list[int]) -> Plan[None]:
-    """Revoke leases that may still be granted later, as servers may reorder calls."""
+    """Keep trying to revoke the leases of failed grants, which a server may still apply."""
     deadline = engine.clock() + UNDO_TIMEOUT
     for seconds in LATE_GRANTS:
         yield Pause(seconds)
@@ -283,8 +283,8 @@ class Keeper:
         if known and (known.ttl, known.on_lost) == (ttl, on_lost) and known.expires >= since + ttl:
             return known
         renewal = Renewal(lease_id, ttl, since, on_lost)
-        # Others may have renewed a lease that seems expired, so give the servers time to say
-        # whether it lives.
+        # Never treat a newly added lease as expired at once: another client may have renewed it, so
+        # leave time for one renewal to find out.
         renewal.expires = max(renewal.expires, self._engine.clock() + ttl / RENEWALS)
         self._renewals[lease_id] = renewal
         return renewal

@@ -114,8 +114,8 @@ class RenewalAttempts:
         try:
             sent = clock()
             for lease_id in lease_ids:
-                # Send no request as the `last` one: etcd's grpc-proxy would end the call without a
-                # response.
+                # Do not half-close the stream after the last renewal: etcd's grpc-proxy would end
+                # the call without a response.
                 stream.send(rpc.LeaseKeepAliveRequest(ID=lease_id).SerializeToString())
             while waiting:
                 data = yield Receive(stream, opening.deadline)

@@ -156,7 +156,7 @@ class _Search(Watcher):
         self._silent_checks = 0
 
     def note_check(self) -> None:
-        """Record that the server responds while the watch is silent; see `CUTTING_CHECKS`."""
+        """Count a check that found the watch silent; after several, ask for no fragments."""
         self._silent_checks += 1
         if self._may_be_whole and self._silent_checks >= CUTTING_CHECKS:
             self._may_be_whole = self._progress.fragments = False
@@ -169,8 +169,8 @@ class _Search(Watcher):
         self._silent_checks = 0
         if not (response.events or response.created):
             self.reported = response.header.revision
-        # Cut the values and copy the message, which would keep their memory as long as any part of
-        # it lives.
+        # Shorten the values and then copy the message, because protobuf keeps a message's whole
+        # memory as long as any part of it lives.
         for event in response.events:
             event.kv.value = event.kv.value[-VALUE_BYTES:]
             if event.HasField("prev_kv"):

@@ -244,7 +244,8 @@ class Revert:
         elif now and now.value == then.value:
             self._counts["unchanged"] += 1
         else:
-            # When pruning, the first pass has already written the differences that free space.
+            # A revert with `prune` first writes all changes that free space, so skip those in this
+            # second pass.
             return not (self._prune and _frees_space(difference))
         return False
 

@@ -24,7 +24,8 @@ if TYPE_CHECKING:
     from pykvd.common.clocks import Duration
 
 DIGEST_BYTES = 32
-#: The size of a store is a multiple of this; the remainder is the checksum.
+#: A store's file is a multiple of this size, so a snapshot's bytes beyond a multiple are its
+#: checksum.
 SECTOR_BYTES = 512
 #: Bytes to gather for one write to a file, which may take a thread.
 BATCH_BYTES = 4 << 20

@@ -159,7 +159,7 @@ class Choice:
 
     @property
     def expired(self) -> dict[bytes, int]:
-        """The missing keys that were once permanent, each with its last permanent revision."""
+        """The keys that got a lease and expired, each with its last revision without a lease."""
         return self._deletions.expired
 
     def _is_recent(self, deletion: UndoCandidate) -> Plan[bool]:

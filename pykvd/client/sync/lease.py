@@ -100,8 +100,8 @@ class Lease:
         plan = leases.revoke(self._engine, self.id, timeout)
 
         def revoke() -> None:
-            # Count the lease as lost first: another client may get its lock before the response
-            # arrives.
+            # Mark the lease as lost before revoking it: another client may get a lock that it held
+            # before the response arrives.
             self.let_go()
             self._runner.run(plan)
 

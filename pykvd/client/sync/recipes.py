@@ -316,7 +316,7 @@ class Election(_Contest["election.Candidacy[Lease]"]):
         return use.run(self._acquisitions.entering(use, self._campaign(use, data, deadline)))
 
     def _present_lead(self) -> Acquisition[election.Candidacy[Lease]] | None:
-        """Return the lead that a new campaign continues: the caller's own, or an ended caller's."""
+        """Return the leadership that `campaign` can keep: the caller's, or an ended caller's."""
         if own := self._acquisitions.own():
             return own if own.was_held_at_call() else None
         orphan = next(iter(self._acquisitions.orphans()), None)

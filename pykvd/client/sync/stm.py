@@ -65,7 +65,8 @@ def run(runner: Runner, memory: Memory, function: Callable[[STM], T]) -> T:
         try:
             result = function(STM(runner, current))
         except Exception:
-            # Any error may be a wrapped Compacted; after a compaction the function just runs again.
+            # If a read has hit a compaction, the function may have wrapped that in any error. Then
+            # ignore the error, and run the function again.
             if not current.is_compacted:
                 raise
         finally:

@@ -91,9 +91,9 @@ class FallbackTransport:
             if route is not self._direct:
                 self._objection = ""
                 self._proxy_has_worked = True
-            # The proxy has never worked, so it carries no calls and can be closed.
+            # The direct route works and the HTTP proxy never has, so drop the proxy's transport.
             elif self._proxied and not self._proxy_has_worked:
-                # Close it, or grpcio would keep dialling.
+                # Close the proxy's transport, or grpcio would keep dialling.
                 self._proxied.close()
                 self._proxied = None
             objection = self._objection

@@ -96,7 +96,8 @@ class GrpcioTransport:
             text = "under gevent, grpcio's streams need grpc.experimental.gevent.init_gevent()"
             if under_eventlet():
                 text = "under eventlet, grpcio opens no streams"
-            # Warn too, because waiting calls take the error for an outage and would hide it.
+            # Warn as well as raise: callers that retry take the error for an outage, and would hide
+            # it.
             warn_caller(text, may_raise=False)
             raise CallError(Code.UNAVAILABLE, text, sent=False)
         try:

@@ -94,8 +94,8 @@ END: Final = 32
 #: Unsent bytes above which a channel is congested.
 CONGESTED_BYTES: Final = 1 << 20
 
-#: The table has 64-bit integers: call numbers are never used twice, and a busy worker would run
-#: through 32 bits in days.
+#: A batch's table of records uses 64-bit integers: call numbers are never used twice, and a busy
+#: worker would run through 32 bits in days.
 _TABLE = "Q"
 _COLUMNS: Final = 4
 _HEAD = Struct("=QI")

@@ -43,7 +43,10 @@ class Front:
     """Relays calls to the main process and responses to clients; serves cached reads itself."""
 
     def __init__(self, others: Mapping[int, kind.Handler], lost: Callable[[], None]) -> None:
-        """Create the channel; `others` handles control records, `lost` the main process's end."""
+        """Set up the channel to the main process; `lost` is called if that process ends.
+
+        `others` has the handlers of the control records.
+        """
         self._loop = asyncio.get_running_loop()
         self._heads: dict[RequestHead, int] = {}
         self._number = 0

@@ -91,7 +91,8 @@ class HttpRelay:
         except h11.LocalProtocolError:
             exchange.respond(refusal(400, "malformed HTTP request", None))
         except (OSError, h11.RemoteProtocolError) as error:
-            drop_traceback(error)  # a frame of h11, or the reader, holds the error
+            # Break a reference cycle: a frame of h11, or the stream reader, holds the error.
+            drop_traceback(error)
             exchange.abort()
         finally:
             exchange.on_gone = None

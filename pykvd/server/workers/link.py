@@ -68,7 +68,8 @@ class Link:
         self.calls: dict[int, RelayedCall] = {}
         self._streams: dict[int, RelayedStream] = {}
         self._copied = CachedKeys()
-        #: The store's index when the cache was filled; a replaced store has another index.
+        #: The store's key index at the time the worker's cache was filled. If it differs now, the
+        #: store was replaced and the cache is invalid.
         self._index: Index | None = applier.store.index
         self._message = b""
         self.channel = kind.Channel(
