@@ -29,7 +29,7 @@ RENEWAL_S = 0.5
 
 
 @dataclass
-class Batch:
+class ChangeBatch:
     """A batch of the source cluster's changes, to apply in the order of this class's fields.
 
     It corresponds to `migration_pb2.Changes`.
@@ -59,7 +59,7 @@ class FilledDestination:
         response = await self._fill(FillRequest(action=FillRequest.BEGIN, revision=revision))
         self._part_bytes = min(PART_BYTES, response.max_data_bytes)
 
-    async def apply(self, batch: Batch, revision: int) -> None:
+    async def apply(self, batch: ChangeBatch, revision: int) -> None:
         """Apply changes to a destination that must be at `revision`."""
         data = Changes(
             grants=[rpc.LeaseGrantRequest(ID=each, TTL=ttl) for each, ttl in batch.grants.items()],
@@ -138,7 +138,7 @@ class PlainDestination:
             lease.keep_alive()
             self._renewed[lease_id] = lease
 
-    async def apply(self, batch: Batch, _revision: int) -> None:
+    async def apply(self, batch: ChangeBatch, _revision: int) -> None:
         """Apply a batch of changes; raises MovedOnError if a change gets another revision."""
         grants = list(batch.grants.items())
         for start in range(0, len(grants), WINDOW):

@@ -15,7 +15,7 @@ from pykvctl.errors import CommandError
 from pykvctl.tasks.clusters import LONG_S, granted_ttls, oldest_revision, revision_of
 from pykvctl.tasks.destinations import (
     PART_BYTES,
-    Batch,
+    ChangeBatch,
     FilledDestination,
     MovedOnError,
     PlainDestination,
@@ -166,7 +166,7 @@ class Replicator:
         deadline = time.monotonic() + seconds
         while self.applied < newest and (left := deadline - time.monotonic()) > 0:
             await self._replay(await self._receive(watch, left))
-        batch = Batch(grants=await granted_ttls(self._source, self._listed - self._leases))
+        batch = ChangeBatch(grants=await granted_ttls(self._source, self._listed - self._leases))
         if self.applied >= newest:
             batch.revokes = self._ended
         oldest = await oldest_revision(self._source, self._compacted, self.applied)
@@ -202,10 +202,10 @@ class Replicator:
             raise Compacted
         new = {event.kv.lease for event in events} - self._leases - {0}
         ttls = dict.fromkeys(new, SHORT_TTL) | await granted_ttls(self._source, new)
-        await self._apply(Batch(grants=ttls, events=events))
+        await self._apply(ChangeBatch(grants=ttls, events=events))
         self.applied = events[-1].revision
 
-    async def _apply(self, batch: Batch) -> None:
+    async def _apply(self, batch: ChangeBatch) -> None:
         await self._destination.apply(batch, self.applied)
         self._leases.update(batch.grants)
         self._leases -= batch.revokes
@@ -248,7 +248,7 @@ class Replicator:
         ours = await granted_ttls(self._copy, theirs.keys() | self._ended)
         # The source may have granted the id of an ended lease again, with another TTL.
         if reused := {each: ttl for each, ttl in theirs.items() if ours.get(each, ttl) != ttl}:
-            await self._apply(Batch(grants=reused))
+            await self._apply(ChangeBatch(grants=reused))
             ours |= await granted_ttls(self._copy, reused)
         different = sorted(each for each in theirs | ours if theirs.get(each) != ours.get(each))
         if different:

@@ -17,7 +17,7 @@ from pykvd.store.archive.changes import Changes, sampled_revision
 from pykvd.store.archive.format_1 import ReplayOfFormat1
 from pykvd.store.archive.names import Name, ObjectKind
 from pykvd.store.archive.objects import Archive, BadObjectError, decode_log
-from pykvd.store.archive.replay import Entries, Replay
+from pykvd.store.archive.replay import ArchiveReplay, Entries
 from pykvd.store.archive.timeline import RestorePlan
 from pykvd.store.mvcc.backend.environment import Environment
 from pykvd.store.mvcc.integrity.running_crc import Digest
@@ -130,7 +130,7 @@ class _Builder:
         meta = dict(environment.table(META_TABLE))
         self._digest = Digest.decode(meta[DIGEST_KEY]) if DIGEST_KEY in meta else Digest()
         is_old = plan.snapshot.timeline.format == 1
-        self._replay = ReplayOfFormat1(plan, environment) if is_old else Replay(plan)
+        self._replay = ReplayOfFormat1(plan, environment) if is_old else ArchiveReplay(plan)
         #: All samples of the times of revisions, including those that a compaction dropped.
         self._samples = dict(environment.table(TIME_TABLE))
         self._last = plan.snapshot

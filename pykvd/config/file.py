@@ -57,7 +57,7 @@ _KEYS: Final = _all_keys()
 _SECTIONS: Final = frozenset(keys[:depth] for keys in _KEYS for depth in range(1, len(keys)))
 
 
-class _Entry(NamedTuple):
+class _FileEntry(NamedTuple):
     """One value in the configuration file, with its path of keys as written, and its line."""
 
     keys: Keys
@@ -85,7 +85,7 @@ def read_file(path: str) -> Settings:
     cannot be read, is not YAML or has a wrong value.
     """
     settings: Settings = {}
-    given: dict[str, _Entry] = {}
+    given: dict[str, _FileEntry] = {}
     entries = _load(path)
     last = {entry.keys: entry for entry in entries}
     for entry in entries:
@@ -113,7 +113,7 @@ def read_file(path: str) -> Settings:
     return settings
 
 
-def _load(path: str) -> list[_Entry]:
+def _load(path: str) -> list[_FileEntry]:
     text = _read_text(path)
     try:
         entries = _parse(path, text)
@@ -129,7 +129,7 @@ def _load(path: str) -> list[_Entry]:
     )
 
 
-def _parse(path: str, text: str) -> list[_Entry]:
+def _parse(path: str, text: str) -> list[_FileEntry]:
     try:
         loader = GoLoader(text)
         document = loader.get_node() if loader.check_node() else None
@@ -180,7 +180,7 @@ def _read_text(path: str) -> str:
         raise ConfigError(f"{path}, line {line}: unknown encoding: save it as UTF-8") from None
 
 
-def _entries(loader: GoLoader, mapping: yaml.MappingNode, above: Keys) -> Iterator[_Entry]:
+def _entries(loader: GoLoader, mapping: yaml.MappingNode, above: Keys) -> Iterator[_FileEntry]:
     """Yield the values of a YAML mapping and of its known sections, in the file's order."""
     own = list(mapping.value)
     loader.flatten_mapping(mapping)
@@ -191,14 +191,14 @@ def _entries(loader: GoLoader, mapping: yaml.MappingNode, above: Keys) -> Iterat
         key, value = pair
         if pair in own or pair is last[str(key.value)]:
             name = key.value if isinstance(key, yaml.ScalarNode) else "?"
-            entry = _Entry((*above, name), key.start_mark.line + 1, value)
+            entry = _FileEntry((*above, name), key.start_mark.line + 1, value)
             if entry.lowered in _SECTIONS and isinstance(value, yaml.MappingNode):
                 yield from _entries(loader, value, entry.keys)
             else:
                 yield entry
 
 
-def _report_unknown(path: str, entry: _Entry) -> None:
+def _report_unknown(path: str, entry: _FileEntry) -> None:
     is_empty = entry.value.tag.endswith(":null") or not entry.value.value
     if entry.lowered in _SECTIONS:
         if is_empty:
@@ -234,7 +234,7 @@ def _similar(keys: Keys) -> str:
     return ""
 
 
-def _report_twice(path: str, first: _Entry, second: _Entry) -> None:
+def _report_twice(path: str, first: _FileEntry, second: _FileEntry) -> None:
     if _SECURITY.search(second.name):
         raise second.error(path, f"line {first.line} gives another value; remove one of them")
     lines = [first.line, second.line]

@@ -35,7 +35,7 @@ RECORD = struct.Struct("<qq")
 RECORDS = 64
 
 #: The open files of held locks, which may outlive their clients.
-_files: set[_File] = set()
+_files: set[_LockFile] = set()
 
 
 class OwnedLocks(PerProcess):
@@ -51,7 +51,7 @@ class OwnedLocks(PerProcess):
 
     def _begin(self) -> None:
         self._lock = threading.Lock()
-        self._file: _File | None = None
+        self._file: _LockFile | None = None
         self._has_warned = False
 
     def add(self, lease_id: int, revision: int, has_ended: Callable[[], bool]) -> None:
@@ -62,7 +62,7 @@ class OwnedLocks(PerProcess):
                 while self._file is None:
                     with suppress(BlockingIOError):
                         # Retry if the daemon removed the new file before this process locked it.
-                        self._file = _File(self._home)
+                        self._file = _LockFile(self._home)
                         self._finalizer = weakref.finalize(self, self._file.close)
                         self._finalizer.atexit = False
                 self._file.write(RECORD.pack(lease_id, revision), has_ended)
@@ -82,7 +82,7 @@ class OwnedLocks(PerProcess):
                     self._finalizer.detach()
 
 
-class _File:
+class _LockFile:
     """One process's file of held locks, which stays `flock`ed while the process lives."""
 
     def __init__(self, home: Path) -> None:

@@ -55,7 +55,7 @@ class Query(NamedTuple):
         return len(self.request) + sum(len(name) + len(value) for name, value in self.headers)
 
 
-class _Entry(NamedTuple):
+class _CacheEntry(NamedTuple):
     answer: bytes
     until: float
     key: bytes
@@ -71,7 +71,7 @@ class Cache:
 
     def __init__(self) -> None:
         #: The cached responses, oldest first, which is also the order in which they expire.
-        self._entries: OrderedDict[Query, _Entry] = OrderedDict()
+        self._entries: OrderedDict[Query, _CacheEntry] = OrderedDict()
         #: The bytes of all entries together, which `MAX_BYTES` limits.
         self.size = 0
         self.hits = self.misses = self.writes = 0
@@ -94,7 +94,9 @@ class Cache:
         size = query.size + len(request.key) + len(request.range_end) + len(answer)
         if size > MAX_BYTES:
             return
-        self._entries[query] = _Entry(answer, now + MAX_AGE, request.key, request.range_end, size)
+        self._entries[query] = _CacheEntry(
+            answer, now + MAX_AGE, request.key, request.range_end, size
+        )
         self.size += size
         while len(self._entries) > CAPACITY or self.size > MAX_BYTES:
             self._remove(next(iter(self._entries)))
@@ -122,7 +124,7 @@ class Cache:
             self.size -= entry.size
 
 
-def _overlap(entry: _Entry, key: bytes, end: bytes) -> bool:
+def _overlap(entry: _CacheEntry, key: bytes, end: bytes) -> bool:
     return _is_before(key, entry.key, entry.end) and _is_before(entry.key, key, end)
 
 

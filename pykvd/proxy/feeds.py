@@ -82,7 +82,7 @@ class Subscriber(Protocol):
     def created(self, response: rpc.WatchResponse) -> None:
         """Take a member's confirmation or refusal of the watch, also after it was resumed."""
 
-    def deliver(self, batch: Batch) -> None:
+    def deliver(self, batch: EventBatch) -> None:
         """Send events or a progress notification to the client."""
 
     def canceled(self, response: rpc.WatchResponse) -> None:
@@ -92,7 +92,7 @@ class Subscriber(Protocol):
         """End the client's whole watch stream with an error."""
 
 
-class Batch:
+class EventBatch:
     """The events of whole revisions: one watch response of a member, or all its fragments.
 
     A batch is encoded once for each watch ID, however many clients get it.
@@ -107,7 +107,7 @@ class Batch:
         self.first = responses[0].events[0].kv.mod_revision if self.events else self.revision
         self.last = responses[-1].events[-1].kv.mod_revision if self.events else self.revision
 
-    def since(self, revision: int) -> Batch:
+    def since(self, revision: int) -> EventBatch:
         """The part of the batch from a revision on, which must not be beyond `last`."""
         if revision <= self.first:
             return self
@@ -119,7 +119,7 @@ class Batch:
             )
             for each in self._responses
         )
-        return Batch([part for part in parts if part.events])
+        return EventBatch([part for part in parts if part.events])
 
     def framed(self, watch_id: int) -> list[bytes]:
         """The batch as encoded gRPC messages for the watch with this ID."""
@@ -272,7 +272,7 @@ class Feed:
             # Copy the subscribers now: the member's response may merge this feed into another.
             subscribers = list(self._subscribers)
             if header := await shield(self.ask_progress()):
-                batch = Batch([rpc.WatchResponse(header=header)])
+                batch = EventBatch([rpc.WatchResponse(header=header)])
                 for each in subscribers:
                     if each.feed:
                         each.deliver(batch)
@@ -480,10 +480,10 @@ class Feed:
             self._feeds.namespace.leave_events(response.events)
             self._fragments.append(response)
             if not response.fragment:
-                batch, self._fragments = Batch(self._fragments), []
+                batch, self._fragments = EventBatch(self._fragments), []
                 self._deliver(batch)
 
-    def _deliver(self, batch: Batch) -> None:
+    def _deliver(self, batch: EventBatch) -> None:
         self._feeds.coalesced += (len(self._subscribers) - 1) * batch.events
         for subscriber in list(self._subscribers):
             subscriber.deliver(batch)

@@ -31,7 +31,7 @@ from pykvd.net.transport.limits import UNLIMITED_STREAMS, ClientLimits, Limits
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.proxy.gateway import GatewayError, discover, parse_listen_address
 from pykvd.proxy.grpc import GrpcProxy
-from pykvd.proxy.pages import Pages
+from pykvd.proxy.pages import ProxyPages
 from pykvd.proxy.upstream import Upstream
 from pykvd.proxy.upstream_tls import UpstreamTls
 
@@ -114,7 +114,7 @@ async def start_front(stop: asyncio.Event, options: FrontOptions) -> None:
         tls = _client_tls(options)
         upstream = _upstream(options, tls)
         serving = _server_tls(options)
-        pages = Pages([_http_url(each, tls) for each in endpoints], tls, serving)
+        pages = ProxyPages([_http_url(each, tls) for each in endpoints], tls, serving)
     except (ValueError, ConfigError, TlsError) as error:
         raise GatewayError(str(error)) from None
     http = pages.server(profiles=options.enable_pprof)

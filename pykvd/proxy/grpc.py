@@ -26,7 +26,7 @@ from pykvd.proxy.history import EventHistory
 from pykvd.proxy.leases import Leases
 from pykvd.proxy.namespace import WITHOUT_KEYS, outside
 from pykvd.proxy.upstream import credentials_of, metadata_of
-from pykvd.proxy.watches import Watches
+from pykvd.proxy.watches import ProxyWatches
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
@@ -76,7 +76,7 @@ class GrpcProxy:
         self.cache = Cache()
         self._expiry_timer: asyncio.TimerHandle | None = None
         self.namespace = Namespace(namespace)
-        self.watches = Watches(upstream, self.namespace)
+        self.watches = ProxyWatches(upstream, self.namespace)
         self._auth_watch = AuthWatch(upstream, self.cache.clear)
         self._leases = Leases(upstream, self.namespace)
         self._advertised = advertised

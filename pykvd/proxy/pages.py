@@ -30,7 +30,7 @@ METRICS_TIMEOUT = 5.0
 METRICS_AT_ONCE = 8
 
 
-class Pages:
+class ProxyPages:
     """The proxy's HTTP pages for health and metrics; set `proxy` before the first request."""
 
     def __init__(

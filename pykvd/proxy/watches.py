@@ -11,7 +11,7 @@ from pykvd.api.v3.watch import DUPLICATE_ID, drops_cancel_reason
 from pykvd.common.etcd.errors import Code, Failure, RpcError
 from pykvd.common.etcd.keyrange import FROM_KEY
 from pykvd.pb import rpc_pb2 as rpc
-from pykvd.proxy.feeds import Batch, Feed, Feeds, not_resumed
+from pykvd.proxy.feeds import EventBatch, Feed, Feeds, not_resumed
 from pykvd.proxy.upstream import metadata_of
 
 if TYPE_CHECKING:
@@ -31,7 +31,7 @@ PROGRESS_TIMEOUT: Final = 1.0
 _NO_WATCH: Final = -1
 
 
-class Watches(Feeds):
+class ProxyWatches(Feeds):
     """The proxy's Watch service; `clients` counts the watches that its clients have."""
 
     def __init__(self, upstream: Upstream, namespace: Namespace) -> None:
@@ -86,7 +86,7 @@ class _Watch:
         elif response.canceled:
             self.fail(not_resumed(response.cancel_reason))
 
-    def deliver(self, batch: Batch) -> None:
+    def deliver(self, batch: EventBatch) -> None:
         """Send the client the part of a batch that it lacks, or pause if it reads too slowly."""
         owner = self._owner
         position = self.position
@@ -125,7 +125,7 @@ class _WatchStream:
     Requests are handled one at a time, so that they get their responses in order.
     """
 
-    def __init__(self, feeds: Watches, stream: Stream) -> None:
+    def __init__(self, feeds: ProxyWatches, stream: Stream) -> None:
         self.stream = stream
         self.metadata = metadata_of(stream.metadata)
         self.paused: dict[_Watch, None] = {}
@@ -152,7 +152,7 @@ class _WatchStream:
         """Send one watch response to the client."""
         self.stream.send(response.SerializeToString())
 
-    def send_batch(self, watch_id: int, batch: Batch) -> None:
+    def send_batch(self, watch_id: int, batch: EventBatch) -> None:
         """Send events, or a progress notification, of one watch."""
         self._sent = max(self._sent, batch.last)
         for message in batch.framed(watch_id):

@@ -20,7 +20,7 @@ from pykvd.pb import rpc_pb2 as rpc
 from pykvd.store.archive import StoreError, retention
 from pykvd.store.archive.catalog import Catalog
 from pykvd.store.archive.names import Name, ObjectKind
-from pykvd.store.archive.replay import Part, Replay
+from pykvd.store.archive.replay import ArchiveReplay, Part
 from pykvd.store.archive.succession import Succession
 from pykvd.store.archive.timeline import RestorableTimeline
 from tests.harness.excuses import assert_few_skip
@@ -174,15 +174,15 @@ def test_the_simulation_detects_an_archive_that_never_catches_up(owner, name, fa
 
 def _auth_is_lost(patch: pytest.MonkeyPatch) -> None:
     """A time within the first log of a new leader gets no users, and auth off."""
-    take = Replay.take
+    take = ArchiveReplay.take
 
-    def forgetful(self: Replay, name: Name, changes: Changes, at: int) -> Part:
+    def forgetful(self: ArchiveReplay, name: Name, changes: Changes, at: int) -> Part:
         part = take(self, name, changes, at)
         if part.is_last and name.term != self._plan.snapshot.term:
             part.entries.update(dict.fromkeys([("auth", b"enabled"), ("user", b"root")]))
         return part
 
-    patch.setattr(Replay, "take", forgetful)
+    patch.setattr(ArchiveReplay, "take", forgetful)
 
 
 def _holes_are_not_seen(patch: pytest.MonkeyPatch) -> None:

@@ -51,7 +51,7 @@ or run pykvctl ui, which serves it on your own machine.
 """
 
 
-class _File(NamedTuple):
+class _StaticFile(NamedTuple):
     headers: Headers
     tag: str
     body: bytes
@@ -95,7 +95,7 @@ def _serve(exchange: Exchange, *, local: bool) -> None:
         exchange.respond(not_found())
 
 
-def _file_response(file: _File, exchange: Exchange) -> Response:
+def _file_response(file: _StaticFile, exchange: Exchange) -> Response:
     asked = exchange.head.headers
     if asked.get("if-none-match") == file.tag:
         return Response(304, file.headers)
@@ -105,7 +105,7 @@ def _file_response(file: _File, exchange: Exchange) -> Response:
 
 
 @cache
-def all_files() -> dict[str, _File]:
+def all_files() -> dict[str, _StaticFile]:
     """Load all of the console's files, which are few and small, by their relative paths."""
     return {
         path.relative_to(_FILES).as_posix(): _load(path)
@@ -114,8 +114,8 @@ def all_files() -> dict[str, _File]:
     }
 
 
-def _load(path: Path) -> _File:
+def _load(path: Path) -> _StaticFile:
     body = path.read_bytes()
     tag = f'"{sha256(body).hexdigest()[:16]}"'
     headers = (("Content-Type", _TYPES[path.suffix]), ("ETag", tag), *_HEADERS)
-    return _File(headers, tag, body, gzip.compress(body, mtime=0))
+    return _StaticFile(headers, tag, body, gzip.compress(body, mtime=0))

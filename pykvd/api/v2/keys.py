@@ -10,7 +10,7 @@ from pykvd.api.v2.changes import ENDINGS
 from pykvd.api.v2.errors import RAFT_INTERNAL, V2Error
 from pykvd.api.v2.forms import KEYS, path_of, read_query
 from pykvd.api.v2.nodes import to_bytes
-from pykvd.api.v2.watches import Watcher
+from pykvd.api.v2.watches import V2Watcher
 from pykvd.api.v3.read_scheduler import ReadScheduler
 from pykvd.cluster.node.observation.describe import describe
 from pykvd.cluster.node.observation.slow import SlowRequest
@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from pykvd.api.v2.changes import V2Event
     from pykvd.api.v2.forms import Query
     from pykvd.api.v2.store import V2Store
-    from pykvd.api.v2.users import Login, Users
+    from pykvd.api.v2.users import Users, V2Login
     from pykvd.net.http import Exchange, Handler
     from pykvd.net.http.message import Headers
 
@@ -73,7 +73,7 @@ class Keys:
                 response = await self._change(query, exchange.peer, user)
             elif query.wait and not query.quorum:
                 permit = partial(self._permit, login, query)
-                Watch(exchange, self._store, query, self._headers(), permit).begin()
+                V2Watch(exchange, self._store, query, self._headers(), permit).begin()
             else:
                 response = await self._read(query, login)
         except V2Error as error:
@@ -83,7 +83,7 @@ class Keys:
             self._observe(exchange, user, response, perf_counter() - started)
         return response
 
-    def _permit(self, login: Login | None, query: Query) -> None:
+    def _permit(self, login: V2Login | None, query: Query) -> None:
         if self._users:
             self._users.check(login, query.request)
 
@@ -122,7 +122,7 @@ class Keys:
         fields = {"action": event.action} if silent else event.describe()
         return json_response(fields, 201 if created else 200, self._headers(event.index))
 
-    async def _read(self, query: Query, login: Login | None = None) -> Response:
+    async def _read(self, query: Query, login: V2Login | None = None) -> Response:
         state = self._store.state
         request = query.request
         if query.quorum:
@@ -156,7 +156,7 @@ class Keys:
         )
 
 
-class Watch:
+class V2Watch:
     """The HTTP response to a v2 watch: one event, or a stream of all events.
 
     The watch ends when `permit` raises.
@@ -175,7 +175,7 @@ class Watch:
         self._watches = store.state.watches
         self._index = store.state.tree.index
         self._headers = headers
-        self._watcher = Watcher(
+        self._watcher = V2Watcher(
             query.request.path,
             query.request.recursive,
             query.stream,

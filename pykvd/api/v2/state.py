@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from pykvd.api.v2 import records
 from pykvd.api.v2.nodes import Expiry, Fields, Node, Tree, describe_expiry
-from pykvd.api.v2.watches import Watches
+from pykvd.api.v2.watches import V2Watches
 from pykvd.common.steps import STEP, Budget, Work, finish
 
 if TYPE_CHECKING:
@@ -43,7 +43,7 @@ class State:
         self._clock = clock
         self._stamp = stamp
         self.tree = Tree()
-        self.watches = Watches()
+        self.watches = V2Watches()
         #: The v3 revision of each key with an event, a user or a role.
         self.revisions: dict[bytes, int] = {}
         #: The v2 users, roles and the `enabled` switch, by their key without the `auth/` prefix.

@@ -331,7 +331,7 @@ class V2Store:
 
 
 class _Session:
-    """Adapts the store to `pykvd.store.watch.watcher.Session`."""
+    """Adapts the store to `pykvd.store.watch.watcher.WatchSession`."""
 
     congested = False
 

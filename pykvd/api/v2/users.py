@@ -56,7 +56,7 @@ class V3Caller(NamedTuple):
     common_name: str = ""
 
 
-class Login(NamedTuple):
+class V2Login(NamedTuple):
     """A v2 user and the hash that its password matched; both are empty after a failed login."""
 
     name: str = ""
@@ -93,14 +93,14 @@ class Users:
         user = self._store.state.auth.get(f"users/{name}")
         return user if isinstance(user, dict) else None
 
-    async def log_in(self, exchange: Exchange) -> Login | None:
+    async def log_in(self, exchange: Exchange) -> V2Login | None:
         """Check the caller's password, if auth is on; None for a guest."""
         self._store.log_warning()
         if not exchange.head.headers.get("authorization"):
             return None
-        return await self._verify(exchange) if self._enabled else Login()
+        return await self._verify(exchange) if self._enabled else V2Login()
 
-    def check(self, login: Login | None, request: KeyRequest) -> None:
+    def check(self, login: V2Login | None, request: KeyRequest) -> None:
         """Raise V2Error unless the caller may make the request now."""
         if not self._enabled:
             return
@@ -132,14 +132,14 @@ class Users:
             return False
         return True
 
-    def _roles_of(self, login: Login) -> list[str]:
+    def _roles_of(self, login: V2Login) -> list[str]:
         """Return the user's present roles; none if its password has changed since the login."""
         user = self._user(login.name)
         return list(user["roles"] or ()) if user and user["password"] == login.password else []
 
-    async def _verify(self, exchange: Exchange) -> Login:
+    async def _verify(self, exchange: Exchange) -> V2Login:
         if not (credentials := _credentials(exchange)):
-            return Login()
+            return V2Login()
         name, password = credentials
         user = self._user(name)
         stored = user["password"].encode() if user else None
@@ -147,7 +147,7 @@ class Users:
         # Pass a negative revision, so that the cached password of a v3 user with the same name
         # cannot match.
         right = await self._passwords.check(name, password, stored, -1 - revision)
-        return Login(name, user["password"]) if user and right else Login()
+        return V2Login(name, user["password"]) if user and right else V2Login()
 
     # The `/v2/auth` pages
 

@@ -31,7 +31,7 @@ class WatchListener(Protocol):
 
 
 @dataclass(slots=True, eq=False)
-class Watcher:
+class V2Watcher:
     """A v2 watch for events at `path`, and below it if `recursive`, from index `since` on.
 
     Only a `stream` gets more than one event. `listener` is None unless the watch is running.
@@ -44,23 +44,23 @@ class Watcher:
     listener: WatchListener | None = None
 
 
-class Watches:
+class V2Watches:
     """All v2 watchers of a member, and the recent events from which a watch can start."""
 
     def __init__(self) -> None:
         self.history: deque[V2Event] = deque(maxlen=CAPACITY)
-        self._watchers: dict[str, dict[Watcher, None]] = {}
+        self._watchers: dict[str, dict[V2Watcher, None]] = {}
 
     @property
     def count(self) -> int:
         """The number of waiting watchers."""
         return sum(map(len, self._watchers.values()))
 
-    def add(self, watcher: Watcher) -> None:
+    def add(self, watcher: V2Watcher) -> None:
         """Add a watcher."""
         self._watchers.setdefault(watcher.path, {})[watcher] = None
 
-    def past(self, watcher: Watcher, index: int) -> list[V2Event]:
+    def past(self, watcher: V2Watcher, index: int) -> list[V2Event]:
         """Return the past events for a watcher; only the first unless it is a stream.
 
         `index` is the store's. Raises V2Error if the history does not go back far enough.
@@ -73,7 +73,7 @@ class Watches:
         found = (event for event in late if _concerns(event, watcher))
         return list(islice(found, None if watcher.stream else 1))
 
-    def remove(self, watcher: Watcher) -> None:
+    def remove(self, watcher: V2Watcher) -> None:
         """Forget a watcher, if it still waits."""
         there = self._watchers.get(watcher.path, {})
         there.pop(watcher, None)
@@ -114,7 +114,7 @@ class Watches:
                     watcher.listener.deliver(event)
 
 
-def _concerns(event: V2Event, watcher: Watcher) -> bool:
+def _concerns(event: V2Event, watcher: V2Watcher) -> bool:
     """Whether a past event matches the watcher."""
     if event.refresh:
         return False

@@ -42,7 +42,7 @@ BYTES_AT_ONCE: Final = 256 << 10
 CONSIDERED_MAX: Final = 2 * CHANGES_AT_ONCE
 
 
-class Store(Protocol):
+class WritableStore(Protocol):
     """The part of `V2Store` that a writer uses."""
 
     state: State
@@ -76,7 +76,7 @@ class ChangeWriter:
     """Writes a member's v2 changes in batches, in order per client and fairly among clients."""
 
     def __init__(
-        self, store: Store, local: LocalMember, applier: Applier, proposals: Proposals
+        self, store: WritableStore, local: LocalMember, applier: Applier, proposals: Proposals
     ) -> None:
         self._store = store
         self._local = local

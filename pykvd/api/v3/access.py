@@ -25,7 +25,7 @@ GATEWAY = "grpcgateway-accept"
 Caller = Identity | None
 
 
-class Login(NamedTuple):
+class CallerLogin(NamedTuple):
     """The user of a long-running call, with a fingerprint of its password and permissions.
 
     The fingerprint dates from when the user's token was last valid.
@@ -91,7 +91,7 @@ class Access:
             raise
         return caller
 
-    def login(self, call: Asking) -> Login | None:
+    def login(self, call: Asking) -> CallerLogin | None:
         """Return the caller's login for `permit_watch`; None without auth or valid credentials."""
         with suppress(RpcError):
             caller = self._identify(call) if self._auth.enabled else None
@@ -99,15 +99,15 @@ class Access:
                 return self._login_of(call, caller.user)
         return None
 
-    def _login_of(self, call: Asking, user: str) -> Login:
+    def _login_of(self, call: Asking, user: str) -> CallerLogin:
         fingerprint = self._grants(user).fingerprint
         password = None if _token(call.metadata) is None else self._auth.users[user].password
-        return Login(user, fingerprint, password)
+        return CallerLogin(user, fingerprint, password)
 
     def _grants(self, user: str) -> Grants:
         return self._auth.grants_of(Identity(user, self._auth.revision))
 
-    def present_grants(self, call: Asking, login: Login | None) -> Grants:
+    def present_grants(self, call: Asking, login: CallerLogin | None) -> Grants:
         """Return the current permissions of a running call that began with `login`.
 
         Auth must be on. A login outlives its token, but not its user or password. Hashes are
@@ -120,12 +120,16 @@ class Access:
             raise Failure.INVALID_TOKEN.error()
         return grants
 
-    def audit_loss(self, call: Asking, action: str, login: Login | None, error: RpcError) -> None:
+    def audit_loss(
+        self, call: Asking, action: str, login: CallerLogin | None, error: RpcError
+    ) -> None:
         """Log that a running call has lost its permission."""
         caller = None if login is None else Identity(login.user, self._auth.revision)
         self._audit.refused(action, caller, call.peer, error)
 
-    def permit_watch(self, stream: Asking, login: Login | None, key: bytes, end: bytes) -> None:
+    def permit_watch(
+        self, stream: Asking, login: CallerLogin | None, key: bytes, end: bytes
+    ) -> None:
         """Raise RpcError unless the stream may watch the range.
 
         A stream cannot get a new token, so its `login` counts until the user changes.
@@ -191,7 +195,7 @@ class Access:
         login = None if caller is None else self._login_of(call, caller.user)
         return partial(self._check_still_admin, call, login)
 
-    def _check_still_admin(self, call: Asking, login: Login | None) -> None:
+    def _check_still_admin(self, call: Asking, login: CallerLogin | None) -> None:
         if self._auth.enabled and not self.present_grants(call, login).is_root:
             raise Failure.PERMISSION_DENIED.error()
 

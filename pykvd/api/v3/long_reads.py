@@ -14,7 +14,7 @@ from collections.abc import Awaitable, Callable, Iterable, Iterator
 from contextlib import suppress
 from functools import partial
 
-from pykvd.api.v3.access import Access, Asking, Login
+from pykvd.api.v3.access import Access, Asking, CallerLogin
 from pykvd.api.v3.answer_memory import POLL_S, UNRESERVED_ANSWER_BYTES, Reservation
 from pykvd.api.v3.calls import HIGH_WATER
 from pykvd.api.v3.paced_answers import PacedAnswers
@@ -150,7 +150,7 @@ class LongReads:
         return False
 
     def _check_still_readable(
-        self, call: Asking, login: Login | None, request: rpc.RangeRequest
+        self, call: Asking, login: CallerLogin | None, request: rpc.RangeRequest
     ) -> None:
         if self._applier.auth.enabled:
             grants = self._access.present_grants(call, login)
@@ -230,7 +230,7 @@ class LongReads:
         await self._run(stream.peer, partial(self._stream, stream, request))
 
     def _check_stream(
-        self, stream: AsyncStream, login: Login | None, request: rpc.RangeRequest
+        self, stream: AsyncStream, login: CallerLogin | None, request: rpc.RangeRequest
     ) -> None:
         try:
             self._check_still_readable(stream, login, request)

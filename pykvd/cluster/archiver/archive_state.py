@@ -110,7 +110,7 @@ class Trouble:
         return is_new
 
 
-class Attempts(Trouble):
+class ArchiveAttempts(Trouble):
     """Spaces the retries of failing work, and logs the first failure and the recovery."""
 
     def __init__(self, verb: str, doing: str, state: ArchiveState) -> None:

@@ -229,7 +229,7 @@ def open_handler(
 ) -> logging.Handler:
     """A handler without a formatter, for one of the outputs of `open_log`."""
     # `background` imports this module, so it is imported here to avoid a cycle.
-    from pykvd.common.logs.background import BackgroundHandler, Stream  # noqa: PLC0415
+    from pykvd.common.logs.background import BackgroundHandler, LogStream  # noqa: PLC0415
 
     if output in STREAMS:
         # "systemd/journal" also means stderr, which systemd connects to the journal.
@@ -237,7 +237,7 @@ def open_handler(
         if background:
             # A stream that is closed or in memory has no descriptor; write to it directly then.
             with suppress(AttributeError, ValueError):
-                return BackgroundHandler(Stream(stream.fileno()))
+                return BackgroundHandler(LogStream(stream.fileno()))
         return _StreamHandler(stream)
     # The file handlers are imported only when needed, because few servers log to files.
     from pykvd.common.logs.file import FileHandler, LogFile  # noqa: PLC0415

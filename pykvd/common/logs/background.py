@@ -56,7 +56,7 @@ def behind() -> list[BackgroundHandler]:
     return [each for each in _open if each.delay]
 
 
-class Stream:
+class LogStream:
     """Writes to a standard stream's descriptor, bypassing Python's buffer.
 
     A stalled write would hold that buffer's lock, which Python needs at the exit.
@@ -111,7 +111,7 @@ class BackgroundHandler(logging.Handler):
     `_changed` guards the state, and is never held during I/O.
     """
 
-    def __init__(self, output: Stream | LogFile) -> None:
+    def __init__(self, output: LogStream | LogFile) -> None:
         super().__init__()
         self._output = output
         self._changed = threading.Condition()

@@ -40,7 +40,7 @@ class Head(NamedTuple):
     """Always None: the worker enforces deadlines."""
 
 
-class Link:
+class WorkerLink:
     """The main process's end of the channel to one worker, which runs that worker's calls.
 
     `counters` mirrors those of the worker's listener; `ready` is called once it is serving,
@@ -242,7 +242,7 @@ class Link:
         self._copied.clear(0)
 
 
-def _relay(link: Link, number: int, event: ClientEvent) -> None:
+def _relay(link: WorkerLink, number: int, event: ClientEvent) -> None:
     if isinstance(event, bytes):
         link.channel.send(kind.OWN_MESSAGE, number, 0, event)
     else:
@@ -254,7 +254,7 @@ class RelayedStream(LocalStream):
 
     __slots__ = ("_link", "_number")
 
-    def __init__(self, head: Head, number: int, link: Link) -> None:
+    def __init__(self, head: Head, number: int, link: WorkerLink) -> None:
         super().__init__(head, partial(_relay, link, number))
         self._number = number
         self._link = link

@@ -30,7 +30,7 @@ from pykvd.net.listening import (
 from pykvd.net.transport.statistics import Counters
 from pykvd.server.workers import channel as kind
 from pykvd.server.workers.http_relay import RelayedConnection
-from pykvd.server.workers.link import Link
+from pykvd.server.workers.link import WorkerLink
 from pykvd.server.workers.setup import Address, Setup
 
 if TYPE_CHECKING:
@@ -87,7 +87,7 @@ class Workers:
         self._sockets: list[list[tuple[socket.socket, Address]]] = [
             [] for _ in range(config.workers)
         ]
-        self._links: dict[int, Link] = {}
+        self._links: dict[int, WorkerLink] = {}
         #: The main process's listeners on the sockets of workers that have died, until their
         #: replacements serve.
         self._standing_in: dict[int, list[asyncio.Server]] = {}
@@ -194,7 +194,7 @@ class Workers:
 
     async def _live(self, slot: int, counters: Counters, ready: asyncio.Future[None]) -> str:
         """Run one worker; returns how it ended. Raises OSError if it cannot be started."""
-        link = self._links[slot] = Link(
+        link = self._links[slot] = WorkerLink(
             self._parts.local,
             self._parts.applier,
             self._parts.reads,

@@ -17,7 +17,7 @@ from pykvd.server.workers import channel as kind
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from pykvd.server.workers.link import Head, Link
+    from pykvd.server.workers.link import Head, WorkerLink
 
 #: Most bytes of one reply in the channel and the worker; a larger reply is sent in parts.
 WINDOW_BYTES = 2 * PARTS_BYTES
@@ -41,7 +41,7 @@ class RelayedCall(LocalCall):
         "noted",
     )
 
-    def __init__(self, head: Head, number: int, link: Link) -> None:
+    def __init__(self, head: Head, number: int, link: WorkerLink) -> None:
         super().__init__(head, partial(link.answer, number))
         self._link = link
         self._number = number

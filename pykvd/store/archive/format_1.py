@@ -19,7 +19,7 @@ from pykvd.store.archive.changes import (
     sampled_revision,
 )
 from pykvd.store.archive.names import Name, ObjectKind
-from pykvd.store.archive.replay import Entries, Part, Replay, entries_upto
+from pykvd.store.archive.replay import ArchiveReplay, Entries, Part, entries_upto
 from pykvd.store.archive.timeline import (
     Archived,
     Read,
@@ -205,7 +205,7 @@ def follows(later: RestorableTimeline, timeline: RestorableTimeline) -> bool:
     return later.id.cluster_id == timeline.id.cluster_id or (is_old and ahead >= BUMP_REVISION // 2)
 
 
-class ReplayOfFormat1(Replay):
+class ReplayOfFormat1(ArchiveReplay):
     """Replays format 1, in which a table change has only a revision.
 
     The first log of each leader has the tables as it found them, which may be newer than most of

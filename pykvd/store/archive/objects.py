@@ -16,7 +16,7 @@ from pykvd.store.archive.container import damaged, pack, read_keys, unpack
 from pykvd.store.archive.links import Link
 from pykvd.store.archive.names import Name, Timeline
 from pykvd.store.archive.object_store import ObjectStore
-from pykvd.store.archive.stores import Data, DirectoryStore, Store
+from pykvd.store.archive.stores import ArchiveStorage, Data, DirectoryStore
 from pykvd.store.archive.timeline import Archived
 
 T = TypeVar("T")
@@ -37,7 +37,10 @@ class Archive:
     """
 
     def __init__(
-        self, store: Store, keys: Sequence[bytes] = (), time_ns: Callable[[], int] | None = None
+        self,
+        store: ArchiveStorage,
+        keys: Sequence[bytes] = (),
+        time_ns: Callable[[], int] | None = None,
     ) -> None:
         self._store = store
         self._keys = keys
@@ -184,7 +187,7 @@ def decode_log(name: Name, content: Iterable[bytes]) -> Changes:
         raise BadObjectError(name, str(damaged(str(name)))) from None
 
 
-def open_store(location: str) -> Store:
+def open_store(location: str) -> ArchiveStorage:
     """Open the storage at a directory or URL, without contacting it. Raises ArchiveError."""
     try:
         check_place(location)

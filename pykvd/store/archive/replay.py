@@ -20,7 +20,7 @@ class Part(NamedTuple):
     is_last: bool = False
 
 
-class Replay:
+class ArchiveReplay:
     """Cuts each log of format 2 at the restored position, by the Raft index of its changes."""
 
     def __init__(self, plan: RestorePlan) -> None:

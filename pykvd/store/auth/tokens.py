@@ -75,7 +75,7 @@ class NoTokens:
         """Do nothing: there are no tokens."""
 
 
-class _Entry:
+class _TokenEntry:
     __slots__ = ("expiry", "identity", "last_use", "used")
 
     def __init__(self, identity: Identity, expiry: float) -> None:
@@ -102,7 +102,7 @@ class SimpleTokens:
     def __init__(self, ttl: int, clock: Callable[[], float]) -> None:
         self.ttl = ttl if ttl > 0 else DEFAULT_TTL
         self._clock = clock
-        self._entries: dict[str, _Entry] = {}
+        self._entries: dict[str, _TokenEntry] = {}
         # Each user's tokens, in eviction order.
         self._of: dict[str, dict[str, None]] = {}
         self._sweep_at = SWEEP_FROM
@@ -156,13 +156,13 @@ class SimpleTokens:
             entry.last_use = when
             entry.used = True
 
-    def _add(self, token: str, user: str, now: float) -> _Entry:
+    def _add(self, token: str, user: str, now: float) -> _TokenEntry:
         if len(self._entries) >= self._sweep_at:
             self._sweep(now)
         mine = self._of.setdefault(user, {})
         if len(mine) >= MAX_PER_USER:
             self._evict(mine)
-        entry = self._entries[token] = _Entry(Identity(user, 0), now + self.ttl)
+        entry = self._entries[token] = _TokenEntry(Identity(user, 0), now + self.ttl)
         mine[token] = None
         return entry
 

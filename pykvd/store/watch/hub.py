@@ -43,7 +43,7 @@ from pykvd.store.mvcc.record import MAIN_SHIFT, keys_of
 from pykvd.store.mvcc.store import Events, KeyEvent, Store, StoredEvents
 from pykvd.store.watch.cancellations import Cancellations
 from pykvd.store.watch.responses import Responses, encode_event, encode_events, responses
-from pykvd.store.watch.watcher import Group, Watcher, WatcherSet
+from pykvd.store.watch.watcher import Watcher, WatcherGroup, WatcherSet
 
 #: Lagging watchers catch up in slices of history with at most this many records and bytes, plus the
 #: rest of the slice's last revision.
@@ -93,7 +93,7 @@ class Hub:
         #: first of these revisions.
         self._applied: list[Events] = []
         self._first_applied = 0
-        self._touched: dict[Group, None] = {}
+        self._touched: dict[WatcherGroup, None] = {}
         #: Unfinished work that continues in later loop iterations: `_sending` sends live events,
         #: and `_slice` sends a slice of history, given with its first revision.
         self._sending: Work[None] | None = None
@@ -307,7 +307,7 @@ class Hub:
         self,
         watchers: WatcherSet,
         events: Iterable[KeyEvent],
-        touched: dict[Group, None],
+        touched: dict[WatcherGroup, None],
         previous_from: int,
         budget: Budget,
     ) -> Work[None]:
@@ -335,7 +335,7 @@ class Hub:
             if budget.spend(items, len(event.framed) + 2 * len(with_previous)):
                 yield
 
-    def _deliver(self, group: Group, last: int, budget: Budget) -> Work[None]:
+    def _deliver(self, group: WatcherGroup, last: int, budget: Budget) -> Work[None]:
         """Send a group its pending events: live ones, or history up to the revision `last`."""
         events = group.pending
         revisions = group.revisions
@@ -346,7 +346,7 @@ class Hub:
         return self._deliver_revisions(group, events, revisions, budget)
 
     def _deliver_revisions(
-        self, group: Group, events: list[bytes], revisions: list[int], budget: Budget
+        self, group: WatcherGroup, events: list[bytes], revisions: list[int], budget: Budget
     ) -> Work[None]:
         start = 0
         while start < len(events):
@@ -361,7 +361,12 @@ class Hub:
         return min(self._fragment_bytes // 2, 2 * budget.step * ITEM_BYTES)
 
     def _deliver_portion(
-        self, group: Group, events: list[bytes], revisions: list[int], last: int, budget: Budget
+        self,
+        group: WatcherGroup,
+        events: list[bytes],
+        revisions: list[int],
+        last: int,
+        budget: Budget,
     ) -> Work[None]:
         """Send a group either small events, encoded once for all, or one large response each."""
         first = revisions[0]

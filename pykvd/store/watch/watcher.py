@@ -1,8 +1,8 @@
 """Watchers, and the index that finds those of a key.
 
-Watchers with the same selector form one `Group`, so that an event is matched and encoded only once
-for all of them. Prefix ranges, by far the most common kind, are found in a dict of prefixes, with
-one look-up per length; other ranges in a tree.
+Watchers with the same selector form one `WatcherGroup`, so that an event is matched and encoded
+only once for all of them. Prefix ranges, by far the most common kind, are found in a dict of
+prefixes, with one look-up per length; other ranges in a tree.
 """
 
 from collections import Counter
@@ -31,7 +31,7 @@ class Selector(NamedTuple):
     prev_kv: bool = False
 
 
-class Session(Protocol):
+class WatchSession(Protocol):
     """The stream that a watcher belongs to."""
 
     @property
@@ -67,7 +67,7 @@ class Watcher:
 
     def __init__(
         self,
-        session: Session,
+        session: WatchSession,
         watch_id: int,
         selector: Selector,
         *,
@@ -93,7 +93,7 @@ class Watcher:
         self.pin: RevisionPin | None = None
 
 
-class Group:
+class WatcherGroup:
     """The watchers with the same selector, and their events in the current loop iteration."""
 
     __slots__ = (
@@ -133,11 +133,11 @@ class WatcherSet:
     """A set of watchers, grouped by selector, that finds the groups which watch a key."""
 
     def __init__(self) -> None:
-        self.groups: dict[Selector, Group] = {}
-        self._exact: dict[bytes, list[Group]] = {}
-        self._prefix: dict[bytes, list[Group]] = {}
+        self.groups: dict[Selector, WatcherGroup] = {}
+        self._exact: dict[bytes, list[WatcherGroup]] = {}
+        self._prefix: dict[bytes, list[WatcherGroup]] = {}
         self._lengths: Counter[int] = Counter()
-        self._others: Intervals[Group] = Intervals()
+        self._others: Intervals[WatcherGroup] = Intervals()
         #: The number of groups that watch a range instead of a single key.
         self._ranges = 0
 
@@ -152,7 +152,7 @@ class WatcherSet:
         """Add a watcher."""
         group = self.groups.get(watcher.selector)
         if group is None:
-            group = self.groups[watcher.selector] = Group(watcher.selector)
+            group = self.groups[watcher.selector] = WatcherGroup(watcher.selector)
             self._insert(group)
         group.watchers[watcher] = None
 
@@ -176,7 +176,7 @@ class WatcherSet:
             if not self._lengths[len(prefix)]:
                 del self._lengths[len(prefix)]
 
-    def _insert(self, group: Group) -> None:
+    def _insert(self, group: WatcherGroup) -> None:
         prefix = _prefix_of(group)
         if not group.end:
             self._exact.setdefault(group.key, []).append(group)
@@ -188,7 +188,7 @@ class WatcherSet:
             self._prefix.setdefault(prefix, []).append(group)
             self._lengths[len(prefix)] += 1
 
-    def match(self, key: bytes) -> Sequence[Group]:
+    def match(self, key: bytes) -> Sequence[WatcherGroup]:
         """The groups whose range contains `key`."""
         found = self._exact.get(key)
         if not self._ranges:
@@ -208,14 +208,14 @@ class WatcherSet:
         )
 
 
-def _prefix_of(group: Group) -> bytes | None:
+def _prefix_of(group: WatcherGroup) -> bytes | None:
     """The prefix that a range selects, or None for another kind of range."""
     if group.end == FROM_KEY:
         return b"" if group.key == FROM_KEY else None
     return group.key if prefix_end(group.key) == group.end else None
 
 
-def _remove(groups: dict[bytes, list[Group]], key: bytes, group: Group) -> None:
+def _remove(groups: dict[bytes, list[WatcherGroup]], key: bytes, group: WatcherGroup) -> None:
     groups[key].remove(group)
     if not groups[key]:
         del groups[key]

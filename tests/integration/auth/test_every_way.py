@@ -14,7 +14,7 @@ import pytest
 import pykvd
 from pykvd.api.gateway.routes import OLD_PREFIXES, PREFIX, ROUTES
 from pykvd.pb import rpc_pb2 as rpc
-from pykvd.proxy.pages import Pages
+from pykvd.proxy.pages import ProxyPages
 from tests.harness import PYKVD, Client, Failure, WatchStream, methods, wait_until
 from tests.harness.json_channel import PATHS, JsonChannel
 from tests.harness.ways import Entrance, Way, entrance
@@ -212,5 +212,5 @@ async def test_the_permission_table_lists_every_served_http_route(tmp_path: Path
     others = {path for path in served - gateway if not path.startswith(OPEN)}
     assert others == {"/", *(route for route, _, _ in GUARDED)}
     assert set(PATHS) <= {row.path for row in ROWS}
-    of_proxy = set(Pages([], None).server().application._routes)
+    of_proxy = set(ProxyPages([], None).server().application._routes)
     assert of_proxy == {"/health", "/metrics", "/proxy/health", "/proxy/metrics"}

@@ -194,7 +194,7 @@ async def test_a_write_that_is_cancelled_while_it_waits_changes_nothing(member):
 
 
 def temporary_files():
-    return [each for each in gc.get_objects() if type(each) is spool._File]
+    return [each for each in gc.get_objects() if type(each) is spool._SpoolFile]
 
 
 @pytest.mark.parametrize(

@@ -24,7 +24,7 @@ from pykvd.store.mvcc.integrity.page_format import (
     pages_of,
     pointers,
 )
-from pykvd.store.mvcc.integrity.pages import Pages
+from pykvd.store.mvcc.integrity.pages import FilePages
 from pykvd.store.mvcc.integrity.verify import CHECKED_TOGETHER, check_tables, checked
 from pykvd.store.mvcc.tables import RECORD_TABLE, SMALL_TABLES
 
@@ -38,7 +38,7 @@ def copy_of(file: Path, descriptor: int, size: int, meta: Meta) -> Iterator[byte
     The pieces are known to be valid only once the last is yielded. The state's pages must not
     change meanwhile. Raises StoreDamagedError, OSError.
     """
-    pages = Pages(file, descriptor, size, meta)
+    pages = FilePages(file, descriptor, size, meta)
     trees = pages.tables()
     if sum(map(pages_of, trees.values())) > size // meta.page_size:
         raise StoreDamagedError(file, -1, "its trees count more pages than it has")

@@ -27,7 +27,7 @@ from pykvd.store.mvcc.integrity.page_format import (
     first_pages,
     overflow_head,
 )
-from pykvd.store.mvcc.integrity.pages import Pages
+from pykvd.store.mvcc.integrity.pages import FilePages
 from pykvd.store.mvcc.integrity.verify import CHECKED_TOGETHER, check_tables, checked
 from pykvd.store.mvcc.record import ID_BYTES
 from pykvd.store.mvcc.tables import RECORD_TABLE
@@ -46,7 +46,7 @@ class PackedCopy:
 
     def __init__(self, file: Path, descriptor: int, size: int, meta: Meta) -> None:
         self._file = file
-        self._pages = Pages(file, descriptor, size, meta)
+        self._pages = FilePages(file, descriptor, size, meta)
         self._output = _Output(meta.page_size)
         self._trees: dict[str, Tree] = {}
 

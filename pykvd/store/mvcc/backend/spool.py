@@ -55,7 +55,7 @@ class EvictedError(SpoolError):
     """A chunk's temporary file was emptied, because the store needed its disk space."""
 
 
-class _File:
+class _SpoolFile:
     """A spool's temporary file, which is closed when its last chunk is garbage collected.
 
     It cannot be closed earlier: the thread of a cancelled reader may still be reading a chunk.
@@ -88,10 +88,10 @@ class _File:
 
 #: Weak references to the open temporary files of all spools. Unlike a WeakSet, this set can be
 #: copied while another thread adds to it.
-_open_files: set[weakref.ref[_File]] = set()
+_open_files: set[weakref.ref[_SpoolFile]] = set()
 
 
-def _files_beside(path: Path) -> list[_File]:
+def _files_beside(path: Path) -> list[_SpoolFile]:
     files = [file for each in _open_files.copy() if (file := each()) and not file.is_evicted]
     # Ignore an error of the disk here; the next write to the disk reports it.
     with suppress(OSError):
@@ -149,7 +149,7 @@ class Chunk:
         """Whether the chunk is still in memory, rather than in a temporary file."""
         return self._data is not None
 
-    def move_to(self, file: _File) -> None:
+    def move_to(self, file: _SpoolFile) -> None:
         """Write the chunk to a temporary file, and free its memory. Raises OSError."""
         data = self.read()
         self._crc = google_crc32c.value(data)
@@ -186,7 +186,7 @@ class Spool:
         self.quota = quota
         self._limit = limit
         self._file_bytes = limit // LIMITED_FILES if limit else FILE_BYTES
-        self._files: list[weakref.ref[_File]] = []
+        self._files: list[weakref.ref[_SpoolFile]] = []
         self._lock = threading.Lock()
 
     def take(self, chunk: Chunk, following: int = 0, *, is_first: bool = False) -> None:
@@ -201,7 +201,7 @@ class Spool:
                 self._check_room(sum(each.size for each in files), chunk.size + following)
                 is_apart = is_first and len(files) < OWN_FILES
                 if is_apart or not files or files[-1].size >= self._file_bytes:
-                    files.append(_File(self.directory, is_for_clients=bool(self._limit)))
+                    files.append(_SpoolFile(self.directory, is_for_clients=bool(self._limit)))
                     self._files = list(map(weakref.ref, files))
                 chunk.move_to(files[-1])
             except SpoolError:

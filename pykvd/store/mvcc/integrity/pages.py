@@ -70,7 +70,7 @@ _Leaf = tuple[int, bytes, bytes, bytes]
 
 
 class Copy(Protocol):
-    """Receives a file's pages as `Pages` reads them; each branch comes before its children."""
+    """Receives a file's pages as `FilePages` reads them; each branch comes before its children."""
 
     def branch(self, page: bytes) -> None:
         """Receive a branch page."""
@@ -82,7 +82,7 @@ class Copy(Protocol):
         """Receive a leaf page."""
 
 
-class Pages:
+class FilePages:
     """Reads and checks the pages of an LMDB file in one pass; each page may be read once.
 
     Nothing may write to the file. Only the first `size` bytes are the data. All methods raise

@@ -22,7 +22,7 @@ from pykvd.store.mvcc.integrity.page_format import (
     pointers,
     read_meta,
 )
-from pykvd.store.mvcc.integrity.pages import Pages
+from pykvd.store.mvcc.integrity.pages import FilePages
 from pykvd.store.mvcc.integrity.record_checksum import CHECKSUM_BYTES, is_intact
 from pykvd.store.mvcc.integrity.store_checksum import StoreChecksum, stored_checksum
 from pykvd.store.mvcc.integrity.table_checksum import CHECKSUMS_KEY, Checksums, TableCheck
@@ -78,7 +78,7 @@ class SalvageReader:
         #: finished.
         self.gaps: list[tuple[int, int]] = []
 
-    def _open(self, file: Path, descriptor: int, size: int) -> tuple[Pages, dict[str, Tree]]:
+    def _open(self, file: Path, descriptor: int, size: int) -> tuple[FilePages, dict[str, Tree]]:
         """Begin at the newest meta page that leads to the tables."""
         metas: list[Meta] = []
         for offset in (0, *PAGE_SIZES):
@@ -96,12 +96,12 @@ class SalvageReader:
             current = None
         for meta in metas:
             with suppress(StoreDamagedError):
-                pages = Pages(file, descriptor, size, meta)
+                pages = FilePages(file, descriptor, size, meta)
                 trees = pages.tables()
                 if RECORD_TABLE in trees:
                     self.may_be_older = meta != current
                     return pages, trees
-        return Pages(file, descriptor, size, current or metas[0]), {}
+        return FilePages(file, descriptor, size, current or metas[0]), {}
 
     @property
     def matches_checksum(self) -> bool | None:

@@ -13,7 +13,7 @@ from pykvd.common import formats
 from pykvd.common.formats import NewerFormatError
 from pykvd.store.mvcc.errors import StoreDamagedError
 from pykvd.store.mvcc.integrity.page_format import PAGE_BYTES_MAX, Records, Tree, current_meta
-from pykvd.store.mvcc.integrity.pages import Pages
+from pykvd.store.mvcc.integrity.pages import FilePages
 from pykvd.store.mvcc.integrity.record_checksum import CHECKSUM_BYTES, all_intact, is_intact
 from pykvd.store.mvcc.integrity.running_crc import Digest, Recount
 from pykvd.store.mvcc.integrity.store_checksum import (
@@ -89,7 +89,7 @@ def read_records(
     """Check a data file, and yield the ids and bytes of its records, about `together` at a time.
 
     Records of formats 1 and 2 have one checksum for all: they count only if the end is reached.
-    With `wait` (see `Pages`) the file may still be growing to its `size`; for `opened` see
+    With `wait` (see `FilePages`) the file may still be growing to its `size`; for `opened` see
     `checked`, and for the other arguments `check_file`. `progress` gets the number of records read,
     and of all. `on_table` gets each small table before the first record.
     """
@@ -98,7 +98,7 @@ def read_records(
     with file.open("rb") as source:
         descriptor = source.fileno()
         size = os.fstat(descriptor).st_size if size is None else size
-        pages = Pages(file, descriptor, size, current_meta(file, descriptor))
+        pages = FilePages(file, descriptor, size, current_meta(file, descriptor))
         pages.wait = wait
         trees = pages.tables()
         meta = check_tables(file, pages, trees, on_table)
@@ -170,7 +170,7 @@ def _number(file: Path, what: str, text: bytes) -> int:
 
 
 def check_tables(
-    file: Path, pages: Pages, trees: dict[str, Tree], on_table: OnTable | None = None
+    file: Path, pages: FilePages, trees: dict[str, Tree], on_table: OnTable | None = None
 ) -> dict[bytes, bytes]:
     """Check the format and the small tables; returns the table `meta`."""
     meta = dict(pages.entries(trees[META_TABLE])) if META_TABLE in trees else {}

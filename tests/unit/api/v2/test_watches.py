@@ -4,7 +4,7 @@ import pytest
 
 from pykvd.api.v2.changes import V2Event
 from pykvd.api.v2.errors import V2Error
-from pykvd.api.v2.watches import CAPACITY, Watcher, Watches
+from pykvd.api.v2.watches import CAPACITY, V2Watcher, V2Watches
 
 
 def changed(index: int, key: str = "/a", action: str = "set", refresh: bool = False) -> V2Event:
@@ -22,14 +22,14 @@ class Recorder:
         pass
 
 
-def watcher(path: str, since: int, **kind: bool) -> tuple[Watcher, list[int]]:
+def watcher(path: str, since: int, **kind: bool) -> tuple[V2Watcher, list[int]]:
     recorder = Recorder()
     options = {"recursive": False, "stream": False} | kind
-    return Watcher(path, since=since, listener=recorder, **options), recorder.seen
+    return V2Watcher(path, since=since, listener=recorder, **options), recorder.seen
 
 
 def test_the_event_history_is_bounded_and_older_indexes_give_error_401() -> None:
-    watches = Watches()
+    watches = V2Watches()
     for index in range(4, 4 + CAPACITY + 1):
         watches.notify(changed(index), ())
     assert [event.index for event in watches.past(watcher("/a", 5)[0], 1004)] == [5]
@@ -38,13 +38,13 @@ def test_the_event_history_is_bounded_and_older_indexes_give_error_401() -> None
 
 
 def test_a_watch_from_an_old_index_gets_all_events_if_none_were_cleared() -> None:
-    watches = Watches()
+    watches = V2Watches()
     watches.notify(changed(4), ())
     assert [event.index for event in watches.past(watcher("/a", 1)[0], 4)] == [4]
 
 
 def test_a_ttl_refresh_notifies_no_watcher() -> None:
-    watches = Watches()
+    watches = V2Watches()
     waiting, seen = watcher("/a", 5, stream=True)
     watches.add(waiting)
     watches.notify(changed(5, refresh=True), ())
@@ -68,7 +68,7 @@ def test_a_ttl_refresh_notifies_no_watcher() -> None:
 def test_a_recursive_watcher_is_notified_only_of_keys_that_it_covers(
     path: str, key: str, told: bool
 ) -> None:
-    watches = Watches()
+    watches = V2Watches()
     waiting, seen = watcher(path, 1, recursive=True)
     watches.add(waiting)
     watches.notify(changed(4, key), ())

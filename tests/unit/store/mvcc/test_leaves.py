@@ -10,7 +10,7 @@ import pytest
 from pykvd.store.mvcc.backend.environment import Environment
 from pykvd.store.mvcc.errors import StoreDamagedError
 from pykvd.store.mvcc.integrity.page_format import BRANCH, LEAF, current_meta, pointers
-from pykvd.store.mvcc.integrity.pages import Pages
+from pykvd.store.mvcc.integrity.pages import FilePages
 from pykvd.store.mvcc.integrity.verify import read_records
 
 pytestmark = pytest.mark.slow
@@ -33,11 +33,11 @@ def exported(store: Environment, file: Path) -> Path:
     return file
 
 
-def in_batches(pages: Pages, tree):
+def in_batches(pages: FilePages, tree):
     return [pair for each in pages.records(tree, 1000) for pair in zip(*each, strict=True)]
 
 
-def one_by_one(pages: Pages, tree):
+def one_by_one(pages: FilePages, tree):
     """As a small table, whose keys may have any length."""
     entries = pages.entries(tree)
     if all(len(key) == 12 for key, _ in entries):
@@ -49,7 +49,7 @@ def outcome(file: Path, read):
     """The records, or None; without the checksums, which would hide a missing check."""
     with file.open("rb") as source:
         meta = current_meta(file, source.fileno())
-        pages = Pages(file, source.fileno(), file.stat().st_size, meta)
+        pages = FilePages(file, source.fileno(), file.stat().st_size, meta)
         try:
             records = read(pages, pages.tables()["kv"])
         except StoreDamagedError:

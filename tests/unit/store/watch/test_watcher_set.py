@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 
 from pykvd.common.etcd.keyrange import prefix_end
 from pykvd.store.mvcc.record import TOMBSTONE
-from pykvd.store.watch.watcher import Selector, Session, Watcher, WatcherSet
+from pykvd.store.watch.watcher import Selector, Watcher, WatcherSet, WatchSession
 from tests.harness.ranges import in_range
 
 KEYS = (b"\x00", b"a", b"ab", b"abc", b"abcd", b"b", b"a\xff", b"a\xff\xff", b"\xff", b"\xff\xff")
@@ -28,7 +28,7 @@ class NoSession:
         raise AssertionError
 
 
-SESSION: Session = NoSession()
+SESSION: WatchSession = NoSession()
 
 
 @st.composite
