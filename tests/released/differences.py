@@ -4,6 +4,9 @@
 #: wording of help and hints. The words are replaced in the old tests, which then run as before.
 RENAMED: dict[str, str] = {
     "mvcc.store import Event": "mvcc.store import KeyEvent as Event",
+    "LOOK_PAUSE": "POLL_PAUSE",
+    "LOOK_S": "POLL_S",
+    "ANSWER_BYTES": "ENTRY_BYTES",
 }
 
 #: Tests that must fail, each with its reason: `FILE::TEST`, `FILE::TEST[CASE]`, or a `FILE` that
