@@ -128,7 +128,9 @@ def test_a_rename_is_previewed_and_writes_nothing_if_its_keys_changed_meanwhile(
 
 
 @long
-def test_a_rename_that_is_interrupted_loses_nothing(tab: Console, client: Client) -> None:
+def test_a_folder_rename_stopped_by_a_concurrent_write_can_be_finished_without_loss(
+    tab: Console, client: Client
+) -> None:
     keys = fill(client, "/half/", 150)
     dialog = review(tab, "#/keys//half/", "Rename", "/whole/")
 
@@ -147,7 +149,7 @@ def test_a_rename_that_is_interrupted_loses_nothing(tab: Console, client: Client
 
 @long
 @pytest.mark.parametrize(("folder", "query"), [("/app/db/", ""), ("app:db:", "?sep=:")])
-def test_a_renamed_folder_stays_a_folder(
+def test_renaming_a_folder_without_its_trailing_separator_keeps_the_separator(
     tab: Console, client: Client, folder: str, query: str
 ) -> None:
     client.put(f"{folder}host", "h")
@@ -189,7 +191,9 @@ def test_a_rename_onto_its_own_keys_is_refused(tab: Console, client: Client) -> 
 
 
 @long
-def test_a_copy_keeps_to_the_limits_of_the_server(browser: Browser) -> None:
+def test_a_folder_copy_is_split_to_fit_the_servers_txn_and_request_size_limits(
+    browser: Browser,
+) -> None:
     with (
         running(PYKVD, ["--max-txn-ops=10", "--max-request-bytes=100000"]) as server,
         Client(server.endpoint) as client,

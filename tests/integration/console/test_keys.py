@@ -20,7 +20,9 @@ HOLD_REQUESTS = """() => {
 
 
 @pytest.mark.long
-def test_the_tree_opens_level_by_level(tab: Console, client: Client) -> None:
+def test_expanding_a_folder_in_the_key_tree_loads_its_keys_100_at_a_time(
+    tab: Console, client: Client
+) -> None:
     for number in range(230):
         client.put(f"/tree/many/{number:03}", "x")
     client.put("/tree/one", "1")
@@ -132,7 +134,7 @@ def test_a_key_search_matches_substrings_regardless_of_case(tab: Console, client
     page.get_by_role("heading", name="/find/the/Needle/here").wait_for()
 
 
-def test_a_change_is_shown_before_it_is_saved(tab: Console, client: Client) -> None:
+def test_editing_a_value_shows_a_diff_before_it_is_saved(tab: Console, client: Client) -> None:
     client.put("/edit/limits", '{"requests":100,"id":12345678901234567890}')
     page = tab.open("#/key//edit/limits")
     page.get_by_role("button", name="Edit").click()
@@ -220,7 +222,9 @@ def test_leading_and_trailing_spaces_in_keys_and_values_are_made_visible(
         ("Search in values", "Found in 0 values", "Next"),
     ],
 )
-def test_a_search_goes_on_until_it_is_stopped(tab, client, box, stopped, onward) -> None:
+def test_a_search_of_a_large_folder_can_be_stopped_and_continued(
+    tab, client, box, stopped, onward
+) -> None:
     if not client.get("/far/needle"):
         client.put_many({f"/far/{n:05}": "" for n in range(25_000)} | {"/far/needle": "needle"})
     page = tab.open("#/keys//far/")

@@ -37,7 +37,7 @@ def contend(client, prefix):
     client.put(f"{prefix}/{lease.id:x}", "", lease=lease)
 
 
-def test_a_semaphore_has_its_name_and_all_its_holders(tab, client):
+def test_the_leases_page_counts_all_holders_and_waiters_of_a_semaphore(tab, client):
     with ExitStack() as stack:
         shared = stack.enter_context(client.lease(600))
         for _ in range(2):
@@ -63,7 +63,7 @@ def test_semaphores_with_nested_names_get_separate_cards(tab, client):
         assert card(page, "net/log") == {"Held by": 1}
 
 
-def test_a_lock_waits_for_older_leased_keys_and_not_for_data(tab, client):
+def test_a_lock_is_shown_as_blocked_by_older_leased_keys_but_not_by_unleased_keys(tab, client):
     client.put("outer/data", "")
     with client.lock("outer"), client.lock("outer/later"), client.lock("blocked/inner"):
         contend(client, "blocked")
@@ -72,7 +72,7 @@ def test_a_lock_waits_for_older_leased_keys_and_not_for_data(tab, client):
         assert card(page, "blocked") == {"Blocked by another key below this name": 1, "1 waits": 1}
 
 
-def test_a_holder_whose_key_was_taken_off_its_lease_still_holds(tab, client):
+def test_a_lock_whose_key_was_detached_from_its_lease_is_still_shown_as_held(tab, client):
     with client.lock("edited") as lock:
         client.put(lock.key, "edited by hand")
         contend(client, "edited")
@@ -80,13 +80,15 @@ def test_a_holder_whose_key_was_taken_off_its_lease_still_holds(tab, client):
 
 
 @pytest.mark.long
-def test_holders_are_found_behind_much_data(tab, client):
+def test_semaphore_holders_are_shown_despite_10000_other_keys_under_its_prefix(tab, client):
     client.put_many({f"big/-{number}": "" for number in range(10_001)})
     with client.semaphore("big", 2), client.semaphore("big", 2):
         assert card(opened(tab), "big") == {"Held by 2 of 2": 2}
 
 
-def test_claims_and_delays_name_their_jobs(browser, server, client):
+def test_leases_of_claimed_and_delayed_queue_jobs_name_the_job_and_warn_before_revoke(
+    browser, server, client
+):
     queue = client.namespace("/shop/").queue("mail")
     failed, claimed, gone = (f"/shop/{key.decode()}" for key in queue.put_many(["a", "b", "c"]))
     delayed = client.priority_queue("reports").put("d", 3, delay=600).decode()
@@ -132,7 +134,7 @@ def tenant(browser, kind):
             yield root.namespace("/shop/"), tab
 
 
-def test_a_tenant_sees_its_lock_and_claim_among_many_jobs(browser):
+def test_a_prefix_limited_user_sees_its_lock_and_claimed_job_among_10000_queued_jobs(browser):
     with tenant(browser, PYKVD) as (shop, tab):
         queue = shop.queue("jobs")
         for number in range(101):
@@ -144,7 +146,7 @@ def test_a_tenant_sees_its_lock_and_claim_among_many_jobs(browser):
             assert page.get_by_text("Claim of the job").count() == 1
 
 
-def test_a_tenant_sees_its_leases_on_etcd(browser):
+def test_the_console_shows_a_prefix_limited_user_its_locks_on_a_real_etcd(browser):
     with tenant(browser, newest_etcd()[1]) as (shop, tab), shop.lock("deploy"):
         assert card(opened(tab), "/shop/deploy") == {"Held by": 1}
         tab.open("#/keys//shop/deploy/").get_by_title("has a lease").wait_for()

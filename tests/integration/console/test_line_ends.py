@@ -66,7 +66,9 @@ def reviewed_lines(page: Page, kind: str) -> list[str]:
 
 
 @pytest.mark.parametrize(("before", "keys", "after"), EDITS.values(), ids=list(EDITS))
-def test_an_edit_keeps_the_other_line_ends(tab, client, before, keys, after):
+def test_editing_a_value_preserves_the_line_endings_of_untouched_lines(
+    tab, client, before, keys, after
+):
     key, area = edit(tab, client, before)
     area.press("Control+Home")
     for pressed in keys.split():
@@ -76,7 +78,7 @@ def test_an_edit_keeps_the_other_line_ends(tab, client, before, keys, after):
     assert client.get(key).value == after
 
 
-def test_the_review_says_when_an_edit_joins_a_cr_and_an_lf(tab, client):
+def test_the_save_preview_reports_when_an_edit_joins_cr_and_lf_into_one_line_ending(tab, client):
     key, area = edit(tab, client, b"a\rb\nc")
     for pressed in ("Control+Home", "ArrowDown", "Delete"):
         area.press(pressed)
@@ -86,7 +88,7 @@ def test_the_review_says_when_an_edit_joins_a_cr_and_an_lf(tab, client):
     assert client.get(key).value == b"a\r\nc"
 
 
-def test_a_text_pasted_over_the_value_keeps_the_ends_of_its_lines(tab, client):
+def test_pasting_over_a_value_preserves_each_unchanged_lines_crlf_or_lf(tab, client):
     key, area = edit(tab, client, b"a=1\nb=2\r\nc=3\nd=4\r\ne=5\nf=6\n")
     area.fill("d=4\na=1\nb=changed\nc=3\ne=5\nnew\nf=6\n")
     review(tab.page)
@@ -94,7 +96,7 @@ def test_a_text_pasted_over_the_value_keeps_the_ends_of_its_lines(tab, client):
     assert client.get(key).value == b"d=4\r\na=1\nb=changed\r\nc=3\ne=5\nnew\nf=6\n"
 
 
-def test_the_lines_of_a_large_value_keep_their_ends_in_any_order(tab):
+def test_reordering_the_lines_of_a_large_value_preserves_each_lines_crlf_or_lf(tab):
     lines = [f"{number}" + ("\n" if number % 3 else "\r\n") for number in range(150_000)]
     reverse = """async (value) => {
       const { LineEnds } = await import("./line-ends.js");
@@ -108,7 +110,7 @@ def test_the_lines_of_a_large_value_keep_their_ends_in_any_order(tab):
 
 
 @pytest.mark.long
-def test_a_large_value_keeps_its_line_ends(tab, client):
+def test_editing_a_large_value_preserves_its_mixed_line_endings(tab, client):
     value = b"".join(b"line %d%s" % (n, b"\n" if n % 3 else b"\r\n") for n in range(80_000))
     key, area = edit(tab, client, value)
     area.evaluate(REPLACE_ALL, "#" + value.decode().replace("\r", "") + "#")
@@ -148,7 +150,9 @@ def test_the_history_shows_and_restores_a_change_of_line_ends_in_json(tab, clien
 
 
 @pytest.mark.parametrize("folder", [b"/a\r\n\\x41/", b"/b\xff/"], ids=["line end", "binary"])
-def test_new_and_copied_keys_keep_the_bytes_of_their_folder(tab, client, folder):
+def test_creating_or_copying_a_key_preserves_the_exact_bytes_of_its_folder_prefix(
+    tab, client, folder
+):
     page = tab.open(f"#/keys/{quote(folder)}")
     for action, name, confirmation in (("New key", "k", "Save"), ("Copy …", "2", "Copy 1 key")):
         page.get_by_role("button", name=action).click()

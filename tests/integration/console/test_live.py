@@ -37,7 +37,7 @@ def test_writes_of_other_clients_appear_on_an_open_page(tab: Console, client: Cl
 
 
 @pytest.mark.parametrize("count", [4, pytest.param(8, marks=pytest.mark.long)])
-def test_more_windows_than_the_browser_has_connections_for_all_follow_a_folder(
+def test_all_windows_get_live_updates_even_beyond_the_browsers_connection_limit(
     browser: Browser, server: Server, client: Client, count: int
 ) -> None:
     with console(browser, server.url) as tab:
@@ -50,7 +50,7 @@ def test_more_windows_than_the_browser_has_connections_for_all_follow_a_folder(
                 page.get_by_role("cell", name=f"value {number}").wait_for()
 
 
-def test_requests_that_are_dropped_are_sent_again(
+def test_the_console_retries_dropped_script_and_api_requests(
     browser: Browser, server: Server, client: Client
 ) -> None:
     client.put("/dropped/first", "1")
@@ -76,7 +76,9 @@ def test_requests_that_are_dropped_are_sent_again(
 
 
 @pytest.mark.long
-def test_changes_during_an_interruption_are_not_lost(tab: Console, client: Client) -> None:
+def test_changes_made_while_the_browser_was_offline_appear_after_it_reconnects(
+    tab: Console, client: Client
+) -> None:
     client.put("/cut/first", "1")
     client.put("/cut/old", "1")
     page = tab.open("#/key//cut/first")
@@ -97,7 +99,9 @@ def test_changes_during_an_interruption_are_not_lost(tab: Console, client: Clien
 
 
 @pytest.mark.long
-def test_a_folder_is_live_below_hundreds_of_others(tab: Console, client: Client) -> None:
+def test_a_folder_among_hundreds_of_siblings_still_gets_live_updates(
+    tab: Console, client: Client
+) -> None:
     for number in range(250):
         client.put(f"/wide/{number:03}/k", "x")
     page = tab.open("#/keys//wide/098/")

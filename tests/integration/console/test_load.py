@@ -12,7 +12,7 @@ pytestmark = pytest.mark.long
 KEY = "/<img src=x onerror=alert(1)>/\u202e/key"
 
 
-def test_prefixes_and_slow_requests_are_shown_as_text(browser):
+def test_the_load_page_escapes_html_in_busy_prefixes_and_slow_requests(browser):
     with (
         running(PYKVD, EVERY_REQUEST) as server,
         Client(server.endpoint) as client,

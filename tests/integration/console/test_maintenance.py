@@ -117,7 +117,9 @@ def add(page: Page, peer: str) -> str:
     return shown
 
 
-def test_members_are_removed_added_and_promoted(browser: Browser, tmp_path: Path) -> None:
+def test_the_cluster_page_can_remove_add_and_promote_members(
+    browser: Browser, tmp_path: Path
+) -> None:
     peer = f"http://127.0.0.1:{free_port()}"
     with clustered(("n1",)) as cluster:
         cluster.start()
@@ -139,7 +141,9 @@ def test_members_are_removed_added_and_promoted(browser: Browser, tmp_path: Path
                 card.get_by_text("follower").wait_for()
 
 
-def test_an_action_does_not_make_the_page_poll_more_often(browser: Browser, server) -> None:
+def test_repeated_defrag_clicks_do_not_make_the_cluster_page_poll_more_often(
+    browser: Browser, server
+) -> None:
     with console(browser, server.url) as tab:
         tab.page.clock.install()
         page = tab.open("#/cluster")

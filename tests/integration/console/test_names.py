@@ -64,7 +64,7 @@ def test_the_names_api_lists_the_keys_and_folders_below_a_prefix(
     assert found[len(expected) :] == ([(b"\xff\xffz/", 1)] if not prefix else [])
 
 
-def test_a_long_list_comes_in_pages(endpoint: str) -> None:
+def test_the_names_api_pages_a_listing_without_gaps_or_duplicates(endpoint: str) -> None:
     found, rest = [], {}
     while True:
         page = names(endpoint, b"", limit=2, **rest)

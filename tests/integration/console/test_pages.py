@@ -99,7 +99,9 @@ def test_every_page_has_a_health_banner_with_the_doctors_findings(tab: Console) 
     tab.page.unroute("**/doctor")
 
 
-def test_a_watch_is_a_live_table(tab: Console, client: Client) -> None:
+def test_the_watch_page_adds_a_table_row_for_each_event_under_its_prefix(
+    tab: Console, client: Client
+) -> None:
     page = tab.open("#/watch//watched/")
     page.get_by_text("Waiting for changes").wait_for()
     client.put("/watched/<b>", "first")
@@ -137,7 +139,9 @@ def test_the_cluster_page_shows_member_state_and_events_and_can_defragment(tab: 
     page.get_by_text("default is defragmented").wait_for()
 
 
-def test_users_log_in_and_see_what_they_may(browser: Browser, server: Server) -> None:
+def test_logged_in_users_see_only_the_keys_that_their_roles_permit(
+    browser: Browser, server: Server
+) -> None:
     from pykvd import Client
 
     with Client(server.endpoint) as client, console(browser, server.url) as tab:

@@ -76,7 +76,9 @@ def test_comparing_two_revisions_shows_the_diff_of_a_changed_key(
         page.locator(f".diff td.{side}:not(.number)", has_text=value).wait_for()
 
 
-def test_a_deleted_folder_is_compared_a_page_at_a_time(tab: Console, client: Client) -> None:
+def test_comparing_revisions_lists_a_large_deleted_folder_1000_keys_at_a_time(
+    tab: Console, client: Client
+) -> None:
     client.put_many({f"/emptied/{number:04}": "" for number in range(1500)})
     deleted = client.delete("/emptied/", "/emptied/1499").revision
     page = tab.open(f"#/keys//emptied/?rev={deleted}")

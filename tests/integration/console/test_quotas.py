@@ -37,7 +37,7 @@ def test_a_quota_can_be_set_edited_and_deleted_on_the_cluster_page(browser):
         assert client.quotas.list() == []
 
 
-def test_a_refused_write_names_the_full_prefix(browser):
+def test_a_write_refused_by_a_prefix_quota_shows_which_prefix_is_full(browser):
     with (
         running(PYKVD) as server,
         Client(server.endpoint) as client,

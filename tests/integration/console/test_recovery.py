@@ -158,7 +158,7 @@ def own_server() -> Iterator[Server]:
         yield server
 
 
-def test_the_banner_is_not_healthy_while_changes_cannot_be_followed(browser, server, client):
+def test_the_health_banner_says_out_of_date_while_the_watch_request_fails(browser, server, client):
     client.put("/blocked/key", "first")
     with console(browser, server.url) as tab:
         refuse_websockets(tab.context)
@@ -190,7 +190,7 @@ def test_a_frozen_server_makes_the_page_out_of_date_until_it_responds(browser, s
         banner(page, "Healthy").wait_for()
 
 
-def test_a_health_report_that_is_overdue_ends_healthy(browser, server):
+def test_an_overdue_health_report_changes_the_banner_to_health_unknown(browser, server):
     with console(browser, server.url) as tab:
         tab.page.clock.install()
         page = open_healthy(tab, "#/access")
@@ -200,7 +200,7 @@ def test_a_health_report_that_is_overdue_ends_healthy(browser, server):
 
 
 @pytest.mark.long
-def test_windows_without_websockets_say_when_they_have_no_connection_left(browser, server, client):
+def test_a_window_without_websockets_or_free_connections_shows_out_of_date(browser, server, client):
     client.put("/crowded/key", "first")
     with console(browser, server.url) as tab:
         refuse_websockets(tab.context)
@@ -232,7 +232,9 @@ def expect_in_panes(pages: list[Page], text: str) -> None:
         page.locator(".pane").get_by_text(text).wait_for()
 
 
-def test_views_of_the_past_show_a_restored_store_once_it_has_their_revision(browser, own_server):
+def test_past_revision_pages_recover_once_a_restored_store_reaches_their_revision(
+    browser, own_server
+):
     copy_directory(own_server)
     with console(browser, own_server.url) as tab:
         with Client(own_server.endpoint) as client:
@@ -250,7 +252,9 @@ def test_views_of_the_past_show_a_restored_store_once_it_has_their_revision(brow
 
 
 @pytest.mark.long
-def test_views_of_the_past_show_a_store_that_was_restored_in_the_background(browser, own_server):
+def test_past_revision_pages_refresh_after_a_restore_while_their_tabs_were_hidden(
+    browser, own_server
+):
     copy_directory(own_server)
     with console(browser, own_server.url) as tab:
         with Client(own_server.endpoint) as client:
@@ -297,7 +301,7 @@ def test_the_login_dialog_closes_when_the_store_needs_no_login_any_more(browser,
 
 
 @pytest.mark.long
-def test_windows_with_a_login_follow_a_folder_without_holding_connections(browser, own_server):
+def test_four_logged_in_windows_all_get_live_updates_of_a_folder(browser, own_server):
     with (
         Client(own_server.endpoint, user="root", password="pw") as root,
         console(browser, own_server.url) as tab,
@@ -313,7 +317,9 @@ def test_windows_with_a_login_follow_a_folder_without_holding_connections(browse
 
 @pytest.mark.long
 @pytest.mark.parametrize("backup_has_auth", [True, False])
-def test_a_page_with_a_login_follows_a_restored_store(browser, own_server, backup_has_auth):
+def test_a_logged_in_page_resumes_live_updates_after_a_snapshot_restore(
+    browser, own_server, backup_has_auth
+):
     with Client(own_server.endpoint, user="root", password="pw") as root:
         root.put("/app/key", "saved")
         root.maintenance.save_snapshot(own_server.home / "backup.db")
@@ -343,7 +349,9 @@ def test_a_page_with_a_login_follows_a_restored_store(browser, own_server, backu
         banner(page, "Out of date").wait_for(state="detached")
 
 
-def test_open_dialogs_do_not_write_over_a_restored_store(browser, own_server):
+def test_dialogs_opened_before_a_restore_do_not_silently_overwrite_restored_keys(
+    browser, own_server
+):
     """The restored key has the cluster ID and the revision that the dialogs saw."""
     copy_directory(own_server)
     with Client(own_server.endpoint) as client:
@@ -391,7 +399,7 @@ def test_open_dialogs_do_not_write_over_a_restored_store(browser, own_server):
 
 
 @pytest.mark.long
-def test_views_catch_up_after_a_restart_and_the_watch_misses_nothing(tabs):
+def test_open_pages_show_all_changes_missed_during_a_server_restart(tabs):
     tabs.show_newer_state()
     tabs.stop_server()
     with out_of_sight(tabs.server) as client:
@@ -404,7 +412,7 @@ def test_views_catch_up_after_a_restart_and_the_watch_misses_nothing(tabs):
 
 
 @pytest.mark.long
-def test_views_follow_changes_after_a_restart_with_a_compaction(tabs):
+def test_open_pages_resume_live_updates_after_a_restart_compacted_their_revision(tabs):
     tabs.stop_server()
     with out_of_sight(tabs.server) as client:
         missed = write_state(client)
@@ -415,7 +423,7 @@ def test_views_follow_changes_after_a_restart_with_a_compaction(tabs):
     tabs.expect_to_follow()
 
 
-def test_views_follow_changes_after_a_compaction_in_the_background(tabs):
+def test_hidden_tabs_resume_live_updates_after_their_revision_was_compacted(tabs):
     with in_background(*tabs.pages.values()), Client(tabs.server.endpoint) as client:
         missed = write_state(client)
         client.compact(client.put("other", "").revision)
@@ -426,7 +434,9 @@ def test_views_follow_changes_after_a_compaction_in_the_background(tabs):
 @pytest.mark.in_ci("same_id-higher")
 @pytest.mark.parametrize("revision", ["higher", "lower"])
 @pytest.mark.parametrize("cluster", ["same_id", "other_id"])
-def test_views_show_and_follow_a_restored_store(tabs, cluster, revision):
+def test_open_pages_show_the_restored_data_and_resume_live_updates_after_a_restore(
+    tabs, cluster, revision
+):
     saved = tabs.write_state()
     if cluster == "same_id":
         copy_directory(tabs.server)

@@ -44,7 +44,7 @@ def everywhere(**options: object) -> Config:
     )
 
 
-def test_the_page_allows_its_own_scripts_alone(endpoint: str) -> None:
+def test_the_content_security_policy_allows_only_the_consoles_own_scripts(endpoint: str) -> None:
     answer = get(endpoint, "/ui/")
     policy = dict(
         rule.split(" ", 1) for rule in answer.headers["content-security-policy"].split("; ")
@@ -80,7 +80,7 @@ def test_a_post_to_the_console_gets_405(endpoint: str) -> None:
 @pytest.mark.parametrize(
     "host", ["evil.example", "evil.example:2379", "127.0.0.1.evil.example", ""]
 )
-def test_other_names_for_this_machine_are_refused(endpoint: str, host: str) -> None:
+def test_the_console_gives_404_for_an_unlisted_host_header(endpoint: str, host: str) -> None:
     assert get(endpoint, "/ui/", host).status == 404
 
 

@@ -43,7 +43,9 @@ def test_a_kubernetes_object_is_shown_with_its_kind_name_and_namespace(
         page.get_by_role("tabpanel").get_by_text(text, exact=True).wait_for()
 
 
-def test_a_long_value_comes_in_pieces(tab: Console, client: Client) -> None:
+def test_a_long_value_is_shown_truncated_until_show_more_is_clicked(
+    tab: Console, client: Client
+) -> None:
     client.put("/value/long", "x" * 200_000)
     page = tab.open("#/key//value/long")
     value = page.locator("pre.value")
@@ -54,7 +56,7 @@ def test_a_long_value_comes_in_pieces(tab: Console, client: Client) -> None:
     assert len(value.inner_text()) == 200_000
 
 
-def test_a_new_key_can_have_a_lease(tab: Console, client: Client) -> None:
+def test_the_new_key_dialog_can_attach_a_lease_with_a_ttl(tab: Console, client: Client) -> None:
     page = tab.open("#/keys//lent/")
     page.get_by_role("button", name="New key").click()
     dialog = page.get_by_role("dialog")

@@ -98,7 +98,9 @@ def switch(api: ApiServer, move: Move) -> None:
 @pytest.mark.long
 @pytest.mark.etcd
 @pytest.mark.timeout(600)
-def test_a_move_from_etcd_and_back_needs_no_relist(tmp_path: Path) -> None:
+def test_kube_apiserver_needs_no_relist_across_a_migration_from_etcd_and_back(
+    tmp_path: Path,
+) -> None:
     etcd = newest_etcd()[1]
     with ExitStack() as stack:
         there = stack.enter_context(moving(etcd, PYKVD))

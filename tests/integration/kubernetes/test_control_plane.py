@@ -41,7 +41,7 @@ def wait_placed(api, *names):
 
 
 @pytest.mark.timeout(600)
-def test_deployments_become_pods_on_a_node_and_are_collected(tmp_path):
+def test_deployment_pods_are_scheduled_and_garbage_collected_across_a_leader_kill(tmp_path):
     with clustered() as cluster:
         cluster.start()
         servers = ",".join(each.url for each in cluster)

@@ -50,7 +50,7 @@ def top(endpoint, by, until, *words):
     raise AssertionError(rows)
 
 
-def test_slow_requests_name_their_own_client_and_only_root_sees_them():
+def test_the_slow_request_list_names_each_client_and_is_readable_only_by_root():
     with running(PYKVD, [QUICK_LOGINS, *EVERY_REQUEST]) as server:
         turn_auth_on(server)
         assert ctl(server.endpoint, "--user=ann:pw", "put", ODD, SECRET)[2] == 0
@@ -122,7 +122,7 @@ def test_top_covers_all_members_and_names_those_that_do_not_answer():
 @pytest.mark.parametrize(
     "words", ["top --by=key", "top --by=user --interval=2m", "top --by=prefix --depth=0", "slow x"]
 )
-def test_bad_arguments_are_refused_without_a_call(words):
+def test_top_and_slow_refuse_bad_arguments_before_contacting_a_server(words):
     out, err, status = ctl("127.0.0.1:1", *words.split())
     assert (out, status) == ("", 128)
     assert err.startswith("Error: ")
@@ -164,7 +164,7 @@ def test_gateway_and_v2_requests_appear_in_the_audit_and_slow_request_logs():
         assert [slow[each["peer"]] for each in changes] == ["Put", "v2 PUT"]
 
 
-def test_the_servers_own_changes_have_a_name_that_no_user_can_have():
+def test_expiries_are_audited_under_a_reserved_server_user_name():
     with running(PYKVD, ["--audit-log=writes", "--enable-v2"]) as server:
         v2 = urllib.request.Request(f"{server.url}/v2/keys/a", b"value=1&ttl=1", method="PUT")
         urllib.request.urlopen(v2).close()

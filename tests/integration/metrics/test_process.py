@@ -58,7 +58,9 @@ def test_systemd_is_notified_of_readiness_and_shutdown(tmp_path: Path, abstract:
     assert "successfully notified init daemon" in text(tmp_path)
 
 
-def test_a_service_manager_that_is_gone_is_no_reason_to_fail(tmp_path: Path) -> None:
+def test_an_unreachable_systemd_notify_socket_is_logged_and_the_server_still_runs(
+    tmp_path: Path,
+) -> None:
     with process(tmp_path, NOTIFY_SOCKET=f"{tmp_path}/nobody") as running:
         running.terminate()
         assert running.wait(60) == 0

@@ -103,7 +103,9 @@ async def test_simple_put_transactions_are_counted_as_txn_and_not_as_put(tmp_pat
         assert found[name, applied("Put")] == 0
 
 
-async def test_responses_to_watches_are_timed(tmp_path: Path) -> None:
+async def test_sending_watch_responses_is_recorded_in_the_send_loop_histograms(
+    tmp_path: Path,
+) -> None:
     server = Server(config(tmp_path))
     async with server, server.client() as client:
         async with client.watch("k") as watch:
@@ -299,7 +301,7 @@ async def test_slow_requests_are_logged_without_values(tmp_path: Path) -> None:
     assert SECRET.decode() not in path.read_text()
 
 
-async def test_lines_about_slow_requests_are_bounded(tmp_path: Path) -> None:
+async def test_slow_request_log_lines_are_rate_limited(tmp_path: Path) -> None:
     path = tmp_path / "log"
     with open_log(outputs=[str(path)]):
         async with serving(tmp_path / "data", warning_apply_duration=1e-9) as client:

@@ -129,7 +129,7 @@ def code_of(span: ReadableSpan) -> object:
     return (span.attributes or {})["rpc.grpc.status_code"]
 
 
-async def test_a_span_has_the_status_of_the_service_or_says_that_it_gave_none() -> None:
+async def test_spans_record_the_handlers_status_or_why_the_call_ended_without_a_status() -> None:
     traces = Traces()
     tracer = CallTracer(traces.provider, 1_000_000, Random(1))
     waiting: list[Any] = []
@@ -166,7 +166,9 @@ async def test_a_span_has_the_status_of_the_service_or_says_that_it_gave_none() 
     ]
 
 
-async def test_streams_leave_one_span_each(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_each_streaming_call_produces_exactly_one_span(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     traces = Traces()
     monkeypatch.setattr("pykvd.api.v3.tracing.make_provider", lambda _: traces.provider)
     server = Server(config(tmp_path, enable_distributed_tracing=True))
@@ -194,7 +196,7 @@ async def test_streams_leave_one_span_each(tmp_path: Path, monkeypatch: pytest.M
     }
 
 
-async def test_streams_of_the_gateway_are_traced_too(
+async def test_streaming_calls_through_the_json_gateway_produce_spans(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     traces = Traces()

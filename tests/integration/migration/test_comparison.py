@@ -25,7 +25,9 @@ async def pair():
             yield source, copy
 
 
-async def test_pages_follow_the_size_of_the_values(pair, monkeypatch):
+async def test_the_key_comparison_derives_its_page_limit_from_the_size_of_the_values(
+    pair, monkeypatch
+):
     limits, range_ = [], calls.range_
 
     def noted(engine, request, timeout):

@@ -100,7 +100,7 @@ def test_an_etcd_killed_before_installing_a_received_snapshot_converts_without_l
 
 
 @pytest.mark.etcd
-def test_a_directory_in_use_is_refused(tmp_path: Path) -> None:
+def test_converting_the_data_directory_of_a_running_etcd_is_refused(tmp_path: Path) -> None:
     server = Server(ETCD, tmp_path)
     try:
         server.start()

@@ -121,7 +121,9 @@ USES = {
 
 @pytest.mark.in_ci("renewal", "write")
 @pytest.mark.parametrize("use", USES)
-def test_a_rerun_changes_nothing_once_the_destination_was_used(use: str) -> None:
+def test_rerunning_migrate_from_after_clients_used_the_destination_fails_without_writing(
+    use: str,
+) -> None:
     with moving(PYKVD, PYKVD) as move:
         lease = hold_and_move(move)
         USES[use](move, lease)
@@ -150,7 +152,7 @@ def test_a_second_finish_succeeds_while_both_sides_are_identical() -> None:
         assert ENDED in move.printed
 
 
-def test_a_finished_migration_without_leases_resumes_until_a_client_writes() -> None:
+def test_a_finished_migration_can_be_rerun_until_a_client_writes_to_the_destination() -> None:
     with moving(PYKVD, PYKVD) as move:
         move.begin()
         assert move.interrupt() == 130, move.printed
@@ -167,7 +169,7 @@ def test_a_finished_migration_without_leases_resumes_until_a_client_writes() -> 
         assert not is_filled(move.new)
 
 
-def test_a_new_leader_knows_that_the_migration_has_ended() -> None:
+def test_rerunning_an_ended_migration_is_still_refused_after_a_destination_leader_change() -> None:
     with running(PYKVD) as source, clustered() as cluster, ExitStack() as stack:
         cluster.start()
         endpoints = ",".join(member.endpoint for member in cluster)
@@ -212,7 +214,7 @@ def test_a_restored_snapshot_of_a_migrated_cluster_is_accepted_as_destination(
 
 
 @pytest.mark.etcd
-def test_a_rerun_of_the_move_back_keeps_a_lock_that_has_expired_at_the_source() -> None:
+def test_rerunning_a_migration_to_etcd_does_not_delete_a_lock_that_the_source_lost() -> None:
     with moving(PYKVD, ETCD) as move:
         lease = hold_and_move(move)
         move.old.existing_lease(lease).revoke()
@@ -228,7 +230,7 @@ def test_a_rerun_of_the_move_back_keeps_a_lock_that_has_expired_at_the_source() 
         move.assert_identical()
 
 
-def test_an_interrupt_before_the_destination_runs_says_that_nothing_was_compared() -> None:
+def test_ctrl_c_while_waiting_for_the_destination_says_that_nothing_was_compared() -> None:
     with moving(PYKVD, PYKVD) as move:
         move.spawn()
         move.wait_for("waiting for the destination")
@@ -236,7 +238,7 @@ def test_an_interrupt_before_the_destination_runs_says_that_nothing_was_compared
         assert "stopped without a comparison" in move.printed
 
 
-def test_a_rerun_with_the_data_directory_says_how_to_resume() -> None:
+def test_rerunning_migrate_from_with_data_dir_fails_and_says_to_omit_the_flag() -> None:
     with moving(PYKVD, PYKVD) as move:
         hold_and_move(move)
         assert move.run(f"--data-dir={move.destination.data}") == 1
@@ -246,7 +248,9 @@ def test_a_rerun_with_the_data_directory_says_how_to_resume() -> None:
 
 
 @pytest.mark.parametrize("cluster", ["", "default=http://localhost:2380,n2=http://n2.example:2380"])
-def test_the_restore_says_that_other_members_are_added_later(cluster: str) -> None:
+def test_migrate_from_with_data_dir_says_to_add_further_members_with_member_add(
+    cluster: str,
+) -> None:
     with moving(PYKVD, PYKVD) as move:
         flags = [f"--initial-cluster={cluster}"] if cluster else []
         move.spawn(f"--data-dir={move.destination.data}", *flags)

@@ -35,7 +35,9 @@ BOUNDARIES = [*range(122, 127), *range(244, 249), 122 * 123 + 1, 122 * 123 + 2, 
     "leaves",
     [each if each == 124 else pytest.param(each, marks=pytest.mark.long) for each in BOUNDARIES],
 )
-def test_an_old_backup_job_gives_a_file_that_etcd_can_use(leaves: int, tmp_path: Path) -> None:
+def test_a_snapshot_served_in_etcds_format_can_be_restored_and_used_by_etcd(
+    leaves: int, tmp_path: Path
+) -> None:
     file, etcd = tmp_path / "backup.db", Server(newest_etcd()[1], tmp_path)
     with running(PYKVD, ["--snapshot-format=etcd"]) as server, Client(server.endpoint) as ours:
         # One record fills a leaf, and each is overwritten by the next transaction.

@@ -121,7 +121,9 @@ def test_a_watch_and_a_lock_survive_an_offline_migration_to_pykvd_and_back(tmp_p
         assert not lock.lease.lost.is_set()
 
 
-def test_offline_conversions_of_one_directory_form_a_cluster(tmp_path: Path) -> None:
+def test_members_converted_separately_from_one_etcd_directory_form_a_cluster(
+    tmp_path: Path,
+) -> None:
     etcd = Server(ETCD, tmp_path)
     with clustered() as cluster, ExitStack() as stack:
         stack.callback(etcd.kill)
@@ -146,7 +148,7 @@ def test_offline_conversions_of_one_directory_form_a_cluster(tmp_path: Path) -> 
                 assert client.auth.users() == ["ann"]
 
 
-def test_a_wal_dir_that_the_conversion_did_not_write_is_refused_with_a_way_out(
+def test_starting_with_a_wal_dir_that_the_conversion_did_not_write_fails_with_advice(
     tmp_path: Path,
 ) -> None:
     server = Server(ETCD, tmp_path)
@@ -267,7 +269,7 @@ def test_a_paused_live_migration_back_to_etcd_keeps_locks_and_watch_history() ->
             assert values_seen(resumed, 2) == [b"not seen yet", b"in etcd"]
 
 
-def test_back_in_etcd_a_lease_lasts_as_long_as_its_last_renewal_has_promised() -> None:
+def test_a_lease_migrated_back_to_etcd_lasts_at_least_the_ttl_of_its_last_renewal() -> None:
     with moving(PYKVD, ETCD) as move:
         lease = move.old.lease(600)
         wait_until(lambda: lease.info().ttl <= 597, "time to pass", pause=0.1)

@@ -57,7 +57,7 @@ def test_a_local_snapshot_record_discards_no_wal_entries(tmp_path: Path) -> None
 
 
 @pytest.mark.parametrize("index", [8, 40])
-def test_a_snapshot_counts_only_once_it_is_committed(tmp_path: Path, index: int) -> None:
+def test_an_uncommitted_snapshot_record_in_etcds_wal_is_ignored(tmp_path: Path, index: int) -> None:
     """The member was killed between the two records; later it got entries instead."""
     crashed = [*entries(1, 9), HardState(commit=4), Snapshot(index=index, term=2)]
     write_log(tmp_path, [(0, crashed)])
@@ -85,7 +85,7 @@ def test_a_wal_with_gaps_missing_commits_or_unknown_records_is_refused(tmp_path:
         read_tail(tmp_path, 2)
 
 
-def test_an_empty_last_file_has_no_entries(tmp_path: Path) -> None:
+def test_an_empty_last_wal_file_is_tolerated_and_earlier_entries_are_read(tmp_path: Path) -> None:
     write_log(tmp_path, [(0, [*entries(1, 5)]), (6, [])])
     max(tmp_path.iterdir()).write_bytes(b"")
     assert indexes(tmp_path, 3) == [4, 5]

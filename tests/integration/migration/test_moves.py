@@ -123,7 +123,7 @@ def test_a_source_compacted_at_its_head_is_refused_only_if_the_destination_lags(
 
 
 @pytest.mark.etcd
-def test_v2_keys_are_left_behind_only_on_request() -> None:
+def test_migrating_a_source_with_v2_keys_is_refused_without_skip_v2() -> None:
     with moving(ETCD, PYKVD, "--enable-v2") as move:
         call(move.source, "PUT", "keys/service?value=up")
         assert move.run(f"--data-dir={move.destination.data}") == 1
@@ -176,7 +176,7 @@ def test_members_that_join_a_migration_destination_keep_its_leases_frozen() -> N
         )
 
 
-def test_a_destination_at_the_first_feature_level_is_written_to_by_transactions() -> None:
+def test_migration_to_a_feature_level_1_destination_works_but_warns_of_unfrozen_leases() -> None:
     with moving(PYKVD, PYKVD, "--hold-level") as move:
         move.destination.flags += ("--hold-level",)
         move.begin()

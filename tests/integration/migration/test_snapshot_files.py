@@ -115,7 +115,7 @@ def test_restoring_etcds_snapshot_says_that_it_has_no_v2_keys(plain: Path) -> No
     assert (status, b"has no v2 keys" in err) == (0, is_etcd(plain))
 
 
-def test_standard_input_and_pipes_are_read(plain: Path) -> None:
+def test_snapshot_status_and_verify_read_from_stdin_and_fifos(plain: Path) -> None:
     out, _, status = run_cli(["snapshot", "status", "-"], {}, gzip.compress(plain.read_bytes()))
     assert (out.decode(), status) == (ctl("snapshot", "status", plain), 0)
     os.mkfifo("pipe")
@@ -169,7 +169,9 @@ def test_a_snapshot_truncated_in_its_checksum_restores_only_with_skip_hash_check
 
 @pytest.mark.parametrize("command", ["restore", "verify"])
 @pytest.mark.parametrize("more", [1, 480, 512])
-def test_bytes_behind_the_checksum_are_refused(plain: Path, command: str, more: int) -> None:
+def test_a_snapshot_with_trailing_bytes_after_its_checksum_is_refused(
+    plain: Path, command: str, more: int
+) -> None:
     Path("file").write_bytes(plain.read_bytes() + b"\n" * more)
     assert re.search(
         "missing hash|sha256|does not end with its checksum",
@@ -233,7 +235,7 @@ def test_converting_from_stdin_to_stdout_gives_the_same_hash_as_with_files(plain
     assert run_cli(["hashkv", "-"], {}, out)[0].decode() == ctl("hashkv", "converted")
 
 
-def test_a_server_can_send_etcds_format() -> None:
+def test_snapshot_format_etcd_makes_the_server_stream_a_restorable_etcd_snapshot() -> None:
     with running(PYKVD, ["--snapshot-format=etcd"]) as server, Client(server.endpoint) as client:
         for number in range(30):
             client.put(f"key{number % 20}", bytes(100_000))
@@ -248,7 +250,9 @@ def test_a_server_can_send_etcds_format() -> None:
     assert ctl("hashkv", "new/member/snap/db") == f"{expected}, 31, -1\n"
 
 
-def test_a_cut_backup_is_not_blamed_on_a_member(plain: Path) -> None:
+def test_verify_of_a_truncated_snapshot_advises_a_new_snapshot_not_member_removal(
+    plain: Path,
+) -> None:
     Path("file").write_bytes(plain.read_bytes()[:-33])
     said, _, status = run_cli(["snapshot", "verify", "file"], {})
     assert status == 1
@@ -262,7 +266,7 @@ def test_new_snapshot_files_are_private(plain: Path) -> None:
     assert {Path(each).stat().st_mode & 0o777 for each in ("converted", "salvaged")} == {0o600}
 
 
-def test_a_restore_replaces_no_other_programs_folder(plain: Path) -> None:
+def test_restore_with_replace_refuses_a_directory_with_another_programs_files(plain: Path) -> None:
     Path("project/member").mkdir(parents=True)
     Path("project/member/models.py").touch()
     said = ctl("snapshot", "restore", plain, "--data-dir=project", "--replace", fails=True)

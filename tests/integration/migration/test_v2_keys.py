@@ -133,7 +133,9 @@ def test_v2_data_after_random_changes_converts_without_loss(
     check_random_changes(etcd, ours, seed, snapshot_count)
 
 
-def test_users_keep_their_permissions_and_keys_expire(etcd: Server, ours: Server) -> None:
+def test_converted_v2_users_keep_their_permissions_and_converted_v2_ttls_still_expire(
+    etcd: Server, ours: Server
+) -> None:
     etcd.start()
     root = "root:rootpw"
     reader = {"role": "reader", "permissions": {"kv": {"read": ["/open*"], "write": []}}}
@@ -154,7 +156,9 @@ def test_users_keep_their_permissions_and_keys_expire(etcd: Server, ours: Server
     assert event["action"] == "expire"
 
 
-def test_all_members_get_the_same_ttls(etcd: Server, tmp_path: Path) -> None:
+def test_converting_one_etcd_directory_for_two_members_gives_identical_v2_ttls(
+    etcd: Server, tmp_path: Path
+) -> None:
     etcd.start()
     call(etcd, "PUT", "keys/long?value=v&ttl=5000")
     call(etcd, "PUT", "keys/brief?value=v&ttl=1")
@@ -173,7 +177,9 @@ def test_all_members_get_the_same_ttls(etcd: Server, tmp_path: Path) -> None:
     assert '"ttl":49' in stored[0]
 
 
-def test_v2_keys_that_cannot_be_read_are_left_only_on_request(etcd: Server, tmp_path: Path) -> None:
+def test_unreadable_v2_data_fails_the_conversion_unless_skip_v2_is_given(
+    etcd: Server, tmp_path: Path
+) -> None:
     etcd.flags += ("--snapshot-count=5",)
     etcd.start()
     for number in range(10):

@@ -14,7 +14,7 @@ pytestmark = pytest.mark.interop
 
 
 @needs("traefik", "traefik")
-def test_traefik_follows_its_routes(tmp_path):
+def test_traefik_picks_up_route_changes_before_and_after_a_leader_kill(tmp_path):
     port = free_port()
 
     def route(name):
@@ -49,7 +49,7 @@ def test_traefik_follows_its_routes(tmp_path):
 
 @needs("weed", "seaweedfs")
 @pytest.mark.long
-def test_the_filer_of_seaweedfs_keeps_its_directories(tmp_path):
+def test_the_seaweedfs_filer_stores_and_lists_files_across_a_leader_kill(tmp_path):
     parts = ("master", "volume", "filer")
     ports = {f"{part}.port{kind}": free_port() for part in parts for kind in ("", ".grpc")}
     filer = ports["filer.port"]

@@ -16,7 +16,7 @@ backend.build_wheel("..", None, "../" + backend.prepare_metadata_for_build_wheel
 """
 
 
-def test_a_build_leaves_nothing_behind(tmp_path):
+def test_building_the_wheel_writes_no_files_into_the_source_tree(tmp_path):
     source = tmp_path / "source"
     generated = shutil.ignore_patterns("__pycache__", "build")
     for name in ("pykvd", "pykvctl", "packaging"):

@@ -82,7 +82,7 @@ def test_the_wheel_holds_the_packages_and_nothing_else(wheel: Path) -> None:
     }
 
 
-def test_the_wheel_announces_commands_plugin_and_extras(wheel: Path) -> None:
+def test_the_wheel_metadata_declares_commands_pytest_plugin_and_extras(wheel: Path) -> None:
     with zipfile.ZipFile(wheel) as archive:
         info = f"pykvd-{VERSION}.dist-info"
         entry_points = archive.read(f"{info}/entry_points.txt").decode()
@@ -108,7 +108,7 @@ def check_for_an_index(wheel: Path) -> None:
     assert re.findall(r"\]\((?!https://).*", metadata.get_payload()) == []
 
 
-def test_the_wheel_suits_a_package_index(wheel: Path) -> None:
+def test_the_wheel_passes_the_checks_for_upload_to_a_package_index(wheel: Path) -> None:
     check_for_an_index(wheel)
 
 
@@ -118,7 +118,9 @@ def test_the_source_distribution_contains_the_packages_readme_and_license(sdist:
     assert package_files() | {"README.md", "LICENSE", "pyproject.toml"} <= names
 
 
-def test_programs_use_the_installed_package(programs: Path, tmp_path: Path) -> None:
+def test_a_script_can_put_and_get_with_the_installed_package_without_warnings(
+    programs: Path, tmp_path: Path
+) -> None:
     printed = run(programs / "python", "-W", "error", "-c", SESSION, directory=tmp_path)
     assert printed == "b'v'\nb'v'\n"
 
@@ -183,7 +185,7 @@ except ImportError as error:
     )
 
 
-def test_commands_are_installed(programs: Path, tmp_path: Path) -> None:
+def test_the_installed_pykvd_and_pykvctl_executables_run(programs: Path, tmp_path: Path) -> None:
     said = run(programs / "pykvd", "--version", directory=tmp_path)
     assert said.startswith(f"pykvd Version: {VERSION}\n")
     with pykvd.serve() as server:

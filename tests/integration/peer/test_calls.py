@@ -79,7 +79,9 @@ async def test_unreachable_and_unknown_peers_fail_at_once(stations: list[Station
         await one.network.call(9, "echo", b"", 60.0)
 
 
-async def test_calls_being_served_are_bounded(build: Builder) -> None:
+async def test_forwarded_calls_over_the_concurrency_limit_fail_with_too_many_requests(
+    build: Builder,
+) -> None:
     one, two = await build(1), await build(2, limits=replace(QUICK, max_calls=2))
     introduce(one, two)
     await connected(one, two)
@@ -93,7 +95,9 @@ async def test_calls_being_served_are_bounded(build: Builder) -> None:
     assert await one.network.call(2, "echo", b"", 60.0) == b"echo:"
 
 
-async def test_a_graceful_stop_of_the_listener_frees_the_peers(stations: list[Station]) -> None:
+async def test_draining_the_peer_listener_closes_open_peer_streams_instead_of_waiting(
+    stations: list[Station],
+) -> None:
     """Streams that would last for ever do not hold it up."""
     one, two, _ = stations
     await connected(*stations)
@@ -101,7 +105,9 @@ async def test_a_graceful_stop_of_the_listener_frees_the_peers(stations: list[St
     await eventually(lambda: 2 in one.handler.lost, "the loss")
 
 
-async def test_a_joining_member_fetches_the_members(stations: list[Station]) -> None:
+async def test_fetching_the_member_list_skips_an_unreachable_peer_url(
+    stations: list[Station],
+) -> None:
     urls = ["http://127.0.0.1:1", stations[1].url]
     assert await fetch_members(urls, 60.0) == (CLUSTER, [b"one", b"", b"three"])
 

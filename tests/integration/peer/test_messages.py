@@ -43,7 +43,7 @@ async def test_all_pairs_exchange_batches_in_order(stations: list[Station]) -> N
                 assert mine == [append(one.id, other.id, n, bytes(n)) for n in range(1, 201)]
 
 
-async def test_a_peer_that_has_ended_is_reported_as_refusing(build: Builder) -> None:
+async def test_a_stopped_peers_link_is_reported_as_down_and_then_as_refused(build: Builder) -> None:
     one, two = await build(1), await build(2)
     introduce(one, two)
     await connected(one, two)
@@ -77,7 +77,9 @@ async def test_messages_sent_in_one_event_loop_iteration_form_one_batch(
     assert one.network.statistics().peers[2].batches_sent == 1
 
 
-async def test_a_commit_index_travels_with_the_next_append(stations: list[Station]) -> None:
+async def test_a_commit_index_message_is_piggybacked_on_the_next_append_or_sent_soon_alone(
+    stations: list[Station],
+) -> None:
     """Alone it is still sent soon: sooner if a caller waits, and at once on request."""
     one, two, _ = stations
     await connected(*stations)
@@ -149,7 +151,7 @@ async def test_a_commit_index_is_delayed_only_while_appends_come_in_quick_succes
     assert two.handler.messages == [entries[0], commit, *entries[1:]]
 
 
-async def test_first_messages_wait_for_the_dial_under_way(build: Builder) -> None:
+async def test_a_message_sent_while_the_peer_is_being_dialled_is_delivered(build: Builder) -> None:
     one, two = await build(1), await build(2)
     introduce(one, two)
     one.network.send([append(2, 1, 1)])
@@ -157,7 +159,9 @@ async def test_first_messages_wait_for_the_dial_under_way(build: Builder) -> Non
     assert one.handler.lost == []
 
 
-async def test_a_batch_larger_than_every_window_arrives(stations: list[Station]) -> None:
+async def test_a_raft_message_larger_than_all_flow_control_windows_is_delivered(
+    stations: list[Station],
+) -> None:
     one, two, _ = stations
     await connected(*stations)
     big = append(2, 1, 1, bytes(range(256)) * (4 << 12) * 5)  # 20 MiB
@@ -166,7 +170,9 @@ async def test_a_batch_larger_than_every_window_arrives(stations: list[Station])
     assert two.handler.messages == [big, append(2, 1, 2)]
 
 
-async def test_restart_of_a_member_is_noticed_and_overcome(stations: list[Station]) -> None:
+async def test_a_restarted_peer_is_reported_lost_and_then_reconnected(
+    stations: list[Station],
+) -> None:
     one, two, _ = stations
     await connected(*stations)
     await two.stop()
@@ -307,7 +313,7 @@ async def test_a_removed_member_learns_of_its_removal_at_once_and_after_a_restar
     await eventually(lambda: one.handler.removed == 2, "the refusal on return")
 
 
-async def test_a_removed_member_learns_of_its_removal_from_the_replacement_of_its_peer(
+async def test_a_removed_member_learns_of_its_removal_from_a_new_member_at_a_known_peer_url(
     build: Builder,
 ) -> None:
     removed, successor = await build(1), await build(5)
@@ -330,7 +336,9 @@ async def test_a_removal_notice_is_believed_only_from_a_recorded_peer_url(build:
     await eventually(lambda: one.handler.removed == 1, "the news")
 
 
-async def test_an_unknown_member_of_the_cluster_is_answered(build: Builder) -> None:
+async def test_a_lagging_member_can_respond_to_a_leader_missing_from_its_member_list(
+    build: Builder,
+) -> None:
     """A member that lags behind must be able to hear a leader that joined meanwhile."""
     behind, leader = await build(1), await build(2)
     leader.network.set_peer(2, [leader.url])
@@ -350,7 +358,9 @@ async def test_an_unknown_member_without_urls_is_refused(build: Builder) -> None
     await eventually(lambda: one.network.statistics().peers[2].rejected == refused, "the refusal")
 
 
-async def test_a_peer_that_reads_nothing_costs_bounded_memory(build: Builder) -> None:
+async def test_the_send_queue_for_a_peer_that_stops_reading_stays_within_its_byte_limit(
+    build: Builder,
+) -> None:
     """Repeated messages are dropped, others kept, and Raft hears of it."""
     tight = replace(QUICK, queue_bytes=1 << 20, keepalive_interval=5.0, keepalive_timeout=20.0)
     one, two = await build(1, limits=tight), await build(2)

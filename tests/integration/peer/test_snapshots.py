@@ -83,7 +83,7 @@ async def test_a_member_that_has_moved_receives_its_snapshot_at_the_new_address(
     assert [received for _, received in two.handler.snapshots] == [data]
 
 
-async def test_the_file_is_synced_while_it_arrives(
+async def test_an_incoming_snapshot_file_is_fsynced_incrementally(
     pair: tuple[Station, Station], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     sizes: list[int] = []
@@ -140,7 +140,7 @@ async def test_a_restarted_receiver_resumes_from_its_partial_file(
     assert [received == data for _, received in two.handler.snapshots] == [True]
 
 
-async def test_a_receiver_closes_the_file_that_it_was_opening_when_it_stopped(
+async def test_stopping_the_receiver_while_it_opens_the_snapshot_file_leaks_no_descriptor(
     pair: tuple[Station, Station], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The fixture finds the open file."""
@@ -225,7 +225,7 @@ async def test_a_newer_snapshot_replaces_what_is_left_of_an_older_one(
     await newer
 
 
-async def test_a_member_that_caught_up_otherwise_deletes_its_partial_snapshot(
+async def test_a_member_that_caught_up_without_the_snapshot_deletes_its_partial_file(
     pair: tuple[Station, Station], tmp_path: Path
 ) -> None:
     one, two = pair
@@ -261,7 +261,7 @@ async def test_a_connection_lost_during_installation_installs_the_snapshot_only_
     assert [received == data for _, received in two.handler.snapshots] == [True]
 
 
-async def test_removing_the_peer_ends_the_attempts(
+async def test_removing_a_peer_aborts_the_snapshot_transfer_to_it_and_reports_failure(
     pair: tuple[Station, Station], tmp_path: Path
 ) -> None:
     one, two = pair
@@ -278,7 +278,7 @@ async def test_removing_the_peer_ends_the_attempts(
     assert two.handler.snapshots == []
 
 
-async def test_a_stop_after_a_lost_connection_waits_for_the_write(
+async def test_stopping_the_receiver_after_a_disconnect_waits_for_its_pending_file_write(
     pair: tuple[Station, Station], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The number of a descriptor that is closed too early can be another file's."""
@@ -321,7 +321,7 @@ async def test_sending_an_oversized_or_unreadable_snapshot_reports_failure(
 
 
 @pytest.mark.parametrize("receiver", ["new", "old"])
-async def test_a_slow_link_carries_zstd_if_the_receiver_knows_it(
+async def test_a_snapshot_on_a_slow_link_is_zstd_compressed_if_the_receiver_supports_it(
     pair: tuple[Station, Station], tmp_path: Path, monkeypatch: pytest.MonkeyPatch, receiver: str
 ) -> None:
     one, two = pair

@@ -12,14 +12,14 @@ pytest_plugins = ["pytester"]
 SUITE = Path(patched_suite.__file__).read_text()
 
 
-def test_servers_outlast_the_usual_patches(pytester):
+def test_fixture_servers_keep_working_while_the_users_test_applies_common_mocks(pytester):
     chosen = "pyfakefs and (server_first or cluster_last) or together and cluster_first"
     run(pytester, SUITE, "-k", chosen).assert_outcomes(passed=3)
 
 
 @pytest.mark.long
 @pytest.mark.parametrize("patch", patched_suite.PATCHES)
-def test_each_fixture_outlasts_a_patch_in_either_order(pytester, patch):
+def test_each_server_fixture_works_whether_set_up_before_or_after_a_mock(pytester, patch):
     run(pytester, SUITE, "-k", f"[{patch}]").assert_outcomes(passed=4)
 
 

@@ -139,7 +139,7 @@ def test_importing_the_plugin_loads_no_server_modules() -> None:
     assert loaded == {"pykvd", "pykvd.testing", "pykvd.testing.plugin"}
 
 
-def test_the_package_announces_the_plugin() -> None:
+def test_pyproject_declares_the_pytest_plugin_entry_point() -> None:
     import tomllib
 
     project = tomllib.loads((Path(__file__).parents[3] / "pyproject.toml").read_text())["project"]
@@ -244,7 +244,9 @@ def test_only_marker_options_that_cannot_apply_get_a_warning(pytester):
 
 
 @pytest.mark.parametrize("is_loaded_first", [True, False])
-def test_a_projects_plugin_keeps_its_own_etcd_client(pytester, is_loaded_first):
+def test_a_projects_own_etcd_client_fixture_overrides_the_plugins_fixture(
+    pytester, is_loaded_first
+):
     pytester.makepyfile(
         project="""
         import pytest
@@ -264,7 +266,7 @@ def test_a_projects_plugin_keeps_its_own_etcd_client(pytester, is_loaded_first):
     pytester.runpytest_subprocess(*options).assert_outcomes(passed=1)
 
 
-def test_kept_data_survives_chdir_and_long_names_and_opens_again(pytester):
+def test_data_kept_from_failed_tests_can_be_reopened_despite_chdir_or_long_test_names(pytester):
     result = run(
         pytester,
         """

@@ -44,13 +44,13 @@ def test_after_a_power_cut_a_page_holds_any_version_since_its_last_sync():
     assert contents(*records, loss=Loss.NOTHING) == {b"3"}
 
 
-def test_a_write_is_torn_between_sectors():
+def test_a_simulated_power_cut_can_tear_an_unsynced_write_at_sector_boundaries():
     old, new = b"o" * SECTOR, b"n" * SECTOR
     found = contents(write(old + old), *sync(A), write(new + new))
     assert found == {old + old, old + new, new + old, new + new}
 
 
-def test_size_and_content_reach_the_disk_separately():
+def test_a_simulated_power_cut_can_persist_a_files_size_and_content_independently():
     assert contents(write(b"a"), *sync(A), write(b"b", 1)) == {b"a", b"a\0", b"ab"}
     assert contents(write(b"ab"), *sync(A), Record(Op.RESIZE, A, 1)) == {b"a", b"a\0", b"ab"}
 
@@ -60,7 +60,7 @@ def test_a_sync_does_not_cover_a_write_that_came_while_it_ran():
     assert contents(write(b"1"), begin, write(b"2"), end) == {b"1", b"2"}
 
 
-def test_a_synchronous_write_covers_only_its_own_pages():
+def test_a_synchronous_write_makes_only_its_own_pages_survive_a_power_cut():
     found = contents(write(b"a"), write(b"b", PAGE), Record(Op.SYNC_RANGE, A, PAGE, b"1"))
     assert {(each[:1], each[PAGE:]) for each in found} == {(b"a", b"b"), (b"\0", b"b")}
 
@@ -81,7 +81,7 @@ def test_unsynced_directory_entries_are_lost_in_order_or_arbitrarily_by_loss_mod
     assert names(CREATE_A, CREATE_B, *syncs, loss=Loss.ANY) == unordered
 
 
-def test_a_directory_whose_name_is_lost_takes_its_files_along():
+def test_a_power_cut_that_loses_a_directory_entry_also_loses_the_files_inside():
     records = Record(Op.MKDIR, TOP, A, b"a"), Record(Op.CREATE, A, B, b"b"), *sync(A)
     assert names(*records, loss=Loss.ANY) == {"", "a a/b"}
 
@@ -92,7 +92,7 @@ def test_a_removed_file_may_reappear_until_its_directory_is_synced():
     assert names(*records, *sync(TOP), loss=Loss.ANY) == {""}
 
 
-def test_replacing_a_file_needs_both_syncs():
+def test_a_renamed_file_surely_survives_a_power_cut_only_after_file_and_directory_fsync():
     written = write(b"old"), *sync(A), CREATE_B, write(b"new", inode=B)
     rename = Record(Op.RENAME, TOP, TOP, b"b/a")
     assert contents(*written, *sync(B), rename, *sync(TOP)) == {b"new"}
@@ -100,7 +100,7 @@ def test_replacing_a_file_needs_both_syncs():
     assert contents(*written, rename, *sync(TOP)) == {b"", b"\0\0\0", b"new"}
 
 
-def test_adopted_files_are_durable(tmp_path):
+def test_preexisting_files_loaded_into_the_disk_model_survive_a_power_cut(tmp_path):
     image = {Path("a"): None, Path("a/b"): b"content"}
     (tmp_path / "earlier").touch()
     write_image(image, tmp_path)

@@ -47,7 +47,7 @@ def test_acknowledged_writes_survive_many_random_power_cuts(new_trial, name, blo
         scenario(trial)
 
 
-def test_a_member_without_syncs_fails_the_trial(new_trial):
+def test_the_power_cut_check_detects_a_member_running_with_unsafe_no_fsync(new_trial):
     with new_trial(seed=7) as trial:
         trial.cluster.flags += ("--unsafe-no-fsync",)
         with pytest.raises(PowerCutError) as failure:
@@ -64,6 +64,8 @@ def test_a_member_without_syncs_fails_the_trial(new_trial):
         pytest.param(commands, "admin/*", "saved.db has lost content", id="snapshot"),
     ],
 )
-def test_files_that_are_never_synced_fail_the_trial(new_trial, scenario, files, finding):
+def test_the_power_cut_check_detects_files_that_are_never_fsynced(
+    new_trial, scenario, files, finding
+):
     with new_trial(never_synced=files) as trial, pytest.raises(PowerCutError, match=finding):
         scenario(trial)

@@ -39,18 +39,20 @@ def replayed(trial, program):
         ("os.mkdir('a'); os.rename('file', 'a/b'); os.unlink('a/b'); os.rmdir('a')", b""),
     ],
 )
-def test_only_what_a_program_has_synced_is_left(new_trial, program, left):
+def test_a_replayed_power_cut_leaves_only_what_the_recorded_program_fsynced(
+    new_trial, program, left
+):
     with new_trial() as trial:
         disks = replayed(trial, program).disks
         assert disks.image("admin", Loss.ALL, trial.rng) == {Path("file"): left}
 
 
-def test_a_call_that_is_not_recorded_is_noticed(new_trial):
+def test_replay_fails_if_the_syscall_recorder_missed_a_file_operation(new_trial):
     with new_trial() as trial, pytest.raises(AssertionError, match=r"missed .*other is missing"):
         replayed(trial, "os.link('file', 'other')")
 
 
-def test_the_journal_tells_what_was_acknowledged(new_trial):
+def test_replaying_the_journal_yields_the_phase_and_each_writers_acknowledged_writes(new_trial):
     with new_trial() as trial:
         with trial.cluster.phase("first"):
             for writer, revision in ("w1", 2), ("w1", 4), ("w2", 3):

@@ -83,7 +83,9 @@ def summary(history):
 
 
 @pytest.mark.parametrize("route", ["proxy", "both_proxies"])
-def test_history_and_undo_end_although_the_last_revision_changed_other_keys(request, member, route):
+def test_history_and_undo_do_not_hang_when_the_last_revision_changed_only_other_keys(
+    request, member, route
+):
     with (
         pykvd.Client(member, timeout=TIMEOUT) as direct,
         pykvd.Client(request.getfixturevalue(route), timeout=TIMEOUT) as client,
@@ -106,7 +108,9 @@ def test_history_and_undo_end_although_the_last_revision_changed_other_keys(requ
         ]
 
 
-def test_a_history_begins_after_the_last_compaction(member, proxy):
+def test_prefix_history_through_the_proxy_lists_only_changes_after_the_last_compaction(
+    member, proxy
+):
     with (
         pykvd.Client(member, timeout=TIMEOUT) as direct,
         pykvd.Client(proxy, timeout=TIMEOUT) as client,

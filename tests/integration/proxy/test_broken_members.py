@@ -37,7 +37,7 @@ def reports(proxy):
     return [(line["msg"], line["endpoint"]) for line in lines if "endpoint" in line]
 
 
-def test_reads_are_answered_beside_a_hung_member_which_is_logged_once(stack):
+def test_proxied_reads_succeed_while_a_member_hangs_and_the_hang_is_logged_once(stack):
     members = [stack.enter_context(running(PYKVD)) for _ in range(2)]
     endpoints = [member.endpoint for member in members]
     proxy = stack.enter_context(in_front_of(endpoints, Intermediary.GRPC_PROXY))
@@ -95,7 +95,9 @@ async def call_two_members(path, request, handle):
     [(RANGE.path, READ.request_range), (TXN.path, rpc.TxnRequest(success=[READ]))],
     ids=["range", "txn"],
 )
-async def test_a_slow_response_counts_after_another_member_has_refused_the_read(path, message):
+async def test_the_proxy_returns_a_slow_members_response_after_another_member_refused_the_read(
+    path, message
+):
     calls = []
 
     def handle(call, _request):
@@ -115,7 +117,7 @@ async def test_a_slow_response_counts_after_another_member_has_refused_the_read(
     ],
     ids=["put", "txn"],
 )
-async def test_a_write_without_a_response_goes_to_no_other_member(path, message):
+async def test_the_proxy_does_not_retry_a_timed_out_write_on_another_member(path, message):
     calls = []
     with pytest.raises(RpcError):
         await call_two_members(path, message, lambda call, _: calls.append(call))

@@ -123,7 +123,9 @@ async def test_concurrent_lease_renewals_share_one_stream_to_the_member(
     assert streams == [b"1"]
 
 
-async def test_local_reads_are_cached_until_a_write(proxy: GrpcProxy, port: int) -> None:
+async def test_the_proxy_caches_serializable_reads_until_a_write_invalidates_them(
+    proxy: GrpcProxy, port: int
+) -> None:
     client = Client(port)
     request = rpc.RangeRequest(key=b"a", serializable=True)
     async with AsyncClient(f"127.0.0.1:{port}") as writer:
@@ -205,7 +207,9 @@ class Behind(Upstream):
 
 
 @pytest.mark.parametrize("in_order", [False, True])
-async def test_serializable_reads_never_go_back(in_order: bool, server: Server) -> None:
+async def test_with_ordering_enabled_the_proxy_hides_stale_serializable_reads(
+    in_order: bool, server: Server
+) -> None:
     async with GrpcProxy(Behind([server.endpoint]), in_order=in_order) as proxy:
         port = await proxy.listen("127.0.0.1", 0)
         async with AsyncClient(f"127.0.0.1:{port}") as client:
@@ -225,7 +229,9 @@ class Split(Upstream):
         self.stream = self.other.stream
 
 
-async def test_a_watch_at_a_lagging_member_begins_after_acknowledged_writes() -> None:
+async def test_a_proxied_watch_on_a_lagging_member_omits_writes_acknowledged_before_it_began() -> (
+    None
+):
     with pykvd.serve_cluster(3) as cluster:
         leader = cluster.leader()
         lagging = next(member for member in cluster if member is not leader)

@@ -116,7 +116,7 @@ def test_no_renewed_lease_ends_when_one_member_hangs(stack, makers, role):
     assert [command.poll() for command in commands] == [None] * len(commands)
 
 
-def test_renewals_behind_a_gateway_leave_a_member_without_a_leader(stack, makers):
+def test_lease_renewals_behind_a_gateway_fail_over_from_a_leaderless_member(stack, makers):
     """To a client, the rest of another cluster looks like a member that is cut off."""
     cluster = stack.enter_context(clustered(("left", "gone")))
     cluster.start()
@@ -142,7 +142,9 @@ def test_renewals_behind_a_gateway_leave_a_member_without_a_leader(stack, makers
 
 
 @pytest.mark.parametrize("flags", [(), ("--namespace=kept/",)], ids=["whole", "namespace"])
-def test_the_grpc_proxy_asks_another_member_for_a_client_that_never_retries(stack, flags):
+def test_the_grpc_proxy_retries_a_lease_renewal_on_another_member_when_the_first_hangs(
+    stack, flags
+):
     """etcd's client waits on its one stream, however long the response takes."""
     members = [stack.enter_context(running(PYKVD)) for _ in range(2)]
     endpoints = [member.endpoint for member in members]

@@ -11,7 +11,7 @@ pytestmark = pytest.mark.etcd
 
 
 @pytest.mark.parametrize("writes", [2, 2500], ids=["one batch", "three batches"])
-def test_a_request_for_progress_costs_no_events(tmp_path, writes):
+def test_a_progress_request_on_a_watch_that_is_catching_up_loses_no_events(tmp_path, writes):
     with (
         running(ETCD) as server,
         grpc_proxy(tmp_path, f"--endpoints={server.endpoint}") as proxy,

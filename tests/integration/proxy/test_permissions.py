@@ -84,7 +84,9 @@ async def test_the_health_probe_passes_with_auth_and_fails_without_a_reachable_m
         assert "no member of the cluster can be reached" in await proxy.probe(60)
 
 
-async def test_the_cache_ends_when_a_member_enables_auth(tmp_path: Path, monkeypatch) -> None:
+async def test_the_proxy_stops_serving_cached_reads_once_auth_is_enabled(
+    tmp_path: Path, monkeypatch
+) -> None:
     monkeypatch.setattr(cache, "MAX_AGE", 3600)
     async with (
         Server(Config(bcrypt_cost=4, listen_peer_urls=()), data_dir=tmp_path, port=0) as server,
@@ -189,7 +191,7 @@ async def test_invalid_requests_get_the_same_errors_from_the_proxy_as_from_the_m
         assert await caller(methods.RANGE, range_end=b"\0") == "etcdserver: key is not provided"
 
 
-async def test_a_member_without_a_leader_is_not_called_unreachable() -> None:
+async def test_the_health_probe_reports_a_leaderless_member_as_no_leader_not_unreachable() -> None:
     def refuse(_call: object, _payload: bytes) -> None:
         raise Failure.NO_LEADER.error()
 

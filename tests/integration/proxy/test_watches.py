@@ -95,7 +95,9 @@ def test_each_watch_is_authorised_although_an_equal_one_is_open(scene: Scene) ->
     assert not before_auth.events(0)
 
 
-def test_progress_goes_on_after_another_watch_is_revoked(scene: Scene) -> None:
+def test_progress_requests_still_work_after_another_watch_on_the_stream_loses_permission(
+    scene: Scene,
+) -> None:
     enable_auth(scene.member)
     stream = scene.watch(as_ann(scene.member))
     stream.create(rpc.WatchCreateRequest(key=SHARED))
@@ -123,7 +125,7 @@ def test_progress_goes_on_when_the_token_has_expired(scene: Scene) -> None:
     stream.wait(stream.progress, "the answer")
 
 
-def test_a_shared_watch_resumes_for_those_who_may_still_read(scene: Scene) -> None:
+def test_a_shared_watch_resumes_only_for_clients_whose_token_is_still_valid(scene: Scene) -> None:
     enable_auth(scene.member)
     root = as_root(scene.member)
     of_ann, of_root = scene.watch(as_ann(scene.member)), scene.watch(root)
@@ -190,7 +192,9 @@ def test_a_new_watch_starts_at_the_current_revision_whatever_other_watches_exist
     assert len(future.responses) == 1
 
 
-def test_a_slow_reader_leaves_the_shared_watch_and_joins_it_again(scene: Scene) -> None:
+def test_a_slow_watcher_is_split_from_the_shared_watch_and_merged_back_without_loss(
+    scene: Scene,
+) -> None:
     slow, quick = scene.watch(), scene.watch()
     scene.wait_for_watchers(1)
     slow.pause()

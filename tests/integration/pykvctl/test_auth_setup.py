@@ -176,5 +176,7 @@ def test_auth_init_sets_up_passwords_and_can_be_rerun_after_an_interruption() ->
         ("a", "/a/", "--replace=root"),
     ],
 )
-def test_bad_applications_are_refused_without_a_server(words: tuple[str, ...]) -> None:
+def test_auth_app_refuses_invalid_arguments_before_contacting_a_server(
+    words: tuple[str, ...],
+) -> None:
     ctl({"ETCDCTL_ENDPOINTS": f"127.0.0.1:{free_port()}"}, "auth", "app", *words, status=128)

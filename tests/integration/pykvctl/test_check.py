@@ -215,13 +215,13 @@ def test_a_load_without_a_rate_limit_stops_after_its_request_count(server: Serve
     assert keys(server, "/count/").count(b"/count/") == 100
 
 
-def test_a_load_goes_past_endpoints_that_are_down(server: Server) -> None:
+def test_the_load_generator_skips_endpoints_that_are_down(server: Server) -> None:
     environ = environment(server) | {"ETCDCTL_ENDPOINTS": f"127.0.0.1:1,http://{server.endpoint}"}
     results = short_load(environ)
     assert (len(results.times), results.errors) == (100, [])
 
 
-def test_refused_writes_are_told_as_etcdctl_tells_them() -> None:
+def test_the_load_generator_reports_refused_writes_with_etcdctls_error_text() -> None:
     with running(PYKVD, ["--max-request-bytes=10"]) as small:
         results = short_load(environment(small))
     assert set(results.errors) == {"etcdserver: request is too large"}

@@ -101,13 +101,13 @@ def test_doctor_and_the_local_console_give_the_same_summary_of_a_server(server):
     assert asyncio.run(through_the_console())["summary"] == found["summary"]
 
 
-def test_a_terminal_gets_the_headline_and_a_pipe_the_summary(server):
+def test_doctor_prints_a_short_headline_on_a_terminal_and_a_full_summary_into_a_pipe(server):
     words = ["--endpoints", server.url, "doctor"]
     assert b"1/1 members up; no fault tolerance" in on_pty(words, {}, None)
     assert b"1 of 1 members is up; the cluster survives no failure" in run_cli(words, {})[0]
 
 
-def test_a_window_out_of_range_is_refused():
+def test_doctor_and_metrics_history_refuse_a_time_window_out_of_range():
     with running(PYKVD) as own:
         for window in ("0", "-1", "301", "nan", "x"):
             out, err, status = run_cli(
@@ -130,7 +130,7 @@ def test_doctor_reports_an_unreachable_cluster_as_critical():
     "intermediary",
     [Intermediary.GRPC_PROXY, pytest.param(Intermediary.ETCD_PROXY, marks=pytest.mark.etcd)],
 )
-def test_a_grpc_proxy_is_named_as_one_and_not_taken_for_a_dead_member(intermediary):
+def test_doctor_identifies_a_grpc_proxy_endpoint_instead_of_reporting_a_dead_member(intermediary):
     with running(PYKVD) as server, in_front_of([server.endpoint], intermediary) as proxy:
         alone = doctor(proxy.endpoint)
         beside = doctor(f"{proxy.endpoint},{server.endpoint}")
@@ -146,7 +146,7 @@ def test_a_grpc_proxy_is_named_as_one_and_not_taken_for_a_dead_member(intermedia
 
 
 @pytest.mark.etcd
-def test_etcds_proxy_without_a_login_is_critical_only_if_no_member_has_a_leader():
+def test_doctor_without_login_via_etcds_proxy_warns_and_is_critical_once_the_member_dies():
     with (
         running(PYKVD) as server,
         in_front_of([server.endpoint], Intermediary.ETCD_PROXY) as proxy,

@@ -86,7 +86,7 @@ def test_an_export_under_nohup_survives_a_hangup(server, cli):
 
 
 @pytest.mark.parametrize("form", ["yaml", "json", "jsonl"])
-def test_the_stream_of_a_killed_export_is_not_imported(server, cli, form):
+def test_import_refuses_the_partial_output_of_a_killed_export(server, cli, form):
     export = paused_export(server, "--format", form)
     export.kill()
     export.wait(60)
@@ -95,7 +95,7 @@ def test_the_stream_of_a_killed_export_is_not_imported(server, cli, form):
     assert cli("import", "-", "/big/", "--prune", "--dry-run", stdin=stream)[2] == 3
 
 
-def test_an_export_that_fills_the_disk_behind_a_redirection_is_not_imported(server, cli, good):
+def test_import_refuses_redirected_export_output_truncated_by_a_full_disk(server, cli, good):
     with good.open("wb") as file:
         done = subprocess.run(
             [*PYKVCTL, "export", "/big/"],
@@ -110,7 +110,7 @@ def test_an_export_that_fills_the_disk_behind_a_redirection_is_not_imported(serv
     assert cli("import", good, "/big/", "--prune", "--dry-run")[2] == 3
 
 
-def test_a_hangup_leaves_the_file_of_an_export_alone(server, good):
+def test_sighup_during_an_export_leaves_the_existing_output_file_unchanged(server, good):
     with frozen(server.pid):
         words = ["export", "/big/", str(good), "--command-timeout=1m"]
         export = Forked("pykvctl", words, env=environment(server))
@@ -120,7 +120,7 @@ def test_a_hangup_leaves_the_file_of_an_export_alone(server, good):
     assert contents(good.parent) == {"app.yaml": GOOD}
 
 
-def test_the_reader_of_a_fifo_learns_of_a_failure_before_the_first_key(cli, tmp_path):
+def test_an_export_failing_before_its_first_key_writes_a_failure_line_to_its_fifo(cli, tmp_path):
     fifo = tmp_path / "fifo"
     os.mkfifo(fifo)
     with open(os.open(fifo, os.O_RDONLY | os.O_NONBLOCK), "rb") as reader:
@@ -128,7 +128,7 @@ def test_the_reader_of_a_fifo_learns_of_a_failure_before_the_first_key(cli, tmp_
         assert reader.read() == FAILED
 
 
-def test_the_last_release_refuses_a_failed_export_and_writes_the_same_complete_one(
+def test_the_previous_release_refuses_failed_export_output_and_exports_identical_bytes(
     server, cli, tmp_path
 ):
     released(LAST, tmp_path)
@@ -147,7 +147,9 @@ def test_the_last_release_refuses_a_failed_export_and_writes_the_same_complete_o
 @pytest.mark.parametrize(
     "redirection", ["/dev/stdout >>log", "/dev/stderr 2>>log", "/dev/fd/3 3>>log"]
 )
-def test_an_export_to_a_descriptor_appends(server, tmp_path, redirection):
+def test_export_to_a_descriptor_opened_for_append_keeps_the_files_earlier_content(
+    server, tmp_path, redirection
+):
     (tmp_path / "log").write_bytes(b"earlier\n")
     script = f'"$@" export /app/ {redirection}'
     words = ["sh", "-c", script, "sh", *PYKVCTL]
@@ -185,7 +187,7 @@ def test_an_empty_export_backs_up_the_old_file_also_without_hard_links(cli, good
     assert contents(good.parent) == {"app.yaml": b"{}\n", "app.yaml.before-empty": GOOD}
 
 
-def test_an_empty_export_to_a_new_file_keeps_nothing(cli, tmp_path):
+def test_an_empty_export_to_a_new_file_creates_no_backup_file(cli, tmp_path):
     assert cli("export", "/ap/", tmp_path / "new.yaml")[2] == 0
     assert contents(tmp_path) == {"new.yaml": b"{}\n"}
 

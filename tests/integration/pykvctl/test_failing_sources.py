@@ -160,7 +160,7 @@ def cut(data, failure):
 
 @each_format
 @each_failure
-def test_a_failed_export_leaves_the_file_alone(source, tmp_path, form, failure):
+def test_a_failed_export_leaves_the_existing_output_file_unchanged(source, tmp_path, form, failure):
     file = tmp_path / f"app.{form}"
     assert pykvctl(source.server, "export", "/app/", file)[2] == 0
     before = files_in(tmp_path)
@@ -172,7 +172,7 @@ def test_a_failed_export_leaves_the_file_alone(source, tmp_path, form, failure):
 
 
 @each_format
-def test_an_empty_export_keeps_the_file_that_it_replaces(source, tmp_path, form):
+def test_an_empty_export_backs_up_the_file_that_it_overwrites(source, tmp_path, form):
     file = tmp_path / f"app.{form}"
     assert pykvctl(source.server, "export", "/app/", file)[2] == 0
     kept = tmp_path / f"app.{form}.before-empty"
@@ -186,7 +186,9 @@ def test_an_empty_export_keeps_the_file_that_it_replaces(source, tmp_path, form)
 
 @each_format
 @each_failure
-def test_no_reader_accepts_the_stream_of_a_failed_export(source, copy, form, failure):
+def test_import_and_json_or_yaml_parsers_reject_the_output_of_a_failed_export(
+    source, copy, form, failure
+):
     with failing_at(failure, source.server, "export", "/app/") as proxy:
         stream, _, status = pykvctl(proxy, "export", "/app/", "--format", form)
     assert status == 1
@@ -200,7 +202,7 @@ def test_no_reader_accepts_the_stream_of_a_failed_export(source, copy, form, fai
 
 
 @each_format
-def test_the_stream_of_an_empty_export_prunes_nothing(source, copy, form):
+def test_import_with_prune_refuses_the_output_of_an_empty_export(source, copy, form):
     stream, err, status = pykvctl(source.server, "export", "/ap/", "--format", form)
     assert (err, status) == (b'Warning: no keys to export under "/ap/"\n', 0)
     assert not PARSERS[form](stream)
@@ -209,7 +211,7 @@ def test_the_stream_of_an_empty_export_prunes_nothing(source, copy, form):
 
 
 @each_failure_or_empty
-def test_the_output_of_a_failed_get_prunes_nothing(source, copy, failure):
+def test_import_with_prune_refuses_the_truncated_json_output_of_get(source, copy, failure):
     whole = pykvctl(source.server, "get", "/app/", "--prefix", "-w", "json")[0]
     stream = cut(whole.strip(), failure)
     assert pykvctl(copy, "import", "-", "/app/", "--prune", stdin=stream)[2] == 3
@@ -217,7 +219,9 @@ def test_the_output_of_a_failed_get_prunes_nothing(source, copy, failure):
 
 @pytest.mark.parametrize("flags", [[], ["--format=etcd"]], ids=["plain", "converted"])
 @each_failure_or_empty
-def test_a_failed_snapshot_save_leaves_the_file_alone(source, tmp_path, failure, flags):
+def test_a_failed_snapshot_save_leaves_the_existing_output_file_unchanged(
+    source, tmp_path, failure, flags
+):
     file = shutil.copy(source.snapshot, tmp_path)
     before = files_in(tmp_path)
     with failing_at(failure, source.server, "snapshot", "save", "-") as proxy:
@@ -228,7 +232,9 @@ def test_a_failed_snapshot_save_leaves_the_file_alone(source, tmp_path, failure,
 
 @pytest.mark.parametrize("flags", [[], ["--format=etcd"]], ids=["plain", "converted"])
 @each_failure_or_empty
-def test_the_stream_of_a_failed_snapshot_save_is_not_restored(source, member, failure, flags):
+def test_snapshot_restore_refuses_the_piped_output_of_a_failed_snapshot_save(
+    source, member, failure, flags
+):
     with failing_at(failure, source.server, "snapshot", "save", "-") as proxy:
         stream, _, status = pykvctl(proxy, "snapshot", "save", "-", *flags)
     assert status == 5
@@ -237,7 +243,7 @@ def test_the_stream_of_a_failed_snapshot_save_is_not_restored(source, member, fa
 
 
 @each_failure_or_empty
-def test_a_cut_snapshot_is_not_restored(source, member, tmp_path, failure):
+def test_snapshot_restore_refuses_a_truncated_snapshot(source, member, tmp_path, failure):
     file = tmp_path / "cut.db"
     file.write_bytes(cut(source.snapshot.read_bytes(), failure))
     for place in ([member, "--replace"], [member.with_name("new.etcd")]):
@@ -245,7 +251,9 @@ def test_a_cut_snapshot_is_not_restored(source, member, tmp_path, failure):
 
 
 @pytest.mark.parametrize("failure", ["start", "middle", "empty"])
-def test_a_snapshot_that_lacks_data_is_not_converted(source, tmp_path, failure):
+def test_snapshot_convert_refuses_a_truncated_snapshot_and_writes_no_output(
+    source, tmp_path, failure
+):
     stream = cut(source.snapshot.read_bytes(), failure)
     for output in (tmp_path / "new.db", "-"):
         out, _, status = pykvctl(source.server, "snapshot", "convert", "-", output, stdin=stream)
@@ -275,7 +283,9 @@ def test_a_truncated_input_snapshot_never_overwrites_an_existing_output_file(
 
 
 @each_failure_or_empty
-def test_a_salvage_of_a_cut_snapshot_does_not_hide_a_loss(source, tmp_path, failure):
+def test_salvaging_a_truncated_snapshot_fails_reports_losses_or_recovers_all_keys(
+    source, tmp_path, failure
+):
     stream = cut(source.snapshot.read_bytes(), failure)
     new = tmp_path / "new.db"
     out, _, status = pykvctl(source.server, "snapshot", "salvage", "-", new, stdin=stream)
@@ -306,7 +316,9 @@ def damaged_archive(source, folder, failure):
 
 
 @each_failure_or_empty
-def test_a_damaged_archive_replaces_no_member(source, member, tmp_path, failure):
+def test_restoring_a_damaged_backup_fails_and_leaves_the_data_directory_unchanged(
+    source, member, tmp_path, failure
+):
     archive = damaged_archive(source, tmp_path / "archive", failure)
     words = ("backup", "restore", archive, "--latest", "--data-dir")
     for place in ([member, "--replace"], [member.with_name("new.etcd")]):
@@ -314,7 +326,9 @@ def test_a_damaged_archive_replaces_no_member(source, member, tmp_path, failure)
 
 
 @each_failure_or_empty
-def test_a_damaged_archive_changes_no_key_of_a_cluster(source, copy, tmp_path, failure):
+def test_restoring_a_damaged_backup_into_a_live_cluster_fails_and_changes_no_key(
+    source, copy, tmp_path, failure
+):
     archive = damaged_archive(source, tmp_path / "archive", failure)
     words = ("backup", "restore", archive, "--latest", "--into", copy.endpoint, "--prefix=/app/")
     out, _, status = pykvctl(copy, *words)

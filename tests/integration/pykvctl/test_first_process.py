@@ -88,7 +88,7 @@ def case(line, number, status, *, long=True):
         case("ui --no-browser", signal.SIGTERM, 143),
     ],
 )
-def test_a_signal_ends_a_command(server, client, line, number, status):
+def test_a_pykvctl_command_running_as_pid_1_exits_on_a_signal(server, client, line, number, status):
     words = shlex.split(line.format(lease=f"{client.lease(600).id:x}"))
     with first_process("-m", "pykvctl", *words, env=environment(server)) as outer:
         assert outer.stdout.readline()
@@ -97,7 +97,7 @@ def test_a_signal_ends_a_command(server, client, line, number, status):
 
 
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
-def test_a_signal_ends_a_mirror(server, client, number):
+def test_make_mirror_running_as_pid_1_exits_on_a_signal(server, client, number):
     words = ["make-mirror", "--prefix=k", f"--dest-prefix=/{number}/", server.url]
     with first_process("-m", "pykvctl", *words, env=environment(server)) as outer:
         wait_until(lambda: client.count(f"/{number}/", prefix=True), "a copy")

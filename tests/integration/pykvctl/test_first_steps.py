@@ -17,7 +17,9 @@ GET = ["pykvctl", "get", "k", "--command-timeout=500ms"]
 
 
 @pytest.mark.parametrize("dial_timeout", ["10ms", "1m"])
-def test_without_a_server_one_hint_names_the_addresses_and_the_ways_out(dial_timeout, tmp_path):
+def test_with_no_server_listening_a_single_hint_lists_the_addresses_and_remedies(
+    dial_timeout, tmp_path
+):
     address = f"127.0.0.1:{free_port()}"
     flags = [f"--endpoints={address},unix://{tmp_path}/s", f"--dial-timeout={dial_timeout}"]
     text = shown([*GET, *flags], 1)
@@ -32,19 +34,19 @@ def test_a_watch_without_a_server_gets_the_hint_while_it_waits():
         screen.until("put ETCDCTL_ENDPOINTS=HOST:PORT before the command")
 
 
-def test_a_silent_server_is_not_said_to_be_absent():
+def test_an_unresponsive_server_does_not_trigger_the_nothing_listens_hint():
     with socket.create_server(("127.0.0.1", 0)) as silent:
         endpoints = f"127.0.0.1:{free_port()},127.0.0.1:{silent.getsockname()[1]}"
         text = shown([*GET, f"--endpoints={endpoints}", "--dial-timeout=100ms"], 1)
     assert "nothing listens" not in text
 
 
-def test_a_server_without_tls_is_not_said_to_be_absent():
+def test_https_to_a_plaintext_server_does_not_trigger_the_nothing_listens_hint():
     with pykvd.serve() as server:
         assert "nothing listens" not in shown([*GET, f"--endpoints=https://{server.endpoint}"], 1)
 
 
-def test_a_refusal_by_the_proxy_is_not_blamed_on_the_server():
+def test_an_unreachable_http_proxy_does_not_trigger_the_nothing_listens_hint():
     environ = {"HTTPS_PROXY": f"http://127.0.0.1:{free_port()}"}
     words = [*GET, "--endpoints=member.invalid:2379", "--proxy=always"]
     assert "nothing listens" not in shown(words, 1, environ=environ)
@@ -93,7 +95,9 @@ def test_member_add_at_etcd_prints_the_variables_and_no_pykvd_command():
     ("old", "new", "unreachable"),
     [("localhost", "n4.test", ["n1"]), ("localhost", "127.0.0.1", []), ("n1.test", "n4.test", [])],
 )
-def test_members_on_loopback_are_unreachable_for_a_member_on_another_host(old, new, unreachable):
+def test_member_add_detects_loopback_peer_urls_that_a_remote_new_member_cannot_reach(
+    old, new, unreachable
+):
     added = rpc.Member(ID=2, peerURLs=[f"http://{new}:42380"])
     existing = rpc.Member(ID=1, name="n1", peerURLs=[f"http://{old}:2380"])
     response = rpc.MemberAddResponse(member=added, members=[existing, added])

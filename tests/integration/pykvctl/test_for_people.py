@@ -33,7 +33,7 @@ def test_member_commands_accept_names_in_place_of_ids():
         assert {row["name"] for row in rows if row["latencySeconds"] > 0} == {"db1", "node"}
 
 
-def test_a_snapshot_of_several_endpoints_says_what_to_type(server, tmp_path):
+def test_snapshot_save_with_several_endpoints_hints_how_to_select_a_single_member(server, tmp_path):
     """Beside the variable, the flag would be refused."""
     words = ["snapshot", "save", str(tmp_path / "s.db")]
     several = f"{server.url},{server.endpoint}"
@@ -51,7 +51,7 @@ def test_member_leave_with_several_endpoints_asks_for_a_member_without_suggestin
     assert b"hint: name the member: put ETCDCTL_ENDPOINTS=URL before the command" in shown
 
 
-def test_an_error_is_one_line(server):
+def test_an_error_on_a_terminal_is_a_single_line_without_the_json_log_line(server):
     words = ["lease", "revoke", "1"]
     shown = on_pty(words, environment(server), 1)
     assert shown == b"Error: failed to revoke lease (etcdserver: requested lease not found)\r\n"

@@ -67,7 +67,7 @@ def site(request):
     "line",
     [pytest.param(each, marks=() if each in IN_CI else pytest.mark.long) for each in COMMANDS],
 )
-def test_a_command_goes_on_to_an_endpoint_that_answers(site, line):
+def test_each_command_fails_over_from_frozen_endpoints_to_a_responsive_endpoint(site, line):
     flags, values = site
     wanted = COMMANDS[line].encode()
     goes_on = line.startswith(("watch", "migrate-from"))

@@ -58,7 +58,7 @@ def test_every_form_of_endpoint_works_as_flag_and_as_variable(one: Server, form:
     assert run_cli(["get", "k"], environ) == FOUND
 
 
-def test_a_flag_given_twice_appends(one: Server) -> None:
+def test_repeating_the_endpoints_flag_adds_to_the_endpoint_list(one: Server) -> None:
     words = [f"--endpoints={DEAD}", f"--endpoints={one.endpoint}", "get", "k"]
     assert run_cli(words, bare(one)) == FOUND
 
@@ -84,7 +84,7 @@ def test_a_command_fails_over_from_a_hung_endpoint_after_the_dial_timeout(one: S
 # Time limits
 
 
-def test_the_command_timeout_counts_from_the_start() -> None:
+def test_the_command_timeout_also_covers_dialling_a_dead_endpoint() -> None:
     start = time.monotonic()
     words = [f"--endpoints={DEAD}", "--command-timeout=300ms", "get", "k"]
     out, err, status = run_cli(words, {})
@@ -189,7 +189,9 @@ def test_get_with_stream_prints_the_same_as_a_plain_get(one: Server) -> None:
     assert run_cli(["get", "k", "--stream"], environment(one)) == FOUND
 
 
-def test_hashes_of_the_endpoints_that_answer_are_shown(server: Server) -> None:
+def test_endpoint_hashkv_prints_reachable_members_hashes_and_fails_for_the_rest(
+    server: Server,
+) -> None:
     endpoints = f"{server.endpoint},127.0.0.1:1"
     words = ["--endpoints", endpoints, "--command-timeout=2s", "endpoint", "hashkv"]
     out, err, status = run_cli(words, {})
@@ -198,7 +200,7 @@ def test_hashes_of_the_endpoints_that_answer_are_shown(server: Server) -> None:
     assert status == 1
 
 
-def test_the_only_member_cannot_leave(server: Server) -> None:
+def test_member_leave_is_refused_for_the_only_member_of_a_cluster(server: Server) -> None:
     words = b"Error: this is the only member of its cluster: stop it instead\n"
     assert run_cli(["member", "leave"], environment(server)) == (b"", words, 128)
 

@@ -154,7 +154,7 @@ def step_like(name: str, pattern: str) -> Step:
     return step
 
 
-def test_a_lock_whose_output_fails_is_given_back(replay: Replay) -> None:
+def test_the_lock_command_releases_the_lock_when_printing_its_key_fails(replay: Replay) -> None:
     """etcdctl leaves it to the lease."""
     assert replay.start("lock mylock -w table").finish().status == 4
     assert replay.keys("mylock") == 0
@@ -185,7 +185,9 @@ runpy.run_module("pykvctl", run_name="__main__")
 """
 
 
-def test_a_signal_while_a_stream_opens_ends_the_program(replay: Replay) -> None:
+def test_a_signal_while_the_lock_command_opens_a_stream_exits_with_context_canceled(
+    replay: Replay,
+) -> None:
     replay.start("lock opens").wait_lines(1)
     command = [sys.executable, "-c", INTERRUPTED_IN_GRPC, "lock", "--ttl=600", "opens"]
     ended = subprocess.run(
@@ -195,7 +197,7 @@ def test_a_signal_while_a_stream_opens_ends_the_program(replay: Replay) -> None:
     assert replay.keys("opens") == 1
 
 
-def test_a_signal_while_waiting_leaves_no_key(replay: Replay) -> None:
+def test_sigint_while_waiting_for_a_lock_deletes_the_waiters_key(replay: Replay) -> None:
     step = step_like("17-lock.txt", r"lock mylock sleep 3 & ")
     first = replay.start("lock waits")
     first.wait_lines(1)
@@ -210,7 +212,7 @@ def test_a_signal_while_waiting_leaves_no_key(replay: Replay) -> None:
     assert replay.keys("waits") == 0
 
 
-def test_observers_see_one_leader_after_the_other(replay: Replay) -> None:
+def test_elect_listen_prints_each_successive_leader(replay: Replay) -> None:
     step = step_like("18-elect.txt", r"elect --listen myelection")
     observer = replay.start("elect --listen follows")
     first = replay.start("elect follows leaderA")
@@ -231,7 +233,7 @@ def test_observers_see_one_leader_after_the_other(replay: Replay) -> None:
     check(step, replace(seen, stdout=lines))
 
 
-def test_a_candidate_that_is_interrupted_withdraws(replay: Replay) -> None:
+def test_sigint_while_campaigning_in_elect_deletes_the_candidates_key(replay: Replay) -> None:
     first = replay.start("elect withdraws A")
     first.wait_lines(2)
     second = replay.start("elect withdraws B")

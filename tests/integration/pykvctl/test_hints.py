@@ -76,7 +76,9 @@ def the_hint(lines):
         ("del k -r", 1, "unknown shorthand flag", "--prefix"),
     ],
 )
-def test_a_failure_names_the_next_step(ctl, stderr, line, status, error, step):
+def test_common_mistakes_print_the_error_followed_by_a_hint_with_the_next_step(
+    ctl, stderr, line, status, error, step
+):
     got, lines = ctl(line, stderr)
     assert got == status
     assert error in lines[0]
@@ -93,7 +95,7 @@ def test_a_failure_names_the_next_step(ctl, stderr, line, status, error, step):
         ("del /app/ \N{EN DASH}prefix", "type --prefix"),
     ],
 )
-def test_an_error_that_names_the_step_needs_no_hint(ctl, line, step):
+def test_no_hint_is_added_when_the_error_text_already_names_the_remedy(ctl, line, step):
     status, lines = ctl(line)
     assert status
     assert step in "".join(lines)
@@ -115,7 +117,7 @@ def test_an_error_that_names_the_step_needs_no_hint(ctl, line, step):
         ("del '/my app/'", "`pykvctl del '/my app/' --prefix`"),
     ],
 )
-def test_a_success_has_a_hint_only_on_a_terminal(ctl, line, step):
+def test_a_successful_command_prints_its_hint_only_on_a_terminal(ctl, line, step):
     assert ctl(line) == (0, [])
     status, lines = ctl(line, Terminal)
     assert status == 0
@@ -139,12 +141,12 @@ def test_a_success_has_a_hint_only_on_a_terminal(ctl, line, step):
         "history /no/ --prefix",
     ],
 )
-def test_no_hint_without_a_mistake(ctl, line):
+def test_correctly_used_commands_print_no_hint_on_a_terminal(ctl, line):
     assert ctl(line, Terminal) == (0, [])
 
 
 @pytest.mark.parametrize("command", ["put", "set"])
-def test_a_terminal_is_told_that_a_value_is_awaited(ctl, member, command):
+def test_put_without_a_value_on_a_terminal_says_that_it_is_waiting_for_stdin(ctl, member, command):
     screen = Terminal()
 
     class Keyboard(Terminal):
@@ -168,7 +170,7 @@ def test_snapshot_restore_and_backup_restore_suggest_each_other_for_the_wrong_in
     )
 
 
-def test_an_unknown_new_leader_has_a_hint_only_on_a_terminal(ctl):
+def test_move_leader_to_an_unknown_member_suggests_member_list_only_on_a_terminal(ctl):
     assert "`pykvctl member list`" in the_hint(ctl("move-leader 12", Terminal)[1])
     assert "hint" not in "".join(ctl("move-leader 12")[1])
 
@@ -187,7 +189,7 @@ def test_a_refused_login_has_a_hint_only_on_a_terminal(ctl):
 
 
 @pytest.mark.parametrize(("text", "ttl"), [("10m", 600), ("1w1d", 691_200), ("010", 10)])
-def test_a_lease_takes_the_units_that_its_hint_names(member, text, ttl):
+def test_lease_grant_accepts_a_ttl_with_a_time_unit(member, text, ttl):
     words = ["--endpoints", member.endpoint, "--command-timeout=60s", "lease", "grant", text]
     assert run_cli(words, {})[0].decode().endswith(f" granted with TTL({ttl}s)\n")
 
@@ -238,7 +240,7 @@ def test_undo_of_a_deleted_prefix_without_the_flag_suggests_a_working_command(ct
         ("set ttl v --ttl 1h", 3600),
     ],
 )
-def test_a_ttl_may_have_a_unit(ctl, member, line, seconds):
+def test_commands_that_write_a_key_with_a_ttl_accept_a_time_unit(ctl, member, line, seconds):
     client = member.client()
     client.delete("ttl")
     assert ctl(line)[0] == 0
@@ -253,7 +255,7 @@ def test_a_ttl_may_have_a_unit(ctl, member, line, seconds):
         ("member remove", "A script must give the ID"),
     ],
 )
-def test_help_says_what_is_easy_to_miss(command, words):
+def test_the_help_of_commands_mentions_their_easily_overlooked_behaviour(command, words):
     assert words in " ".join(run_cli([*command.split(), "--help"], {})[0].decode().split())
 
 
@@ -271,7 +273,7 @@ def test_reading_a_compacted_revision_hints_at_the_oldest_revision_or_a_backup(c
 
 
 @pytest.mark.parametrize("line", ["revert a/ --rev=2", "undo a/1", "undo a/ --prefix"])
-def test_a_full_prefix_gets_no_advice_to_compact(ctl, line):
+def test_a_prefix_quota_error_suggests_prune_instead_of_compaction(ctl, line):
     with pykvd.serve() as server, server.client() as db:
         db.quotas.set("a/", max_keys=2)
         db.put_many({"a/1": "v", "a/2": "v"})
@@ -333,7 +335,7 @@ def test_snapshot_restore_hints_how_to_start_on_the_restored_directory(ctl):
     assert "pykvd.open('app')" in said
 
 
-def test_a_tiny_file_is_no_snapshot(ctl):
+def test_snapshot_restore_of_a_tiny_file_hints_that_it_is_too_short(ctl):
     Path("tiny").write_text("oops")
     _, said = ctl("snapshot restore tiny")
     assert "Error: seek tiny: invalid argument" in said

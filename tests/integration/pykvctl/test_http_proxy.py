@@ -136,7 +136,7 @@ def test_locks_and_watches_work_with_an_explicit_grpcio_transport(server):
             assert next(iter(watch)).kv.value == b"v"
 
 
-def test_the_client_takes_the_proxy_by_itself(proxy, server, far):
+def test_the_client_uses_https_proxy_from_the_environment_except_for_loopback(proxy, server, far):
     with Client(far, timeout=30) as client, client.watch("proxied") as watch, client.lock("p"):
         client.put("proxied", "v")
         assert watch.get(30).value == b"v"
@@ -146,14 +146,16 @@ def test_the_client_takes_the_proxy_by_itself(proxy, server, far):
 
 
 @ours
-async def test_the_asyncio_client_is_direct(proxy, near):
+async def test_the_asyncio_client_ignores_https_proxy_and_connects_directly(proxy, near):
     async with AsyncClient(near) as client:
         assert await client.get("absent") is None
     assert proxy.targets == []
 
 
 @ours
-def test_a_working_proxy_is_preferred(proxy, near, connect, caplog):
+def test_the_client_prefers_a_working_http_proxy_to_a_direct_connection(
+    proxy, near, connect, caplog
+):
     assert connect(near)() == 1
     assert proxy.logins == [f"Basic {b64encode(b'me:secret!').decode()}"]
     assert caplog.messages == []
@@ -161,14 +163,18 @@ def test_a_working_proxy_is_preferred(proxy, near, connect, caplog):
 
 @ours
 @pytest.mark.usefixtures("proxy")
-def test_without_grpcio_the_client_stays_direct(near, connect, monkeypatch, caplog):
+def test_without_grpcio_the_client_bypasses_the_http_proxy_and_logs_why(
+    near, connect, monkeypatch, caplog
+):
     monkeypatch.setitem(sys.modules, "pykvd.client.wire.grpcio", None)
     assert connect(near)() == 1
     assert "needs grpcio (import of pykvd.client.wire.grpcio halted" in fallbacks(caplog)[0]
 
 
 @ours
-def test_tls_takes_the_proxy_where_grpcio_has_the_settings(proxy, far, connect, tmp_path, caplog):
+def test_tls_clients_use_the_http_proxy_only_if_grpcio_supports_their_tls_settings(
+    proxy, far, connect, tmp_path, caplog
+):
     authority = CertificateAuthority(tmp_path)
     pair = authority.issue("server")
     proxy.port = free_port()
@@ -188,7 +194,9 @@ def test_tls_takes_the_proxy_where_grpcio_has_the_settings(proxy, far, connect, 
 
 @ours
 @pytest.mark.parametrize("fault", FAULTS)
-def test_where_the_proxy_fails_the_client_is_direct(proxy, near, connect, caplog, fault):
+def test_the_client_falls_back_to_a_direct_connection_when_the_http_proxy_fails(
+    proxy, near, connect, caplog, fault
+):
     proxy.fault = fault
     put = connect([near, near.replace(HOST, "127.0.1")], times=Times(dial=0.5))
     assert [put(), put()] == [1, 2]
@@ -196,7 +204,7 @@ def test_where_the_proxy_fails_the_client_is_direct(proxy, near, connect, caplog
 
 
 @ours
-def test_a_watch_moves_to_the_direct_route(proxy, near, server):
+def test_a_watch_reconnects_directly_when_the_http_proxy_fails(proxy, near, server):
     with Client(near, timeout=30) as client, client.watch("moved") as watch:
         proxy.fault = "503"
         proxy.cut()
@@ -205,7 +213,9 @@ def test_a_watch_moves_to_the_direct_route(proxy, near, server):
 
 
 @ours
-def test_a_silent_proxy_leaves_time_for_the_call(proxy, near, connect):
+def test_a_hanging_http_proxy_is_abandoned_in_time_for_the_call_to_succeed_directly(
+    proxy, near, connect
+):
     proxy.fault = "silence"
     assert connect(near, times=Times(dial=600))(timeout=6) == 1
     wait_until(lambda: all(each.fileno() < 0 for each in proxy.accepted), "grpcio to hang up")
@@ -227,7 +237,9 @@ def test_a_silent_proxy_leaves_time_for_the_call(proxy, near, connect):
         "http://",
     ],
 )
-def test_without_a_usable_proxy_the_client_is_direct(near, connect, monkeypatch, caplog, value):
+def test_an_unusable_https_proxy_setting_makes_the_client_connect_directly(
+    near, connect, monkeypatch, caplog, value
+):
     monkeypatch.setenv("HTTPS_PROXY", value.format(port=free_port()))
     assert connect(near)() == 1
     assert len(fallbacks(caplog)) == 1
@@ -235,7 +247,7 @@ def test_without_a_usable_proxy_the_client_is_direct(near, connect, monkeypatch,
 
 @ours
 @pytest.mark.parametrize("fault", ["503", "silence"])
-def test_the_client_recovers_when_the_proxy_does(proxy, far, connect, caplog, fault):
+def test_calls_succeed_again_once_a_failed_http_proxy_recovers(proxy, far, connect, caplog, fault):
     put = connect(far)
     proxy.fault = fault
     with pytest.raises(Unavailable) as raised:
@@ -248,7 +260,9 @@ def test_the_client_recovers_when_the_proxy_does(proxy, far, connect, caplog, fa
 
 
 @ours
-def test_the_client_recovers_when_the_member_does(proxy, far, server, connect):
+def test_calls_succeed_again_once_the_member_behind_the_http_proxy_is_reachable(
+    proxy, far, server, connect
+):
     put = connect(far)
     proxy.port = free_port()
     with pytest.raises(Unavailable):
@@ -288,7 +302,7 @@ def test_the_connection_error_names_both_the_direct_and_the_proxied_failure(
 
 
 @ours
-def test_an_argument_forces_either_route(proxy, near, connect):
+def test_the_clients_proxy_argument_forces_direct_or_proxied_connections(proxy, near, connect):
     assert connect(near, proxy="never")() == 1
     assert proxy.targets == []
     assert connect(near, proxy="always")() == 2
@@ -304,7 +318,9 @@ def test_an_argument_forces_either_route(proxy, near, connect):
         ("always", "", "HTTPS_PROXY is not set"),
     ],
 )
-def test_a_mode_that_cannot_be_followed_is_refused(far, monkeypatch, mode, value, text):
+def test_an_invalid_or_unsatisfiable_proxy_mode_is_refused_by_client_and_pykvctl(
+    far, monkeypatch, mode, value, text
+):
     monkeypatch.delenv("https_proxy", raising=False)
     monkeypatch.setenv("HTTPS_PROXY", value)
     with pytest.raises(ValueError, match=text):
@@ -316,7 +332,7 @@ def test_a_mode_that_cannot_be_followed_is_refused(far, monkeypatch, mode, value
 
 @ours
 @pytest.mark.parametrize("fault", ["403", "closed tunnel"])
-def test_a_command_falls_back_with_one_warning(proxy, near, fault):
+def test_pykvctl_warns_once_and_connects_directly_when_the_http_proxy_fails(proxy, near, fault):
     proxy.fault = fault
     out, errors, _ = pykvctl(near, "top --cluster=false --interval=1ms -w json")
     assert json.loads(out)[0]["requestsPerSecond"] is not None
@@ -327,7 +343,7 @@ def test_a_command_falls_back_with_one_warning(proxy, near, fault):
 
 
 @ours
-def test_a_flag_forces_either_route(proxy, near):
+def test_the_proxy_flag_forces_direct_or_proxied_connections(proxy, near):
     assert pykvctl(near, "put k v --proxy=never") == (b"OK\n", b"", 0)
     assert pykvctl(near, "top --cluster=false --interval=1ms -w json --proxy=never")[2] == 0
     assert proxy.targets == []
@@ -382,7 +398,7 @@ def run_program(*arguments):
 
 
 @ours
-def test_a_forked_child_prefers_the_direct_route(proxy, near, far):
+def test_a_forked_child_uses_the_http_proxy_only_if_it_cannot_connect_directly(proxy, near, far):
     run_program(near, "fork")
     run_program(far, "fork")
     assert proxy.targets == [near, far, far]
@@ -393,20 +409,24 @@ def test_a_forked_child_prefers_the_direct_route(proxy, near, far):
 
 @ours
 @gevent
-def test_a_greenlet_prefers_the_direct_route(proxy, near, far):
+def test_a_client_under_gevent_uses_the_http_proxy_only_if_it_cannot_connect_directly(
+    proxy, near, far
+):
     run_program(near, "gevent")
     run_program(far, "gevent", "no streams")
     assert proxy.targets == [far]
 
 
 @ours
-def test_clients_share_no_tunnel_which_a_child_could_inherit(proxy, far, connect):
+def test_each_client_opens_its_own_tunnel_through_the_http_proxy(proxy, far, connect):
     assert [connect(far)(), connect(far)()] == [1, 2]
     assert proxy.targets == [far, far]
 
 
 @ours
-def test_a_move_that_cannot_use_the_proxy_restores_nothing(proxy, near, tmp_path):
+def test_migrate_from_with_proxy_always_fails_before_creating_a_data_directory(
+    proxy, near, tmp_path
+):
     _, err, status = pykvctl(near, f"migrate-from {near} --data-dir={tmp_path}/new --proxy=always")
     assert (status, b"can only connect directly" in err) == (1, True)
     assert not list(tmp_path.iterdir())

@@ -27,7 +27,9 @@ def large():
 
 
 @pytest.mark.parametrize("command", ["compaction --physical 2", "defrag", "endpoint hashkv"])
-def test_the_deadline_grows_with_the_store_unless_a_timeout_is_given(large, command, monkeypatch):
+def test_slow_commands_scale_their_deadline_with_store_size_unless_a_timeout_is_given(
+    large, command, monkeypatch
+):
     deadlines = []
 
     def unary(_client, method, _request, timeout_s, **_):
@@ -45,7 +47,9 @@ def test_the_deadline_grows_with_the_store_unless_a_timeout_is_given(large, comm
 
 
 @pytest.mark.parametrize("command", ["compaction --physical 2", "defrag", "endpoint hashkv"])
-def test_the_deadline_grows_if_the_member_answers_late(large, command, monkeypatch):
+def test_the_deadline_still_scales_with_store_size_if_the_member_responds_late(
+    large, command, monkeypatch
+):
     deadlines, ask_once = [], Client.ask_once
 
     def unary(_client, method, _request, timeout_s, **_):

@@ -10,7 +10,9 @@ from tests.harness.certificates import CertificateAuthority
 from tests.harness.ports import free_port
 
 
-def test_an_intermediate_authority_may_be_trusted_alone(tmp_path: Path) -> None:
+def test_metrics_are_fetched_over_tls_with_only_an_intermediate_ca_as_cacert(
+    tmp_path: Path,
+) -> None:
     authority = CertificateAuthority(tmp_path, signed_by=CertificateAuthority(tmp_path, "root"))
     pair = authority.issue("server")
     url = pykvd.URL.parse(f"https://127.0.0.1:{free_port()}")

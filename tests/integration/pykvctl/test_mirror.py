@@ -116,7 +116,9 @@ def test_keys_of_one_transaction_are_mirrored_in_one_revision(empty: tuple[Serve
     assert len(revisions) == 1
 
 
-def test_max_txn_ops_splits_what_is_too_large(empty: tuple[Server, Server]) -> None:
+def test_make_mirror_splits_a_transaction_larger_than_max_txn_ops(
+    empty: tuple[Server, Server],
+) -> None:
     source, destination = empty
     text = "\n" + "".join(f"put k{n} v\n" for n in range(7)) + "\n\n"
     put(source, a="0")
@@ -175,7 +177,9 @@ def test_a_mirror_loses_nothing_when_source_and_destination_are_killed(
         assert mirror.process.poll() is None
 
 
-def test_large_stores_are_copied_page_by_page(empty: tuple[Server, Server]) -> None:
+def test_make_mirror_copies_all_keys_of_a_store_larger_than_one_page(
+    empty: tuple[Server, Server],
+) -> None:
     """More pairs than one answer holds, and values that fill requests."""
     source, destination = empty
     for start in range(0, 2600, 100):

@@ -130,7 +130,9 @@ def stop_in_the_first_copy(source, destination, words=APP):
     ("words", "prefix", "copy"),
     [(["--prefix=/cfg/"], "/cfg/", "/cfg/1"), (["--dest-prefix=/new/"], "/app/", "/new/1")],
 )
-def test_the_bookmark_of_another_prefix_starts_a_new_copy(source, destination, words, prefix, copy):
+def test_a_mirror_resumed_with_a_different_prefix_warns_and_copies_all_keys_anew(
+    source, destination, words, prefix, copy
+):
     source.put("/app/1", "/cfg/1")
     assert catch_up(source, destination) == []
     (warning,) = catch_up(source, destination, [*APP, *words], prefix)
@@ -139,7 +141,9 @@ def test_the_bookmark_of_another_prefix_starts_a_new_copy(source, destination, w
     assert catch_up(source, destination, [*APP, *words], prefix) == []
 
 
-def test_a_mistyped_prefix_without_keys_does_not_take_over_a_bookmark(source, destination):
+def test_resuming_a_mirror_with_a_mistyped_empty_prefix_fails_and_changes_nothing(
+    source, destination
+):
     source.put("/app/1")
     catch_up(source, destination)
     before = destination.pairs()
@@ -148,7 +152,9 @@ def test_a_mistyped_prefix_without_keys_does_not_take_over_a_bookmark(source, de
     assert destination.pairs() == before
 
 
-def test_the_bookmark_of_another_source_starts_a_copy_that_deletes_nothing(source, destination):
+def test_a_mirror_finding_another_sources_checkpoint_copies_anew_and_deletes_nothing(
+    source, destination
+):
     source.put("/app/first")
     catch_up(source, destination)
     with side() as other:
@@ -160,7 +166,7 @@ def test_the_bookmark_of_another_source_starts_a_copy_that_deletes_nothing(sourc
     assert destination.pairs("/app/").keys() == {"/app/first", "/app/second", "/app/last"}
 
 
-def test_a_source_emptied_under_its_old_cluster_id_does_not_empty_the_copy(destination):
+def test_a_wiped_source_with_its_old_cluster_id_does_not_empty_the_mirror_destination(destination):
     with side(GOLDEN_IDS) as source:
         for number in range(3):
             source.put(f"/app/{number}")
@@ -177,7 +183,7 @@ def test_a_source_emptied_under_its_old_cluster_id_does_not_empty_the_copy(desti
 
 
 @pytest.mark.parametrize("is_followed", [False, True], ids=["copied", "followed"])
-def test_a_source_that_lost_its_data_deletes_no_key_when_the_bookmark_is_deleted(
+def test_recopying_from_a_source_that_lost_its_data_deletes_no_destination_keys(
     destination, is_followed
 ):
     with side(GOLDEN_IDS) as source:
@@ -195,7 +201,9 @@ def test_a_source_that_lost_its_data_deletes_no_key_when_the_bookmark_is_deleted
     assert destination.pairs("/app/").keys() == {*copied, "/app/new"}
 
 
-def test_a_mirror_with_a_format_1_origin_record_resumes_at_its_bookmark(source, destination):
+def test_a_mirror_with_format_1_metadata_resumes_from_its_checkpoint_without_recopying(
+    source, destination
+):
     source.put("/app/1", "/app/2")
     cluster_id = source.client.maintenance.status().cluster_id
     origin = (
@@ -210,7 +218,9 @@ def test_a_mirror_with_a_format_1_origin_record_resumes_at_its_bookmark(source, 
 
 
 @pytest.mark.parametrize("is_its_own", [True, False])
-def test_a_bookmark_of_0_11_resumes_and_warns_if_no_copy_fits(source, destination, is_its_own):
+def test_a_mirror_resumes_from_a_0_11_checkpoint_and_warns_if_older_keys_are_missing(
+    source, destination, is_its_own
+):
     source.put("/app/1", "/app/2")
     destination.put(BOOKMARK, value=f"{source.revision + 1} 0")
     destination.put("/app/2" if is_its_own else "/cfg/2")
@@ -225,22 +235,22 @@ def test_a_bookmark_of_0_11_resumes_and_warns_if_no_copy_fits(source, destinatio
     ("key", "value"),
     [(BOOKMARK, ""), (BOOKMARK, "99999"), (ORIGIN, "Rome"), (ORIGIN, json.dumps({"format": 2}))],
 )
-def test_a_key_of_another_program_is_not_taken_for_a_bookmark(source, destination, key, value):
+def test_make_mirror_refuses_to_overwrite_foreign_data_at_its_checkpoint_keys(
+    source, destination, key, value
+):
     source.put("/app/1")
     destination.put(key, value=value)
     assert any(f'Error: "{key}" is not' in each for each in failure(source, destination.endpoint))
     assert destination.pairs() == {key: value}
 
 
-def test_a_source_key_that_would_overwrite_the_mirrors_origin_record_is_refused(
-    source, destination
-):
+def test_a_source_key_that_would_overwrite_the_mirrors_metadata_key_is_refused(source, destination):
     source.put(ORIGIN)
     lines = failure(source, destination.endpoint, [f"--bookmark={BOOKMARK}"])
     assert "would replace this mirror's own" in lines[0]
 
 
-def test_a_user_who_may_write_only_the_bookmark_and_the_prefix_can_mirror(source):
+def test_make_mirror_works_with_permissions_for_only_its_prefix_and_checkpoint_key(source):
     source.put("/app/1")
     with side() as destination:
         for line in (
@@ -263,7 +273,9 @@ def test_a_user_who_may_write_only_the_bookmark_and_the_prefix_can_mirror(source
 
 
 @pytest.mark.parametrize("compacted", ["neither", "source", "destination"])
-def test_a_resumed_first_copy_deletes_only_its_own_deleted_keys(source, destination, compacted):
+def test_a_resumed_initial_copy_deletes_keys_gone_from_the_source_but_no_foreign_keys(
+    source, destination, compacted
+):
     destination.put("/app/before")
     stop_in_the_first_copy(source, destination)
     destination.put("/app/after")
@@ -275,7 +287,7 @@ def test_a_resumed_first_copy_deletes_only_its_own_deleted_keys(source, destinat
     assert destination.pairs("/app/") == source.pairs("/app/") | others
 
 
-def test_keys_of_unknown_origin_after_a_destination_compaction_stay_with_a_warning(
+def test_make_mirror_keeps_extra_keys_and_warns_if_compaction_hides_who_wrote_them(
     source, destination
 ):
     destination.put("/app/before")
@@ -288,7 +300,9 @@ def test_keys_of_unknown_origin_after_a_destination_compaction_stay_with_a_warni
     assert {"/app/a", "/app/before"} <= destination.pairs().keys()
 
 
-def test_foreign_keys_restored_together_with_the_origin_record_are_not_deleted(source, destination):
+def test_make_mirror_keeps_foreign_keys_restored_in_one_txn_with_its_metadata_key(
+    source, destination
+):
     catch_up(source, destination)
     origin = destination.pairs()[ORIGIN]
     destination.client.delete("", prefix=True)
@@ -326,7 +340,7 @@ class Terminal(io.BytesIO):
     ("word", "advice"),
     [("--rev=2", "again without --rev; keys that"), (APP[1], f'delete the key "{BOOKMARK}"')],
 )
-def test_a_compacted_bookmark_without_an_origin_record_gets_a_hint_on_a_terminal(
+def test_make_mirror_with_a_compacted_checkpoint_and_no_metadata_hints_on_a_terminal(
     source, destination, word, advice
 ):
     source.compact()
@@ -356,7 +370,7 @@ def fail_before(monkeypatch, module, name, fail):
 
 
 @pytest.mark.parametrize("moment", ["start", "middle", "end"])
-def test_a_source_that_fails_leaves_the_last_copy_and_a_true_bookmark(
+def test_a_source_failure_keeps_mirrored_keys_and_checkpoints_only_a_complete_copy(
     destination, monkeypatch, moment
 ):
     keys = [f"/app/{number:04}" for number in range(FIRST_PAGE + 300)]
@@ -385,7 +399,9 @@ def test_a_source_that_fails_leaves_the_last_copy_and_a_true_bookmark(
     assert (BOOKMARK in copy) == (moment == "end")
 
 
-def test_a_compaction_during_the_first_copy_leaves_no_bookmark(source, destination, monkeypatch):
+def test_a_compaction_during_the_initial_copy_fails_the_mirror_without_a_checkpoint(
+    source, destination, monkeypatch
+):
     source.put(*(f"/app/{number:04}" for number in range(FIRST_PAGE + 1)))
     fail_before(monkeypatch, paging, "advance_page", source.compact)
     lines = failure(source, destination.endpoint)
@@ -395,7 +411,7 @@ def test_a_compaction_during_the_first_copy_leaves_no_bookmark(source, destinati
     assert destination.pairs("/app/") == source.pairs("/app/")
 
 
-def test_an_empty_source_does_not_empty_the_last_copy(source, destination):
+def test_recopying_from_an_empty_source_warns_and_keeps_the_mirrored_keys(source, destination):
     source.put("/app/1")
     catch_up(source, destination)
     copy = destination.pairs("/app/")
@@ -431,7 +447,7 @@ def test_a_mirror_into_its_own_source_is_refused_and_changes_nothing(source, wor
     assert not source.client.leases()
 
 
-def test_a_stripped_prefix_stops_at_a_key_that_would_land_in_the_source(source):
+def test_mirroring_within_a_cluster_fails_at_a_key_that_would_overwrite_the_source_range(source):
     words = ["--prefix=app/", "--no-dest-prefix"]
     source.put("app/1", value="precious")
     mirror_until(lambda: "1" in source.pairs(), source, source.endpoint, words)
@@ -440,7 +456,7 @@ def test_a_stripped_prefix_stops_at_a_key_that_would_land_in_the_source(source):
     assert source.pairs()["app/1"] == "precious"
 
 
-def test_a_new_copy_around_its_source_deletes_none_of_the_sources_keys(source):
+def test_mirroring_into_a_parent_of_the_source_prefix_deletes_no_source_keys(source):
     words = ["--prefix=/app/in/", "--dest-prefix=/app/", f"--bookmark={BOOKMARK}"]
     source.put("/app/in/1", "/app/in/2")
     mirror_until(lambda: BOOKMARK in source.pairs(), source, source.endpoint, words)
@@ -451,7 +467,7 @@ def test_a_new_copy_around_its_source_deletes_none_of_the_sources_keys(source):
     assert source.pairs("/app/").keys() == {"/app/in/2", "/app/in/3", "/app/2", "/app/3"}
 
 
-def test_two_clusters_with_the_same_id_and_keys_are_not_taken_for_one():
+def test_make_mirror_works_between_distinct_clusters_with_the_same_id_and_keys():
     with side(GOLDEN_IDS) as source, side(GOLDEN_IDS) as destination:
         source.put("/app/1")
         destination.put("/app/1")
@@ -459,7 +475,7 @@ def test_two_clusters_with_the_same_id_and_keys_are_not_taken_for_one():
         assert not destination.client.leases()
 
 
-def test_a_namespace_of_the_same_cluster_is_another_destination(source):
+def test_make_mirror_accepts_a_namespaced_proxy_of_the_source_as_destination(source):
     source.put("/app/1")
     address = f"127.0.0.1:{free_port()}"
     flags = [f"--listen-addr={address}", f"--endpoints={source.endpoint}", "--namespace=/copy"]

@@ -90,7 +90,9 @@ def test_endpoint_health_without_a_quorum_still_reports_every_member(
     assert status == 1
 
 
-def test_top_shows_the_member_that_is_left(left: tuple[Member, str]) -> None:
+def test_top_without_a_quorum_shows_the_surviving_member_and_the_dead_members(
+    left: tuple[Member, str],
+) -> None:
     member, reason = left
     out, err, _ = lines(member, "top --interval=10ms")
     assert err[1] == reason

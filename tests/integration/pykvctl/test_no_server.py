@@ -58,7 +58,7 @@ def test_commands_without_a_server_fail_within_the_command_timeout(
         f"make-mirror {NOWHERE}",
     ],
 )
-def test_endless_commands_say_that_they_wait(words: str) -> None:
+def test_long_running_commands_without_a_server_print_a_notice_and_keep_waiting(words: str) -> None:
     process = Forked(
         "pykvctl",
         [*LIMITS, *words.split()],

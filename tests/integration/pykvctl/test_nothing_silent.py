@@ -13,7 +13,7 @@ from tests.integration.pykvctl.conftest import environment
 from tests.integration.pykvctl.runner import run_cli
 
 
-def test_an_empty_endpoint_is_not_healthy(server):
+def test_endpoint_health_reports_an_empty_entry_of_the_endpoint_list_as_unhealthy(server):
     words = [f"--endpoints={server.endpoint},", "--command-timeout=1s"]
     out, err, status = run_cli([*words, "endpoint", "health"], {})
     assert (status, out.count(b"is healthy")) == (1, 1)
@@ -79,7 +79,9 @@ def test_a_lost_lock_ends_the_command_and_its_children(server, tmp_path, how):
     assert holder.returncode == 1
 
 
-def test_a_command_that_ignores_the_signal_is_killed(monkeypatch, tmp_path: Path):
+def test_a_command_that_ignores_sigterm_after_its_lock_is_lost_is_killed(
+    monkeypatch, tmp_path: Path
+):
     class OnceReady:
         def wait(self, _seconds):
             return (tmp_path / "ready").exists()
@@ -90,7 +92,7 @@ def test_a_command_that_ignores_the_signal_is_killed(monkeypatch, tmp_path: Path
     assert ended == (-1, "signal: killed")
 
 
-def test_a_shell_is_ended_before_its_children(monkeypatch, tmp_path: Path):
+def test_losing_a_lock_signals_parent_shells_before_their_children(monkeypatch, tmp_path: Path):
     """Or it would go on to its next command, without the lock."""
 
     class OnceReady:

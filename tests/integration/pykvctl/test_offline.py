@@ -120,7 +120,7 @@ def as_36(outcome: Outcome) -> Outcome:
         ["snapshot", "status", "DATA/member/db/1/data.mdb"],
     ],
 )
-def test_a_directory_in_use_is_refused(words: list[str]) -> None:
+def test_offline_commands_refuse_the_data_directory_of_a_running_server(words: list[str]) -> None:
     with running(PYKVD) as server:
         out, err, status = utl(*(word.replace("DATA", str(server.data)) for word in words))
         assert (out, status) == ("", 1)
@@ -131,7 +131,9 @@ def test_a_directory_in_use_is_refused(words: list[str]) -> None:
 
 
 @pytest.mark.parametrize("command", ["defrag", "verify"])
-def test_a_missing_directory_is_not_made(command: str, tmp_path: Path) -> None:
+def test_offline_commands_fail_on_a_missing_data_directory_without_creating_it(
+    command: str, tmp_path: Path
+) -> None:
     _, err, status = utl(command, "--data-dir", tmp_path / "nosuch")
     assert status == 1
     assert "no such file or directory" in err
@@ -141,7 +143,7 @@ def test_a_missing_directory_is_not_made(command: str, tmp_path: Path) -> None:
 # What the commands do
 
 
-def test_defrag_keeps_all_and_gives_space_back(data: Path) -> None:
+def test_offline_defrag_shrinks_the_file_and_preserves_the_kv_hash(data: Path) -> None:
     environment_of = Environment(store_of(data))
     environment_of.write([], [], {("meta", b"%d" % n): b"x" * 1000 for n in range(500)})
     environment_of.write([], [], {("meta", b"%d" % n): None for n in range(500)})
@@ -162,7 +164,7 @@ def test_defrag_keeps_all_and_gives_space_back(data: Path) -> None:
     assert utl("verify", "--data-dir", data)[2] == 0
 
 
-def test_hashkv_of_a_file_is_that_of_the_server(stopped: Path) -> None:
+def test_offline_hashkv_of_a_snapshot_or_store_file_equals_the_servers_hash(stopped: Path) -> None:
     answer = json.loads((stopped / "hash").read_bytes())[0]["HashKV"]
     expected = (answer["hash"], answer["hash_revision"], answer["compact_revision"])
     data = stopped / "data"
@@ -191,7 +193,9 @@ def test_hashkv_of_a_file_is_that_of_the_server(stopped: Path) -> None:
     assert (err, status) == ("Error: mvcc: required revision is a future revision\n", 1)
 
 
-def test_a_member_is_restored_from_the_path_that_etcd_has(data: Path, tmp_path: Path) -> None:
+def test_snapshot_restore_accepts_a_members_store_by_etcds_path_member_snap_db(
+    data: Path, tmp_path: Path
+) -> None:
     """Its directory was moved away, as runbooks for a broken member say."""
     (data / "member").rename(tmp_path / "member")
     file, new = tmp_path / "member" / "snap" / "db", tmp_path / "new"
@@ -281,7 +285,7 @@ def test_verify_calls_a_healthy_directory_sound_and_changes_nothing(data: Path) 
     assert (found["sound"], found["store"]["keys"], found["findings"]) == (True, 2, [])
 
 
-def test_a_killed_member_is_sound(tmp_path: Path) -> None:
+def test_verify_accepts_the_data_directory_of_a_killed_member(tmp_path: Path) -> None:
     server = Server(PYKVD, tmp_path)
     try:
         server.start()
@@ -313,7 +317,7 @@ def test_every_flipped_byte_of_a_record_of_the_log_is_found(data: Path) -> None:
         assert segment.read_bytes() == broken
 
 
-def test_a_torn_tail_is_a_note(data: Path) -> None:
+def test_verify_reports_a_torn_wal_tail_as_a_note_and_succeeds(data: Path) -> None:
     segment = segment_of(data)
     content = segment.read_bytes().rstrip(b"\0")
     segment.write_bytes(content + b"\x20\0\0\0\4" + MAGIC + bytes(HEADER_BYTES) + b"half")
@@ -389,7 +393,7 @@ def test_verify_names_each_kind_of_store_damage_and_how_to_recover(
     assert f"{data} is DAMAGED" in out
 
 
-def test_what_a_newer_version_left_is_not_called_damaged(data: Path) -> None:
+def test_verify_reports_a_newer_store_format_as_newer_rather_than_damaged(data: Path) -> None:
     opened = Environment(store_of(data))
     opened.write([], [], {("meta", b"format"): b"%d" % (STORE + 1)})
     opened.close()
@@ -399,7 +403,7 @@ def test_what_a_newer_version_left_is_not_called_damaged(data: Path) -> None:
     assert out.splitlines()[-1] == f"{data} is of a newer pykvd"
 
 
-def test_the_place_of_a_damaged_record_is_told(data: Path) -> None:
+def test_verify_reports_the_file_and_byte_offset_of_a_damaged_record(data: Path) -> None:
     # So that no old page holds the record too.
     assert utl("defrag", "--data-dir", data)[2] == 0
     file = store_of(data) / "data.mdb"

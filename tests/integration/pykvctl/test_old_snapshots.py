@@ -104,7 +104,7 @@ def test_a_snapshot_from_an_etcd_without_a_quorum_warns_that_it_may_be_stale(tmp
 
 
 @pytest.mark.parametrize("kind", installed_kinds(), ids=lambda kind: kind.name)
-def test_auth_causes_no_false_warning(kind, tmp_path):
+def test_snapshot_save_with_auth_enabled_gives_no_false_staleness_warning(kind, tmp_path):
     with running(kind, ["--bcrypt-cost=4"]) as server:
         for line in (
             "user add root:secret",

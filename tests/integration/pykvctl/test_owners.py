@@ -95,7 +95,7 @@ def test_a_restore_by_root_keeps_the_owner_of_a_pykvd_open_directory(home):
     assert (status, owners(home)) == (0, {USER}), err
 
 
-def test_the_folder_of_a_cluster_keeps_its_owner(home):
+def test_renewing_or_adding_certificates_as_root_preserves_the_cluster_folders_owner(home):
     assert run("init --dir=cluster 127.0.0.1")[0] == 0
     give(home)
     for flags in ("--renew", "--user-cert=app"):
@@ -110,7 +110,7 @@ def test_a_new_snapshot_copy_made_by_root_stays_owned_by_root(home, command):
 
 
 @pytest.mark.parametrize("command", ["snapshot save", "export k"])
-def test_files_saved_by_root_stay_roots_unless_they_replace_a_file_in_a_private_directory(
+def test_files_saved_by_root_are_root_owned_unless_replacing_a_file_in_a_private_directory(
     home, command
 ):
     with pykvd.serve() as server:
@@ -129,7 +129,9 @@ def test_files_saved_by_root_stay_roots_unless_they_replace_a_file_in_a_private_
     ["defrag --data-dir=data", "snapshot restore ../backup.db --data-dir=data --replace"],
 )
 @pytest.mark.parametrize("name", ["", "member", "member/LOCK", "member/db", "member/db/1/data.mdb"])
-def test_a_link_to_roots_files_is_not_followed(home, made, command, name):
+def test_offline_commands_as_root_refuse_a_users_symlink_to_root_owned_files(
+    home, made, command, name
+):
     def state():
         return {path: (path.stat().st_uid, path.stat().st_mtime_ns) for path in roots.rglob("*")}
 
@@ -142,7 +144,7 @@ def test_a_link_to_roots_files_is_not_followed(home, made, command, name):
     assert (status, "root does not follow it" in err, state()) == (1, True, before)
 
 
-def test_a_link_to_the_users_own_files_is_followed(home):
+def test_defrag_as_root_follows_a_users_symlink_to_that_users_own_files(home):
     os.rename("data/member/db", "disk")
     Path("data/member/db").symlink_to(home / "disk")
     give(home)
@@ -150,7 +152,7 @@ def test_a_link_to_the_users_own_files_is_followed(home):
 
 
 @pytest.mark.parametrize("command", ["snapshot save", "export k"])
-def test_nothing_is_saved_through_a_link_to_roots_file(home, command):
+def test_saving_as_root_refuses_a_users_symlink_to_a_root_owned_file(home, command):
     Path("../roots").write_text("kept")
     Path("saved").symlink_to("../roots")
     give(home)
@@ -200,7 +202,7 @@ def test_root_can_repeatedly_save_through_a_symlink_into_the_users_own_folder(ho
     assert [save("latest")[0] for _ in range(2)] == [0, 0]
 
 
-def test_no_file_is_given_to_a_third_user_through_a_link(disk, save):
+def test_saving_as_root_refuses_a_users_symlink_leading_to_a_third_users_file(disk, save):
     (disk / "saved").write_text("kept")
     os.chown(disk / "saved", 12345, 12345)
     status, err = save("linked/saved")
@@ -209,13 +211,13 @@ def test_no_file_is_given_to_a_third_user_through_a_link(disk, save):
 
 
 @pytest.mark.parametrize("flags", ["--data-dir=linked/new", "--data-dir=new --wal-dir=linked/wal"])
-def test_no_member_is_given_away_through_a_link_to_a_third_user(disk, flags):
+def test_restoring_as_root_refuses_a_users_symlink_to_a_third_users_directory(disk, flags):
     os.chown(disk, 12345, 12345)
     status, err = run(f"snapshot restore ../backup.db {flags}")
     assert (status, "root does not follow it" in err, os.listdir(disk)) == (1, True, [])
 
 
-def test_a_link_inside_a_data_directory_is_checked_though_the_member_is_roots(disk):
+def test_restoring_as_root_refuses_a_users_symlink_even_beside_a_root_owned_member_dir(disk):
     os.rename("linked", "data/logs")
     os.chown("data/member", 0, 0)
     _, err = run("snapshot restore ../backup.db --data-dir=data --wal-dir=data/logs/wal --replace")
@@ -265,7 +267,9 @@ def chowns(home, monkeypatch):
         "init --dir=empty 127.0.0.1",
     ],
 )
-def test_root_that_may_not_change_owners_keeps_the_files_and_warns(home, chowns, command):
+def test_root_without_chown_permission_succeeds_and_prints_the_chown_command_to_run(
+    home, chowns, command
+):
     os.mkdir("empty")
     give(home)
     status, err = run(command)
@@ -275,7 +279,7 @@ def test_root_that_may_not_change_owners_keeps_the_files_and_warns(home, chowns,
     assert owners(home) == {USER}
 
 
-def test_a_server_changes_no_owner(home, chowns):
+def test_a_server_running_as_root_never_calls_chown(home, chowns):
     os.unlink("data/member/LOCK")
     os.rename("data/member/wal", "wal")
     config = pykvd.Config(wal_dir="wal")

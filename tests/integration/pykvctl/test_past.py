@@ -49,7 +49,7 @@ PAST = [
 ]
 
 
-def test_history_tells_every_change(cli: Cli) -> None:
+def test_history_lists_every_change_of_a_key_as_text_and_json(cli: Cli) -> None:
     write_past(cli)
     assert cli.lines("history", "k") == PAST
     assert cli.lines("history", "k", "--limit=2") == PAST[-2:]
@@ -80,7 +80,7 @@ def test_history_tells_every_change(cli: Cli) -> None:
         (7, 'the key was "3" (version 1, revision 7)', []),
     ],
 )
-def test_history_says_what_compaction_has_taken(
+def test_history_begins_with_a_note_that_older_changes_are_compacted(
     cli: Cli, compacted: int, was: str, left: list[list[str]]
 ) -> None:
     write_past(cli)
@@ -105,14 +105,14 @@ def test_history_lists_all_of_thirty_changes_in_order(cli: Cli) -> None:
     assert [int(cells[0]) for cells in cli.lines("history", "many")] == list(range(2, 32))
 
 
-def test_history_tells_of_leases(cli: Cli) -> None:
+def test_history_labels_a_put_that_only_attaches_a_lease_as_a_lease_change(cli: Cli) -> None:
     lease = cli("lease", "grant", "1000").split()[1]
     cli("put", "k", "1")
     cli("put", "k", "1", "--lease", lease)
     assert [cells[-2] for cells in cli.lines("history", "k")] == ["created", "lease"]
 
 
-def test_history_tells_times(ours: Cli) -> None:
+def test_history_reports_the_wall_clock_time_of_each_change(ours: Cli) -> None:
     before = time.time()
     ours("put", "k", "1")
     change = json.loads(ours("history", "k", "-w", "json"))["changes"][0]
@@ -158,7 +158,7 @@ def test_diff_and_tree_miss_no_key_across_page_boundaries(cli: Cli) -> None:
     assert (root["keys"], root["bytes"]) == (len(names), sum(len(name) + 1 for name in names))
 
 
-def test_undo_goes_back_one_change(cli: Cli) -> None:
+def test_undo_reverts_the_last_change_of_a_key(cli: Cli) -> None:
     write_past(cli)
     cli("put", "k", "4")
     assert cli("undo", "k", "--dry-run") == 'would undo revision 8: "k" = "3"\n'
@@ -199,7 +199,9 @@ def test_undo_reattaches_a_live_lease_and_needs_a_flag_for_an_ended_lease(cli: C
     assert cli("get", "k") == "k\nleased\n"
 
 
-def test_undo_refuses_what_changed_meanwhile(cli: Cli, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_undo_writes_nothing_if_another_client_changes_the_key_concurrently(
+    cli: Cli, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Between the look at the key and the transaction, another client writes."""
     cli("put", "k", "1")
     cli("put", "k", "2")
@@ -238,7 +240,7 @@ skipped "/app/b": it has changed since
     assert cli.fails("undo", "/app/", "--rev", "4")[1] == 128
 
 
-def test_undo_lists_the_deletions_that_could_be_meant(cli: Cli) -> None:
+def test_undo_of_a_prefix_with_several_deletions_lists_them_and_restores_nothing(cli: Cli) -> None:
     for key in "abc":
         cli("put", f"/app/{key}", "1")
     for words in ("del /app/ --prefix", "put /app/cursor 1", "del /app/cursor"):
@@ -254,7 +256,7 @@ def test_undo_lists_the_deletions_that_could_be_meant(cli: Cli) -> None:
     assert "3 of 3 keys" in cli(*advice.split())
 
 
-def test_undo_of_a_prefix_fails_if_it_restores_nothing(cli: Cli) -> None:
+def test_undo_of_a_prefix_fails_if_the_leases_of_all_deleted_keys_have_ended(cli: Cli) -> None:
     lease = cli("lease", "grant", "1000").split()[1]
     for words in (f"put /app/a 1 --lease {lease}", "del /app/ --prefix", f"lease revoke {lease}"):
         cli(*words.split())
@@ -293,7 +295,9 @@ def test_an_incomplete_undo_suggests_a_revert_command_that_finishes_the_job(
         ["del /p/ --prefix", "undo /p/ --prefix"],
     ],
 )
-def test_the_revert_that_undo_names_goes_to_the_same_cluster(ours: Cli, damage) -> None:
+def test_the_revert_command_suggested_by_undo_includes_the_endpoints_flag(
+    ours: Cli, damage
+) -> None:
     for words in [*(f"put /p/{key} good" for key in ("a1", "a2", "b1", "b2")), *damage]:
         ours(*words.split())
     given, ours.environ = f"--endpoints {ours.server.endpoint}", {}
@@ -301,7 +305,7 @@ def test_the_revert_that_undo_names_goes_to_the_same_cluster(ours: Cli, damage) 
     assert {given in each for each in re.findall("`pykvctl revert .*?`", err)} == {True}
 
 
-def test_undo_names_the_way_to_a_key_that_is_named_after_its_lease(cli: Cli) -> None:
+def test_undo_prints_a_command_to_restore_a_skipped_key_named_after_its_lease(cli: Cli) -> None:
     lease = cli("lease", "grant", "1000").split()[1].lstrip("0")
     for words in (f"put /s/{lease} here --lease {lease}", "put /s/k 1", "del /s/ --prefix"):
         cli(*words.split())
@@ -310,7 +314,7 @@ def test_undo_names_the_way_to_a_key_that_is_named_after_its_lease(cli: Cli) -> 
     assert cli("get", f"/s/{lease}", "--print-value-only") == "here\n"
 
 
-def test_undo_after_a_compaction_names_backups(cli: Cli) -> None:
+def test_undo_of_a_compacted_deletion_fails_and_suggests_backup_restore(cli: Cli) -> None:
     for words in ("put /c/1 x", "put /c/2 x", "del /c/ --prefix", "compaction 4"):
         cli(*words.split())
     for more in ([], ["--rev=4"], ["--rev=3"]):
@@ -318,7 +322,7 @@ def test_undo_after_a_compaction_names_backups(cli: Cli) -> None:
         assert (status, "backup restore" in hint, "--rev" in hint) == (1, True, False)
 
 
-def test_undo_reports_how_it_treats_changes_of_a_keys_ttl(cli: Cli) -> None:
+def test_undo_reports_when_it_reverts_or_skips_a_change_of_only_the_ttl(cli: Cli) -> None:
     for words in ("put t v1", "put t v2", "put t v2 --ttl 600"):
         cli(*words.split())
     out, err, _ = warned(cli, "undo", "t")
@@ -334,7 +338,9 @@ def test_undo_reports_how_it_treats_changes_of_a_keys_ttl(cli: Cli) -> None:
     ]
 
 
-def test_undo_that_loses_its_server_says_how_to_go_on(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_undo_that_times_out_midway_prints_a_command_that_restores_the_remaining_keys(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     commit, commits = txn.commit, []
 
     def failing(*args):
@@ -451,7 +457,7 @@ def test_txn_refuses_a_get_with_the_at_flag(ours: Cli) -> None:
 
 
 @pytest.mark.parametrize("kind", installed_kinds(), ids=lambda kind: kind.name)
-def test_top_prints_once_into_a_pipe(kind: Kind) -> None:
+def test_top_prints_a_single_sample_and_exits_when_stdout_is_a_pipe(kind: Kind) -> None:
     with running(kind) as server:
         cli = Cli(server)
         title, line = cli("top", "--interval=100ms").splitlines()

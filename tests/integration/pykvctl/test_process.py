@@ -12,7 +12,9 @@ from tests.integration.pykvctl.runner import run_cli
 PROGRAM = [sys.executable, "-m", "pykvctl"]
 
 
-def test_keys_and_values_are_bytes(server: Server) -> None:
+def test_non_utf8_keys_and_values_pass_through_arguments_and_pipes_unchanged(
+    server: Server,
+) -> None:
     """What is no UTF-8 passes through arguments, pipes and outputs unchanged."""
     environ = environment(server)
     put: list[str | bytes] = [*PROGRAM, "put", b"k\xff\x01", "--", b"-\xfe\n"]
@@ -24,7 +26,7 @@ def test_keys_and_values_are_bytes(server: Server) -> None:
     assert run_cli(["get", "piped", "--hex"], environ)[0].endswith(b"\\x00\\xff\n")
 
 
-def test_values_of_the_largest_size_pass(server: Server) -> None:
+def test_a_1_mib_value_round_trips_and_a_2_mib_value_is_refused(server: Server) -> None:
     """A megabyte goes in and out; more than the client's limit is refused without a server."""
     environ = environment(server)
     value = b"x" * (1 << 20)
@@ -48,7 +50,7 @@ def test_ctrl_c_ends_a_waiting_command_by_sigint_without_a_traceback() -> None:
     assert b"Traceback" not in err
 
 
-def test_plain_calls_import_nothing_slow(server: Server) -> None:
+def test_put_get_and_del_import_no_slow_modules(server: Server) -> None:
     script = (
         "import io, sys\n"
         "from pykvctl.dispatch import run\n"
@@ -65,7 +67,7 @@ def test_plain_calls_import_nothing_slow(server: Server) -> None:
     assert commands == {"put", "get", "delete"}
 
 
-def test_interactive_watches_run_side_by_side(server: Server) -> None:
+def test_interactive_watch_runs_several_watches_without_blocking_each_other(server: Server) -> None:
     """A command that takes long for one watch does not hold up another."""
     environ = environment(server)
     process = subprocess.Popen(
@@ -91,7 +93,7 @@ def test_interactive_watches_run_side_by_side(server: Server) -> None:
         assert stderr.readline() == b"Error: error reading watch request line: EOF\n"
 
 
-def test_the_list_of_commands_imports_none_of_them() -> None:
+def test_top_level_help_imports_no_command_modules() -> None:
     script = (
         "import io, sys\n"
         "from pykvctl.dispatch import run\n"

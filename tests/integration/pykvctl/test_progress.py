@@ -153,7 +153,7 @@ def test_the_progress_line_is_erased_before_output_is_written(cli, monkeypatch, 
 
 
 @pytest.mark.parametrize("line", PRINTING)
-def test_scripts_dumb_terminals_and_quick_calls_get_no_line(cli, monkeypatch, line):
+def test_pipes_dumb_terminals_and_quick_commands_get_no_progress_line(cli, monkeypatch, line):
     piped, dumb, quick = io.BytesIO(), Terminal(), Terminal()
     assert cli(line, io.BytesIO(), piped) == cli(line, io.BytesIO(), dumb, term="dumb") == 0
     monkeypatch.setattr(progress_line, "QUIET_S", 3600)
@@ -161,7 +161,7 @@ def test_scripts_dumb_terminals_and_quick_calls_get_no_line(cli, monkeypatch, li
     assert piped.getvalue() == dumb.getvalue() == quick.getvalue() == b""
 
 
-def test_a_warning_gets_a_line_of_its_own():
+def test_a_warning_erases_the_progress_line_before_it_is_printed():
     terminal = Terminal()
     streams = Streams(io.BytesIO(), terminal, terminal)
     streams.status("reading: 2 s")
@@ -229,7 +229,9 @@ def test_ctrl_c_ends_an_import_with_a_warning_and_stops_its_script(stalling, mon
 
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
-def test_an_import_without_a_terminal_warns_and_ends_by_the_signal(stalling, number):
+def test_a_signalled_import_without_a_terminal_reports_its_progress_and_dies_by_the_signal(
+    stalling, number
+):
     with Popen([*tmux.PROGRAM, *stalling.words], stdout=DEVNULL, stderr=PIPE, text=True) as process:
         assert stalling.reached.wait(60)
         process.send_signal(number)

@@ -114,7 +114,7 @@ def test_a_password_from_standard_input_is_the_whole_line(server: Server) -> Non
     assert run_cli(login, environ)[2] == 0
 
 
-def test_ctrl_c_at_a_prompt_leaves_the_echo_on(server: Server) -> None:
+def test_ctrl_c_at_a_password_prompt_restores_terminal_echo(server: Server) -> None:
     master, slave = pty.openpty()
     process = Forked(
         "pykvctl",

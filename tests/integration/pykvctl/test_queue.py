@@ -49,7 +49,7 @@ def drained(queue):
     return [queue.get(blocking=False) for _ in range(queue.counts().waiting)]
 
 
-def test_status_counts_each_state(cli, client, name):
+def test_queue_status_counts_waiting_claimed_delayed_and_failed_items(cli, client, name):
     queue = with_failed(client.queue(name), "a", "b")
     queue.put_many(["later"] * 3, delay=600)
     queue.put_many(["now"] * 5)
@@ -59,7 +59,7 @@ def test_status_counts_each_state(cli, client, name):
         assert "|4|1|3|2|" in cli("queue", "status", name, "-wtable").replace(" ", "")
 
 
-def test_failed_items_are_listed_with_escapes(cli, client, name):
+def test_queue_failed_lists_items_with_control_bytes_escaped(cli, client, name):
     items = with_failed(client.queue(name), b"\x1b[2J\xff\n", b"plain").failed()
     first, second = (item.key.decode() for item in items)
     assert cli("queue", "failed", name) == f'"{first}"\t"\\x1b[2J\\xff\\n"\n"{second}"\t"plain"\n'
@@ -68,7 +68,7 @@ def test_failed_items_are_listed_with_escapes(cli, client, name):
     assert (b64decode(shown["key"]), b64decode(shown["value"])) == (items[0].key, items[0].value)
 
 
-def test_one_item_is_retried_by_its_key_as_it_is_printed(cli, client, name):
+def test_queue_retry_requeues_a_single_item_by_the_key_that_queue_failed_prints(cli, client, name):
     queue = client.queue(name)
     client.put(name.encode() + b"/\xff\t", "by hand")
     fail(queue)
@@ -79,7 +79,7 @@ def test_one_item_is_retried_by_its_key_as_it_is_printed(cli, client, name):
     assert cli.fails("queue", "retry", name, key)[1] == 1
 
 
-def test_hex_prints_keys_that_retry_takes(cli, client, name):
+def test_queue_retry_accepts_keys_printed_by_queue_failed_with_hex(cli, client, name):
     with_failed(client.queue(name), "ab")
     assert r"\x61\x62" in cli("queue", "failed", name, "--hex", "-wtable")
     ((key, value),) = cli.lines("queue", "failed", name, "--hex")
@@ -88,7 +88,7 @@ def test_hex_prints_keys_that_retry_takes(cli, client, name):
 
 
 @pytest.mark.parametrize(("limit", "more"), [(0, False), (1, True), (2, False)])
-def test_a_limit_says_that_it_left_items_out(cli, client, name, limit, more):
+def test_queue_failed_with_a_limit_says_when_items_were_omitted(cli, client, name, limit, more):
     with_failed(client.queue(name), "a", "b")
     words = ["queue", "failed", name, f"--limit={limit}"]
     assert (b"of 2 failed items" in run_cli(words, cli.environ)[1]) == more
@@ -97,7 +97,7 @@ def test_a_limit_says_that_it_left_items_out(cli, client, name, limit, more):
 
 
 @pytest.mark.parametrize("form", ["-wsimple", "-wtable"])
-def test_only_a_terminal_gets_long_values_cut(cli, client, name, form):
+def test_queue_failed_truncates_long_values_only_on_a_terminal(cli, client, name, form):
     value = "x" * 5000
     (item,) = with_failed(client.queue(name), value).failed()
     assert value in cli("queue", "failed", name, form)
@@ -108,7 +108,7 @@ def test_only_a_terminal_gets_long_values_cut(cli, client, name, form):
     assert b"(5.0 kB)" in shown
 
 
-def test_retry_warns_of_the_items_that_lose_their_names(cli, client, name):
+def test_queue_retry_warns_when_hand_named_items_are_requeued_under_new_keys(cli, client, name):
     queue = with_failed(client.queue(name), "unnamed")
     client.put_many({f"{name}/{each}": "" for each in ("7", "doc-8", "doc-9")})
     fail(queue, 3)
@@ -120,7 +120,9 @@ def test_retry_warns_of_the_items_that_lose_their_names(cli, client, name):
     assert run_cli(["queue", "retry", name, "--all"], cli.environ)[1] == b""
 
 
-def test_an_interrupted_retry_reports_how_many_items_it_put_back(cli, client, name, monkeypatch):
+def test_an_interrupted_queue_retry_reports_how_many_items_it_requeued(
+    cli, client, name, monkeypatch
+):
     queue, put_back = with_failed(client.queue(name), "a", "b", "c"), BaseQueue.put_back
 
     def interrupted(self, item):
@@ -139,7 +141,7 @@ def test_an_interrupted_retry_reports_how_many_items_it_put_back(cli, client, na
     assert b"run the command again" in told
 
 
-def test_retried_items_keep_their_priority(cli, client, name):
+def test_queue_retry_preserves_the_priority_of_failed_items(cli, client, name):
     queue = client.priority_queue(name)
     queue.put("failed 1", 1)
     queue.put("failed 5", 5)
@@ -153,7 +155,9 @@ def test_retried_items_keep_their_priority(cli, client, name):
 
 
 @pytest.mark.parametrize("inner", ["high", "12345", "1" * 19])
-def test_an_item_of_a_nested_queue_returns_to_that_queue(cli, client, name, inner):
+def test_queue_retry_on_a_parent_prefix_requeues_an_item_into_its_original_queue(
+    cli, client, name, inner
+):
     queue = with_failed(client.queue(f"{name}/{inner}"), "job")
     cli("queue", "retry", name, "--all")
     (item,) = client.range(name, prefix=True)
@@ -197,14 +201,16 @@ def test_queue_commands_list_and_retry_items_inside_a_namespace(cli, client, nam
 
 
 @pytest.mark.parametrize("words", [["status"], ["failed"], ["retry", "--all"]])
-def test_a_namespace_as_part_of_the_name_is_noticed(cli, client, name, words):
+def test_a_queue_name_that_includes_its_namespace_prefix_suggests_the_namespace_flag(
+    cli, client, name, words
+):
     with_failed(client.namespace("/shop/").queue(name), "a")
     told = run_cli(["queue", *words, f"/shop/{name}"], cli.environ)[1]
     assert f'"{name}" --namespace "/shop/"' in told.decode()
     assert run_cli(["queue", *words, name, "--namespace=/shop/"], cli.environ)[1] == b""
 
 
-def test_status_warns_once_of_a_queue_that_is_used_in_two_namespaces(cli, client, name):
+def test_queue_status_warns_once_if_a_queue_is_used_with_and_without_a_namespace(cli, client, name):
     client.namespace("/shop/").queue(name).put("a", delay=600)
     client.put(f"__failed//shop/{name}/b/1", "b")
     shown = on_pty(["queue", "status", f"/shop/{name}"], cli.environ).decode()
@@ -212,13 +218,13 @@ def test_status_warns_once_of_a_queue_that_is_used_in_two_namespaces(cli, client
     assert warning.endswith('--namespace "/shop/"')
 
 
-def test_a_mistyped_name_gets_a_hint(cli, client, name):
+def test_queue_failed_with_an_unknown_queue_name_hints_to_check_the_name(cli, client, name):
     client.queue(name).put("a")
     assert b"hint" not in on_pty(["queue", "failed", name], cli.environ)
     assert b"check the name" in on_pty(["queue", "failed", name[:-1]], cli.environ)
 
 
-def test_bad_input_changes_nothing(cli, client, name):
+def test_queue_commands_with_invalid_arguments_fail_and_write_nothing(cli, client, name):
     key = with_failed(client.queue(name), "a").failed()[0].key.decode()
     revision = client.put("data", "").revision
     for words, text in [
@@ -263,7 +269,7 @@ def test_retry_all_stops_at_a_tenants_quota_and_reports_the_items_put_back():
         assert cli("queue", "status", *place) == "waiting\t2\nclaimed\t0\ndelayed\t0\nfailed\t1\n"
 
 
-def test_a_silent_server_ends_the_command():
+def test_queue_status_against_an_unresponsive_server_fails_with_deadline_exceeded():
     with create_server(("127.0.0.1", 0)) as silent:
         flags = f"--endpoints=127.0.0.1:{silent.getsockname()[1]}", "--command-timeout=50ms"
         _, told, status = run_cli(["queue", "status", "jobs", *flags], {})

@@ -121,7 +121,7 @@ FITTING = {
 
 
 @pytest.mark.parametrize("case", FITTING)
-def test_a_result_that_fits_is_written_and_each_change_printed_once(shop, case):
+def test_replacing_keys_within_the_prefix_quota_succeeds_and_prints_each_change_once(shop, case):
     copied, present, limit, below = FITTING[case]
     shop.prepare(copied=copied, present=present)
     shop.limit(limit, below)
@@ -138,7 +138,7 @@ def test_with_enough_room_the_new_keys_are_written_before_the_old_ones_are_delet
     assert [line[0] for line in shop.replace()[0].splitlines()[:-1]] == ["+"] * 300 + ["-"] * 300
 
 
-def test_a_leased_key_is_kept_and_counted_once_when_room_is_made(shop):
+def test_replacing_keys_at_a_full_quota_keeps_a_leased_key_and_reports_it_once(shop):
     shop.prepare(copied=keys("new"), present=keys("old"))
     shop.keys.put("lock", "1", lease=shop.client.lease(600))
     shop.limit("--keys=301")
@@ -150,7 +150,9 @@ def test_a_leased_key_is_kept_and_counted_once_when_room_is_made(shop):
 @pytest.mark.parametrize(
     ("limit", "needed"), [("--keys=300", "keys 301 of 300"), ("--bytes=5100", "of 5.1 kB")]
 )
-def test_a_result_that_outgrows_the_quota_changes_nothing(shop, limit, needed):
+def test_an_import_or_restore_that_would_exceed_the_prefix_quota_writes_nothing(
+    shop, limit, needed
+):
     shop.prepare(copied=keys("new", 301), present=keys("old", 100))
     shop.limit(limit)
     out, err, status = shop.replace()
@@ -160,19 +162,21 @@ def test_a_result_that_outgrows_the_quota_changes_nothing(shop, limit, needed):
     assert needed in err
 
 
-def test_a_smaller_result_that_is_still_above_the_limit_changes_nothing(shop):
+def test_an_import_or_restore_that_shrinks_a_prefix_but_stays_over_quota_writes_nothing(shop):
     shop.prepare(copied=keys("v2", 200), present=keys("v1"))
     shop.limit("--keys=199")
     assert (shop.replace()[2], shop.stored()) == (1, keys("v1"))
 
 
-def test_values_that_outgrow_the_quota_and_its_headroom_change_nothing(shop):
+def test_an_import_or_restore_whose_larger_values_exceed_the_byte_quota_writes_nothing(shop):
     shop.prepare(copied=keys("key", size=1000), present=keys("key"))
     shop.limit("--bytes=200000")
     assert (shop.replace()[2], shop.stored()) == (1, keys("key"))
 
 
-def test_no_key_is_deleted_for_a_result_that_another_client_has_crowded_out(shop, monkeypatch):
+def test_an_import_or_restore_deletes_nothing_if_a_concurrent_write_uses_up_the_quota(
+    shop, monkeypatch
+):
     shop.prepare(copied=keys("new", 301), present=keys("old"))
     shop.limit("--keys=301")
     write = GuardedWriter.write
@@ -185,13 +189,13 @@ def test_no_key_is_deleted_for_a_result_that_another_client_has_crowded_out(shop
     assert (shop.replace()[2], shop.stored()) == (1, keys("old") | keys("other", 1))
 
 
-def test_values_still_grow_into_the_headroom_of_a_full_prefix(shop):
+def test_an_import_or_restore_may_slightly_grow_existing_values_at_a_full_byte_quota(shop):
     shop.prepare(copied=keys("key", size=2), present=keys("key"))
     shop.limit("--bytes=5100")
     assert (shop.replace()[2], shop.stored()) == (0, keys("key", size=2))
 
 
-def test_no_key_is_deleted_to_make_room_in_a_full_store(lone_shop):
+def test_an_import_or_restore_under_a_nospace_alarm_fails_without_deleting_keys(lone_shop):
     lone_shop.prepare(copied=keys("new"), present=keys("old"))
     lone_shop.limit("--keys=300")
     lone_shop.raise_alarm()
@@ -200,7 +204,7 @@ def test_no_key_is_deleted_to_make_room_in_a_full_store(lone_shop):
     assert "database space exceeded" in err
 
 
-def test_a_user_who_may_not_see_the_usage_gets_a_result_that_fits(lone_shop):
+def test_replacing_keys_at_a_full_quota_works_for_a_user_who_cannot_see_its_usage(lone_shop):
     lone_shop.prepare(copied=keys("new"), present=keys("old"))
     for line in (
         "quota set / --keys=300",

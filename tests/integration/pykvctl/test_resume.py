@@ -139,7 +139,7 @@ def test_keep_alive_goes_on_after_a_restart(server: Server) -> None:
         live.end()
 
 
-def test_dead_endpoints_are_passed_over(server: Server) -> None:
+def test_get_and_watch_skip_a_dead_endpoint_and_use_the_next(server: Server) -> None:
     """One endpoint that can be reached is enough, for calls and for watches."""
     put(server, 0)
     environ = environment(server) | {"ETCDCTL_ENDPOINTS": f"127.0.0.1:1,{server.endpoint}"}
@@ -148,7 +148,7 @@ def test_dead_endpoints_are_passed_over(server: Server) -> None:
     assert enough == (b"PUT\nk0\nv0\n", b"", 130)
 
 
-def test_closed_pipe_ends_quietly(server: Server) -> None:
+def test_a_watch_piped_into_head_exits_silently_by_sigpipe(server: Server) -> None:
     """`| head` ends the command by SIGPIPE, as it ends etcdctl."""
     put(server, 0)
     script = f"{sys.executable} -m pykvctl watch k --prefix --rev=1 | head -n 1"

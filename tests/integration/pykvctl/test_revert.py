@@ -120,7 +120,7 @@ NEIGHBOURS = '3, in "/t/10/", "/t/11/"; "/t/1/" leaves them out'
 
 
 @pytest.mark.parametrize("flags", [[], ["--dry-run"], ["--any-prefix"]], ids=str)
-def test_a_script_is_warned_when_the_prefix_also_matches_sibling_prefixes(client, cli, flags):
+def test_revert_in_a_script_warns_when_the_prefix_also_matches_sibling_prefixes(client, cli, flags):
     good = spoil(client, TENANTS)
     _, err, status = warned(cli, "revert", "/t/1", f"--rev={good}", *flags)
     assert (status, NEIGHBOURS in err) == (0, "--any-prefix" not in flags)
@@ -136,7 +136,7 @@ def test_revert_on_a_terminal_asks_before_it_touches_sibling_prefixes(client, cl
 
 
 @pytest.mark.parametrize("words", ["/t/1 --any-prefix", "/t/1 --dry-run", "/t/1/", "/t/10"])
-def test_revert_asks_nothing_on_a_dry_run_with_any_prefix_or_without_affected_siblings(
+def test_revert_does_not_prompt_with_dry_run_or_any_prefix_flags_or_unaffected_siblings(
     client, cli, words
 ):
     client.put("/t/100/intact", "good")
@@ -188,7 +188,7 @@ def test_the_commands_that_revert_suggests_repair_leased_keys(
         (["/a/", "--rev=1", "-w", "table"], "not supported", 4),
     ],
 )
-def test_bad_input_changes_nothing(client, cli, words, text, status):
+def test_revert_with_invalid_arguments_fails_and_writes_nothing(client, cli, words, text, status):
     newest = client.put("/a/k", "v").revision
     out, err, code = warned(cli, "revert", "--prune", *words)
     assert (out, text in err, code, now(client)) == ("", True, status, newest), err

@@ -25,7 +25,7 @@ class Silent(grpc.GenericRpcHandler):
         return grpc.stream_stream_rpc_method_handler(answer)
 
 
-def test_a_read_is_answered_by_another_endpoint() -> None:
+def test_get_fails_over_from_an_endpoint_that_never_responds_within_its_timeout() -> None:
     ended = threading.Event()
     silent = grpc.server(ThreadPoolExecutor(2), handlers=[Silent(ended)])
     port = silent.add_insecure_port("127.0.0.1:0")

@@ -187,7 +187,9 @@ def cluster(saved: Saved) -> Iterator[Cluster]:
 
 
 @pytest.mark.quick
-def test_every_member_has_all_keys_at_all_revisions(saved: Saved, cluster: Cluster) -> None:
+def test_every_restored_member_has_the_snapshots_keys_at_all_uncompacted_revisions(
+    saved: Saved, cluster: Cluster
+) -> None:
     for member in cluster:
         with Client(member.endpoint) as client:
             for revision, pairs in saved.by_revision.items():
@@ -214,7 +216,9 @@ def test_a_restored_cluster_serves_watches_of_the_snapshots_history(
 
 
 @pytest.mark.quick
-def test_leases_live_on_with_their_keys(cluster: Cluster) -> None:
+def test_a_restored_cluster_keeps_the_snapshots_leases_and_their_attached_keys(
+    cluster: Cluster,
+) -> None:
     with Client(cluster.leader().endpoint) as client:
         assert [lease.ID for lease in client.call(LEASES).leases] == [LEASE]
         left = client.call(TIME_TO_LIVE, rpc.LeaseTimeToLiveRequest(ID=LEASE, keys=True))

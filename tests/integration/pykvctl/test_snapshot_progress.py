@@ -16,7 +16,9 @@ from tests.unit.offline.conftest import make_snapshot
     ("command", "text", "left"),
     [("status", b"checking", b", 2001, 1, "), ("restore", b"restoring", b"wrote default.etcd")],
 )
-def test_every_step_is_shown(monkeypatch, tmp_path, command, text, left):
+def test_snapshot_status_and_restore_show_progress_for_each_step_and_then_erase_it(
+    monkeypatch, tmp_path, command, text, left
+):
     records = [(n << 32, encode_key_value(b"k", 2, n, n - 1, b"v", 0)) for n in range(2, 2002)]
     terminal, begin = Terminal(), progress_line.ProgressLine.begin
 

@@ -42,6 +42,6 @@ def test_a_malformed_endpoint_is_refused_by_both_pykvctl_and_the_client(text):
     assert (bool(status), b"Error: " in err, b"internal" in err) == (True, True, False)
 
 
-def test_sizes_take_units(server):
+def test_the_max_request_bytes_flag_accepts_a_size_unit(server):
     words = ["put", "k", "v" * 2000, "--max-request-bytes=1KiB", "--endpoints", server.endpoint]
     assert b"vs. 1024)" in run_cli(words, {})[1]

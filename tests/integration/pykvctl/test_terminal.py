@@ -55,14 +55,16 @@ def test_dumb_terminals_get_the_same_plain_output_as_pipes(
 
 
 @pytest.mark.parametrize("line", DRAWN)
-def test_no_color_keeps_the_layout(filled: Server, line: str) -> None:
+def test_the_no_color_variable_removes_colours_but_keeps_the_terminal_layout(
+    filled: Server, line: str
+) -> None:
     coloured = on_pty(line.split(), environment(filled))
     plain = on_pty(line.split(), environment(filled) | {"NO_COLOR": "1"})
     assert set(STYLE.findall(plain)) <= NO_COLOURS
     assert STYLE.sub(b"", plain) == STYLE.sub(b"", coloured)
 
 
-def test_no_color_keeps_the_table_of_the_doctor(filled: Server) -> None:
+def test_doctor_with_no_color_set_still_prints_a_table_without_colours(filled: Server) -> None:
     # On a busy machine the doctor may warn of the disk.
     shown = on_pty(["doctor"], environment(filled) | {"NO_COLOR": "1"}, status=None)
     assert set(STYLE.findall(shown)) <= NO_COLOURS
@@ -70,7 +72,7 @@ def test_no_color_keeps_the_table_of_the_doctor(filled: Server) -> None:
     assert b"\t" not in shown
 
 
-def test_nothing_of_a_history_is_cut_on_a_narrow_terminal(filled: Server) -> None:
+def test_history_on_a_narrow_terminal_does_not_truncate_values(filled: Server) -> None:
     environ = {k: v for k, v in environment(filled).items() if k not in {"NO_COLOR", "TERM"}}
     shown = on_pty(["history", "os/name"], environ | {"COLUMNS": "40"})
     assert "…".encode() not in shown
@@ -85,7 +87,7 @@ def test_script_output_is_the_same_on_a_terminal(filled: Server) -> None:
         assert shown == run_cli(line.split(), environ)[0]
 
 
-def test_alarms_come_with_the_way_out() -> None:
+def test_endpoint_status_and_health_on_a_terminal_hint_how_to_resolve_a_nospace_alarm() -> None:
     """On a terminal only: scripts that join both streams see what etcdctl writes."""
     with running(PYKVD, ["--quota-backend-bytes=16777216"]) as server:
         environ = environment(server)
@@ -98,7 +100,7 @@ def test_alarms_come_with_the_way_out() -> None:
         assert hint in on_pty(["endpoint", "health"], environ, status=1)
 
 
-def test_flags_of_v2_are_explained() -> None:
+def test_an_etcd_v2_flag_fails_with_a_hint_naming_its_v3_replacement() -> None:
     words = ["member", "list", "--peers", "127.0.0.1:1"]
     hint = b"hint: --peers is an etcd v2 flag; use --endpoints"
     assert hint + b"\r\n" in on_pty(words, {"TERM": "dumb"}, status=1)
@@ -139,7 +141,7 @@ def test_top_shows_connection_refused_and_keeps_running_when_a_member_dies() -> 
 
 
 @in_tmux
-def test_watches_are_typed_and_ended_by_ctrl_c(filled: Server) -> None:
+def test_an_interactive_watch_accepts_typed_commands_and_exits_on_ctrl_c(filled: Server) -> None:
     environ = environment(filled)
     with Tmux(["watch", "-i"], environ) as terminal:
         terminal.type("watch typed --rev=1 --prefix")
@@ -193,7 +195,7 @@ def test_ctrl_c_at_the_progress_bar_gives_the_cursor_back(tmp_path: Path) -> Non
     assert not (tmp_path / "backup.db").exists()
 
 
-def test_a_long_search_shows_its_progress(filled: Server) -> None:
+def test_a_slow_prefix_history_shows_a_progress_line_on_a_terminal(filled: Server) -> None:
     def slowly(piece: bytes) -> bytes:
         time.sleep(QUIET_S / 4)
         return piece
@@ -215,7 +217,9 @@ def test_the_parsed_time_is_echoed_only_on_a_terminal(filled: Server, line: str)
 
 
 @pytest.mark.parametrize("line", ["backup restore none --data-dir new", "hosts restore"])
-def test_a_restore_shows_its_time_first(line: str, tmp_path: Path, monkeypatch) -> None:
+def test_a_restore_with_the_at_flag_first_echoes_the_parsed_time_on_a_terminal(
+    line: str, tmp_path: Path, monkeypatch
+) -> None:
     monkeypatch.chdir(tmp_path)
     shown = on_pty([*line.split(), "--at=2025-01-02 14.20"], {}, None)
     assert shown.startswith(b'"2025-01-02 14.20" is 2025-01-02 14:20:00 ')

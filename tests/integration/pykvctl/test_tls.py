@@ -100,7 +100,9 @@ def server(folder: Path) -> Iterator[SecureServer]:
 
 
 @pytest.mark.parametrize("scheme", ["https://", ""])
-def test_verification_can_be_skipped(server: SecureServer, scheme: str) -> None:
+def test_insecure_skip_tls_verify_connects_without_a_ca_or_matching_host_name(
+    server: SecureServer, scheme: str
+) -> None:
     """No file is needed, and neither the authority nor the name of the server."""
     port = server.client_port
     for host in ("127.0.0.1", "localhost"):
@@ -131,7 +133,7 @@ def test_skipping_verification_accepts_expired_or_misnamed_server_certificates(
         assert run_cli([*words, "get", "big", "--print-value-only"], environ)[0] == value + b"\n"
 
 
-def test_without_verification_the_own_certificate_is_shown(folder: Path) -> None:
+def test_insecure_skip_tls_verify_still_presents_the_client_certificate(folder: Path) -> None:
     with secured(folder, *VERIFY) as server:
         words = [f"--endpoints={server.url}", "--insecure-skip-tls-verify", "put", "k", "v"]
         environ = plain_environment(server)
@@ -140,7 +142,9 @@ def test_without_verification_the_own_certificate_is_shown(folder: Path) -> None
         assert run_cli([*words, "--command-timeout=300ms"], environ)[2] == 1
 
 
-def test_a_watch_without_verification_outlives_the_server(server: SecureServer) -> None:
+def test_a_watch_with_insecure_skip_tls_verify_resumes_after_a_server_restart(
+    server: SecureServer,
+) -> None:
     words = [f"--endpoints={server.url}", "--insecure-skip-tls-verify"]
     live = Live([*words, "watch", "k", "--prefix", "--rev=1"], plain_environment(server))
     try:
@@ -189,7 +193,7 @@ def test_make_mirror_copies_keys_with_separate_tls_flags_for_the_destination(
         mirror.wait()
 
 
-def test_files_that_cannot_be_used_are_named(folder: Path) -> None:
+def test_an_unusable_certificate_or_key_file_gives_an_error_naming_the_file(folder: Path) -> None:
     """Without a question for a passphrase, which scripts could not answer."""
     shutil.copy("client-key.pem", "locked.pem")
     encrypt(Path("locked.pem"), "secret")
@@ -259,6 +263,6 @@ def test_certificates_and_keys_can_be_read_from_pipes(folder, command):
     assert done.returncode == 0 or b"certificate" in done.stdout  # the doctor's finding
 
 
-def test_an_endless_file_is_refused():
+def test_dev_zero_as_cacert_is_refused_as_too_large():
     _, err, _ = run_cli(["get", "k", "--cacert=/dev/zero"], {})
     assert err == b"Error: open /dev/zero: file too large\n"

@@ -35,7 +35,9 @@ def put(server: Server, key: str) -> None:
     assert run_cli(words, environment(server)) == (b"OK\n", b"", 0)
 
 
-def test_a_watch_gets_a_new_token(server: Server) -> None:
+def test_a_watch_reauthenticates_and_resumes_after_a_restart_invalidates_its_token(
+    server: Server,
+) -> None:
     put(server, "k1")
     live = Live([ROOT, "watch", "k", "--prefix", "--rev=1"], environment(server))
     try:
@@ -48,7 +50,9 @@ def test_a_watch_gets_a_new_token(server: Server) -> None:
         assert live.finish().stdout == ["PUT", "k1", "v", "PUT", "k2", "v"]
 
 
-def test_a_lock_is_kept_and_released_with_a_new_token(server: Server) -> None:
+def test_the_lock_command_renews_and_releases_after_a_restart_invalidates_its_token(
+    server: Server,
+) -> None:
     """Renewals are a stream, the release is a call; both were refused with the old token."""
     live = Live([ROOT, "lock", "--ttl=6", "name"], environment(server))
     try:

@@ -81,7 +81,9 @@ def test_dry_run_only_lists_changes_and_prune_deletes_unleased_extra_keys(client
     ],
     ids=range(5),
 )
-def test_a_bad_file_writes_nothing(client, cli, last, reason):
+def test_importing_a_file_with_a_bad_last_line_names_the_line_and_writes_nothing(
+    client, cli, last, reason
+):
     text = "".join(f"/a/{n}: 1\n" for n in range(300)) + last
     out, err, status = cli("import", "-", "/a/", stdin=text)
     assert (out, status, stored(client)) == ("", 3, {})
@@ -89,7 +91,7 @@ def test_a_bad_file_writes_nothing(client, cli, last, reason):
     assert reason in err
 
 
-def test_prune_needs_a_prefix_and_keys(client, cli):
+def test_import_with_prune_refuses_a_missing_prefix_or_empty_input(client, cli):
     client.put("/a/k", "1")
     assert cli("import", "-", "--prune", stdin="b: 1")[2] == 128
     assert cli("import", "-", "/a/", "--prune")[2] == 3
@@ -97,7 +99,7 @@ def test_prune_needs_a_prefix_and_keys(client, cli):
 
 
 @pytest.mark.parametrize("prefix", ["", "/app"])
-def test_a_prefix_that_reaches_neighbours_is_pruned_only_on_request(client, cli, prefix):
+def test_import_refuses_to_prune_sibling_prefixes_without_the_any_prefix_flag(client, cli, prefix):
     client.put("/app-prod/db", "1")
     words, text = ("import", "-", prefix, "--prune"), "/app/color: blue"
     _, err, status = cli(*words, stdin=text)
@@ -107,7 +109,7 @@ def test_a_prefix_that_reaches_neighbours_is_pruned_only_on_request(client, cli,
     assert stored(client) == {b"/app/color": b"blue"}
 
 
-def test_a_concurrent_write_is_not_overwritten(client, cli, monkeypatch):
+def test_import_fails_instead_of_overwriting_a_concurrent_write(client, cli, monkeypatch):
     commit = GuardedWriter._commit
 
     def after_another_client(self, batch):
@@ -138,7 +140,7 @@ def test_a_long_import_warns_when_it_prunes_keys_that_another_client_just_wrote(
     assert 'deleted 2 keys that another client wrote meanwhile, such as "k/399"' in err
 
 
-def test_an_import_without_a_reader_says_that_it_has_stopped(client, server):
+def test_an_import_whose_stdout_pipe_is_closed_reports_how_many_keys_it_wrote(client, server):
     reading, writing = os.pipe()
     os.close(reading)
     with open(writing, "wb") as pipe:
@@ -153,7 +155,7 @@ def test_an_import_without_a_reader_says_that_it_has_stopped(client, server):
     assert b"stopped after %d keys" % len(stored(client)) in done.stderr
 
 
-def test_pipes_get_decoded_values_only_on_request(client, cli):
+def test_diff_and_history_into_a_pipe_decode_values_only_with_the_decode_flag(client, cli):
     first = client.put("k", "a\nb\n").revision
     client.put("k", "a\nc\n")
     assert cli("diff", first, 0)[0] == '~\t"k"\t"a\\nb\\n"\t"a\\nc\\n"\n'
@@ -190,7 +192,7 @@ def test_consuls_export_is_imported_below_a_prefix(client, cli):
     assert stored(client) == {b"/app/color": b"blue"}
 
 
-def test_keys_are_moved_and_pruned_at_their_new_prefix(client, cli):
+def test_import_with_the_to_flag_writes_and_prunes_under_the_new_prefix(client, cli):
     for key in ("/prod/old", "/test/old"):
         client.put(key, "1")
     before, text = stored(client), "/prod/host: db"
@@ -207,7 +209,9 @@ def test_keys_are_moved_and_pruned_at_their_new_prefix(client, cli):
     assert stored(client) == {b"/prod/old": b"1", b"/test/host": b"db", b"host": b"db"}
 
 
-def test_the_largest_value_of_a_put_is_imported(server, client, cli):
+def test_import_accepts_the_largest_value_that_put_accepts_and_refuses_one_byte_more(
+    server, client, cli
+):
     size = (1536 << 10) - 25
     if server.kind is PYKVD:  # etcd's limit varies by a byte with the id of the request
         with pytest.raises(RequestTooLarge):
@@ -236,7 +240,9 @@ ALL, CONSUL_END = "101 added", '{"key":"a","flags":0,"value":""}]'
     ids=["etcdctl", "consul", "json", "one JSON value", "one YAML value"],
 )
 @pytest.mark.usefixtures("client")
-def test_one_line_of_100_mb_takes_little_memory(server, tmp_path, start, item, end, said):
+def test_importing_a_file_with_a_single_100_mb_line_takes_little_memory(
+    server, tmp_path, start, item, end, said
+):
     path = tmp_path / "keys"
     with path.open("w") as file:
         file.write(start)

@@ -96,7 +96,7 @@ def test_a_session_of_v2_style_commands_gives_the_expected_output(
             assert [out.replace(server.url, "URL"), err, status] == expected
 
 
-def test_values_come_from_standard_input(server: Server) -> None:
+def test_the_v2_style_set_command_reads_a_missing_value_from_stdin(server: Server) -> None:
     assert told(server, "set a", b"piped\n") == ("piped\n\n", "", 0)
 
 

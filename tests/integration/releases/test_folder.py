@@ -8,7 +8,7 @@ pytestmark = pytest.mark.interop
 
 
 @pytest.mark.parametrize("old", ["0.6.0"], indirect=True)
-def test_a_cluster_folders_history_survives_upgrades_and_downgrades(old, tmp_path):
+def test_the_membership_history_file_stays_intact_when_old_and_new_pykvctl_alternate(old, tmp_path):
     *python, start = old.command
     released = [*python, start.replace("pykvd.__main__", "pykvctl.__main__")]
     today = [*python, "import pykvctl.__main__"]

@@ -76,7 +76,7 @@ def test_members_that_two_releases_restored_from_one_backup_form_a_cluster(backu
             assert len(client.range("key", prefix=True)) == 7
 
 
-def test_the_file_of_format_1_still_describes_an_empty_member():
+def test_empty_members_still_write_the_format_1_checksum_so_a_late_founder_can_join():
     """A changed checksum would keep the late member of an older cluster out for ever."""
     with clustered() as cluster:
         *early, late = cluster
@@ -89,7 +89,7 @@ def test_the_file_of_format_1_still_describes_an_empty_member():
 
 
 @pytest.mark.long
-def test_the_doctor_names_an_old_member_that_cannot_be_compared_until_it_is_upgraded(
+def test_doctor_notes_an_old_member_as_unchecked_and_finds_its_divergence_after_upgrade(
     backups, tmp_path
 ):
     with clustered() as cluster:

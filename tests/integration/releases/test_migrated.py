@@ -46,7 +46,7 @@ def lead(cluster, member):
 
 @pytest.mark.parametrize("old", ["0.6.0"], indirect=True)
 @pytest.mark.parametrize("leader", ["n3", pytest.param("n1", marks=pytest.mark.long)])
-def test_the_members_agree_on_their_leases_at_level_5(old, leader):
+def test_members_whose_leases_diverged_in_a_0_6_0_migration_agree_after_the_upgrade(old, leader):
     with clustered() as cluster, connect(cluster["n1"]) as client:
         for member in cluster:
             member.kind = old

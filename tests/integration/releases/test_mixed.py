@@ -46,7 +46,7 @@ def mix(cluster, old):
 
 @pytest.mark.long
 @pytest.mark.parametrize("old", ["0.1.0", "0.2.0"], indirect=True)
-def test_a_new_comparison_is_refused_with_the_member_that_holds_it_back(old):
+def test_a_txn_needing_a_newer_feature_level_is_refused_and_names_the_old_member(old):
     with clustered() as cluster:
         mix(cluster, old)
         held_back = r"needs feature level 2.* held back by n3 \(release 0.2.0 or older\)$"
@@ -74,7 +74,7 @@ def test_a_new_comparison_is_refused_with_the_member_that_holds_it_back(old):
 
 @pytest.mark.long
 @pytest.mark.parametrize("old", ["0.3.0"], indirect=True)
-def test_the_level_stays_at_that_of_the_oldest_member(old):
+def test_the_cluster_feature_level_rises_only_after_the_oldest_member_is_upgraded(old):
     with clustered() as cluster:
         mix(cluster, old)
         wait_until(lambda: all(level(each) == 2 for each in cluster), "level 2")
@@ -275,7 +275,7 @@ def test_an_old_member_applies_the_empty_entries_that_measure_latency(old):
 
 
 @pytest.mark.parametrize("sender", ["n1", "n3"])
-def test_a_snapshot_passes_between_releases(old, sender):
+def test_a_raft_snapshot_sent_between_members_of_different_releases_is_installed(old, sender):
     receiver = "n3" if sender == "n1" else "n1"
     values = {f"k{size}": Random(size).randbytes(size) for size in range(100, 200_000, 3000)}
     with clustered(flags=(*QUICK, *SHORT_LOG)) as cluster:

@@ -38,7 +38,7 @@ def tree(tmp_path, monkeypatch):
     return tmp_path / "tree"
 
 
-def test_each_difference_is_reported(tree, capfd):
+def test_the_runner_of_old_releases_tests_reports_new_failures_and_stale_exemptions(tree, capfd):
     assert "def  free_port" in (tree / "tests/harness/ports.py").read_text()
     assert [each for each in command.TESTS.split() if not (tree / each).exists()] == []
     (tree / "old").mkdir()

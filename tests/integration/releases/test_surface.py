@@ -35,14 +35,14 @@ def recorded(release):
 
 
 @pytest.mark.parametrize("release", RELEASES)
-def test_no_name_signature_default_flag_or_route_is_missing(today, release):
+def test_every_released_name_signature_default_flag_and_route_still_exists(today, release):
     kinds = {line.split()[0] for line in recorded(release)}
     added_none = ADDED_NONE.get(release, set())
     assert {"name", "parameter", "default", "flag", "route"} - kinds == added_none
     assert [line for line in recorded(release) if line not in today] == []
 
 
-def test_the_names_of_the_first_release_work_and_warn():
+def test_deprecated_names_of_the_first_release_still_work_and_warn():
     with pytest.deprecated_call(match="use needs_no_tls"):
         assert pykvd.Config(listen_peer_urls=()).is_plain
     with pykvd.serve(port=None) as server, pytest.deprecated_call(match="use in_process"):

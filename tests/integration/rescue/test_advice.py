@@ -36,7 +36,7 @@ def unused_url():
     return f"http://127.0.0.1:{free_port()}"
 
 
-def test_the_only_member_is_not_removed(server, client):
+def test_removing_the_only_member_is_refused_with_a_hint_to_stop_it_instead(server, client):
     [only] = client.cluster.members()
     hint = "hint: this is the only voting member of its cluster: stop it instead"
     assert ctl(server, f"member remove {only.id:x}") == (1, hint)
@@ -45,7 +45,7 @@ def test_the_only_member_is_not_removed(server, client):
     assert (str(refusal.value), refusal.value.__notes__) == (refusal.type.text, [hint])
 
 
-def test_a_refused_addition_names_the_member_that_is_in_the_way(server, client):
+def test_a_refused_member_add_names_the_conflicting_member_in_its_hint(server, client):
     [only] = client.cluster.members()
     _, hint = ctl(server, f"member add n2 --peer-urls {only.peer_urls[0]}")
     assert hint.startswith(f"hint: default ({only.id:x}) has this URL and runs")
@@ -60,7 +60,7 @@ def test_a_member_change_whose_output_fails_says_that_it_was_applied(server, cli
     assert hint.startswith("hint: the change was applied anyway")
 
 
-def test_a_program_is_warned_that_its_addition_stops_writes(client):
+def test_the_client_warns_when_adding_a_member_blocks_writes_until_it_starts(client):
     with pytest.warns(RuntimeWarning, match="no writes until the new member runs") as caught:
         client.cluster.add([unused_url()])
     assert caught[0].filename == __file__
@@ -77,7 +77,7 @@ def test_the_alarm_of_a_corrupt_member_is_disarmed_with_a_warning(server, client
         assert len(client.maintenance.disarm(only.id, "CORRUPT")) == 1
 
 
-def test_defrag_tells_people_what_is_left_to_do(server, client):
+def test_defrag_on_a_terminal_hints_when_it_freed_little_or_an_alarm_remains(server, client):
     client.put_many({f"k{number}": "x" * 100_000 for number in range(20)})
     revision = client.delete("k", prefix=True).revision
     assert ctl(server, "defrag") == (0, "")
@@ -92,7 +92,7 @@ def test_defrag_tells_people_what_is_left_to_do(server, client):
 
 @pytest.mark.etcd
 @pytest.mark.skipif(not ETCD.installed(), reason="etcd is not installed")
-def test_rescue_commands_against_etcd_give_its_plain_results_without_advice():
+def test_member_remove_defrag_and_disarm_against_etcd_print_no_extra_hints():
     with running(ETCD) as etcd:
         assert ctl(etcd, "member remove 1234") == (1, "Error: etcdserver: member not found")
         assert ctl(etcd, "defrag") == ctl(etcd, "alarm disarm") == (0, "")
@@ -100,7 +100,7 @@ def test_rescue_commands_against_etcd_give_its_plain_results_without_advice():
 
 @pytest.mark.etcd
 @pytest.mark.skipif(not ETCD.installed(), reason="etcd is not installed")
-def test_times_on_a_store_from_etcd_are_refused_with_advice_to_name_a_revision(tmp_path):
+def test_time_arguments_on_a_store_restored_from_etcd_fail_and_suggest_a_revision(tmp_path):
     with running(ETCD) as etcd, pykvd.Client(etcd.endpoint) as client:
         client.put("k", "v")
         client.maintenance.save_snapshot(tmp_path / "s.db")

@@ -551,7 +551,7 @@ def scene(row, monkeypatch):
 
 
 @pytest.mark.parametrize("row", DRILL.values(), ids=DRILL)
-def test_a_rescue_does_its_job_or_says_why_not(row, scene):
+def test_each_recovery_command_repairs_the_accident_or_prints_advice_that_does(row, scene):
     for event in row.accident:
         event(scene)
     assert not row.aim(scene)

@@ -11,7 +11,7 @@ from tests.integration.soak.growth import TOLERANCE, still_growing
 
 
 @pytest.mark.parametrize("name", TOLERANCE)
-def test_only_growth_in_the_second_half_is_a_fault(name):
+def test_the_leak_check_flags_only_growth_that_continues_in_the_second_half_of_a_run(name):
     def faults(steps):
         return list(still_growing([{name: each * TOLERANCE[name]} for each in steps]))
 
@@ -22,7 +22,7 @@ def test_only_growth_in_the_second_half_is_a_fault(name):
 
 
 @pytest.mark.long
-def test_a_lost_write_is_found_in_each_member_and_the_archive():
+def test_the_soak_check_detects_a_lost_write_on_each_member_and_in_the_backup():
     with ExitStack() as stack:
         deployment = Deployment(stack)
         uvloop.run(deployment.serve(30))

@@ -199,7 +199,7 @@ async def test_a_member_with_a_corrupted_store_refuses_to_start_or_serves_correc
 
 
 @pytest.mark.parametrize("lost", ["branches", "second half", "first page"])
-def test_records_are_salvaged_without_the_pages_that_lead_to_them(
+def test_salvage_recovers_records_from_a_store_file_with_missing_btree_pages(
     sound: Sound, lost: str, tmp_path: Path
 ) -> None:
     content = store_file(sound.data).read_bytes()
@@ -231,7 +231,9 @@ async def test_a_member_with_new_random_corruption_refuses_to_start_or_serves_co
 
 
 @pytest.mark.parametrize("is_intact", [True, False])
-async def test_a_record_whose_pointer_leads_to_a_stale_one_is_listed_as_lost(tmp_path, is_intact):
+async def test_salvage_reports_a_loss_when_a_page_pointer_leads_to_a_stale_record(
+    tmp_path, is_intact
+):
     """A page's free space keeps old nodes, so the count stays right (seed 3558996549)."""
     async with member(tmp_path / "data") as server, server.client() as client:
         await client.put("k1", "first")

@@ -40,7 +40,9 @@ async def worker():
 
 
 @pytest.mark.parametrize("limit", LIMITS)
-async def test_a_workers_streams_get_their_messages_across_the_call_number_limit(worker, limit):
+async def test_worker_streams_still_get_their_messages_when_call_ids_pass_their_integer_limit(
+    worker, limit
+):
     front, main, heard = worker
     head, start = Mock(path="/Watch"), front.streams(["/Watch"])["/Watch"]
     streams = [Mock(head=head, metadata={}, peer="", common_name="") for _ in range(8)]
@@ -105,7 +107,7 @@ def test_writes_watches_and_compaction_work_across_integer_limits_of_the_revisio
 
 
 @pytest.mark.parametrize("limit", LIMITS)
-def test_receipt_auth_revision_and_wal_segment_counters_can_pass_integer_limits(
+def test_write_dedup_auth_revision_and_wal_segment_counters_can_pass_integer_limits(
     tmp_path, monkeypatch, limit
 ):
     def age(kind, counter):

@@ -120,7 +120,7 @@ def test_a_defragmentation_without_disk_space_is_refused_and_writes_continue(
     assert "Traceback" not in small.log
 
 
-def test_a_backup_needs_no_room_on_the_disk(small: Started) -> None:
+def test_a_snapshot_can_be_downloaded_from_a_member_with_a_nearly_full_disk(small: Started) -> None:
     small.put(600)
     *parts, trailer = small.client.snapshot()
     image = b"".join(part.blob for part in parts)

@@ -7,7 +7,7 @@ from tests.harness import PYKVD, Client, running
 from tests.harness.methods import HEALTH, HEALTH_LIST
 
 
-def test_all_services_are_listed_with_their_status() -> None:
+def test_the_grpc_health_list_call_reports_every_service_as_serving() -> None:
     with running(PYKVD) as server, Client(server.endpoint) as client:
         statuses = client.call(HEALTH_LIST).statuses
         assert {"", "etcdserverpb.KV", "etcdserverpb.Watch"} < set(statuses)

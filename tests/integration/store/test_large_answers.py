@@ -95,7 +95,7 @@ async def test_an_incrementally_written_response_equals_a_response_built_whole(m
 
 
 @pytest.mark.parametrize("workers", [0, 1])
-async def test_a_list_far_above_the_limit_costs_little_memory(member, workers):
+async def test_a_range_far_above_the_memory_limit_is_streamed_with_little_memory(member, workers):
     async with member(workers, limit=2 << 20) as (server, _), listing(server) as reader:
         tracemalloc.start()
         try:
@@ -150,7 +150,7 @@ BURSTS = {
         for case in product(BURSTS, (0, 1))
     ],
 )
-async def test_no_reader_is_refused_because_others_read(member, kind, workers):
+async def test_concurrent_large_reads_beyond_the_memory_limit_all_succeed(member, kind, workers):
     async with member(workers, limit=12 << 20) as (server, _), AsyncExitStack() as stack:
         port = server.addresses[-1][1]
         readers = [await stack.enter_async_context(Reader(port, *BURSTS[kind])) for _ in range(6)]
@@ -170,7 +170,9 @@ async def test_concurrent_large_json_ranges_all_complete(member):
         assert await asyncio.gather(*lists) == [KEYS] * 4
 
 
-async def test_a_write_whose_answer_is_cut_is_reported_as_maybe_applied(member):
+async def test_a_delete_whose_response_exceeds_the_memory_limit_is_reported_as_maybe_applied(
+    member,
+):
     async with member(limit=SIZE // 4) as (server, _), AsyncClient(server.endpoint) as client:
         with pytest.raises(ResourceExhausted, match="unread replies") as cut:
             await client.delete("k", prefix=True, prev_kv=True, timeout=60)
@@ -178,7 +180,7 @@ async def test_a_write_whose_answer_is_cut_is_reported_as_maybe_applied(member):
 
 
 @pytest.mark.usefixtures("_patient")
-async def test_a_write_that_is_cancelled_while_it_waits_changes_nothing(member):
+async def test_a_delete_cancelled_while_waiting_for_response_memory_deletes_nothing(member):
     async with member() as (server, client), listing(server, **KINDS[-1]) as first:
         await first.take(1)
         request = rpc.DeleteRangeRequest(**ALL, prev_kv=True)
@@ -328,7 +330,7 @@ async def test_a_snapshot_download_pinning_a_replaced_file_on_a_full_disk_is_abo
         assert (code, "the disk needs the space" in text) == (Code.UNAVAILABLE, True)
 
 
-async def test_the_answer_of_a_write_is_never_reset_as_unprocessed(member):
+async def test_a_write_txn_failing_mid_response_gets_an_error_status_not_a_retryable_reset(member):
     request = rpc.TxnRequest(success=[PUT_OP, RANGE_OP])
     async with (
         member(1) as (server, _),
@@ -341,7 +343,7 @@ async def test_the_answer_of_a_write_is_never_reset_as_unprocessed(member):
 
 
 @pytest.mark.usefixtures("_patient")
-async def test_a_list_that_waits_for_memory_holds_no_compaction_back(member):
+async def test_a_range_waiting_for_response_memory_does_not_block_compaction(member):
     async with member(limit=10 << 20) as (server, client), listing(server, **KINDS[-1]) as first:
         await first.take(1)
         async with listing(server, **KINDS[-1]) as waiting:
@@ -355,7 +357,7 @@ async def test_a_list_that_waits_for_memory_holds_no_compaction_back(member):
 
 @pytest.mark.usefixtures("_patient")
 @pytest.mark.parametrize("options", [{}, KINDS[-1]], ids=["plain", "sorted"])
-async def test_the_lists_of_one_slow_connection_keep_no_other_waiting(member, options):
+async def test_large_ranges_on_a_slow_connection_do_not_block_other_clients_ranges(member, options):
     async with member() as (server, client), valve_to(server.addresses[-1][1]) as valve:
         slow, request = Client(valve.port), rpc.RangeRequest(**ALL, **options)
         lists = asyncio.gather(*(slow.call(methods.RANGE, request) for _ in range(24)))

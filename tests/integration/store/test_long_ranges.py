@@ -29,7 +29,7 @@ async def fill(client: Client) -> None:
         await client.call(methods.TXN, rpc.TxnRequest(success=ops))
 
 
-async def test_chunks_merge_to_the_unary_answer(
+async def test_merged_range_stream_chunks_equal_the_unary_range_response(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(read_scheduler, "JOINED_BYTES", 100_000)
@@ -62,7 +62,7 @@ STREAMED: tuple[dict[str, Any], ...] = (
 )
 
 
-async def test_a_stream_equals_the_range_at_every_revision(
+async def test_range_stream_equals_unary_range_at_past_revisions_and_during_compaction(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Also where a page has no key of the revision, and while a compaction is swept up."""
@@ -92,7 +92,9 @@ async def merged(client: Client, request: rpc.RangeRequest) -> rpc.RangeResponse
     return whole
 
 
-async def test_a_long_range_is_of_one_revision_while_others_write(tmp_path: Path) -> None:
+async def test_a_long_range_is_consistent_at_a_single_revision_during_concurrent_writes(
+    tmp_path: Path,
+) -> None:
     async with serving(tmp_path) as client:
         await fill(client)
         before = (await client.get(b"k", b"l")).header.revision
@@ -128,7 +130,7 @@ KINDS_NOW = [
 
 
 @pytest.mark.parametrize("options", KINDS_NOW)
-async def test_long_ranges_of_any_kind_while_others_write_and_compact(
+async def test_long_ranges_with_any_options_match_a_plain_range_during_writes_and_compaction(
     tmp_path: Path, options: dict[str, Any]
 ) -> None:
     """The model is a plain Range of the same revision."""
@@ -194,7 +196,9 @@ def check(
         assert kv == original
 
 
-async def test_a_transaction_of_long_ranges_is_of_one_revision(tmp_path: Path) -> None:
+async def test_long_ranges_in_a_txn_all_see_the_same_revision_during_concurrent_writes(
+    tmp_path: Path,
+) -> None:
     async with serving(tmp_path) as client:
         await fill(client)
         whole = rpc.RequestOp(request_range=rpc.RangeRequest(**ALL))
@@ -213,7 +217,9 @@ async def test_a_transaction_of_long_ranges_is_of_one_revision(tmp_path: Path) -
         await task
 
 
-async def test_compactions_end_no_read_of_the_newest_state(tmp_path: Path) -> None:
+async def test_reads_of_the_latest_revision_never_fail_from_concurrent_compactions(
+    tmp_path: Path,
+) -> None:
     """Reads that wait for their turns while every revision is compacted as soon as it is there."""
     async with serving(tmp_path) as client:
         await fill(client)
@@ -257,7 +263,7 @@ async def writes_for_a_while(client: Client) -> None:
 
 
 @pytest.mark.parametrize("options", [{}, *KINDS_NOW[:-1]])
-async def test_others_are_answered_while_a_long_range_is_read(
+async def test_other_requests_are_served_while_a_long_range_is_read(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, options: dict[str, Any]
 ) -> None:
     """Server and clients share this loop: what is asked later is answered before."""

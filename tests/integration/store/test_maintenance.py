@@ -124,7 +124,7 @@ async def test_a_snapshot_taken_during_writes_is_consistent_at_one_revision(tmp_
         environment.close()
 
 
-async def test_a_snapshot_given_up_leaves_nothing_behind(tmp_path: Path) -> None:
+async def test_a_cancelled_snapshot_download_leaves_no_temporary_file(tmp_path: Path) -> None:
     async with serving(tmp_path) as client:
         await fill(client)
         call = client.start_snapshot()

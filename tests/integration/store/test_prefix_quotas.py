@@ -98,14 +98,14 @@ def test_an_invalid_quota_is_refused_and_not_stored(server, client, words):
     assert client.quotas.list() == []
 
 
-def test_the_command_waits_until_many_keys_are_counted(server, client):
+def test_quota_set_on_a_large_prefix_waits_until_all_its_keys_are_counted(server, client):
     total = 2 * COUNT_KEYS + 100
     for first in range(0, total, 100):
         client.txn().then(*(txn.put(f"k{n}", "") for n in range(first, first + 100))).commit()
     assert f"keys {total} of 5, enforced" in ctl(server, "quota", "set", "k", "--keys=5")[1]
 
 
-def test_a_lease_that_expires_makes_room(server, client):
+def test_keys_of_an_expired_lease_free_their_share_of_the_prefix_quota(server, client):
     async def fill():
         async with pykvd.AsyncClient(server.endpoint, timeout=60) as other:
             await other.quotas.set("a", max_keys=1)
@@ -152,7 +152,7 @@ def test_v2_keys_shrink_expire_and_are_deleted_at_a_full_quota():
         assert '"/" is full' in ctl(server, "doctor", "--dial-timeout=20s")[1]
 
 
-def test_a_full_v2_tenant_fails_alone():
+def test_a_full_quota_on_one_v2_directory_does_not_fail_concurrent_writes_to_another():
     with running(PYKVD, ["--enable-v2"]) as server, ThreadPoolExecutor(12) as pool:
         ctl(server, "quota", "set", "/_etcd/v2/keys/a/", "--keys=3")
         for tenant in "ab":
@@ -163,7 +163,7 @@ def test_a_full_v2_tenant_fails_alone():
         assert written == {"a": 3, "b": 60}
 
 
-def test_a_tenant_sees_the_quotas_over_its_keys(server, client):
+def test_a_non_root_user_sees_only_the_quotas_that_apply_to_its_keys(server, client):
     for prefix in ("/t/", "/t/a/", "/t/a/x/", "/t/b/"):
         client.quotas.set(prefix, max_keys=1)
     client.put("/t/b/1", "v")
@@ -226,7 +226,9 @@ def test_snapshots_keep_quotas_and_conversion_to_etcds_format_warns_of_their_los
     assert ctl(server, "snapshot", "save", "--format=etcd", tmp_path / "two")[2] == warning
 
 
-def test_a_backup_has_the_quotas_of_its_moment(server, client, place, tmp_path):
+def test_a_point_in_time_restore_has_the_prefix_quotas_in_force_at_that_revision(
+    server, client, place, tmp_path
+):
     client.quotas.set("a", max_keys=2)
     client.quotas.set("b", max_keys=2)
     client.put("a1", "v")
@@ -254,7 +256,7 @@ def test_a_member_that_exports_etcds_format_logs_that_quotas_are_left_out(tmp_pa
         assert "quotas of prefixes are left out" in exporting.log_text()
 
 
-def test_quotas_need_the_feature_level():
+def test_quota_set_is_refused_below_cluster_feature_level_2():
     with running(PYKVD, ["--hold-level"]) as held:
         status, _, lines = ctl(held, "quota", "set", "a", "--keys=1")
         assert (status, ctl(held, "quota", "list")) == (1, (0, "", []))

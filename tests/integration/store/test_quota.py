@@ -71,7 +71,7 @@ async def test_a_full_store_takes_writes_again_after_compaction_defrag_and_disar
         assert list((await client.status()).errors) == []
 
 
-async def test_the_alarm_outlives_a_restart(tmp_path: Path) -> None:
+async def test_the_nospace_alarm_survives_a_restart_until_it_is_disarmed(tmp_path: Path) -> None:
     async with serving(tmp_path, quota_backend_bytes=QUOTA) as client:
         await fill(client)
     async with serving(tmp_path, quota_backend_bytes=100 << 20, auto_disarm=False) as client:
@@ -91,7 +91,9 @@ async def is_writable(client: Client) -> bool:
     return True
 
 
-async def test_the_alarm_ends_when_there_is_room_again(tmp_path: Path) -> None:
+async def test_the_nospace_alarm_clears_itself_after_defrag_or_a_quota_increase(
+    tmp_path: Path,
+) -> None:
     async with serving(tmp_path, quota_backend_bytes=QUOTA) as client:
         await fill(client)
         await client.delete(b"k", b"l")
@@ -104,7 +106,9 @@ async def test_the_alarm_ends_when_there_is_room_again(tmp_path: Path) -> None:
         await eventually(lambda: is_writable(client), "the alarm to end")
 
 
-async def test_an_alarm_that_a_client_raised_stays(tmp_path: Path) -> None:
+async def test_a_nospace_alarm_raised_by_a_client_is_not_cleared_automatically(
+    tmp_path: Path,
+) -> None:
     async with Server(config(tmp_path)) as server, connected(server) as client:
         node = server._node
         assert node
@@ -152,7 +156,9 @@ async def test_a_negative_quota_disables_the_space_limit(tmp_path: Path) -> None
 
 
 @pytest.mark.parametrize("kind", [-1, 3, 77])
-async def test_an_alarm_of_an_unknown_kind_hurts_nobody(tmp_path: Path, kind: int) -> None:
+async def test_an_alarm_of_an_unknown_type_survives_a_restart_and_blocks_no_writes(
+    tmp_path: Path, kind: int
+) -> None:
     """Enums are open: a client may send any number, and the log keeps it."""
     async with serving(tmp_path) as client:
         assert await client.alarm(rpc.AlarmRequest.ACTIVATE, kind, 1) == [kind]

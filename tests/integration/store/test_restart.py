@@ -55,7 +55,7 @@ async def test_a_restart_keeps_keys_history_alarms_and_compaction(tmp_path: Path
                 await client.get(b"k2", revision=19)
 
 
-async def test_a_log_that_was_cut_into_segments_is_released_and_replayed(tmp_path: Path) -> None:
+async def test_repeated_restarts_with_frequent_raft_snapshots_lose_no_keys(tmp_path: Path) -> None:
     """Snapshot marks every few entries, so that starts see every kind of log."""
     expected = 0
     for _ in range(4):

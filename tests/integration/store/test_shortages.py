@@ -56,7 +56,7 @@ def test_a_start_with_another_users_file_advises_chown(data, part, opening):
 
 
 @needs_root
-def test_a_member_that_heals_itself_keeps_a_store_that_it_may_not_write(tmp_path):
+def test_a_member_with_an_unwritable_store_advises_chown_instead_of_discarding_its_data(tmp_path):
     with pykvd.serve_cluster(3, data_dir=tmp_path) as cluster:
         config = cluster[0].config
     os.chown(f"{config.data_dir}/member/db/1/data.mdb", 12345, 12345)
@@ -70,7 +70,7 @@ def test_a_member_that_heals_itself_keeps_a_store_that_it_may_not_write(tmp_path
 
 @needs_root
 @pytest.mark.parametrize("part", ["db/1/data.mdb", "wal/*.wal"])
-def test_verify_does_not_judge_what_it_may_not_read(data, part):
+def test_verify_reports_an_unreadable_file_as_permission_denied_rather_than_damage(data, part):
     file = max(data.glob(f"member/{part}"))
     os.chown(file, 12345, 12345)
     file.chmod(0o600)
@@ -115,7 +115,7 @@ def test_resource_errors_from_lmdb_get_advice_and_are_not_reported_as_damage(
     assert os.listdir(data) == ["member"]
 
 
-def test_verify_without_memory_finds_no_damage(data, monkeypatch):
+def test_verify_reports_running_out_of_memory_as_an_error_rather_than_damage(data, monkeypatch):
     refuse(monkeypatch, Environment, "scan", MemoryError())
     out, err, status = run_cli(["verify", f"--data-dir={data}"], {})
     assert (status, out, err.splitlines()[0]) == (1, b"", b"Error: out of memory")
@@ -141,7 +141,7 @@ def test_running_out_of_lmdb_reader_slots_raises_no_corruption_alarm(monkeypatch
         monkeypatch.undo()
 
 
-def test_defragmenting_leaves_a_hard_link_whole(data):
+def test_defrag_does_not_damage_a_hard_linked_copy_of_the_data_directory(data):
     with pykvd.serve(data_dir=data) as server, server.client() as client:
         for _ in range(2 * SHRINK_BYTES >> 20):
             client.put("large", bytes(1 << 20))

@@ -238,7 +238,7 @@ async def test_a_slow_client_gets_its_whole_response_and_does_not_block_maintena
             await stopping
 
 
-async def test_a_watch_from_the_past_keeps_its_previous_values_and_goes_on(member):
+async def test_a_slow_historical_watch_gets_all_events_with_prev_kv_despite_maintenance(member):
     async with member() as (server, client), valve_to(server.addresses[-1][1]) as valve:
         await fill(client, lambda number: b"second %d" % number)
         async with (
@@ -254,7 +254,7 @@ async def test_a_watch_from_the_past_keeps_its_previous_values_and_goes_on(membe
         assert events[-1].value == b"last"
 
 
-async def test_a_revoked_right_ends_a_watch_whose_past_was_kept(member):
+async def test_revoking_permission_ends_a_slow_watch_still_reading_compacted_history(member):
     async with member() as (server, client), AsyncClient(server.endpoint) as anybody:
         for name in ("root", "reader"):
             await anybody.auth.add_user(name, "pw")

@@ -62,7 +62,7 @@ def disarm(cluster):
     "event",
     [restart, *(pytest.param(it, marks=pytest.mark.long) for it in (move_the_lead, disarm))],
 )
-def test_only_a_compaction_renews_the_spare_space_of_a_full_store(event):
+def test_only_compaction_renews_the_over_quota_write_allowance_of_a_full_store(event):
     with pykvd.serve_cluster(3, pykvd.Config(quota_backend_bytes=QUOTA)) as cluster:
         first = cluster.leader()
         fill(first)
@@ -77,7 +77,9 @@ def test_only_a_compaction_renews_the_spare_space_of_a_full_store(event):
         assert use_up(cluster.leader())[0] > 10
 
 
-def test_a_follower_with_uncommitted_writes_at_the_alarm_grants_no_extra_spare_space(monkeypatch):
+def test_uncommitted_writes_at_the_nospace_alarm_add_no_over_quota_allowance_on_followers(
+    monkeypatch,
+):
     monkeypatch.setattr("pykvd.cluster.space.owner.INTERVAL", 3600)
     config = pykvd.Config(quota_backend_bytes=QUOTA, backend_batch_interval="1h")
     with pykvd.serve_cluster(3, config) as cluster:
@@ -95,7 +97,7 @@ def test_a_follower_with_uncommitted_writes_at_the_alarm_grants_no_extra_spare_s
     [({"backend_batch_limit": 1}, 50_000), ({"backend_batch_interval": "1h"}, 800_000)],
     ids=["committed", "uncommitted"],
 )
-def test_a_follower_that_did_not_poll_during_the_alarm_grants_no_extra_spare_space(
+def test_a_follower_that_did_not_poll_during_nospace_grants_no_extra_over_quota_allowance(
     monkeypatch, commits, value_bytes
 ):
     monkeypatch.setattr("pykvd.cluster.space.owner.INTERVAL", 3600)
@@ -107,7 +109,7 @@ def test_a_follower_that_did_not_poll_during_the_alarm_grants_no_extra_spare_spa
         assert max(use_up(member)[1] for member in cluster) < size + SLACK
 
 
-def test_installing_a_snapshot_grants_a_full_store_no_extra_spare_space(caplog):
+def test_installing_a_snapshot_does_not_renew_a_full_stores_over_quota_allowance(caplog):
     caplog.set_level("INFO")
     config = pykvd.Config(quota_backend_bytes=QUOTA, snapshot_count=5, snapshot_catchup_entries=1)
     with pykvd.serve_cluster(3, config) as cluster:
@@ -122,7 +124,9 @@ def test_installing_a_snapshot_grants_a_full_store_no_extra_spare_space(caplog):
         assert use_up(behind)[1] < size + SLACK
 
 
-async def test_the_spare_space_is_measured_from_where_writes_in_flight_ended(tmp_path):
+async def test_writes_in_flight_at_the_nospace_alarm_do_not_use_up_the_over_quota_allowance(
+    tmp_path,
+):
     with pykvd.serve(pykvd.Config(quota_backend_bytes=QUOTA), data_dir=tmp_path, port=0) as server:
         async with pykvd.AsyncClient(server.endpoint, timeout=60) as client:
             with suppress(NoSpace):

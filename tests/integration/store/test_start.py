@@ -30,7 +30,9 @@ def started(*flags: str) -> subprocess.CompletedProcess[str]:
 
 
 @pytest.mark.parametrize("which", ["client", "peer"])
-def test_a_port_in_use_leaves_no_founded_directory(tmp_path: Path, which: str) -> None:
+def test_a_first_start_failing_on_a_port_in_use_creates_no_data_directory(
+    tmp_path: Path, which: str
+) -> None:
     with taken() as port:
         urls = {"client": ANY, "peer": ANY, which: f"http://127.0.0.1:{port}"}
         done = started(
@@ -69,7 +71,9 @@ def test_printing_to_a_full_stdout_exits_with_a_no_space_error(flag: str) -> Non
 
 
 @pytest.mark.parametrize("wrapper", [(), NEW_PROCESSES], ids=["as any process", "as process 1"])
-def test_a_signal_during_the_start_ends_it(tmp_path: Path, wrapper: tuple[str, ...]) -> None:
+def test_sigterm_during_startup_terminates_the_server_even_as_pid_1(
+    tmp_path: Path, wrapper: tuple[str, ...]
+) -> None:
     """Also as the first process of a container, which no signal ends by itself."""
     if wrapper and subprocess.run([*wrapper, "true"], capture_output=True, check=False).returncode:
         pytest.skip("process namespaces cannot be made here")

@@ -26,7 +26,7 @@ async def times(client: Client, *revisions: int) -> list[int]:
     return list((await client.call(TIMES, pb.TimesRequest(revisions=revisions))).times_ns)
 
 
-async def test_revisions_have_times_through_restarts_until_they_are_compacted(
+async def test_revision_timestamps_survive_restarts_until_they_are_compacted(
     tmp_path: Path,
 ) -> None:
     async with serving(tmp_path) as client:

@@ -10,7 +10,7 @@ from tests.integration.store.valve import valve_to
 
 
 @pytest.mark.parametrize("turns", range(6))
-async def test_connections_that_arrive_as_the_valve_ends_are_closed(turns):
+async def test_the_slow_link_test_proxy_closes_connections_that_arrive_during_its_shutdown(turns):
     with socket.create_server(("127.0.0.1", 0)) as target, ExitStack() as stack:
         async with valve_to(target.getsockname()[1]) as valve:
             await asyncio.sleep(0)

@@ -38,7 +38,7 @@ def reachable(server: Server) -> bool:
         return isinstance(client.attempt(STATUS), rpc_pb2.StatusResponse)
 
 
-def test_too_few_descriptors_are_said_at_the_start() -> None:
+def test_a_too_low_file_descriptor_limit_stops_the_start_with_an_explanation() -> None:
     with pytest.raises(ServerError) as caught, running(replace(PYKVD, command=limited(100))):
         pass
     assert "file descriptor limit of the process is too low" in str(caught.value)

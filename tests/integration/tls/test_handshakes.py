@@ -60,7 +60,7 @@ def call(port: int, papers: Papers, pair: Pair | None, message: bytes = b"") -> 
         ("alice", False, b""),
     ],
 )
-async def test_the_common_name_is_the_user(
+async def test_the_client_certificates_common_name_becomes_the_user_under_client_cert_auth(
     papers: Papers, name: str, auth: bool, user: bytes
 ) -> None:
     tls = settings(papers.server, trusted_ca_file=papers.ca.file, client_cert_auth=auth)
@@ -149,7 +149,7 @@ async def test_alpn_prefers_http2(papers: Papers, offered: list[str]) -> None:
 
 
 @pytest.mark.parametrize("hello", [b"", b"\x16\x03\x01\x40\x00" + b"\x01" * 100])
-async def test_a_stalled_handshake_is_cut_in_time(
+async def test_a_stalled_tls_handshake_is_closed_after_the_handshake_timeout(
     papers: Papers, caplog: pytest.LogCaptureFixture, hello: bytes
 ) -> None:
     # The last handshake must succeed within that time, also on a busy machine.
@@ -200,7 +200,7 @@ async def test_a_flood_of_half_open_handshakes_is_bounded(papers: Papers) -> Non
                 writer.close()
 
 
-async def test_a_fleet_that_connects_at_once_loses_no_handshake(papers: Papers) -> None:
+async def test_tls_handshakes_succeed_when_3000_clients_connect_at_once(papers: Papers) -> None:
     """As after a restart. The first of them is the last to say hello."""
     raise_limit()
     limits = Limits(handshake_timeout=300.0)
@@ -238,7 +238,7 @@ async def test_the_listener_keeps_serving_after_damaged_handshakes_and_noise(
     assert not [record for record in caplog.records if record.exc_info or record.name == "asyncio"]
 
 
-async def test_endless_key_updates_are_cut(papers: Papers) -> None:
+async def test_a_client_sending_endless_tls_key_updates_is_disconnected(papers: Papers) -> None:
     """RFC 8446 4.6.3: each may ask for one in return, which would pile up unread."""
     async with serving(settings(papers.server)) as port:
         client = await asyncio.create_subprocess_exec(
@@ -279,7 +279,9 @@ async def test_rejections_do_not_flood_the_log(
     assert len(rejections(caplog)) <= 20 * seconds < count or seconds > 14
 
 
-async def test_closing_drops_handshakes_under_way(papers: Papers) -> None:
+async def test_closing_the_listener_drops_connections_with_unfinished_handshakes(
+    papers: Papers,
+) -> None:
     async with serving(settings(papers.server)) as port:
         reader, writer = await asyncio.open_connection("127.0.0.1", port)
         assert await visited(port, client_context(papers.ca.file)) == SERVED
@@ -354,7 +356,7 @@ async def test_certificates_are_read_again_for_new_connections(
         writer.close()
 
 
-async def test_authorities_are_read_again_for_new_connections(tmp_path: Path) -> None:
+async def test_a_changed_trusted_ca_file_is_reloaded_for_new_connections(tmp_path: Path) -> None:
     old, new = CertificateAuthority(tmp_path), CertificateAuthority(tmp_path, "new")
     trusted = tmp_path / "trusted.pem"
     trusted.write_bytes(old.file.read_bytes())

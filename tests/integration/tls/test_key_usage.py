@@ -87,7 +87,7 @@ def test_certificates_with_unusual_key_usage_still_get_all_other_checks(
 
 
 @pytest.mark.long
-def test_pykvctl_still_checks_the_server(
+def test_pykvctl_refuses_a_server_certificate_with_the_wrong_name_or_ca(
     server: SecureServer, ca: CertificateAuthority, tmp_path: Path
 ) -> None:
     pair = ca.issue("plain")
@@ -100,7 +100,9 @@ def test_pykvctl_still_checks_the_server(
         assert "failed to verify certificate" in done.stderr
 
 
-def test_a_server_needs_the_usage_of_servers(ca: CertificateAuthority) -> None:
+def test_a_server_certificate_with_only_client_key_usage_is_refused_by_clients(
+    ca: CertificateAuthority,
+) -> None:
     with secure(*key_flags(ca.issue("for-clients", usages=[CLIENT]))) as server:
         context = verifying_context(ca.file)
         with pytest.raises(OSError, match="certificate purpose"):
@@ -117,7 +119,9 @@ def test_peers_accept_certificates_with_unusual_key_usage(
         assert cluster.leader()
 
 
-def test_short_keys_are_named_at_the_start(ca: CertificateAuthority, tmp_path: Path) -> None:
+def test_a_1024_bit_rsa_certificate_is_reported_by_flag_and_subject_at_startup(
+    ca: CertificateAuthority, tmp_path: Path
+) -> None:
     short = rsa.generate_private_key(65537, 1024)
     text = "is refused: its RSA key has 1024 bits; at least 2048 are needed"
     flags = key_flags(ca.issue("short", key=short))
@@ -128,7 +132,9 @@ def test_short_keys_are_named_at_the_start(ca: CertificateAuthority, tmp_path: P
         assert re.search(f"--trusted-ca-file: .*CN=weak.* {text}", server.log_text())
 
 
-def test_the_metric_of_expiry_follows_the_files(ca: CertificateAuthority) -> None:
+def test_the_certificate_expiry_metric_updates_when_the_certificate_file_is_renewed(
+    ca: CertificateAuthority,
+) -> None:
     pair, trusted = ca.issue("renewed"), f"--peer-trusted-ca-file={ca.file}"
     with secure(*key_flags(pair), trusted, "--peer-auto-tls") as server:
 

@@ -74,7 +74,9 @@ def test_a_member_of_another_authority_is_refused(tmp_path: Path) -> None:
         assert isinstance(cluster["n3"].status(), Failure)
 
 
-def test_a_revoked_member_is_refused_when_it_comes_again(tmp_path: Path) -> None:
+def test_a_member_with_a_revoked_peer_certificate_is_refused_when_it_reconnects(
+    tmp_path: Path,
+) -> None:
     ca = CertificateAuthority(tmp_path)
     pairs = {name: ca.issue(name) for name in ("n1", "n2", "n3")}
     crl = ca.revoke()
@@ -93,7 +95,7 @@ def test_a_revoked_member_is_refused_when_it_comes_again(tmp_path: Path) -> None
         works(cluster, "n1", "n2", "n3")
 
 
-def test_only_allowed_common_names_are_members(tmp_path: Path) -> None:
+def test_a_peer_whose_common_name_is_not_in_peer_cert_allowed_cn_is_refused(tmp_path: Path) -> None:
     ca = CertificateAuthority(tmp_path)
 
     def flags(name: str) -> list[str]:
@@ -174,7 +176,9 @@ def test_renewed_certificates_and_a_new_authority_need_no_restart(tmp_path: Path
         works(cluster, "n1", "n2", "n3")
 
 
-def test_an_expired_certificate_only_keeps_out_whom_it_belongs_to(tmp_path: Path) -> None:
+def test_a_member_with_an_expired_certificate_is_refused_while_the_other_members_work(
+    tmp_path: Path,
+) -> None:
     ca = CertificateAuthority(tmp_path)
     early = ca.issue("early", begins=-2 * DAY, ends=-DAY)
 

@@ -68,7 +68,9 @@ def test_a_server_admits_only_clients_of_its_ca(patched, papers, system_ca, work
         server.stop()
 
 
-def test_a_member_hears_and_calls_only_peers_of_its_ca(patched, papers, system_ca):
+def test_with_a_patched_ssl_module_a_member_trusts_only_peers_signed_by_its_ca(
+    patched, papers, system_ca
+):
     def flags(name):
         return mutual(papers.ca, (system_ca if name == "n3" else papers.ca).issue(name))
 
@@ -149,7 +151,7 @@ def test_clients_trust_only_the_named_ca_in_any_order_of_imports(steps, public, 
     run_after(steps, CLIENTS, system_ca, public.url, papers.ca.file)
 
 
-def test_a_context_wraps_the_sockets_of_gevent(public, system_ca):
+def test_the_clients_tls_context_can_connect_after_gevent_monkey_patching(public, system_ca):
     program = f"""
 import http.client, pykvd.client
 context = pykvd.client.TLS().context
@@ -158,7 +160,9 @@ http.client.HTTPSConnection({public.endpoint!r}, context=context).connect()
     run_after("gevent", program, system_ca)
 
 
-async def test_the_fallback_proxy_trusts_the_ca_of_the_peers(papers, system_ca, monkeypatch):
+async def test_the_discovery_fallback_proxy_trusts_only_the_peer_ca_not_the_system_ca(
+    papers, system_ca, monkeypatch
+):
     monkeypatch.setenv("SSL_CERT_FILE", str(system_ca.file))
     with secure_cluster(lambda name: key_flags(system_ca.issue(name), "peer-"), ["n1"]) as cluster:
         cluster.start()
@@ -167,7 +171,7 @@ async def test_the_fallback_proxy_trusts_the_ca_of_the_peers(papers, system_ca, 
             assert len(await FallbackProxy(config, [cluster["n1"].peer_url])._find()) == members
 
 
-def test_no_module_makes_a_context_of_the_replaceable_class():
+def test_no_source_file_instantiates_the_monkey_patchable_ssl_context_class():
     making = re.compile(r"SSLContext\(|create_default_context\(|class \w+\(ssl.SSLContext")
     sources = [*ROOT.glob("pykvd/**/*.py"), *ROOT.glob("pykvctl/**/*.py")]
     assert [each for each in sources if making.search(each.read_text())] == []

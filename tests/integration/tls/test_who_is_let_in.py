@@ -51,7 +51,7 @@ VERIFIED = [
 
 @pytest.mark.parametrize("kind", ["client", "peer"])
 @pytest.mark.parametrize(("name", "seen", "logged"), VERIFIED)
-async def test_certificates_are_verified(
+async def test_listeners_accept_valid_client_certificates_and_log_why_they_reject_invalid_ones(
     papers: Papers,
     caplog: pytest.LogCaptureFixture,
     kind: str,
@@ -123,7 +123,9 @@ async def test_the_revocation_list_is_read_for_every_handshake(papers: Papers) -
 
 
 @pytest.mark.parametrize("version", ["TLSv1_2", "TLSv1_3"])
-async def test_no_session_is_resumed_past_a_revocation(papers: Papers, version: str) -> None:
+async def test_a_revoked_certificate_cannot_resume_its_earlier_tls_session(
+    papers: Papers, version: str
+) -> None:
     context = client_context(papers.ca.file, papers.alice)
     context.minimum_version = context.maximum_version = ssl.TLSVersion[version]
     crl = papers.ca.revoke(file="resumed.crl")
@@ -165,7 +167,7 @@ async def test_no_session_is_resumed_past_a_revocation(papers: Papers, version: 
         ("no names", {"allowed_hostnames": ("mobile",)}, CLOSED),
     ],
 )
-async def test_only_allowed_names_are_let_in(
+async def test_peer_certificates_outside_the_allowed_names_are_rejected(
     papers: Papers,
     caplog: pytest.LogCaptureFixture,
     name: str,
@@ -203,7 +205,7 @@ async def test_only_allowed_names_are_let_in(
         ),
     ],
 )
-async def test_peers_dial_from_the_addresses_of_their_certificates(
+async def test_a_peer_connecting_from_an_address_not_in_its_certificate_is_rejected(
     papers: Papers,
     caplog: pytest.LogCaptureFixture,
     name: str,

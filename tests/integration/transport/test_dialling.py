@@ -162,7 +162,9 @@ def test_a_call_times_out_while_its_single_dns_lookup_hangs(dns, port, way, dial
 
 
 @pytest.mark.parametrize("way", [blocking, asynchronous])
-def test_a_look_up_that_the_deadline_cuts_short_hides_no_earlier_failure(dns, way, monkeypatch):
+def test_a_dns_retry_that_times_out_still_reports_the_earlier_no_such_host_error(
+    dns, way, monkeypatch
+):
     def deny_once(*arguments, **options):
         if dns.asked:
             dns.answering.clear()
@@ -248,7 +250,7 @@ def test_a_wildcard_certificate_name_is_checked_by_reverse_dns(dns):
         run(check_names([dns.name, "*.other.test"], "127.0.0.9"))
 
 
-def test_clients_accept_the_certificate_names_of_go(dns, tmp_path):
+def test_clients_match_wildcard_and_common_names_in_certificates_as_go_does(dns, tmp_path):
     ca = CertificateAuthority(tmp_path)
     pair = ca.issue("cn.x.test", hosts=["*.test", "a*.x.test"])
     server = SecureServer(PYKVD, tmp_path, [f"--cert-file={pair.cert}", f"--key-file={pair.key}"])

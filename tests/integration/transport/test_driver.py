@@ -16,7 +16,9 @@ from tests.integration.transport.raw import Raw
 from tests.integration.transport.service import ECHO, NEVER, QUIET, SIZED, running, started
 
 
-async def test_replies_of_one_read_leave_together(clients: list[Raw]) -> None:
+async def test_fifty_requests_sent_in_a_single_write_get_their_responses_in_order(
+    clients: list[Raw],
+) -> None:
     async with running() as (server, _, target):
         raw = await Raw.connect(target)
         clients.append(raw)
@@ -38,7 +40,9 @@ async def test_a_connection_preface_sent_byte_by_byte_is_accepted(clients: list[
         assert (await raw.frame_of(frames.DATA))[1] == frame_message(b"x")
 
 
-async def test_slow_first_byte_is_cut(clients: list[Raw]) -> None:
+async def test_a_client_that_stalls_in_the_http2_preface_is_disconnected_after_a_timeout(
+    clients: list[Raw],
+) -> None:
     async with running(Limits(preface_timeout=0.1)) as (server, _, target):
         openings = (b"", b"PRI", frames.CLIENT_PREFACE)
         clients += [await Raw.connect(target, opening) for opening in openings]
@@ -47,7 +51,9 @@ async def test_slow_first_byte_is_cut(clients: list[Raw]) -> None:
         await eventually(lambda: server.statistics().connections == 0)
 
 
-async def test_other_protocols_are_cut_when_there_is_no_http1(clients: list[Raw]) -> None:
+async def test_an_http1_request_is_disconnected_when_no_http1_handler_is_configured(
+    clients: list[Raw],
+) -> None:
     async with running() as (_, _, target):
         raw = await Raw.connect(target, b"GET /health HTTP/1.1\r\nHost: x\r\n\r\n")
         clients.append(raw)
@@ -77,7 +83,9 @@ class Parrots:
         raise NotImplementedError
 
 
-async def test_other_protocols_are_handed_over_with_their_first_bytes(clients: list[Raw]) -> None:
+async def test_a_non_http2_connection_is_passed_to_the_http1_handler_with_its_first_bytes(
+    clients: list[Raw],
+) -> None:
     server = Server(unary={}, streams={}, http=Parrots())
     async with started(server) as target:
         raw = await Raw.connect(target, b"GE")
@@ -89,7 +97,9 @@ async def test_other_protocols_are_handed_over_with_their_first_bytes(clients: l
         raw.close()
 
 
-async def test_fatal_error_reaches_the_client_before_the_end(clients: list[Raw]) -> None:
+async def test_goaway_for_a_protocol_error_reaches_a_client_that_keeps_sending(
+    clients: list[Raw],
+) -> None:
     """GOAWAY arrives although the client goes on sending."""
     async with running() as (server, _, target):
         raw = await Raw.connect(target)
@@ -102,7 +112,9 @@ async def test_fatal_error_reaches_the_client_before_the_end(clients: list[Raw])
         await eventually(lambda: server.statistics().connections == 0)
 
 
-async def test_client_that_ignores_goaway_is_cut(clients: list[Raw]) -> None:
+async def test_a_client_that_ignores_goaway_is_disconnected_after_the_linger_time(
+    clients: list[Raw],
+) -> None:
     async with running(Limits(goaway_linger=0.1)) as (server, _, target):
         raw = await Raw.connect(target)
         clients.append(raw)
@@ -143,7 +155,9 @@ async def test_lost_connection_ends_calls_and_streams(clients: list[Raw]) -> Non
         service.waiting[0].reply(b"nobody is there")
 
 
-async def test_client_that_never_reads_is_not_read_either(clients: list[Raw]) -> None:
+async def test_the_server_pauses_reading_from_a_client_that_does_not_read_its_responses(
+    clients: list[Raw],
+) -> None:
     """Open windows and a full socket: memory stays bounded, and reading starts again later."""
     limits = Limits(stalled_output_bytes=1 << 20, max_idle_frames=10**9)
     async with running(limits) as (server, _, target):
@@ -172,7 +186,9 @@ async def test_client_that_never_reads_is_not_read_either(clients: list[Raw]) ->
         assert server.statistics().calls == wanted
 
 
-async def test_a_flood_takes_turns_with_others(clients: list[Raw]) -> None:
+async def test_a_request_flood_yields_the_event_loop_regularly_and_is_served_in_order(
+    clients: list[Raw],
+) -> None:
     """One read holds the loop up for a slice, whatever it brings; all is answered in order."""
     turns, seen = 0, [0]
     wanted = 200
@@ -237,7 +253,9 @@ async def test_drain_closes_idle_connections_at_once(clients: list[Raw]) -> None
             await Raw.connect(target)
 
 
-async def test_reply_from_another_turn_of_the_loop_is_sent(clients: list[Raw]) -> None:
+async def test_a_response_given_after_its_handler_returned_still_reaches_the_client(
+    clients: list[Raw],
+) -> None:
     waiting: list[Call] = []
     server = Server(unary={ECHO: lambda call, _: waiting.append(call)}, streams={})
     async with started(server) as target:
@@ -249,7 +267,9 @@ async def test_reply_from_another_turn_of_the_loop_is_sent(clients: list[Raw]) -
         assert (await raw.frame_of(frames.DATA))[1] == frame_message(b"now")
 
 
-async def test_deadlines_far_and_near_share_one_timer(clients: list[Raw]) -> None:
+async def test_calls_with_short_deadlines_expire_in_order_while_longer_calls_stay_open(
+    clients: list[Raw],
+) -> None:
     async with running() as (server, service, target):
         raw = await Raw.connect(target)
         clients.append(raw)

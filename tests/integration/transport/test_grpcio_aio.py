@@ -165,7 +165,7 @@ async def test_cancelling_a_call_notifies_its_handler(live: Running) -> None:
     await eventually(lambda: service.abandoned == 1)
 
 
-async def test_closed_channel_ends_calls() -> None:
+async def test_closing_the_client_channel_cancels_its_calls_and_streams_on_the_server() -> None:
     async with running() as (_, service, target):
         channel = channel_to(target)
         unary = asyncio.ensure_future(unary_unary(channel, NEVER)(b""))
@@ -231,7 +231,7 @@ async def test_stream_handler_errors_become_statuses_and_unexpected_exceptions_a
     assert "ValueError" in caplog.text
 
 
-async def test_client_that_leaves_cancels_the_task(live: Running) -> None:
+async def test_a_client_cancelling_its_stream_cancels_the_handler_task(live: Running) -> None:
     _, service, channel = live
     call = stream_stream(channel, HANG)()
     await call.initial_metadata()
@@ -260,7 +260,7 @@ async def test_drain_lets_running_calls_finish() -> None:
         assert server.statistics().connections == 0
 
 
-async def test_drain_cuts_calls_that_do_not_end() -> None:
+async def test_graceful_shutdown_fails_calls_that_outlast_its_timeout_with_unavailable() -> None:
     async with running() as (server, service, target), channel_to(target) as channel:
         call = unary_unary(channel, NEVER)(b"")
         await eventually(lambda: len(service.waiting) == 1)
@@ -297,7 +297,7 @@ async def test_too_many_pings_end_the_connection() -> None:
         assert "too_many_pings" in str(await call.details())
 
 
-async def test_allowed_keepalive_keeps_the_connection() -> None:
+async def test_keepalive_pings_at_a_permitted_rate_do_not_close_the_connection() -> None:
     options = [("grpc.keepalive_time_ms", 100), ("grpc.http2.max_pings_without_data", 0)]
     async with (
         running(Limits(keepalive_min_time=0.01)) as (server, _, target),
@@ -311,7 +311,7 @@ async def test_allowed_keepalive_keeps_the_connection() -> None:
         call.cancel()
 
 
-async def test_server_pings_keep_a_living_client() -> None:
+async def test_a_client_that_acknowledges_server_keepalive_pings_stays_connected() -> None:
     limits = Limits(keepalive_interval=0.1, keepalive_timeout=5)
     async with running(limits) as (server, _, target), channel_to(target) as channel:
         assert await unary_unary(channel, ECHO)(b"x") == b"x"

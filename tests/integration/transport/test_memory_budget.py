@@ -68,7 +68,9 @@ async def test_the_largest_unread_response_is_ended_when_the_budget_is_exceeded(
             received += len((await clients[0].frame_of(frames.DATA))[1])
 
 
-async def test_listeners_share_a_budget(clients: list[Raw]) -> None:
+async def test_requests_on_two_listeners_count_against_the_same_memory_budget(
+    clients: list[Raw],
+) -> None:
     """Clients and other members together."""
     budget = MemoryBudget(LIMIT)
     async with running(budget=budget) as (_, _, target):
@@ -82,7 +84,9 @@ async def test_listeners_share_a_budget(clients: list[Raw]) -> None:
             assert b"--connection-memory-bytes" in trailers
 
 
-async def test_a_shared_message_is_not_counted_for_each_reader() -> None:
+async def test_a_message_broadcast_to_many_streams_is_not_charged_to_the_budget_per_stream() -> (
+    None
+):
     budget = MemoryBudget(LIMIT)
     message = frame_message(bytes(400_000))
     streams = []
@@ -115,7 +119,9 @@ async def test_a_shared_message_is_not_counted_for_each_reader() -> None:
         await asyncio.sleep(0)
 
 
-async def test_a_client_that_does_not_read_its_socket_is_cut(clients: list[Raw]) -> None:
+async def test_a_client_whose_unread_responses_exceed_the_memory_budget_is_disconnected(
+    clients: list[Raw],
+) -> None:
     budget = MemoryBudget(100_000)
     async with running(budget=budget) as (server, _, target):
         client = await Raw.connect(target)

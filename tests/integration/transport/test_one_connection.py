@@ -51,7 +51,7 @@ def is_traced(pid):
         return "TracerPid:\t0\n" not in status.read()
 
 
-def test_a_burst_fails_no_call_and_loses_no_lease_or_event(client):
+def test_a_put_burst_on_a_slow_disk_fails_no_put_renewal_or_watch_on_the_same_connection(client):
     renewal = rpc.LeaseKeepAliveRequest(ID=client.call(GRANT, rpc.LeaseGrantRequest(TTL=TTL)).ID)
     first = client.call(STATUS).raftIndex
     put = client.channel.unary_unary(PUT.path, rpc.PutRequest.SerializeToString)

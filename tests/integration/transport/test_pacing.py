@@ -92,7 +92,7 @@ def quick_ticks(monkeypatch):
     monkeypatch.setattr(server_module, "MAX_TICK_S", 0.25)
 
 
-async def test_interleaved_requests_beyond_the_buffer_are_all_answered():
+async def test_interleaved_requests_exceeding_the_request_buffer_limit_all_succeed():
     limits = Limits(max_buffered_request_bytes=4 << 20, connection_window_bytes=256 << 10)
     async with connected(limits=limits) as (_, [client]):
         settings = client.h2.remote_settings
@@ -117,7 +117,7 @@ async def test_connections_beyond_the_memory_budget_are_all_answered(
     assert (budget.used, budget._promised, budget._lendable) == (0, 0, budget.limit // 4)
 
 
-async def test_a_client_that_stalls_keeps_no_room_from_others():
+async def test_a_client_stalling_mid_request_does_not_block_other_clients_large_requests():
     budget = MemoryBudget(4 << 20)
     async with connected(2, budget=budget) as (_, [stalling, other]):
         # A tick may take the promise back before this client sees it, and the call then ends.
@@ -128,7 +128,7 @@ async def test_a_client_that_stalls_keeps_no_room_from_others():
         await other.finish()
 
 
-async def test_a_held_connection_is_read_but_its_large_requests_wait():
+async def test_a_throttled_connection_serves_small_requests_and_delays_large_requests():
     async with connected() as (server, [client]):
         peer = "{}:{}".format(*client.writer.get_extra_info("sockname"))
         server.scheduler.hold(peer, True)

@@ -71,7 +71,7 @@ async def watch_through_the_proxy(stack, endpoint):
     return (await client.watch("k")).get
 
 
-def test_a_quiet_watch_keeps_a_later_connection_with_each_transport():
+def test_after_a_too_many_pings_goaway_each_transport_pings_less_and_stays_connected():
     """The transports run side by side, because each waits for some twenty seconds."""
 
     async def keeps_a_connection(start_watch):

@@ -103,7 +103,7 @@ def test_conditional_writes_on_any_member_see_the_latest_state(cluster: Clocks) 
         assert ask(other, "PUT", path, "value=3&prevExist=false").status == 201
 
 
-def test_the_history_outlives_the_leader(cluster: Clocks) -> None:
+def test_v2_watch_history_and_ttls_survive_a_leader_kill(cluster: Clocks) -> None:
     made = ask(cluster["n1"], "PUT", "/v2/keys/kept", "value=1&ttl=800").fields["node"]
     leader = cluster.leader()
     leader.kill()

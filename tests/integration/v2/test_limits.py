@@ -21,7 +21,9 @@ def status(server: Server, method: str, key: str) -> int:
     return ask(server, method, f"/v2/keys/{key}").status
 
 
-def test_deleting_a_directory_ends_the_ttls_in_it(server: Server) -> None:
+def test_deleting_a_v2_directory_cancels_its_keys_ttls_so_recreated_keys_do_not_expire(
+    server: Server,
+) -> None:
     for key in ("service/leader?value=a&ttl=300", "service/a/b?dir=true&ttl=300"):
         assert status(server, "PUT", key) == 201
     assert status(server, "PUT", "service/a/b/c?value=a&ttl=300") == 201
@@ -46,7 +48,9 @@ def test_keys_deeper_than_the_limit_are_refused_without_a_write(server: Server) 
     assert status(server, "DELETE", "deep?recursive=true") == 200
 
 
-def test_deeper_keys_of_earlier_releases_are_listed_and_deleted(server: Server) -> None:
+def test_existing_v2_keys_deeper_than_the_depth_limit_can_be_listed_and_deleted(
+    server: Server,
+) -> None:
     paths = ["/old" + "/a" * depth for depth in range(1200)]
     fields = json.dumps({"dir": True, "createdIndex": 1, "modifiedIndex": 1})
     with pykvd.Client(server.endpoint) as client:

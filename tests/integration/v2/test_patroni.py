@@ -49,7 +49,7 @@ assert one.delete_cluster() and one.get_cluster().is_unlocked()
 """
 
 
-def test_two_members_agree_on_a_leader() -> None:
+def test_two_patroni_nodes_elect_a_leader_through_the_v2_api() -> None:
     with running(PYKVD, ["--enable-v2"]) as server:
         place = f"127.0.0.1:{server.client_port}"
         done = subprocess.run(

@@ -31,7 +31,7 @@ def test_the_v2_api_is_off_by_default_and_its_404_names_the_flag() -> None:
     assert "--enable-v2" in answer.text
 
 
-def test_v3_clients_see_the_keys(server: Server) -> None:
+def test_v2_keys_are_readable_by_v3_clients_under_the_etcd_v2_prefix(server: Server) -> None:
     put(server, "app/name", "value=x")
     with pykvd.Client(server.endpoint) as client:
         value = client.get("/_etcd/v2/keys/app/name").value

@@ -58,7 +58,9 @@ def test_workers_import_nothing_from_the_current_directory(
         assert client.put("a", "b").revision == 2
 
 
-def test_reads_see_what_others_have_written(clients: list[Client]) -> None:
+def test_cached_reads_on_every_worker_see_other_clients_latest_writes(
+    clients: list[Client],
+) -> None:
     """Each client has read the key before, so that its worker has a copy."""
     for number in range(5):
         for writer in clients:
@@ -119,7 +121,9 @@ def test_errors_pass_through_a_worker_with_their_original_text(clients: list[Cli
         clients[0].get("k", revision=10**9)
 
 
-def test_http_reaches_the_main_process(server: Server, clients: list[Client]) -> None:
+def test_json_gateway_and_metrics_requests_work_on_a_server_with_workers(
+    server: Server, clients: list[Client]
+) -> None:
     clients[0].put("json", "1")
     body = json.dumps({"key": "anNvbg=="}).encode()
     with urlopen(f"{server.url}/v3/kv/range", body) as response:
@@ -139,7 +143,9 @@ def test_http_reaches_the_main_process(server: Server, clients: list[Client]) ->
     wait_until(lambda: counted() == CLIENTS, "the workers' counters")
 
 
-def test_a_killed_worker_costs_its_connections_alone(server: Server) -> None:
+def test_a_killed_worker_is_replaced_and_its_clients_reconnect_without_missing_events(
+    server: Server,
+) -> None:
     before = workers(server)
     assert len(before) == WORKERS
     with ExitStack() as stack:
