@@ -71,7 +71,9 @@ def test_a_certificate_whose_name_is_no_user_is_denied(certified: Certified) -> 
         assert client.attempt(methods.GRANT, rpc.LeaseGrantRequest(TTL=60)) == DENIED
 
 
-def test_a_probe_needs_no_user_and_sees_alarms(certified: Certified) -> None:
+def test_endpoint_health_with_a_certificate_of_no_user_works_and_reports_alarms(
+    certified: Certified,
+) -> None:
     pair = certified.pairs["stranger"]
     probe = ["endpoint", "health", f"--endpoints=https://{certified.server.endpoint}"]
     probe += [f"--cacert={certified.ca.file}", f"--cert={pair.cert}", f"--key={pair.key}"]

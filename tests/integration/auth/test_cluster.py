@@ -85,7 +85,7 @@ def wait_equal(cluster: Cluster) -> None:
     wait_until(lambda: len(hashes(cluster)) == 1, "equal hashes")
 
 
-def test_a_login_on_one_member_is_good_on_all(three: Cluster) -> None:
+def test_a_token_issued_by_one_member_is_accepted_by_all_members(three: Cluster) -> None:
     leader, followers = leader_and_followers(three)
     with Client(followers[0].endpoint) as client:
         enable_auth(client)
@@ -135,7 +135,7 @@ def paused(member: Member) -> Iterator[None]:
         member.resume()
 
 
-def test_a_changed_password_ends_tokens_everywhere(three: Cluster) -> None:
+def test_a_password_change_invalidates_the_users_tokens_on_all_members(three: Cluster) -> None:
     leader, followers = leader_and_followers(three)
     with Client(leader.endpoint) as client:
         enable_auth(client)
@@ -241,7 +241,7 @@ def test_a_new_member_learns_users_and_roles_by_snapshot(three: Cluster) -> None
     assert auth_state(newcomer) == auth_state(leader)
 
 
-def test_leases_end_although_auth_is_on(three: Cluster) -> None:
+def test_leases_expire_and_delete_their_keys_while_auth_is_on(three: Cluster) -> None:
     """An expiry needs no credentials."""
     leader, followers = leader_and_followers(three)
     with Client(leader.endpoint) as client:

@@ -193,7 +193,9 @@ def test_guarded_http_routes_refuse_callers_without_the_root_role(way_in: Entran
         assert set(statuses(login)) == {401}
 
 
-def test_open_routes_show_no_password(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+def test_debug_routes_hide_passwords_given_on_the_command_line(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
     words = ["pykvd", "--discovery-password=secret", "-discovery-password", "secret", "--name=n"]
     monkeypatch.setattr(sys, "orig_argv", words)
     with pykvd.serve(ALL_ROUTES, data_dir=tmp_path, port=0) as server:

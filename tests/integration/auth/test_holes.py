@@ -119,7 +119,9 @@ def test_prev_kv_needs_the_right_to_read(guarded: Guarded) -> None:
     assert not isinstance(client.attempt(methods.PUT, put, writer), Failure)
 
 
-def test_a_lease_with_foreign_keys_cannot_be_used(guarded: Guarded) -> None:
+def test_attach_revoke_and_renew_are_denied_on_a_lease_with_keys_the_user_cannot_write(
+    guarded: Guarded,
+) -> None:
     """Attaching a key to a lease, revoking it or keeping it alive affects its other keys."""
     client = guarded.client
     put = rpc.PutRequest(key=OWN + b"x", lease=7)
@@ -157,7 +159,7 @@ def test_the_keys_of_a_lease_need_the_right_to_read(guarded: Guarded) -> None:
         (SECRET, b""),
     ],
 )
-def test_a_watch_never_sees_more_than_was_granted(
+def test_a_watch_on_a_range_wider_than_the_users_permission_is_denied(
     guarded: Guarded, key: bytes, range_end: bytes
 ) -> None:
     """A grant on one key was taken for one on everything from that key on."""
@@ -209,7 +211,7 @@ def test_a_token_with_a_bearer_prefix_is_accepted_and_malformed_tokens_are_refus
         assert guarded.client.attempt(methods.RANGE, request, metadata) == invalid, metadata
 
 
-def test_reading_rights_are_no_writing_rights(guarded: Guarded) -> None:
+def test_a_user_with_only_read_permission_is_denied_puts_and_deletes(guarded: Guarded) -> None:
     client, ann = guarded.client, guarded.ann
     assert client.attempt(methods.PUT, rpc.PutRequest(key=SHARED), ann) == DENIED
     for delete in (

@@ -89,7 +89,7 @@ def test_invalid_jwts_and_jwts_of_unknown_users_are_refused(client: Client, keys
     )
 
 
-def test_a_token_is_good_after_a_restart(keys: Path) -> None:
+def test_a_jwt_stays_valid_after_a_server_restart(keys: Path) -> None:
     option = f"--auth-token=jwt,sign-method=ES256,priv-key={keys}/private"
     with running(PYKVD, (*FLAGS, option)) as server:
         with Client(server.endpoint) as client:

@@ -38,7 +38,7 @@ def write_own(client: Client) -> None:
     client.call(methods.PUT, rpc.PutRequest(key=OWN, value=b"v"), as_ann(client))
 
 
-def test_auth_survives_a_crash_and_tokens_do_not_outlive_a_stop() -> None:
+def test_auth_state_survives_a_crash_and_old_tokens_are_invalid_after_a_restart() -> None:
     with running(PYKVD, FLAGS) as server:
         with Client(server.endpoint) as client:
             enable_auth(client)
@@ -87,7 +87,7 @@ def test_very_long_user_and_role_names_stay_distinct_and_survive_a_restart() -> 
         assert examine(store).problems == []
 
 
-def test_a_snapshot_keeps_auth(tmp_path: Path) -> None:
+def test_a_restored_snapshot_keeps_users_passwords_and_permissions(tmp_path: Path) -> None:
     snapshot = tmp_path / "snapshot.db"
     with running(PYKVD, FLAGS) as server, Client(server.endpoint) as client:
         enable_auth(client)
@@ -121,7 +121,7 @@ def log_in_fails(client: Client, password: str) -> Failure:
     return answer
 
 
-def test_no_secret_reaches_a_log_or_stands_in_a_file_as_it_was_typed() -> None:
+def test_passwords_and_tokens_never_appear_in_plain_text_in_logs_or_data_files() -> None:
     with running(PYKVD, (*FLAGS, "--log-level=debug")) as server:
         with Client(server.endpoint) as client:
             enable_auth(client)

@@ -12,7 +12,9 @@ from tests.harness.certificates import CertificateAuthority
 
 
 @pytest.mark.parametrize("workers", [0, 1])
-def test_applications_are_served_only_while_auth_is_on(tmp_path: Path, workers: int) -> None:
+def test_require_auth_refuses_non_root_clients_while_auth_is_disabled(
+    tmp_path: Path, workers: int
+) -> None:
     ca = CertificateAuthority(tmp_path)
     own, url = ca.issue("member"), f"https://127.0.0.1:{free_port()}"
     flags = [

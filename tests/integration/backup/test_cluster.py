@@ -30,7 +30,9 @@ def test_a_graceful_stop_of_all_members_archives_the_last_writes(tmp_path: Path)
 
 
 @pytest.mark.parametrize("role", ["follower", "leader"])
-def test_a_removed_member_leaves_the_last_writes_to_the_others(tmp_path: Path, role: str) -> None:
+def test_remaining_members_archive_the_last_writes_after_a_member_is_removed(
+    tmp_path: Path, role: str
+) -> None:
     with clustered(flags=(*QUICK, f"--backup-to={tmp_path}", "--backup-lag=1h")) as cluster:
         cluster.start()
         wait_until(lambda: list(tmp_path.glob("2-*/0*")), "a snapshot")
@@ -69,7 +71,9 @@ def wait_archived(place: Path, revision: int) -> None:
 
 
 @pytest.mark.parametrize("is_rolled_back", [True, False])
-def test_a_cluster_knows_after_an_outage_whether_it_was_rolled_back(tmp_path, is_rolled_back):
+def test_verify_reports_a_rollback_during_an_archive_outage_only_if_one_happened(
+    tmp_path, is_rolled_back
+):
     """Neither its keys nor its log reach back to the archive's end, and the last writer is down."""
     place = tmp_path / "archive"
     flags = (f"--backup-to={place}", "--backup-lag=100ms")
@@ -101,7 +105,9 @@ def test_a_cluster_knows_after_an_outage_whether_it_was_rolled_back(tmp_path, is
 
 
 @pytest.mark.parametrize("is_behind", [True, False])
-def test_a_survivor_says_whether_the_archive_has_later_writes(tmp_path, is_behind):
+def test_a_forced_cluster_is_reported_as_missing_archived_writes_only_if_it_was_behind(
+    tmp_path, is_behind
+):
     with clustered(flags=(*QUICK, f"--backup-to={tmp_path}", "--backup-lag=100ms")) as cluster:
         cluster.start()
         wait_archived(tmp_path, last := write(cluster, 1))

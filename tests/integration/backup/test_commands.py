@@ -29,7 +29,9 @@ def backups(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Backups]:
         yield backups
 
 
-def test_a_cluster_is_restored_as_it_was(backups: Backups, tmp_path: Path) -> None:
+def test_backup_restore_to_an_earlier_revision_gives_a_cluster_with_the_old_values(
+    backups: Backups, tmp_path: Path
+) -> None:
     backups("put", "a", "old")
     revision = backups.archived()
     backups("put", "a", "new")
@@ -94,7 +96,9 @@ def test_a_restore_warns_of_each_queue_job_that_loses_its_delay(backups: Backups
         assert queue.counts().waiting == 2
 
 
-def test_keys_beside_a_prefix_are_changed_only_on_request(backups: Backups) -> None:
+def test_restoring_a_prefix_that_also_matches_sibling_keys_needs_the_any_prefix_flag(
+    backups: Backups,
+) -> None:
     for key in ("/web/a", "/web-prod/a"):
         backups("put", key, "old")
     revision = str(backups.archived())
@@ -110,7 +114,9 @@ def test_keys_beside_a_prefix_are_changed_only_on_request(backups: Backups) -> N
     backups("del", "/web", "--prefix")
 
 
-def test_a_namespace_is_brought_back_by_one_command(backups: Backups) -> None:
+def test_a_restore_with_key_globs_brings_back_a_deleted_kubernetes_namespace(
+    backups: Backups,
+) -> None:
     shop = ["/r/namespaces/shop", "/r/pods/shop/a,b", "/r/x.io/things/shop/c"]
     for key in (*shop, "/r/pods/shop/edited", "/r/pods/shops/d", "/s/pods/shop/e"):
         backups("put", key, "old")
@@ -216,7 +222,9 @@ def test_prune_with_dry_run_reports_what_would_be_removed(backups: Backups) -> N
     assert told == "0 objects (0 B) would be removed\n"
 
 
-def test_restoring_a_time_of_another_timeline_suggests_the_timeline_flag(tmp_path: Path) -> None:
+def test_restoring_to_a_time_in_another_backup_timeline_suggests_the_timeline_flag(
+    tmp_path: Path,
+) -> None:
     place = tmp_path / "archive"
     with running(PYKVD, (f"--backup-to={place}", *FLAGS)) as server:
         backups = Backups(server, place)
@@ -279,7 +287,7 @@ def test_the_python_backup_functions_accept_a_path_as_the_archive(
     assert pykvd.backup.restore(place, pykvd.backup.Target(data_dir=tmp_path / "new")).revision
 
 
-def test_python_takes_a_timedelta_where_the_commands_take_an_age(backups: Backups) -> None:
+def test_python_backup_functions_accept_a_timedelta_as_a_relative_time(backups: Backups) -> None:
     backups("put", "age", "v")
     backups.archived()
     assert pykvd.backup.prune(backups.place, timedelta(weeks=6), dry_run=True) == []
@@ -288,7 +296,9 @@ def test_python_takes_a_timedelta_where_the_commands_take_an_age(backups: Backup
         pykvd.backup.read(backups.place, b"age", at=age)
 
 
-def test_an_age_beyond_the_calendar_is_refused(backups: Backups, tmp_path: Path) -> None:
+def test_restoring_to_a_relative_time_outside_the_supported_years_is_refused(
+    backups: Backups, tmp_path: Path
+) -> None:
     backups.archived()
     target = f"--data-dir={tmp_path / 'new'}"
     _, said, status = backups.run("backup", "restore", backups.place, target, "--at=999999d")
@@ -298,7 +308,7 @@ def test_an_age_beyond_the_calendar_is_refused(backups: Backups, tmp_path: Path)
 
 
 @pytest.mark.parametrize(("typed", "status", "left"), [(b"no\n", 1, "1\n"), (b"yes\n", 0, "")])
-def test_a_terminal_asks_before_a_moment_without_keys_empties_a_prefix(
+def test_a_restore_that_would_empty_a_prefix_asks_for_confirmation_on_a_terminal(
     backups, typed, status, left
 ):
     backups("del", "late/", "--prefix")

@@ -63,7 +63,7 @@ def test_restoring_before_the_first_snapshot_needs_the_later_auth_option(site: S
     assert "may be those of a later" in site.restore("two", revision=2, later_auth=True).warnings[0]
 
 
-def test_every_restore_begins_beyond_all_revisions_before(site: Site) -> None:
+def test_a_restored_cluster_starts_at_a_revision_above_all_archived_revisions(site: Site) -> None:
     with site.serving("one") as client:
         for number in range(5):
             client.put("key", str(number))
@@ -148,7 +148,7 @@ def test_a_restored_cluster_takes_writes_after_the_alarm_corrupt(site: Site, sou
         assert not client.maintenance.alarms()
 
 
-def test_the_manual_says_of_each_table_what_a_restore_keeps() -> None:
+def test_the_manual_documents_what_a_restore_keeps_of_every_store_table() -> None:
     manual = (Path(__file__).parents[3] / "docs/reference/archives.md").read_text()
     section = manual.partition("## What a restore keeps")[2].partition("\n## ")[0]
     assert [each for each in TABLES if f"`{each}`" not in section] == []
@@ -169,7 +169,7 @@ def test_a_restored_copy_that_shares_the_archive_does_not_supersede_the_original
         pykvd.backup.read(site.place)
 
 
-def test_files_of_other_programs_are_left_alone(site: Site) -> None:
+def test_prune_and_restore_leave_files_of_other_programs_untouched(site: Site) -> None:
     """They lie in the archive, in its history and beside the directory that is restored."""
     with site.serving("one") as client:
         client.put("key", "value")
@@ -218,7 +218,7 @@ def test_clusters_that_share_an_archive_are_read_separately(site: Site) -> None:
 
 
 @pytest.mark.parametrize("exact", [False, True])
-def test_compacted_history_takes_no_room_after_a_restore(site: Site, exact: bool) -> None:
+def test_a_restored_store_uses_no_quota_for_compacted_history(site: Site, exact: bool) -> None:
     with site.serving("one") as client:
         for number in range(30):
             client.put(f"gone/{number % 10}", bytes(100_000))
@@ -232,7 +232,9 @@ def test_compacted_history_takes_no_room_after_a_restore(site: Site, exact: bool
         client.put("more", "")
 
 
-def test_a_restore_needs_no_room_for_a_copy(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_restore_succeeds_when_the_disk_is_too_full_for_a_second_copy_of_the_store(
+    site: Site, monkeypatch: pytest.MonkeyPatch
+) -> None:
     def full(_: Environment, path: Path) -> None:
         path.mkdir()
         raise OSError(28, "No space left on device")

@@ -61,7 +61,7 @@ def test_a_start_after_a_crash_compacts_and_archives_the_compacted_changes(serve
     assert_restores(archive, revision, moment)
 
 
-def test_a_start_puts_its_compaction_off_while_the_archive_is_away(server, archive):
+def test_startup_compaction_is_postponed_until_the_backup_archive_is_reachable(server, archive):
     revision, moment = write_and_crash(server, archive)
     away = archive.rename(archive.with_name("away"))
     archive.symlink_to(archive)  # every access fails, as in an outage

@@ -55,7 +55,9 @@ def is_behind(site):
 
 
 @pytest.mark.parametrize("choice", ["restore", "retire"])
-def test_an_empty_start_is_reported_until_its_advice_is_followed(site, choice, caplog):
+def test_a_member_restarted_without_its_archived_data_is_reported_until_advice_is_followed(
+    site, choice, caplog
+):
     replace(site)
     with site.serving("one") as client:
         client.put("key", "better")
@@ -85,7 +87,7 @@ def test_an_empty_start_is_reported_until_its_advice_is_followed(site, choice, c
     assert values == [b"better"] * (choice == "restore")
 
 
-def test_a_restore_after_two_losses_reports_what_is_still_missing(site):
+def test_after_two_data_losses_and_a_restore_verify_reports_the_writes_still_missing(site):
     for _ in range(2):
         shutil.rmtree(site.home / "one")
         with site.serving("one") as client:
@@ -101,7 +103,7 @@ def test_a_restore_after_two_losses_reports_what_is_still_missing(site):
     assert [each.value for each in pykvd.backup.read(site.place)[1]] == [b"good"]
 
 
-def test_after_an_empty_start_and_a_restore_a_refusal_names_the_timeline_of_the_time(site):
+def test_a_refused_restore_to_a_time_names_the_backup_timeline_that_covers_that_time(site):
     times = {}
 
     def serve(value):
@@ -126,7 +128,7 @@ def test_after_an_empty_start_and_a_restore_a_refusal_names_the_timeline_of_the_
             assert client.get("key").value == value
 
 
-def test_verify_prints_intact_on_a_terminal_and_whole_in_a_pipe(site):
+def test_successful_verify_uses_the_word_intact_on_a_terminal_and_whole_in_a_pipe(site):
     words = ["backup", "verify", site.place]
     assert b"are intact, and revision 2 " in on_pty(words, {})
     assert "are whole, and revision 2 " in ctl(*words)[1]
@@ -144,7 +146,7 @@ def test_verify_reports_no_problem_for_a_copied_store_that_ran_without_writes(si
     assert (len(timelines(site)), pykvd.backup.verify(site.place).problems) == (2, ())
 
 
-def test_an_original_whose_clone_archived_first_is_told_to_keep_its_data(site):
+def test_verify_advises_against_a_restore_if_a_clone_wrote_to_the_originals_archive(site):
     shutil.copytree(site.home / "one", site.home / "clone")
     with site.serving("clone") as client:
         client.put("key", "clone")
@@ -158,7 +160,7 @@ def test_an_original_whose_clone_archived_first_is_told_to_keep_its_data(site):
 
 
 @pytest.mark.parametrize("lost", ["key", "role", "quota"])
-def test_a_rollback_is_noticed_after_the_store_has_overtaken_its_archive(site, lost):
+def test_a_disk_rollback_is_detected_even_if_the_store_has_passed_the_archived_revision(site, lost):
     change = {"key": "put key lost", "role": "role add lost", "quota": "quota set a/ --keys 9"}
     roll_back(site, change[lost])
     place = site.home / "archive"
@@ -180,7 +182,9 @@ def roll_back(site, change):
 
 
 @pytest.mark.parametrize("change", ["role add lost", "quota set a/ --keys 9"])
-def test_stores_with_the_same_keys_and_terms_do_not_take_each_other_s_timeline(site, change):
+def test_diverged_copies_of_a_store_with_equal_keys_and_terms_archive_to_separate_timelines(
+    site, change
+):
     roll_back(site, change)
     for _ in range(2):
         with site.serving("image"):
@@ -208,7 +212,7 @@ def test_a_rollback_is_noticed_after_a_run_without_the_archive(site, change, log
         wait_until(lambda: is_behind(site), "the metric", 20)
 
 
-def test_a_rollback_to_the_time_before_the_first_backup_is_noticed(tmp_path):
+def test_a_disk_rollback_to_a_state_older_than_the_first_backup_is_detected(tmp_path):
     site = Site(tmp_path)
     with site.serving("one", backup_to=""):
         pass
@@ -238,7 +242,7 @@ def test_a_run_without_the_archive_is_not_reported_as_a_rollback(site, mark):
     assert (len(timelines(site)), pykvd.backup.verify(site.place).problems) == (1, ())
 
 
-def test_a_rollback_that_loses_nothing_keeps_its_timeline(site):
+def test_a_disk_rollback_that_loses_no_write_continues_the_same_backup_timeline(site):
     with site.serving("one"):
         assert ctl("role", "add", "kept", "--endpoints", site.endpoint)[0] == 0
     shutil.copytree(site.home / "one", site.home / "image")
@@ -252,7 +256,7 @@ def test_a_rollback_that_loses_nothing_keeps_its_timeline(site):
     assert (len(timelines(site)), pykvd.backup.verify(site.place).problems) == (1, ())
 
 
-def test_a_store_that_leaves_its_timeline_at_its_stop_reports_no_failure(site, caplog):
+def test_switching_to_a_new_backup_timeline_during_shutdown_logs_no_archive_failure(site, caplog):
     shutil.copytree(site.home / "one", site.home / "clone")
     caplog.clear()
     caplog.set_level("INFO")
@@ -310,7 +314,7 @@ def test_the_command_that_verify_advises_restores_an_encrypted_archive(tmp_path)
     assert "--initial-cluster" in said
 
 
-def test_an_old_release_that_ignores_timeline_links_reads_the_successor_timeline(site):
+def test_an_old_release_reads_the_newest_data_of_an_archive_continued_after_a_restore(site):
     replace(site)
     with site.serving("one") as client:
         client.put("key", "later")
@@ -329,7 +333,7 @@ def test_verify_reports_no_loss_for_clusters_that_share_an_archive(site):
         wait_until(lambda: not pykvd.backup.verify(site.place).problems, "the answer of the first")
 
 
-def test_restore_and_verify_name_their_timeline_and_see_no_gap_in_a_jump(site):
+def test_restore_and_verify_print_timeline_ids_and_report_no_gap_for_a_revision_bump(site):
     (old,) = timelines(site)
     words = ["backup", "restore", site.place, "--latest", f"--data-dir={site.home}/one"]
     shown = on_pty([*words, "--replace"], {"COLUMNS": "500"}).decode()
@@ -354,7 +358,7 @@ def test_verify_does_not_warn_of_what_retention_has_removed_after_a_restore(site
     assert (status, "Warning" in said) == (0, False), said
 
 
-def test_retiring_a_timeline_refuses_a_cyclic_or_unknown_successor(site):
+def test_backup_retire_refuses_a_cyclic_or_unknown_successor_timeline(site):
     (old,) = timelines(site)
     replace(site)
     replace(site)
@@ -365,7 +369,7 @@ def test_retiring_a_timeline_refuses_a_cyclic_or_unknown_successor(site):
             pykvd.backup.retire(site.place, new, successor=successor)
 
 
-def test_verify_says_how_to_pass_after_a_change_of_keys(site):
+def test_verify_fails_after_an_encryption_key_change_until_its_advice_is_followed(site):
     key = site.home / "key"
     key.touch(0o600)
     key.write_text("ab" * 32)
@@ -399,7 +403,7 @@ def test_an_application_restores_its_store_if_it_is_missing(tmp_path):
     assert not pykvd.backup.verify(place).problems
 
 
-def test_a_restore_before_a_start_lists_the_archive_once(site):
+def test_restore_if_missing_lists_the_archive_only_once(site):
     with patch.object(Archive, "catalog", autospec=True, side_effect=Archive.catalog) as listing:
         assert site.restore("two", if_missing=True)
     assert listing.call_count == 1
@@ -420,7 +424,7 @@ def test_restore_if_missing_restores_into_a_directory_with_unrelated_files(site,
     assert "not both" in ctl(*words, "--replace")[1]
 
 
-def test_restore_if_missing_keeps_a_log_without_a_store_and_says_so(site):
+def test_restore_if_missing_restores_nothing_over_a_wal_whose_database_is_missing(site):
     """It has acknowledged writes, and the store's disk may only be unmounted."""
     shutil.rmtree(site.home / "one/member/db")
     said = ctl("backup", "restore", site.place, "--if-missing", "--data-dir", site.home / "one")[1]
@@ -436,7 +440,7 @@ def test_restore_if_missing_needs_the_archive_only_if_there_is_no_store(site, pl
     assert not (site.home / "two").exists()
 
 
-def test_the_doctor_warns_after_an_overlap_and_its_command_lets_the_next_start_restore(site):
+def test_doctor_warns_if_two_servers_shared_an_archive_and_its_advice_unblocks_restores(site):
     site.restore("two", if_missing=True)
     with site.serving("one") as old, site.serving("two"):
         old.put("key", "overlap")
@@ -450,7 +454,7 @@ def test_the_doctor_warns_after_an_overlap_and_its_command_lets_the_next_start_r
     assert ctl(*shlex.split(command))[0] == ctl(*words)[0] == 0
 
 
-def test_a_write_after_a_restore_of_the_latest_is_reported_until_it_is_restored(site):
+def test_a_write_to_the_old_server_after_a_restore_is_reported_missing_until_restored(site):
     site.restore("two")
     with site.serving("one") as client:
         client.put("key", "late")
@@ -464,7 +468,7 @@ def test_a_write_after_a_restore_of_the_latest_is_reported_until_it_is_restored(
     assert not pykvd.backup.verify(site.place).problems
 
 
-def test_the_advice_for_a_late_write_can_keep_the_newer_writes(site):
+def test_doctors_advice_merges_an_old_servers_late_write_into_the_restored_cluster(site):
     site.restore("two", if_missing=True)
     with site.serving("one") as client:
         client.put("shop/late", "1")

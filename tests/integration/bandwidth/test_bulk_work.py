@@ -73,7 +73,7 @@ def test_the_leader_keeps_leading_during_defrag_on_a_very_slow_disk(site):
 
 
 @pytest.mark.long
-def test_a_disk_that_hangs_during_a_job_costs_the_lead(site):
+def test_a_leader_whose_disk_hangs_during_defrag_loses_leadership(site):
     leader, others = site.cluster.leader(), site.cluster.followers()
     disk = site.disks[leader]
     site.throttle(RATE / 10)

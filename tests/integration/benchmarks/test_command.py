@@ -31,7 +31,7 @@ def run(*words):
         ("manual --rounds 2", "not in the range"),
     ],
 )
-def test_bad_arguments_are_refused(words, message):
+def test_the_benchmark_command_fails_with_a_message_on_bad_arguments(words, message):
     result = run(*words.split())
     assert result.exit_code
     assert message in result.output
@@ -68,7 +68,7 @@ def test_the_bulk_benchmark_reports_a_nonzero_cpu_cost_for_each_job():
     assert "0" not in costs
 
 
-def test_commands_on_a_whole_store_are_timed():
+def test_the_commands_benchmark_reports_nonzero_figures_for_every_row():
     result = run("commands", "--servers=pykvd", "--rounds=1", "--keys=300")
     figures = re.findall(r"\| ([\d.,]+) \|", result.stdout)
     assert (result.exit_code, len(figures)) == (0, 2 * 18 + 3), result.output
@@ -89,20 +89,20 @@ def test_the_only_flag_runs_the_chosen_commands_and_their_prerequisites():
     assert (result.exit_code, rows) == (0, ["compaction --physical", "defrag"] * 2), result.output
 
 
-def test_history_is_measured_at_two_sizes():
+def test_the_history_benchmark_reports_rows_for_two_revision_counts():
     result = run("history", "--servers=pykvd", "--rounds=1", "--revisions=50")
     rows = re.findall(r"(\d+) revisions \| [\d.,]+ \|", result.stdout)
     assert (result.exit_code, rows) == (0, (["50"] * 3 + ["500"] * 3) * 2), result.output
 
 
 @pytest.mark.long
-def test_reads_of_the_past_are_measured():
+def test_the_benchmark_of_reads_at_past_revisions_reports_all_its_figures():
     result = run("past", "--servers=pykvd", "--rounds=1", "--keys=30")
     figures = re.findall(r"\| ([\d.,]+) \|", result.stdout)
     assert (result.exit_code, len(figures)) == (0, 2 * 6), result.output
 
 
-def test_a_lone_caller_is_timed_during_each_job():
+def test_the_bulk_benchmark_reports_a_single_clients_latency_during_each_job():
     result = run("bulk", "--servers=pykvd", "--rounds=1", "--keys=300", "--lone-caller")
     times = re.findall(r"\| ([\d.,]+) \|", result.stdout)
     assert (result.exit_code, len(times)) == (0, 2 * 17), result.output
@@ -110,13 +110,15 @@ def test_a_lone_caller_is_timed_during_each_job():
 
 
 @pytest.mark.long
-def test_lists_are_measured():
+def test_the_lists_benchmark_succeeds_and_prints_its_result_rows():
     result = run("lists", "--servers=pykvd", "--rounds=1", "--megabytes=1")
     assert result.exit_code == 0, result.output
     assert result.stdout.count("| 200 of 0.1 MB |") == 3
 
 
-def test_the_manual_is_written_once_all_rounds_are_there(monkeypatch, tmp_path):
+def test_benchmark_figures_are_written_to_the_manual_only_after_all_rounds_finish(
+    monkeypatch, tmp_path
+):
     measured, failing = [], {("outages", 1)}
     rows = {
         "etcd-tool": {"Put, 100 clients": [RATE, CPU]},

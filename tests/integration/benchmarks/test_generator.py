@@ -36,7 +36,9 @@ def test_the_load_generator_reports_a_plausible_rate_and_ordered_latencies(
     assert 0 < figures["median latency, ms"] <= figures["p99 latency, ms"]
 
 
-def test_one_caller_has_one_call_in_flight(generator: Generator, server: Server) -> None:
+def test_a_single_client_workload_keeps_about_one_request_in_flight(
+    generator: Generator, server: Server
+) -> None:
     figures = generator.measure(BY_NAME["put-1"], [server.client_port], SHORT, process_time)
 
     assert 0 < figures[RATE] * figures["median latency, ms"] / 1000 < 2

@@ -6,7 +6,7 @@ from pykvd.pb.rpc_pb2 import RangeRequest, RangeResponse
 from tests.harness import Client
 
 
-def test_guarded_updates_change_their_keys(monkeypatch):
+def test_each_update_of_the_single_request_benchmark_really_writes_a_key(monkeypatch):
     monkeypatch.setattr(pages, "NAMESPACES", 1)
 
     def versions(*, old):

@@ -12,7 +12,7 @@ pytestmark = pytest.mark.long
 
 
 @pytest.mark.parametrize("name", ["go-stm-100", "kubernetes", "go-secure-stm-100"])
-def test_a_workload_is_answered_and_costs_cpu_time(name: str) -> None:
+def test_each_real_client_workload_reports_a_nonzero_rate_and_cpu_cost(name: str) -> None:
     workload = BY_NAME[name]
     with Generator(2) as generator, started_for([workload], "pykvd") as servers:
         figures = measure_on(servers, generator, workload, Duration(2, 3))

@@ -75,7 +75,7 @@ LEFT_OUT = {
         "test_a_compaction_while_a_watch_is_disconnected_raises_compacted": (
             "the proxy resumes the watch before the compaction"
         ),
-        "test_a_watch_that_was_never_confirmed_misses_nothing": (
+        "test_a_watch_created_during_an_outage_raises_and_its_revision_resumes_without_a_gap": (
             "without a member the proxy holds the request, so `watch` raises DeadlineExceeded"
         ),
     },

@@ -69,7 +69,7 @@ def pykvctl(members, *words):
             process.terminate()
 
 
-def test_writes_pass_over_a_member_without_a_leader(make, leaderless, server, name):
+def test_client_writes_skip_an_endpoint_whose_member_has_no_leader(make, leaderless, server, name):
     client = make(endpoints(leaderless, server))
     for _ in range(20):
         client.put(name, "")
@@ -83,7 +83,9 @@ def test_pykvctl_put_and_watch_skip_a_member_without_a_leader(leaderless, server
         assert next(lines) == "PUT\n"
 
 
-def test_without_any_leader_local_reads_work_and_pykvctl_ends_its_watch(leaderless, make):
+def test_without_a_leader_serializable_reads_work_while_puts_and_pykvctl_watch_fail(
+    leaderless, make
+):
     both = f"{leaderless.endpoint},{leaderless.url}"
     client = make(both)
     with pytest.raises(Unavailable) as raised:
@@ -96,7 +98,9 @@ def test_without_any_leader_local_reads_work_and_pykvctl_ends_its_watch(leaderle
 
 @pytest.mark.in_ci("pykvd-*")
 @sync_in_ci
-def test_calls_and_watches_leave_a_frozen_member_until_it_is_back(make, members, name):
+def test_calls_and_watches_fail_over_from_a_frozen_member_and_calls_return_once_it_resumes(
+    make, members, name
+):
     client = make(endpoints(*members), times=Times(dial=600, keepalive_interval=600))
     with client.watch(name) as watch:
         client.get(name), client.get(name)
@@ -109,7 +113,7 @@ def test_calls_and_watches_leave_a_frozen_member_until_it_is_back(make, members,
     wait_until(lambda: client.maintenance.status().member_id == back, "a call to go there")
 
 
-async def test_the_grpc_proxy_leaves_a_frozen_member_until_it_is_back(members):
+async def test_the_grpc_proxy_avoids_a_frozen_member_until_it_resumes(members):
     async def answering():
         with suppress(RpcError):
             reply = await upstream.unary(STATUS.path, b"", time.monotonic() + 4)
@@ -136,7 +140,7 @@ def polled(watch):
 
 @pytest.mark.in_ci("pykvd-*")
 @sync_in_ci
-def test_a_watch_that_is_polled_notices_a_frozen_member(make, members, name):
+def test_a_watch_that_is_only_polled_fails_over_from_a_frozen_member(make, members, name):
     client = make(endpoints(*members), times=Times(keepalive_interval=0.3, keepalive_timeout=0.3))
     with client.watch(name) as watch:
         members[0].pause()

@@ -133,7 +133,9 @@ def test_calls_to_a_given_member_need_few_logins_while_token_keys_differ(make, m
     assert 1 <= logins() <= FEW_LOGINS
 
 
-def test_a_wrong_password_fails_at_once(make, members, caplog):
+def test_a_wrong_password_fails_after_one_login_while_members_have_different_token_keys(
+    make, members, caplog
+):
     with pytest.raises(AuthFailed) as refused:
         make(members, user="root", password="wrong", timeout=600).get("key")
     assert not refused.value.timed_out
@@ -142,7 +144,7 @@ def test_a_wrong_password_fails_at_once(make, members, caplog):
 
 @pytest.mark.in_ci("new_key-*")
 @pytest.mark.parametrize("words", ["endpoint status", "endpoint health"])
-def test_pykvctl_reaches_every_member(members, words):
+def test_pykvctl_reaches_every_member_while_members_have_different_token_keys(members, words):
     flags = ["--user=root:secret", "--command-timeout=30s", "--dial-timeout=30s"]
     command = [sys.executable, "-m", "pykvctl", f"--endpoints={','.join(members)}", *flags]
     done = subprocess.run([*command, *words.split()], capture_output=True, text=True, check=False)

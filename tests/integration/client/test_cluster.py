@@ -74,7 +74,7 @@ def test_reads_succeed_while_one_follower_is_frozen(
 
 
 @pytest.mark.in_ci("pykvd-*")
-def test_nothing_acknowledged_is_lost_and_nothing_is_written_twice(
+def test_leader_kills_neither_lose_nor_duplicate_a_clients_acknowledged_writes(
     make: Making, three: Cluster, name: str
 ) -> None:
     client = make(endpoints(three), timeout=20)

@@ -74,7 +74,9 @@ def test_each_watch_batch_holds_the_events_of_one_revision(client, name):
 
 
 @pytest.mark.parametrize(("taken", "late"), [(0, 0), (1, 2), (3, 0)])
-def test_a_closed_watch_only_finishes_its_revision(client, name, taken, late):
+def test_a_closed_watch_yields_only_the_remaining_events_of_its_current_revision(
+    client, name, taken, late
+):
     with client.watch(name, prefix=True, start_revision=write(client, name, 3, 3, 3)[0]) as watch:
         for _ in range(taken):
             watch.get(10)
@@ -91,7 +93,9 @@ def test_a_failed_watch_raises_until_it_is_closed(client, name):
     assert list(watch) == []
 
 
-def test_a_watch_that_was_never_confirmed_misses_nothing(make, own_server, name):
+def test_a_watch_created_during_an_outage_raises_and_its_revision_resumes_without_a_gap(
+    make, own_server, name
+):
     client = make(own_server.endpoint)
     client.put(name, "before")
     own_server.stop()
@@ -104,7 +108,9 @@ def test_a_watch_that_was_never_confirmed_misses_nothing(make, own_server, name)
     assert client.watch(name, start_revision=watch.revision + 1).get(10).value == b"after"
 
 
-def test_polling_goes_on_through_a_restart(make, own_server, name, monkeypatch):
+def test_a_watch_polled_with_zero_timeout_resumes_after_a_server_restart(
+    make, own_server, name, monkeypatch
+):
     def poll():
         with contextlib.suppress(TimeoutError):
             return watch.get(timeout=0)
@@ -161,7 +167,9 @@ def test_etcd_error_is_exported_by_the_top_level_package():
 
 
 @pytest.mark.parametrize("what", ["watch", "batches", "scan", "observer", "mirror", "download"])
-async def test_other_tasks_run_during_a_backlog(server, name, what, monkeypatch):
+async def test_consuming_a_backlog_of_stream_items_does_not_starve_other_asyncio_tasks(
+    server, name, what, monkeypatch
+):
     now, turn, turns = clocks.monotonic, 0, []
     monkeypatch.setattr(clocks, "monotonic", lambda: now() + len(turns) / 20)  # each item's work
 

@@ -64,7 +64,7 @@ def test_a_leased_key_blocks_a_lock_until_it_is_rewritten_without_a_lease(
         assert waiting.result()
 
 
-def test_a_holder_that_rewrites_its_key_holds_while_its_lease_lives(client, name, monkeypatch):
+def test_a_lock_stays_held_after_its_holder_rewrites_the_lock_key(client, name, monkeypatch):
     monkeypatch.setattr(line, "POLL_S", 0.02)
     other = client.lock(name)
     with ThreadPoolExecutor(1) as pool:

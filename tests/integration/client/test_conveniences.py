@@ -80,7 +80,9 @@ def test_from_env_names_the_invalid_variable_in_its_error(variable):
 
 
 @pytest.mark.in_ci("pykvd-*")
-def test_an_outage_that_loses_a_lease_is_logged(make, own_server, caplog):
+def test_the_client_logs_an_endpoint_outage_the_lost_lease_and_the_recovery(
+    make, own_server, caplog
+):
     caplog.set_level(logging.INFO, "pykvd.client")
     client = make(own_server.endpoint)
     lease = client.lease(2)
@@ -102,7 +104,9 @@ def test_entering_a_taken_lock_or_election_raises_after_its_timeout(client, name
     wait_until(lambda: client.count(f"{name}/", prefix=True) == 0, "all to have resigned")
 
 
-def test_a_lock_learns_of_a_revocation_through_another_object(client, name):
+def test_a_lock_is_lost_at_once_when_its_lease_is_revoked_through_another_lease_object(
+    client, name
+):
     with pytest.warns(LeaseLostWarning, match="was lost"), client.lock(name) as lock:  # noqa: PT031
         client.existing_lease(lock.lease.id).revoke()
         assert not lock.locked
@@ -135,7 +139,9 @@ def test_an_exception_in_a_lock_block_is_not_replaced_by_lease_lost(client, name
 
 
 @pytest.mark.in_ci("pykvd-*")
-def test_plain_text_at_a_tls_port_and_the_reverse_are_named(make, server, tmp_path):
+def test_a_tls_and_plain_text_mismatch_raises_with_a_hint_at_the_right_scheme(
+    make, server, tmp_path
+):
     with pytest.raises(Unavailable, match="if this is a plain-text port, use http://"):
         make(server.endpoint, tls=TLS(verify=False), timeout=1).get("k")
     with running(PYKVD) as secure:

@@ -106,7 +106,9 @@ def test_a_watch_resumes_when_a_proxy_cuts_its_response(client, server, link, na
 
 
 @pytest.mark.in_ci("pykvd-*-nginx")
-def test_a_download_fails_as_unavailable_and_leaves_no_file(client, link, name, tmp_path):
+def test_a_snapshot_download_cut_by_a_proxy_raises_unavailable_and_leaves_no_file(
+    client, link, name, tmp_path
+):
     mark = name.encode().upper()  # the values of other tests may be at the snapshot's start
     client.put(name, bytes(1_000_000) + mark * 10)
     link.cut_response_at = mark

@@ -267,7 +267,7 @@ async def test_the_client_stays_usable_however_one_of_its_server_resources_ends(
 
 
 @pytest.mark.parametrize("row", ROWS)
-async def test_a_generator_that_outlives_its_client_ends_in_silence(bench, row):
+async def test_closing_a_stream_generator_after_its_client_was_closed_raises_nothing(bench, row):
     stream = await suspended_generator(bench, ROWS[row])
     await done(bench.db.close())
     await done(stream.aclose() if bench.is_async else stream.close())
@@ -368,7 +368,7 @@ asyncio.run(main())
 """
 
 
-def test_a_close_in_a_handler_wakes_the_event_loop(server):
+def test_a_close_called_in_a_signal_handler_wakes_the_sleeping_event_loop(server):
     command = [sys.executable, "-c", LOOP_THAT_SLEEPS, server.endpoint]
     subprocess.run(command, timeout=60, check=True)
 
@@ -438,7 +438,7 @@ async def test_an_exception_in_a_with_block_is_not_replaced_by_a_failed_release(
 
 @pytest.mark.in_ci("pykvd-*")
 @pytest.mark.parametrize("column", [in_an_outage, after_the_client_has_closed])
-async def test_an_unreachable_release_after_a_finished_block_is_left_to_the_lease(
+async def test_a_with_block_that_cannot_reach_the_server_at_exit_leaves_release_to_lease_expiry(
     own_server, db, column, caplog
 ):
     stacks, lock = await entered_blocks(db, "finished"), db.lock("explicit")

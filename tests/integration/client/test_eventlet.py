@@ -20,7 +20,7 @@ ORDERS = {
 
 
 @pytest.mark.parametrize("order", ORDERS)
-def test_greenlets_share_a_client(order, tmp_path):
+def test_eventlet_greenlets_can_use_one_client_concurrently(order, tmp_path):
     ca = CertificateAuthority(tmp_path)
     with secure(*key_flags(ca.issue("server"))) as server:
         run(ORDERS[order] + WORK, server.url, ca.file)

@@ -30,7 +30,7 @@ def revisions(db):
     return sorted({kv.mod_revision for kv in db.range("", prefix=True, keys_only=True)})
 
 
-def test_put_if_absent_writes_once_and_a_refused_one_leaves_no_lease(db):
+def test_put_if_absent_writes_only_once_and_a_refused_put_leaks_no_lease(db):
     assert db.put_if_absent("k", "first", ttl=30) is True
     leases = set(db.leases())
     assert db.put_if_absent("k", "second", ttl=30) is False
@@ -70,7 +70,7 @@ def test_touch_changes_the_expiry_of_one_key_only(db):
     assert values(db) == {"a": "1", "b": "2"}
 
 
-def test_put_json_takes_what_put_takes(db):
+def test_put_json_accepts_the_same_options_as_put(db):
     db.put_json("k", [1], ttl=29.5)
     assert db.existing_lease(lease := db.get("k").lease).ttl == 30
     assert db.put_json("k", [2], ignore_lease=True, prev_kv=True).previous.value == b"[1]"
@@ -80,7 +80,7 @@ def test_put_json_takes_what_put_takes(db):
 
 
 @pytest.mark.in_ci("pykvd-*")
-def test_ten_thousand_keys_take_three_transactions(db):
+def test_put_many_writes_ten_thousand_keys_in_three_transactions(db):
     mapping = {f"{number:05}": str(number) for number in range(10_000)}
     db.put_many(mapping)
     assert (values(db), len(revisions(db))) == (mapping, 3)
@@ -112,7 +112,7 @@ def test_put_many_takes_values_as_large_as_put_and_reports_partial_writes(db):
 
 @pytest.mark.in_ci("pykvd-sync-1", "pykvd-async-10")
 @pytest.mark.parametrize("max_ops", [1, pytest.param(3, marks=pytest.mark.long), 10])
-def test_batches_find_lower_limits_of_a_server(make, kind, max_ops):
+def test_put_many_and_get_many_adapt_their_batches_to_lower_server_limits(make, kind, max_ops):
     with running(kind, [f"--max-txn-ops={max_ops}", "--max-request-bytes=20000"]) as server:
         db = make(server.endpoint)
         mapping = {f"{number:02}": "v" * 9000 * (number % 2) for number in range(40)}
@@ -186,7 +186,7 @@ def test_history_and_undo_work_at_an_etcd_that_replays_its_history_slowly():
 
 @pytest.mark.long
 @pytest.mark.etcd
-def test_etcd_gives_the_history_of_a_large_deletion(monkeypatch):
+def test_history_of_a_very_large_deletion_can_be_read_from_etcd(monkeypatch):
     """In fragments, etcd is silent for minutes."""
     monkeypatch.setattr("pykvd.client.services.replaying.LONGEST_SILENCE_S", 60)
     with running(ETCD) as server, Client(server.endpoint, timeout=120) as db:
@@ -195,7 +195,7 @@ def test_etcd_gives_the_history_of_a_large_deletion(monkeypatch):
         assert db.history("app/", prefix=True)[-1].deleted == 150_000
 
 
-def test_the_past_is_read_beside_a_watch_of_the_future(db):
+def test_history_and_undo_work_while_a_watch_on_a_future_revision_is_open(db):
     """A server reports no progress on a stream that has such a watch."""
     db.put("k", "v")
     db.delete("k")

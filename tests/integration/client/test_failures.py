@@ -97,7 +97,7 @@ def test_a_read_cut_off_after_it_was_sent_is_retried(make: Making, proxy: Proxy,
     assert proxy.connections == 3
 
 
-def test_a_write_goes_past_servers_that_cannot_be_reached(
+def test_a_write_skips_unreachable_endpoints_and_is_applied_once(
     make: Making, server: Server, dead_end: Proxy, name: str
 ) -> None:
     client = make([endpoint(dead_end), "127.0.0.1:1", server.endpoint])
@@ -109,7 +109,9 @@ def test_a_write_goes_past_servers_that_cannot_be_reached(
     assert dead_end.connections
 
 
-def test_a_watch_goes_on_after_cuts(make: Making, server: Server, proxy: Proxy, name: str) -> None:
+def test_a_watch_resumes_without_losing_events_after_its_connection_is_cut(
+    make: Making, server: Server, proxy: Proxy, name: str
+) -> None:
     client, writer = make(endpoint(proxy)), make(server.endpoint)
     with client.watch(name) as watch:
         for index in range(5):
@@ -147,7 +149,7 @@ def test_calls_to_a_silent_server_time_out_and_only_writes_are_maybe_applied(
 
 
 @pytest.mark.long
-def test_a_watch_leaves_a_silent_server(
+def test_a_watch_reconnects_when_its_connection_stops_responding(
     make: Making, loop: Loop, proxy: Proxy, server: Server, name: str
 ) -> None:
     client, writer = make(endpoint(proxy)), make(server.endpoint)
@@ -196,7 +198,7 @@ def test_a_server_without_http2_raises_unavailable_with_the_write_not_applied(
     assert not lost.value.maybe_applied
 
 
-async def test_a_failed_connection_is_quiet_after_its_callers_have_left() -> None:
+async def test_a_failed_dial_whose_callers_were_cancelled_reports_no_asyncio_error() -> None:
     reports: list[object] = []
     asyncio.get_running_loop().set_exception_handler(lambda _, report: reports.append(report))
 

@@ -149,7 +149,7 @@ class AsyncDelegating(Delegating):
     [AsyncDryRun, lambda server: AsyncDelegating(LoopTransport(server))],
     ids=["subclass", "wrapper"],
 )
-async def test_a_filter_stops_a_write_of_the_asyncio_client(make):
+async def test_a_filtering_transport_can_block_a_write_of_the_asyncio_client(make):
     async with pykvd.Server() as server, pykvd.AsyncClient(transport=make(server)) as client:
         await client.put("k", "v")
         assert await client.get("k") is None

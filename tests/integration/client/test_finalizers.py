@@ -78,7 +78,7 @@ USES = [
 
 
 @pytest.mark.parametrize("use", USES)
-def test_a_used_object_has_no_finalizer(client, name, tmp_path, use):
+def test_no_python_finalizer_runs_when_used_client_objects_are_freed(client, name, tmp_path, use):
     names = {"pykvd": pykvd, "get": get, "nested": nested}
     names |= {"db": client, "name": name, "path": tmp_path / "db"}
     with finalizers() as found:
@@ -101,7 +101,7 @@ async def test_used_asyncio_locks_leases_and_watches_have_no_finalizer(server, n
     assert found == []
 
 
-def test_a_shared_lock_forgets_callers_that_are_gone(client, name):
+def test_a_lock_shared_by_threads_frees_the_state_of_threads_that_have_ended(client, name):
     def hold():
         with lock:
             uses.append(weakref.ref(lock._acquisitions.current()))
@@ -113,7 +113,9 @@ def test_a_shared_lock_forgets_callers_that_are_gone(client, name):
     wait_until(lambda: hold() or uses[0]() is None, "the end of its acquisition")
 
 
-def test_watches_that_are_dropped_together_start_one_thread(client, name, monkeypatch):
+def test_garbage_collecting_many_open_watches_starts_only_one_cleanup_thread(
+    client, name, monkeypatch
+):
     starts = []
     with monkeypatch.context() as patch:
         patch.setattr("_thread.start_new_thread", lambda work, _: starts.append(work))
@@ -152,5 +154,5 @@ db.close()
     [CONNECT + FORK, GEVENT + CONNECT, EVENTLET + CONNECT],
     ids=["fork", "gevent", "eventlet"],
 )
-def test_dropped_watches_are_closed_in_a_child_and_under_greenlets(server, start):
+def test_garbage_collected_watches_are_closed_in_a_forked_child_and_under_greenlets(server, start):
     run(start + DROP, server.endpoint)

@@ -89,7 +89,7 @@ def test_a_forked_child_neither_holds_nor_ends_the_parents_locks_leases_and_watc
     """)
 
 
-def test_a_mirror_follows_in_the_child_too(run):
+def test_a_prefix_mirror_keeps_updating_in_both_parent_and_forked_child(run):
     run("""
         with Client(endpoint) as client, client.mirror(name) as mirror:
 

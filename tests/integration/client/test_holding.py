@@ -43,7 +43,9 @@ def test_a_lock_block_that_ends_right_after_its_key_is_deleted_raises_lease_lost
 
 
 @pytest.mark.long
-def test_a_deletion_is_noticed_after_a_restart(make, own_server, name, recipe):
+def test_a_lock_or_election_holder_notices_its_deleted_key_even_after_a_server_restart(
+    make, own_server, name, recipe
+):
     client = make(own_server.endpoint)
     holder = getattr(client, recipe)(name, ttl=600).__enter__()
     own_server.stop()

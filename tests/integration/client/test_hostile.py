@@ -79,7 +79,9 @@ time.sleep(0.1)
 
 @pytest.mark.in_ci("pykvd-*")
 @pytest.mark.parametrize("doing", EXITS)
-def test_the_interpreter_exits_quietly(server: Server, doing: str) -> None:
+def test_a_program_that_exits_with_an_open_client_prints_no_error(
+    server: Server, doing: str
+) -> None:
     program = "import sys, threading, time\nfrom pykvd.client import Client\n"
     program += f"client = Client(sys.argv[1])\nclient.get('k')\n{EXITS[doing]}"
     done = run(program, server.endpoint)

@@ -51,7 +51,7 @@ def can_write(client, key):
     return False
 
 
-def test_each_watch_gets_its_own_events_once(clients, name):
+def test_watches_behind_a_proxy_each_get_their_own_events_exactly_once(clients, name):
     """The clients ask for the same keys in different orders, and a proxy may merge watches."""
     first, second = clients
     watches = [(key, first.watch(name + key)) for key in KEYS]
@@ -66,7 +66,7 @@ def test_each_watch_gets_its_own_events_once(clients, name):
 
 
 @pytest.mark.in_ci("nginx")
-def test_a_watch_and_writes_outlast_the_thousandth_call(clients, name):
+def test_watches_and_writes_survive_a_proxys_limit_of_1000_requests_per_connection(clients, name):
     """After that many calls nginx tells a client to leave the connection."""
     first, _ = clients
     with first.watch(name) as watch, ThreadPoolExecutor(8) as pool:

@@ -110,7 +110,7 @@ def test_an_interrupt_at_any_line_of_a_recipe_block_leaks_no_key_or_lease(client
     assert_renews(client)
 
 
-def test_a_client_connects_after_an_interrupt_as_it_takes_the_lock_for_dialling(client):
+def test_a_client_still_connects_after_an_interrupt_just_as_it_acquired_its_dial_mutex(client):
     def profile(frame, event, _):
         is_there = event == "c_return" and frame.f_code.co_qualname == "BlockingTransport._ready"
         if is_there and frame.f_locals["self"]._dialling.locked():
@@ -190,7 +190,9 @@ def test_looking_up_the_exit_attribute_of_a_lock_does_not_release_it(client, nam
     lock.__exit__(None, None, None)
 
 
-async def test_renewals_go_on_after_an_interrupt_of_their_task(server, monkeypatch):
+async def test_lease_renewals_continue_after_an_interrupt_of_the_keep_alive_task(
+    server, monkeypatch
+):
     def interrupt():
         monkeypatch.undo()
         raise TimeLimitError

@@ -49,7 +49,7 @@ def test_put_get_and_delete_return_values_revisions_and_previous_values(
     assert not client.delete(name)
 
 
-def test_keys_may_be_any_text(client: Client, name: str) -> None:
+def test_non_ascii_text_keys_and_values_are_stored_as_utf_8(client: Client, name: str) -> None:
     client.put(name + "grüße", "wörld")
     found = client.get((name + "grüße").encode())
     assert found is not None

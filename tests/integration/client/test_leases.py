@@ -48,7 +48,9 @@ def test_a_lease_can_have_a_chosen_id_and_a_duplicate_id_raises(client: Client) 
 
 
 @pytest.mark.in_ci("pykvd-*")
-def test_a_lease_is_renewed_while_it_is_kept(client: Client, name: str) -> None:
+def test_leases_in_with_blocks_are_renewed_while_an_unmanaged_lease_expires(
+    client: Client, name: str
+) -> None:
     with client.lease(4) as kept, client.lease(4) as other:
         forgotten = client.lease(4)
         client.put(name, "", lease=kept)
@@ -68,7 +70,9 @@ def test_a_lease_revoked_by_another_client_stops_being_alive(
         wait_until(lambda: not lease.alive, "the loss to be noticed")
 
 
-def test_a_lease_is_lost_with_the_server(make: Making, own_server: Server) -> None:
+def test_a_kept_alive_lease_is_reported_lost_when_the_server_stays_down(
+    make: Making, own_server: Server
+) -> None:
     client = make(own_server.endpoint)
     lease = client.lease(2)
     lease.keep_alive()

@@ -85,7 +85,9 @@ def test_readers_of_a_mirror_never_see_half_a_transaction(server, name):
         assert mirror == {f"200/{each}": b"" for each in range(20)}
 
 
-def test_a_mirror_keeps_to_its_limit_and_recovers(client, name, monkeypatch):
+def test_a_prefix_mirror_goes_stale_above_max_bytes_and_recovers_when_the_data_shrinks(
+    client, name, monkeypatch
+):
     monkeypatch.setattr("pykvd.client.recipes.mirror.REFUSED_PAUSE", 0.05)
     client.put(f"{name}small", "1")
     with client.mirror(name, max_bytes=2000) as mirror:
@@ -99,7 +101,7 @@ def test_a_mirror_keeps_to_its_limit_and_recovers(client, name, monkeypatch):
         wait_until(lambda: not mirror.stale, "it to follow again")
 
 
-def test_coverage_tools_follow_a_mirror_into_its_callbacks(server, name):
+def test_mirror_callbacks_run_under_the_trace_function_that_coverage_tools_install(server, name):
     traced, before = set(), threading.gettrace()
 
     def decode(value):
@@ -239,7 +241,9 @@ class Job:
         return "finished"
 
 
-def test_the_work_of_lead_moves_to_another_client_when_leadership_is_lost(make, server, name):
+def test_a_function_given_to_client_lead_runs_on_another_client_when_leadership_is_lost(
+    make, server, name
+):
     admin = make(server.endpoint)
     first = Job(make, make(server.endpoint), name, value="first", ttl=60)
     wait_until(lambda: first.working, "the first to lead")
@@ -258,7 +262,7 @@ def test_the_work_of_lead_moves_to_another_client_when_leadership_is_lost(make, 
     wait_until(lambda: admin.count(f"{name}/", prefix=True) == 0, "both to resign")
 
 
-def test_lead_resigns_if_its_work_raises_and_stops_the_work_if_the_client_closes(
+def test_client_lead_resigns_if_its_function_raises_and_stops_it_if_the_client_closes(
     make, server, name
 ):
     client = make(server.endpoint)
@@ -273,7 +277,7 @@ def test_lead_resigns_if_its_work_raises_and_stops_the_work_if_the_client_closes
 
 
 @pytest.mark.in_ci("pykvd-*")
-def test_the_work_of_lead_starts_again_after_a_compaction_and_a_restore(make, own_server):
+def test_client_lead_reruns_its_function_after_a_compaction_and_a_server_restore(make, own_server):
     client = make(own_server.endpoint, timeout=30)
     with restored_afterwards(own_server):
         job = Job(make, client, "job", ttl=3)

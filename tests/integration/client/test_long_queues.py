@@ -55,7 +55,9 @@ def add(client, name, count, hidden_by=()):
 @pytest.mark.in_ci("2000-*")
 @pytest.mark.parametrize("kind", ["queue", "priority_queue"])
 @pytest.mark.parametrize("count", [2000, pytest.param(100_000, marks=pytest.mark.long)])
-def test_a_take_costs_the_same_in_a_queue_of_any_length(tmp_path, monkeypatch, kind, count):
+def test_taking_a_queue_item_costs_the_same_in_short_and_long_queues(
+    tmp_path, monkeypatch, kind, count
+):
     work, item = Counter(), picking._Queue.item
     monkeypatch.setattr(picking._Queue, "item", lambda *a: (work.update(["keys"]), item(*a))[1])
 

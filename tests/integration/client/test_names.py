@@ -94,7 +94,7 @@ def expected(what, use, place):
 
 @pytest.mark.parametrize("place", PLACES)
 @pytest.mark.parametrize("what", KINDS)
-def test_recipes_with_overlapping_names_are_independent_cooperate_or_complain(
+def test_recipes_with_overlapping_key_names_never_interfere_without_an_error_or_warning(
     server, name, what, place, monkeypatch
 ):
     monkeypatch.setattr(line, "LONG_WAIT_S", 0)

@@ -94,7 +94,9 @@ def test_a_write_whose_response_was_too_large_to_keep_is_not_executed_again(serv
     assert db.get("k0")
 
 
-def test_a_restore_forgets_writes_in_doubt_and_takes_new_ones(served, lossy, db, tmp_path):
+def test_a_write_retried_across_a_restore_raises_maybe_applied_and_new_writes_work(
+    served, lossy, db, tmp_path
+):
     restored = pykvd.serve(data_dir=tmp_path / "restored")
 
     def restore():
@@ -128,7 +130,7 @@ def test_a_write_is_not_retried_at_an_endpoint_that_cannot_deduplicate_it(lossy,
 
 
 @pytest.mark.parametrize("as_factory", [False, True])
-def test_a_transport_of_an_older_program_sees_only_etcds_methods(lossy, as_factory):
+def test_a_custom_transport_without_opt_in_receives_only_standard_etcd_rpcs(lossy, as_factory):
     lossy.carries_any_method, lossy.unary = False, Mock(wraps=lossy.unary)
     with Client(transport=(lambda *_: lossy) if as_factory else lossy) as db:
         assert db.increment("n", ttl=600) == 1

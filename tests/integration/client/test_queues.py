@@ -49,7 +49,9 @@ def app(make, locked):
 
 
 @pytest.mark.parametrize(("which", "rest"), [("queue", ()), ("priority_queue", (7,))])
-def test_a_failing_queue_item_is_set_aside_listed_and_put_back(app, name, which, rest):
+def test_a_repeatedly_failing_queue_item_is_dead_lettered_and_can_be_requeued(
+    app, name, which, rest
+):
     view = app.namespace(f"app/{name}")
     queue = getattr(view, which)("q")
     for item in ("bad", "slow", "good"):
@@ -67,7 +69,7 @@ def test_a_failing_queue_item_is_set_aside_listed_and_put_back(app, name, which,
     assert (view.count("q/", prefix=True), view.count("__claims/", prefix=True)) == (1, 2)
 
 
-def test_get_needs_no_permission_beyond_its_queue(app, name):
+def test_queue_get_needs_permission_only_on_the_queues_own_prefix(app, name):
     queue = app.queue(f"narrow/{name}")
     with pytest.raises(PermissionDenied):
         queue.put("later", delay=600)
@@ -93,7 +95,7 @@ def test_queue_items_can_be_delayed_and_a_claim_guards_a_transaction(app, name):
             take()
 
 
-def test_an_item_that_cannot_be_set_aside_does_not_stop_the_queue(app, name, caplog):
+def test_a_failing_item_that_cannot_be_dead_lettered_does_not_block_the_queue(app, name, caplog):
     queue = app.queue(f"narrow/{name}")
     for item in ("bad", "good"):
         queue.put(item)
@@ -128,7 +130,9 @@ with pykvd.Client(sys.argv[1]) as client:
 
 @pytest.mark.in_ci("pykvd-*")
 @pytest.mark.parametrize("release", ["0.5.0", "0.6.0"])
-def test_a_worker_of_an_earlier_release_shares_a_queue(server, tmp_path, monkeypatch, release):
+def test_workers_of_this_and_an_earlier_release_can_consume_the_same_queue(
+    server, tmp_path, monkeypatch, release
+):
     released(release, tmp_path, ("pykvd",))
     monkeypatch.setenv("PYTHONPATH", str(tmp_path))
     command, pipe = [sys.executable, "-c", OLD_WORKER, server.endpoint], subprocess.PIPE
@@ -149,7 +153,7 @@ def pick(client, order=WriteRequest.BY_KEY, **txn):
     return client._runner.run(call)
 
 
-def test_a_member_checks_form_and_permissions_before_it_picks(tmp_path):
+def test_the_server_side_dequeue_rpc_refuses_malformed_and_unauthorized_requests(tmp_path):
     options = {"listen_client_urls": [], "listen_peer_urls": [], "bcrypt_cost": 4}
     with (
         pykvd.serve(pykvd.Config(data_dir=tmp_path / "data", **options)) as server,
@@ -198,7 +202,7 @@ def test_a_restricted_user_without_a_namespace_is_told_that_queues_need_one(app,
     assert results[4:] == [(0, 0, 2, 1), False, 2]
 
 
-def test_get_sees_delays_while_auth_is_off_whatever_the_roles(own_server):
+def test_queue_get_skips_delayed_items_for_a_user_without_roles_while_auth_is_off(own_server):
     with pykvd.Client(own_server.endpoint, user="app", password="secret") as client:
         client.auth.add_user("app", "secret")
         client.queue("q").put("later", delay=600)
@@ -206,7 +210,7 @@ def test_get_sees_delays_while_auth_is_off_whatever_the_roles(own_server):
             client.queue("q").get(blocking=False)
 
 
-def test_a_batch_keeps_its_order_among_items_that_do_not_sort_by_key(client, name):
+def test_items_of_one_queue_put_many_are_delivered_in_order_despite_equal_revisions(client, name):
     """etcd's sort by revision is not stable."""
     queue, values = client.queue(name), [b"%d" % number for number in range(1000)]
     queue.put_many(values)
@@ -214,7 +218,7 @@ def test_a_batch_keeps_its_order_among_items_that_do_not_sort_by_key(client, nam
     assert [queue.get(timeout=30) for _ in range(5)] == values[:5]
 
 
-def test_put_many_keeps_to_the_limits_of_a_server(kind):
+def test_queue_put_many_splits_its_batches_to_fit_the_servers_max_txn_ops(kind):
     with running(kind, ["--max-txn-ops=16"]) as server, pykvd.Client(server.endpoint) as client:
         queue = client.queue("q")
         keys = queue.put_many(["a"] * 100) + queue.put_many(["b"] * 100, delay=600)
@@ -255,7 +259,9 @@ with pykvd.Client(sys.argv[1]) as client:
 
 @pytest.mark.in_ci("pykvd-*")
 @pytest.mark.parametrize("release", ["0.6.0", "0.7.0"])
-def test_an_earlier_release_shares_a_priority_queue(server, tmp_path, monkeypatch, release):
+def test_a_priority_queue_keeps_its_order_with_producers_of_this_and_an_earlier_release(
+    server, tmp_path, monkeypatch, release
+):
     released(release, tmp_path, ("pykvd",))
     monkeypatch.setenv("PYTHONPATH", str(tmp_path))
     command, pipe = [sys.executable, "-c", OLD_PRODUCER, server.endpoint], subprocess.PIPE

@@ -96,7 +96,7 @@ def test_a_watch_that_missed_a_compacted_event_raises_compacted():
         assert caught.value.compact_revision == compacted
 
 
-def test_a_watch_that_lags_is_not_moved_past_its_events():
+def test_a_lagging_watch_gets_all_its_events_after_a_compaction_and_a_server_restart():
     value, count = bytes(1 << 19), 16
     with pykvd.serve() as server, Client(server.endpoint) as client, server.client() as writer:
         watch = client.watch("k")

@@ -134,7 +134,9 @@ def test_the_next_candidate_leads_after_the_leader_resigns(client: Client, name:
         second.resign()
 
 
-def test_observing_begins_before_there_is_a_leader(client: Client, name: str) -> None:
+def test_an_election_observer_started_without_a_leader_sees_the_first_leader(
+    client: Client, name: str
+) -> None:
     election = client.election(name)
     with election.observe() as observer, ThreadPoolExecutor(1) as pool:
         seen = pool.submit(next, observer)
@@ -208,7 +210,7 @@ def test_a_queue_delivers_each_item_once_in_fifo_order(client: Client, name: str
 
 
 @pytest.mark.parametrize("kind_of_queue", ["queue", "priority_queue"])
-def test_claimed_items_stay_until_the_work_is_done(
+def test_claimed_queue_items_are_redelivered_on_failure_and_deleted_on_success(
     client: Client, name: str, kind_of_queue: str
 ) -> None:
     queue = getattr(client, kind_of_queue)(name)
@@ -293,7 +295,9 @@ def test_waiting_can_be_ended_by_closing_the_client(
         assert len(client.leases()) == leases
 
 
-def test_a_queue_takes_no_keys_of_its_neighbours(client: Client, name: str) -> None:
+def test_a_queue_does_not_consume_sibling_keys_that_start_with_its_name(
+    client: Client, name: str
+) -> None:
     client.put(f"{name}jobs-config", "kept")
     client.queue(f"{name}jobs2").put("theirs")
     queue = client.queue(f"{name}jobs")

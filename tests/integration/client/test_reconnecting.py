@@ -73,7 +73,7 @@ async def balanced(kind, server, *, first_hangs):
         await asyncio.gather(*tasks)
 
 
-async def test_an_open_stream_goes_on_beside_the_new_connection(kind, server):
+async def test_an_open_stream_keeps_working_after_its_transport_reconnects(kind, server):
     async with balanced(kind, server, first_hangs=False) as (transport, connections):
         deadline = time.monotonic() + TIMEOUT
         stream = await call(transport.stream, LEASE_KEEP_ALIVE.path, deadline, ())

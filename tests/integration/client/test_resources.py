@@ -53,7 +53,9 @@ def test_many_threads_share_a_client(client: Client, name: str) -> None:
             assert done.result(60) == [b"%d" % index for index in range(8)]
 
 
-def test_a_thread_that_gives_up_does_not_disturb_the_others(client: Client, name: str) -> None:
+def test_a_watch_timeout_in_one_thread_does_not_disturb_other_threads_of_the_client(
+    client: Client, name: str
+) -> None:
     with ThreadPoolExecutor(8) as pool, client.watch(name) as watch:
         waiting = [pool.submit(watch.get, 0.3)]
         with client.watch(name + "2") as other:
@@ -142,7 +144,9 @@ async def test_a_closed_async_client_leaves_no_task_or_socket(server: Server, na
     assert sockets() == before
 
 
-async def test_a_cancelled_call_leaves_nothing(server: Server, name: str) -> None:
+async def test_cancelling_a_task_that_waits_for_a_lock_removes_its_waiter_key(
+    server: Server, name: str
+) -> None:
     async with AsyncClient(server.endpoint) as client:
         waiting = asyncio.create_task(client.barrier(name).wait())
         await client.barrier(name).hold()

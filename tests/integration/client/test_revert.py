@@ -42,7 +42,7 @@ def test_revert_restores_any_random_history_and_can_itself_be_reverted(app):
         assert values(app) == before
 
 
-def test_the_server_does_not_count_all_keys_for_each_page(app, monkeypatch):
+def test_revert_does_not_make_the_server_count_all_keys_for_each_page(app, monkeypatch):
     app.put_many({str(number): "" for number in range(5000)})
     good = app.delete("", prefix=True).revision - 1
     call, counts = Engine.call, []
@@ -57,7 +57,7 @@ def test_the_server_does_not_count_all_keys_for_each_page(app, monkeypatch):
     assert 5000 <= sum(counts) < 5 * 5000
 
 
-def test_leased_keys_are_left_alone_and_counted(app):
+def test_revert_leaves_leased_keys_unchanged_and_reports_their_number(app):
     with app.lease(600) as lease:
         for key in ("gone", "same", "rewritten", "made permanent"):
             app.put(key, "old", lease=lease.id)
@@ -95,7 +95,9 @@ def test_revert_warns_of_sibling_keys_that_its_prefix_also_matches(app):
         assert app.revert("1", revision=good).changed == 100
 
 
-def test_a_compacted_target_names_the_oldest_revision(make, own_server):
+def test_revert_to_a_compacted_revision_raises_and_names_the_oldest_available_revision(
+    make, own_server
+):
     db = make(own_server.endpoint)
     good = db.put("conf/db", "good").revision
     db.compact(oldest := db.put("other", "").revision)
@@ -145,7 +147,7 @@ def test_a_compaction_during_revert_raises_with_advice_to_restore_a_backup(
     assert values(db) == dict.fromkeys(MANY, b"bad")
 
 
-def test_a_tenant_reverts_within_low_limits(make, kind):
+def test_a_user_restricted_to_a_prefix_can_revert_it_under_low_server_request_limits(make, kind):
     flags = ["--bcrypt-cost=4", "--max-txn-ops=7", "--max-request-bytes=20000"]
     with running(kind, flags) as server:
         root = make(server.endpoint)
@@ -179,7 +181,7 @@ def test_revert_splits_batches_to_the_clients_size_limit_or_names_the_large_key(
     assert values(app) == MANY | {b"large": b"bad"}
 
 
-def test_pruning_frees_the_quota_first(make):
+def test_revert_with_prune_deletes_newer_keys_first_to_fit_a_prefix_quota(make):
     with running(PYKVD) as server:
         db = make(server.endpoint)
         db.quotas.set("app/", max_keys=len(MANY))
@@ -198,7 +200,9 @@ def test_pruning_frees_the_quota_first(make):
 
 
 @pytest.mark.parametrize("doubt", ["maybe_applied", "repeated"])
-def test_a_revert_whose_first_write_is_in_doubt_says_how_to_undo_it(app, monkeypatch, doubt):
+def test_a_revert_whose_first_write_may_have_been_applied_raises_with_undo_advice(
+    app, monkeypatch, doubt
+):
     good, error = spoil(app), errors.Unavailable()
     setattr(error, doubt, True)
     monkeypatch.setattr(GuardedWrites, "_commit", Mock(side_effect=error))
@@ -206,7 +210,7 @@ def test_a_revert_whose_first_write_is_in_doubt_says_how_to_undo_it(app, monkeyp
         app.revert("", revision=good)
 
 
-def test_with_prune_values_shrink_before_others_grow(make):
+def test_revert_with_prune_writes_shrinking_values_first_to_fit_a_byte_quota(make):
     with running(PYKVD) as server:
         db = make(server.endpoint)
         app = db.namespace("app/")

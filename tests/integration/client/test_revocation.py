@@ -61,7 +61,7 @@ def test_watches_and_mirrors_fail_when_their_user_loses_access(endpoint, make):
 
 
 @pytest.mark.long
-def test_a_refused_lease_does_not_end_the_others(make, caplog):
+def test_a_denied_renewal_of_one_lease_does_not_end_the_clients_other_leases(make, caplog):
     with pykvd.serve_cluster(3, pykvd.Config(bcrypt_cost=4)) as cluster:
         # A follower drops the answers that it still owes when it refuses a renewal.
         follower = next(each for each in cluster if each is not cluster.leader())

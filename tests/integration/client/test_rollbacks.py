@@ -33,7 +33,7 @@ def roll_back(own_server, tmp_path):
     return restore
 
 
-def test_a_watch_begins_after_the_client_s_own_write(make):
+def test_a_new_watch_on_any_member_does_not_replay_the_clients_own_earlier_write(make):
     with clustered() as cluster:
         cluster.start()
         client = make([member.endpoint for member in cluster])

@@ -7,7 +7,7 @@ from pykvd.common.pacing import WRITEBACK_BYTES
 from tests.harness import PYKVD, running
 
 
-def test_a_saved_file_replaces_the_last_and_ends_with_its_digest(tmp_path):
+def test_save_snapshot_replaces_an_existing_file_and_ends_it_with_a_sha256(tmp_path):
     file = tmp_path / "backup.db"
     file.write_text("the last one")
     with running(PYKVD) as server, pykvd.Client(server.endpoint) as client:

@@ -69,7 +69,7 @@ def test_a_corrupt_snapshot_download_raises_and_keeps_the_previous_file(
     assert [each.read_text() for each in tmp_path.iterdir()] == ["the last one"]
 
 
-def test_a_missing_directory_and_a_full_disk_raise(save, tmp_path):
+def test_save_snapshot_raises_on_a_missing_directory_or_a_full_disk(save, tmp_path):
     with pytest.raises(FileNotFoundError):
         save(tmp_path / "missing" / "backup.db")
     with pytest.raises(OSError, match="No space"):
@@ -87,7 +87,7 @@ def test_saving_a_snapshot_writes_through_a_symlink_or_fifo_without_replacing_it
     assert (link.is_symlink(), fifo.is_fifo()) == (True, True)
 
 
-def test_restoring_unpacks_bumps_and_warns_as_the_command_does(client, tmp_path):
+def test_restore_snapshot_accepts_gzip_bumps_the_revision_and_warns_like_pykvctl(client, tmp_path):
     file, packed = tmp_path / "backup.db", tmp_path / "backup.db.gz"
     client.maintenance.save_snapshot(file)
     packed.write_bytes(gzip.compress(file.read_bytes(), 1))

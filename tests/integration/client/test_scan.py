@@ -8,7 +8,7 @@ import pytest
 from pykvd.client import AsyncClient, Client, errors
 
 
-async def test_a_cancelled_scan_goes_on(server, name):
+async def test_an_async_scan_resumes_without_skipping_keys_after_a_cancelled_step(server, name):
     async with AsyncClient(server.endpoint) as client:
         await client.put_many({name + each: each for each in "abc"})
         scan = client.scan(name, prefix=True, page_size=1)
@@ -31,7 +31,7 @@ def test_a_failed_scan_raises_each_time(client, name):
             next(scan)
 
 
-async def test_a_scan_has_one_reader_and_closes_like_a_generator(server, name):
+async def test_a_scan_refuses_concurrent_readers_and_yields_nothing_after_close(server, name):
     async with AsyncClient(server.endpoint) as client:
         await client.put_many({name + each: each for each in "abc"})
         async with aclosing(client.scan(name, prefix=True, page_size=2)) as scan:

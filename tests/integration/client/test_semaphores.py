@@ -10,7 +10,7 @@ from pykvd.client.recipes import line
 from tests.harness import wait_until
 
 
-def test_waiters_get_any_free_place_in_their_order(client, name):
+def test_semaphore_waiters_get_freed_slots_in_fifo_order(client, name):
     def contenders(count):
         wait_until(lambda: client.count(name, prefix=True) == count, f"{count} contenders")
 
@@ -54,7 +54,7 @@ def test_a_pending_caller_with_another_semaphore_size_fails_no_other_caller(clie
 
 
 @pytest.mark.parametrize("given", [False, True], ids=["own lease", "given lease"])
-def test_one_thread_may_take_all_places(server, name, given):
+def test_one_thread_can_hold_all_semaphore_slots_and_a_further_acquire_raises(server, name, given):
     with Client(server.endpoint) as client:
         view = client.namespace(name)
         places = view.semaphore("s", 2, lease=view.lease(600) if given else None, on_lost="raise")
@@ -68,7 +68,7 @@ def test_one_thread_may_take_all_places(server, name, given):
         assert not view.count("s/", prefix=True)
 
 
-def test_a_lost_place_is_free_for_another(client, name):
+def test_deleting_a_semaphore_holders_key_frees_its_slot_and_raises_lease_lost(client, name):
     def lose():
         with client.semaphore(name, 2, on_lost="raise") as place:
             client.delete(place.key)

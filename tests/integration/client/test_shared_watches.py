@@ -122,7 +122,9 @@ def test_a_compacted_watch_does_not_disturb_other_watches_on_its_stream(
 
 
 @pytest.mark.in_ci("pykvd-*")
-def test_a_slow_consumer_stops_nobody_and_misses_nothing(client: Client, name: str) -> None:
+def test_a_slow_watch_consumer_misses_no_event_and_blocks_no_other_watch(
+    client: Client, name: str
+) -> None:
     count = 4 * BACKLOG_BYTES // len(VALUE)
     with client.watch(name) as fast, client.watch(name) as slow:
         for _ in range(count):

@@ -67,7 +67,7 @@ async def test_tasks_that_share_a_lock_object_exclude_each_other(server, name, h
         assert await client.count(f"{name}/", prefix=True) == 0
 
 
-def test_a_thread_that_failed_or_lost_does_not_act_for_the_holder(client, name):
+def test_a_thread_that_lost_a_shared_lock_cannot_release_the_new_holders_acquisition(client, name):
     lock = client.lock(name)
     with ThreadPoolExecutor(1) as other:
         assert lock.acquire()
@@ -83,7 +83,7 @@ def test_a_thread_that_failed_or_lost_does_not_act_for_the_holder(client, name):
         other.submit(lock.release).result()
 
 
-def test_one_thread_may_acquire_and_another_release(client, name):
+def test_a_lock_acquired_in_one_thread_can_be_released_in_another(client, name):
     lock = client.lock(name)
     with ThreadPoolExecutor(1) as one, ThreadPoolExecutor(1) as two:
         for first, second in ((one, two), (two, one)):
@@ -93,7 +93,9 @@ def test_one_thread_may_acquire_and_another_release(client, name):
     assert client.count(name, prefix=True) == 0
 
 
-def test_each_thread_has_its_claim_and_its_place_at_the_barrier(client, name):
+def test_threads_sharing_a_queue_claim_and_a_barrier_each_get_their_own_item_and_entry(
+    client, name
+):
     queue = client.queue(f"{name}jobs")
     claim, barrier = queue.claim(timeout=20), client.double_barrier(name, 3)
 
@@ -128,7 +130,7 @@ def calls(shared, recipe):
 
 @pytest.mark.parametrize("wrapper", [*WRAPPERS, "helper task"])
 @pytest.mark.parametrize("recipe", RECIPES)
-async def test_a_wrapped_acquire_belongs_to_the_task_that_made_the_call(
+async def test_an_acquire_awaited_through_an_asyncio_wrapper_is_owned_by_the_calling_task(
     server, name, recipe, wrapper
 ):
     async def helper(call):
@@ -198,7 +200,9 @@ async def test_campaigns_created_in_one_task_and_awaited_in_others_lead_one_at_a
 
 
 @pytest.mark.parametrize("has_factory", [False, True])
-async def test_a_leader_may_campaign_again_through_wait_for(server, name, has_factory):
+async def test_an_election_leader_can_campaign_again_inside_asyncio_wait_for_without_blocking(
+    server, name, has_factory
+):
     async def traced(coroutine):
         return await coroutine
 
@@ -228,7 +232,7 @@ def in_a_thread(call, *args, **kwargs):
         return pool.submit(call, *args, **kwargs).result()
 
 
-def test_an_ended_threads_election_is_taken_over_but_acquiring_its_lock_raises(client, name):
+def test_after_the_holding_thread_ends_campaign_takes_over_but_lock_acquire_raises(client, name):
     lock, election = client.lock(f"{name}lock"), client.election(f"{name}election")
     in_a_thread(lock.acquire)
     with pytest.raises(RuntimeError, match=r"held already.*thread_local=False"):
@@ -249,7 +253,9 @@ def test_an_ended_threads_election_is_taken_over_but_acquiring_its_lock_raises(c
 
 
 @pytest.mark.parametrize("thread_local", [True, False])
-def test_an_election_that_is_won_again_in_a_pool_leads(client, name, thread_local):
+def test_a_lost_election_won_again_in_another_pool_thread_reports_leading(
+    client, name, thread_local
+):
     election = client.election(name, thread_local=thread_local)
     with ThreadPoolExecutor(1) as one, ThreadPoolExecutor(1) as two:
         assert one.submit(election.campaign).result()
@@ -264,7 +270,9 @@ def test_an_election_that_is_won_again_in_a_pool_leads(client, name, thread_loca
 
 
 @pytest.mark.parametrize("recipe", RECIPES)
-def test_with_thread_local_off_any_thread_acts_for_the_holder(client, name, recipe):
+def test_with_thread_local_off_any_thread_can_release_a_shared_lock_or_election(
+    client, name, recipe
+):
     shared = getattr(client, recipe)(name, thread_local=False)
     win, end, holds = calls(shared, recipe)
     with ThreadPoolExecutor(1) as one, ThreadPoolExecutor(1) as two:
@@ -279,7 +287,7 @@ def test_with_thread_local_off_any_thread_acts_for_the_holder(client, name, reci
     wait_until(lambda: client.count(name, prefix=True) == 0, "the end of the failed attempts")
 
 
-def test_a_pool_leaves_a_barrier_once_for_each_entry(client, name):
+def test_a_shared_double_barrier_can_be_entered_and_left_by_different_pool_threads(client, name):
     barrier = client.double_barrier(name, 3, thread_local=False)
     for call in (barrier.enter, barrier.leave):
         with ThreadPoolExecutor(3) as pool:
@@ -287,7 +295,7 @@ def test_a_pool_leaves_a_barrier_once_for_each_entry(client, name):
     assert client.count(name, prefix=True) == 0
 
 
-def test_an_ambiguous_release_from_a_third_thread_raises_and_suggests_a_fix(client, name):
+def test_lock_release_in_an_uninvolved_thread_raises_if_two_threads_have_acquired_it(client, name):
     lock = client.lock(name)
     with ThreadPoolExecutor(1) as one, ThreadPoolExecutor(1) as two:
         one.submit(lock.acquire).result()
@@ -337,7 +345,9 @@ def by_stack(manager):
 
 
 @pytest.mark.parametrize("block", [by_statement, by_stack])
-def test_blocks_that_end_in_each_others_threads_end_their_own_acquisitions(client, name, block):
+def test_a_with_block_exited_in_another_thread_releases_its_own_lock_or_queue_claim(
+    client, name, block
+):
     queue, lock = client.queue(f"{name}jobs"), client.lock(f"{name}lock", on_lost="raise")
     claim = queue.claim(timeout=20)
     queue.put("good")
@@ -361,7 +371,7 @@ def test_blocks_that_end_in_each_others_threads_end_their_own_acquisitions(clien
     assert client.count(name, prefix=True) == 0
 
 
-def test_a_pushed_exit_releases_its_own_lock(client, name):
+def test_a_lock_pushed_onto_an_exit_stack_is_released_without_affecting_another_lock(client, name):
     pushed, other = client.lock(f"{name}pushed"), client.lock(f"{name}other")
     pushed.acquire()
     with ExitStack() as stack:
@@ -371,7 +381,9 @@ def test_a_pushed_exit_releases_its_own_lock(client, name):
     other.__exit__(None, None, None)
 
 
-def test_a_wrapped_exit_ends_the_acquisition_of_its_caller(client, name, monkeypatch):
+def test_a_queue_claim_with_a_monkeypatched_exit_still_completes_the_callers_own_item(
+    client, name, monkeypatch
+):
     claim, ends = client.queue(name).claim(timeout=20), []
     for item in ("first", "second"):
         client.queue(name).put(item)
@@ -384,7 +396,9 @@ def test_a_wrapped_exit_ends_the_acquisition_of_its_caller(client, name, monkeyp
     assert (len(ends), client.count(name, prefix=True)) == (2, 0)
 
 
-async def test_blocks_that_wait_before_they_begin_end_their_own_acquisitions(server, name):
+async def test_tasks_sharing_a_lock_with_an_awaiting_aenter_each_release_their_own_acquisition(
+    server, name
+):
     async def work():
         async with lock:
             assert lock.locked
@@ -464,7 +478,9 @@ async def awaited(function, *args):
     return await function(*args)
 
 
-async def test_a_block_ends_its_acquisition_even_if_its_override_does_not(server, name):
+async def test_a_with_block_releases_its_lock_even_if_an_overridden_release_does_nothing(
+    server, name
+):
     async with AsyncClient(server.endpoint) as client:
         lock = client.lock(name)
         lock.release = mock.AsyncMock()
@@ -486,7 +502,7 @@ async def test_an_async_method_can_be_mocked_with_its_signature(server, name, me
         double.assert_awaited_once_with(manager, timeout=1)
 
 
-def test_a_transport_sees_the_context_of_the_caller(server, name):
+def test_a_custom_transport_sees_the_callers_context_variables(server, name):
     trace, seen = ContextVar("trace"), []
 
     class Tracing(GrpcioTransport):

@@ -92,7 +92,7 @@ def number(client: Client, key: str) -> int:
 
 
 @pytest.mark.parametrize("level", LEVELS)
-def test_updates_are_lost_only_if_reads_are_not_checked(
+def test_stm_loses_a_concurrent_update_only_at_read_committed_isolation(
     runs: Runs, other: Client, name: str, level: Isolation
 ) -> None:
     other.put(name, "0")
@@ -109,7 +109,7 @@ def test_updates_are_lost_only_if_reads_are_not_checked(
 
 
 @pytest.mark.parametrize("level", LEVELS)
-def test_a_run_sees_one_revision_only_in_a_snapshot(
+def test_stm_reads_come_from_one_revision_only_at_the_snapshot_isolation_levels(
     runs: Runs, other: Client, name: str, level: Isolation
 ) -> None:
     def both(text: str) -> None:
@@ -135,7 +135,7 @@ def test_a_run_sees_one_revision_only_in_a_snapshot(
 
 
 @pytest.mark.parametrize("level", LEVELS)
-def test_write_skew_happens_only_if_reads_are_not_checked(
+def test_stm_allows_write_skew_only_at_read_committed_isolation(
     runs: Runs, other: Client, name: str, level: Isolation
 ) -> None:
     """Two doctors are on call; each leaves if the other one stays."""
@@ -160,7 +160,7 @@ def test_write_skew_happens_only_if_reads_are_not_checked(
 
 
 @pytest.mark.parametrize("level", LEVELS)
-def test_writes_conflict_only_in_a_serializable_snapshot(
+def test_stm_retries_on_a_write_write_conflict_only_at_serializable_snapshot_isolation(
     runs: Runs, other: Client, name: str, level: Isolation
 ) -> None:
     other.put(name + "read", "")
@@ -214,7 +214,7 @@ def test_prefetched_keys_are_read_before_the_function_runs(
     assert runs.count == (1 if unchecked else 2)
 
 
-def test_a_function_that_fails_writes_nothing(runs: Runs, other: Client, name: str) -> None:
+def test_an_stm_function_that_raises_writes_nothing(runs: Runs, other: Client, name: str) -> None:
     def fail() -> Generator[tuple[Any, ...], Any, None]:
         yield "put", name, "1"
         yield "delete", name + "other"
@@ -242,7 +242,9 @@ def test_an_stm_function_reads_its_own_writes(runs: Runs, other: Client, name: s
 
 
 @pytest.mark.parametrize("level", LEVELS)
-async def test_a_read_in_flight_sees_the_writes_of_its_run(server, other, name, level):
+async def test_an_async_stm_read_sees_writes_that_its_transaction_made_while_it_was_in_flight(
+    server, other, name, level
+):
     async def take(stm):
         stm.put(name, str(int(await stm.get(name)) - 1))
 
@@ -281,7 +283,7 @@ def test_a_generator_as_stm_function_can_read_but_raises_on_a_write(other, name)
         next(steps)
 
 
-def test_ignore_lease_keeps_the_expiry_that_the_run_sees(client, make, name):
+def test_an_stm_put_with_ignore_lease_keeps_the_stored_or_just_written_ttl(client, make, name):
     def update(before):
         def function(stm):
             before(stm)
@@ -324,7 +326,7 @@ def test_a_compaction_retries_an_stm_function_that_caught_the_error(other, name)
         other.stm(lambda _: other.get(name, revision=1))
 
 
-def test_a_run_updates_as_many_keys_as_a_transaction(runs, other, name):
+def test_stm_can_read_and_update_128_keys_in_one_transaction(runs, other, name):
     keys = [f"{name}{index}" for index in range(128)]
 
     def update():

@@ -59,7 +59,7 @@ def trusted(make: Making, secure: SecureServer, tls: TLS, request: pytest.Fixtur
     return make(endpoint, tls=tls)
 
 
-def test_everything_works_over_tls(trusted: Client, name: str) -> None:
+def test_puts_gets_watches_and_locks_work_over_tls(trusted: Client, name: str) -> None:
     with trusted.watch(name) as watch:
         trusted.put(name, b"x" * 1_000_000)
         assert len(watch.get(timeout=10).value) == 1_000_000
@@ -83,7 +83,7 @@ def test_an_untrusted_server_certificate_raises_unavailable_before_any_write(
     assert not refused.value.maybe_applied
 
 
-def test_a_refused_certificate_is_told_and_a_renewed_one_is_read(
+def test_an_expired_client_certificate_raises_and_its_renewed_file_is_reloaded(
     make: Making, secure: SecureServer, authority: CertificateAuthority, name: str
 ) -> None:
     pair = authority.issue("renewing", ends=-timedelta(hours=1))
@@ -94,7 +94,7 @@ def test_a_refused_certificate_is_told_and_a_renewed_one_is_read(
     client.put(name, "v")
 
 
-def test_an_intermediate_authority_is_enough(
+def test_a_client_that_trusts_only_the_intermediate_ca_connects(
     make: Making, kind: Kind, authority: CertificateAuthority, tmp_path: Path
 ) -> None:
     lesser = CertificateAuthority(authority.directory, "lesser", signed_by=authority)
@@ -107,7 +107,7 @@ def test_an_intermediate_authority_is_enough(
         server.kill()
 
 
-def test_a_client_closes_at_any_step_of_losing_its_server(authority, tmp_path):
+def test_closing_an_async_tls_client_just_after_its_server_dies_raises_nothing(authority, tmp_path):
     pair = authority.issue("dying")
     server = SecureServer(PYKVD, tmp_path, [f"--cert-file={pair.cert}", f"--key-file={pair.key}"])
 

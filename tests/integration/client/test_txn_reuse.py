@@ -29,7 +29,9 @@ def verdicts(client, guard):
 
 @pytest.mark.parametrize("prefix", ["", "shop/"])
 @pytest.mark.parametrize("what", HOLDERS)
-def test_a_held_guard_compares_the_same_key_in_every_namespace(client, name, what, prefix):
+def test_a_lock_ownership_compare_gives_the_same_result_in_every_client_namespace(
+    client, name, what, prefix
+):
     holder = HOLDERS[what](client.namespace(prefix) if prefix else client, name)
     with holder:
         guard = holder.held()
@@ -37,7 +39,7 @@ def test_a_held_guard_compares_the_same_key_in_every_namespace(client, name, wha
     assert verdicts(client, guard) == verdicts(client, holder.held()) == {False}
 
 
-def test_a_program_may_read_the_key_of_a_guard_and_add_the_prefix_itself(client, name):
+def test_a_lock_ownership_compare_still_works_after_its_key_is_prefixed_by_hand(client, name):
     shop = client.namespace("shop/")
     with shop.lock(name) as lock:
         guard = lock.held()
@@ -47,13 +49,15 @@ def test_a_program_may_read_the_key_of_a_guard_and_add_the_prefix_itself(client,
         assert client.txn().when(guard).commit()
 
 
-def test_the_guard_of_a_leadership_term_holds_in_another_client(client, server, name):
+def test_a_leadership_compare_from_client_lead_succeeds_in_another_clients_transaction(
+    client, server, name
+):
     with Client(server.endpoint) as leader:
         shop = leader.namespace("shop/")
         assert shop.lead(name, lambda term: verdicts(client, term.held())) == {True}
 
 
-def test_a_guard_does_not_leave_the_namespace_of_a_proxy():
+def test_a_proxy_adds_its_namespace_prefix_to_a_lock_ownership_compare():
     with Client() as client:
         request = rpc.TxnRequest(compare=[client.lock("x").held()])
     Namespace(b"tenant/").enter_txn(request)
@@ -87,7 +91,7 @@ def test_extending_a_committed_transaction_warns(client, name, method):
     assert client.get(name).version == 3
 
 
-async def test_overlapping_commits_get_their_own_answers(server, name):
+async def test_concurrent_commits_of_one_txn_object_each_get_their_own_result(server, name):
     async def read(key):
         return await txn.then(get(key)).commit()
 

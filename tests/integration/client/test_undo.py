@@ -148,7 +148,7 @@ def test_undo_refuses_an_earlier_partial_deletion_and_names_its_revision(app, re
         rescuer.undo("", prefix=True)
 
 
-def test_an_undone_deletion_does_not_hide_a_later_one(app, rescuer):
+def test_undo_raises_as_ambiguous_if_a_key_was_deleted_after_the_last_undo(app, rescuer):
     accident(app)
     rescuer.undo("", prefix=True)
     revision = app.delete("item/00").revision
@@ -156,7 +156,7 @@ def test_an_undone_deletion_does_not_hide_a_later_one(app, rescuer):
         rescuer.undo("", prefix=True)
 
 
-def test_the_last_deletion_is_undone_at_once_and_an_earlier_one_named(app, rescuer):
+def test_undo_restores_the_latest_of_two_deletions_and_reports_the_earlier(app, rescuer):
     earlier, small = accident(app), {"a": "1", "b": "2"}
     accident(app, small)
     done = rescuer.undo("", prefix=True)
@@ -182,7 +182,7 @@ def follow(db, name, text):
     db.revert("", revision=max(counts, key=counts.get))
 
 
-def test_the_first_revert_does_not_go_back_before_older_deletions(app, name):
+def test_a_refused_undo_suggests_the_revert_to_the_most_recent_revision_first(app, name):
     app.put_many(DATA)
     first = app.put("cart", "1").revision
     app.delete("cart")
@@ -211,7 +211,9 @@ def a_repaired_accident(db):
 @pytest.mark.usefixtures("late")
 @pytest.mark.parametrize("deleted", ["", "item/1"])
 @pytest.mark.parametrize("earlier", [id, a_clean_up, a_larger_accident, a_repaired_accident])
-def test_a_last_deletion_of_several_keys_is_undone(app, rescuer, kind, earlier, deleted):
+def test_undo_of_a_prefix_restores_its_latest_multi_key_deletion(
+    app, rescuer, kind, earlier, deleted
+):
     earlier(app)
     app.put_many(DATA)
     revision = app.delete(deleted, prefix=True).revision
@@ -221,13 +223,13 @@ def test_a_last_deletion_of_several_keys_is_undone(app, rescuer, kind, earlier, 
     assert (DATA.items() <= values(app).items()) == is_meant
 
 
-def test_the_clients_own_undone_deletion_does_not_hide_the_last(app):
+def test_undo_picks_the_latest_deletion_over_the_clients_own_already_undone_deletion(app):
     a_repaired_accident(app)
     revision = app.delete("item/1", prefix=True).revision
     assert (app.undo("", prefix=True).revision, values(app)) == (revision, DATA)
 
 
-def test_a_prefix_that_was_just_emptied_comes_before_a_later_clean_up(app, rescuer):
+def test_undo_prefers_the_deletion_that_emptied_a_prefix_to_a_later_small_deletion(app, rescuer):
     revision = accident(app)
     a_clean_up(app)
     with pytest.warns(RuntimeWarning, match="2 deleted, 2 still missing"):
@@ -235,7 +237,7 @@ def test_a_prefix_that_was_just_emptied_comes_before_a_later_clean_up(app, rescu
 
 
 @pytest.mark.usefixtures("late")
-def test_an_older_deletion_does_not_stop_a_late_undo(app, rescuer):
+def test_undo_finds_the_latest_mass_deletion_despite_an_older_deletion_and_later_puts(app, rescuer):
     two_keys(app)
     revision = accident(app)
     app.put("cursor", "1")
@@ -333,7 +335,7 @@ def test_an_ambiguous_undo_suggests_a_revert_that_restores_the_data(app, rescuer
     assert values(app) == DATA
 
 
-def test_a_whole_undo_and_its_repetition_are_silent(app, recwarn):
+def test_a_complete_undo_gives_no_warning_even_when_repeated(app, recwarn):
     with app.lock("lock", on_lost="ignore"):
         accident(app)
     app.put("new", "1")
@@ -353,7 +355,9 @@ def test_undo_warns_of_keys_whose_lease_has_ended(app):
 @pytest.mark.parametrize(
     ("rewritten", "dry_run"), [([], False), (["cart/1"], True), (["cart/1", "item/00"], False)]
 )
-def test_a_revert_is_offered_only_for_permanent_keys(app, name, rewritten, dry_run):
+def test_a_partial_undo_suggests_a_revert_only_for_keys_without_a_lease(
+    app, name, rewritten, dry_run
+):
     app.put_many(DATA)
     with app.lease(600) as lease:
         for key in ("cart/1", "cart/2"):
@@ -367,7 +371,7 @@ def test_a_revert_is_offered_only_for_permanent_keys(app, name, rewritten, dry_r
 
 
 @pytest.mark.parametrize("is_named", [False, True])
-def test_a_refusal_offers_no_revert_for_leased_keys(app, is_named):
+def test_an_undo_refused_for_ended_leases_does_not_suggest_a_revert(app, is_named):
     with app.lease(600) as first, app.lease(600) as second:
         app.put("cart/1", "1", lease=first.id)
         app.put("cart/2", "2", lease=second.id)
@@ -377,7 +381,7 @@ def test_a_refusal_offers_no_revert_for_leased_keys(app, is_named):
     assert " --rev " not in str(refusal.value.__notes__)
 
 
-def test_a_program_undoes_its_own_deletion_every_time(app, rescuer):
+def test_undo_picks_the_clients_own_deletion_despite_concurrent_deletions_by_others(app, rescuer):
     """Also where the history alone would leave a doubt, or show only everyday work."""
     accident(app)
     stop = threading.Event()
@@ -436,7 +440,9 @@ def two_keys(db):
 
 
 @pytest.mark.parametrize("write", [a_job, an_empty_key, a_long_id, a_service])
-def test_a_deletion_that_may_be_routine_is_undone_if_it_is_the_last_change(app, rescuer, write):
+def test_undo_restores_a_deletion_that_looks_routine_if_it_is_the_latest_change(
+    app, rescuer, write
+):
     accident(app)
     rescuer.undo("", prefix=True)
     with app.lease(600) as lease:  # the repaired keys end without a deletion that lacks them
@@ -499,7 +505,9 @@ def test_undo_does_not_list_a_finished_claim_or_a_resignation_as_a_deletion(app,
     assert not refusal.value.deletions
 
 
-def test_a_later_deletion_is_not_hidden_by_the_clients_own(app, rescuer):
+def test_undo_of_the_clients_own_deletion_also_reports_a_later_deletion_by_another_client(
+    app, rescuer
+):
     own = accident(app)
     later, _ = doubtful(rescuer, a_job)
     done = app.undo("", prefix=True, dry_run=True)
@@ -533,7 +541,7 @@ def test_undoing_the_release_of_a_lock_raises_nothing_to_undo(app, rescuer):
         assert values(app) == {}
 
 
-def test_an_undo_that_stops_says_how_far_it_came(make, kind):
+def test_an_undo_that_fails_midway_reports_how_many_keys_it_restored(make, kind):
     with running(kind, ["--max-request-bytes=20000"]) as server:
         db = make(server.endpoint)
         db.put_many(dict.fromkeys("ab", "v" * 15_000))
@@ -554,7 +562,7 @@ def test_undo_after_a_touch_of_a_permanent_key_removes_only_the_expiry(app):
     assert (app.get_text("k"), app.get("k").lease, done.earlier.value) == ("v2", 0, b"v1")
 
 
-def test_restoring_none_of_the_missing_keys_fails(app, rescuer):
+def test_undo_raises_if_it_can_restore_none_of_the_deleted_keys(app, rescuer):
     with app.lease(600) as lease:
         app.put("a", "1", lease=lease.id)
         app.put("b", "2", lease=lease.id)
@@ -589,7 +597,7 @@ def test_undo_reports_queue_jobs_that_lose_their_delay(app, deleted):
 
 
 @pytest.mark.parametrize("ttl", [None, 300])
-def test_undo_passes_over_a_touch(app, ttl):
+def test_undo_of_a_key_skips_ttl_only_changes_and_restores_the_previous_value(app, ttl):
     app.put("k", "good", ttl=ttl)
     bad = app.put("k", "bad", ttl=ttl).revision
     for _ in range(2):
@@ -606,7 +614,7 @@ def test_undo_after_a_touch_of_a_keys_only_value_removes_the_expiry(app):
 
 
 @pytest.mark.parametrize("without_lease", [False, True])
-def test_the_only_value_of_an_expiring_key_does_not_become_permanent(app, without_lease):
+def test_undo_of_a_leased_key_with_no_earlier_value_raises_and_keeps_its_ttl(app, without_lease):
     with app.lease(600) as lease:
         app.put("k", "bad", lease=lease.id)
         app.touch("k", 300)
@@ -649,7 +657,7 @@ def test_the_history_of_a_prefix_summarises_each_revision(app, kind):
         app.history("p/", prefix="yes")
 
 
-def test_every_limit_gives_the_end_of_the_history(app):
+def test_history_with_a_limit_returns_the_most_recent_changes(app):
     for _ in range(2):
         app.put("k", "1")
         app.delete("k")

@@ -79,7 +79,7 @@ def test_adding_a_voter_to_a_lone_member_shows_its_warning_under_w_error(shown):
     assert warning.filename == __file__
 
 
-def test_the_blocking_lead_warns_only_of_work_that_runs_later(client, name):
+def test_sync_client_lead_warns_if_its_function_is_a_coroutine_or_generator_function(client, name):
     async def coroutine(_):
         pass
 

@@ -57,7 +57,7 @@ def test_a_watch_can_skip_puts_or_deletes(client: Client, name: str) -> None:
         assert [puts.get(timeout=10).value for _ in range(2)] == [b"1", b"2"]
 
 
-def test_iteration_ends_when_another_closes_the_watch(client: Client, name: str) -> None:
+def test_iterating_a_watch_ends_when_another_thread_closes_it(client: Client, name: str) -> None:
     watch = client.watch(name)
     client.put(name, "1")
     closer, values = threading.Timer(0.2, watch.close), []
@@ -70,7 +70,9 @@ def test_iteration_ends_when_another_closes_the_watch(client: Client, name: str)
         watch.get()
 
 
-def test_a_closed_client_shows_no_inner_error(client: Client, name: str) -> None:
+def test_closing_a_client_during_a_watch_raises_client_closed_without_a_chained_error(
+    client: Client, name: str
+) -> None:
     watch, closer = client.watch(name), threading.Timer(0.2, client.close)
     closer.start()
     with pytest.raises(ClientClosed) as closed:
@@ -91,7 +93,9 @@ def test_a_watch_from_a_compacted_revision_raises_compacted(
 
 
 @pytest.mark.in_ci("pykvd-*")
-def test_a_restart_loses_and_repeats_nothing(make: Making, own_server: Server, name: str) -> None:
+def test_a_watch_neither_loses_nor_repeats_events_across_server_restarts(
+    make: Making, own_server: Server, name: str
+) -> None:
     client, writer = make(own_server.endpoint), make(own_server.endpoint)
     seen, written = [], []
     with client.watch(name, prefix=True) as watch:

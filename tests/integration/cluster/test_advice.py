@@ -292,7 +292,9 @@ def test_a_member_with_an_outdated_data_directory_stops_with_working_advice(thre
 
 
 @pytest.mark.parametrize("damage", [lose_log, *rarely(damage_page)])
-def test_a_cluster_is_restored_when_all_are_damaged(damage: Callable[[Path], None]) -> None:
+def test_a_cluster_whose_members_are_all_damaged_recovers_by_their_restore_advice(
+    damage: Callable[[Path], None],
+) -> None:
     with clustered() as cluster:
         cluster.start()
         first = cluster["n1"]
@@ -317,7 +319,7 @@ def test_a_cluster_is_restored_when_all_are_damaged(damage: Callable[[Path], Non
         cluster.wait_equal()
 
 
-def test_a_restored_member_that_should_have_others_says_so() -> None:
+def test_a_single_member_store_started_with_peers_in_initial_cluster_logs_an_error() -> None:
     with single() as server:
         server.start()
         server.stop()

@@ -53,7 +53,7 @@ def alarms(member: Member) -> list[tuple[int, int]]:
     return [(alarm.memberID, alarm.alarm) for alarm in member.call(ALARM).alarms]
 
 
-def test_the_quota_of_one_member_stops_all_until_it_has_room() -> None:
+def test_one_member_over_its_quota_blocks_writes_on_all_members_until_space_is_freed() -> None:
     with clustered() as cluster:
         # One member has less room than the others.
         small = cluster["n2"]

@@ -66,7 +66,7 @@ def test_a_transaction_through_one_member_is_seen_whole_by_all(three: Cluster) -
 
 
 @pytest.mark.quick
-def test_all_members_tell_watchers_the_same(three: Cluster) -> None:
+def test_watches_on_all_members_receive_identical_events(three: Cluster) -> None:
     n1, n2, n3 = three
     clients = [Client(member.endpoint) for member in three]
     streams = [WatchStream(client) for client in clients]
@@ -85,7 +85,9 @@ def test_all_members_tell_watchers_the_same(three: Cluster) -> None:
 
 
 @pytest.mark.quick
-def test_a_lease_belongs_to_the_cluster(three: Cluster) -> None:
+def test_a_lease_granted_on_one_member_can_be_used_and_revoked_on_any_member(
+    three: Cluster,
+) -> None:
     n1, n2, n3 = three
     lease = grant(n1, 600)
     put(n2, b"leased", b"v", lease)

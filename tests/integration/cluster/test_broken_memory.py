@@ -105,7 +105,7 @@ def test_a_leader_out_of_memory_is_replaced_and_members_stay_equal(where, error,
         assert states == states[:1] * 3
 
 
-def test_the_caller_of_a_half_applied_command_is_told_why(monkeypatch):
+def test_a_memory_error_during_apply_stops_the_member_and_is_reported_to_the_caller(monkeypatch):
     with pykvd.serve() as server, Client(server.endpoint) as client:
         node_of(server).store.backend.listeners.append(Mock(side_effect=MemoryError))
         answer = client.attempt(GRANT, rpc.LeaseGrantRequest(ID=7, TTL=600))
@@ -169,7 +169,7 @@ def test_a_memory_error_while_sending_a_refusal_is_logged_once(log):
     assert len(log()) == 1
 
 
-async def test_reads_that_cannot_be_deferred_are_answered_at_once(log):
+async def test_reads_are_served_immediately_if_scheduling_them_raises_memory_error(log):
     scheduler = Mock(clock=itertools.count().__next__, submit=Mock(side_effect=MemoryError))
     raft, caller, asked = Mock(), Mock(done=False), asyncio.Event()
     reads = ReadQueue(raft, asked.set, scheduler)
@@ -218,7 +218,9 @@ def test_a_member_short_of_memory_is_not_ready_and_then_stops(monkeypatch):
         assert isinstance(server.wait_failed(60), MemoryError)
 
 
-async def test_on_a_programs_loop_only_the_members_own_errors_stop_it(monkeypatch):
+async def test_an_embedded_member_stops_on_its_own_memory_error_but_not_on_the_applications(
+    monkeypatch,
+):
     def programs_own():
         raise MemoryError
 

@@ -47,7 +47,7 @@ def warns_of(host, other):
 @pytest.mark.parametrize(
     "old", ["", *(pytest.param(each, marks=pytest.mark.long) for each in ("cluster", "clone"))]
 )
-def test_a_clone_run_while_its_original_is_stopped_leaves_the_cluster_alone(site, old):
+def test_a_new_cluster_forced_from_a_stopped_members_copy_does_not_disturb_the_original(site, old):
     release = old and released("0.10.0", site.home / "old")
     for host in site if old == "cluster" else ():
         host.kind = release
@@ -86,7 +86,7 @@ def test_a_lone_server_starts_beside_its_clone_which_has_written_more(site):
 
 @pytest.mark.parametrize("site", [STATIC], indirect=True)
 @pytest.mark.parametrize("kept", ["new", pytest.param("old", marks=pytest.mark.long)])
-def test_an_expelled_member_names_the_forced_cluster_and_both_remedies_work(site, kept):
+def test_a_member_dropped_by_force_new_cluster_exits_with_two_remedies_that_both_work(site, kept):
     site.found()
     survivor, *others = site
     for host in site:

@@ -73,7 +73,9 @@ async def accused(cluster: Together) -> set[tuple[int, int]]:
 
 
 @pytest.mark.parametrize("leader", ["n1", "n2"])
-async def test_whole_hashes_find_a_changed_value(tmp_path: Path, only, leader: str) -> None:
+async def test_the_periodic_full_hash_check_raises_a_corrupt_alarm_for_a_changed_value(
+    tmp_path: Path, only, leader: str
+) -> None:
     only(hash_interval=0.05, interval=0.0)
     async with together(tmp_path) as cluster:
         await with_a_changed_value(cluster, tmp_path, "n2")
@@ -82,7 +84,7 @@ async def test_whole_hashes_find_a_changed_value(tmp_path: Path, only, leader: s
         assert outcomes(cluster)["hash", "different"]
 
 
-async def test_slice_comparisons_continue_under_writes_and_find_a_corrupt_member(
+async def test_incremental_checksum_comparison_continues_under_writes_and_finds_a_corrupt_member(
     tmp_path: Path, only
 ) -> None:
     only(interval=0.05)
@@ -111,7 +113,9 @@ async def test_slice_comparisons_continue_under_writes_and_find_a_corrupt_member
         assert all("corrupt cluster" in str(each) for each in await writers)
 
 
-async def test_a_compaction_is_compared_once(tmp_path: Path, only) -> None:
+async def test_the_compaction_hash_check_passes_equal_members_and_finds_a_corrupt_member(
+    tmp_path: Path, only
+) -> None:
     only(compact_hash_interval=0.05, interval=0.0)
     async with together(tmp_path) as cluster:
         client = cluster.clients["n2"]
@@ -130,7 +134,7 @@ async def test_a_compaction_is_compared_once(tmp_path: Path, only) -> None:
         assert await accused(cluster) == {(cluster.node("n3").local.member_id, rpc.CORRUPT)}
 
 
-async def test_a_member_that_applied_something_else_is_found_without_reading(
+async def test_running_checksums_raise_a_corrupt_alarm_for_a_member_that_applied_an_extra_write(
     tmp_path: Path,
 ) -> None:
     async with together(tmp_path) as cluster:

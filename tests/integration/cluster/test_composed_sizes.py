@@ -60,7 +60,7 @@ def test_a_v2_value_that_is_too_large_as_json_is_refused(two: Cluster) -> None:
 
 
 @pytest.mark.long
-def test_v2_deletions_share_no_transaction_beyond_the_size_of_their_events(two: Cluster) -> None:
+def test_concurrent_v2_deletions_of_large_values_all_succeed(two: Cluster) -> None:
     leader, keys = two.leader(), [f"k{number}" for number in range(24)]
     for key in keys:
         assert v2(leader, "PUT", key, b"x" * 4_000_000)[0] == 201
@@ -79,7 +79,9 @@ def test_peer_urls_must_fit_into_the_headers_of_a_peer_connection(two: Cluster) 
 
 
 @pytest.mark.parametrize("method", [m.PUT, m.TXN], ids=["put", "txn"])
-def test_values_that_are_kept_count_in_the_size_of_an_entry(method: m.Method) -> None:
+def test_puts_with_ignore_value_count_the_stored_value_toward_the_raft_entry_size_limit(
+    method: m.Method,
+) -> None:
     """An entry's changes are in memory together, and nothing slows them down."""
     keep = rpc.PutRequest(key=b"k", ignore_value=True)
     request = keep if method is m.PUT else rpc.TxnRequest(success=[rpc.RequestOp(request_put=keep)])
@@ -94,7 +96,9 @@ def test_values_that_are_kept_count_in_the_size_of_an_entry(method: m.Method) ->
         assert client.call(m.STATUS).raftIndex - before >= 64 // 8
 
 
-def test_a_queue_pick_that_would_store_more_than_the_request_limit_is_refused(two: Cluster) -> None:
+def test_a_server_side_dequeue_that_would_write_more_than_the_request_limit_is_refused(
+    two: Cluster,
+) -> None:
     """Or each pick of the last one's key could make a longer one."""
     member = two["n1"]
     put(member, b"q/" + b"n" * 3_000_000, b"")

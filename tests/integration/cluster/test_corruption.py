@@ -47,7 +47,9 @@ def stopped(member: Member) -> Member:
 
 
 @pytest.mark.parametrize("role", ["leader", "follower"])
-def test_a_value_changed_on_one_disk_is_found_and_named(role: str) -> None:
+def test_a_value_corrupted_on_one_members_disk_raises_a_corrupt_alarm_for_that_member(
+    role: str,
+) -> None:
     with clustered() as cluster:
         cluster.start()
         cluster.leader()
@@ -109,7 +111,7 @@ def equal_slices(metrics: str) -> float:
     return float(metrics.partition(name)[2].partition("\n")[0])
 
 
-def test_a_member_with_other_data_may_not_start() -> None:
+def test_the_initial_corrupt_check_stops_a_member_whose_data_differs_from_its_peers() -> None:
     """InitialCorruptCheck: the member itself refuses, before it serves or votes."""
     gate = "--feature-gates=InitialCorruptCheck=true"
     with clustered(flags=(*QUICK, gate)) as cluster:

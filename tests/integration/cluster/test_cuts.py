@@ -62,7 +62,9 @@ def test_a_leader_without_peers_steps_down_and_serves_no_stale_read(
     load.check()
 
 
-def test_random_cuts_lose_nothing(cluster: NamespacedCluster) -> None:
+def test_random_network_partitions_under_load_lose_no_acknowledged_write(
+    cluster: NamespacedCluster,
+) -> None:
     seed = new_seed()
     print(f"seed {seed}")
     rng = random.Random(seed)
@@ -79,7 +81,9 @@ def test_random_cuts_lose_nothing(cluster: NamespacedCluster) -> None:
         load.check()
 
 
-def test_both_ends_of_a_cut_between_the_leader_and_a_follower_serve(cluster) -> None:
+def test_all_members_accept_writes_after_the_link_from_leader_to_one_follower_is_cut(
+    cluster,
+) -> None:
     leader, (middle, far) = cluster.leader(), cluster.followers()
     leader.mute_towards(far)
     wait_until(lambda: cluster.find_leader() is middle, "the third member to lead")

@@ -129,7 +129,9 @@ def test_all_members_stopped_in_turn_come_back_with_everything(three: Cluster) -
     load.check()
 
 
-def test_a_leader_that_is_stopped_leaves_no_gap(three: Cluster) -> None:
+def test_a_gracefully_stopped_leader_transfers_leadership_without_a_long_write_pause(
+    three: Cluster,
+) -> None:
     leader, others = three.leader(), three.followers()
     term, elections = _term(leader), _elections(others)
     with Load(three, watch=False) as load:

@@ -23,7 +23,7 @@ def cluster():
         yield made
 
 
-def test_clients_of_a_killed_leader_go_on(cluster):
+def test_clients_fail_over_from_a_killed_leader_before_the_election_timeout(cluster):
     leader = cluster.leader()
     endpoints = [each.endpoint for each in (leader, *cluster.followers())]
     with Client(endpoints, timeout=PATIENCE) as client:
@@ -35,7 +35,7 @@ def test_clients_of_a_killed_leader_go_on(cluster):
         assert client.get("key").value == b"after"
 
 
-def test_a_leader_that_answers_no_ping_keeps_its_whole_election_timeout(cluster):
+def test_a_leader_paused_for_less_than_the_election_timeout_stays_leader(cluster):
     leader, limits = cluster.leader(), PeerLimits()
     leader.pause()
     time.sleep(1.5 * (limits.keepalive_interval + limits.keepalive_timeout))

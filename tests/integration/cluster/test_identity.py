@@ -60,7 +60,7 @@ def test_each_cluster_bootstrapped_with_join_gets_a_new_cluster_id(forming):  # 
 
 
 @pytest.mark.parametrize("how", ["seen", "called"])
-def test_members_that_know_of_a_cluster_bootstrap_none(forming, how):  # noqa: F811
+def test_wiped_members_with_join_wait_for_their_old_cluster_instead_of_bootstrapping(forming, how):  # noqa: F811
     survivor, *others = forming
     for member in forming:
         member.expected = 2
@@ -113,7 +113,7 @@ def test_wiped_members_bootstrap_anew_after_the_operator_overrides_the_guard(for
 
 
 @pytest.mark.parametrize("forced", [False, True])
-def test_a_static_member_that_has_seen_its_cluster_bootstraps_none(forced):
+def test_wiped_initial_cluster_members_that_saw_their_old_cluster_refuse_to_bootstrap(forced):
     with clustered() as cluster:
         cluster.start()
         survivor, *others = cluster

@@ -32,7 +32,7 @@ if TYPE_CHECKING:
     from tests.integration.cluster.cluster import Cluster
 
 
-def test_one_member_becomes_three_and_a_wiped_one_comes_back(forming: Cluster) -> None:
+def test_join_grows_one_member_to_three_and_readmits_a_wiped_member(forming: Cluster) -> None:
     one, two, three = forming
     one.start()
     put(one, b"key", b"value")
@@ -68,7 +68,9 @@ def test_a_member_at_a_wrong_address_is_not_added(forming: Cluster) -> None:
     put(one, b"key", b"value")
 
 
-def test_a_running_member_that_is_removed_stays_out(forming: Cluster) -> None:
+def test_a_removed_member_exits_and_does_not_rejoin_when_restarted_with_join(
+    forming: Cluster,
+) -> None:
     one, two, _ = forming
     one.flags = (*one.flags, "--strict-reconfig-check=false")
     one.start()
@@ -84,7 +86,7 @@ def test_a_running_member_that_is_removed_stays_out(forming: Cluster) -> None:
 
 
 @pytest.mark.long
-def test_members_leave_and_join_again(forming: Cluster) -> None:
+def test_a_member_that_was_damaged_or_has_left_rejoins_under_a_new_id(forming: Cluster) -> None:
     three = forming["n3"]
     for member in forming:
         member.expected = 3
@@ -132,7 +134,7 @@ def test_members_leave_and_join_again(forming: Cluster) -> None:
     wait_voters(forming, ["n1", "n2", "n3"])
 
 
-def test_racing_starts_found_one_cluster(tmp_path: Path) -> None:
+def test_five_members_started_at_once_with_join_form_a_single_cluster(tmp_path: Path) -> None:
     """Five start at once where three are to found the cluster: the other two join it."""
     ports = [(free_port(), free_port()) for _ in range(5)]
     peers = [URL.parse(f"http://127.0.0.1:{port}") for port, _ in ports]

@@ -26,7 +26,7 @@ FLAGS = (
 pytestmark = [pytest.mark.long, pytest.mark.timeout(600)]
 
 
-def test_every_member_gets_the_largest_request() -> None:
+def test_a_put_of_the_maximum_size_replicates_to_all_members_without_an_election() -> None:
     with clustered(flags=FLAGS) as cluster:
         cluster.start()
         leader = cluster.leader()

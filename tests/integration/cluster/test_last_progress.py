@@ -66,7 +66,7 @@ async def test_a_stopping_proxy_sends_idle_watches_a_last_progress_notification(
                 assert last_progress(stream) == {0: revision, 1: revision}
 
 
-async def test_a_watch_in_the_process_outlasts_a_restart():
+async def test_an_idle_in_process_watch_survives_a_compaction_and_a_server_restart():
     async with (
         pykvd.Server() as server,
         server.client() as client,

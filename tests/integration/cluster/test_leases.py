@@ -50,7 +50,7 @@ def test_a_follower_renews_a_lease(three: Cluster) -> None:
     assert renew(follower, lease) == 0
 
 
-def test_a_lease_that_a_follower_granted_is_known_at_once() -> None:
+def test_a_lease_granted_through_a_follower_is_renewable_at_once_despite_a_slow_leader() -> None:
     # The leader's disk is the slowest: the followers are a majority without it, and apply first.
     with clustered() as cluster:
         slow = cluster["n1"]

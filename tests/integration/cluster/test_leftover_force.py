@@ -11,7 +11,7 @@ FORCE = "--force-new-cluster"
 LATE_COMMITS = "--backend-batch-interval=1h"
 
 
-def test_a_leftover_force_flag_keeps_a_reachable_member_and_expels_a_lost_member():
+def test_force_new_cluster_left_set_keeps_a_reachable_peer_and_removes_a_lost_peer():
     with clustered(["n1"], (*QUICK, FORCE, LATE_COMMITS)) as cluster:
         cluster.start()
         one, two = cluster["n1"], cluster.newcomer("n2")
@@ -40,7 +40,7 @@ def test_a_leftover_force_flag_keeps_a_reachable_member_and_expels_a_lost_member
         assert get(one, b"key") == b"value"
 
 
-def test_a_leftover_force_flag_expels_a_lost_member_that_is_only_in_the_log():
+def test_force_new_cluster_left_set_removes_a_lost_peer_whose_addition_is_only_in_the_wal():
     with clustered(["n1"], (*QUICK, FORCE, LATE_COMMITS)) as cluster:
         cluster.start()
         one = cluster["n1"]

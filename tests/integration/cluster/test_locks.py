@@ -51,7 +51,7 @@ def unlock(member: Member, key: bytes) -> None:
     member.call(methods.UNLOCK, v3lock_pb2.UnlockRequest(key=key))
 
 
-def test_contenders_at_all_members_take_turns(three: Cluster) -> None:
+def test_lock_waiters_on_different_members_acquire_the_lock_one_at_a_time(three: Cluster) -> None:
     members = list(three)
     held = members[0].call(methods.LOCK, LOCK(name=b"turns", lease=grant(members[0])))
     waiting = [Contender(member, b"turns", grant(member)) for member in members]
@@ -71,7 +71,7 @@ def test_contenders_at_all_members_take_turns(three: Cluster) -> None:
     assert keys_below(members[2], b"turns") == []
 
 
-def test_a_waiting_call_outlives_the_leader(three: Cluster) -> None:
+def test_a_lock_call_waiting_at_a_follower_survives_the_leaders_death(three: Cluster) -> None:
     leader, follower = three.leader(), three.followers()[0]
     held = follower.call(methods.LOCK, LOCK(name=b"outlive", lease=grant(follower)))
     waiting = Contender(follower, b"outlive", grant(follower))
@@ -107,7 +107,7 @@ def test_a_lock_waiter_whose_lease_expires_gets_session_expired(three: Cluster) 
     assert waiting.wait() == Failure("UNKNOWN", "mutex: session is expired")
 
 
-def test_observers_at_another_member_follow_a_change(three: Cluster) -> None:
+def test_an_election_observer_on_a_follower_sees_the_next_elected_candidate(three: Cluster) -> None:
     leader, follower = three.leader(), three.followers()[0]
     request = v3election_pb2.CampaignRequest(name=b"vote", lease=grant(leader), value=b"one")
     first = leader.call(methods.CAMPAIGN, request).leader

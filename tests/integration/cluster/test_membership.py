@@ -165,14 +165,18 @@ def test_adding_a_member_with_invalid_or_taken_peer_urls_is_refused(three: Clust
     assert when_connected(lambda: add(follower, [leader.peer_url], learner=True)) == taken
 
 
-def test_beside_a_dead_member_a_learner_is_added_but_no_voter(three: Cluster) -> None:
+def test_while_a_member_is_down_adding_a_learner_works_but_adding_a_voter_is_refused(
+    three: Cluster,
+) -> None:
     three.followers()[0].kill()
     leader = three.leader()
     assert add(leader, [free_url()]) == UNHEALTHY
     assert remove(leader, add(leader, [free_url()], learner=True).ID) is None
 
 
-def test_unknown_members_are_not_found(three: Cluster) -> None:
+def test_removing_promoting_or_updating_an_unknown_member_fails_as_not_found(
+    three: Cluster,
+) -> None:
     for member in three:
         missing = Failure("NOT_FOUND", "etcdserver: member not found")
         assert remove(member, 1234) == missing

@@ -144,7 +144,7 @@ class Life:
 
 @pytest.mark.long
 @pytest.mark.parametrize("run", range(3))
-def test_a_random_life_keeps_one_cluster_and_every_write(tmp_path, run):
+def test_random_member_failures_keep_a_single_cluster_and_every_acknowledged_write(tmp_path, run):
     seed = new_seed()
     print("run", run, "has seed", seed)
     cluster = Cluster(tmp_path, (), ())

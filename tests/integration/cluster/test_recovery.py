@@ -56,7 +56,7 @@ def wait_replaced(cluster: Cluster, member: Member, old_id: int) -> None:
     wait_until(lambda: not isinstance(member.ask(PUT, request), Failure), "writes to work")
 
 
-def test_a_rolled_back_volume_rejoins(formed: Cluster) -> None:
+def test_a_member_whose_disk_was_rolled_back_rejoins_under_a_new_id(formed: Cluster) -> None:
     def rolled_back(member: Member) -> bool:
         """Only a leader that knows of the lost entries notices; another one sends them again."""
         shutil.copytree(member.data, member.home / "old")
@@ -133,7 +133,9 @@ def test_members_with_randomly_damaged_files_serve_correct_data_or_rejoin(
 
 @pytest.mark.long
 @pytest.mark.parametrize("role", ["leader", "follower"])
-def test_a_running_member_with_a_changed_value_rejoins(formed: Cluster, role: str) -> None:
+def test_a_running_member_with_a_corrupted_value_moves_its_data_aside_and_rejoins(
+    formed: Cluster, role: str
+) -> None:
     formed.wait_equal()
     member = formed.leader() if role == "leader" else formed.followers()[0]
     old_id = member.id
@@ -163,7 +165,9 @@ def test_a_corrupt_lone_member_exits_and_keeps_its_data_in_place(forming: Cluste
 
 
 @pytest.mark.long
-def test_a_member_that_the_alarm_names_rejoins_and_the_alarm_ends(formed: Cluster) -> None:
+def test_a_member_named_by_a_corrupt_alarm_rejoins_under_a_new_id_and_the_alarm_clears(
+    formed: Cluster,
+) -> None:
     member = formed.leader()
     old_id = member.id
     action = rpc_pb2.AlarmRequest.ACTIVATE

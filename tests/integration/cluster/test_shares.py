@@ -163,7 +163,7 @@ def test_connection_floods_leave_descriptors_for_the_stores_files(way: str, tmp_
 
 
 @LONG
-def test_a_burst_of_http_connections_passes_the_workers() -> None:
+def test_a_burst_of_http_connections_is_fully_served_with_worker_processes_enabled() -> None:
     with running(PYKVD, ["--workers=2"]) as server, contextlib.ExitStack() as stack:
         with frozen(server.pid):
             request = b"GET /version HTTP/1.1\r\nHost: localhost\r\n\r\n"
@@ -188,7 +188,9 @@ def test_without_descriptors_requests_fail_and_the_member_goes_on() -> None:
 
 
 @pytest.mark.parametrize("method", [HASH, HASH_KV, DEFRAGMENT], ids=lambda each: each.path)
-def test_long_jobs_take_turns_with_commits_and_those_given_up_are_dropped(method: Method) -> None:
+def test_many_hash_or_defrag_calls_run_serially_and_cancelled_calls_are_skipped(
+    method: Method,
+) -> None:
     with running(PYKVD) as server, Client(server.endpoint) as client:
         fill(client, 16)
         begin = client.channel.unary_unary(method.path)
@@ -208,7 +210,9 @@ import pykvd.__main__"""
 
 
 @pytest.mark.parametrize("fits", [True, False], ids=["spilled", "no room"])
-def test_downloads_keep_only_a_few_replaced_files_on_the_disk(fits: bool) -> None:
+def test_snapshot_downloads_pin_at_most_four_files_replaced_by_defrag_on_a_full_disk(
+    fits: bool,
+) -> None:
     kind = PYKVD if fits else replace(PYKVD, command=(sys.executable, "-c", WITHOUT_ROOM))
     with running(kind) as server, Client(server.endpoint) as client:
         fill(client, 3)

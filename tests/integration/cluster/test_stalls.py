@@ -36,7 +36,7 @@ def test_writes_that_a_broken_connection_loses_are_applied_once(relayed):
     assert next(pieces) > 100
 
 
-def test_a_dead_leader_whose_port_refuses_nothing_is_replaced_before_the_timeout(relayed):
+def test_a_killed_leader_behind_a_tcp_relay_is_replaced_before_the_election_timeout(relayed):
     cluster, _ = relayed
     leader, follower, _ = cluster.leader_first()
     leader.kill()

@@ -77,7 +77,9 @@ def test_a_cluster_is_started_by_hand_one_member_at_a_time() -> None:
         assert ctl(everyone, "endpoint", "health").count("is healthy") == 3
 
 
-def test_one_member_may_stop_but_not_two(three: Cluster) -> None:
+def test_three_members_accept_writes_with_one_down_and_refuse_them_with_two_down(
+    three: Cluster,
+) -> None:
     put(three.leader(), b"story", b"all")
     survivor = three.followers()[0]
     first, second = (member for member in three if member is not survivor)

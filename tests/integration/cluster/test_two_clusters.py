@@ -17,7 +17,7 @@ OLD_COPY = "has an old copy of its data"
 
 
 @pytest.mark.long
-def test_an_old_copy_of_the_first_member_stops_and_remembers_why(forming):  # noqa: F811
+def test_a_first_member_started_on_an_outdated_copy_exits_even_after_its_peers_stop(forming):  # noqa: F811
     one, two, three = forming
     one.start()
     one.stop()
@@ -50,7 +50,7 @@ def test_an_old_copy_of_the_first_member_stops_and_remembers_why(forming):  # no
     assert get(one, b"key") == b"value"
 
 
-def test_members_that_began_alone_say_that_they_are_several_clusters(forming):  # noqa: F811
+def test_members_bootstrapped_separately_then_given_join_warn_of_multiple_clusters(forming):  # noqa: F811
     one, two, _ = forming
     join = one.join
     for member in (one, two):

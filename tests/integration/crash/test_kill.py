@@ -28,18 +28,18 @@ def play(kind: Kind, home: Path, rounds: int) -> int:
         return campaign.acknowledged
 
 
-def test_no_acknowledged_write_is_lost(tmp_path: Path) -> None:
+def test_killing_the_server_at_random_moments_loses_no_acknowledged_write(tmp_path: Path) -> None:
     assert play(PYKVD, tmp_path, rounds=3) > 0
 
 
 @pytest.mark.long
-def test_no_acknowledged_write_is_lost_on_a_slow_disk(tmp_path: Path) -> None:
+def test_killing_a_server_on_a_slow_disk_loses_no_acknowledged_write(tmp_path: Path) -> None:
     assert play(on_slow_disk(PYKVD), tmp_path, rounds=3) > 0
 
 
 @pytest.mark.etcd
 @pytest.mark.skipif(not ETCD.installed(), reason="etcd is not installed")
-def test_the_checker_accepts_etcd(tmp_path: Path) -> None:
+def test_the_lost_write_checker_passes_when_a_real_etcd_is_killed(tmp_path: Path) -> None:
     assert play(ETCD, tmp_path, rounds=1) > 0
 
 
@@ -47,7 +47,7 @@ def test_the_checker_accepts_etcd(tmp_path: Path) -> None:
 @pytest.mark.timeout(0)
 @pytest.mark.parametrize("campaign", range(8))
 @pytest.mark.parametrize("kind", [PYKVD, on_slow_disk(PYKVD)], ids=["fast", "slow"])
-def test_no_acknowledged_write_is_lost_in_many_rounds(
+def test_many_rounds_of_killing_the_server_lose_no_acknowledged_write(
     kind: Kind, campaign: int, tmp_path: Path
 ) -> None:
     assert play(kind, tmp_path, rounds=int(os.environ.get("PYKVD_TEST_ROUNDS", "25"))) > 0

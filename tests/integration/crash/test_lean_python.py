@@ -39,7 +39,7 @@ def pykvctl(server, tmp_path):
     return run
 
 
-def test_a_member_serves_and_names_each_fallback_once(server, pykvctl):
+def test_a_member_without_c_extensions_serves_and_logs_each_slow_fallback_once(server, pykvctl):
     pykvctl("put", "key", "value")
     assert "value" in pykvctl("export", "key")
     assert len(server.log(slowness=True)) == len(server.log_text().splitlines())
@@ -48,7 +48,7 @@ def test_a_member_serves_and_names_each_fallback_once(server, pykvctl):
         assert line["advice"].endswith(f"--only-binary :all: {library}")
 
 
-def test_workers_do_not_repeat_a_warning(tmp_path, monkeypatch):
+def test_worker_processes_do_not_repeat_the_missing_c_extension_warning(tmp_path, monkeypatch):
     code = "import sys; sys.modules['google_crc32c._crc32c'] = None"
     (tmp_path / "sitecustomize.py").write_text(code)
     monkeypatch.setenv("PYTHONPATH", str(tmp_path), prepend=":")
@@ -58,7 +58,7 @@ def test_workers_do_not_repeat_a_warning(tmp_path, monkeypatch):
         assert sum("crc32c" in line for line in member.log_text().splitlines()) == 1
 
 
-def test_all_modules_but_that_of_salvage_can_be_imported():
+def test_all_modules_except_salvage_import_without_optional_python_modules():
     code = """import pkgutil, pykvd, pykvctl
 for package in (pykvd, pykvctl):
     for each in pkgutil.walk_packages(package.__path__, package.__name__ + "."):

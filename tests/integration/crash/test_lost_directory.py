@@ -83,7 +83,7 @@ def test_an_idle_member_whose_files_are_removed_or_replaced_stops_and_names_the_
 @pytest.mark.parametrize(
     "part", [pytest.param(x, marks=[pytest.mark.quick] * x.endswith(("db", "/wal"))) for x in PARTS]
 )
-def test_a_member_does_not_write_to_files_that_replaced_its_own_and_both_copies_start(part):
+def test_a_member_whose_files_are_swapped_for_copies_leaves_the_copies_unchanged(part):
     written = []
     with settled(part, snapshot_format="etcd") as (server, client):
         moved = swap_for_copy(path := find(part))
@@ -147,7 +147,7 @@ def test_a_moved_member_that_stops_does_not_delete_the_next_members_socket(tmp_p
     ("owner", "step"),
     [(running, "bootstrap_member"), (RunningMember, "_join"), (RunningMember, "start")],
 )
-def test_a_start_does_not_write_to_a_directory_that_replaced_its_own(
+def test_a_data_directory_replaced_during_startup_fails_the_start_and_stays_untouched(
     tmp_path, monkeypatch, owner, step
 ):
     async def then_swap(*arguments, **options):
@@ -180,7 +180,7 @@ def test_a_member_waiting_to_join_stops_when_its_directory_is_moved():
     assert os.listdir() == ["moved"]
 
 
-def test_a_received_snapshot_is_not_written_to_a_directory_that_replaced_the_members(monkeypatch):
+def test_a_received_snapshot_goes_to_the_moved_data_directory_and_not_its_replacement(monkeypatch):
     monkeypatch.setattr("pykvd.common.files.pinned_paths.CHECK_S", 1000)
     own, other = (f"http://127.0.0.1:{free_port()}" for _ in range(2))
 

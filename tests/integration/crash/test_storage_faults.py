@@ -87,7 +87,7 @@ def write_at(path: Path, offset: int, data: bytes) -> None:
         file.write(data)
 
 
-def test_a_torn_tail_is_cut_and_reported(server: CrashServer) -> None:
+def test_a_torn_last_wal_record_is_truncated_at_startup_with_a_warning(server: CrashServer) -> None:
     server.start()
     fill(server, 20)
     server.kill()
@@ -110,7 +110,9 @@ def test_a_torn_tail_is_cut_and_reported(server: CrashServer) -> None:
     assert keys_held(server) == 30
 
 
-def test_damage_before_the_tail_is_refused_and_left_as_it_is(server: CrashServer) -> None:
+def test_corruption_in_the_middle_of_the_wal_prevents_startup_and_leaves_the_file_unchanged(
+    server: CrashServer,
+) -> None:
     server.start()
     fill(server, 20)
     server.kill()
@@ -133,7 +135,9 @@ def test_damage_before_the_tail_is_refused_and_left_as_it_is(server: CrashServer
     assert keys_held(server) == 20
 
 
-def test_a_second_process_is_refused_in_one_line(server: CrashServer, tmp_path: Path) -> None:
+def test_a_second_server_on_a_data_directory_in_use_exits_with_a_one_line_error(
+    server: CrashServer, tmp_path: Path
+) -> None:
     server.start()
     fill(server, 1)
     command = [*PYKVD.command, f"--data-dir={server.data}"]

@@ -100,7 +100,7 @@ def test_gunicorn_workers_share_a_store_and_follow_changes_across_a_reload(path,
 
 
 @pytest.mark.parametrize("kind", ["sync", pytest.param("gevent", marks=pytest.mark.long)])
-def test_gunicorn_reloads_with_another_config_beside_a_lock_holder(path, kind):
+def test_a_gunicorn_reload_with_a_new_config_restarts_the_daemon_and_keeps_a_held_lock(path, kind):
     shutil.copy(EXAMPLES / "web.py", module := path.with_name("web.py"))
     command = (BIN / "gunicorn", "-w2", "-k", kind, "-b", "127.0.0.1:PORT", "web:app")
     with (
@@ -126,7 +126,7 @@ def test_uvicorn_workers_keep_counting_after_the_daemon_is_killed(path):
         assert starts(path) == 2
 
 
-def test_uvicorn_reloads_with_another_config(path):
+def test_a_uvicorn_reload_applies_a_new_daemon_config_and_keeps_the_data(path):
     module = path.with_name("web.py")
     module.write_text(ASGI)
     with site(path, BIN / "uvicorn", "--reload", "--port=PORT", "web:app") as web:
@@ -160,7 +160,7 @@ def test_a_multiprocessing_pool_shares_a_store_with_each_start_method(path, meth
 
 
 @pytest.mark.skipif(not shutil.which("uwsgi_python3"), reason="uWSGI is not installed")
-def test_uwsgi_is_told_what_to_set_and_then_works(path):
+def test_open_under_uwsgi_fails_with_a_hint_and_works_once_the_python_executable_is_set(path):
     if not output("uwsgi_python3", "--python-version").startswith(sys.version[:4]):
         pytest.skip("uWSGI has another version of Python")
     shutil.copy(EXAMPLES / "web.py", path.parent)

@@ -91,7 +91,9 @@ async def with_asyncio(path):
 @pytest.mark.parametrize(
     "work", [blocking, lambda path: asyncio.run(with_asyncio(path))], ids=["sync", "async"]
 )
-def test_a_request_is_a_span_between_the_programs_and_the_servers(traced, spans, work):
+def test_each_request_creates_a_client_span_between_the_application_and_server_spans(
+    traced, spans, work
+):
     path, collector = traced
     with tracing._tracer.start_as_current_span("checkout") as parent:
         work(path)
@@ -111,7 +113,7 @@ def test_a_request_is_a_span_between_the_programs_and_the_servers(traced, spans,
     assert (ours[5].attributes, ours[5].status.status_code) == (common | failure, StatusCode.ERROR)
 
 
-def test_one_span_covers_all_attempts(make, spans):  # noqa: F811
+def test_one_client_trace_span_covers_all_retries_of_a_request(make, spans):  # noqa: F811
     port = free_port()
     client = make(f"127.0.0.1:{port}", tracing=True, wait_for_server=True, timeout=0.2)
     with pytest.raises(Unavailable):
@@ -174,7 +176,9 @@ def test_only_the_request_that_fails_a_call_has_a_failed_span(client, spans):
     assert failed(spans) == [("Txn", "LeaseNotFound")]
 
 
-def test_a_long_wait_adds_no_more_spans_until_it_writes(client, spans, requests, monkeypatch):
+def test_polling_an_empty_queue_creates_only_a_few_trace_spans_until_an_item_is_claimed(
+    client, spans, requests, monkeypatch
+):
     monkeypatch.setattr(items, "POLL_PAUSE", 0.005)
     queue = client.queue("queues/idle")
     with ThreadPoolExecutor(1) as pool:
@@ -197,7 +201,9 @@ def test_a_campaign_through_an_outage_creates_only_ten_spans(spans, requests, mo
     assert len(spans()) == 10
 
 
-def test_work_in_the_background_has_no_spans(client, spans, requests, monkeypatch):
+def test_background_polls_of_locks_and_registrations_create_no_trace_spans(
+    client, spans, requests, monkeypatch
+):
     def spawn_slowly(*arguments, spawn=Runner.spawn):
         spawn(*arguments)
         before = len(requests)
@@ -214,7 +220,7 @@ def test_work_in_the_background_has_no_spans(client, spans, requests, monkeypatc
         registration.close()
 
 
-def test_the_programs_provider_is_used_and_nothing_is_loaded_without_the_option(traced):
+def test_tracing_uses_the_applications_provider_and_imports_opentelemetry_only_if_enabled(traced):
     program = """
 import sys, pykvd
 with pykvd.open(sys.argv[1], timeout=60) as db, db.lock("plain"):

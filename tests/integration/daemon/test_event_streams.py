@@ -59,7 +59,7 @@ def watches(db):
     return float(page.split("\netcd_debugging_mvcc_watcher_total ")[1].split()[0])
 
 
-def test_the_example_loses_no_event_and_leaves_no_watch(path):
+def test_the_server_sent_events_example_loses_no_event_and_leaks_no_watch(path):
     shutil.copy(EXAMPLES / "live.py", path.parent)
     command = BIN / "uvicorn", "--port=PORT", "--no-access-log", "live:app"
     with site(path, *command) as web, pykvd.open(path, timeout=60) as db:

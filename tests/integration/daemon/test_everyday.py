@@ -3,7 +3,7 @@
 import pykvd
 
 
-def test_each_write_is_seen_by_the_next_read(path):
+def test_a_cached_get_sees_the_result_of_each_kind_of_convenience_write(path):
     with pykvd.open(path) as whole:
         db = whole.namespace("app/")
         writes = [
@@ -23,7 +23,7 @@ def test_each_write_is_seen_by_the_next_read(path):
         assert (list(db.get_many(["k", "l", "m"])), len(db.history("k"))) == (["k", "l"], 7)
 
 
-def test_a_revert_is_seen_by_the_next_read(path):
+def test_a_cached_get_sees_the_result_of_a_revert(path):
     with pykvd.open(path) as db:
         good = db.put("k", "good").revision
         db.put_many({"k": "bad", "new": "bad"})

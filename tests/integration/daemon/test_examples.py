@@ -70,7 +70,7 @@ def test_the_work_queue_example_processes_each_item_once(path):
     assert sorted(printed) == ["first sent welcome", "second sent invoice", "second sent reminder"]
 
 
-def test_work_queue_ends_when_its_last_item_is_set_aside(path):
+def test_the_work_queue_example_exits_when_its_last_item_is_dead_lettered(path):
     with pykvd.open(path) as db:
         mails = db.queue("queues/mails")
         mails.put("poison")
@@ -114,7 +114,7 @@ def test_the_replicated_example_survives_and_replaces_a_lost_host(path):
             assert db.get_text("k") == "v"
 
 
-def test_a_host_says_for_whom_it_waits_and_starts_no_cluster_of_its_own(path):
+def test_open_with_join_names_the_unreachable_peer_instead_of_bootstrapping_alone(path):
     own, other = (f"http://127.0.0.1:{free_port()}" for _ in range(2))
     config = pykvd.Config(join=[own, other], listen_peer_urls=own)
     wait_for_reason(lambda: pykvd.open(path, config, start_timeout=2), other)

@@ -65,7 +65,7 @@ def test_a_fork_during_the_first_open_of_another_thread_can_open_too(tmp_path):
 
 
 @pytest.mark.parametrize("wrong", [{"timeout": "soon"}, {"cache_bytes": "1"}, {"colour": 1}])
-def test_a_wrong_argument_starts_no_server(wrong, tmp_path):
+def test_open_with_an_invalid_argument_raises_before_starting_a_daemon(wrong, tmp_path):
     with pytest.raises(TypeError):
         pykvd.open(tmp_path / "db", **wrong)
     assert not (tmp_path / "db").exists()

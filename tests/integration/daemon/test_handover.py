@@ -47,7 +47,7 @@ def test_an_idle_client_keeps_the_restarted_daemon_running(path):
         pykvd.open(path, LARGE).wait_stopped(1)
 
 
-def test_only_the_caller_of_a_failing_config_raises(path, caplog):
+def test_open_with_a_failing_config_raises_while_existing_clients_keep_working(path, caplog):
     with pykvd.open(path, SMALL, timeout=60) as db, db.watch("k") as watch:
         with pytest.raises(pykvd.OpenError, match="--election-timeout must be >0"):
             pykvd.open(path, pykvd.Config(election_timeout=0))
@@ -72,7 +72,7 @@ def test_a_hanging_restart_with_a_new_config_is_undone_when_its_caller_leaves(pa
     assert (starts(path), stored(path)) == (3, {})
 
 
-def test_a_config_that_drops_backups_is_refused_and_names_the_processes_in_the_way(
+def test_open_with_a_config_that_disables_backups_is_refused_and_names_attached_processes(
     path, monkeypatch
 ):
     monkeypatch.setattr("pykvd.daemon.attachment.LINGER_S", 0)
@@ -83,7 +83,7 @@ def test_a_config_that_drops_backups_is_refused_and_names_the_processes_in_the_w
     assert starts(path) == 1
 
 
-def test_a_newer_release_takes_over_and_holds_the_level_for_the_older(path):
+def test_a_newer_daemon_takes_over_and_keeps_the_feature_level_low_until_old_clients_close(path):
     newer = copy_of_release(path.with_name("new"), "99.0.0")
     held = pykvd.Config(hold_level=True)
     with pykvd.open(path, held) as db, running(*python(USER % "", path), **newer) as new:

@@ -63,7 +63,7 @@ def test_an_empty_store_joins_a_cluster_but_a_written_store_raises(path):
         assert stored(path / "own") == {}
 
 
-def test_the_manual_leads_from_three_hosts_down_to_one(path):
+def test_the_manuals_commands_shrink_a_three_host_cluster_to_one_working_host(path):
     hosts, three = [path / name for name in "abc"], configs(3)
     page = (REPOSITORY / "docs" / "embedding.md").read_text()
     listing, *removals = re.findall(r"(?m)^ +pykvctl --endpoints app.pykvd (member [^#\n]*)", page)
@@ -86,7 +86,9 @@ def test_the_manual_leads_from_three_hosts_down_to_one(path):
 
 @pytest.mark.long
 @pytest.mark.parametrize("neighbour", ["clone", "stranger"])
-def test_a_lone_store_goes_on_beside_a_cluster_that_it_would_not_join(path, neighbour):
+def test_a_single_member_store_keeps_serving_and_warns_if_join_reaches_an_unrelated_cluster(
+    path, neighbour
+):
     own, other = configs(2, initial_cluster_token="app", bootstrap_expect=1)
     with pykvd.open(path / "a", own, timeout=60) as db:
         db.put("k", "v")
@@ -107,7 +109,7 @@ def test_a_lone_store_goes_on_beside_a_cluster_that_it_would_not_join(path, neig
         assert "a store of its own" not in log_of(path / "a") + log_of(path / "b")
 
 
-def test_initial_cluster_takes_an_unwritten_store_and_refuses_a_written_one(path):
+def test_open_with_initial_cluster_joins_an_empty_store_but_refuses_a_store_with_data(path):
     hosts, two = [path / name for name in "ab"], named_pair()
     with ExitStack() as stack:
         script = stack.enter_context(pykvd.open(hosts[0], timeout=60))
@@ -122,7 +124,7 @@ def test_initial_cluster_takes_an_unwritten_store_and_refuses_a_written_one(path
         assert own.get("own")
 
 
-def test_a_lone_store_grows_into_its_initial_cluster(path):
+def test_a_single_member_daemon_can_add_a_peer_listed_in_initial_cluster(path):
     own, other = named_pair()
     with pykvd.open(path, replace(own, initial_cluster=f"a={own.listen_peer_urls[0]}")) as db:
         db.put("k", "v")
@@ -135,7 +137,7 @@ def test_a_lone_store_grows_into_its_initial_cluster(path):
 
 
 @pytest.mark.long
-def test_a_lone_store_stops_when_the_cluster_it_should_join_appears(path):
+def test_a_standalone_store_with_data_stops_when_the_cluster_it_should_join_appears(path):
     own, other = configs(2)
     with pykvd.open(path) as db:
         db.put("k", "v")
@@ -147,7 +149,7 @@ def test_a_lone_store_stops_when_the_cluster_it_should_join_appears(path):
 
 
 @pytest.mark.long
-def test_a_cluster_changes_its_config_and_is_restored(path):
+def test_a_cluster_of_daemons_survives_a_config_change_and_a_snapshot_restore(path):
     hosts, three = [path / name for name in "abc"], configs(3, stabilization_time="1s")
     with ExitStack() as stack:
         dbs = open_all(stack, hosts, three)

@@ -106,7 +106,7 @@ while psutil.Process().children():
     output(*python(program, path))
 
 
-def test_a_fork_stays_a_user_when_its_parent_has_closed(path):
+def test_a_forked_child_keeps_the_daemon_running_after_its_parent_closes_the_client(path):
     program = "db = pykvd.open(path)\nif os.fork(): db.close()\nelse: input(); print(db.get('k'))"
     with running(*python(program, path)) as parent:
         assert parent.wait() == 0
@@ -163,7 +163,7 @@ def test_a_client_of_a_killed_daemon_keeps_the_next_daemon_running(path):
             starter.wait_stopped(0.3)
 
 
-def test_a_server_with_a_port_is_restarted_without_a_call(path):
+def test_a_killed_daemon_with_a_tcp_port_is_restarted_even_if_its_client_is_idle(path):
     port = free_port()
     with pykvd.open(path, pykvd.Config(listen_client_urls=f"http://127.0.0.1:{port}")):
         kill(path)
@@ -186,7 +186,7 @@ async def test_open_async_gives_a_client_that_survives_a_killed_daemon(path):
         pass
 
 
-async def test_a_cancelled_open_leaves_no_user(path):
+async def test_open_async_can_be_cancelled_while_its_daemon_waits_for_peers(path):
     own, other = (f"http://127.0.0.1:{free_port()}" for _ in range(2))
     config = pykvd.Config(join=[own, other], listen_peer_urls=own)
     with pytest.raises(TimeoutError, match=r"^$"):
@@ -237,7 +237,7 @@ def files_and_log(path):
     return files, log_lines(files.pop(path / "daemon" / "server.log")[1].decode())
 
 
-def test_a_moved_daemon_logs_why_it_ends_and_its_client_refuses_the_successor(path):
+def test_a_daemon_whose_directory_is_replaced_exits_and_its_client_refuses_the_new_store(path):
     with pykvd.open(path) as db:
         db.put("k", "old")
         old = daemon(path)
@@ -255,7 +255,7 @@ def test_a_moved_daemon_logs_why_it_ends_and_its_client_refuses_the_successor(pa
         assert db.get_text("k") == "old"
 
 
-def test_a_client_starts_no_empty_store_in_place_of_its_own(path):
+def test_a_client_whose_store_was_deleted_raises_instead_of_starting_an_empty_store(path):
     with pykvd.open(path) as db:
         old = daemon(path)
         shutil.rmtree(path / "member")

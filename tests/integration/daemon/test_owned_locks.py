@@ -83,7 +83,7 @@ expiring.write_with_leases = hold
 """
 
 
-def test_a_lock_is_freed_although_its_process_never_saw_the_answer(path):
+def test_a_lock_is_freed_if_its_process_dies_before_receiving_the_acquire_response(path):
     with pykvd.open(path) as db:
         with holder(DIES_BEFORE_THE_ANSWER + LOCK, path):
             assert held(db)
@@ -156,7 +156,7 @@ def test_the_lock_of_a_process_in_another_pid_namespace_is_freed_only_at_its_dea
         wait_until(lambda: not held(db), "the release", 20)
 
 
-def test_the_holdings_file_stays_small_and_keeps_the_locks_still_held(path):
+def test_the_per_process_lock_file_stays_small_and_held_locks_are_still_freed_at_death(path):
     code = f"{LOCK}for _ in range({RECORDS + 8}):\n    with db.lock('short'): pass"
     with pykvd.open(path) as db:
         with holder(code, path):

@@ -101,7 +101,7 @@ class Walk:
     "ignore::RuntimeWarning", "ignore::pykvd.client.errors.LeaseLostWarning"
 )
 @pytest.mark.parametrize("kind", ["sync", "async"])
-def test_no_call_uses_a_patched_function(path, patched_calls, kind):
+def test_no_client_call_uses_a_function_that_applications_commonly_mock(path, patched_calls, kind):
     make, walk = Making(kind), Walk(is_async=kind == "async")
     with ExitStack() as stack:
         stack.callback(make.close)

@@ -108,7 +108,7 @@ def test_all_waits_end_when_the_server_in_this_process_is_closed():
             db.get("k")
 
 
-def test_a_wait_outlasts_a_store_that_is_missing_for_a_moment(path, caplog):
+def test_a_blocked_watch_survives_a_store_directory_that_is_briefly_missing(path, caplog):
     with ThreadPoolExecutor(1) as pool, pykvd.open(path, timeout=LONG) as db:
         event = pool.submit(db.watch("k").get)
         away = (path / "member").rename(path / "away")

@@ -26,7 +26,7 @@ def ctl(path, *words):
     return BIN / "pykvctl", "--endpoints", path, "--command-timeout=60s", *words
 
 
-def test_commands_start_the_server_and_a_snapshot_opens(stopped, path):
+def test_pykvctl_starts_a_stopped_directorys_daemon_and_saves_a_restorable_snapshot(stopped, path):
     assert output(*ctl(stopped.name, "get", "k"), cwd=path) == "k\nv\n"
     done = subprocess.run(ctl(stopped, "doctor", "-w", "json"), capture_output=True, check=False)
     verdict = json.loads(done.stdout)
@@ -39,7 +39,7 @@ def test_commands_start_the_server_and_a_snapshot_opens(stopped, path):
         assert db.get_text("k") == "v"
 
 
-def test_a_watch_restarts_the_server(stopped):
+def test_pykvctl_watch_restarts_a_killed_daemon_and_keeps_printing_events(stopped):
     with running(*ctl(stopped, "watch", "k", "--rev=1")) as watch:
         assert [watch.stdout.readline() for _ in range(3)] == ["PUT\n", "k\n", "v\n"]
         kill(stopped)

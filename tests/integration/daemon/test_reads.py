@@ -101,7 +101,7 @@ def test_only_repeated_plain_gets_are_served_from_the_clients_cache(shared, db, 
     ],
     ids=ascii,
 )
-def test_wrong_arguments_are_refused_as_by_any_client(db, other, wrong):
+def test_a_cached_get_refuses_invalid_arguments_like_an_uncached_get(db, other, wrong):
     db.get("k")
     with pytest.raises((TypeError, ValueError)) as expected:
         other.get(**{"key": "k"} | wrong)
@@ -147,7 +147,7 @@ def test_a_cached_read_sees_each_kind_of_change_at_once(db, other, way):
     assert before != db.get(key) == other.get(key)
 
 
-def test_an_expiry_is_seen_at_once(db, other):
+def test_a_cached_get_sees_a_lease_expiry_at_once(db, other):
     lease = other.lease(2)
     lease.keep_alive()
     other.put("expires", "v", lease=lease)
@@ -157,7 +157,7 @@ def test_an_expiry_is_seen_at_once(db, other):
     assert db.get("expires") is None
 
 
-def test_a_change_through_v2_is_seen(db, other):
+def test_a_cached_get_sees_a_write_made_through_the_v2_api(db, other):
     post(other, "PUT", "/v2/keys/of-v2", "value=first")
     (stored,) = (each for each in other.range("", "") if b"of-v2" in each.key)
     assert remember(db, stored.key) == stored
@@ -192,7 +192,7 @@ def test_a_closed_client_raises_and_unmaps_the_shared_change_table(shared):
 
 
 @pytest.mark.parametrize("cache_bytes", [0, 1000])
-def test_a_small_cache_keeps_no_larger_answer(shared, other, cache_bytes):
+def test_a_response_larger_than_cache_bytes_is_not_cached(shared, other, cache_bytes):
     other.put("wide", bytes(1000))
     with pykvd.open(shared[0], timeout=60, cache_bytes=cache_bytes) as db:
         assert requests_for(db, "wide") == 3
@@ -220,7 +220,7 @@ def test_the_read_cache_stays_within_cache_bytes(shared, other, monkeypatch, req
     assert requests_for(db, "large/0") == 0
 
 
-def test_asyncio_reads_from_memory_and_lets_other_tasks_run(shared, other):
+def test_async_gets_are_served_from_the_cache_and_still_yield_to_other_tasks(shared, other):
     async def main():
         async with pykvd.open_async(shared[0], timeout=60) as db:
             assert await db.get("flag") is None
@@ -260,7 +260,7 @@ def test_calls_to_a_daemon_let_other_eventlet_greenlets_run(path):
     under_eventlet.run(under_eventlet.EVENTLET + opening + under_eventlet.WORK, path)
 
 
-def test_a_fork_sees_changes_also_after_its_parent_has_closed(shared):
+def test_cached_reads_in_a_forked_child_stay_fresh_after_the_parent_closes_its_client(shared):
     code = """
 db = pykvd.open(path, timeout=60)
 db.put("forked", "1"), db.get("forked")
@@ -308,7 +308,9 @@ def test_a_change_table_of_another_format_disables_the_read_cache(shared, monkey
         assert requests_for(db, "k") == 3
 
 
-def test_a_suspended_server_is_noticed_and_then_ends_its_leases(shared, db, monkeypatch):
+def test_cached_reads_time_out_while_the_daemon_is_suspended_and_later_see_lease_expiry(
+    shared, db, monkeypatch
+):
     monkeypatch.undo()
 
     def fails():

@@ -71,7 +71,9 @@ def test_the_daemon_reads_the_settings_and_stop_time_written_by_release_0_5(path
 @pytest.mark.in_ci("up")
 @pytest.mark.interop
 @pytest.mark.parametrize("direction", ["up", "back"])
-def test_a_directory_passes_to_and_from_0_5(path, tmp_path, direction, monkeypatch):
+def test_a_daemon_directory_keeps_data_and_settings_between_release_0_5_and_this_release(
+    path, tmp_path, direction, monkeypatch
+):
     release = "0.5.0"
     monkeypatch.setattr("pykvd.daemon.attachment.LINGER_S", 0)
     released(release, tmp_path / release)
@@ -138,7 +140,7 @@ def test_a_client_of_release_0_5_without_a_config_follows_a_daemon_handover(path
 
 
 @pytest.mark.interop
-def test_a_store_of_0_5_rises_to_the_highest_level_with_all_that_it_has(path, tmp_path):
+def test_a_store_of_release_0_5_upgrades_to_the_highest_feature_level_with_its_data(path, tmp_path):
     released("0.5.0", tmp_path / "old")
     old = {"cwd": tmp_path, "env": os.environ | {"PYTHONPATH": str(tmp_path / "old")}}
     code = "db = pykvd.open(path); db.put('n', '41', ttl=600); db.queue('q').put('a')"

@@ -97,7 +97,7 @@ def test_a_slow_daemon_restart_continues_after_the_waiting_calls_time_out(path, 
 
 
 @pytest.mark.parametrize("db", ["sync"], indirect=True)
-def test_a_launcher_that_stays_silent_is_not_waited_for_for_ever(
+def test_a_daemon_restart_that_times_out_is_logged_and_a_later_call_succeeds(
     db, slow_python, monkeypatch, caplog
 ):
     monkeypatch.setattr("pykvd.daemon.attachment.START_TIMEOUT_S", 0.2)
@@ -108,7 +108,7 @@ def test_a_launcher_that_stays_silent_is_not_waited_for_for_ever(
     assert db.get_text("k", timeout=60) == "v"
 
 
-async def test_a_start_outlives_a_cancelled_call(path):
+async def test_a_daemon_restart_completes_although_the_call_that_triggered_it_is_cancelled(path):
     async with pykvd.open_async(path) as db:
         await asyncio.to_thread(kill, path)
         with pytest.raises(TimeoutError, match=r"^$"):
@@ -119,7 +119,7 @@ async def test_a_start_outlives_a_cancelled_call(path):
         assert daemon(path) == server
 
 
-def test_closing_during_a_start_leaves_nothing(path, db):
+def test_closing_a_client_during_a_daemon_restart_leaks_no_process_or_thread(path, db):
     with pytest.raises(EtcdError):
         db.get("k", timeout=0.01)
     db.wait_stopped()

@@ -46,7 +46,9 @@ def test_only_a_different_config_restarts_the_daemon(path):
         assert (starts(path), stored(path)) == (2, {"max_txn_ops": 8})
 
 
-def test_the_directory_remembers_its_settings_and_a_copy_does_not_use_them(path, monkeypatch):
+def test_open_reuses_stored_settings_but_refuses_a_copied_directory_with_an_external_wal(
+    path, monkeypatch
+):
     monkeypatch.chdir(path.parent)
     with pykvd.open(path.name, pykvd.Config(wal_dir="log")) as db:
         db.put("k", "v")
@@ -184,7 +186,7 @@ def test_open_refuses_a_directory_that_belongs_to_another_user(path, monkeypatch
         pykvd.open(path)
 
 
-def test_malformed_hellos_end_only_their_connection(path):
+def test_a_malformed_handshake_on_the_control_socket_closes_only_that_connection(path):
     with pykvd.open(path):
         for data in (b"\xff\n", b"[]\n", b'{"role": 1}\n', b"[" * 99_999 + b"\n", bytes(2**20 + 1)):
             with connect_unix(str(path / "daemon" / "control"), 30) as connection:

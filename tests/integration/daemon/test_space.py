@@ -32,7 +32,7 @@ def test_history_is_compacted_so_that_fast_overwrites_never_hit_the_quota(path):
     assert "storing new hash" not in log_of(path)  # writers would wait for it
 
 
-def test_a_chosen_retention_is_kept_until_the_default_returns(path):
+def test_an_explicit_retention_is_honoured_at_the_quota_and_dropping_it_clears_nospace(path):
     config = pykvd.Config(quota_backend_bytes=QUOTA, auto_compaction_retention="1h")
     with pykvd.open(path, config) as db:
         with pytest.raises(NoSpace):
@@ -71,7 +71,7 @@ db.wait_stopped()
     on_disk(path, "32m", code)
 
 
-def test_workers_and_locks_have_a_bounded_room_on_a_full_disk(path):
+def test_locks_and_queue_claims_work_on_a_full_disk_until_their_reserve_runs_out(path):
     code = """
 db = pykvd.open(path, timeout=60)
 queue = db.queue("q")
@@ -96,7 +96,7 @@ db.wait_stopped()
     on_disk(path, "32m", code)
 
 
-def test_workers_drain_a_quota_that_live_keys_have_filled(path):
+def test_a_queue_that_has_filled_the_quota_can_still_be_drained(path):
     with pykvd.open(path, pykvd.Config(quota_backend_bytes=QUOTA), timeout=60) as db:
         queue, count = db.queue("q"), 0
         with contextlib.suppress(NoSpace):

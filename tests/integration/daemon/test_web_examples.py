@@ -108,7 +108,7 @@ def worker(path, api):
     return without_warnings("reports.py", url, cwd=path.parent)
 
 
-def test_reports_are_retried_and_cancelled(path, reports):
+def test_the_report_example_retries_failed_jobs_with_backoff_and_supports_cancelling(path, reports):
     with pykvd.open(path) as db, slow_api() as api, ExitStack() as workers:
         jobs, names = db.queue("queues/reports"), ["flaky", "running", "claimed", "queued", "late"]
         for name in [*names, "late"]:
@@ -133,7 +133,9 @@ def test_reports_are_retried_and_cancelled(path, reports):
         assert ask(reports, "DELETE", "/reports/unknown")[0] == 404
 
 
-def test_a_report_fails_with_its_last_attempt_and_the_worker_goes_on(path, reports):
+def test_the_report_example_marks_a_job_failed_after_its_last_attempt_and_keeps_working(
+    path, reports
+):
     with pykvd.open(path) as db, slow_api() as api:
         jobs, names = db.queue("queues/reports"), ["deadly", *BROKEN]
         for name in [*names, "binary"]:
@@ -153,7 +155,7 @@ def test_a_report_fails_with_its_last_attempt_and_the_worker_goes_on(path, repor
         assert ask(reports, "GET", "/reports/binary") == (200, "\xff")
 
 
-def test_a_report_that_was_put_back_waits_again(path, reports):
+def test_the_report_example_shows_a_requeued_failed_job_as_waiting(path, reports):
     with pykvd.open(path) as db:
         jobs = db.queue("queues/reports")
         ask(reports, "POST", "/reports/march")

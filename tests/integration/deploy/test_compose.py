@@ -17,7 +17,7 @@ DEPLOY = Path(__file__).parents[3] / "deploy"
 QUICK = {"ETCD_STABILIZATION_TIME": "200ms", "ETCD_UNSAFE_NO_FSYNC": "true"}
 
 
-def test_three_members_find_each_other(network: Lan) -> None:
+def test_the_three_members_of_the_compose_file_form_a_cluster(network: Lan) -> None:
     """One loses its volume, and gets its place and the data again."""
     cluster = Project(network, DEPLOY / "docker-compose.cluster.yml", QUICK)
     for name in cluster.services:

@@ -74,7 +74,7 @@ def test_sample_configurations_contain_only_known_settings(
     assert "warn" not in capfd.readouterr().err
 
 
-def test_a_volume_of_another_user_is_named_with_a_way_out() -> None:
+def test_a_data_volume_owned_by_another_user_fails_the_start_with_chown_advice() -> None:
     """As in a container whose volume is a directory of the host; here the roles are changed."""
     if os.geteuid() != 0:
         pytest.skip("needs root, which then does without its right to write everywhere")

@@ -19,7 +19,7 @@ def instruction(pattern):
     return found
 
 
-def test_variables_replace_the_defaults_of_the_command(tmp_path):
+def test_environment_variables_override_the_defaults_of_the_docker_command(tmp_path):
     url, peers = (f"http://127.0.0.1:{free_port()}" for _ in range(2))
     variables = {
         "PATH": PATH,

@@ -88,7 +88,9 @@ def test_a_member_without_srv_records_exits_with_the_lookup_errors(names: NameSe
         )
 
 
-def test_joining_waits_for_records_and_says_so(names: NameServer) -> None:
+def test_join_by_srv_logs_missing_dns_records_and_forms_a_cluster_once_they_appear(
+    names: NameServer,
+) -> None:
     service = f"_peer._tcp.{DOMAIN}"
     flags = (f"--join={service}", "--bootstrap-expect=2")
     with seekers(*flags, names=["n1", "n2"], kind=asking(names.port)) as cluster:

@@ -239,7 +239,7 @@ async def test_an_already_registered_member_resumes_discovery(
         assert list(await join(seeking(service))) == ["n1", "n2"]
 
 
-async def test_a_taken_port_is_noticed_before_anything_is_registered(
+async def test_a_member_whose_peer_port_is_in_use_fails_before_registering_for_discovery(
     client: AsyncClient, service: Server
 ) -> None:
     before = await client.range("", "")

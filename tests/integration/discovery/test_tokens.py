@@ -53,7 +53,9 @@ def member(url: str, number: int, **options: Any) -> Config:
     return Config(**{**values, **options})
 
 
-async def test_members_wait_for_each_other(service: Server) -> None:
+async def test_members_with_one_discovery_token_find_each_other_and_an_extra_member_is_refused(
+    service: Server,
+) -> None:
     url = token(service, "three", "3")
     async with asyncio.timeout(60):
         found = await asyncio.gather(*(join(member(url, number)) for number in (1, 2, 3)))

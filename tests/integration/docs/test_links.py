@@ -38,7 +38,7 @@ def test_all_links_in_the_manual_lead_to_existing_files_and_anchors() -> None:
     assert broken == []
 
 
-def test_links_to_the_last_release_s_guides_still_work(tmp_path: Path) -> None:
+def test_all_manual_pages_and_anchors_of_the_previous_release_still_exist(tmp_path: Path) -> None:
     released(LAST, tmp_path, paths=["README.md", "docs"])
     pages = [tmp_path / "README.md", *tmp_path.glob("docs/*.md")]
     links = [(page.relative_to(tmp_path), anchor) for page in pages for anchor in anchors(page)]
@@ -46,7 +46,7 @@ def test_links_to_the_last_release_s_guides_still_work(tmp_path: Path) -> None:
     assert [(path, anchor) for path, anchor in links if not exists(ROOT / path, anchor)] == []
 
 
-def test_the_first_page_lists_all_pages() -> None:
+def test_the_manuals_index_links_to_every_page() -> None:
     docs = ROOT / "docs"
     listed = {docs / path for path, _ in LINK.findall((docs / "index.md").read_text())}
     assert {*docs.glob("*.md"), *docs.glob("reference/*.md")} - listed == {docs / "index.md"}
@@ -62,7 +62,7 @@ def test_manual_pages_and_anchors_named_in_the_source_exist() -> None:
     assert [each for each in named if not exists(ROOT / each[0], each[1])] == []
 
 
-def test_troubleshooting_quotes_messages_of_the_programs() -> None:
+def test_every_message_quoted_in_the_troubleshooting_pages_exists_in_the_source() -> None:
     # Adjacent string literals are one text.
     source = re.sub(r'"\s+f?"', "", "".join(file.read_text() for file in SOURCES))
     names = "troubleshooting.md", "reference/member-messages.md"
@@ -72,7 +72,7 @@ def test_troubleshooting_quotes_messages_of_the_programs() -> None:
     assert [part for each in quoted for part in each.split(" ... ") if part not in source] == []
 
 
-def test_no_command_installs_our_names_from_an_index() -> None:
+def test_no_documented_command_installs_pykvd_by_name_from_pypi() -> None:
     """On PyPI, `pykvd` is an unrelated package."""
     by_name = re.compile(r"""\b(?:(?:pip[x3]?|uv tool) install|uv add|uvx)(?: -\S+)* ['"]?pykv""")
     files = {*PAGES, *SOURCES, *ROOT.glob("*.md"), ROOT / "packaging/client/README.md"}

@@ -42,21 +42,23 @@ def test_the_single_server_guide_works_from_install_to_restore(hosts: Hosts) -> 
     one_host.restore_on_a_new_machine(install(hosts, NAMES[1]))
 
 
-def test_a_server_that_has_started_empty_is_restored(hosts: Hosts) -> None:
+def test_the_documented_restore_works_after_a_server_has_started_without_its_data(
+    hosts: Hosts,
+) -> None:
     one_host.restore_after_an_empty_start(install(hosts, NAMES[0]))
 
 
-def test_a_snapshot_is_restored_and_the_port_changed(hosts: Hosts) -> None:
+def test_the_documented_steps_restore_a_snapshot_and_change_the_port(hosts: Hosts) -> None:
     run = install(hosts, NAMES[0])
     one_host.restore_a_snapshot(run)
     one_host.change_the_port(run)
 
 
-def test_a_single_server_gets_users(hosts: Hosts) -> None:
+def test_the_documented_steps_add_users_to_a_single_server(hosts: Hosts) -> None:
     one_host.add_users(install(hosts, NAMES[0]))
 
 
-def test_a_single_server_gets_remote_clients_with_tls(hosts: Hosts) -> None:
+def test_the_documented_steps_open_a_single_server_to_remote_tls_clients(hosts: Hosts) -> None:
     one_host.serve_remote_clients(install(hosts, NAMES[0]), hosts.run)
 
 
@@ -72,17 +74,17 @@ def test_a_single_server_is_upgraded_and_rolled_back(hosts: Hosts, old: str) -> 
     one_host.upgrade_and_roll_back(run, old)
 
 
-def test_a_single_server_gets_a_new_root_password(hosts: Hosts) -> None:
+def test_the_documented_root_password_reset_works_on_a_single_server(hosts: Hosts) -> None:
     one_host.reset_the_password(install(hosts, NAMES[0]))
 
 
-def test_a_server_with_the_default_urls_gets_a_new_root_password(hosts: Hosts) -> None:
+def test_the_documented_root_password_reset_works_with_default_urls(hosts: Hosts) -> None:
     start = "sudo systemctl enable"
     script = one_host.INSTALL.replace(start, f"sudo sed -i /_URLS/d /etc/pykvd/pykvd.conf\n{start}")
     one_host.reset_the_password(install(hosts, NAMES[0], script))
 
 
-def test_a_cluster_serves_while_it_gets_a_new_root_password(hosts: Hosts) -> None:
+def test_a_cluster_accepts_writes_during_the_documented_root_password_reset(hosts: Hosts) -> None:
     files = one_host.INSTALL.partition("sudo systemctl")[0]
     for name in NAMES:
         run = install(hosts, name, files)
@@ -100,7 +102,9 @@ def test_a_cluster_serves_while_it_gets_a_new_root_password(hosts: Hosts) -> Non
         assert "written" in hosts.run(read, name)
 
 
-def test_the_directory_of_an_application_gets_a_new_root_password(hosts: Hosts) -> None:
+def test_the_documented_root_password_reset_works_on_a_store_created_by_pykvd_open(
+    hosts: Hosts,
+) -> None:
     hosts.add(NAMES[0])
 
     def run(script: str) -> str:

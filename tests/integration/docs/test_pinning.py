@@ -37,7 +37,9 @@ def test_the_changelog_names_the_commit_of_each_release() -> None:
     assert set(earlier) <= RELEASES.keys()
 
 
-def test_the_requirement_installs_its_release(tmp_path: Path, version_file: str) -> None:
+def test_the_manuals_pinned_pip_requirement_installs_the_expected_release(
+    tmp_path: Path, version_file: str
+) -> None:
     line = filled_in("installing.md", "pykvd @").replace("/srv/pykvd", str(ROOT))
     (tmp_path / "requirements.txt").write_text(line)
     offline_environment(tmp_path / "venv")
@@ -47,7 +49,7 @@ def test_the_requirement_installs_its_release(tmp_path: Path, version_file: str)
     assert installed.read_text() == version_file
 
 
-def test_the_release_is_unpacked_where_the_rollback_looks(
+def test_the_install_guide_unpacks_a_release_into_the_folder_that_the_rollback_guide_uses(
     tmp_path: Path, version_file: str
 ) -> None:
     clone = f"git clone --quiet --shared --no-checkout {ROOT} pykvd; cd pykvd"

@@ -29,7 +29,7 @@ def paste(line: str, server: pykvd.BackgroundServer, directory: Path) -> None:
     assert done.returncode == 0, done
 
 
-def test_a_member_is_added_and_removed(tmp_path: Path) -> None:
+def test_the_readmes_member_add_and_remove_commands_work_as_written(tmp_path: Path) -> None:
     add, remove = lines("member add")
     config = pykvd.Config(listen_peer_urls=f"http://127.0.0.1:{free_port()}")
     with pykvd.serve(config, data_dir=tmp_path / "data", port=0) as server, server.client() as db:
@@ -45,7 +45,9 @@ def test_the_readmes_new_member_uses_no_port_of_make_cluster() -> None:
     assert int(port) not in PORTS
 
 
-def test_the_linked_command_starts_the_new_member(tmp_path: Path, monkeypatch) -> None:
+def test_the_manuals_command_to_start_an_added_member_works_as_written(
+    tmp_path: Path, monkeypatch
+) -> None:
     monkeypatch.chdir(tmp_path)
     page = (ROOT / "docs/operating.md").read_text().replace("\\\n", "")
     block = re.search("(pykvctl member add .*)\n +pykvd (.*)", page)
@@ -62,7 +64,7 @@ def test_the_linked_command_starts_the_new_member(tmp_path: Path, monkeypatch) -
             assert {each.name for each in db.cluster.members()} == {"default", "n4"}
 
 
-def test_a_snapshot_is_saved_and_restored(tmp_path: Path) -> None:
+def test_the_readmes_snapshot_save_and_restore_commands_work_as_written(tmp_path: Path) -> None:
     save, restore = lines("snapshot save")
     with pykvd.serve() as server, server.client() as db:
         db.put("greeting", "saved")

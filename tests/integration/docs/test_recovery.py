@@ -35,7 +35,7 @@ def cluster(hosts: Hosts) -> Hosts:  # noqa: F811
     return hosts
 
 
-def test_a_lost_member_is_replaced(cluster: Hosts) -> None:
+def test_the_recovery_guides_commands_replace_a_lost_member(cluster: Hosts) -> None:
     before = cluster.run("pykvctl member list")
     cluster.run(f"{LOSE}\nsudo rm -r /etc/pykvd", NAMES[2])
     cluster.run(REPLACE)

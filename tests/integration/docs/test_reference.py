@@ -32,7 +32,7 @@ def test_the_generated_reference_pages_are_up_to_date() -> None:
     assert stale == [], "run `make generate`"
 
 
-def test_every_public_name_has_an_entry() -> None:
+def test_every_public_python_name_is_in_the_api_reference() -> None:
     facts = [each.split() for each in (*surface._python(), *surface._returned())]
     names = {path.rpartition(".")[2] for kind, path, *_ in facts if kind == "name"}
     members = {path for kind, path, *_ in facts if kind == "member"}
@@ -41,7 +41,7 @@ def test_every_public_name_has_an_entry() -> None:
     assert [each for each in filter(is_shown, members) if not has_member(*each.split("."))] == []
 
 
-def test_every_entry_has_a_type_and_a_description() -> None:
+def test_every_api_reference_entry_has_a_type_and_a_description() -> None:
     """Mend a failure in the source. An alias needs no description."""
     untyped = re.compile(r"```py\n\w+\n```")
     bare = re.compile(r"```py\n(?!\w+ = )[^`]+```\s*(See \[.*\s*)?\Z")
@@ -49,7 +49,7 @@ def test_every_entry_has_a_type_and_a_description() -> None:
     assert [name for name, text in SECTIONS.items() if bare.match(text)] == []
 
 
-def test_every_example_and_link_to_a_guide_is_shown() -> None:
+def test_the_api_reference_includes_every_hand_written_example_and_guide_link() -> None:
     assert [name for name, text in ENTRY_NOTES.items() if text not in SECTIONS.get(name, "")] == []
 
 
@@ -79,5 +79,5 @@ def test_headings_have_anchors_of_their_own(page: str) -> None:
         ("AddressOptions", "| `max_txn_ops` | `int` | `128` |"),
     ],
 )
-def test_entries_show_types_defaults_and_errors(name: str, part: str) -> None:
+def test_api_reference_entries_show_types_defaults_and_exceptions(name: str, part: str) -> None:
     assert part in SECTIONS[name]

@@ -113,7 +113,7 @@ def test_each_how_do_i_snippet_is_short_and_gives_the_result_shown(
             assert repr(found) == result
 
 
-def test_commands_that_repeat_the_tests_exist() -> None:
+def test_the_manual_names_only_existing_test_paths_and_make_targets() -> None:
     page = (ROOT / "docs" / "how-it-is-tested.md").read_text()
     paths, targets = (
         re.findall(r"\btests/\S+", page),
@@ -158,7 +158,7 @@ def without_addresses(output: str) -> str:
 
 
 @pytest.mark.parametrize("page", pages_with(commands), ids=name)
-def test_commands_print_what_is_shown(
+def test_the_manuals_shell_commands_print_the_output_shown(
     page: Path, tmp_path: Path, server: pykvd.BackgroundServer
 ) -> None:
     path = f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"
@@ -202,7 +202,7 @@ def test_the_manuals_samples_pass_mypy_strict(tmp_path: Path) -> None:
     assert done.returncode == 0, done.stdout + done.stderr
 
 
-def test_flags_without_effect_are_listed() -> None:
+def test_the_manual_lists_exactly_the_flags_that_have_no_effect() -> None:
     section = (ROOT / "docs" / "limits.md").read_text().partition("## Flags without effect")[2]
     rows = "".join(line for line in section.splitlines() if line.startswith("|"))
     assert set(re.findall(r"`--([\w-]+)`", rows)) == NO_EFFECT

@@ -71,7 +71,9 @@ def comparisons(member):
     return [value for _, value in scrape(member.url).each("pykvd_peer_key_differs")]
 
 
-def test_a_certificate_renewed_without_its_key_keeps_doctors_warning_and_adds_another(member, root):
+def test_doctor_reports_a_certificate_renewed_without_its_key_as_unloadable_and_expiring(
+    member, root
+):
     pair = root.issue("old", ends=3 * DAY)
     renewed = root.issue("new", ends=YEAR)
     doctor = serve_tls(member, pair, root)
@@ -86,7 +88,9 @@ def test_a_certificate_renewed_without_its_key_keeps_doctors_warning_and_adds_an
     assert served_serial(member) == renewed.serial
 
 
-def test_a_worker_that_missed_a_renewal_is_reported_until_it_ends(member, root):
+def test_doctor_reports_a_worker_process_that_serves_an_old_certificate_until_it_exits(
+    member, root
+):
     pair = root.issue("old", ends=3 * DAY)
     renewed = root.issue("new", ends=YEAR)
     metrics_url = f"http://127.0.0.1:{free_port()}"
@@ -112,7 +116,9 @@ def test_a_worker_that_missed_a_renewal_is_reported_until_it_ends(member, root):
 
 
 @pytest.mark.parametrize("workers", [0, pytest.param(2, marks=pytest.mark.long)])
-def test_an_old_issuing_ca_counts_only_while_a_client_depends_on_it(member, root, workers):
+def test_doctor_warns_of_an_expiring_intermediate_ca_only_while_a_client_uses_it(
+    member, root, workers
+):
     issuing = CertificateAuthority(root.directory, "issuing", root, ends=3 * DAY)
     bundle = root.directory / "bundle.pem"
     bundle.write_bytes(issuing.file.read_bytes() + root.file.read_bytes())
@@ -126,7 +132,7 @@ def test_an_old_issuing_ca_counts_only_while_a_client_depends_on_it(member, root
     doctor.is_content("certificates")
 
 
-def test_an_issuing_ca_that_only_a_client_has_limits_that_client(member, root):
+def test_doctor_reports_a_client_as_expiring_when_its_intermediate_ca_expires_soon(member, root):
     issuing = CertificateAuthority(root.directory, "issuing", root, ends=3 * DAY)
     pair = root.issue("server", ends=YEAR)
     doctor = serve_tls(member, pair, root, f"--trusted-ca-file={root.file}")
@@ -194,7 +200,9 @@ def test_doctor_reports_revocation_lists_that_differ_or_cannot_be_loaded(root):
         doctor.is_content("drift")
 
 
-def test_keys_that_differ_are_reported_until_the_member_has_loaded_the_right_ones(tmp_path):
+def test_doctor_reports_differing_jwt_and_backup_keys_until_the_member_loads_the_right_keys(
+    tmp_path,
+):
     right, wrong = "aa" * 32, "bb" * 32
     with clustered() as cluster:
         for each in cluster:
@@ -220,7 +228,7 @@ def test_keys_that_differ_are_reported_until_the_member_has_loaded_the_right_one
 
 
 @pytest.mark.long
-def test_an_older_member_and_one_that_only_verifies_tokens_are_no_drift(tmp_path):
+def test_doctor_reports_no_config_drift_for_an_older_member_or_a_verify_only_jwt_key(tmp_path):
     private, public = tmp_path / "private", tmp_path / "public"
     for path, content in zip((private, public), keys.pair("ES256"), strict=True):
         path.write_bytes(content)

@@ -42,7 +42,7 @@ def blames_the_cpu(said):
     return "lacks CPU" in said and "slow link" not in said
 
 
-def test_cpu_that_a_member_lacks_is_not_blamed_on_the_network():
+def test_doctor_blames_a_cpu_starved_members_slowness_on_cpu_and_not_on_the_network():
     with clustered(flags=()) as cluster:
         cluster.start()
         leader, starved = cluster.leader(), cluster.followers()[0]

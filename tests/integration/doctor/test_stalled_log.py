@@ -82,7 +82,7 @@ def test_a_proxy_with_a_blocked_log_output_serves_and_stops(tmp_path, proxy):
 
 
 @pytest.mark.long
-def test_lines_that_a_worker_drops_are_counted(tmp_path):
+def test_log_lines_dropped_by_a_worker_process_show_in_metrics_and_in_doctor(tmp_path):
     server, port = Server(PYKVD, tmp_path), free_port()
     urls = f"--listen-client-urls={server.url},https://127.0.0.1:{port}"
     server.flags = urls, "--auto-tls", "--workers=1", "--log-outputs=stderr,/dev/full"

@@ -57,7 +57,7 @@ def test_application_processes_form_a_cluster_and_notice_when_one_exits(tmp_path
 
 
 @pytest.mark.parametrize("by_join", [True, False])
-def test_a_start_with_a_timeout_says_for_whom_it_waits(tmp_path, by_join):
+def test_a_start_that_times_out_without_a_quorum_names_the_missing_peers(tmp_path, by_join):
     urls = peer_urls()
     listed = ",".join(f"{name}={url}" for name, url in zip("abc", urls, strict=True))
     config = pykvd.Config(

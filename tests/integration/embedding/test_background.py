@@ -47,7 +47,7 @@ def test_starting_and_stopping_an_embedded_server_many_times_leaks_nothing() -> 
     assert held() == before
 
 
-def test_starts_that_fail_leave_nothing(tmp_path: Path) -> None:
+def test_failed_starts_of_an_embedded_server_leak_no_resources(tmp_path: Path) -> None:
     with pykvd.serve(data_dir=tmp_path):
         before = held()
         for _ in range(3):
@@ -87,7 +87,7 @@ def test_an_embedded_servers_temporary_directory_is_removed_when_it_closes() -> 
     assert not directory.exists()
 
 
-def test_data_in_a_given_directory_stays(tmp_path: Path) -> None:
+def test_an_embedded_server_with_a_data_dir_keeps_its_data_between_runs(tmp_path: Path) -> None:
     for expected in (2, 3):
         with pykvd.serve(data_dir=tmp_path) as server:
             assert not server.config.unsafe_no_fsync
@@ -182,7 +182,7 @@ async def test_serve_works_while_the_caller_runs_an_event_loop() -> None:
 
 
 @pytest.mark.filterwarnings("ignore:.*use of fork:DeprecationWarning")
-def test_a_fork_ends_without_touching_the_server() -> None:
+def test_closing_an_embedded_server_in_a_forked_child_does_not_affect_the_parent() -> None:
     with pykvd.serve() as server:
         child = os.fork()
         if child == 0:
@@ -258,7 +258,7 @@ def test_dir_of_the_package_lists_exactly_its_public_names() -> None:
 
 
 @pytest.mark.parametrize(("options", "size"), [({"snapshot_count": 20}, 1), ({}, 1 << 20)])
-def test_the_log_is_released_although_no_single_run_writes_enough(tmp_path, options, size):
+def test_the_wal_is_trimmed_across_many_short_runs_of_an_embedded_server(tmp_path, options, size):
     for _ in range(4):
         config = pykvd.Config(**options)
         with pykvd.serve(config, data_dir=tmp_path, port=None) as server, server.client() as client:

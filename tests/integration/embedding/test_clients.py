@@ -52,7 +52,9 @@ async def test_an_async_client_on_the_servers_loop_reads_writes_and_watches() ->
             assert (await anext(events)).value == b"2"
 
 
-async def test_servers_on_one_loop_start_and_stop_again() -> None:
+async def test_two_async_servers_share_an_event_loop_and_a_restart_keeps_data_and_endpoint() -> (
+    None
+):
     async with pykvd.Server() as first, pykvd.Server() as second:
         endpoint = first.endpoint
         assert endpoint != second.endpoint

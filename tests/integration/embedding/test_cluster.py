@@ -68,7 +68,7 @@ def test_a_killed_leader_is_replaced_and_comes_back() -> None:
         assert read(old) == b"after"
 
 
-def test_a_paused_leader_is_replaced_and_follows() -> None:
+def test_a_paused_leader_is_replaced_and_catches_up_after_it_resumes() -> None:
     with pykvd.serve_cluster(3) as cluster:
         old = cluster.leader()
         old.pause()
@@ -80,7 +80,7 @@ def test_a_paused_leader_is_replaced_and_follows() -> None:
         assert read(old) == b"after"
 
 
-def test_a_minority_cannot_write_and_catches_up() -> None:
+def test_a_partitioned_minority_cannot_write_and_catches_up_after_healing() -> None:
     with pykvd.serve_cluster(3) as cluster:
         old = cluster.leader()
         majority = [member for member in cluster if member is not old]
@@ -105,7 +105,7 @@ def test_a_partition_without_groups_isolates_every_member() -> None:
         assert write(cluster.leader()) == 2
 
 
-def test_restarting_one_after_the_other_loses_nothing() -> None:
+def test_a_rolling_restart_of_an_embedded_cluster_loses_no_write() -> None:
     with pykvd.serve_cluster(3) as cluster:
         for number, member in enumerate(cluster):
             write(cluster.leader(), value=b"%d" % number)
@@ -154,7 +154,7 @@ def test_serve_cluster_refuses_invalid_arguments(
         pykvd.serve_cluster(**arguments)  # type: ignore[arg-type]
 
 
-def test_healing_leaves_a_removed_member_out() -> None:
+def test_cluster_heal_does_not_restart_a_removed_member() -> None:
     config = pykvd.Config(strict_reconfig_check=False, unsafe_no_fsync=True)
     with pykvd.serve_cluster(3, config) as cluster:
         leader = cluster.leader()
@@ -166,7 +166,9 @@ def test_healing_leaves_a_removed_member_out() -> None:
         assert [each for each in cluster if not each.running] == [removed]
 
 
-def test_closing_ends_a_start_that_waits(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_closing_a_cluster_that_is_waiting_for_a_quorum_makes_its_start_raise(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     cluster = pykvd.serve_cluster(2)
     cluster.partition()
     monkeypatch.setattr(cluster[0], "campaign", cluster.close)  # as a signal's handler would

@@ -34,7 +34,7 @@ def refusal(run, *arguments):
 
 
 @at_every_entrance(long={"command", "Server", "open"})
-def test_a_removed_member_stays_out_until_it_is_let_in(run, path):
+def test_a_removed_member_cannot_rejoin_until_its_removal_file_is_deleted(run, path):
     urls = {name: f"http://127.0.0.1:{free_port()}" for name in "ab"}
     first, second = (
         {
@@ -64,7 +64,7 @@ def test_a_removed_member_stays_out_until_it_is_let_in(run, path):
 
 
 @at_every_entrance()
-def test_damage_is_refused_and_a_restore_mends_it(run, path):
+def test_a_corrupt_database_prevents_startup_until_a_snapshot_is_restored(run, path):
     backup = path.with_name("backup.db")
     with run(path, {}) as (db, _):
         db.put("k", "a value to find", ttl=3600)
@@ -106,7 +106,9 @@ def test_a_full_store_is_read_and_takes_writes_when_it_has_room_again(run, path)
 
 
 @at_every_entrance()
-def test_history_is_warned_of_before_it_fills_the_store_and_the_advice_helps(run, path, caplog):
+def test_history_nearing_the_quota_logs_a_warning_whose_compaction_advice_frees_space(
+    run, path, caplog
+):
     def advice():
         files = (path.with_name("log"), path / "daemon" / "server.log")
         log = caplog.text + "".join(each.read_text() for each in files if each.exists())
@@ -121,7 +123,7 @@ def test_history_is_warned_of_before_it_fills_the_store_and_the_advice_helps(run
 
 
 @pytest.mark.parametrize("name", ["serve", "Server", "open"])
-def test_a_program_is_warned_only_while_it_holds_level_1(name, path):
+def test_hold_level_warns_only_while_it_keeps_the_store_at_feature_level_1(name, path):
     run, held = ENTRANCES[name], {"hold_level": True}
     with pytest.warns(RuntimeWarning, match="hold_level.* feature level 1"), run(path, held):
         pass
@@ -134,7 +136,7 @@ def test_a_program_is_warned_only_while_it_holds_level_1(name, path):
 
 
 @pytest.mark.parametrize("name", ["serve", "Server", "open"])
-def test_a_program_is_warned_until_its_last_changes_are_archived(name, path):
+def test_closing_a_server_warns_if_its_last_writes_could_not_be_backed_up(name, path):
     (place := path.with_name("archive")).touch()
     run, options = ENTRANCES[name], {"backup_to": str(place)}
     said = "may lack the last changes of .*app.pykvd: list .*not a directory"
@@ -149,7 +151,7 @@ def test_a_program_is_warned_until_its_last_changes_are_archived(name, path):
     assert [each.value for each in pykvd.backup.read(place)[1]] == [b"v"]
 
 
-async def test_a_program_is_warned_of_a_server_that_was_killed_before_it_waits(path):
+async def test_wait_stopped_warns_of_an_incomplete_backup_if_the_daemon_was_killed(path):
     async with pykvd.open_async(path, pykvd.Config(backup_to=f"{path}-archive")) as db:
         (process := processes.daemon(path)).kill()
     wait_until(lambda: processes.has_ended(process), "its end")

@@ -141,7 +141,7 @@ def test_the_member_subfolder_as_data_dir_is_refused_with_a_hint_to_its_parent()
     assert set(Path("first/member").iterdir()) == before
 
 
-def test_stores_that_earlier_releases_made_in_odd_places_stay_in_use():
+def test_existing_stores_in_a_literal_tilde_or_nested_member_directory_still_open():
     with pykvd.serve(data_dir="outer", port=None), pykvd.serve(data_dir="./~", port=None) as old:
         old.client().put("k", "v")
     with pykvd.serve(data_dir="~", port=None) as server:

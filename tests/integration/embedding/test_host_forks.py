@@ -107,7 +107,7 @@ def test_a_child_that_outlives_the_program_holds_no_lock_port_or_connection(tmp_
                     pass
 
 
-def test_a_fork_keeps_the_programs_own_files_and_can_serve():
+def test_a_forked_child_keeps_the_applications_descriptors_and_can_run_its_own_server():
     program = """
         with pykvd.serve() as closed, pykvd.Client(closed.endpoint) as client:
             client.put("k", "v")

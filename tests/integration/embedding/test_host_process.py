@@ -37,12 +37,12 @@ STOPPED = "RuntimeError: the server was stopped before it was ready"
     ],
     ids=["thread", "handler", "ctrl-c"],
 )
-def test_a_start_that_waits_for_others_can_be_ended(tmp_path, how, error):
+def test_an_embedded_start_that_waits_for_peers_can_be_interrupted(tmp_path, how, error):
     urls = [f"http://127.0.0.1:{free_port()}" for _ in range(2)]
     assert host(WAITING % how, tmp_path, *urls) == [error, "False 1"]
 
 
-def test_signals_go_to_the_programs_threads():
+def test_embedded_server_threads_block_signals_so_that_the_application_receives_them():
     program = """
         for number in (signal.SIGPIPE, signal.SIGTERM):
             signal.signal(number, signal.SIG_DFL)
@@ -99,7 +99,7 @@ def test_a_program_that_exits_while_its_server_is_busy_leaves_no_temporary_files
     assert not any(tmp_path.iterdir())
 
 
-def test_closed_standard_streams_are_refused():
+def test_an_embedded_server_refuses_to_start_if_stdin_is_closed():
     program = """
         os.close(0)
         server = pykvd.serve(port=None)
@@ -124,7 +124,7 @@ def test_embedding_under_gevent_is_refused_with_a_hint_to_use_open(patches):
     assert all("gevent" in line and "pykvd.open(path)" in line for line in lines)
 
 
-def test_the_removal_of_a_temporary_directory_at_the_exit_is_no_failure():
+def test_removing_the_temporary_data_directory_at_exit_is_not_reported_as_a_server_failure():
     program = """
         import atexit
         atexit.register(lambda: print(server.wait_failed(1), os.path.exists(directory)))
@@ -135,7 +135,7 @@ def test_the_removal_of_a_temporary_directory_at_the_exit_is_no_failure():
     assert host(program) == ["None False"]
 
 
-def test_gevent_after_the_start_gets_no_hub_in_the_servers_threads():
+def test_gevent_patching_after_the_start_creates_no_gevent_hub_in_server_threads():
     """One there may crash the interpreter at its exit."""
     program = """
         import gc
@@ -154,7 +154,7 @@ def test_gevent_after_the_start_gets_no_hub_in_the_servers_threads():
     assert host(program) == ["0"]
 
 
-def test_gevent_after_the_start_is_refused_at_the_next_use():
+def test_gevent_patching_after_the_start_makes_the_next_embedded_call_raise_with_a_hint():
     program = """
         from gevent import monkey
         server = pykvd.serve()
@@ -232,7 +232,7 @@ def test_a_faked_file_system_is_not_taken_for_a_lost_data_directory(patch):
     assert host(program) == ["[True, True, True]", "v None"]
 
 
-def test_the_first_write_after_a_slow_start_needs_no_new_file():
+def test_the_first_write_after_a_slow_start_succeeds_under_pyfakefs():
     """On a busy machine the level, which needs a new segment, rises after the start's writes."""
     program = """
         from pyfakefs.fake_filesystem_unittest import Patcher
@@ -253,7 +253,7 @@ def test_the_first_write_after_a_slow_start_needs_no_new_file():
     assert host(program) == ["v None"]
 
 
-def test_timeouts_end_when_the_c_function_of_the_clock_is_replaced():
+def test_client_timeouts_still_fire_when_time_machine_replaces_the_monotonic_clock():
     """As time-machine 2 does it, in every copy of the module."""
     program = """
         import ctypes, time, time_machine
@@ -271,7 +271,7 @@ def test_timeouts_end_when_the_c_function_of_the_clock_is_replaced():
     assert host(program) == ["TimeoutError"]
 
 
-def test_a_frozen_event_loop_works_and_warns():
+def test_an_async_server_under_freezegun_works_and_warns_unless_real_asyncio_is_set():
     program = """
         import freezegun
         async def main():

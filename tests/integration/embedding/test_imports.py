@@ -73,7 +73,9 @@ def late(modules: list[str]) -> list[str]:
 
 
 @pytest.mark.parametrize("arguments", ["", "port=None"])
-def test_nothing_heavy_is_loaded_before_it_is_used(arguments: str) -> None:
+def test_starting_an_embedded_server_imports_no_slow_module_that_it_does_not_use(
+    arguments: str,
+) -> None:
     assert late(loaded(arguments)) == []
 
 

@@ -55,7 +55,7 @@ def voters(client):
     return {each.name: each.id for each in client.cluster.members() if not each.is_learner}
 
 
-def test_a_replacement_has_its_vote_when_the_start_returns(three):
+def test_a_wiped_embedded_member_has_rejoined_as_a_voter_when_its_start_returns(three):
     client, lost = three
     lost.close()
     shutil.rmtree(lost.config.data_dir)
@@ -77,7 +77,7 @@ def second_member(home, stabilization_time):
         yield second
 
 
-def test_the_timeout_leaves_time_for_the_promotion(tmp_path):
+def test_the_start_timeout_of_a_joining_member_is_extended_for_its_learner_promotion(tmp_path):
     with (
         second_member(tmp_path, stabilization_time=4) as config,
         pykvd.serve(config, port=None, timeout=4) as server,
@@ -87,7 +87,7 @@ def test_the_timeout_leaves_time_for_the_promotion(tmp_path):
         assert sorted(voters(client)) == ["a", "b"]
 
 
-def test_a_promotion_that_does_not_come_ends_the_start(tmp_path):
+def test_a_joining_members_start_times_out_if_it_is_never_promoted_from_learner(tmp_path):
     with (
         second_member(tmp_path, stabilization_time=3600) as config,
         pytest.raises(TimeoutError, match="waiting to be promoted"),
@@ -96,7 +96,7 @@ def test_a_promotion_that_does_not_come_ends_the_start(tmp_path):
         pass
 
 
-async def test_a_damaged_member_rejoins_on_the_programs_loop(three):
+async def test_a_damaged_async_embedded_member_rejoins_under_a_new_id(three):
     client, damaged = three
     before = voters(client)["c"]
     damaged.close()
@@ -112,7 +112,7 @@ def spoil(directory):
     file.write_bytes(b"x" * file.stat().st_size)
 
 
-def test_a_removed_member_says_so_and_rejoins_once_it_is_let_in(three):
+def test_a_removed_embedded_member_raises_and_rejoins_once_its_removal_file_is_deleted(three):
     client, removed = three
     removed.restart()  # so that it does not lead
     before = voters(client)["c"]
@@ -128,7 +128,9 @@ def test_a_removed_member_says_so_and_rejoins_once_it_is_let_in(three):
     assert voters(client)["c"] != before
 
 
-def test_the_program_learns_of_a_disk_that_fails(tmp_path, caplog):
+def test_a_wal_write_failure_stops_an_embedded_server_and_is_returned_by_wait_failed(
+    tmp_path, caplog
+):
     with pykvd.serve(data_dir=tmp_path) as server, server.client() as client:
         assert server.wait_failed(0) is None
         assert redirect(".wal", tmp_path, "/dev/full") == 1
@@ -142,7 +144,7 @@ def test_the_program_learns_of_a_disk_that_fails(tmp_path, caplog):
     assert f"the embedded server has stopped error={failure}" in caplog.text
 
 
-async def test_a_start_on_the_programs_loop_times_out_or_is_stopped(tmp_path):
+async def test_an_async_start_without_a_quorum_raises_on_timeout_or_on_close(tmp_path):
     config = configs(tmp_path)[0]
     with pytest.raises(TimeoutError, match=r"not serving after 0\.1 s"):
         async with pykvd.Server(config, port=0, timeout=0.1):
@@ -152,7 +154,7 @@ async def test_a_start_on_the_programs_loop_times_out_or_is_stopped(tmp_path):
     assert str(error) == "the server was stopped before it was ready"
 
 
-def test_a_locked_directory_points_to_open(tmp_path):
+def test_serve_on_a_data_directory_in_use_raises_with_a_hint_to_use_pykvd_open(tmp_path):
     with (
         pykvd.serve(data_dir=tmp_path),
         pytest.raises(pykvd.DataDirLockedError, match=r"pykvd\.open\(path\)") as caught,
@@ -174,7 +176,7 @@ def test_a_locked_directory_points_to_open(tmp_path):
         ("max_wals", 1),
     ],
 )
-def test_an_option_that_cannot_work_warns(name, value):
+def test_serve_warns_of_a_config_option_that_cannot_work_in_an_embedded_server(name, value):
     with pytest.warns(RuntimeWarning, match=f"^{name} ") as seen:
         pykvd.serve(pykvd.Config(**{name: value})).close()
     assert [each.filename for each in seen] == [__file__]

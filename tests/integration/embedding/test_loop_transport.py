@@ -70,7 +70,7 @@ async def test_a_watch_on_the_loop_transport_delivers_events_until_it_is_closed(
         await receiving
 
 
-async def test_a_call_that_is_cancelled_leaves_nothing(
+async def test_the_loop_transport_stays_usable_after_a_call_is_cancelled(
     server: pykvd.Server, transport: LoopTransport
 ) -> None:
     call = asyncio.ensure_future(transport.unary(PUT, put(), soon(), ()))
@@ -81,7 +81,7 @@ async def test_a_call_that_is_cancelled_leaves_nothing(
     assert revision(await transport.unary(PUT, put(), soon(), ())) in {2, 3}
 
 
-async def test_a_deadline_ends_a_call_that_hangs(tmp_path: Path) -> None:
+async def test_a_hanging_call_on_the_loop_transport_fails_at_its_deadline(tmp_path: Path) -> None:
     """Of two members one is on this loop, and hangs when the other is gone."""
     cluster = pykvd.serve_cluster(2, data_dir=tmp_path)
     mine, other = pykvd.Server(cluster[0].config), cluster[1]

@@ -58,7 +58,9 @@ main()
 """
 
 
-def test_a_member_that_starts_last_is_not_unreachable_but_an_absent_one_is(tmp_path: Path) -> None:
+def test_make_cluster_warns_of_an_absent_peer_but_not_of_a_peer_that_starts_late(
+    tmp_path: Path,
+) -> None:
     absent, *ports = (str(free_port()) for _ in range(7))
     line, log = [sys.executable, "-c", LATE_MEMBER, "--ports", *ports], tmp_path / "log"
     with (
@@ -76,7 +78,7 @@ def test_a_member_that_starts_last_is_not_unreachable_but_an_absent_one_is(tmp_p
     assert set(warning.findall(log.read_text())) == {absent}
 
 
-def test_a_port_in_use_is_named(tmp_path: Path) -> None:
+def test_make_cluster_fails_with_an_error_that_names_a_port_in_use(tmp_path: Path) -> None:
     ports = [free_port() for _ in range(6)]
     with socket.create_server(("127.0.0.1", ports[0])):
         done = subprocess.run(

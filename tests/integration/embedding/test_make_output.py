@@ -57,7 +57,7 @@ def rows(text):
 
 
 @pytest.mark.parametrize("target", ["run", "cluster"])
-def test_the_output_fits_the_screen_and_has_warnings(target, tmp_path):
+def test_make_run_and_make_cluster_output_fits_one_screen_and_includes_warnings(target, tmp_path):
     with made(target, tmp_path) as (url, output):
         # The typed command and the cursor take a row each.
         assert rows(output.read_text()) <= ROWS - 2
@@ -73,6 +73,6 @@ def test_the_output_fits_the_screen_and_has_warnings(target, tmp_path):
         {"ETCD_LOG_LEVEL": "info", "ETCD_LOG_FORMAT": "json"},
     ],
 )
-def test_flags_and_variables_bring_the_full_log_back(setting, tmp_path):
+def test_make_run_prints_the_full_json_log_if_a_log_flag_or_variable_is_set(setting, tmp_path):
     with made("run", tmp_path, **setting) as (_, output):
         wait_until(lambda: '{"level":"info"' in output.read_text(), "the log")

@@ -50,7 +50,9 @@ def test_the_server_runs_without_linux_only_calls(tmp_path):
     assert done.returncode == 0, done.stderr
 
 
-def test_a_big_endian_machine_is_refused_by_name(tmp_path, monkeypatch):
+def test_a_big_endian_machine_is_refused_with_an_error_that_names_its_byte_order(
+    tmp_path, monkeypatch
+):
     with pykvd.serve(data_dir=tmp_path / "data") as server, server.client() as client:
         (tmp_path / "snapshot").write_bytes(b"".join(client.maintenance.snapshot()))
     monkeypatch.setattr("pykvd.common.system.sys", type("sys", (), {"byteorder": "big"}))
@@ -63,7 +65,7 @@ def test_a_big_endian_machine_is_refused_by_name(tmp_path, monkeypatch):
     assert not (tmp_path / "new").exists()
 
 
-def test_both_distributions_at_once_are_refused(tmp_path):
+def test_using_pykvd_fails_if_both_pykvd_and_pykvd_client_are_installed(tmp_path):
     (tmp_path / "pykvd").symlink_to(pykvd.__path__[0])
     for name in ("pykvd-0.3.0.dist-info", "pykvd_client-0.2.0.dist-info"):
         (tmp_path / name).mkdir()

@@ -8,7 +8,9 @@ from pykvd.cluster.node.clock import ClusterClock
 
 
 @pytest.mark.parametrize(("mode", "retention"), [("periodic", "1h"), ("revision", "2")])
-def test_a_start_compacts_what_the_retention_does_not_keep(tmp_path, monkeypatch, mode, retention):
+def test_startup_compacts_revisions_older_than_the_retention_despite_short_runs(
+    tmp_path, monkeypatch, mode, retention
+):
     config = pykvd.Config(
         data_dir=str(tmp_path), auto_compaction_mode=mode, auto_compaction_retention=retention
     )

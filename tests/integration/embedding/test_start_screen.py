@@ -53,7 +53,7 @@ def test_a_server_that_no_keyboard_can_interrupt_says_how_to_stop_it(tmp_path):
 
 
 @pytest.mark.parametrize("kind", ["socket", "several", "auto-tls", "certificate", "variable"])
-def test_the_command_to_try_works_from_another_directory(kind, tmp_path):
+def test_the_start_screens_suggested_command_works_from_another_directory(kind, tmp_path):
     pair = CertificateAuthority(tmp_path).issue("server")
     words = {
         "socket": server("unix://s"),
@@ -73,12 +73,12 @@ def test_the_command_to_try_works_from_another_directory(kind, tmp_path):
         assert ("Console" in text) == (kind != "socket")
 
 
-def test_no_console_is_named_if_it_is_turned_off(tmp_path):
+def test_the_start_screen_omits_the_web_console_if_it_is_disabled(tmp_path):
     with on_screen([*server(), "--enable-ui=false"], cwd=tmp_path) as screen:
         assert "Console" not in screen.until(READY)
 
 
-def test_warnings_are_readable_and_a_restart_with_auth_asks_for_a_user(tmp_path):
+def test_the_start_screen_prints_plain_warnings_and_suggests_a_login_once_auth_is_on(tmp_path):
     with on_screen(server(), cwd=tmp_path) as screen:
         pykvctl = f"pykvctl --endpoints {row('Address', screen.until(READY))}"
         paste(f"{pykvctl} user add root:secret")
@@ -99,7 +99,9 @@ def test_a_member_without_its_cluster_says_why_it_waits_and_is_not_ready(tmp_pat
 
 
 @pytest.mark.parametrize("how", ["flag", "variable", "file", "no keyboard"])
-def test_a_log_option_or_a_start_by_a_program_gives_json(how, tmp_path):
+def test_a_log_option_or_non_interactive_stdin_gives_json_logs_instead_of_the_start_screen(
+    how, tmp_path
+):
     words = server()
     settings = "".join(f"{word[2:].replace('=', ': ')}\n" for word in words[1:])
     (tmp_path / "pykvd.yml").write_text(f"{settings}log-level: info\n")
@@ -114,7 +116,7 @@ def test_a_log_option_or_a_start_by_a_program_gives_json(how, tmp_path):
     assert all(line.startswith('{"level"') for line in text.splitlines())
 
 
-def test_a_wrong_option_is_a_plain_error(tmp_path):
+def test_an_invalid_flag_on_a_terminal_prints_one_plain_error_line(tmp_path):
     text = shown(["pykvd", "--max-request-bytes=0"], 1, cwd=tmp_path)
     assert text == "error: --max-request-bytes must be >0 (set to 0)\n"
 
@@ -139,7 +141,7 @@ def test_the_short_help_leads_to_all_flags():
     assert [flag for flag in OPTIONS if not re.search(rf"\n  --{flag}\s", text)] == []
 
 
-def test_make_run_leaves_the_screen_to_the_server(tmp_path):
+def test_make_run_prints_nothing_before_the_servers_start_screen(tmp_path):
     words = [*MAKE, "--old-file=.venv/.run", "run", f"BIN={Path(sys.executable).parent}"]
     words += [f"CLIENT_URL=http://127.0.0.1:{free_port()}"]
     words += [f"FLAGS=--listen-peer-urls http://127.0.0.1:{free_port()}"]
@@ -148,7 +150,7 @@ def test_make_run_leaves_the_screen_to_the_server(tmp_path):
 
 
 @pytest.mark.parametrize("stamp", [".run", ".test"])
-def test_make_says_that_it_installs(stamp, tmp_path):
+def test_make_prints_a_notice_when_it_installs_pykvd_into_the_venv(stamp, tmp_path):
     (tmp_path / ".venv").mkdir()
     for name in (".venv/.python", "pyproject.toml", "constraints.txt"):
         (tmp_path / name).touch()

@@ -187,7 +187,9 @@ def test_a_member_starts_under_another_user_id_if_the_group_has_access(path, nam
 @pytest.mark.parametrize(
     ("top", "home", "group"), [(0o770, 0o777, 0), (0o770, 0o770, 12345), (0o1777, 0o770, 0)]
 )
-def test_the_daemon_of_another_user_is_refused_unless_it_was_handed_over(path, top, home, group):
+def test_open_refuses_a_daemon_folder_of_another_user_without_proper_group_sharing(
+    path, top, home, group
+):
     (path / "daemon").mkdir(parents=True)
     os.chown(path / "daemon", 12345, group)
     path.chmod(top)

@@ -33,7 +33,9 @@ def transport(server: pykvd.BackgroundServer) -> Iterator[ThreadTransport]:
     transport.close()
 
 
-def test_a_call_is_answered(transport: ThreadTransport) -> None:
+def test_a_put_over_the_thread_transport_returns_the_new_revision(
+    transport: ThreadTransport,
+) -> None:
     assert revision(transport.unary(PUT, put(), soon(), ())) == 2
     assert revision(transport.unary(PUT, put(), soon(), ())) == 3
 
@@ -72,7 +74,7 @@ def test_calls_from_many_threads_each_get_their_own_response(transport: ThreadTr
         assert sorted(map(revision, replies)) == list(range(2, 202))
 
 
-def test_a_deadline_ends_a_call_that_hangs() -> None:
+def test_a_hanging_call_on_the_thread_transport_fails_at_its_deadline() -> None:
     with pykvd.serve_cluster(1) as cluster:
         member = cluster[0]
         transport = member.transport()
@@ -191,7 +193,9 @@ def test_thread_transport_calls_fail_while_the_server_is_stopped_and_work_afterw
     assert revision(transport.unary(PUT, put(), soon(), ())) == 2
 
 
-def test_calls_while_the_server_stops_all_end(server: pykvd.BackgroundServer) -> None:
+def test_calls_in_flight_while_the_server_stops_fail_promptly_as_unavailable(
+    server: pykvd.BackgroundServer,
+) -> None:
     """No call is left waiting, whenever the stop comes."""
     transport = server.transport()
     stopping = threading.Event()
@@ -218,7 +222,9 @@ def test_calls_while_the_server_stops_all_end(server: pykvd.BackgroundServer) ->
     assert time.monotonic() - started < 10, "a call waited for the deadline"
 
 
-def test_a_call_that_waits_for_others_ends_with_the_server(server: pykvd.BackgroundServer) -> None:
+def test_a_blocked_lock_call_fails_as_unavailable_when_the_server_stops(
+    server: pykvd.BackgroundServer,
+) -> None:
     """A second owner of a lock waits without end; only the server can end its wait."""
     transport = server.transport()
     path, request = "/v3lockpb.Lock/Lock", lock_pb.LockRequest(name=b"l").SerializeToString()

@@ -5,7 +5,7 @@ import asyncio
 import pykvd
 
 
-async def test_a_quiet_client_passes_the_backlog_of_another(tmp_path):
+async def test_an_in_process_clients_put_is_not_delayed_by_another_clients_backlog(tmp_path):
     server = pykvd.Server(data_dir=tmp_path)
     async with server, server.client() as greedy, server.client() as quiet:
         value = bytes(100_000)

@@ -96,7 +96,7 @@ def test_unknown_fields_are_ignored(server: Server) -> None:
 
 
 @pytest.mark.usefixtures("bystander")
-def test_text_after_the_first_value_is_ignored(server: Server) -> None:
+def test_trailing_text_after_the_json_request_body_is_ignored(server: Server) -> None:
     with Connection(server.endpoint) as connection:
         assert connection.request("POST", "/v3/kv/put", b'{"key":"YQ=="} rest').status == 200
 
@@ -161,7 +161,9 @@ def test_a_malformed_http_request_gets_a_json_error_and_the_connection_closes(
     ],
 )
 @pytest.mark.usefixtures("bystander")
-def test_other_protocols_are_closed_without_a_word(server: Server, noise: bytes) -> None:
+def test_a_connection_that_sends_non_http_bytes_is_closed_without_a_response(
+    server: Server, noise: bytes
+) -> None:
     with Connection(server.endpoint) as connection:
         connection.send(noise)
         connection.finish_sending()
@@ -169,7 +171,9 @@ def test_other_protocols_are_closed_without_a_word(server: Server, noise: bytes)
 
 
 @pytest.mark.usefixtures("bystander")
-def test_half_closed_sockets_are_answered(server: Server) -> None:
+def test_a_client_that_half_closes_after_its_request_still_gets_the_response(
+    server: Server,
+) -> None:
     body = b'{"key":"YQ==","value":"YQ=="}'
     with Connection(server.endpoint) as connection:
         head = f"POST /v3/kv/put HTTP/1.1\r\nHost: h\r\nContent-Length: {len(body)}\r\n\r\n"

@@ -108,7 +108,7 @@ def test_the_metrics_endpoint_serves_the_prometheus_text_format(server: Server) 
             assert connection.request(method, "/metrics").status == 200
 
 
-def test_metrics_are_compressed_for_those_who_can_read_it(server: Server) -> None:
+def test_metrics_are_gzipped_only_if_the_client_accepts_gzip(server: Server) -> None:
     command = ["curl", "-s", "--compressed", f"{server.url}/metrics"]
     page = subprocess.run(command, check=True, capture_output=True, timeout=20).stdout
     assert page.startswith(b"# HELP ")
@@ -145,7 +145,7 @@ def test_debug_vars_serves_sorted_json_with_the_raft_status(server: Server) -> N
     assert answer.json["raft.status"]["lead"] == answer.json["raft.status"]["id"]
 
 
-def test_profiles_are_off_unless_asked_for(server: Server) -> None:
+def test_pprof_endpoints_are_disabled_by_default(server: Server) -> None:
     assert get(server.endpoint, "/debug/pprof/").status == 404
 
 
@@ -176,7 +176,7 @@ def test_a_wrong_method_on_a_plain_endpoint_gets_405(
         assert connection.request("GET", "/version").status == 200
 
 
-def test_every_answer_has_the_cors_headers_first(server: Server) -> None:
+def test_every_http_response_begins_with_the_cors_headers(server: Server) -> None:
     for path in ("/health", "/nope", "/v3/kv/range", "//health"):
         headers = get(server.endpoint, path).headers
         assert dict(list(headers.items())[:3]) == CORS
@@ -210,7 +210,9 @@ def test_an_unknown_http_path_gets_a_plain_text_404(server: Server) -> None:
         ("/x/%2e%2e/health", "/health"),
     ],
 )
-def test_paths_are_cleaned_by_redirection(server: Server, path: str, location: str) -> None:
+def test_a_non_canonical_path_gets_a_307_redirect_to_the_cleaned_path(
+    server: Server, path: str, location: str
+) -> None:
     answer = get(server.endpoint, path)
     assert (answer.status, answer.headers["location"]) == (307, location)
     assert b"<a href=" in answer.body
@@ -317,7 +319,7 @@ def test_gateway_can_be_turned_off() -> None:
         assert get(server.endpoint, "/health").status == 200
 
 
-def test_pages_of_other_origins_change_nothing() -> None:
+def test_a_gateway_put_from_an_origin_outside_the_cors_list_gets_403() -> None:
     put = b'{"key":"aw==","value":"dg=="}'
     with running(PYKVD, ["--cors=https://a.example:1"]) as server:
         for origin, status in (

@@ -166,7 +166,7 @@ def test_a_gateway_watch_handles_several_requests_in_one_body(server: Server) ->
         watching.close()
 
 
-def test_watchers_of_clients_that_leave_are_forgotten(server: Server) -> None:
+def test_a_gateway_watcher_is_removed_when_its_client_disconnects(server: Server) -> None:
     def watchers() -> float:
         return metric(server, "etcd_debugging_mvcc_watcher_total")
 
@@ -178,7 +178,9 @@ def test_watchers_of_clients_that_leave_are_forgotten(server: Server) -> None:
     wait_until(lambda: watchers() == 0, "the watcher to go")
 
 
-def test_keepalive_ends_after_its_requests(server: Server) -> None:
+def test_a_gateway_keepalive_stream_responds_to_each_request_in_its_body_and_then_ends(
+    server: Server,
+) -> None:
     lease = call(server.endpoint, "/v3/lease/grant", {"TTL": 100}).json["ID"]
     stream = Watching(server, "/v3/lease/keepalive", {"ID": lease}, {"ID": lease}, {"ID": "99"})
     try:
@@ -192,7 +194,9 @@ def test_keepalive_ends_after_its_requests(server: Server) -> None:
         stream.close()
 
 
-def test_a_body_of_many_requests_waits_for_a_client_that_does_not_read(server: Server) -> None:
+def test_a_body_of_many_keepalive_requests_is_paused_until_the_client_reads_responses(
+    server: Server,
+) -> None:
     """Others have their turn meanwhile, and the answers do not fill memory."""
     call(server.endpoint, "/v3/lease/grant", {"TTL": 1000, "ID": 4242})
     # Some 160 bytes of answer each: more than the kernel takes off the server's hands.
@@ -218,7 +222,9 @@ def test_a_gateway_snapshot_streams_json_lines_and_ends_with_a_checksum(server: 
     assert "remaining_bytes" not in lines[-2]
 
 
-def test_a_stream_that_fails_at_once_has_a_status(server: Server) -> None:
+def test_a_gateway_stream_that_fails_before_its_first_message_gets_an_http_error_status(
+    server: Server,
+) -> None:
     answer = call(server.endpoint, "/v3/watch", {"create_request": {}}, Grpc_Timeout="soon")
     assert answer.status == 400
     assert answer.headers["content-type"] == "application/json"
@@ -320,7 +326,7 @@ def test_a_request_with_expect_100_continue_from_curl_succeeds(server: Server) -
     assert json.loads(run.stdout)["header"]
 
 
-def test_stopping_ends_watches_with_an_error_line() -> None:
+def test_a_server_stop_ends_gateway_watches_with_an_error_line() -> None:
     with running(PYKVD) as server:
         watching = Watching(server, "/v3/watch", {"create_request": {"key": b64(b"w")}})
         watching.next()

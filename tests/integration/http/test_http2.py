@@ -174,7 +174,7 @@ def test_an_http2_response_larger_than_the_flow_control_windows_arrives_intact(
     assert base64.b64decode(client.json(ranged)["kvs"][0]["value"]) == bytes(size)
 
 
-def test_a_watch_ends_with_its_stream(client: Client) -> None:
+def test_resetting_an_http2_stream_removes_its_gateway_watcher(client: Client) -> None:
     def watchers() -> float:
         stream = client.open("/metrics", "GET", end=True)
         client.until(stream)

@@ -77,7 +77,7 @@ async def test_trickling_bytes_does_not_extend_the_request_timeout() -> None:
                     await asyncio.sleep(0.02)
 
 
-async def test_an_idle_connection_is_closed_without_a_word() -> None:
+async def test_an_idle_connection_is_closed_without_a_response() -> None:
     async with serving({"/echo": echo}, SHORT) as (address, http):
         with Connection(address) as client:
             answer = await asyncio.to_thread(client.request, "POST", "/echo", b"x")
@@ -86,7 +86,7 @@ async def test_an_idle_connection_is_closed_without_a_word() -> None:
         await eventually(lambda: http.connections == 0)
 
 
-async def test_a_client_that_does_not_read_is_cut() -> None:
+async def test_a_client_that_never_reads_its_response_is_disconnected() -> None:
     def flood(exchange: Exchange) -> None:
         exchange.respond(Response(200, (), bytes(32 << 20)))
 
@@ -172,7 +172,7 @@ async def test_a_half_closed_client_gets_its_answers() -> None:
         await eventually(lambda: http.connections == 0)
 
 
-async def test_a_half_closed_client_gets_a_late_answer_too() -> None:
+async def test_a_half_closed_client_still_gets_a_delayed_response() -> None:
     held = Held()
     async with serving({"/held": held}, PATIENT) as (address, _):
         with Connection(address) as client:
@@ -184,7 +184,7 @@ async def test_a_half_closed_client_gets_a_late_answer_too() -> None:
             assert held.gone == 0
 
 
-async def test_a_half_closed_client_counts_as_gone_after_a_while() -> None:
+async def test_a_half_closed_clients_pending_request_is_cancelled_after_a_timeout() -> None:
     held = Held()
     async with serving({"/held": held}, SHORT) as (address, _):
         with Connection(address) as client:
@@ -287,7 +287,7 @@ async def test_partial_request_bodies_share_a_memory_limit_and_the_largest_is_re
         assert budget.used == 0
 
 
-async def test_draining_ends_idle_connections_and_waits_for_answers() -> None:
+async def test_draining_closes_idle_connections_and_waits_for_pending_responses() -> None:
     held = Held()
     async with serving({"/held": held, "/echo": echo}, PATIENT) as (address, http):
         with Connection(address) as idle, Connection(address) as busy:
@@ -303,7 +303,7 @@ async def test_draining_ends_idle_connections_and_waits_for_answers() -> None:
         await asyncio.wait_for(draining, 10)
 
 
-async def test_a_handler_that_breaks_is_answered_and_logged(
+async def test_a_handler_exception_gives_a_500_response_and_is_logged(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     def broken(exchange: Exchange) -> None:

@@ -27,7 +27,9 @@ def nested(levels: int) -> rpc.TxnRequest:
 
 
 @pytest.mark.parametrize("beyond", [0, 1, 2, 3, 100])
-def test_nested_transactions_are_answered_or_refused(server: Server, beyond: int) -> None:
+def test_gateway_transactions_succeed_up_to_the_nesting_limit_and_get_400_beyond_it(
+    server: Server, beyond: int
+) -> None:
     """In any case the Puts that share a batch with them are answered, and what comes later."""
     levels = MAX_NESTED_TRANSACTIONS + beyond
     with Client(server.endpoint) as client, Connection(server.endpoint) as connection:

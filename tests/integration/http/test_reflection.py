@@ -70,7 +70,7 @@ def test_a_put_can_be_built_from_reflection_descriptors_alone(
 
 
 @pytest.mark.parametrize("service", sorted(SERVICES))
-def test_every_service_is_described(
+def test_reflection_returns_a_descriptor_with_methods_for_every_service(
     database: ProtoReflectionDescriptorDatabase, service: str
 ) -> None:
     descriptor = DescriptorPool(database).FindServiceByName(service)

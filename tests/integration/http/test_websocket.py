@@ -51,7 +51,7 @@ def watchers(server):
     [(PYKVD, Way.MEMBER), (PYKVD, Way.WORKERS), (ETCD, Way.MEMBER)],
     ids=["pykvd", "workers", "etcd"],
 )
-def test_streams_take_requests_while_they_answer(kind, way):
+def test_watch_keepalive_and_observe_streams_work_bidirectionally_over_websockets(kind, way):
     if not kind.installed():
         pytest.skip("needs etcd")
     with entrance(kind, way) as way_in, pykvd.Client(way_in.endpoint, timeout=60) as client:
@@ -76,7 +76,7 @@ def test_streams_take_requests_while_they_answer(kind, way):
             assert base64.b64decode(result(observing)["kv"]["value"]) == b"leader"
 
 
-def test_a_single_call_answers_and_closes_also_with_large_messages(server):
+def test_a_large_unary_call_over_a_websocket_gets_its_response_and_a_normal_close(server):
     value = base64.b64encode(bytes(500_000)).decode()
     with open_socket(server.endpoint, "/v3/kv/put") as put:
         text = json.dumps({"key": "YmlnMQ==", "value": value})
@@ -128,7 +128,7 @@ def test_a_wrong_handshake_is_refused(server, wrong):
     assert exchanged(server, request).startswith(b"HTTP/1.1 400 ")
 
 
-def test_pages_of_other_origins_are_refused(server):
+def test_a_websocket_handshake_from_a_foreign_origin_gets_403(server):
     with (
         pytest.raises(InvalidStatus, match="403"),
         open_socket(server.endpoint, "/v3/watch", origin="https://theirs.example"),
@@ -140,7 +140,7 @@ def test_pages_of_other_origins_are_refused(server):
             assert result(watch)["created"]
 
 
-def test_a_client_that_reads_nothing_is_not_read_either(server):
+def test_the_server_stops_reading_from_a_websocket_client_that_reads_no_responses(server):
     ping = b"\x89\xfd" + bytes(4 + 125)
     with socket.create_connection(("127.0.0.1", server.client_port), 60) as raw:
         raw.sendall(HANDSHAKE)
@@ -152,7 +152,7 @@ def test_a_client_that_reads_nothing_is_not_read_either(server):
             client.call(methods.STATUS)
 
 
-def test_a_browser_s_token_is_a_subprotocol_and_never_a_cookie():
+def test_a_websocket_accepts_an_auth_token_as_a_subprotocol_but_not_as_a_cookie():
     with running(PYKVD, FLAGS) as server, Client(server.endpoint) as client:
         enable_auth(client)
         ((_, token),) = as_root(client)
@@ -166,7 +166,7 @@ def test_a_browser_s_token_is_a_subprotocol_and_never_a_cookie():
             assert "user name is empty" in result(watch)["cancel_reason"]
 
 
-def test_a_stop_ends_sockets_with_its_reason():
+def test_a_server_stop_sends_an_error_message_and_closes_open_websockets():
     with (
         running(PYKVD) as server,
         open_socket(server.endpoint, "/v3/watch") as watch,

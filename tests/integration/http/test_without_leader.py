@@ -64,7 +64,9 @@ def test_readyz_without_a_leader_fails_and_names_the_missing_members(
     assert re.fullmatch(text + MISSING, failed)
 
 
-def test_calls_that_demand_a_leader_are_refused(alone: tuple[Member, list[int]]) -> None:
+def test_gateway_calls_with_require_leader_get_503_when_there_is_no_leader(
+    alone: tuple[Member, list[int]],
+) -> None:
     endpoint = alone[0].endpoint
     refused = call(endpoint, "/v3/kv/range", {"key": "YQ=="}, Grpc_Metadata_hasleader="true")
     assert (refused.status, refused.json["code"]) == (503, 14)

@@ -84,7 +84,7 @@ def test_doctors_advice_for_a_leftover_force_flag_leads_to_one_cluster(forming):
     assert_one_cluster_after_restarts(forming)
 
 
-def test_a_leftover_force_flag_splits_no_cluster_and_acts_again_after_a_plain_start():
+def test_force_new_cluster_left_set_is_ignored_until_a_start_without_it():
     with clustered() as cluster:
         one = cluster["n1"]
         plain = one.flags
@@ -147,7 +147,7 @@ def restore_one_of_three(cluster, backup):
     return third.log()[-1]["error"].split("only to take all members back")
 
 
-def test_one_restored_member_of_three_is_replaced(backup):
+def test_a_member_restored_alone_rejoins_its_cluster_by_following_the_advice(backup):
     with clustered() as cluster:
         replacing, _ = restore_one_of_three(cluster, backup)
         Doctor(cluster["n1"]).follow({"advice": replacing})
@@ -157,7 +157,7 @@ def test_one_restored_member_of_three_is_replaced(backup):
         assert get(cluster["n3"], b"key") == b"newer"
 
 
-def test_one_restored_member_stops_when_the_others_return(backup):
+def test_a_member_restored_alone_exits_when_its_former_peers_return(backup):
     with clustered() as cluster:
         grow(cluster)
         *others, third = cluster
@@ -182,7 +182,7 @@ def test_one_restored_member_stops_when_the_others_return(backup):
 
 
 @pytest.mark.long
-def test_one_restored_member_with_join_serves_only_when_told_to(forming, backup):  # noqa: F811
+def test_a_lone_restored_member_with_join_needs_an_override_to_start(forming, backup):  # noqa: F811
     _, going_back = restore_one_of_three(forming, backup)
     for name in NAMES[:2]:
         forming[name].kill()
@@ -194,7 +194,7 @@ def test_one_restored_member_with_join_serves_only_when_told_to(forming, backup)
     assert_one_cluster_after_restarts(forming)
 
 
-def test_member_add_warns_a_lone_member_and_can_be_undone():
+def test_adding_a_voter_to_a_single_member_warns_of_quorum_loss_and_can_be_undone():
     with clustered(["n1"]) as cluster:
         cluster.start()
         one = cluster["n1"]

@@ -593,7 +593,7 @@ def one_starts_empty_much_later(site, hear):
     "founding--initial-cluster-the_others_are_not_started", "restoring--initial-cluster-*_is_gone"
 )
 @pytest.mark.parametrize("row", ROWS)
-def test_each_usual_mistake_gets_a_message_whose_advice_works(row):
+def test_each_common_operator_mistake_gets_a_message_whose_advice_works(row):
     heard = []
 
     def hear(host):
@@ -608,7 +608,7 @@ def test_each_usual_mistake_gets_a_message_whose_advice_works(row):
         site.assert_works()
 
 
-def test_the_manual_has_each_message_under_its_task():
+def test_the_manual_lists_the_error_message_of_each_common_operator_mistake():
     page = (Path(__file__).parents[4] / "docs/reference/member-messages.md").read_text()
     section = page.partition("\n## Usual mistakes\n")[2].partition("\n## ")[0]
     rows = [line.split(" | ") for line in section.splitlines() if line.startswith("| ")][2:]
