@@ -24,7 +24,7 @@ def test_the_archive_of_a_once_restored_store_survives_each_operator_accident(ac
     assert run_accidents(0, ["replacement", accident])[accident]
 
 
-def test_the_past_of_a_rolled_back_store_does_not_hide_a_retired_timeline():
+def test_restoring_to_a_time_only_a_retired_timeline_has_fails_and_names_that_timeline():
     with site_of(0) as site:
         old, new = site.production, site.staging
         site.copy(new.directory)
@@ -107,7 +107,7 @@ def test_a_clone_with_a_new_identity_does_not_replace_its_original(was_larger, m
 
 
 @pytest.mark.parametrize("pause", [0.5, 2 * EVERY])
-def test_a_server_that_always_runs_briefly_prunes(pause):
+def test_a_server_that_only_ever_runs_briefly_still_prunes_its_archive(pause):
     with site_of(0) as site:
         first = next(iter(site.writers))
         while first in site.writers:
@@ -119,7 +119,7 @@ def test_a_server_that_always_runs_briefly_prunes(pause):
 
 
 @pytest.mark.parametrize("seconds", [0.0, EVERY], ids=["jobs", "servers"])
-def test_a_series_of_deployments_stays_bounded_and_remembers_a_loss(seconds):
+def test_many_redeployments_keep_the_archive_bounded_and_an_old_data_loss_reported(seconds):
     with site_of(0) as site:
         site.production.config = replace(site.production.config, backup_keep="10s")
         new, lost = site.next_container(), site.production.timeline
@@ -138,7 +138,7 @@ def test_a_series_of_deployments_stays_bounded_and_remembers_a_loss(seconds):
         assert [each.value for each in backup.read(site.place, history=lost)[1]] == [b"late"]
 
 
-def test_a_restored_deployment_prunes_nothing_before_the_old_store_could_object():
+def test_a_server_restored_from_the_archive_prunes_old_backups_only_after_a_grace_period():
     with site_of(0) as site:
         site.deploy(2 * EVERY + 2.0)
         site.production.stop()
@@ -150,7 +150,7 @@ def test_a_restored_deployment_prunes_nothing_before_the_old_store_could_object(
         assert written - site.writers.keys()
 
 
-def test_a_write_of_the_old_container_is_noticed_before_the_first_pruning():
+def test_a_restored_server_detects_a_late_write_of_its_predecessor_before_pruning():
     with site_of(0) as site:
         site.production.config = replace(site.production.config, backup_lag=20, backup_every=3600)
         site.deploy()
@@ -162,7 +162,7 @@ def test_a_write_of_the_old_container_is_noticed_before_the_first_pruning():
         assert site.staging.archiver.state.kept.blocks_start
 
 
-def test_a_trial_restore_with_short_intervals_does_not_prune_an_idle_production():
+def test_a_trial_restore_does_not_prune_the_backups_of_an_idle_production_server():
     with site_of(0) as site:
         site.production.config = replace(site.production.config, backup_lag=20, backup_every=3600)
         site.deploy()

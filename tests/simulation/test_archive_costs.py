@@ -138,7 +138,7 @@ def test_requests_and_bytes_to_a_bucket_with_a_week_of_backups_stay_within_bound
 
 
 @pytest.mark.parametrize("has_disk", [True, False])
-def test_a_brief_run_lists_once_although_it_prunes(customer, has_disk):
+def test_a_short_server_run_lists_the_whole_bucket_only_once_even_if_it_prunes(customer, has_disk):
     customer.fill(100)
     customer.add_week(WEEK_HOURS)
     oldest = customer.paths("snapshot")[0]
@@ -151,7 +151,7 @@ def test_a_brief_run_lists_once_although_it_prunes(customer, has_disk):
     assert oldest not in customer.bucket.objects or not has_disk
 
 
-def test_links_that_cannot_be_deleted_cost_one_request_and_do_not_multiply(customer):
+def test_undeletable_timeline_link_objects_cost_one_request_per_run_and_do_not_multiply(customer):
     customer.fill(100)
     history = customer.snapshot.timeline
     for number in range(100):
@@ -180,7 +180,7 @@ def test_losing_an_already_verified_object_triggers_a_new_snapshot(customer, kin
     assert customer.snapshot.last > before.last
 
 
-def test_a_lost_key_stays_reported_without_further_downloads(customer, tmp_path):
+def test_a_missing_decryption_key_stays_reported_without_further_downloads(customer, tmp_path):
     customer.fill(50_000)
     (key := tmp_path / "key").touch(0o600)
     key.write_text("ab" * 32)
@@ -205,7 +205,7 @@ def test_each_of_two_data_loss_reports_clears_when_its_timeline_is_deleted(custo
     assert not customer.state.behind
 
 
-def test_a_stop_sees_each_page_of_a_listing_as_progress(customer):
+def test_each_page_of_a_bucket_listing_counts_as_progress_for_the_shutdown_timeout(customer):
     archive, seen = Archive.open(PLACE), []
     customer.bucket.objects = {f"{PREFIX}{number}": b"" for number in range(3 * PAGE)}
     customer.bucket.bill.update = lambda _: seen.append(archive.progress)

@@ -26,7 +26,9 @@ def run_stop(stop: Stop) -> ArchiveWorld:
 @pytest.mark.parametrize("idle_seconds", [12.0, 3.0])
 @pytest.mark.parametrize("write", [Method.PUT, Method.GRANT], ids=["key", "lease"])
 @pytest.mark.parametrize("order", [*permutations(SIGNALS)], ids="-".join)
-def test_the_last_moments_restore_after_a_stop_in_any_order(order, write, idle_seconds):
+def test_times_just_before_shutdown_are_restorable_whatever_order_members_stop_in(
+    order, write, idle_seconds
+):
     signals = tuple(SIGNALS[each] for each in order)
     world = run_stop(Stop(30.0, 1000.0, (write, write), idle_seconds, signals))
     assert world.counts["all members stopped"]

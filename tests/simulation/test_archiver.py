@@ -116,7 +116,7 @@ def run_with_a_corrected_clock() -> ArchiveWorld:
     return world
 
 
-def test_the_times_that_a_clock_skips_restore_no_wrong_state() -> None:
+def test_restoring_to_times_skipped_by_a_clock_correction_never_gives_a_wrong_state() -> None:
     assert run_with_a_corrected_clock().counts["restored"]
 
 
@@ -138,7 +138,7 @@ def test_few_restores_by_time_escape_the_check_because_of_a_wrong_clock() -> Non
     assert counts[EXCUSED] < counts["restored by time"] / 10
 
 
-def test_every_change_is_archived_within_the_lag() -> None:
+def test_every_change_is_archived_within_the_configured_backup_lag() -> None:
     with archiving():
         world = ArchiveWorld(0, calm=CALM)
         run_world(world)

@@ -58,7 +58,7 @@ def test_a_change_is_logged_although_the_member_that_was_asked_dies(logged):
 
 
 @pytest.mark.parametrize("seed", seeds(20, short=1))
-def test_each_member_logs_every_revision_or_the_gap(seed, logged):
+def test_each_member_audits_every_revision_or_logs_that_it_skipped_it(seed, logged):
     lines, gaps = logged
     faults = tuple(each for each in FAULTS if each != "damage")
     world = World(seed, Plan(faults=faults, snapshot_count=10, page=1, pauses=0.2))

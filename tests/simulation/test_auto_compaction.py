@@ -95,7 +95,7 @@ def test_after_a_long_stop_watches_have_time_to_resume(is_full, expected):
     assert node.compactions == expected
 
 
-def test_a_member_that_leads_later_does_not_wait_for_a_period():
+def test_a_newly_elected_leader_auto_compacts_without_waiting_a_full_period():
     node = WrittenEverySecond(earlier=5 * HOUR)
     node.is_leader = False
     with node.running(HOUR) as run:
@@ -117,7 +117,9 @@ def test_a_clock_jump_does_not_compact_revisions_within_the_retention(at_start, 
 
 
 @pytest.mark.parametrize("minutes", [1, 7, 600])
-def test_a_retention_beyond_the_stored_times_survives_restarts(minutes, tmp_path, monkeypatch):
+def test_a_retention_longer_than_the_in_memory_time_samples_is_honored_across_restarts(
+    minutes, tmp_path, monkeypatch
+):
     async def at_once(work):
         work()
 

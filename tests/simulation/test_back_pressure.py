@@ -65,7 +65,7 @@ def test_a_burst_delays_nothing_else_on_its_connection(speed, role):
 
 
 @pytest.mark.long
-def test_entries_grow_on_a_disk_that_is_fast_only_at_times(monkeypatch):
+def test_a_write_burst_is_batched_into_few_entries_on_a_disk_with_erratic_sync_times(monkeypatch):
     with cluster(FAST) as script:
         process, wire, chores = begin(script, "leader")
         monkeypatch.setattr(Disk, "sync_seconds", lambda disk: disk.rng.choice((0.002, 0.2)))
@@ -109,7 +109,7 @@ def test_entry_size_adapts_to_a_disk_or_link_that_slows_down_and_recovers(later)
 
 @pytest.mark.long
 @pytest.mark.parametrize("bandwidth", [2e6, 30e6])
-def test_busy_members_do_not_take_each_others_entries_for_a_slow_link(bandwidth):
+def test_bulk_writes_at_all_members_keep_a_quiet_clients_put_latency_bounded(bandwidth):
     with cluster(FAST, bandwidth) as script:
         servers = {each: listen(each) for each in script.members}
         wires = [Wire(each, server) for each, server in servers.items()]

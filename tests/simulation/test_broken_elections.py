@@ -14,7 +14,7 @@ from tests.simulation.simulator.world import ELECTION_SECONDS
 def test_the_simulation_detects_campaigning_without_pre_votes(monkeypatch):
     monkeypatch.setattr(FastElection, "_is_won", lambda *_: True)
     with pytest.raises(AssertionError, match="an election"):
-        cases.test_false_evidence_causes_no_election(3, cases.reject_a_minority)
+        cases.test_misleading_signs_of_a_dead_leader_cause_no_election(3, cases.reject_a_minority)
 
 
 def test_the_simulation_detects_pre_votes_granted_without_ranking_the_candidates(monkeypatch):
@@ -58,4 +58,4 @@ DEPOSED = [
 def test_the_simulation_detects_a_lease_that_ends_early(event, previous, plant, monkeypatch):
     plant(monkeypatch)
     with pytest.raises(Violation, match="lease 1 of 8s, renewed at"):
-        cases.test_no_lease_ends_early(event, previous)
+        cases.test_a_fast_election_never_expires_a_renewed_lease_early(event, previous)

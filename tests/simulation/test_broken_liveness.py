@@ -41,7 +41,9 @@ def nothing(*_):
         ("new leaders", "pykvd.store.lessor.Lessor._time_with_leader", lambda *_: 0, "not ended"),
     ],
 )
-def test_the_check_finds_a_planted_stall(monkeypatch, trouble, name, value, finding):
+def test_the_liveness_check_detects_each_injected_bug_that_stalls_the_cluster(
+    monkeypatch, trouble, name, value, finding
+):
     monkeypatch.setattr(name, value)
     with pytest.raises(SeedFailed, match=finding):
         [run_world(LivenessWorld(seed, trouble)) for seed in range(20)]

@@ -35,7 +35,9 @@ def new_sequence(ticket, writer, *rest):
         ("store.lessor.Lessor.end_unused", nothing, False, "pile up"),
     ],
 )
-def test_the_check_finds_a_planted_fault(monkeypatch, name, value, forgets, finding):
+def test_the_exactly_once_check_detects_each_injected_deduplication_bug(
+    monkeypatch, name, value, forgets, finding
+):
     monkeypatch.setattr(f"pykvd.{name}", value)
     with pytest.raises((AssertionError, ApplyError), match=finding):
         [count(seed, forgets=forgets) for seed in range(20)]

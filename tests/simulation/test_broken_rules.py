@@ -35,7 +35,9 @@ PLAIN = {"users": (), "quota_bytes": 0, "weights": {"put": 3.0, "get": 3.0}, "th
 """Many reads and writes, and nothing that refuses them."""
 
 
-def test_acknowledging_before_the_sync_loses_entries(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_simulation_detects_entries_lost_by_acknowledging_before_the_sync(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr(SimulatedWalWriter, "honest", False)
     failure = first_failure(("crash", "crash all"))
     # The product notices it, too, where its store has what the log lacks.
@@ -72,7 +74,9 @@ def lose_power_after_a_write() -> None:
             process.start()
 
 
-def test_acknowledging_before_the_sync_loses_writes(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_cluster_checks_alone_detect_writes_lost_by_acknowledging_before_the_sync(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     """The same without the check of each disk: those of the cluster tell."""
     monkeypatch.setattr("tests.simulation.simulator.raft_checks.LogChecks.opened", lambda *_: None)
     lose_power_after_a_write()
@@ -82,7 +86,9 @@ def test_acknowledging_before_the_sync_loses_writes(monkeypatch: pytest.MonkeyPa
 
 
 @pytest.mark.long  # it takes many seeds
-def test_two_votes_in_a_term_elect_two_leaders(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_simulation_detects_members_that_vote_twice_in_a_term(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     handle = Raft._handle_vote_request
 
     def forget_vote(self: Raft, message: Message) -> None:
@@ -143,7 +149,7 @@ def one_entry_an_append(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(RaftLog, "slice", slice_one)
 
 
-def test_counting_replicas_of_old_terms_loses_committed_entries(
+def test_the_simulation_detects_committing_old_term_entries_by_counting_replicas(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     one_entry_an_append(monkeypatch)
@@ -165,7 +171,9 @@ def figure_8(seed: int) -> str:
 
 
 @pytest.mark.long  # it takes many seeds
-def test_reads_without_a_quorum_are_stale(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_simulation_detects_stale_reads_if_the_leader_skips_the_quorum_check(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     """A leader that answers on its own, cut off or paused, does not know that it was replaced."""
 
     def answer_at_once(self: Leader) -> None:
@@ -181,7 +189,9 @@ def test_reads_without_a_quorum_are_stale(monkeypatch: pytest.MonkeyPatch) -> No
     assert "answered before it began" in failure
 
 
-def test_reads_that_do_not_wait_for_apply_are_stale(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_simulation_detects_stale_reads_if_reads_do_not_wait_for_apply(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     answer = ReadQueue.run_confirmed
     monkeypatch.setattr(ReadQueue, "run_confirmed", lambda self, _applied: answer(self, 1 << 62))
     # Where messages are lost, followers learn late what is committed.
@@ -189,7 +199,7 @@ def test_reads_that_do_not_wait_for_apply_are_stale(monkeypatch: pytest.MonkeyPa
     assert "answered before it began" in first_failure((), **PLAIN, network=network)
 
 
-def test_an_applied_index_outside_of_its_transaction_is_wrong_after_a_crash(
+def test_the_simulation_detects_an_applied_index_committed_later_than_its_changes(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """The index reaches the store's file one commit after the changes that it speaks of."""

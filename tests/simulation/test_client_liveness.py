@@ -72,7 +72,7 @@ def test_a_broken_member_slows_at_most_one_call_of_a_client(fault, seed):
 @pytest.mark.in_ci("0-*")
 @faults
 @seeds
-def test_calls_watches_and_leases_leave_a_broken_minority(fault, seed):
+def test_calls_watches_and_leases_fail_over_from_a_broken_minority_of_members(fault, seed):
     size, with_leader = (3, 5, 5, 3)[seed % 4], seed % 2
     with cluster(size, seed) as script:
         members = [*script.followers, script.leader][:: -1 if with_leader else 1]
@@ -145,7 +145,7 @@ def test_a_member_that_recovers_gets_calls_again(fault):
 @pytest.mark.in_ci("0-*")
 @pytest.mark.parametrize("fault", [None, "cut off", "frozen", "powered off"])
 @seeds
-def test_calls_wait_for_an_election_at_a_member_that_takes_part(fault, seed):
+def test_calls_during_an_election_succeed_as_soon_as_a_leader_is_elected(fault, seed):
     with cluster(5, seed) as script, application(script, script.members) as app:
         leader, (broken, *voters) = script.leader, script.followers
         if fault:

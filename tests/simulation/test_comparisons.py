@@ -44,7 +44,7 @@ def comparisons_of(seeds):
     return total
 
 
-def test_equal_members_raise_no_alarm_whatever_goes_wrong(every_round):
+def test_identical_members_raise_no_corruption_alarm_under_random_faults(every_round):
     found = comparisons_of(range(6))
     assert found[TABLES, "equal"] > 20
     assert found[SLICE, "equal"] > 20
@@ -52,7 +52,7 @@ def test_equal_members_raise_no_alarm_whatever_goes_wrong(every_round):
 
 @pytest.mark.long
 @pytest.mark.parametrize("chunk", range(8))
-def test_equal_members_raise_no_alarm_in_new_runs(every_round, chunk):
+def test_identical_members_raise_no_corruption_alarm_for_fresh_seeds(every_round, chunk):
     assert comparisons_of(new_seeds(chunk, 50))[TABLES, "equal"]
 
 
@@ -94,7 +94,7 @@ def propose(site, command, request):
         ("snapshot", "other quotas"),
     ],
 )
-def test_a_mixed_cluster_gets_an_alarm_that_blames_no_member(
+def test_members_started_from_different_data_raise_a_corrupt_alarm_that_names_no_member(
     sources, monkeypatch, pair, third, leader
 ):
     with site_of(layout=LAYOUT) as site:
@@ -107,7 +107,7 @@ def test_a_mixed_cluster_gets_an_alarm_that_blames_no_member(
 
 
 @pytest.mark.parametrize("pair", ["etcd", EMPTY])
-def test_an_idle_mixed_cluster_gets_the_alarm_again_right_after_it_is_disarmed(
+def test_an_idle_cluster_with_divergent_data_raises_the_alarm_again_after_a_disarm(
     sources, monkeypatch, pair
 ):
     monkeypatch.setattr(Site, "_use", lambda _: None)

@@ -13,5 +13,5 @@ def test_a_counter_equals_its_acknowledged_increments(seed):
 
 
 @pytest.mark.parametrize("seed", seeds(30, short=1))
-def test_a_forgotten_write_raises_and_is_not_applied_again(seed):
+def test_a_retry_whose_deduplication_record_was_evicted_raises_and_is_not_reapplied(seed):
     assert any(count(10 * seed + offset, forgets=True) for offset in range(10))

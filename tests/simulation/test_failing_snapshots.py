@@ -43,7 +43,9 @@ def test_failed_snapshot_transfers_are_retried_with_backoff_until_they_succeed(
 
 
 @pytest.mark.parametrize(("pause", "sent"), [(0.2, 1), (3.0, 2)], ids=["during", "after"])
-def test_a_follower_that_caught_up_beside_its_snapshot_may_need_another(pause, sent) -> None:
+def test_a_follower_that_caught_up_during_a_snapshot_transfer_can_get_a_second_snapshot(
+    pause, sent
+) -> None:
     """Late acknowledgements overtake a slow snapshot; the log is kept only until its end."""
     settings = {"snapshot_count": 5, "snapshot_catchup": 0, "spare_log_bytes": 1 << 20}
     with Script(**settings, snapshot_seconds=2.0) as script:
@@ -78,7 +80,7 @@ def test_a_follower_that_caught_up_beside_its_snapshot_may_need_another(pause, s
         assert counts["snapshot sent"] == before + sent
 
 
-def test_a_member_that_waits_for_a_snapshot_does_not_blame_its_urls(caplog) -> None:
+def test_a_member_waiting_for_a_snapshot_logs_no_hint_about_wrong_peer_urls(caplog) -> None:
     with Script(snapshot_count=5, snapshot_catchup=0, snapshot_seconds=10.0) as script:
         leader, behind = script.leader, script.followers[0]
         behind.crash()

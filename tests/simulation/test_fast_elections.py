@@ -69,7 +69,7 @@ def test_a_leader_that_vanishes_without_refusing_connections_is_replaced_in_3_he
         assert next_election(script)[0] < 3 * HEARTBEAT_SECONDS + AT_ONCE
 
 
-def test_a_killed_successor_is_replaced_at_once():
+def test_two_leaders_killed_in_a_row_are_each_replaced_at_once():
     with cluster(5) as script:
         for _ in range(2):
             script.put(script.leader, b"k1")
@@ -123,7 +123,9 @@ def test_after_a_restart_of_all_a_majority_elects_at_once(size):
         ((9, 1, 4, 3, 2), 3, 4),
     ],
 )
-def test_the_newest_log_wins_and_then_the_priority(priorities, behind, expected):
+def test_the_member_with_the_newest_log_wins_the_election_and_priority_breaks_ties(
+    priorities, behind, expected
+):
     with cluster(len(priorities), priorities=priorities) as script:
         leader = settled(script)
         script.world.network.cut([leader.id], [behind])
@@ -166,7 +168,7 @@ def test_beside_0_4_members_fast_elections_need_a_newer_leader_and_majority(
         assert (next_election(script)[0] < 3 * HEARTBEAT_SECONDS) == is_fast
 
 
-def test_a_leader_of_0_4_that_is_back_as_a_follower_renews_nothing_and_is_replaced():
+def test_a_0_4_leader_restarted_with_an_upgrade_is_replaced_at_once():
     with cluster(previous=(1,)) as script:
         leader = settled(script)
         leader.is_previous = False
@@ -188,7 +190,7 @@ def test_an_election_succeeds_when_a_0_4_member_campaigns_at_the_same_time():
 @pytest.mark.parametrize("previous", [(), (2,), (2, 3)])
 @pytest.mark.parametrize("writes", [1, 2])  # the second puts the first one's commit into the log
 @pytest.mark.parametrize("seed", range(5))
-def test_a_leader_in_a_crash_loop_leaves_the_election_to_the_others(seed, writes, previous):
+def test_a_crash_looping_former_leader_does_not_disrupt_the_new_leader(seed, writes, previous):
     with cluster(seed=seed, previous=previous) as script:
         broken, healthy = settled(script), script.followers[0]
         script.world.faults.heal()  # from now on a failed member restarts within the timeout
@@ -203,7 +205,7 @@ def test_a_leader_in_a_crash_loop_leaves_the_election_to_the_others(seed, writes
         script.put(healthy, b"k2")
 
 
-def test_a_crash_of_all_just_after_an_election_is_no_crash_loop():
+def test_restarting_all_members_just_after_an_election_still_elects_a_leader_at_once():
     with cluster() as script:
         settled(script).kill()
         for process in script.members:
@@ -246,7 +248,7 @@ def restart_a_minority(script):
 @pytest.mark.parametrize(
     "event", [reset_all, reject_a_minority, restart_a_shared_proxy, restart_a_minority]
 )
-def test_false_evidence_causes_no_election(size, event):
+def test_misleading_signs_of_a_dead_leader_cause_no_election(size, event):
     with cluster(size) as script:
         term = settled(script).node.raft.term
         event(script)
@@ -287,7 +289,7 @@ def renewed_at_both(script, leader):
         (others_restarted, (1,)),
     ],
 )
-def test_no_lease_ends_early(event, previous):
+def test_a_fast_election_never_expires_a_renewed_lease_early(event, previous):
     """The checks at the end of a script compare the lease's end with its last renewal."""
     for seed, size in enumerate((3, 5, 3, 3)):
         with cluster(size, seed=seed, previous=previous, checkpoint_seconds=60.0) as script:

@@ -27,13 +27,17 @@ def test_the_first_election_needs_no_timeout(pre_vote: bool) -> None:
 
 
 @pytest.mark.parametrize("pre_vote", [True, False])
-def test_the_founder_waits_for_the_votes_of_slow_disks(pre_vote: bool) -> None:
+def test_the_first_candidate_wins_in_one_term_although_slow_disks_delay_the_votes(
+    pre_vote: bool,
+) -> None:
     with Script(pre_vote=pre_vote, disk=DiskSpeed(sync=SLOW)) as script:
         assert elections(script) == [(2, 1)]
 
 
 @pytest.mark.parametrize("pre_vote", [True, False])
-def test_the_founder_does_not_compete_with_the_target_of_a_transfer(pre_vote: bool) -> None:
+def test_the_first_leader_does_not_campaign_against_the_target_of_its_leader_transfer(
+    pre_vote: bool,
+) -> None:
     with Script(pre_vote=pre_vote) as script:
         script.world.plan.disk.sync = SLOW
         script.do(script.leader, Method.MOVE_LEADER, rpc.MoveLeaderRequest(targetID=2))
@@ -42,7 +46,9 @@ def test_the_founder_does_not_compete_with_the_target_of_a_transfer(pre_vote: bo
 
 
 @pytest.mark.parametrize(("pre_vote", "winner"), [(True, 1), (False, 3)])
-def test_repeated_calls_for_an_election_do_not_end_it(pre_vote: bool, winner: int) -> None:
+def test_repeated_campaign_calls_do_not_restart_an_election_in_progress(
+    pre_vote: bool, winner: int
+) -> None:
     """An embedded cluster calls every few milliseconds until its members serve."""
     with Script(pre_vote=pre_vote) as script:
         for process in script.members:

@@ -95,7 +95,9 @@ def directory() -> Iterator[Path]:
         yield Path(path)
 
 
-def test_a_member_that_was_never_started_has_applied_nothing(directory: Path) -> None:
+def test_the_simulated_disk_of_a_never_started_member_reports_applied_index_zero(
+    directory: Path,
+) -> None:
     bootstrap = Bootstrap(Identity(4, 0xC1), [], joining=True)
     disk = Disk(directory / "m4", Random(0), DiskSpeed(), bootstrap)
     assert disk.applied() == (0, 0)
@@ -104,7 +106,7 @@ def test_a_member_that_was_never_started_has_applied_nothing(directory: Path) ->
 
 @pytest.mark.parametrize("padding", PADDINGS)
 @pytest.mark.parametrize("seeds", FEW_AND_MANY)
-def test_a_start_without_the_flag_finds_all_entries_and_no_half_of_a_change(
+def test_a_power_cut_during_force_new_cluster_loses_no_entry_and_commits_no_half_change(
     padding: int, seeds: range, directory: Path
 ) -> None:
     for seed in seeds:
@@ -118,7 +120,7 @@ def test_a_start_without_the_flag_finds_all_entries_and_no_half_of_a_change(
 
 @pytest.mark.parametrize("padding", PADDINGS)
 @pytest.mark.parametrize("seeds", FEW_AND_MANY)
-def test_a_start_with_the_flag_completes_what_another_began(
+def test_repeating_force_new_cluster_completes_an_attempt_cut_short_by_power_loss(
     padding: int, seeds: range, directory: Path
 ) -> None:
     for seed in seeds:
@@ -131,7 +133,7 @@ def test_a_start_with_the_flag_completes_what_another_began(
 
 
 @pytest.mark.parametrize("seed", seeds(12, short=4))
-def test_the_member_that_is_left_serves_after_accidents_at_its_start(seed: int) -> None:
+def test_a_survivor_serves_all_its_data_despite_crashes_during_force_new_cluster(seed: int) -> None:
     with Script(seed=seed) as script:
         for number in range(5):
             script.put(script.leader, b"k%d" % number)

@@ -21,7 +21,7 @@ def plan(**settings: object) -> Plan:
 
 
 @pytest.mark.parametrize("seed", seeds(12, short=1))
-def test_others_pass_the_backlog_of_a_greedy_client(seed: int) -> None:
+def test_writes_of_other_clients_overtake_the_backlog_of_a_greedy_client(seed: int) -> None:
     world = run_seed(seed, plan(greedy=1, clients=6, weights=ONLY_PUTS))
     puts = [each for each in world.history if each.method is Method.PUT and each.invoked > 3.0]
     greedy = [each for each in puts if each.request.key == b"greedy"]

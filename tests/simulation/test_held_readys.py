@@ -16,7 +16,7 @@ from tests.simulation.simulator.script import Script
 pytestmark = pytest.mark.quick
 
 
-def test_a_follower_installs_a_snapshot_while_its_rounds_of_reads_overlap():
+def test_a_follower_installs_a_snapshot_despite_continuous_read_index_requests():
     network = NetworkConditions(delay=0.03, jitter=0.0)
     settings = {"snapshot_count": 5, "snapshot_catchup": 0, "iteration_seconds": 0.001}
     with Script(**settings, network=network) as script:
@@ -33,7 +33,7 @@ def test_a_follower_installs_a_snapshot_while_its_rounds_of_reads_overlap():
         assert script.world.counts["snapshot installed"] == 1
 
 
-def test_a_leaders_own_read_waits_for_a_shared_round_while_rounds_overlap():
+def test_a_leaders_read_is_batched_while_earlier_read_index_rounds_are_pending():
     """With rounds of their own, messages piled up at a slow leader of five (seed 9960113)."""
     with Script() as script:
         leader = script.leader
@@ -73,7 +73,7 @@ def test_a_deposed_leader_does_not_end_a_lease_that_its_successor_renews():
             script.run(1.0)
 
 
-def test_a_deposed_leader_refuses_to_move_the_lead():
+def test_move_leader_at_a_deposed_leader_fails_with_not_leader():
     with Script() as script:
         old, new = depose_while_a_change_is_synced(script)
         moving = script.ask(old, Method.MOVE_LEADER, rpc.MoveLeaderRequest(targetID=new.id))

@@ -54,7 +54,9 @@ def waits_for_equal_data(machine):
     ("pair", "third", "token"),
     [(*starts, token) for starts, token in product(permutations(ALL_STARTS, 2), TOKENS)],
 )
-def test_no_order_lets_members_with_different_data_serve(sources, pair, third, token):
+def test_a_member_whose_initial_data_differs_from_two_others_never_serves_in_any_order(
+    sources, pair, third, token
+):
     starts = (pair, pair, third)
     for order, pause in (
         ((2, 0, 1), PAUSE),
@@ -116,7 +118,7 @@ def test_empty_members_keep_waiting_while_the_one_with_data_is_stopped(sources, 
         assert starts_that_serve(site, starts) == []
 
 
-def test_a_member_that_was_restored_with_another_token_holds_empty_members_back(sources):
+def test_empty_members_do_not_bootstrap_beside_a_member_restored_with_another_token(sources):
     starts = (EMPTY, EMPTY, "snapshot")
     with site_of(layout=LAYOUT) as site:
         prepare(site, sources, starts, "restored")
@@ -127,7 +129,9 @@ def test_a_member_that_was_restored_with_another_token_holds_empty_members_back(
 
 
 @pytest.mark.parametrize("token", TOKENS)
-def test_empty_members_form_no_cluster_beside_one_that_was_restored_alone(sources, token):
+def test_empty_members_do_not_bootstrap_beside_a_peer_restored_as_a_single_node_cluster(
+    sources, token
+):
     with site_of(layout=LAYOUT) as site:
         alone, *empty = site.machines
         prepare(site, sources, (EMPTY,) * 3, TOKENS[token])
@@ -138,7 +142,7 @@ def test_empty_members_form_no_cluster_beside_one_that_was_restored_alone(source
         assert all(map(waits_for_equal_data, empty))
 
 
-def test_empty_members_with_join_say_that_a_restored_member_lists_them(sources):
+def test_empty_joining_members_listed_by_a_restored_member_ask_for_the_same_backup(sources):
     with site_of(layout=LAYOUT._replace(joins=True)) as site:
         prepare(site, sources, ("snapshot", EMPTY, EMPTY), "restored")
         for machine in site.machines:
@@ -161,7 +165,7 @@ def test_waiting_members_form_a_cluster_once_the_differing_member_is_restored_al
         assert not any(each.endings for each in site.machines)
 
 
-def test_an_old_member_is_no_witness_for_two_members_that_cannot_hear_each_other(sources):
+def test_members_with_different_data_do_not_serve_if_each_reaches_only_an_old_member(sources):
     starts = ("snapshot", "later", OLD_DIRECTORY)
     with site_of(layout=LAYOUT) as site:
         prepare(site, sources, starts, "restored")

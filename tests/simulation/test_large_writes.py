@@ -85,7 +85,9 @@ def test_quota_usage_never_shows_half_of_a_large_write() -> None:
 
 
 @pytest.mark.parametrize("method", [Method.REVISION_AT, Method.TIMES])
-def test_times_are_not_read_in_the_middle_of_an_entry(method: Method) -> None:
+def test_revision_time_queries_during_a_half_applied_entry_return_correct_results(
+    method: Method,
+) -> None:
     """Its first revisions show before the timeline has their time (seed 7500494)."""
     with Script(size=1, step_seconds=0.03, keys=KEYS, patience=(20.0,)) as script:
         member = script.leader
@@ -193,7 +195,7 @@ class NeverUnblocked:
         pass
 
 
-def test_a_new_leader_shows_the_write_and_the_old_one_answers_no_read() -> None:
+def test_a_new_leader_serves_a_large_write_while_the_isolated_old_leader_serves_no_read() -> None:
     with cluster() as script:
         old = script.leader
         begin_deleting(script, old)
@@ -237,7 +239,7 @@ def test_the_simulation_detects_a_commit_in_the_middle_of_a_large_write(
         _crash_in_the_middle(script)
 
 
-def test_a_member_that_waits_for_a_leader_can_be_stopped() -> None:
+def test_an_isolated_follower_with_an_unpublished_large_write_can_be_stopped() -> None:
     with cluster() as script:
         begin_deleting(script, script.leader)
         lone = script.followers[0]
@@ -249,7 +251,7 @@ def test_a_member_that_waits_for_a_leader_can_be_stopped() -> None:
         script.until(lambda: not lone.running)
 
 
-def test_a_membership_change_behind_a_large_write_needs_no_leader() -> None:
+def test_force_new_cluster_succeeds_with_a_large_write_still_unapplied() -> None:
     """Raft lets no member campaign before it has applied the change."""
     with cluster() as script:
         begin_deleting(script, script.leader)

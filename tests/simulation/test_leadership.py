@@ -87,7 +87,9 @@ def test_a_leader_with_a_much_slower_disk_hands_over_after_a_while() -> None:
 
 
 @pytest.mark.parametrize("sync", [(0.1, 0.2), (1.5, 2.5)])
-def test_the_lead_stays_when_all_disks_are_slow(sync: tuple[float, float]) -> None:
+def test_leadership_does_not_move_when_all_disks_are_equally_slow(
+    sync: tuple[float, float],
+) -> None:
     with Script(patience=(12.0,)) as script:
         before = elections(script)
         for each in script.members:
@@ -96,7 +98,7 @@ def test_the_lead_stays_when_all_disks_are_slow(sync: tuple[float, float]) -> No
         assert elections(script) == before
 
 
-def test_the_highest_priority_gets_the_lead_after_a_pause_and_keeps_it() -> None:
+def test_the_highest_priority_member_becomes_leader_after_a_delay_and_stays_leader() -> None:
     with Script(priorities=(1, 2, 5)) as script:
         first, _, preferred = script.members
         script.run(PAUSE_SECONDS - 2)
@@ -108,7 +110,7 @@ def test_the_highest_priority_gets_the_lead_after_a_pause_and_keeps_it() -> None
 
 
 @pytest.mark.parametrize("trouble", ["slow", "hung", "behind"])
-def test_priority_does_not_count_for_a_member_in_trouble(trouble: str) -> None:
+def test_leadership_is_not_transferred_to_an_unhealthy_high_priority_member(trouble: str) -> None:
     with Script(priorities=(1, 1, 5), snapshot_count=5, snapshot_catchup=0) as script:
         first, _, preferred = script.members
         if trouble == "behind":
@@ -127,7 +129,7 @@ def test_priority_does_not_count_for_a_member_in_trouble(trouble: str) -> None:
 
 @pytest.mark.one_in_ci
 @pytest.mark.parametrize("seed", range(3))
-def test_priority_0_lets_the_others_lead(seed: int) -> None:
+def test_a_priority_0_member_is_not_elected_while_other_members_can_lead(seed: int) -> None:
     with Script(seed=seed, priorities=(0, 1, 1)) as script:
         for end in (Process.crash, Process.stop, Process.crash):
             leader = script.leader
@@ -139,7 +141,7 @@ def test_priority_0_lets_the_others_lead(seed: int) -> None:
         assert 1 not in elections(script)
 
 
-def test_priority_0_leads_when_no_other_can_and_hands_over_at_once() -> None:
+def test_a_priority_0_member_leads_only_until_another_member_has_caught_up() -> None:
     with Script(priorities=(0, 1, 1)) as script:
         leader, (witness, behind) = script.leader, script.followers
         behind.crash()
@@ -151,7 +153,7 @@ def test_priority_0_leads_when_no_other_can_and_hands_over_at_once() -> None:
         assert script.leader is behind
 
 
-def test_priority_0_does_not_hurry_back_to_a_leader_that_has_failed() -> None:
+def test_a_priority_0_leader_waits_before_handing_back_to_a_member_that_just_crashed() -> None:
     """One that kept crashing left the cluster without a leader most of the time (seed 7501087)."""
     with Script(priorities=(0, 2, 0)) as script:
         sick = script.members[1]

@@ -95,7 +95,7 @@ def test_a_lease_mismatch_is_resolved_although_one_comparison_fails(
 
 
 @pytest.mark.parametrize(("proposer", "learners"), [(0, 1), (1, 2)])
-def test_all_members_follow_the_proposers_limit_of_learners(proposer, learners):
+def test_all_members_apply_a_learner_add_by_the_proposers_max_learners_setting(proposer, learners):
     with Script(size=3, max_learners=1) as script:
         generous = script.members[1]
         generous.crash()

@@ -65,7 +65,7 @@ def test_a_write_stuck_in_a_slow_sync_finishes_soon_after_faults_are_healed(monk
     assert HEALING < calls[0].returned < HEALING + CALL_SECONDS
 
 
-def test_a_hand_over_to_a_member_that_has_just_frozen_may_hold_writes(monkeypatch):
+def test_a_leader_transfer_to_a_just_frozen_member_delays_a_write_past_the_usual_limit(monkeypatch):
     """Seed 9970984."""
     world = calm_world(monkeypatch, "broken connections")
     world.scheduler.at(HEALING + 0.001, lambda: world.faults.transfer(world._others[0].id))
@@ -74,7 +74,9 @@ def test_a_hand_over_to_a_member_that_has_just_frozen_may_hold_writes(monkeypatc
     assert calls[0].returned - calls[0].invoked > CALL_SECONDS
 
 
-def test_a_slow_leader_of_five_renews_leases_that_it_has_yet_to_apply(monkeypatch):
+def test_the_liveness_check_allows_slow_renewals_of_leases_a_slow_leader_has_not_applied(
+    monkeypatch,
+):
     """Such a renewal waits in its queue three times (seeds 9962001, 9963241 and 9963861)."""
 
     def grant_and_renew():
@@ -94,13 +96,15 @@ def test_a_slow_leader_of_five_renews_leases_that_it_has_yet_to_apply(monkeypatc
 
 @pytest.mark.long
 @pytest.mark.parametrize("chunk", range(24))
-def test_a_healed_majority_makes_progress_in_new_runs(chunk):
+def test_a_majority_makes_progress_after_faults_are_healed_for_fresh_seeds(chunk):
     for seed in new_seeds(chunk, 20):
         run_world(LivenessWorld(seed))
 
 
 @pytest.mark.parametrize("priorities", [(), (2, 1, 1)])
-def test_the_lead_goes_to_the_member_that_reaches_both_ends_of_a_cut_and_stays(priorities):
+def test_in_a_partial_partition_the_member_that_reaches_both_sides_becomes_stable_leader(
+    priorities,
+):
     with Script(priorities=priorities) as script:
         leader, (middle, far) = script.leader, script.followers
         script.cut([leader], [far])
@@ -165,7 +169,7 @@ def test_only_an_unrenewed_lease_ends_while_leaders_keep_crashing(size, ttl, kil
         assert list(ended) == [2]
 
 
-def test_time_without_a_leader_is_not_deducted():
+def test_time_without_a_leader_is_not_deducted_from_a_leases_ttl():
     with Script() as script:
         grant(script, 20)
         script.until(lambda: all(m.node.applier.lessor.leases[1].remaining for m in script.members))

@@ -5,7 +5,7 @@ import pytest
 from tests.simulation.simulator.loop import ProcessLoop, Scheduler
 
 
-def test_the_error_of_the_last_task_ends_the_run():
+def test_an_unhandled_task_exception_is_raised_from_the_simulated_scheduler():
     async def fail():
         raise KeyError("unseen")
 

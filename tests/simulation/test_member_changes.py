@@ -372,7 +372,7 @@ def test_a_change_whose_call_to_the_leader_breaks_is_made_once(lost, monkeypatch
 
 @pytest.mark.parametrize("way", ["leader", "follower"])
 @pytest.mark.parametrize("change", ["add", "remove another", "promote"])
-def test_without_the_strict_check_the_majority_may_be_lost(change, way):
+def test_without_strict_reconfig_a_member_change_that_loses_the_quorum_is_accepted(change, way):
     with cluster(3, strict_reconfig=False, quiet_seconds=12.0) as scene:
         sick, through = cast(scene, "follower", way, learner=True)
         request, after = plan(scene, change, sick, through)

@@ -24,16 +24,16 @@ def test_every_planted_fault_patches_a_name_that_still_exists(
 
 
 @pytest.mark.parametrize("name", FOUND_SOON)
-def test_a_planted_fault_is_found_soon(name: str) -> None:
+def test_selected_injected_bugs_are_detected_within_a_few_seeds(name: str) -> None:
     assert find(name, most=SOON).seeds
 
 
 @pytest.mark.long
 @pytest.mark.parametrize("name", FAULTS)
-def test_every_planted_fault_is_found(name: str) -> None:
+def test_the_simulation_detects_every_injected_bug(name: str) -> None:
     assert find(name).seeds
 
 
 @pytest.mark.long
-def test_the_snapshot_that_a_deferred_ready_lost_is_found_within_100_seeds() -> None:
+def test_the_simulation_detects_a_snapshot_file_removed_too_early_within_100_seeds() -> None:
     assert "No such file" in find("snapshot removed early", most=100).failure

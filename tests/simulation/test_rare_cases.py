@@ -40,7 +40,9 @@ def test_a_cluster_whose_majority_needs_an_added_voter_waits_for_its_start() -> 
 
 
 @pytest.mark.parametrize("release", [Release.OLD, Release.HELD])
-def test_only_the_old_release_can_lose_what_it_needs_for_an_upgrade(release: Release) -> None:
+def test_a_power_cut_after_joining_gets_only_an_old_release_member_refused_by_peers(
+    release: Release,
+) -> None:
     """It loses power as soon as the others know its name (ADR 13, seed 700450)."""
     script = Script()
     for process in script.members:
@@ -103,7 +105,7 @@ def test_a_member_may_be_removed_while_it_starts() -> None:
         script.put(leader, b"k")
 
 
-def test_a_watcher_whose_borrowed_token_is_bad_logs_in_itself() -> None:
+def test_a_simulated_watcher_logs_in_itself_when_its_shared_token_is_refused() -> None:
     """The administrator waited for a lost call, and did not renew it in time (seed 810367)."""
     with Script() as script:
         leader = script.leader
@@ -134,7 +136,7 @@ def test_a_watcher_goes_on_when_a_corrupt_member_ends_its_stream() -> None:
         assert not watch.missing()
 
 
-def test_asking_an_added_member_that_was_never_started_is_refused() -> None:
+def test_a_simulated_peer_call_to_a_never_started_member_gets_connection_refused() -> None:
     """It was added, and nobody has started it (seed 7600717)."""
     with Script() as script:
         loop, refusals = script.leader.loop, []
@@ -159,7 +161,7 @@ def test_a_wiped_member_waits_if_only_a_peer_without_data_responds() -> None:
     )
 
 
-def test_a_lease_that_could_not_end_under_corrupt_ends_after_it() -> None:
+def test_a_lease_that_expired_under_a_corrupt_alarm_is_revoked_once_it_is_disarmed() -> None:
     """Only refused commands showed how long the alarm lasted (seed 7801996)."""
     with Script() as script:
         leader, checks = script.leader, script.world.checks

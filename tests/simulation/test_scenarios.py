@@ -68,7 +68,7 @@ def test_17529_many_slow_watches_miss_nothing(seed: int) -> None:
     loaded(seed, ("slow disk",), compaction=True, watchers=40)
 
 
-def test_15271_a_watch_goes_on_during_and_after_a_cut() -> None:
+def test_15271_watches_at_a_partitioned_member_miss_no_event() -> None:
     with Script() as script:
         leader, (cut, other) = script.leader, script.followers
         script.put(leader, b"k1")
@@ -88,7 +88,7 @@ def test_15271_a_watch_goes_on_during_and_after_a_cut() -> None:
 
 
 @pytest.mark.parametrize("distance", [-1, 0, 1])
-def test_18089_and_19179_a_delete_at_the_edge_of_a_compaction_is_seen(distance: int) -> None:
+def test_18089_and_19179_a_watch_sees_a_delete_at_the_compaction_revision(distance: int) -> None:
     with Script() as script:
         leader = script.leader
         script.put(leader, b"k1")
@@ -215,7 +215,9 @@ def test_a_leader_that_removes_itself_hands_over() -> None:
 
 
 @pytest.mark.parametrize("event", ["crash", "cut"])
-def test_a_removed_leader_stays_until_the_other_member_knows(event: str) -> None:
+def test_a_removed_leader_of_two_keeps_running_until_its_peer_learns_of_the_removal(
+    event: str,
+) -> None:
     """That member still counts two voters, and could never lead (archive seed 9800993)."""
     with Script(size=2) as script:
         old, (other,) = script.leader, script.followers
@@ -262,7 +264,7 @@ def test_a_member_recovers_from_a_crash_between_a_snapshot_install_and_its_wal_r
 
 
 @pytest.mark.parametrize("seed", seeds(6, short=2))
-def test_a_new_member_serves_soon_although_a_snapshot_held_its_own_entry(seed: int) -> None:
+def test_a_new_member_serves_soon_even_if_a_snapshot_covers_its_publish_entry(seed: int) -> None:
     """Its publication may be among the entries that the snapshot replaces: it gets no answer."""
     with Script(seed=seed, snapshot_count=5, snapshot_catchup=0) as script:
         leader = script.leader

@@ -42,7 +42,7 @@ def test_a_cluster_keeps_serving_beside_two_foreign_servers_and_through_restarts
             first.check()
 
 
-def test_a_copy_is_remembered_when_all_restart_without_its_original():
+def test_members_still_reject_a_forced_clone_after_restarting_without_its_original():
     with production(listed=4) as first:
         *others, original = first.members
         copy = first.forced_clone(original)
@@ -54,7 +54,7 @@ def test_a_copy_is_remembered_when_all_restart_without_its_original():
         first.check()
 
 
-def test_a_clone_that_was_refused_stays_out_when_its_original_is_replaced():
+def test_a_refused_clone_stays_out_of_the_cluster_after_its_original_is_wiped():
     with production() as first:
         first.clone(first.members[0]).options["name"] = "clone"
         first.check()
@@ -73,7 +73,7 @@ def test_a_replaced_host_that_is_cut_off_joins_no_other_cluster():
         first.check()
 
 
-def test_a_cluster_still_warns_of_its_copy_after_a_real_recovery():
+def test_a_cluster_still_warns_of_its_clone_after_a_force_new_cluster_recovery():
     with production() as first:
         copy = first.forced_clone(first.members[0])
         first.check()
@@ -92,7 +92,7 @@ def test_a_wiped_leader_waits_for_the_election_instead_of_joining_another_cluste
 
 
 @pytest.mark.parametrize("grown", ["original", "clone", "clone, unseen"])
-def test_a_lone_server_and_its_clone_go_on_when_one_grows(grown):
+def test_a_single_server_and_its_clone_both_keep_serving_when_one_adds_a_member(grown):
     with production(size=1) as first:
         site, (original,) = first.site, first.members
         copy, added = first.clone(original), site.visitors[1]
@@ -110,7 +110,7 @@ def test_a_lone_server_and_its_clone_go_on_when_one_grows(grown):
         assert original.node.local.identity != copy.node.local.identity
 
 
-def test_a_lone_server_is_not_its_own_clone_after_its_peer_url_is_updated():
+def test_a_single_server_keeps_its_cluster_identity_after_its_peer_url_is_updated():
     with production(size=1, listed=1) as first:
         site, (server,) = first.site, first.members
         site.wait(15.0)
@@ -135,7 +135,7 @@ def test_an_unrelated_server_serves_alone_at_the_address_of_a_dead_member(token)
         assert stranger.node.local.alone
 
 
-def test_two_tokens_separate_members_that_have_the_same_join():
+def test_a_wiped_member_with_another_cluster_token_does_not_join_through_the_same_urls():
     with production(token="production") as first:
         member = first.members[0]
         lose(first.site, member)
@@ -150,7 +150,7 @@ def test_two_tokens_separate_members_that_have_the_same_join():
 
 @pytest.mark.parametrize("restarts", [False, True])
 @pytest.mark.parametrize("joins", [False, True])
-def test_a_majority_and_a_forced_minority_both_go_on_when_their_link_returns(joins, restarts):
+def test_a_majority_and_a_force_new_cluster_minority_both_serve_after_reconnecting(joins, restarts):
     with production(joins=joins) as first:
         first.force_minority(first.members[-1], restarts=restarts)
         first.check()
@@ -160,7 +160,7 @@ def test_a_majority_and_a_forced_minority_both_go_on_when_their_link_returns(joi
 
 
 @pytest.mark.parametrize("size", [3, 5])
-def test_a_majority_goes_on_if_the_link_returns_while_its_leader_restarts(size):
+def test_a_majority_survives_reconnecting_to_a_forced_minority_while_its_leader_restarts(size):
     with production(size) as first:
         first.force_minority(first.members[-1])
         leader = next(each for each in first.members if each.node.local.is_leader)
@@ -185,7 +185,7 @@ def test_a_member_partitioned_with_a_forced_member_stops_while_the_majority_goes
         assert not any(each.endings for each in majority)
 
 
-def test_members_that_lost_their_quorum_long_ago_stop_when_they_hear_the_forced_one():
+def test_members_long_without_quorum_stop_as_removed_on_reaching_a_force_new_cluster_peer():
     with site_of(layout=Layout(3, joins=False, by_name=True)) as site:
         serve(site, *site.machines)
         waiting, booting, forced = site.machines
@@ -218,14 +218,14 @@ def recover(site, *, moves):
 
 
 @pytest.mark.parametrize(("joins", "moves"), [(False, False), (True, False), (True, True)])
-def test_old_members_stop_after_a_real_recovery(joins, moves):
+def test_old_members_stop_as_removed_after_a_force_new_cluster_recovery(joins, moves):
     with site_of(layout=Layout(3, joins, by_name=not joins)) as site:
         old, _ = recover(site, moves=moves)
         assert [each.endings[0] for each in old] == ["removed"] * 2
 
 
 @pytest.mark.parametrize("joins", [False, True])
-def test_a_member_that_is_forced_in_its_place_expels_a_working_majority(joins):
+def test_force_new_cluster_on_a_connected_member_stops_the_healthy_majority_as_removed(joins):
     with site_of(layout=Layout(3, joins, by_name=True)) as site:
         serve(site, *site.machines)
         forced, *others = sorted(site.machines, key=lambda each: each.node.local.is_leader)

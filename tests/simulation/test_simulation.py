@@ -24,7 +24,7 @@ SEEDS_FOR_RARE_PATHS = 1000
         for seed in range(SEEDS)
     ],
 )
-def test_clusters_keep_their_promises_whatever_goes_wrong(seed: int) -> None:
+def test_cluster_invariants_hold_under_random_faults_for_fixed_seeds(seed: int) -> None:
     run_seed(seed)
 
 
@@ -45,7 +45,7 @@ def test_a_run_leaves_no_file_open() -> None:
 
 @pytest.mark.long
 @pytest.mark.parametrize("chunk", range(40))
-def test_clusters_keep_their_promises_in_new_runs(chunk: int) -> None:
+def test_cluster_invariants_hold_under_random_faults_for_fresh_seeds(chunk: int) -> None:
     """A failure names its seed."""
     for seed in new_seeds(chunk, 50):
         run_seed(seed)
@@ -53,7 +53,7 @@ def test_clusters_keep_their_promises_in_new_runs(chunk: int) -> None:
 
 @pytest.mark.long
 @pytest.mark.timeout(3600)
-def test_every_rare_path_is_reached() -> None:
+def test_the_simulation_seeds_together_reach_every_listed_rare_code_path() -> None:
     counts = Counter[str]()
     for seed in range(SEEDS_FOR_RARE_PATHS):
         result = attempt(seed)

@@ -48,7 +48,7 @@ PLANTED = {
 
 @pytest.mark.parametrize("seed", range(2))
 @pytest.mark.quick
-def test_no_cluster_splits_or_takes_an_old_disk(seed):
+def test_random_disk_losses_never_split_a_cluster_or_let_it_accept_an_outdated_disk(seed):
     assert run_site(seed)["clusters"]
 
 
@@ -79,7 +79,7 @@ def force_a_survivor_that_was_taken_for_a_copy(site):
         machine.start()
 
 
-def test_members_rejoin_the_survivor_that_removed_them_although_one_took_it_for_a_copy():
+def test_members_rejoin_a_force_new_cluster_survivor_that_one_mistook_for_a_clone():
     with site_of(layout=Layout(3)) as site:
         form(site)
         force_a_survivor_that_was_taken_for_a_copy(site)
@@ -87,7 +87,7 @@ def test_members_rejoin_the_survivor_that_removed_them_although_one_took_it_for_
 
 
 @pytest.mark.parametrize("reason", ["has its name now", "hears only"])
-def test_a_removed_member_that_must_wait_says_how_to_let_it_in(reason):
+def test_a_removed_member_that_cannot_rejoin_reports_advice_that_lets_it_rejoin(reason):
     """Its successor is gone (seed 2700100649), or its cluster is (seed 2700100734)."""
     with site_of(layout=Layout(3)) as site:
         form(site)

@@ -20,7 +20,7 @@ def nobody_serves(site, seconds=12.0):
     return not site.serving_since(begun)
 
 
-def test_two_blank_disks_make_no_majority_with_an_old_one():
+def test_two_members_with_empty_logs_and_an_outdated_member_do_not_serve_as_a_majority():
     """One initial member has never run, so the cluster is still at level 1 (seed 3067129222)."""
     with site_of(layout=Layout(joins=False, by_name=True)) as site:
         m0, m1, m2, m3, m4 = site.machines
@@ -47,7 +47,7 @@ def test_two_blank_disks_make_no_majority_with_an_old_one():
         assert nobody_serves(site)
 
 
-def test_an_empty_disk_is_refused_by_a_member_that_answers_late():
+def test_a_wiped_member_does_not_serve_with_new_members_once_an_old_member_returns():
     """Those that it can ask have never run either."""
     with site_of(layout=Layout(joins=False, by_name=True)) as site:
         m0, m1, m2, m3, m4 = site.machines
@@ -65,7 +65,7 @@ def test_an_empty_disk_is_refused_by_a_member_that_answers_late():
 
 
 @pytest.mark.parametrize("moves", [False, True])
-def test_unlisted_survivors_keep_wiped_members_from_founding_and_then_take_them_in(moves):
+def test_wiped_seed_members_found_no_new_cluster_and_later_join_the_unlisted_survivors(moves):
     with site_of(layout=Layout()) as site:
         *listed, m3, m4 = site.machines
         serve(site, *site.machines)
@@ -166,7 +166,7 @@ def test_a_member_learns_of_its_removal_though_all_peers_have_new_disks_and_addr
         site.await_one_cluster()
 
 
-def test_a_wiped_member_does_not_take_its_old_id_from_one_that_has_no_entries():
+def test_a_wiped_member_does_not_recover_its_old_id_from_a_peer_with_an_empty_log():
     with site_of(layout=Layout(3)) as site:
         wiped, whole, blank = site.machines
         for machine in site.machines:
@@ -185,7 +185,7 @@ def test_a_wiped_member_does_not_take_its_old_id_from_one_that_has_no_entries():
         serve(site, *site.machines)
 
 
-def test_writes_go_on_when_the_same_member_leads_again():
+def test_a_learner_serves_again_after_the_same_leader_restarts_and_is_reelected():
     """Its follower sees no other leader meanwhile, and has lost a full window of proposals."""
     with site_of(layout=Layout(2, grows=True)) as site:
         leader, learner = site.machines
@@ -198,7 +198,7 @@ def test_writes_go_on_when_the_same_member_leads_again():
 
 
 @pytest.mark.parametrize("has_store", [False, True])
-def test_an_early_disk_is_discarded_once_its_member_id_has_run_on_another_disk(has_store):
+def test_a_disk_copy_from_bootstrap_is_discarded_once_its_member_id_ran_on_another_disk(has_store):
     """It has only its promise, or a store without any entry."""
     with site_of(layout=Layout(3)) as site:
         for machine in site.machines:

@@ -67,7 +67,7 @@ def test_a_stop_ends_although_the_log_cannot_be_closed() -> None:
         assert member.disk.failed
 
 
-def test_a_member_whose_error_comes_after_the_healing_is_started_again() -> None:
+def test_the_simulation_restarts_a_member_that_hits_a_disk_error_after_faults_are_healed() -> None:
     with Script() as script:
         member = script.followers[0]
         script.world.faults.heal()

@@ -30,7 +30,7 @@ def test_a_saved_exit_method_releases_its_own_lock_and_not_another():
         assert (one.locked, other.locked) == (False, True)
 
 
-def test_a_block_that_has_resigned_leaves_the_next_leader_alone():
+def test_exiting_an_election_block_after_resigning_does_not_depose_the_next_leader():
     async def scenario(client):
         election = client.election("x")
         async with election:
@@ -68,7 +68,7 @@ def test_a_failed_semaphore_release_gives_up_only_one_acquisition():
     run(scenario)
 
 
-def test_a_block_whose_end_fails_gives_up_no_other_acquisition():
+def test_a_failing_exit_of_a_lock_block_does_not_release_a_later_acquisition():
     async def scenario(client):
         lock = client.lock("x")
         leave = lock.__aexit__

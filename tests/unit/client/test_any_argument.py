@@ -73,7 +73,9 @@ def cases() -> Iterator[Any]:
 
 @pytest.mark.parametrize(("method", "argument"), list(cases()))
 @pytest.mark.filterwarnings("ignore:the result of snapshot")
-def test_wrong_values_are_named_and_not_sent(method: Callable[..., Any], argument: str) -> None:
+def test_a_wrong_argument_to_any_method_is_named_in_the_error_and_never_sent(
+    method: Callable[..., Any], argument: str
+) -> None:
     given = {
         name: KINDS.get(method.__name__, "read") if name == "kind" else VALID[name]
         for name, parameter in inspect.signature(method).parameters.items()

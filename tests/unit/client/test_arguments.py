@@ -27,13 +27,15 @@ def test_values_are_text_or_bytes(client: Client) -> None:
 
 
 @pytest.mark.parametrize("key", ["", b""])
-def test_a_single_key_is_not_empty(client: Client, key: str | bytes) -> None:
+def test_get_put_and_delete_of_an_empty_key_raise_value_error(
+    client: Client, key: str | bytes
+) -> None:
     for call in (lambda: client.get(key), lambda: client.put(key, "v"), lambda: client.delete(key)):
         with pytest.raises(ValueError, match=r"^key: must not be empty"):
             call()
 
 
-def test_large_requests_name_the_large_field() -> None:
+def test_an_oversized_request_raises_value_error_naming_the_large_field() -> None:
     client = Client("127.0.0.1:1", max_request_bytes=1000)
     with pytest.raises(ValueError, match=r"^value: a request of \d+ bytes is above the limit"):
         client.put("k", b"v" * 1000)

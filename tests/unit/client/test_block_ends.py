@@ -46,7 +46,7 @@ def as_actor(world, kind, scenario):
 
 @pytest.mark.parametrize("kind", KINDS)
 @pytest.mark.parametrize("failure", [Stop, ValueError], ids=["frozen", "refused"])
-def test_a_blocks_exception_is_raised_at_once_in_an_outage_and_the_release_follows(
+def test_an_exception_in_a_with_block_propagates_at_once_in_an_outage_and_releases_later(
     world, kind, failure
 ):
     network, raised_at = world.network, []
@@ -103,7 +103,7 @@ def test_a_failing_block_waits_for_the_others_at_a_double_barrier_unless_interru
         await other
 
 
-def test_a_leave_that_times_out_deletes_its_key_although_the_lease_stays(world):
+def test_a_timed_out_double_barrier_leave_deletes_its_key_although_the_lease_lives_on(world):
     @running(world)
     async def _(client):
         lease = await client.lease(600)
@@ -119,7 +119,7 @@ def test_a_leave_that_times_out_deletes_its_key_although_the_lease_stays(world):
         await second.leave()
 
 
-def test_an_error_while_leaving_a_block_does_not_replace_an_interrupt(world):
+def test_an_error_while_exiting_a_with_block_does_not_replace_an_interrupt(world):
     async def interrupt(block, before):
         async with block:
             await before()

@@ -107,7 +107,7 @@ def test_resuming_a_watch_after_a_normal_restart_needs_no_extra_read(world, star
 
 
 @pytest.mark.parametrize(("has_quorum", "expected"), [(True, [5]), (False, [2, 3, 4, 5])])
-def test_a_watch_at_a_lagging_member_is_not_taken_for_a_rollback(world, has_quorum, expected):
+def test_a_watch_at_a_lagging_member_does_not_report_a_store_rollback(world, has_quorum, expected):
     world.has_quorum = has_quorum
     watcher = world.watch()
     world.put()
@@ -138,7 +138,7 @@ def test_a_watch_raises_a_rollback_that_an_ordinary_read_revealed(world):
 
 
 @pytest.mark.parametrize("start", [5, 100])
-def test_a_proxy_that_confirms_with_the_requested_revision_is_no_rollback(
+def test_a_proxy_echoing_a_watchs_start_revision_causes_no_false_rollback_error(
     world, start, monkeypatch
 ):
     def confirm(stream, response):

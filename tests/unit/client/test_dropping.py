@@ -11,7 +11,7 @@ class Owner:
     pass
 
 
-def test_objects_that_are_dropped_one_after_the_other_are_closed():
+def test_each_garbage_collected_object_has_its_finalizer_run():
     finalizers, closed, owners = Finalizers(), SimpleQueue(), {name: Owner() for name in "abc"}
     for name in "abc":
         finalizers.add(owners[name], partial(closed.put, name))

@@ -124,7 +124,7 @@ def test_a_timed_out_call_reports_the_connection_error_rather_than_the_deadline(
     assert not isinstance(raised.value, errors.DeadlineExceeded)
 
 
-def test_one_silent_endpoint_does_not_cost_all_the_time(
+def test_a_retryable_read_spends_only_half_its_timeout_on_one_of_several_endpoints(
     make: Callable[..., Engine], clock: Clock
 ) -> None:
     network = Network(b"")
@@ -217,7 +217,9 @@ def _page(revision: int, *keys: bytes, more: bool = False) -> bytes:
     return page.SerializeToString()
 
 
-def test_a_scan_passes_over_members_that_lag(make: Callable[..., Engine], clock: Clock) -> None:
+def test_a_paged_scan_retries_at_other_members_if_one_lacks_its_revision(
+    make: Callable[..., Engine], clock: Clock
+) -> None:
     lags = CallError(Code.OUT_OF_RANGE, errors.FutureRevision.text)
     request = requests.range_request("k", prefix=True, serializable=True)
     scan = calls.Scan(make("abc"), request, 1, None)
@@ -238,7 +240,7 @@ def test_a_future_revision_of_the_caller_is_refused_at_once(
     assert len(network.sent) == 1
 
 
-def test_an_endpoint_that_was_named_is_the_only_one_asked(
+def test_a_call_with_an_explicit_endpoint_retries_only_at_that_endpoint(
     make: Callable[..., Engine], clock: Clock
 ) -> None:
     network = Network(REFUSED, REFUSED, b"")
@@ -250,7 +252,7 @@ def _token(name: str) -> bytes:
     return rpc.AuthenticateResponse(token=name).SerializeToString()
 
 
-def test_logins_happen_once_and_again_when_they_are_stale(
+def test_the_client_logs_in_once_and_again_only_when_its_token_is_rejected(
     make: Callable[..., Engine], clock: Clock
 ) -> None:
     engine = make(login=("user", "password"))
@@ -287,7 +289,7 @@ def test_a_write_refused_for_an_old_auth_revision_is_retried(make, clock, login)
     assert len(network.sent) == len(responses)
 
 
-def test_a_call_logs_in_although_it_first_tries_the_stale_token_of_another(
+def test_a_call_logs_in_again_if_the_token_from_a_concurrent_login_is_rejected_too(
     make: Callable[..., Engine], clock: Clock
 ) -> None:
     engine = make(login=("user", "password"))
@@ -300,7 +302,9 @@ def test_a_call_logs_in_although_it_first_tries_the_stale_token_of_another(
     assert slow.throw(STALE).path.endswith("/Authenticate")
 
 
-def test_without_auth_there_is_no_token(make: Callable[..., Engine], clock: Clock) -> None:
+def test_calls_carry_no_token_if_the_server_has_auth_disabled(
+    make: Callable[..., Engine], clock: Clock
+) -> None:
     off = CallError(Code.FAILED_PRECONDITION, errors.AuthNotEnabled.text)
     network = Network(off, b"")
     play(make(login=("u", "p")).call(methods.PUT, rpc.PutRequest(key=b"k")), network, clock)
@@ -350,7 +354,9 @@ def test_lease_not_found_on_a_retried_revoke_counts_as_success(
             play(leases.revoke(make(), 7, None), Network(*answers), clock)
 
 
-def test_no_call_follows_a_login_that_is_refused(make: Callable[..., Engine], clock: Clock) -> None:
+def test_a_refused_login_raises_auth_failed_without_sending_the_call(
+    make: Callable[..., Engine], clock: Clock
+) -> None:
     network = Network(CallError(Code.INVALID_ARGUMENT, errors.AuthFailed.text), b"")
     with pytest.raises(errors.AuthFailed):
         play(make(login=("u", "wrong")).call(methods.PUT, rpc.PutRequest()), network, clock)

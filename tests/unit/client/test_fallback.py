@@ -25,7 +25,7 @@ def test_a_slow_proxy_is_tried_again_after_the_direct_route_times_out(routes):
     assert transport.unary("/put", b"", time.monotonic() + 60, ()) == b"reply"
 
 
-def test_after_grpcio_refuses_a_stream_the_next_is_direct(routes):
+def test_after_grpcio_fails_to_open_a_stream_the_next_stream_bypasses_the_proxy(routes):
     direct, proxied, transport = routes
     proxied.stream.side_effect = CallError(Code.UNAVAILABLE, "gevent", sent=False)
     with pytest.raises(CallError):

@@ -162,14 +162,16 @@ class DeferringEtcd(Server):
 @pytest.mark.parametrize("pause_s", [0.01, 0.1, 3.0])
 @pytest.mark.parametrize("reading_s", [0.0, 0.5, 20.0])
 @pytest.mark.parametrize("kind", [Server, OldEtcd, DeferringEtcd])
-def test_a_search_finds_all_changes_however_slow_the_server_is(kind, reading_s, pause_s, changes):
+def test_a_history_search_finds_all_changes_however_slow_the_server_is(
+    kind, reading_s, pause_s, changes
+):
     server = kind(reading_s, pause_s, changes)
     assert (server.search(), server.streams) == (changes, 1)
 
 
 @pytest.mark.parametrize("changes", [[], CHANGES])
 @pytest.mark.parametrize("kind", [OldEtcd, DeferringEtcd])
-def test_a_search_at_an_old_etcd_may_lose_its_connection_at_any_moment(kind, changes):
+def test_a_history_search_at_an_old_etcd_survives_a_lost_connection_at_any_moment(kind, changes):
     for step in itertools.count():
         server = kind(0.3, 0.3, changes)
         server.breaks_at = server.clock.now + step * 0.02
@@ -179,7 +181,7 @@ def test_a_search_at_an_old_etcd_may_lose_its_connection_at_any_moment(kind, cha
     assert step > 30
 
 
-def test_a_search_at_an_old_etcd_waits_for_the_events_that_a_report_has_overtaken():
+def test_a_history_search_at_an_old_etcd_waits_for_events_behind_a_progress_notification():
     class Lagging(OldEtcd):
         """Applies the changes just before its report."""
 
@@ -193,7 +195,7 @@ def test_a_search_at_an_old_etcd_waits_for_the_events_that_a_report_has_overtake
 
 
 @pytest.mark.parametrize("denies_status", [False, True])
-def test_a_newer_server_gets_no_watch_to_refuse(denies_status):
+def test_a_history_search_at_a_newer_server_creates_only_one_watch(denies_status):
     """It would count and log the refusal."""
     server = Server()
     if denies_status:
@@ -231,7 +233,7 @@ def test_duplicate_cancellations_from_an_old_etcd_do_not_end_a_search_early():
         (API_VERSION, 10**8, 20.0, [True]),
     ],
 )
-def test_a_search_turns_fragments_off_only_for_a_small_and_silent_etcd(
+def test_a_history_search_disables_fragments_only_for_a_small_unresponsive_etcd(
     version, size, silence_s, fragments
 ):
     server = Server(reading_s=silence_s)
@@ -241,7 +243,9 @@ def test_a_search_turns_fragments_off_only_for_a_small_and_silent_etcd(
 
 
 @pytest.mark.parametrize("permitted_watches", [0, 1, 2])
-def test_a_search_at_an_old_etcd_does_not_take_a_lost_permission_for_its_end(permitted_watches):
+def test_a_history_search_at_an_old_etcd_raises_if_its_permission_is_revoked_midway(
+    permitted_watches,
+):
     class Revoking(OldEtcd):
         def create(self, watch_id, start):
             if len(self.creates) <= permitted_watches:
@@ -261,7 +265,7 @@ def test_a_history_search_times_out_when_the_server_stops_responding(kind):
 
 
 @pytest.mark.parametrize("kind", [Server, OldEtcd])
-def test_a_search_does_not_wait_for_ever(kind, monkeypatch):
+def test_a_history_search_raises_deadline_exceeded_after_a_long_server_silence(kind, monkeypatch):
     monkeypatch.setattr("pykvd.client.services.replaying.LONGEST_SILENCE_S", 10)
     with pytest.raises(DeadlineExceeded, match="does not tell"):
         kind(reading_s=20.0).search()

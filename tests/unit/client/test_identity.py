@@ -48,14 +48,14 @@ def cluster():
 
 
 @pytest.mark.parametrize("then", [LOST, REFUSED, NO_SERVICE])
-def test_a_retried_write_keeps_its_writer_sequence_and_ticket(cluster, then):
+def test_a_retried_write_keeps_the_same_deduplication_id(cluster, then):
     """With a newer ticket, a member that has dropped the receipt would apply it again."""
     cluster.put(LOST, then)
     assert len({(each.writer, each.sequence, each.since) for each in cluster.writes}) == 1
     assert [each.doubted for each in cluster.writes] == [False, True, True]
 
 
-def test_a_retried_write_keeps_its_ticket_even_when_the_ticket_is_old(cluster):
+def test_a_write_retried_a_minute_later_keeps_its_original_deduplication_position(cluster):
     def slowly(step):
         cluster.clock.now += 60
         return cluster(step)
@@ -73,13 +73,13 @@ def test_a_write_is_not_retried_once_the_cluster_has_dropped_its_response(cluste
     assert (len(cluster.writes), raised.value.maybe_applied) == (2, True)
 
 
-def test_a_write_that_surely_was_not_applied_is_retried_with_a_new_identity(cluster):
+def test_a_write_known_not_to_be_applied_is_retried_with_a_new_deduplication_id(cluster):
     cluster.put(CallError(Code.UNAVAILABLE, FORGOTTEN))
     first, second = cluster.writes
     assert (first.writer != second.writer, second.since, second.doubted) == (True, 3, False)
 
 
-def test_a_lost_ticket_request_is_not_taken_for_a_server_without_safe_retries():
+def test_a_lost_deduplication_setup_request_does_not_disable_safe_write_retries():
     cluster, losses = Cluster(), [LOST, REFUSED]
     plan = cluster.engine.call(methods.PUT, rpc.PutRequest())
     play(plan, lambda step: losses.pop() if losses else cluster(step), cluster.clock)

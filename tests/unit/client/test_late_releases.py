@@ -64,7 +64,9 @@ async def end_block_in_outage(world, actor, block, faults=OUTAGES["refused"]):
 
 @pytest.mark.parametrize("outage", OUTAGES)
 @pytest.mark.parametrize("recipe", RECIPES)
-def test_a_block_that_ends_in_a_long_outage_is_released_afterwards(world, play, recipe, outage):
+def test_a_lock_like_recipe_exited_during_a_long_outage_is_released_afterwards(
+    world, play, recipe, outage
+):
     @play
     async def _(actor, lease):
         block = RECIPES[recipe](actor.client, lease)
@@ -78,7 +80,9 @@ def test_a_block_that_ends_in_a_long_outage_is_released_afterwards(world, play, 
 
 
 @pytest.mark.parametrize("recipe", ["lock", "election"])
-def test_a_waiter_that_gives_up_in_a_long_outage_leaves_the_line_afterwards(world, play, recipe):
+def test_a_lock_or_election_waiter_that_times_out_in_an_outage_deletes_its_key_later(
+    world, play, recipe
+):
     @play
     async def _(actor, lease):
         await actor.do(actor.client.lock("x", ttl=600).acquire)

@@ -72,7 +72,7 @@ def test_calls_succeed_with_few_logins_while_one_member_after_another_gets_a_new
     assert members.logins <= 5
 
 
-def test_calls_that_name_their_endpoints_get_a_token_of_each_that_needs_one():
+def test_calls_to_explicit_endpoints_with_different_signing_keys_need_few_logins():
     members = Members("abc", a="new", b="old", c="old")
     for _ in range(100):
         for name in "abc":
@@ -119,7 +119,7 @@ def test_a_call_logs_in_after_each_restart_that_it_waits_for():
 
 
 @pytest.mark.parametrize("endpoint", [None, "a"])
-def test_a_call_fails_soon_if_no_login_helps(endpoint):
+def test_a_call_raises_invalid_auth_token_after_a_few_logins_if_every_token_is_rejected(endpoint):
     members = Members("ab", a="key", b="key")
     members.serve = lambda *_: INVALID
     with pytest.raises(errors.InvalidAuthToken) as refused:

@@ -29,7 +29,7 @@ def running(world):
     return lambda scenario: world.run(run(scenario))
 
 
-def test_a_watch_that_is_closed_twice_leaves_the_next_one_alone(world):
+def test_closing_a_watch_twice_does_not_cancel_a_newer_watch_with_the_same_id(world):
     """The next stream gives the same id. A holder whose key was deleted closes its watch twice."""
 
     @running(world)
@@ -50,7 +50,9 @@ def meet_fates(world, *fates):
 
 
 @pytest.mark.parametrize("gives_up", [False, True])
-def test_candidates_with_one_lease_and_one_value_are_told_apart(world, gives_up):
+def test_a_failed_campaign_with_the_leaders_lease_and_value_does_not_depose_the_leader(
+    world, gives_up
+):
     """They have the same key, and one of them does not know what its request has done."""
 
     @running(world)
@@ -68,7 +70,7 @@ def test_candidates_with_one_lease_and_one_value_are_told_apart(world, gives_up)
         assert not world.store.keys(b"x/")
 
 
-def test_a_contender_with_an_uncertain_acquire_cleans_up_although_the_store_is_full(world):
+def test_a_lock_acquire_of_unknown_outcome_deletes_its_key_even_if_the_store_is_full(world):
     """Its marker against late requests finds no room, and its lease would stay for long."""
 
     @running(world)
@@ -88,7 +90,7 @@ def test_a_contender_with_an_uncertain_acquire_cleans_up_although_the_store_is_f
 
 
 @pytest.mark.parametrize("timeout", [None, 30])
-def test_an_interrupt_of_a_blocking_get_loses_no_item(world, timeout):
+def test_interrupting_a_blocking_queue_get_loses_no_item(world, timeout):
     """It comes when the server has deleted the item, and the answer is on its way."""
     threads, getting = world.threads, []
 
@@ -171,7 +173,9 @@ def test_a_contender_whose_key_is_deleted_before_its_first_read_does_not_win(
 
 
 @pytest.mark.parametrize("recipe", ["lock", "election"])
-def test_a_wait_behind_a_rewritten_key_ends_with_the_shared_lease(world, recipe):
+def test_a_lock_waiter_raises_when_its_shared_lease_ends_though_the_key_was_overwritten(
+    world, recipe
+):
     """That key outlives the lease, so no event tells of its end."""
 
     @running(world)

@@ -76,7 +76,7 @@ def test_a_waiting_worker_woken_by_a_lock_of_the_same_name_raises_name_conflict(
                 await worker
 
 
-def test_get_deletes_nothing_unread_once_it_has_met_a_lock(monkeypatch):
+def test_queue_get_stops_deleting_blindly_once_it_has_found_a_lock_under_its_name(monkeypatch):
     world = at_level(5)
     # As a member of 0.8.0, or one that has not applied the lock's key yet.
     monkeypatch.setattr(
@@ -95,7 +95,7 @@ def test_get_deletes_nothing_unread_once_it_has_met_a_lock(monkeypatch):
                     await queue.get()
 
 
-def test_clear_warns_when_it_removes_failed_items_of_a_nested_queue(world):
+def test_queue_clear_warns_when_it_removes_failed_items_of_a_queue_under_its_prefix(world):
     @running(world)
     async def _(client):
         for name in ("q", "r/high"):
@@ -106,7 +106,7 @@ def test_clear_warns_when_it_removes_failed_items_of_a_nested_queue(world):
             assert await client.queue("r").clear() == 1
 
 
-def test_put_back_warns_when_it_takes_a_failed_item_of_a_nested_queue(world):
+def test_queue_put_back_warns_when_the_failed_item_belongs_to_a_queue_under_its_prefix(world):
     @running(world)
     async def _(client):
         await client.queue("q/high").put("a")
@@ -116,7 +116,7 @@ def test_put_back_warns_when_it_takes_a_failed_item_of_a_nested_queue(world):
 
 
 @pytest.mark.parametrize("inner", ["q/0", "q/2027", "q/dead"])
-def test_clear_warns_of_a_nested_queue_hidden_among_many_other_items(world, inner):
+def test_queue_clear_warns_of_another_queue_under_its_prefix_even_among_many_items(world, inner):
     @running(world)
     async def _(client):
         await client.queue("q").put_many(["own"] * 40)
@@ -127,7 +127,7 @@ def test_clear_warns_of_a_nested_queue_hidden_among_many_other_items(world, inne
 
 
 @pytest.mark.parametrize("call", ["get", "claim", "clear"])
-def test_numbers_in_names_do_not_trigger_the_nested_queue_warning(world, call):
+def test_digits_in_queue_or_item_names_cause_no_false_warning_about_overlapping_queues(world, call):
     @running(world)
     async def _(client):
         await client.queue("shop/12345").put("like a priority")
@@ -136,12 +136,12 @@ def test_numbers_in_names_do_not_trigger_the_nested_queue_warning(world, call):
             assert await (queue.clear() if call == "clear" else take(queue, call))
 
 
-def test_an_item_that_get_has_put_back_is_still_of_its_queue():
+def test_the_new_key_of_a_requeued_item_still_maps_to_its_original_queue():
     for key in new_keys(b"q/", 1) + new_keys(b"q/00001/", 1, numbered=True):
         assert queue_of(key) == queue_of(unique_key(key, 5)) == b"q/"
 
 
-def test_manually_written_items_with_any_name_or_ttl_work_without_a_warning(world):
+def test_queue_items_written_by_plain_put_with_any_name_or_ttl_work_without_a_warning(world):
     @running(world)
     async def _(client):
         queue = client.queue("q")
@@ -150,7 +150,7 @@ def test_manually_written_items_with_any_name_or_ttl_work_without_a_warning(worl
         assert (await queue.cancel("q/3"), await queue.clear()) == (True, 1)
 
 
-def test_items_named_by_url_are_delivered_without_a_warning(world):
+def test_queue_items_named_by_url_are_delivered_without_a_warning(world):
     @running(world)
     async def _(client):
         await client.put_many({"q/https://example.org/a": "a", "q/https://example.org/b": "b"})
@@ -158,7 +158,7 @@ def test_items_named_by_url_are_delivered_without_a_warning(world):
         assert [await take(queue, call) for call in ("get", "claim")] == [b"a", b"b"]
 
 
-def test_a_warning_is_shown_instead_of_losing_the_item_to_an_error(world):
+def test_queue_get_returns_its_item_even_if_warnings_are_turned_into_errors(world):
     @running(world)
     async def _(client):
         await client.namespace("shop/").queue("q").put("a", delay=600)
@@ -179,7 +179,7 @@ def test_a_semaphore_counts_only_its_own_contenders(world, n):
         assert not await client.semaphore("api", n).acquire(blocking=False)
 
 
-def test_a_blocking_acquire_warns_of_data_under_its_name_while_it_waits(monkeypatch):
+def test_a_blocking_lock_acquire_warns_of_data_keys_under_the_locks_prefix(monkeypatch):
     monkeypatch.setattr(line, "LONG_WAIT_S", 0.01)
 
     def wait_for_lock():
@@ -249,7 +249,7 @@ def test_a_barrier_key_written_by_hand_blocks_and_is_released_without_a_warning(
         assert not world.store.keys(b"")
 
 
-def test_get_takes_a_claimed_item_without_a_warning(world):
+def test_queue_get_takes_an_item_claimed_by_a_worker_without_a_warning(world):
     @running(world)
     async def _(client):
         queue = client.queue("q")
@@ -261,7 +261,7 @@ def test_get_takes_a_claimed_item_without_a_warning(world):
                 assert await queue.get() == job
 
 
-def test_a_job_may_delete_its_item_through_another_client(world):
+def test_deleting_a_claimed_queue_item_through_another_client_causes_no_error(world):
     @running(world)
     async def _(client):
         key = await client.queue("q").put("a")
@@ -271,7 +271,7 @@ def test_a_job_may_delete_its_item_through_another_client(world):
 
 
 @pytest.mark.parametrize("delay", [1, lambda _: 1], ids=["seconds", "function"])
-def test_a_job_may_be_retried_for_ever_with_a_delay(world, delay):
+def test_a_queue_item_retried_many_times_with_a_delay_is_delivered_without_a_warning(world, delay):
     @running(world)
     async def _(client):
         await client.queue("q").put("patient")
@@ -304,7 +304,7 @@ def test_a_put_operation_applied_twice_stores_one_item(world, delay):
 
 
 @pytest.mark.parametrize("call", ["get", "claim", "counts"])
-def test_using_a_namespaced_queue_by_its_full_name_warns_of_the_namespaces_claims(world, call):
+def test_using_a_namespaced_queue_by_its_full_key_warns_to_use_the_same_namespace(world, call):
     @running(world)
     async def _(client):
         async with world.client(2) as tenant:
@@ -325,7 +325,7 @@ def test_one_client_can_get_from_a_queue_by_its_full_and_its_namespaced_name(wor
 
 
 @pytest.mark.parametrize("thread_local", [True, False])
-def test_a_resign_of_a_third_caller_ends_the_new_lead(world, thread_local):
+def test_resign_from_a_task_that_never_campaigned_ends_the_current_leadership(world, thread_local):
     @running(world)
     async def _(client):
         election, done = client.election("x", thread_local=thread_local), asyncio.Event()
@@ -345,7 +345,7 @@ def test_a_resign_of_a_third_caller_ends_the_new_lead(world, thread_local):
 
 
 @pytest.mark.parametrize("thread_local", [True, False])
-def test_a_candidate_may_win_again_and_resign(world, thread_local):
+def test_a_candidate_whose_key_was_deleted_can_campaign_again_and_resign(world, thread_local):
     @running(world)
     async def _(client):
         election = client.election("x", thread_local=thread_local)
@@ -357,7 +357,7 @@ def test_a_candidate_may_win_again_and_resign(world, thread_local):
         assert not world.store.keys(b"")
 
 
-def test_a_lost_leaders_resign_ends_the_new_lead_on_a_shared_election_object(world):
+def test_on_a_shared_election_object_a_deposed_leaders_resign_ends_the_new_leadership(world):
     @running(world)
     async def _(client):
         async def other_task():
@@ -372,7 +372,7 @@ def test_a_lost_leaders_resign_ends_the_new_lead_on_a_shared_election_object(wor
         assert not world.store.keys(b"")
 
 
-def test_a_lost_claim_warns_at_its_block(world):
+def test_a_lost_queue_claim_warns_at_the_line_of_its_with_statement(world):
     @running(world)
     async def _(client):
         queue = client.queue("q")
@@ -382,7 +382,7 @@ def test_a_lost_claim_warns_at_its_block(world):
                 await queue.clear()
 
 
-def test_a_retried_get_keeps_its_item_when_a_lock_appears():
+def test_a_retried_queue_get_returns_its_item_although_a_lock_appeared_under_its_name():
     world = at_level(5)
 
     @running(world)

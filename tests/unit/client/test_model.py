@@ -35,7 +35,7 @@ def outside_the_model(client):
 
 
 @pytest.mark.parametrize("client", [Client, AsyncClient])
-def test_every_recipe_is_in_the_model(client):
+def test_every_client_recipe_has_a_scenario_in_the_simulation_model(client):
     assert not outside_the_model(client), "give it a scenario in simulated/recipes"
     newer = type("Newer", (client,), {"latch": lambda self: None})
     assert outside_the_model(newer) == {"latch"}
@@ -49,7 +49,7 @@ def test_recipes_pass_the_model_checks_for_fixed_seeds(seed):
 
 
 @pytest.mark.slow
-def test_the_checks_that_a_late_resign_excuses_are_counted():
+def test_the_model_counts_leadership_checks_skipped_because_of_a_late_resign():
     plan = {"way": "pool releases", "shared": True, "faults": ("meddling",), "workers": 3}
     runs = [
         Run(seed, recipe="election", burst=0, seconds=8, **plan) for seed in (80032, 80110, 80258)
@@ -81,7 +81,7 @@ def test_only_a_small_share_of_model_runs_skips_each_check():
     assert_few_skip(counts, shares | dict.fromkeys(timely, 0.7))
 
 
-def test_a_clear_excuses_only_the_items_that_it_may_have_removed():
+def test_the_model_accepts_as_lost_only_items_that_a_queue_clear_may_have_removed():
     history, world = History(), SimpleNamespace(rng=Random(0))
     run = SimpleNamespace(plan=draw_plan(0, SCENARIOS), history=history, world=world, namespace=b"")
     scenario = Getting(run)
@@ -101,7 +101,7 @@ def test_recipes_pass_the_model_checks_for_fresh_seeds(block):
         Run(seed).check()
 
 
-def test_a_seed_repeats_its_run_also_with_threads(monkeypatch):
+def test_a_model_run_with_threads_is_reproducible_from_its_seed(monkeypatch):
     faults = ("lost messages", "crash", "interrupts")
     plan = {"recipe": "election", "clients": KINDS, "way": "pool", "faults": faults, "seconds": 4}
     plan["burst"] = 0

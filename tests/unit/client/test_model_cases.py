@@ -61,7 +61,9 @@ def test_at_a_full_quota_the_model_expects_possibly_cancelled_items_to_be_taken(
 
 
 @pytest.mark.parametrize(("level", "may_pass"), [(Level.V0_7 - 1, True), (Level.V0_7, False)])
-def test_a_delay_without_a_lease_lets_later_items_pass_only_below_level_5(level, may_pass):
+def test_the_model_lets_items_overtake_an_unleased_delay_key_only_below_feature_level_5(
+    level, may_pass
+):
     scenario = calm_run("queue get", level=level).scenario
     record_put(scenario, b"q/1", b"item 1")
     record_put(scenario, b"__delays/q/1")
@@ -70,7 +72,7 @@ def test_a_delay_without_a_lease_lets_later_items_pass_only_below_level_5(level,
         scenario.check_order(Mock(), second, second.mod_revision, second.mod_revision + 1)
 
 
-def test_an_item_whose_delay_was_deleted_may_come_early_under_a_new_key():
+def test_the_model_accepts_early_delivery_of_a_requeued_item_whose_delay_key_was_deleted():
     scenario, actor = calm_run("queue get").scenario, Mock()
     record_put(scenario, b"q/1", b"item")
     record_put(scenario, b"q/2", b"item")  # an interrupted `get` has put it back

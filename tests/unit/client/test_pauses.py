@@ -14,7 +14,7 @@ def pause(client, seconds):
     client._engine.clock = lambda: clock() + seconds
 
 
-def test_a_holder_whose_lease_has_survived_still_notices_a_deletion(make_world):
+def test_a_lock_holder_whose_lease_survived_a_pause_still_notices_its_keys_deletion(make_world):
     @running(make_world(1))
     async def _(client):
         lock = client.lock("x", ttl=9)
@@ -36,7 +36,7 @@ def test_a_lock_block_raises_lease_lost_after_a_pause_longer_than_the_ttl(make_w
                 pause(client, 10)
 
 
-def test_lead_runs_the_work_again_after_a_pause_ended_its_term(make_world):
+def test_client_lead_reruns_its_callback_after_a_process_pause_cost_the_leadership(make_world):
     @running(make_world(1))
     async def _(client):
         pauses = [0, 10]

@@ -28,7 +28,7 @@ def make(request):
     return lambda client: (getattr(client, kind)("q"), priority)
 
 
-def test_a_burst_of_one_priority_takes_one_write_for_each_item(world):
+def test_concurrent_priority_queue_puts_of_one_priority_take_one_write_each(world):
     @running(world)
     async def _(client):
         queue = client.priority_queue("q")
@@ -37,7 +37,7 @@ def test_a_burst_of_one_priority_takes_one_write_for_each_item(world):
 
 
 @pytest.mark.quick
-def test_a_priority_keeps_its_order_whatever_the_clocks_say(world):
+def test_items_of_equal_priority_stay_in_fifo_order_despite_clock_jumps(world):
     @running(world)
     async def _(client):
         queue = client.priority_queue("q")
@@ -50,7 +50,9 @@ def test_a_priority_keeps_its_order_whatever_the_clocks_say(world):
 
 
 @pytest.mark.parametrize("fails", [False, True])
-def test_a_job_may_write_to_its_item(world, make, fails):
+def test_a_workers_write_to_its_claimed_item_neither_redelivers_it_nor_resets_attempts(
+    world, make, fails
+):
     @running(world)
     async def _(client):
         queue, rest = make(client)
@@ -77,7 +79,7 @@ def test_failures_without_an_attempt_limit_do_not_count_against_a_later_limit(wo
         assert await queue.counts() == (0, 0, 0, 1)
 
 
-def test_a_count_that_was_deleted_during_a_claim_adds_no_attempts(world):
+def test_deleting_the_give_back_counter_during_a_claim_does_not_inflate_the_attempts(world):
     @running(world)
     async def _(client):
         queue = client.queue("q")
@@ -91,7 +93,7 @@ def test_a_count_that_was_deleted_during_a_claim_adds_no_attempts(world):
 
 
 @pytest.mark.parametrize("delayed", [0, 70])
-def test_an_idle_worker_deletes_the_counts_of_deleted_items(world, delayed):
+def test_an_idle_worker_deletes_the_attempt_counters_of_deleted_items(world, delayed):
     @running(world)
     async def _(client):
         queue, inner = client.queue("q"), client.queue("q/returns")
@@ -107,7 +109,7 @@ def test_an_idle_worker_deletes_the_counts_of_deleted_items(world, delayed):
         assert [key.rpartition(b"/")[0] for key in counts] == [b"__claims/q/returns/attempts"]
 
 
-def test_the_claim_of_a_deleted_item_hides_no_new_one_with_its_key(world):
+def test_the_retry_delay_of_a_deleted_item_does_not_delay_a_new_item_with_its_key(world):
     @running(world)
     async def _(client):
         await client.put("q/1", "old")
@@ -118,7 +120,7 @@ def test_the_claim_of_a_deleted_item_hides_no_new_one_with_its_key(world):
         assert not world.store.keys(b"")
 
 
-def test_get_reads_no_other_keys_after_a_claim_has_met_many_delays(world):
+def test_queue_get_reads_only_item_and_delay_keys_even_with_many_delayed_items(world):
     @running(world)
     async def _(client):
         queue = client.queue("q")
@@ -138,7 +140,7 @@ async def outage(world, seconds):
 
 @pytest.mark.parametrize("call", ["get", "claim"])
 @pytest.mark.parametrize("timeout", [None, 100])
-def test_a_wait_outlasts_an_outage(world, call, timeout):
+def test_a_blocked_queue_consumer_survives_an_outage_and_gets_the_next_item(world, call, timeout):
     @running(world)
     async def _(client):
         queue = client.queue("q")
@@ -151,7 +153,7 @@ def test_a_wait_outlasts_an_outage(world, call, timeout):
 
 
 @pytest.mark.parametrize("recipe", ["lock", "election", "double_barrier"])
-def test_a_waiter_outlasts_an_outage_that_begins_as_it_wakes(world, recipe):
+def test_a_blocked_recipe_waiter_survives_an_outage_that_begins_as_it_is_woken(world, recipe):
     async def block(client, seconds):
         async with getattr(client, recipe)("x", *[2] * (recipe == "double_barrier"), ttl=600):
             await asyncio.sleep(seconds)
@@ -239,7 +241,7 @@ def test_a_failed_put_many_says_which_items_are_written(make):
 
 
 @pytest.mark.parametrize("delay", [0, 5])
-def test_an_item_is_stored_with_other_writes_or_not_at_all(world, make, delay):
+def test_an_enqueue_in_a_transaction_is_atomic_with_its_other_writes(world, make, delay):
     @running(world)
     async def _(client):
         queue, rest = make(client)
@@ -263,9 +265,7 @@ def test_a_delay_in_the_past_makes_the_item_available_at_once(make, delay):
 
 
 @pytest.mark.parametrize(("between", "most_reads"), [(0, 5), (2, 5), (30, 210)])
-def test_counts_needs_few_reads_for_delayed_items_that_lie_close_together(
-    world, between, most_reads
-):
+def test_queue_counts_needs_few_reads_when_delayed_items_are_adjacent(world, between, most_reads):
     @running(world)
     async def _(client):
         queue = client.queue("q")
@@ -289,7 +289,7 @@ async def one_in_each_state(queue, rest):
     return keys, claim
 
 
-def test_cancel_removes_an_item_in_any_state(world, make):
+def test_queue_cancel_removes_waiting_delayed_claimed_and_failed_items(world, make):
     @running(world)
     async def _(client):
         queue, rest = make(client)
@@ -309,7 +309,7 @@ def test_cancel_removes_an_item_in_any_state(world, make):
             await claim.__aexit__(None, None, None)
 
 
-def test_cancel_finds_an_item_that_get_has_put_back(world, make):
+def test_queue_cancel_finds_an_item_requeued_under_a_new_key_by_an_interrupted_get(world, make):
     @running(world)
     async def _(client):
         queue, rest = make(client)
@@ -321,7 +321,7 @@ def test_cancel_finds_an_item_that_get_has_put_back(world, make):
         assert (await queue.cancel(key), world.store.keys(b"")) == (True, [])
 
 
-def test_clear_removes_all_of_one_queue(world, make):
+def test_queue_clear_removes_items_in_every_state_and_spares_other_queues(world, make):
     @running(world)
     async def _(client):
         queue, rest = make(client)
@@ -332,7 +332,7 @@ def test_clear_removes_all_of_one_queue(world, make):
         assert (await queue.clear(), world.store.keys(b"")) == (4, [other])
 
 
-def test_retry_delay_is_a_function_of_the_attempt(world):
+def test_a_callable_retry_delay_sets_the_delay_for_each_attempt_number(world):
     @running(world)
     async def _(client):
         queue, times = client.queue("q"), []

@@ -97,7 +97,7 @@ def test_each_claim_counts_as_an_attempt_unless_the_item_is_given_back(world, jo
         assert not world.store.leases
 
 
-def test_a_cancelled_block_uses_an_attempt(world, jobs):
+def test_cancelling_a_task_inside_a_claim_block_counts_as_a_failed_attempt(world, jobs):
     async def hang(queue):
         async with queue.claim(attempts=1):
             await asyncio.sleep(100)
@@ -113,7 +113,7 @@ def test_a_cancelled_block_uses_an_attempt(world, jobs):
 
 @pytest.mark.parametrize("ending", ["done", "retry", "delay", "aside", "give_back"])
 @pytest.mark.parametrize("on_lost", ["warn", "raise", "ignore"])
-def test_a_lost_claim_is_reported_as_a_lost_lock_is(world, ending, on_lost):
+def test_a_lost_claim_warns_raises_or_is_ignored_according_to_on_lost(world, ending, on_lost):
     options = {"delay": {"retry_delay": 5}, "aside": {"attempts": 1}}.get(ending, {})
     fails = ending not in {"done", "give_back"}
     told = nullcontext() if on_lost == "ignore" else pytest.warns(LeaseLostWarning, match="of 'q'")
@@ -173,7 +173,7 @@ def test_a_delayed_item_comes_when_it_is_due_and_others_pass(world, jobs, call):
 
 
 @pytest.mark.parametrize("call", ["get", "claim"])
-def test_a_delayed_item_that_was_deleted_hides_no_other(world, jobs, call):
+def test_deleting_a_delayed_item_does_not_delay_the_next_item(world, jobs, call):
     @running(world)
     async def _(client):
         queue, put = jobs(client)
@@ -195,7 +195,7 @@ def test_concurrent_nonblocking_takes_get_all_free_items(world, jobs, call):
 
 
 @pytest.mark.parametrize("call", ["get", "claim"])
-def test_a_queue_takes_the_items_of_queues_nested_under_its_name(world, call):
+def test_a_queue_also_delivers_items_of_queues_whose_names_lie_under_its_prefix(world, call):
     @running(world)
     async def _(client):
         await client.queue("jobs/high").put("later", delay=600)
@@ -226,7 +226,7 @@ def test_invalid_queue_arguments_raise_and_write_nothing(jobs, call, error):
 
 @pytest.mark.in_ci("queue-*max_keys*")
 @pytest.mark.parametrize("limit", [{"max_keys": 90}, {"max_bytes": 2500}], ids=str)
-def test_a_full_quota_is_drained_although_each_job_fails_first(jobs, limit):
+def test_a_queue_at_a_full_quota_can_be_drained_although_each_job_fails_once(jobs, limit):
     """More items fail than there is room for counts of attempts."""
     world = at_level(5)
 
@@ -246,7 +246,7 @@ def test_a_full_quota_is_drained_although_each_job_fails_first(jobs, limit):
         assert not world.store.keys(b"q/") + world.store.keys(b"__c") + world.store.keys(b"__f")
 
 
-def test_an_abandoned_get_loses_no_item_to_a_full_quota(jobs):
+def test_a_cancelled_get_requeues_its_item_even_if_the_quota_filled_meanwhile(jobs):
     world = at_level(5)
 
     @running(world)

@@ -29,7 +29,7 @@ def test_the_repr_of_a_recipe_shows_its_name_but_not_its_value(client):
 
 
 @pytest.mark.parametrize("ttl", [59.2, timedelta(seconds=59.2)])
-def test_a_ttl_is_rounded_up(client, ttl):
+def test_recipes_round_a_fractional_ttl_up_to_whole_seconds(client, ttl):
     minute = timedelta(minutes=1)
     for contest in (
         client.lock("a", ttl=ttl, timeout=minute),

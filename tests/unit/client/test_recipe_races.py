@@ -13,7 +13,7 @@ from pykvd.pb import rpc_pb2 as rpc
 from tests.unit.client.virtual_runs import at_level, running
 
 
-def test_a_waiting_get_does_not_retry_a_take_whose_response_is_lost():
+def test_a_blocking_queue_get_raises_maybe_applied_if_its_delete_response_is_lost():
     world = at_level("etcd")
     send = world.network.unary
 

@@ -65,7 +65,7 @@ async def test_acquiring_a_held_lock_again_raises_and_waiting_for_it_times_out(s
     await done(lock.release())
 
 
-async def test_a_lock_that_is_awaited_cannot_be_released(server, client):
+async def test_releasing_a_lock_while_its_acquire_is_still_waiting_raises_not_held(server, client):
     lock = client.lock("x")
     with server.client() as other, ThreadPoolExecutor(1) as pool:
         with other.lock("x"):
@@ -79,7 +79,7 @@ async def test_a_lock_that_is_awaited_cannot_be_released(server, client):
     await done(lock.release())
 
 
-async def test_only_a_leader_proclaims(server, client):
+async def test_proclaim_without_leadership_raises_election_not_leader(server, client):
     election = client.election("e")
     await assert_refused(server, errors.ElectionNotLeader, None, lambda: election.proclaim("v"))
 
@@ -89,7 +89,7 @@ async def test_holding_a_barrier_twice_raises_key_exists(server, client):
     await assert_refused(server, errors.KeyExists, None, client.barrier("b").hold)
 
 
-async def test_only_a_failed_item_of_the_queue_is_put_back(server, client):
+async def test_queue_put_back_rejects_anything_but_a_failed_item_of_that_queue(server, client):
     await done(client.put("other", "v"))
     queue, other = client.queue("q"), await done(client.get("other"))
     await assert_refused(server, TypeError, "expected one of failed", lambda: queue.put_back(b"v"))
@@ -138,7 +138,7 @@ def test_the_increment_fallback_for_etcd_refuses_text_and_times_out_on_conflicts
 
 
 @pytest.mark.parametrize("is_claimed", [False, True])
-def test_a_claim_does_not_wait_for_ever(server, is_claimed):
+def test_a_queue_claim_times_out_if_the_queue_is_empty_or_all_items_are_claimed(server, is_claimed):
     with server.client() as db, ExitStack() as stack:
         queue = db.queue(f"claims-{is_claimed}")
         if is_claimed:
@@ -148,7 +148,7 @@ def test_a_claim_does_not_wait_for_ever(server, is_claimed):
             stack.enter_context(queue.claim(timeout=0.05))
 
 
-def test_a_get_that_always_loses_the_race_times_out(server):
+def test_a_queue_get_that_always_loses_the_race_for_an_item_times_out(server):
     with Client(transport=Etcd(server, {}, lambda txn: txn.compare)) as db:
         db.put("lost/item", "")
         with pytest.raises(TimeoutError, match="others were faster"):

@@ -79,7 +79,9 @@ def test_a_write_to_a_claimed_item_by_another_client_becomes_a_new_job(world, en
 
 
 @pytest.mark.parametrize(("writers", "value"), [("wp", b"p1"), ("pw", b"p0"), ("pwpww", b"p2")])
-def test_a_workers_progress_write_does_not_hide_a_producers_new_value(world, writers, value):
+def test_a_producers_update_of_a_claimed_item_is_delivered_despite_the_workers_writes(
+    world, writers, value
+):
     async def block(worker, producer, _):
         for number, writer in enumerate(writers):
             await (worker if writer == "w" else producer).put(KEY, f"{writer}{number}")
@@ -88,7 +90,7 @@ def test_a_workers_progress_write_does_not_hide_a_producers_new_value(world, wri
         assert next_job(world, block) == (value, 1)
 
 
-def test_progress_hides_no_item_that_was_deleted_and_put_again(world):
+def test_a_claimed_item_deleted_and_put_again_is_delivered_despite_the_workers_writes(world):
     async def block(worker, producer, _):
         await worker.put(KEY, "10%")
         await producer.delete(KEY)
@@ -100,7 +102,7 @@ def test_progress_hides_no_item_that_was_deleted_and_put_again(world):
 
 
 @pytest.mark.parametrize("job", [None, (b"2", 1)])
-def test_progress_that_another_client_has_touched_is_no_job(world, job):
+def test_another_clients_ttl_refresh_does_not_requeue_a_value_written_by_the_worker(world, job):
     async def block(worker, producer, _):
         if job:
             await producer.put(KEY, "2")
@@ -112,7 +114,9 @@ def test_progress_that_another_client_has_touched_is_no_job(world, job):
 
 
 @pytest.mark.parametrize("expiry", ["none", "lease", "ttl"])
-def test_a_new_job_does_not_expire_with_the_ttl_of_progress_written_over_it(world, expiry):
+def test_a_producers_update_keeps_its_ttl_when_the_worker_overwrites_it_with_a_short_one(
+    world, expiry
+):
     async def scenario(client):
         await client.put(KEY, "1")
         async with world.client(2) as producer, client.queue("q").claim():
@@ -127,7 +131,7 @@ def test_a_new_job_does_not_expire_with_the_ttl_of_progress_written_over_it(worl
         running(world)(scenario)
 
 
-def test_an_overwritten_value_that_was_compacted_is_reported(world):
+def test_a_claim_warns_if_a_producers_update_was_overwritten_and_then_compacted(world):
     async def block(worker, producer, _):
         await producer.put(KEY, "2")
         await worker.compact((await worker.put(KEY, "50%")).revision)
@@ -136,7 +140,7 @@ def test_an_overwritten_value_that_was_compacted_is_reported(world):
         assert next_job(world, block) == (b"50%", 1)
 
 
-def test_every_kind_of_write_of_the_claiming_client_is_progress(world):
+def test_no_kind_of_write_by_a_worker_to_its_claimed_item_causes_redelivery(world):
     async def block(worker, _, claim):
         await worker.increment(KEY)
         await worker.compare_and_swap(KEY, "2", "3")
@@ -150,7 +154,7 @@ def test_every_kind_of_write_of_the_claiming_client_is_progress(world):
         assert next_job(world, block) is None
 
 
-def test_a_workers_failed_swap_does_not_make_a_producers_write_count_as_progress(world):
+def test_a_producers_update_is_delivered_although_the_workers_compare_and_swap_failed(world):
     async def block(worker, producer, _):
         await producer.put(KEY, "2")
         assert not await worker.compare_and_swap(KEY, "1", "2")
@@ -158,7 +162,7 @@ def test_a_workers_failed_swap_does_not_make_a_producers_write_count_as_progress
     assert next_job(world, block) == (b"2", 1)
 
 
-def test_a_workers_write_whose_response_is_lost_still_counts_as_progress(world):
+def test_a_workers_write_to_its_item_causes_no_redelivery_even_if_its_response_is_lost(world):
     async def block(worker, _, __):
         world.network.faults = Faults(answer_lost=1)
         with pytest.raises(Unavailable):
@@ -172,7 +176,9 @@ def test_a_workers_write_whose_response_is_lost_still_counts_as_progress(world):
 
 
 @pytest.mark.parametrize(("on_rewrite", "job"), [("deliver", (b"2", 1)), ("progress", None)])
-def test_on_rewrite_decides_about_redelivery_whoever_wrote_the_item(world, on_rewrite, job):
+def test_the_on_rewrite_option_decides_redelivery_whoever_overwrote_the_claimed_item(
+    world, on_rewrite, job
+):
     async def block(worker, producer, _):
         await (worker if on_rewrite == "deliver" else producer).put(KEY, "2")
 
@@ -197,7 +203,9 @@ async def run_jobs(world, writer, endings, kind="queue", **options):
 
 
 @pytest.mark.parametrize(("kind", "priority"), [("queue", ()), ("priority_queue", (7,))])
-def test_an_item_with_a_generated_key_is_delivered_again_once(world, kind, priority):
+def test_an_item_with_a_generated_key_overwritten_during_claims_is_redelivered_only_once(
+    world, kind, priority
+):
     @running(world)
     async def _(client):
         await getattr(client, kind)("q").put("0", *priority)
@@ -207,7 +215,7 @@ def test_an_item_with_a_generated_key_is_delivered_again_once(world, kind, prior
         assert not world.store.keys(b"")
 
 
-def test_progress_of_another_client_renews_the_attempts_only_once(world):
+def test_another_clients_writes_to_a_claimed_item_reset_its_attempts_only_once(world):
     @running(world)
     async def _(client):
         await client.queue("q").put("0")
@@ -220,7 +228,7 @@ def test_progress_of_another_client_renews_the_attempts_only_once(world):
         assert (failed.value, [failed.key]) == (b"5", world.store.keys(b""))
 
 
-def test_a_write_before_the_claim_is_no_redelivery_and_own_progress_does_not_warn(world):
+def test_editing_an_item_before_its_claim_does_not_use_up_its_one_redelivery(world):
     @running(world)
     async def _(client):
         await client.put(key := await client.queue("q").put("edited"), "0")
@@ -230,7 +238,7 @@ def test_a_write_before_the_claim_is_no_redelivery_and_own_progress_does_not_war
         assert (value, world.store.keys(b"")) == (b"1", [])
 
 
-def test_on_rewrite_deliver_redelivers_without_limit(world):
+def test_with_on_rewrite_deliver_an_overwritten_item_is_redelivered_without_limit(world):
     @running(world)
     async def _(client):
         key = await client.queue("q").put("0")
@@ -250,7 +258,7 @@ def test_a_rewritten_named_item_is_redelivered_and_warns_the_tenth_time(world, k
         assert not world.store.keys(b"")
 
 
-def test_a_job_that_renews_itself_through_another_client_is_reported(world):
+def test_a_worker_that_keeps_requeueing_its_item_through_a_second_client_gets_a_warning(world):
     @running(world)
     async def _(client):
         async def run_jobs(values):
@@ -295,7 +303,9 @@ def test_an_item_inherits_no_redelivery_count_from_an_earlier_item_with_its_key(
 
 
 @pytest.mark.parametrize("request_number", [1, 2])
-def test_a_new_job_is_freed_although_a_response_is_lost(world, monkeypatch, request_number):
+def test_an_item_updated_during_its_claim_is_redelivered_despite_a_lost_response(
+    world, monkeypatch, request_number
+):
     async def block(worker, producer, _):
         await producer.put(KEY, "2")
         call, numbers = worker._engine.call, count(1)
@@ -320,7 +330,7 @@ def test_redeliveries_are_counted_even_at_a_full_quota():
 
 @pytest.mark.parametrize("value", ["draft", "final"])
 @pytest.mark.parametrize("is_lost", [False, True])
-def test_discarded_writes_to_named_items_warn_once(world, value, is_lost):
+def test_workers_writes_discarded_with_their_finished_items_warn_only_once(world, value, is_lost):
     @running(world)
     async def _(client):
         with one_warning(f"'q/a'.*{DISCARDED}"):
@@ -359,7 +369,7 @@ def test_a_write_to_a_claimed_item_that_is_not_discarded_gives_no_warning(
     assert next_job(world, block, on_rewrite=on_rewrite) == job
 
 
-def test_a_lost_claim_deletes_no_new_value(world):
+def test_finishing_a_lost_claim_does_not_delete_a_producers_new_value(world):
     @running(world)
     async def _(client):
         await client.put(KEY, "1")
@@ -369,7 +379,7 @@ def test_a_lost_claim_deletes_no_new_value(world):
         assert await client.get_text(KEY) == "2"
 
 
-def test_with_deliver_a_value_inherits_no_attempts(world):
+def test_with_on_rewrite_deliver_an_overwritten_item_starts_again_at_attempt_1(world):
     @running(world)
     async def _(client):
         await client.put(KEY, "1")
@@ -380,7 +390,7 @@ def test_with_deliver_a_value_inherits_no_attempts(world):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("attempts", [None, 1])
-def test_the_last_value_of_each_key_is_delivered(world, attempts):
+def test_the_last_value_of_each_queue_key_is_delivered_under_concurrent_overwrites(world, attempts):
     last, delivered = {}, set()
 
     async def run_worker(client):

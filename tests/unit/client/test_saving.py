@@ -22,7 +22,7 @@ def fault_of(content, sizes):
 
 
 @pytest.mark.parametrize("sizes", [[1], [31], [32], [33], [512], [544], [5, 0, 100]], ids=str)
-def test_the_checksum_does_not_depend_on_the_chunks(sizes):
+def test_snapshot_checksum_verification_works_for_any_chunk_sizes(sizes):
     content = DATA + hashlib.sha256(DATA).digest()
     assert fault_of(content, sizes) == ""
     for at in (0, 31, 32, 511, 512, 543):

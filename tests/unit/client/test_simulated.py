@@ -180,7 +180,7 @@ def test_a_lock_has_one_holder_at_a_time(world: World) -> None:
 @pytest.mark.parametrize(
     "again", [0, 1, pytest.param(2, marks=pytest.mark.long)], ids=["once", "twice", "twice later"]
 )
-def test_nothing_is_left_wherever_a_task_is_cancelled(
+def test_cancelling_a_recipe_at_any_await_leaves_no_keys_or_leases(
     make_world, work: str, own: bool, again: int
 ) -> None:
     async def cancelled(world: World, nth: int) -> bool:
@@ -299,7 +299,7 @@ def test_closing_a_client_ends_its_waiting_callers_and_removes_their_keys(work: 
     world.run(run())
 
 
-def test_held_never_passes_for_a_contender_without_the_lock() -> None:
+def test_the_held_condition_is_false_unless_the_lock_or_leadership_is_owned() -> None:
     world = World(0)
 
     async def run() -> None:

@@ -30,7 +30,7 @@ async def work(queue, *, fails=False, timeout=100, **options):  # noqa: ASYNC109
     return item
 
 
-def test_a_free_lock_costs_two_writes_and_a_job_three():
+def test_an_uncontended_lock_takes_two_writes_and_a_queue_job_three():
     world = World(1, identifies=True)
 
     @running(world)
@@ -49,7 +49,7 @@ def test_a_free_lock_costs_two_writes_and_a_job_three():
         assert not world.store.keys(b"_")
 
 
-def test_a_delayed_attempt_takes_nothing_after_its_caller_gave_up():
+def test_a_delayed_lock_request_writes_nothing_after_its_caller_was_cancelled():
     world = World(1, identifies=True)
 
     @running(world)
@@ -125,7 +125,7 @@ def test_leases_outlast_a_slow_link(world):
 
 
 @pytest.mark.parametrize("shares_lease", [False, True])
-def test_the_end_of_a_block_notices_a_deleted_key(world, shares_lease):
+def test_exiting_a_lock_block_raises_lease_lost_if_its_key_was_deleted(world, shares_lease):
     async def hold(client):
         async with client.lock("x", on_lost="raise") as lock:
             if shares_lease:
@@ -139,7 +139,7 @@ def test_the_end_of_a_block_notices_a_deleted_key(world, shares_lease):
         assert not world.store.keys(b"x")
 
 
-def test_the_end_of_a_block_reports_a_loss_that_proclaim_has_found(world):
+def test_exiting_an_election_block_raises_lease_lost_after_a_failed_proclaim(world):
     async def lead(client):
         async with client.election("x", on_lost="raise") as election:
             await client.delete(election.key)
@@ -152,7 +152,7 @@ def test_the_end_of_a_block_reports_a_loss_that_proclaim_has_found(world):
             await lead(client)
 
 
-def test_a_failing_item_waits_and_lets_others_pass(world):
+def test_a_failed_queue_item_waits_for_its_retry_delay_while_later_items_are_delivered(world):
     @running(world)
     async def _(client):
         queue = client.queue("q")
@@ -182,7 +182,7 @@ def test_a_worker_that_dies_during_a_claim_uses_up_an_attempt(world):
 
 
 @pytest.mark.parametrize("fails", [False, True])
-def test_a_worker_that_lost_its_claim_leaves_the_next_one_alone(world, fails):
+def test_a_worker_that_lost_its_queue_claim_does_not_delete_the_next_workers_claim(world, fails):
     @running(world)
     async def _(client):
         queue = client.queue("q")
@@ -209,7 +209,7 @@ def test_a_new_item_inherits_no_attempts_from_an_earlier_item_with_its_key(world
         assert len(await queue.failed()) == 2
 
 
-def test_a_backlog_keeps_the_order_of_its_puts_and_is_seldom_sorted(world, monkeypatch):
+def test_a_queue_backlog_is_delivered_in_put_order_with_few_sorted_reads(world, monkeypatch):
     monkeypatch.setattr(items, "WINDOW", 20)
     names = [b"%02d" % number for number in world.rng.sample(range(60), 60)]
     groups = [sorted(names[at : at + 3]) for at in range(0, 60, 3)]
@@ -225,7 +225,7 @@ def test_a_backlog_keeps_the_order_of_its_puts_and_is_seldom_sorted(world, monke
         assert spans.count((b"q/", b"q0")) <= 3
 
 
-def test_idle_workers_do_not_write_and_few_fight_for_an_item(world):
+def test_idle_queue_workers_write_nothing_and_contention_adds_few_writes(world):
     done, each = [], 3 if world.store.identifies else 5
 
     async def worker():
@@ -251,7 +251,7 @@ def test_idle_workers_do_not_write_and_few_fight_for_an_item(world):
 
 
 @pytest.mark.parametrize("seed", range(4))
-def test_each_item_is_done_or_set_aside_on_a_bad_network(make_world, seed):
+def test_on_a_bad_network_each_queue_item_is_completed_or_marked_failed(make_world, seed):
     world, runs = make_world(seed), []
 
     async def worker(queue):
@@ -277,7 +277,7 @@ def test_each_item_is_done_or_set_aside_on_a_bad_network(make_world, seed):
         assert not world.store.keys(b"__claims/")
 
 
-def test_a_frozen_clock_stops_no_queue_and_no_barrier(world):
+def test_queues_and_double_barriers_work_while_the_wall_clock_is_frozen(world):
     @running(world)
     async def _(client):
         with patch.object(clocks, "time_ns", lambda: 10**18):

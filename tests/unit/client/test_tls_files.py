@@ -57,7 +57,9 @@ def test_an_unusable_tls_file_is_named_in_the_error_with_the_reason(
             _ = tls.context
 
 
-def test_changed_files_are_read_again(authority: CertificateAuthority, pair: Pair) -> None:
+def test_tls_files_are_reloaded_when_they_change_unless_they_are_invalid(
+    authority: CertificateAuthority, pair: Pair
+) -> None:
     tls = TLS(ca=authority.file, cert=pair.cert, key=pair.key)
     first = tls.context
     assert tls.context is first

@@ -50,7 +50,7 @@ def test_touch_applies_each_new_ttl_and_infinity_makes_the_key_permanent(world):
         assert not await client.touch("absent", math.inf)
 
 
-def test_undo_says_that_it_has_kept_the_value_of_a_key_made_permanent(world):
+def test_undo_of_a_key_whose_ttl_was_removed_restores_the_earlier_value_and_warns(world):
     @running(world)
     async def _(client):
         await client.put("k", "good")

@@ -9,7 +9,7 @@ from pathlib import Path
 ROOT = Path(__file__).resolve().parents[3]
 
 
-def test_generated_code_is_current(tmp_path: Path) -> None:
+def test_the_generated_sync_client_matches_the_generators_current_output(tmp_path: Path) -> None:
     script = [sys.executable, str(ROOT / "scripts" / "twins.py"), str(tmp_path)]
     subprocess.run(script, check=True, timeout=60, cwd=ROOT)
     made = sorted(tmp_path.iterdir())

@@ -228,7 +228,7 @@ def test_after_a_member_confirms_the_first_watch_the_rest_are_sent_at_once() -> 
     assert len(stream.watches) == 100
 
 
-def test_a_stream_to_etcds_proxy_is_not_trusted_because_the_last_one_led_to_a_member() -> None:
+def test_watches_get_their_events_after_reconnecting_from_a_member_to_etcds_proxy() -> None:
     bench = Bench()
     consumers = {key: bench.watch(key) for key in KEYS}
     bench.settle()
@@ -270,7 +270,7 @@ class BalancedBench(Bench):
         return super().answer(step)
 
 
-def test_a_watch_leaves_a_hung_member_despite_round_robin_shared_with_other_calls() -> None:
+def test_a_watch_fails_over_from_a_hung_member_despite_round_robin_shared_with_calls() -> None:
     bench = BalancedBench()
     consumer = bench.watch(b"a", start=2)
     revision = bench.server.put(b"a")
@@ -296,7 +296,7 @@ def test_a_compacted_start_revision_ends_only_that_watch() -> None:
     assert good.seen == [revision]
 
 
-def test_a_slow_consumer_is_parked_and_misses_nothing() -> None:
+def test_a_slow_consumers_watch_is_suspended_and_resumed_without_losing_events() -> None:
     bench = Bench()
     server = bench.server
     fast, slow = bench.watch(b"k"), bench.watch(b"k")
@@ -317,7 +317,7 @@ def test_a_slow_consumer_is_parked_and_misses_nothing() -> None:
     assert (len(server.streams), len(server.live[0].watches)) == (1, 2)
 
 
-def test_a_slow_consumer_whose_history_went_gets_what_was_kept_then_compacted() -> None:
+def test_a_slow_consumer_behind_a_compaction_gets_its_buffered_events_then_compacted() -> None:
     bench = Bench()
     server = bench.server
     fast, slow = bench.watch(b"k"), bench.watch(b"k")
@@ -351,7 +351,7 @@ def test_closing_the_watch_that_reads_the_shared_stream_wakes_its_consumer() -> 
     assert (leader.seen, other.seen) == ([], [revision])
 
 
-def test_a_watch_closed_before_it_is_confirmed_is_cancelled_then() -> None:
+def test_a_watch_closed_before_its_creation_is_confirmed_is_cancelled_on_the_server() -> None:
     bench = Bench()
     other, hasty = bench.watch(b"a"), bench.watch(b"b")
     bench.settle()

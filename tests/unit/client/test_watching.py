@@ -202,7 +202,7 @@ def test_watch_cancel_reasons_raise_their_own_exception_classes(
         progress.receive(response)
 
 
-def test_progress_moves_the_point_to_resume_from() -> None:
+def test_a_progress_notification_advances_the_revision_a_watch_resumes_from() -> None:
     progress = WatchPosition(watch_request("k"))
     header = rpc.ResponseHeader(revision=7)
     progress.receive(rpc.WatchResponse(header=header, created=True))
@@ -243,7 +243,7 @@ def test_an_incomplete_fragmented_revision_is_requested_again_after_a_lost_strea
     assert revisions(progress.receive(response(6, 6))) == [6, 6]
 
 
-def test_a_stale_login_is_renewed() -> None:
+def test_a_watch_refused_for_a_stale_token_logs_in_again_and_succeeds() -> None:
     clock = Clock()
     server = Server(clock)
     logins = []

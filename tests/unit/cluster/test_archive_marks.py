@@ -39,7 +39,7 @@ async def test_an_archive_position_needs_confirmation_by_a_majority_of_voters(
     assert await keeper_of(tmp_path, reachable, voters, learners=2).open(HISTORY) is is_enough
 
 
-async def test_an_archive_position_that_only_a_minority_has_is_not_enough_at_a_retry(tmp_path):
+async def test_an_archive_position_stored_by_only_a_minority_stays_unconfirmed_on_retry(tmp_path):
     reachable = {2}
     keeper = keeper_of(tmp_path, reachable, voters=5)
     assert [await keeper.open(HISTORY) for _ in range(2)] == [False, False]

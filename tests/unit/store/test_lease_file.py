@@ -81,7 +81,7 @@ def test_only_uptime_is_deducted_if_clock_synchronization_differs_across_a_reboo
     assert host.start()[TOKEN] == DAY - counted
 
 
-def test_the_time_of_a_reboot_is_deducted_once_the_clock_is_right(host):
+def test_reboot_downtime_is_deducted_from_leases_once_the_clock_is_synchronized(host):
     host.sync(True)
     host.reboot(900 + DAY, 7, False)
     host.start()
@@ -116,7 +116,7 @@ def test_a_renewal_lost_in_a_power_cut_does_not_expire_the_lease_early(
 
 
 @pytest.mark.parametrize("case", ["served since", "restored", "damaged", "newer"])
-def test_a_file_that_may_be_wrong_is_ignored(host, case):
+def test_a_damaged_outdated_foreign_or_newer_format_lease_file_is_ignored(host, case):
     host.term += case == "served since"
     old, new = {"damaged": (b"{", b"\xff"), "newer": (b": 1,", b": 2,")}.get(case, (b"", b""))
     host.path.write_bytes(host.path.read_bytes().replace(old, new, 1))

@@ -16,7 +16,7 @@ def leader() -> Lessor:
     return lessor
 
 
-def test_a_lease_is_reported_once_though_its_id_was_used_before() -> None:
+def test_a_lease_with_a_reused_id_expires_once_and_by_its_new_ttl() -> None:
     lessor = leader()
     lessor.grant(1, 10, 0.0)
     lessor.revoke(1)
@@ -169,7 +169,7 @@ def test_revoked_leases_leave_nothing_behind() -> None:
 
 
 @pytest.mark.parametrize("count", [300, 2 * SORTED_FROM])
-def test_a_lease_gives_its_keys_in_order_a_step_at_a_time(count: int) -> None:
+def test_the_keys_of_a_lease_are_listed_sorted_in_bounded_batches(count: int) -> None:
     lessor, keys = leader(), [b"%d" % number for number in range(count)]
     lease = lessor.grant(1, 10, 0.0)
     for key in keys * 2:

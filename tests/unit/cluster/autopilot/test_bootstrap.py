@@ -90,7 +90,7 @@ def test_one_ballot_founds_the_cluster_if_all_members_respond() -> None:
     assert chosen_in(3, [(0, everyone, everyone)], 3) == {tuple(people(3))}
 
 
-def test_a_ballot_is_promised_once() -> None:
+def test_an_acceptor_refuses_to_promise_the_same_ballot_twice() -> None:
     """A proposer that has restarted may use it again, for other members."""
     ballot = Ballot(1, "n0")
     assert AcceptorState().promise(ballot).promise(ballot) is None

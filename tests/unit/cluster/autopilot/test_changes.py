@@ -131,7 +131,9 @@ STATES = st.lists(
 
 @model_settings(max_examples=200)
 @given(STATES)
-def test_no_change_costs_the_majority(states: list[list[str]]) -> None:
+def test_no_planned_membership_change_leaves_less_than_a_majority_of_voters_connected(
+    states: list[list[str]],
+) -> None:
     """Whatever happens, a change leaves more connected voters than half, before and after it."""
     planner = MembershipPlanner(POLICY)
     for second, marks in enumerate(states):
@@ -150,7 +152,7 @@ def test_no_change_costs_the_majority(states: list[list[str]]) -> None:
         assert sum(each.connected for each in voters.values()) >= majority(len(voters))
 
 
-def test_nothing_dead_is_removed_unless_asked_for() -> None:
+def test_dead_members_are_not_removed_under_the_default_policy() -> None:
     planner = MembershipPlanner(Policy())
     assert {planner.next_change(members("1 2 3 4-"), second) for second in (0.0, 1e9)} == {None}
 
@@ -195,7 +197,9 @@ def test_replacing_a_member_is_refused_if_it_still_runs_or_there_is_no_majority(
         (Action.REMOVE, 404, {1}, None),
     ],
 )
-def test_only_members_that_write_count_for_a_majority(action, number, writers, refusal) -> None:
+def test_the_quorum_check_of_a_member_change_counts_only_voters_that_accept_writes(
+    action, number, writers, refusal
+) -> None:
     """Voter 3 has not published its name, and 4 is a learner."""
     known = {n: Member(n, "name" * (n != 3), (), is_learner=n == 4) for n in range(1, 5)}
     assert judge(action, Member(number, "", ()), known, writers) is refusal
@@ -210,7 +214,9 @@ def test_only_members_that_write_count_for_a_majority(action, number, writers, r
         (Action.PROMOTE, 1, True, Failure.LEARNER_NOT_READY),
     ],
 )
-def test_a_bare_majority_adds_only_a_learner_or_a_second_voter(action, voters, is_learner, refusal):
+def test_with_a_bare_majority_healthy_only_a_learner_or_a_second_voter_may_be_added(
+    action, voters, is_learner, refusal
+):
     silent = Member(9, "", (), is_learner=is_learner)
     known = {n: Member(n, "name", ()) for n in range(voters)}
     if action is Action.PROMOTE:
@@ -269,7 +275,9 @@ def test_a_removal_plan_removes_only_dead_members_and_frees_a_learner_slot(
         ("n9", "n9", ("", True), "a learner is starting"),
     ],
 )
-def test_a_removed_member_displaces_only_its_own_host(name, host, learner, outcome):
+def test_a_removed_member_that_rejoins_may_replace_only_a_member_on_its_own_host(
+    name, host, learner, outcome
+):
     seen, planner = members("1 2 3-"), MembershipPlanner(Policy())
     if learner:
         seen.append(

@@ -47,13 +47,13 @@ def test_leadership_transfers_never_cycle_and_never_go_to_an_unfit_member(
         leaders.append(move.to)
 
 
-def test_a_candidate_that_reaches_too_few_voters_is_passed_over() -> None:
+def test_a_leader_transfer_skips_a_candidate_that_reaches_too_few_voters() -> None:
     hung, healthy = report(1, 2.0, "log", None, False), Report()
     cut_off = Report(priority=9, reaches=[0])
     assert first_move([hung, cut_off, healthy], 0).to == 2
 
 
-def test_a_candidate_whose_log_has_begun_to_hang_is_passed_over() -> None:
+def test_a_leader_transfer_skips_a_candidate_whose_wal_has_begun_to_hang() -> None:
     """Its median has only the syncs that have finished (seed 2122648153)."""
     stalled, hanging = report(1, 1.5, "store", 0.005, False), report(1, 0.4, "log", 0.004, False)
     assert first_move([stalled, hanging, Report(sync=0.005)], 0).to == 2
@@ -110,5 +110,7 @@ def test_leadership_returns_to_a_recently_failed_leader_only_after_ten_healthy_s
 
 
 @pytest.mark.parametrize("sync", [0.005, None])
-def test_a_slow_leader_chooses_the_disk_that_is_known_to_be_fastest(sync: float | None) -> None:
+def test_a_slow_leader_hands_over_to_the_member_with_the_fastest_known_disk(
+    sync: float | None,
+) -> None:
     assert first_move([Report(sync=0.1), Report(sync=sync), Report(sync=0.004)], 0).to == 2

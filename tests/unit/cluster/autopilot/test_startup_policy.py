@@ -208,7 +208,7 @@ def test_a_leftover_force_flag_is_blocked_by_a_live_member_that_it_would_expel(o
     assert would_expel(own, other) == expected
 
 
-def test_a_restored_member_yields_only_to_a_majority_that_lists_it():
+def test_a_restored_member_refuses_to_serve_only_beside_a_majority_that_lists_it():
     b, c = (running(name, cluster_id=1) for name in "bc")
     alone = no_entry("a", name="a")
     renamed = Data(alone.state._replace(addresses=((ID["a"], ("a",)),)), is_blank=True)
@@ -246,7 +246,7 @@ def test_of_two_members_restored_with_the_same_id_only_one_serves(joins):
     assert decide(disk, heard(b=at("a", blank("b", "ab")))) == Serve()
 
 
-def test_a_member_that_has_served_since_its_restore_yields_only_to_its_old_cluster():
+def test_a_member_restored_alone_that_has_served_stops_only_if_its_old_cluster_is_live():
     old = running("b", cluster_id=1, leader=ID["b"])
     alone = running("a", "a", addresses=((ID["a"], ("a",)),))
     disk = Data(alone, (10, 2), name="a", was_restored_alone=True)
@@ -372,12 +372,12 @@ def test_a_foreign_cluster_with_the_same_member_name_does_not_stop_a_restored_me
     assert decide(alone, heard(b=other._replace(token="u"))) == Serve()
 
 
-def test_a_removed_member_names_the_copy_that_it_does_not_join():
+def test_a_removed_member_that_reaches_only_a_cluster_copy_waits_and_names_that_copy():
     wait = decide(empty(removed_from="x"), heard(b=running("b", copies=("ours",))))
     assert "hears only another cluster: b of cluster ours" in wait.reason
 
 
-def test_an_empty_member_prefers_a_working_cluster_to_one_that_was_forced_out_of_it():
+def test_an_empty_member_joins_the_working_cluster_rather_than_a_forced_split_of_it():
     """Seed 133000179: it hears both when a cut link returns, before either knows the other."""
     original = running("b", leader=ID["b"])
     assert decide(empty(), heard(c=FORCED, b=original)) == Join(["b"])

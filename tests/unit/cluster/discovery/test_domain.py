@@ -32,7 +32,7 @@ def texts(members: dict[str, tuple[URL, ...]]) -> dict[str, list[str]]:
     return {name: [str(url) for url in urls] for name, urls in members.items()}
 
 
-def test_this_member_is_found_by_its_address() -> None:
+def test_the_local_member_is_identified_among_srv_records_by_its_resolved_address() -> None:
     own = URL.parse("http://10.0.0.2:2380")
     found = members_of(
         "n2",
@@ -72,7 +72,7 @@ def test_an_srv_record_with_another_scheme_is_reported_as_a_mismatch() -> None:
     )
 
 
-def test_two_records_of_one_member_are_two_urls_of_it() -> None:
+def test_two_srv_records_of_the_local_member_become_its_two_peer_urls() -> None:
     first, second = URL.parse("http://10.0.0.1:1"), URL.parse("http://10.0.0.1:2")
     found = members_of(
         "n1",
@@ -84,7 +84,9 @@ def test_two_records_of_one_member_are_two_urls_of_it() -> None:
 
 
 @given(st.integers(1, 5), st.integers(0, 4), st.sampled_from(["n", "0", "3"]))
-def test_all_members_agree_on_the_urls(count: int, own: int, name: str) -> None:
+def test_every_member_derives_the_same_peer_urls_from_the_srv_records(
+    count: int, own: int, name: str
+) -> None:
     own %= count
     targets = [target(f"http://h{n}:2380", f"10.0.0.{n}:2380") for n in range(count)]
     mine = URL.parse(f"http://10.0.0.{own}:2380")

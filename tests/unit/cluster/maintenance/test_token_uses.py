@@ -37,7 +37,7 @@ def source():
     return member
 
 
-async def test_unknown_tokens_are_taken_only_at_the_same_auth_revision():
+async def test_a_peers_unknown_tokens_are_adopted_only_at_the_same_auth_revision():
     lagging, member = source(), Member(2, revision=2)
     assert not await member.ask(lagging)
     lagging.auth.revision = 2
@@ -52,7 +52,7 @@ async def test_all_tokens_are_fetched_again_after_a_snapshot_has_cleared_them():
     assert TOKEN in await member.ask(other)
 
 
-async def test_neither_passing_a_token_on_nor_replaying_a_login_is_a_use():
+async def test_sharing_a_token_with_a_peer_or_replaying_its_login_does_not_renew_it():
     other, member = source(), Member(2)
     other.tokens.assign("ann", "replayed", 2)
     assert list(await member.ask(other)) == [TOKEN]

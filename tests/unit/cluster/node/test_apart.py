@@ -51,7 +51,7 @@ async def test_a_failure_to_send_one_response_does_not_affect_other_writes(node:
     await put(node, b"later")
 
 
-async def test_a_read_that_breaks_hurts_no_read_beside_it(node: Node) -> None:
+async def test_an_exception_in_one_read_does_not_fail_other_reads_of_its_batch(node: Node) -> None:
     def broken() -> bytes:
         raise KeyError("record")
 

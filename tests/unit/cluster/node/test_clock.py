@@ -28,7 +28,7 @@ class Wall:
 
 
 @pytest.mark.parametrize("error", [-DAY, DAY])
-def test_a_wrong_clock_follows_the_majority(error: int) -> None:
+def test_a_wrong_local_clock_is_corrected_to_the_time_of_the_majority(error: int) -> None:
     wall = Wall(error)
     assert wall.shown_error == error
     wall.compare([0])
@@ -37,7 +37,7 @@ def test_a_wrong_clock_follows_the_majority(error: int) -> None:
     assert abs(wall.shown_error) <= SECOND
 
 
-def test_a_right_clock_ignores_a_wrong_one() -> None:
+def test_a_correct_local_clock_is_not_adjusted_to_a_minority_of_wrong_peers() -> None:
     wall = Wall()
     for others in ([DAY], [DAY, 0], [0, -DAY], [DAY, DAY, 0, SECOND]):
         wall.compare(others, 5 if len(others) == 4 else 3)

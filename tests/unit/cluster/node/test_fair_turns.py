@@ -82,7 +82,9 @@ async def sync_until(node, waiter):
 
 
 @pytest.mark.parametrize("quiet", [QUIET, "10.0.0.1:2"])
-async def test_a_quiet_client_waits_only_for_the_entries_in_flight(node, quiet):
+async def test_a_quiet_clients_write_waits_only_for_in_flight_entries_not_a_greedy_backlog(
+    node, quiet
+):
     greedy = [put(node, GREEDY, LARGE) for _ in range(60)]
     await turn()
     assert await sync_until(node, put(node, quiet)) <= 3
@@ -92,7 +94,7 @@ async def test_a_quiet_client_waits_only_for_the_entries_in_flight(node, quiet):
 
 
 @pytest.mark.parametrize("by", ["address", "user"])
-async def test_more_connections_give_no_larger_share(node, by):
+async def test_a_client_with_more_connections_gets_no_larger_share_of_writes(node, by):
     def connection(number):
         return f"10.0.0.1:{number}" if by == "address" else f"10.0.1.{number}:1"
 
@@ -103,7 +105,7 @@ async def test_more_connections_give_no_larger_share(node, by):
     assert sum(each.done for each in many) <= 13
 
 
-async def test_revocations_go_first_but_starve_no_one(node):
+async def test_lease_revokes_overtake_queued_puts_without_starving_other_clients(node):
     puts = [put(node, GREEDY, LARGE) for _ in range(30)]
     await turn()
     revoke = rpc.LeaseRevokeRequest(ID=1)
@@ -174,7 +176,7 @@ async def test_one_slow_command_delays_its_clients_next_commands_only_briefly(no
     assert not all(each.done for each in busy)
 
 
-async def test_commands_that_take_long_to_apply_count_by_their_time(node):
+async def test_commands_that_are_slow_to_apply_use_up_their_clients_fair_share_sooner(node):
     request = rpc.DeleteRangeRequest(key=b"a", range_end=b"b")
     deletes = [send(node, GREEDY, Command.DELETE_RANGE, request) for _ in range(100)]
     proposals = node.writes.proposals
@@ -215,7 +217,7 @@ async def test_writes_slow_down_while_the_store_lags(node, monkeypatch):
 
 
 @pytest.mark.parametrize("in_turn", [1, 2], ids=["round trip", "sync"])
-def test_entries_grow_with_the_base_latency_and_shrink_when_they_queue(in_turn):
+def test_the_entry_size_limit_grows_with_base_latency_and_shrinks_with_queueing_delay(in_turn):
     limit = EntryLimit(1 << 20)
     limit.sample(0.0, 0.001, 0)
     for now in (1.0, 1.2, 1.4):
@@ -230,7 +232,7 @@ def test_entries_grow_with_the_base_latency_and_shrink_when_they_queue(in_turn):
 
 
 @pytest.mark.parametrize("samples", [[0.2, 0.2], [0.014] * 9], ids=["hiccup", "busy CPU"])
-def test_noise_does_not_make_entries_grow(samples):
+def test_latency_outliers_do_not_raise_the_entry_size_limit(samples):
     limit = EntryLimit(1 << 20)
     limit.sample(0.0, 0.001, 0)
     for seconds in samples:
@@ -283,7 +285,7 @@ async def test_confirmed_reads_are_scheduled_fairly_between_clients_when_they_ta
     assert order.index(QUIET) <= 5
 
 
-async def test_a_stop_finishes_the_backlog(node):
+async def test_a_stopping_leader_completes_all_queued_writes(node):
     node.log.held = None
     greedy = [put(node, GREEDY, LARGE) for _ in range(30)]
     await node.leader.resign()

@@ -74,7 +74,7 @@ NEW_CLOCK = ["revoked granted", "renewed", "demoted elected"]
 MEANWHILE = ["", "revoked", "deposed", "demoted", "frozen", "stopped", *NEW_CLOCK]
 
 
-async def test_a_lease_ends_at_its_time_and_once():
+async def test_the_leader_revokes_a_lease_exactly_at_its_expiry_and_only_once():
     leader = Leader(2)
     leader.lessor.renew(2, 1)
     assert await leader.expire_at(TTL - 0.01) == []
@@ -82,7 +82,7 @@ async def test_a_lease_ends_at_its_time_and_once():
     assert await leader.expire_at(TTL + 1) == [1, 2]
 
 
-async def test_a_lease_behind_many_renewed_ones_does_not_wait_for_the_next_check():
+async def test_an_expired_lease_queued_behind_many_renewed_leases_is_revoked_in_the_same_check():
     leader = Leader(last := 2 * STEP + 1)
     await leader.expire_at(0)
     for number in range(1, last):

@@ -23,7 +23,9 @@ async def node(tmp_path: Path) -> Node:
     return node
 
 
-async def test_an_entry_waits_for_its_own_sync_while_an_older_one_commits(node: Node) -> None:
+async def test_a_write_is_not_acknowledged_before_its_own_wal_sync_when_an_older_one_commits(
+    node: Node,
+) -> None:
     log = node.log
     assert isinstance(log, HeldLog)
     log.held = []

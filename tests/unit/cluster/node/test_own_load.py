@@ -26,7 +26,7 @@ def test_sync_latency_is_measured_only_while_no_bulk_work_runs():
         assert disks.sync == pytest.approx(expected)
 
 
-def test_bulk_work_excuses_no_write_that_hangs():
+def test_a_hung_disk_write_is_reported_as_a_stall_even_during_bulk_work():
     disks = watching(Histogram(DISK_BOUNDS), count().__next__, write=1)
     for _ in range(3):
         disks.tick(0.5)

@@ -77,7 +77,7 @@ class Backlog:
 
 
 @pytest.mark.parametrize("before", [0, 2])
-async def test_a_backlog_does_not_flood_the_next_leader(before):
+async def test_queued_calls_are_sent_to_a_new_leader_only_a_bounded_number_at_a_time(before):
     backlog = Backlog(before)
     await turn()
     await backlog.elect(3)
@@ -89,7 +89,7 @@ async def test_a_backlog_does_not_flood_the_next_leader(before):
 
 
 @pytest.mark.parametrize("before", [0, 1, 2])
-async def test_the_leader_does_not_limit_its_own_calls(before):
+async def test_a_member_that_becomes_leader_runs_its_queued_leader_calls_all_at_once(before):
     backlog = Backlog(before)
     await turn()
     backlog.called[1].clear()

@@ -35,7 +35,9 @@ class Member:
         await turn()
 
 
-async def test_reads_that_arrive_during_a_request_share_the_next(monkeypatch) -> None:
+async def test_reads_arriving_during_a_read_index_request_share_the_next_request(
+    monkeypatch,
+) -> None:
     monkeypatch.setattr(reads, "BATCH_DELAY_MAX_S", 1000.0)
     member = Member()
     futures = [await member.read() for _ in range(3)]

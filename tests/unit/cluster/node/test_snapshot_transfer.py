@@ -52,7 +52,9 @@ async def test_a_snapshot_requested_right_as_the_previous_transfer_ends_is_sent(
     await node.stop()
 
 
-async def test_an_unexpected_failure_is_logged_at_once(tmp_path: Path, caplog) -> None:
+async def test_an_unexpected_error_while_sending_a_snapshot_is_logged_at_once(
+    tmp_path: Path, caplog
+) -> None:
     node, _ = await start_node(tmp_path)
 
     def fail(_number: int) -> None:
@@ -66,7 +68,9 @@ async def test_an_unexpected_failure_is_logged_at_once(tmp_path: Path, caplog) -
     assert "nobody expects this" in caplog.text
 
 
-async def test_retries_go_on_after_hours_of_failures(tmp_path: Path) -> None:
+async def test_snapshot_retries_continue_with_capped_backoff_after_a_thousand_failures(
+    tmp_path: Path,
+) -> None:
     node, _ = await start_node(tmp_path)
     with patch.object(asyncio.get_running_loop(), "call_later", return_value=Mock()) as later:
         for _ in range(1100):  # a float holds no 2 ** 1024

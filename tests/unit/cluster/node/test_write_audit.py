@@ -35,7 +35,9 @@ async def begin(node, caplog):
     return deletion
 
 
-async def test_reads_and_writes_go_on_and_a_compaction_loses_no_line(node, caplog):
+async def test_auditing_a_large_delete_blocks_no_writes_and_loses_no_line_to_a_compaction(
+    node, caplog
+):
     deletion = await begin(node, caplog)
     await put(node, b"other")
     await propose(node, rpc.CompactionRequest(revision=node.store.revision))

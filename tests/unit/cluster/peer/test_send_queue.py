@@ -32,7 +32,7 @@ def test_a_full_queue_without_resendable_messages_drops_the_oldest() -> None:
     assert queue.take(1 << 20) == votes[1:]
 
 
-def test_one_message_above_the_limit_is_kept_alone() -> None:
+def test_a_message_above_the_queues_byte_limit_is_kept_and_evicts_the_others() -> None:
     queue = SendQueue(max_bytes=1000, max_messages=10)
     assert queue.push(make(MessageKind.HEARTBEAT, 1)) == 0
     large = make(MessageKind.APPEND, 2, 5000)
@@ -41,7 +41,7 @@ def test_one_message_above_the_limit_is_kept_alone() -> None:
     assert not queue
 
 
-def test_take_cuts_at_the_batch_size() -> None:
+def test_take_returns_messages_up_to_the_batch_size_but_at_least_one() -> None:
     queue = SendQueue(max_bytes=1 << 20, max_messages=10)
     messages = [make(MessageKind.APPEND, number, 400) for number in range(5)]
     for message in messages:
@@ -86,7 +86,7 @@ def test_queue_limits_and_message_order_hold_under_random_operations(
         assert order == list(range(1, pushed + 1))
 
 
-def test_a_commit_message_is_superseded_by_a_next_message_with_its_index() -> None:
+def test_a_queued_commit_message_is_dropped_if_the_next_message_carries_its_commit_index() -> None:
     """Only by what follows at once, in the same term, and says no less."""
     commit = make(MessageKind.COMMIT, 1, 0)
     later = {
@@ -112,7 +112,7 @@ def test_the_estimated_message_size_is_close_to_the_encoded_size() -> None:
     assert abs(message_bytes(message) - len(encode_message(message))) < 8
 
 
-def test_the_largest_request_is_not_dropped_for_what_comes_after_it() -> None:
+def test_an_append_of_the_maximum_request_size_is_not_evicted_by_later_heartbeats() -> None:
     limits = PeerLimits()
     largest = make(MessageKind.APPEND, 1, MAX_REQUEST_BYTES)
     assert message_bytes(largest) < limits.max_message_bytes

@@ -36,7 +36,7 @@ def test_message_batches_survive_encoding_and_decoding(batch: list[Message]) -> 
 
 
 @given(st.lists(messages, min_size=1, max_size=3), st.data())
-def test_truncated_batches_are_refused_or_shorter(
+def test_a_truncated_message_batch_raises_or_decodes_to_a_prefix_of_its_messages(
     batch: list[Message], data: st.DataObject
 ) -> None:
     """A cut between two messages cannot be seen here; gRPC's own length sees it."""
@@ -120,7 +120,9 @@ def test_snapshot_transfer_messages_survive_encoding_and_decoding() -> None:
 
 
 @given(numbers, st.binary(min_size=1, max_size=100), st.data())
-def test_a_damaged_chunk_is_never_taken(offset: int, data: bytes, draw: st.DataObject) -> None:
+def test_a_snapshot_chunk_with_a_flipped_bit_is_refused_as_data_loss(
+    offset: int, data: bytes, draw: st.DataObject
+) -> None:
     encoded = bytearray(wire.encode_chunk(offset, data))
     assert wire.decode_transfer(bytes(encoded)) == wire.Chunk(offset, data)
     position = draw.draw(st.integers(9, len(encoded) - 1))  # behind tag and offset

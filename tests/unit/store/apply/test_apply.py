@@ -38,7 +38,9 @@ def compact(machine: Machine, revision: int) -> None:
 @pytest.mark.parametrize(
     ("asked", "granted"), [(60, 60), (1, MIN_TTL), (0, MIN_TTL), (-5, MIN_TTL), (MAX_TTL, MAX_TTL)]
 )
-def test_a_ttl_is_raised_to_the_minimum(machine: Machine, asked: int, granted: int) -> None:
+def test_a_lease_ttl_below_the_minimum_is_raised_to_the_minimum(
+    machine: Machine, asked: int, granted: int
+) -> None:
     reply = machine.grant(-9, asked)
     assert (reply.ID, reply.TTL, reply.header.revision) == (-9, granted, 1)
     machine.commit()
@@ -152,7 +154,9 @@ def test_only_a_large_write_waits_before_it_becomes_visible(machine, keys, migra
 # Alarms
 
 
-def test_alarms_are_kept_listed_and_removed_exactly(machine: Machine) -> None:
+def test_alarms_can_be_activated_listed_and_deactivated_and_survive_a_reload(
+    machine: Machine,
+) -> None:
     assert alarm(machine, ACTIVATE, rpc.NOSPACE, 5) == [(5, rpc.NOSPACE)]
     assert alarm(machine, ACTIVATE, rpc.NOSPACE, 5) == [(5, rpc.NOSPACE)]
     assert alarm(machine, ACTIVATE, rpc.CORRUPT, 0) == [(0, rpc.CORRUPT)]
@@ -264,7 +268,7 @@ def test_compaction_refuses_future_and_compacted_revisions_and_survives_a_reload
     assert machine.disk.store.compact_revision == 4
 
 
-def test_a_member_publishes_its_name(machine: Machine) -> None:
+def test_a_members_published_name_and_client_urls_survive_a_reload(machine: Machine) -> None:
     machine.applier.change_member(MemberChange(Action.ADD, Member(1, "", ("http://a:2380",)), 1, 1))
     request = rpc.Member(ID=1, name="n", clientURLs=["http://c:2379"])
     machine.applier.apply(Command.PUBLISH, request)

@@ -24,14 +24,14 @@ def test_the_first_proposed_cluster_identity_wins_unless_a_member_has_started(
     assert machine.applier.cluster.identity == identity
 
 
-def test_a_level_command_sets_the_cluster_identity_only_if_it_raises_the_level(machine):
+def test_a_feature_level_command_sets_the_cluster_identity_only_if_it_raises_the_level(machine):
     cluster = machine.applier.cluster
     for level, offer, identity in ((4, "", ""), (4, FIRST, ""), (5, SECOND, SECOND)):
         machine.apply(Command.LEVEL, LevelRequest(level=level, identity=offer))
         assert (cluster.identity, bool(cluster.epoch)) == (identity, bool(identity))
 
 
-def test_a_split_identity_is_new_and_shows_its_origin():
+def test_a_cluster_identity_split_from_another_differs_but_reveals_its_origin():
     split = split_identity(FIRST, SECOND)
     assert split != FIRST
     assert is_split_from(split, FIRST)

@@ -73,7 +73,7 @@ def test_a_command_without_a_caller_takes_no_extra_bytes_in_the_log() -> None:
     assert sign(Command.PUT, b"request", None) == (Command.PUT, b"request")
 
 
-def test_every_command_has_a_request() -> None:
+def test_every_log_command_is_mapped_to_a_request_type() -> None:
     assert set(REQUEST_TYPES) == set(Command)
 
 

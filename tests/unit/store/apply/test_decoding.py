@@ -121,7 +121,9 @@ def direct(entry: Entry) -> tuple[Command, Any, Identity | None]:
 
 @model_settings(max_examples=60)
 @given(log=logs)
-def test_decoded_requests_have_the_effect_of_messages(log: list[Entry]) -> None:
+def test_requests_from_the_custom_decoder_apply_the_same_as_protobuf_messages(
+    log: list[Entry],
+) -> None:
     one, other = Watched(), Watched()
     try:
         assert one.run(map(direct, log)) == other.run(log)
@@ -143,7 +145,7 @@ def payloads(draw: st.DrawFn) -> bytes:
 
 @model_settings(max_examples=500)
 @given(data=payloads())
-def test_changed_transactions_are_decoded_as_by_protobuf(data: bytes) -> None:
+def test_mutated_transaction_bytes_are_decoded_as_by_protobuf(data: bytes) -> None:
     check_decoding(rpc.TxnRequest, data)
 
 

@@ -73,7 +73,9 @@ def test_replay_after_a_crash_at_any_moment_gives_the_same_state_and_responses(
 
 @model_settings(max_examples=150)
 @given(log=logs, lead=st.integers(0, 20))
-def test_leading_changes_nothing_that_is_replicated(log: list[Entry], lead: int) -> None:
+def test_becoming_leader_changes_neither_responses_nor_replicated_state(
+    log: list[Entry], lead: int
+) -> None:
     """Clocks run on the leader alone, and nothing that they touch may reach the file."""
     answers, expected = undisturbed(log)
     machine = Machine()

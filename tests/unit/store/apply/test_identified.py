@@ -52,7 +52,7 @@ def test_an_increment_that_overflows_64_bits_is_refused(machine, value, by):
     assert machine.get(b"n") == [(b"n", b"%d" % value)]
 
 
-def test_final_refusals_with_etcd_wording_match_the_api_error_texts():
+def test_non_retryable_apply_errors_with_etcd_wording_match_the_api_error_texts():
     assert {each for each in FINAL_REFUSALS if "etcd" in each} < {each.text for each in Failure}
 
 
@@ -70,14 +70,14 @@ def test_retrying_an_anonymous_write_after_auth_is_enabled_is_refused(machine):
     assert add(machine) == Failure.USER_EMPTY.text
 
 
-def test_a_write_with_a_retry_ticket_from_another_history_is_refused(machine):
+def test_a_deduplicated_write_prepared_against_another_cluster_history_is_refused(machine):
     assert add(machine, since=1) == FORGOTTEN
     machine.apply(Command.PUBLISH, identity_request("2" * 32, replaces=True))
     assert add(machine) == FORGOTTEN
     assert machine.get(b"n") == []
 
 
-def test_a_lease_ends_with_its_last_key_also_after_a_restart(machine):
+def test_a_lease_granted_with_a_write_ends_with_its_last_key_also_after_a_restart(machine):
     send(machine, rpc.PutRequest(key=b"a", lease=7), leases=[7])
     machine.grant(8)
     machine.put(b"c", lease=8)
@@ -97,7 +97,7 @@ def test_an_increment_grants_its_lease_only_for_a_new_key(machine):
     assert (machine.get(b"n"), machine.disk.store.lease_of) == ([(b"n", b"2")], {b"n": 7})
 
 
-def test_a_rewritten_lock_keeps_its_own_lease_and_no_other(machine):
+def test_overwriting_lock_keys_without_a_lease_does_not_end_the_locks_leases(machine):
     keys = {b"item": 6, b"lock/7": 7, b"lock/8": 8, b"beside": 8}
     puts = [put_op(key, lease=lease) for key, lease in keys.items()]
     send(machine, rpc.TxnRequest(success=puts), leases=[6, 7, 8])
@@ -176,13 +176,13 @@ def test_attempts_in_any_order_apply_a_write_once_within_bounded_memory(rng):
         assert sum(size for size in sizes if size > SMALL_RECEIPT_BYTES) <= 1000
 
 
-def test_more_writers_than_receipt_slots_are_accepted_if_none_retries():
+def test_more_writers_than_deduplication_slots_are_accepted_if_none_retries():
     table = Table()
     for writer in range(20):
         assert table.deliver(WriteRequest(writer=bytes([writer]), sequence=1), b"") is None
 
 
-def test_a_known_writers_ticket_is_refused_if_it_is_beyond_the_newest_receipt():
+def test_a_write_citing_a_position_beyond_the_deduplication_table_is_refused():
     table = Table()
     for writer in (b"a", b"b"):
         table.deliver(WriteRequest(writer=writer, sequence=1), b"")
@@ -191,7 +191,7 @@ def test_a_known_writers_ticket_is_refused_if_it_is_beyond_the_newest_receipt():
     assert table.deliver(WriteRequest(writer=b"a", sequence=2, since=2), b"") is None
 
 
-def test_a_write_counts_as_a_retry_only_after_it_was_delivered():
+def test_a_write_is_in_the_deduplication_table_only_after_it_was_applied():
     table = Table()
     for sequence in (1, 2):
         write = WriteRequest(writer=b"a", sequence=sequence)

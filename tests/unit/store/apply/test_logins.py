@@ -26,7 +26,9 @@ def test_a_user_that_cannot_log_in_any_more_gets_no_token(machine, name):
 
 
 @pytest.mark.parametrize(("tokens", "token"), [(None, "prefix.0"), (NoTokens(), "")])
-def test_a_simple_token_is_made_unless_the_member_has_another_kind(machine, tokens, token):
+def test_a_login_returns_a_simple_token_unless_another_token_type_is_configured(
+    machine, tokens, token
+):
     header = HeaderEncoder(1, 2)
     applier = Applier(machine.disk.store, header, min_lease_ttl=1, clock=lambda: 0.0, tokens=tokens)
     assert log_in(applier, "root") == token

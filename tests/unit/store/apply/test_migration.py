@@ -64,7 +64,9 @@ def restart(machine: Machine) -> None:
 
 
 @pytest.mark.parametrize("by", ["the end", "a grant"])
-def test_a_lease_that_is_reset_still_ends_with_its_key(machine: Machine, by: str) -> None:
+def test_a_key_bound_lease_granted_again_by_a_migration_still_ends_with_its_key(
+    machine: Machine, by: str
+) -> None:
     machine.applier.grant(rpc.LeaseGrantRequest(ID=8, TTL=60), bound=True)
     machine.applier.lessor.checkpoint(8, 3, 0)
     grants = [{"ID": 8, "TTL": 90}] if by == "a grant" else []
@@ -75,7 +77,7 @@ def test_a_lease_that_is_reset_still_ends_with_its_key(machine: Machine, by: str
     assert list(machine.applier.lessor.leases) == [LEASE]
 
 
-def test_changes_may_use_a_lease_again_whose_last_key_they_have_deleted(machine: Machine) -> None:
+def test_a_migration_batch_may_reuse_a_lease_after_detaching_its_last_key(machine: Machine) -> None:
     for lease in (8, 9):
         machine.applier.grant(rpc.LeaseGrantRequest(ID=lease, TTL=60), bound=True)
     events = [event(3, lease=8), event(4, lease=9), event(5, lease=8)]
@@ -121,7 +123,7 @@ def test_leases_get_their_full_ttl_when_the_migration_ends(
         restart(machine)
 
 
-def test_a_clients_revoke_ends_the_migration(machine: Machine) -> None:
+def test_revoking_the_migrations_lease_ends_the_migration(machine: Machine) -> None:
     machine.applier.apply(Command.LEASE_REVOKE, rpc.LeaseRevokeRequest(ID=LEASE))
     assert not machine.applier.migration.active
 
@@ -138,7 +140,9 @@ def test_a_lease_with_the_maximum_ttl_is_migrated(machine: Machine) -> None:
     assert machine.applier.lessor.leases[8].ttl == MAX_TTL
 
 
-def test_a_compaction_of_the_newest_revision_is_copied_once(machine: Machine) -> None:
+def test_a_compaction_revision_repeated_in_two_migration_batches_is_accepted(
+    machine: Machine,
+) -> None:
     for revision in (3, 4):
         fill(
             machine, data=Changes(events=[event(revision)], compact_revision=3).SerializeToString()
@@ -171,7 +175,7 @@ def test_a_stale_migration_flag_of_an_older_release_does_not_stop_lease_expiry(
         (Changes(grants=[{"TTL": 5}]), {}, "has no id"),
     ],
 )
-def test_a_refused_request_changes_nothing(
+def test_a_refused_migration_request_leaves_revision_and_leases_unchanged(
     machine: Machine, changes: Changes, fields: dict[str, object], text: str
 ) -> None:
     with pytest.raises(RpcError, match=text):

@@ -76,7 +76,7 @@ def test_a_queue_claim_picks_the_same_item_as_sorting_would(machine, monkeypatch
 
 
 @pytest.mark.parametrize("order", ORDERS)
-def test_a_queue_is_read_once_and_in_steps_also_while_it_changes(machine, order):
+def test_picking_a_queue_item_scans_the_queue_once_and_then_follows_its_changes(machine, order):
     for number in range(100, 600):
         machine.put(b"q/%d" % number)
         machine.put(b"c/%d" % number)
@@ -121,7 +121,7 @@ def test_a_transaction_with_only_a_comparison_is_not_a_claim_template():
     assert not picking.is_template(decoded(rpc.TxnRequest(compare=[FREE])))
 
 
-def test_without_claims_no_other_key_hides_an_item(machine):
+def test_a_queue_take_without_claims_is_not_blocked_by_a_key_named_like_the_item(machine):
     machine.put(b"q/name")
     machine.put(b"name")
     take = rpc.TxnRequest(success=[delete_op(b"q/")])
@@ -141,7 +141,9 @@ def test_a_claim_whose_completed_puts_exceed_the_size_limit_is_refused(
 
 
 @pytest.mark.parametrize("shuffled", [False, True])
-def test_a_pick_sorts_only_the_pages_with_the_oldest_items(machine, monkeypatch, shuffled):
+def test_picking_the_oldest_queue_item_sorts_only_a_bounded_number_of_keys(
+    machine, monkeypatch, shuffled
+):
     keys = [b"q/%d" % number for number in range(100, 400)]
     if shuffled:
         random.Random(1).shuffle(keys)
@@ -158,7 +160,7 @@ def test_a_pick_sorts_only_the_pages_with_the_oldest_items(machine, monkeypatch,
 
 
 @pytest.mark.parametrize("items", [1, picking.LOOKAHEAD])
-def test_a_lock_holder_is_detected_behind_all_items_of_a_queue(machine, items):
+def test_a_lock_key_under_a_queues_prefix_is_detected_behind_all_its_items(machine, items):
     for number in range(100, 100 + items):
         machine.put(b"q/%d" % number)
     machine.grant(7)
@@ -171,7 +173,7 @@ def test_a_lock_holder_is_detected_behind_all_items_of_a_queue(machine, items):
     assert not finish(sees())
 
 
-def test_a_lock_is_seen_behind_many_claimed_items_of_a_priority_queue(machine):
+def test_a_lock_key_under_a_priority_queue_is_detected_behind_many_claimed_items(machine):
     for number in range(100, 100 + picking.LOOKAHEAD):
         machine.put(b"q/%d" % number)
         machine.put(b"c/%d" % number)

@@ -161,7 +161,9 @@ def test_a_prefix_over_its_quota_accepts_only_transactions_that_do_not_grow_it(
     [(2_000_000, 200_000), (100_000, quotas.HEADROOM_MIN)],
     ids=["full", "lowered"],
 )
-def test_existing_keys_of_a_full_prefix_have_a_bounded_headroom(machine, most, headroom):
+def test_existing_keys_under_a_full_prefix_quota_may_grow_by_a_bounded_amount(
+    machine, most, headroom
+):
     machine.put(b"a1", bytes(1_000_000 - 2))
     machine.put(b"a2", bytes(1_000_000 - 2))
     limit(machine, b"a", max_bytes=most)
@@ -236,7 +238,9 @@ def test_a_warning_quota_reports_excess_writes_but_does_not_refuse_them(machine)
     assert reported == [b"a", b""]
 
 
-def test_counting_takes_bounded_steps_and_continues_after_a_restart(machine, monkeypatch):
+def test_counting_keys_for_a_quota_takes_bounded_steps_and_resumes_after_a_restart(
+    machine, monkeypatch
+):
     monkeypatch.setattr(quotas, "COUNT_KEYS", 10)
     machine.reload()
     monkeypatch.setattr(quotas, "COUNT_BYTES", 1000)

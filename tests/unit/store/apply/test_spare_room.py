@@ -37,7 +37,7 @@ def passed(machine, kind, size=0, **fields):
 
 
 @pytest.mark.parametrize("used", [10, 200], ids=["full", "lowered"])
-def test_claims_and_locks_may_exceed_a_full_key_quota_by_bounded_amounts(machine, used):
+def test_queue_claims_and_locks_may_exceed_a_full_key_quota_by_bounded_amounts(machine, used):
     rise(machine, 5)
     machine.grant(7)
     for number in range(used):
@@ -50,7 +50,7 @@ def test_claims_and_locks_may_exceed_a_full_key_quota_by_bounded_amounts(machine
     assert passed(machine, "lock", spare_room=True) == 1
 
 
-def test_claims_and_locks_may_exceed_a_full_byte_quota_by_bounded_amounts(machine):
+def test_queue_claims_and_locks_may_exceed_a_full_byte_quota_by_bounded_amounts(machine):
     rise(machine, 5)
     machine.grant(7)
     limit(machine, b"c/", max_bytes=1)

@@ -127,7 +127,7 @@ def test_a_lease_comparison_over_a_range_counts_keys_with_and_without_a_lease(
     assert holds(filled, compare) is expected
 
 
-def test_operands_of_another_type_are_zero_or_empty(filled: Machine) -> None:
+def test_a_compare_operand_of_the_wrong_type_is_read_as_zero_or_empty(filled: Machine) -> None:
     assert holds(filled, Compare(key=b"a", target=Compare.VERSION, result=GREATER, value=b"zzz"))
     assert holds(filled, Compare(key=b"none", target=Compare.MOD, version=5))
     assert holds(filled, Compare(key=b"a", target=Compare.VALUE, result=GREATER, version=9))
@@ -333,7 +333,9 @@ def test_ignore_value_and_ignore_lease_work_after_deleting_other_keys(filled: Ma
     assert filled.disk.store.lease_of == {b"a": 7}
 
 
-def test_a_nested_put_counts_for_the_space_alarm(filled: Machine) -> None:
+def test_the_nospace_alarm_refuses_a_transaction_with_a_nested_or_untaken_put(
+    filled: Machine,
+) -> None:
     alarm = AlarmRequest(action=AlarmRequest.ACTIVATE, memberID=2, alarm=NOSPACE)
     filled.applier.apply(Command.ALARM, alarm)
     never = Compare(key=b"a", version=9)

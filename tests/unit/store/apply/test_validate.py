@@ -173,7 +173,9 @@ def test_transactions_nest_48_levels_deep() -> None:
         (txn_op([]), None),
     ],
 )
-def test_fields_of_both_branches_are_checked(op: RequestOp, expected: Failure | None) -> None:
+def test_invalid_operations_are_refused_in_success_failure_and_nested_branches(
+    op: RequestOp, expected: Failure | None
+) -> None:
     assert verdict([op]) is expected
     assert verdict([], [op]) is expected
     assert verdict([txn_op([range_op(b"x")], [op])]) is expected
@@ -232,7 +234,7 @@ def test_only_flat_transactions_of_ranges_count_as_read_only_or_serializable() -
     assert is_serializable(decoded(read))
 
 
-def test_puts_are_found_at_every_depth() -> None:
+def test_puts_of_returns_the_puts_of_nested_transactions_at_every_depth() -> None:
     ops = [put_op(b"a"), txn_op([put_op(b"b"), range_op(b"x")], [txn_op([], [put_op(b"c")])])]
     assert [put.key for put in puts_of(decoded(TxnRequest(success=ops)).success)] == [
         b"a",
@@ -242,14 +244,14 @@ def test_puts_are_found_at_every_depth() -> None:
 
 
 @pytest.mark.parametrize("target", [STORE_REVISION, Compare.MOD])
-def test_a_comparison_of_the_stores_revision_is_found_at_every_depth(target) -> None:
+def test_a_store_revision_comparison_is_detected_in_nested_transactions(target) -> None:
     op = txn_op([put_op(b"k")], compare=[Compare(key=b"k"), Compare(key=b"k", target=target)])
     for _ in range(3):
         assert compares_store_revision(decoded(op.request_txn)) == (target == STORE_REVISION)
         op = txn_op([range_op(b"k")], [op])
 
 
-def test_only_operations_that_may_return_several_records_count_as_lists() -> None:
+def test_lists_of_returns_only_operations_that_may_return_several_keys() -> None:
     several = [range_op(b"a", b"z"), delete_op(b"b", b"z", prev_kv=True)]
     others = [range_op(b"k"), delete_op(b"k", prev_kv=True), delete_op(*K_TO_M), put_op(b"k")]
     for option in ({"limit": 1}, {"count_only": True}):

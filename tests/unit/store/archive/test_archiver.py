@@ -175,7 +175,7 @@ async def test_snapshots_are_taken_periodically_and_pruned_by_the_retention(tmp_
         assert stretch.last == 13
 
 
-async def test_without_the_log_only_snapshots_are_archived(tmp_path: Path) -> None:
+async def test_with_backup_log_off_only_snapshots_are_archived(tmp_path: Path) -> None:
     store = MemoryStore()
     async with Member(tmp_path / "member", store, backup_log=False) as member:
         await put(member, 5)
@@ -187,7 +187,7 @@ async def test_without_the_log_only_snapshots_are_archived(tmp_path: Path) -> No
     assert (len(history.snapshots), history.logs) == (2, [])
 
 
-async def test_a_large_backlog_is_cut_into_objects(
+async def test_a_large_backlog_of_changes_is_archived_as_several_log_objects(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(archive_writer, "LOG_BYTES", 20_000)
@@ -252,7 +252,9 @@ async def test_a_damaged_snapshot_of_another_leader_is_noticed(tmp_path: Path) -
     assert verdict.problem.startswith(other_path)
 
 
-async def test_a_full_store_is_pruned_although_nothing_can_be_written(tmp_path: Path) -> None:
+async def test_full_archive_storage_is_pruned_to_make_room_for_a_new_snapshot(
+    tmp_path: Path,
+) -> None:
     store = MemoryStore()
     async with Member(tmp_path / "member", store, backup_keep="2h") as member:
         for count in (1, 2, 3):
@@ -281,7 +283,7 @@ async def test_a_clock_that_is_briefly_ahead_does_not_get_old_snapshots_pruned(
         assert member.archive.catalog().plan(2).snapshot.last <= 2
 
 
-async def test_an_outage_does_not_fill_the_quota(tmp_path, monkeypatch):
+async def test_an_archive_outage_does_not_fill_the_backend_quota(tmp_path, monkeypatch):
     monkeypatch.setattr(spool, "RESERVE_BYTES", 1 << 60)
     store, quota = MemoryStore(), 2 << 20
     async with Member(tmp_path / "member", store, quota_backend_bytes=quota) as member:
@@ -314,7 +316,7 @@ async def test_compacting_a_full_store_leaves_no_gap_in_an_archive_that_works(
     assert whole(store) == (1, 31)
 
 
-async def test_a_physical_compaction_does_not_wait_for_a_dead_store(
+async def test_a_physical_compaction_does_not_wait_for_unreachable_archive_storage(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(spilling, "GRACE_S", LAG_S)

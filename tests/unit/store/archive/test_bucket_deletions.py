@@ -26,7 +26,9 @@ def bucket(monkeypatch):
 
 
 @pytest.mark.parametrize(("paths", "requests"), [(PATHS, ["batch"]), (["1"], ["batch"]), ([], [])])
-def test_a_bucket_with_batches_gets_at_most_one_request(bucket, paths, requests):
+def test_deleting_objects_takes_at_most_one_request_if_the_bucket_supports_batches(
+    bucket, paths, requests
+):
     assert not open_store(S3).delete(paths)
     assert len(bucket.objects) == len(PATHS) - len(paths)
     assert bucket.deletion_requests == requests
@@ -34,7 +36,7 @@ def test_a_bucket_with_batches_gets_at_most_one_request(bucket, paths, requests)
 
 @pytest.mark.parametrize("error", NO_BATCHES, ids=str)
 @pytest.mark.parametrize("paths", [PATHS, PATHS[:1]], ids=["several", "one"])
-def test_a_bucket_without_batches_gets_single_deletions(bucket, error, paths):
+def test_deleting_falls_back_to_single_requests_if_the_bucket_rejects_batches(bucket, error, paths):
     bucket.batch_error = error
     assert not open_store(S3).delete(paths)
     assert len(bucket.objects) == len(PATHS) - len(paths)

@@ -45,7 +45,7 @@ def test_a_slow_download_outlasts_the_read_timeout(bucket, monkeypatch, provider
 
 
 @pytest.mark.parametrize("spelling", ["100ms", "0.1s", "0 min 100 millis", "0sec 100msec"])
-def test_an_upload_that_hangs_ends_after_its_own_time_and_the_read_timeout(
+def test_a_hung_upload_fails_after_its_size_based_allowance_plus_the_read_timeout(
     bucket, monkeypatch, spelling
 ):
     """The limit of the whole request is far away, but a small object's share of it is not."""
@@ -56,7 +56,7 @@ def test_an_upload_that_hangs_ends_after_its_own_time_and_the_read_timeout(
         open_store(URLS["AWS"]).write("1", [b"x"])
 
 
-def test_a_longer_limit_for_requests_allows_slower_uploads(bucket, monkeypatch):
+def test_a_longer_aws_timeout_lets_a_slower_upload_succeed(bucket, monkeypatch):
     monkeypatch.setattr(object_store, "UPLOAD_TIMEOUT", timedelta(seconds=1))
     monkeypatch.setenv("AWS_READ_TIMEOUT", "100ms")
     monkeypatch.setenv("AWS_TIMEOUT", "2 hours")

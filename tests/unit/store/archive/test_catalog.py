@@ -84,7 +84,7 @@ def test_revisions_in_a_gap_are_restored_keys_only_from_a_later_snapshot() -> No
     assert not found.plan(18).keys_only
 
 
-def test_a_restore_reads_no_more_than_it_needs() -> None:
+def test_a_restore_plan_uses_the_nearest_snapshot_and_only_the_logs_it_needs() -> None:
     base, logs = snapshot(10, 100), [log(10, 20, 100, 110), log(20, 30, 110, 120)]
     found = catalog(snapshot(1, 50), base, *logs)
     assert found.plan(10) == RestorePlan(base, logs[:1], 10)
@@ -101,7 +101,7 @@ def test_overlapping_logs_of_two_leaders_form_one_restorable_range() -> None:
     assert found.plan(35).logs[-1].last == 40
 
 
-def test_a_time_without_changes_is_covered() -> None:
+def test_a_time_in_an_idle_period_between_archived_objects_is_restorable() -> None:
     found = catalog(snapshot(10, 100), log(10, 20, 100, 110), snapshot(20, 5000))
     assert plan_at(found, 3000).snapshot.last == 10
     with pytest.raises(ArchiveError):
@@ -140,7 +140,7 @@ def test_two_live_clusters_in_one_archive_must_be_chosen_by_timeline() -> None:
     assert found.plan(12, cluster_id=1).snapshot.timeline == ONE
 
 
-def test_a_timeline_after_an_upgrade_continues_that_of_format_1() -> None:
+def test_a_timeline_begun_by_an_upgrade_continues_the_format_1_timeline() -> None:
     left_by_pruning = log(5, 10, 90, 95)
     old = [left_by_pruning, snapshot(10, 100), log(10, 20, 100, 110)]
     found = catalog(*old, snapshot(20, 120, first=1, since=50, timeline=A))
@@ -177,7 +177,9 @@ def test_restoring_the_newest_state_is_refused_if_a_log_before_it_is_missing(old
 
 
 @pytest.mark.parametrize(("old", "new"), [(ONE, TWO), (A, B)], ids=["format 1", "format 2"])
-def test_a_restart_on_an_empty_disk_is_another_cluster(old: Timeline, new: Timeline) -> None:
+def test_a_timeline_begun_on_an_empty_disk_makes_restore_ask_which_cluster(
+    old: Timeline, new: Timeline
+) -> None:
     found = catalog(snapshot(10, 100, timeline=old), snapshot(1, 9000, timeline=new))
     for revision in (None, 10):
         with pytest.raises(ArchiveError, match="several clusters: choose with --timeline"):
@@ -185,7 +187,7 @@ def test_a_restart_on_an_empty_disk_is_another_cluster(old: Timeline, new: Timel
     assert found.lineage(found.timelines[-1]) == found.timelines[-1:]
 
 
-def test_a_restored_cluster_replaces_only_one_that_has_ended() -> None:
+def test_restore_prefers_a_restored_cluster_only_if_the_original_stopped_writing() -> None:
     old = snapshot(10, 100, timeline=A)
     restored = snapshot(99, 200, timeline=B)._replace(parent=A.number)
     assert catalog(old, restored).plan().snapshot == restored
@@ -216,7 +218,7 @@ def test_restoring_at_an_objects_exact_timestamp_ignores_a_slightly_slow_clock()
         plan_at(catalog(*start, *behind), 110)  # after a gap it may be far behind
 
 
-def test_an_undated_object_that_goes_back_in_time_is_not_taken_for_small_skew() -> None:
+def test_restoring_by_time_is_refused_where_an_undated_object_goes_back_in_time() -> None:
     """The first clock was 15 s ahead, and nothing was archived for 8 s."""
     ahead = [
         snapshot(1, 120, timeline=A),
@@ -260,7 +262,7 @@ def test_a_timeline_is_linked_to_its_parent_whatever_the_clocks(old: Timeline, e
             catalog(*before, child, went_on).plan()
 
 
-def test_a_refusal_names_the_nearest_revision_that_works() -> None:
+def test_a_restore_outside_the_archived_range_names_the_nearest_restorable_revision() -> None:
     found = catalog(snapshot(10, 100), log(10, 20, 100, 110), snapshot(50, 150))
     for wanted, named in ((3, 10), (24, 20), (45, 50), (99, 50)):
         with pytest.raises(ArchiveError, match=f"can be restored is --revision {named}$"):
@@ -287,13 +289,13 @@ def test_format_1_prefers_the_newest_snapshot_to_a_deposed_leaders_late_log() ->
     assert catalog(*start, late, newest).plan() == RestorePlan(newest, [])
 
 
-def test_format_1_does_not_let_a_deposed_leader_s_last_log_replace_a_timeline() -> None:
+def test_a_deposed_leaders_stray_format_1_log_does_not_supersede_another_timeline() -> None:
     """The rest of its own timeline is lost, and its successor's clock is behind."""
     whole, stray = snapshot(3, 100), log(3, 3, 0, 100 + HOUR, timeline=TWO)
     assert len(catalog(whole, stray).lineages()) == 2
 
 
-def test_format_1_refuses_logs_that_nothing_puts_in_order() -> None:
+def test_restoring_is_refused_if_the_order_of_format_1_logs_is_ambiguous() -> None:
     """Earlier releases wrote them when the clock went back."""
     start = [snapshot(1, 5000), log(1, 8, 5000, 5010)]
     one, other, leaving = log(8, 8, 5010, 100), log(8, 8, 100, 110), log(8, 9, 110, 5030)
@@ -330,7 +332,7 @@ def test_retention_keeps_everything_needed_to_restore_within_its_period() -> Non
 
 
 @pytest.mark.parametrize("every", [0, HOUR * S], ids=["by hand", "by the leader"])
-def test_a_clock_that_jumps_removes_nothing(every: int) -> None:
+def test_a_forward_clock_jump_causes_no_extra_snapshots_to_be_pruned(every: int) -> None:
     hours, keep = hourly(30), Keep(DAY, daily=2)
     right = removed(hours, keep, 29 * HOUR, every_ns=every)
     assert right == hours[:5]
@@ -359,7 +361,9 @@ def test_a_replaced_timeline_is_pruned_after_the_retention_period(old: Timeline,
 
 
 @pytest.mark.parametrize("seed", range(12))
-def test_no_clock_makes_pruning_take_what_is_not_due(seed: int) -> None:
+def test_random_clock_jumps_never_get_snapshots_pruned_before_their_retention_ends(
+    seed: int,
+) -> None:
     """Three weeks of snapshots, pruned after each; the clock jumps for hours or for days."""
     rng, keep, every = Random(seed), Keep(DAY, daily=7, weekly=2), 4 * HOUR
     made: dict[Name, int] = {}
@@ -385,7 +389,7 @@ def test_no_clock_makes_pruning_take_what_is_not_due(seed: int) -> None:
 
 
 @pytest.mark.parametrize("error", [-2 * DAY, 365 * DAY])
-def test_a_wrong_clock_leaves_the_daily_snapshots(error: int) -> None:
+def test_pruning_under_a_wrong_clock_keeps_the_daily_snapshots(error: int) -> None:
     days = [snapshot(day, day * DAY - HOUR, timeline=A) for day in range(100, 104)]
     first = 103 * DAY
     today = [snapshot(200 + hour, first + hour * HOUR, timeline=A) for hour in range(4)]
@@ -395,7 +399,7 @@ def test_a_wrong_clock_leaves_the_daily_snapshots(error: int) -> None:
     assert gone == [*today[:-1], *wrong[:-3]]
 
 
-def test_a_refusal_gives_no_period_where_a_clock_was_wrong() -> None:
+def test_a_restore_error_reports_an_unknown_time_for_a_range_with_a_wrong_clock() -> None:
     found = catalog(snapshot(1, DAY, timeline=A), log(1, 5, 0, 100, timeline=A))
     with pytest.raises(ArchiveError, match=r"it has an unknown time \(revisions 1 to 5\);"):
         found.plan(9)
@@ -412,7 +416,9 @@ def test_an_unlinked_format_1_timeline_with_later_timestamps_counts_as_another_c
 
 
 @pytest.mark.parametrize("label", [105, 500])
-def test_timelines_of_format_1_that_end_at_one_revision_are_not_ordered(label: int) -> None:
+def test_restore_asks_to_choose_between_format_1_timelines_ending_at_one_revision(
+    label: int,
+) -> None:
     """A deposed leader began one, while leases went on changing in the other (seed 7701871)."""
     names = snapshot(21, 100), log(21, 22, 100, 110), log(22, 22, 110, 120)
     late = snapshot(22, label, timeline=TWO)
@@ -438,7 +444,9 @@ def test_retention_counts_from_a_writes_timestamp_however_late_it_was_committed(
 
 
 @pytest.mark.parametrize("later", [A, B], ids=["one history", "two"])
-def test_timestamps_that_go_back_across_a_gap_are_not_taken_for_skew(later: Timeline) -> None:
+def test_restoring_by_time_is_refused_where_timestamps_go_back_across_a_gap(
+    later: Timeline,
+) -> None:
     """The time that the gap lasted hides a part of the jump (seed 7850748)."""
     ahead = snapshot(1, 115, timeline=A), log(1, 2, 115, 117, timeline=A)
     right = [snapshot(22, 112, timeline=later)]
@@ -511,7 +519,7 @@ def test_restoring_to_a_time_that_a_skewed_timestamp_goes_back_over_is_refused()
 
 
 @pytest.mark.parametrize("earlier", [log(4, 5, 90, 101, A), snapshot(5, 101, timeline=A)])
-def test_a_restorable_period_begins_at_the_timestamp_of_an_overtaken_snapshot(earlier):
+def test_a_snapshot_dated_before_the_log_that_follows_is_restorable_from_its_timestamp(earlier):
     """A snapshot takes its label before it waits for the store's commit (seed 9960854)."""
     overtaken = snapshot(5, 100, timeline=A)._replace(end=6)
     found = catalog(earlier, overtaken, log(5, 9, 101, 110, A))
@@ -521,7 +529,7 @@ def test_a_restorable_period_begins_at_the_timestamp_of_an_overtaken_snapshot(ea
         plan_at(found, 99)
 
 
-def test_restoring_by_time_prefers_earlier_logs_to_an_overtaken_snapshot():
+def test_restoring_by_time_uses_logs_if_a_snapshot_is_dated_before_changes_it_contains():
     found = catalog(
         snapshot(4, 90, timeline=A), log(4, 5, 90, 101, A), snapshot(9, 100, timeline=A)
     )
@@ -529,7 +537,7 @@ def test_restoring_by_time_prefers_earlier_logs_to_an_overtaken_snapshot():
 
 
 @pytest.mark.parametrize(("term", "dated"), [(2, [100, 200, 500]), (1, [100, 200])])
-def test_a_far_future_timestamp_leaves_its_object_and_the_next_undated(term, dated):
+def test_a_far_future_timestamp_makes_the_time_of_its_object_and_the_next_unknown(term, dated):
     names = [snapshot(1, 100, timeline=A)._replace(term=1)]
     for first, (label, writer) in enumerate([(200, 1), (9000, term), (400, 3), (500, 3)], 1):
         names.append(log(first, first + 1, label, label, A)._replace(term=writer))

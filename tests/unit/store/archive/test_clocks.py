@@ -70,7 +70,7 @@ async def test_one_write_under_a_wrong_clock_makes_only_its_own_time_unrestorabl
 
 
 @pytest.mark.parametrize("held", [True])
-async def test_a_clock_sample_from_the_future_does_not_date_later_changes(
+async def test_restoring_by_time_is_refused_after_a_write_stamped_by_a_fast_clock(
     member: Member, tmp_path: Path
 ) -> None:
     """No change in the ten seconds before it gets a sample, and format 1 has no other labels."""
@@ -173,7 +173,7 @@ async def test_format_1_restores_correctly_after_a_deposed_leader_with_a_fast_cl
 
 
 @pytest.mark.parametrize("held", [True])
-async def test_format_1_takes_no_snapshot_from_before_the_history_began(
+async def test_a_deposed_leader_adds_no_format_1_snapshot_older_than_its_successors_first(
     member, tmp_path, monkeypatch
 ):
     """A leader pins its state and freezes, while its successor begins to archive (seed 9970403)."""
@@ -303,7 +303,7 @@ async def test_a_timestamp_raised_to_keep_the_order_is_not_used_to_restore_by_ti
 
 
 @pytest.mark.parametrize("error", [DAY, -DAY])
-async def test_a_cluster_stays_one_when_the_clock_jumps_as_its_level_rises(
+async def test_an_upgrade_of_the_archive_format_during_a_clock_jump_restores_as_one_cluster(
     tmp_path: Path, error: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(archive_state, "PAUSE_S", LAG_S)
@@ -320,7 +320,7 @@ async def test_a_cluster_stays_one_when_the_clock_jumps_as_its_level_rises(
     assert restore(member.archive, Moment(), tmp_path).revision == 3
 
 
-def test_a_leader_that_is_elected_again_writes_no_more_in_format_1() -> None:
+def test_a_reelected_leader_refuses_to_write_format_1_after_another_leaders_term() -> None:
     """The leader in between has begun format 2, so it looked like two clusters (seed 7500702)."""
     local = SimpleNamespace(level=Level.V0_3, cluster_id=1, identity="12345678", is_leader=True)
     source = SimpleNamespace(local=local, raft=SimpleNamespace(term=2))
@@ -381,7 +381,9 @@ def test_timelines_of_release_0_3_with_wrong_timestamps_restore_as_one_cluster(
 
 
 @pytest.mark.parametrize("moment", [Moment(), Moment(at=START_NS + 3_017_226_240)])
-def test_a_damaged_log_of_0_3_without_keys_is_not_skipped(tmp_path: Path, moment: Moment) -> None:
+def test_restore_fails_at_a_damaged_log_of_release_0_3_even_if_it_changes_no_keys(
+    tmp_path: Path, moment: Moment
+) -> None:
     with pytest.raises(ArchiveError, match=r"is damaged.* --revision 1$"):
         restore(written("damaged_log_without_keys"), moment, tmp_path)
     assert pykvd.backup.verify(str(WRITTEN / "damaged_log_without_keys")).stretches[-1].gap
@@ -391,7 +393,7 @@ def test_a_log_of_0_3_that_is_dated_before_its_predecessor_is_not_skipped(tmp_pa
     assert restore(written("clock_back_in_format_1"), Moment(9), tmp_path) == (9, [1116])
 
 
-async def test_a_new_leader_does_not_take_its_uptime_for_a_snapshot_s_age(
+async def test_a_new_leader_with_a_long_uptime_does_not_prune_a_recent_snapshot(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """It saw the snapshot as a follower, and prunes because it cannot take up the history."""

@@ -42,7 +42,9 @@ def test_packed_data_is_unpacked_unchanged_with_or_without_encryption(
 @pytest.mark.parametrize("key", [None, KEY], ids=["plain", "encrypted"])
 @model_settings(max_examples=25)
 @given(st.data())
-def test_no_altered_object_is_read(key: bytes | None, data: st.DataObject) -> None:
+def test_an_altered_archive_object_never_unpacks_to_wrong_data(
+    key: bytes | None, data: st.DataObject
+) -> None:
     original = b"some data" * 30
     whole, keys = packed(original, key), [key] if key else []
     position = data.draw(st.integers(0, len(whole) - 1))
@@ -92,7 +94,9 @@ def test_a_key_file_may_have_a_bom_and_comments(encoding: str, tmp_path: Path) -
         read_keys(path)
 
 
-def test_objects_of_earlier_keys_are_read_too(tmp_path: Path) -> None:
+def test_objects_encrypted_with_older_keys_in_the_key_file_are_still_decrypted(
+    tmp_path: Path,
+) -> None:
     new, old = KEY.hex().encode(), b"a" * 32
     (tmp_path / "key").write_bytes(new + b"\n" + old.hex().encode() + b"\nnone\n")
     keys = read_keys(tmp_path / "key")

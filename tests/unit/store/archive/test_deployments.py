@@ -62,7 +62,7 @@ def test_over_a_thousand_restores_are_listed_and_restored(kinds):
     assert len(str(notices.of_kept(catalog, catalog.timelines[-1], "place"))) < 3000
 
 
-def test_daily_snapshots_and_a_kept_timeline_stay_in_the_lineage():
+def test_pruning_after_many_restores_keeps_daily_snapshots_and_the_unretired_timeline():
     series = Series(2, [LinkKind.RESTORED])
     for _ in range(80):
         series.begin()
@@ -72,7 +72,7 @@ def test_daily_snapshots_and_a_kept_timeline_stay_in_the_lineage():
     assert left == [1, 47, 71, 80, 81, 82]
 
 
-def test_interrupted_pruning_of_timeline_links_resumes_to_the_same_result():
+def test_interrupted_pruning_of_old_timelines_resumes_to_the_same_result():
     series = Series(2, [*DEPLOYED, LinkKind.LACKS_DATA])
     for _ in range(4):
         series.begin()
@@ -95,7 +95,7 @@ def test_interrupted_pruning_of_timeline_links_resumes_to_the_same_result():
     assert {int(each.partition("/")[0][-8:], 16) for each in end} == {1, 5, 6}
 
 
-def test_timelines_shared_by_two_stores_are_pruned_only_after_one_is_retired():
+def test_common_ancestor_timelines_of_two_clusters_are_pruned_only_once_one_is_retired():
     series = Series(4)
     series.begin(after=3)
     series.begin()
@@ -104,7 +104,7 @@ def test_timelines_shared_by_two_stores_are_pruned_only_after_one_is_retired():
     assert series.prune("1h") == [4, 5, 6]
 
 
-def test_a_retirement_still_applies_after_intermediate_timelines_are_pruned():
+def test_a_retired_timeline_stays_out_of_restores_after_its_successors_are_pruned():
     series = Series(3, [LinkKind.RETIRED])
     del series.store.objects[str(series.names[2])]
     for _ in range(5):
@@ -114,7 +114,7 @@ def test_a_retirement_still_applies_after_intermediate_timelines_are_pruned():
     assert numbers(series.archive.catalog().choose()) == [7, 8]
 
 
-def test_retirements_between_absorbed_timelines_do_not_pile_up():
+def test_pruning_deletes_the_retirement_records_of_timelines_that_are_gone():
     series = Series(4, [*DEPLOYED, LinkKind.RETIRED])
     for number in 1, 2, 3:
         del series.store.objects[str(series.names[number])]
@@ -122,13 +122,13 @@ def test_retirements_between_absorbed_timelines_do_not_pile_up():
     assert {each.earlier for each in series.archive.catalog().links} == {3}
 
 
-def test_retiring_a_trial_restore_makes_production_the_chosen_timeline():
+def test_after_a_trial_restores_timeline_is_retired_restore_chooses_production():
     series = Series(2)
     series.link(LinkKind.RETIRED, 2, 1)
     assert numbers(series.archive.catalog().choose()) == [1]
 
 
-def test_pruning_the_end_of_a_timeline_does_not_revive_the_links_of_a_trial_restore():
+def test_a_retired_trial_restore_stays_prunable_when_its_parent_timeline_is_pruned():
     series = Series(2, [LinkKind.RESTORED, LinkKind.RETIRED])
     series.names[1] = series.names[1]._replace(end=9)  # it went on, and that object is pruned
     series.begin(after=1)

@@ -75,7 +75,7 @@ async def test_a_full_restore_is_refused_where_the_roles_at_that_revision_are_un
     assert roles(member, tmp_path / "d", Moment(inside + 1)) == [b"later"]
 
 
-async def test_a_time_just_before_a_change_of_roles_is_refused(
+async def test_restoring_to_a_time_just_before_a_role_change_is_refused(
     member: Member, tmp_path: Path
 ) -> None:
     early = await archive(member, rpc.PutRequest(key=b"a"))

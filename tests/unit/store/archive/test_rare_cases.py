@@ -27,7 +27,9 @@ def is_listed(member: Member, time_ns: int) -> bool:
     return any(each.dated and each.covers(time_ns) for each in surveyed.stretches())
 
 
-async def test_the_name_of_a_damaged_log_dates_a_state_that_another_log_has(tmp_path: Path) -> None:
+async def test_a_damaged_logs_time_is_restorable_from_another_log_with_the_same_changes(
+    tmp_path: Path,
+) -> None:
     """Two leaders archived the same changes, and the later one's log is damaged (seed 700478)."""
     store = MemoryStore()
     async with Member(tmp_path / "member", store) as member:
@@ -43,7 +45,9 @@ async def test_the_name_of_a_damaged_log_dates_a_state_that_another_log_has(tmp_
         restore(member.archive, Moment(at=later.until + 1), tmp_path)
 
 
-async def test_a_log_behind_a_damaged_snapshot_dates_the_next_snapshot(tmp_path: Path) -> None:
+async def test_a_time_logged_after_a_damaged_snapshot_is_restored_from_the_next_snapshot(
+    tmp_path: Path,
+) -> None:
     """Format 1. Alone it is in doubt, for an undated log begins at its revision (seed 741630)."""
     store = MemoryStore()
     async with Member(tmp_path / "member", store, hold_level=True, backup_every=600.0) as member:
@@ -142,7 +146,9 @@ async def test_a_snapshot_installed_from_the_next_leader_is_not_archived_with_th
     assert Name.parse(store.paths("snapshot")[-1]).until >= granted[0]
 
 
-async def test_keys_from_before_a_crash_are_not_dated_after_the_next_change(tmp_path: Path) -> None:
+async def test_restoring_by_time_includes_a_lease_granted_just_after_an_archiver_crash(
+    tmp_path: Path,
+) -> None:
     """Their sample covers a second, in which a lease followed (seed 7840988)."""
     async with Member(tmp_path / "member", MemoryStore()) as member:
         member.archiver.stop()
@@ -156,7 +162,7 @@ async def test_keys_from_before_a_crash_are_not_dated_after_the_next_change(tmp_
 
 
 @pytest.mark.parametrize("is_confirmed", [True, False])
-async def test_a_write_from_the_future_does_not_date_a_snapshot_after_it_was_pinned(
+async def test_a_write_from_a_fast_clock_does_not_date_a_snapshot_later_than_it_was_taken(
     tmp_path, monkeypatch, is_confirmed
 ):
     """The store may change while its export is opened (seed 8110340)."""
@@ -181,7 +187,9 @@ async def test_a_write_from_the_future_does_not_date_a_snapshot_after_it_was_pin
     assert name.until <= pinned[0] if is_confirmed else not name.since
 
 
-async def test_a_change_is_not_dated_after_it_was_applied(tmp_path, monkeypatch):
+async def test_a_change_stamped_by_a_fast_clock_is_restorable_at_the_time_it_was_applied(
+    tmp_path, monkeypatch
+):
     """Its clock is 15 s ahead, and a commit 6 s late makes that look like skew (seed 8151230)."""
     async with Member(tmp_path / "member", MemoryStore()) as member:
         await archive(member, put())
@@ -196,7 +204,7 @@ async def test_a_change_is_not_dated_after_it_was_applied(tmp_path, monkeypatch)
     assert restore(member.archive, Moment(at=granted + SECOND), tmp_path) == (2, [1])
 
 
-async def test_without_quorum_a_log_with_all_tables_is_not_dated_by_the_previous_log(tmp_path):
+async def test_a_log_of_all_tables_archived_without_quorum_has_an_unknown_start_time(tmp_path):
     """Format 1. They have a lease from before this process, of an unknown time (seed 8152821)."""
     store = MemoryStore()
     async with Member(tmp_path / "member", store, hold_level=True) as member:
@@ -281,7 +289,7 @@ async def test_object_timestamps_do_not_go_back_when_a_new_leader_has_no_quorum(
         assert later.until >= earlier.until
 
 
-async def test_a_late_log_does_not_repeat_what_preceded_the_snapshot(tmp_path):
+async def test_restore_does_not_replay_a_deposed_leaders_log_over_a_newer_snapshot(tmp_path):
     """Format 1. A deposed leader's clock sorts its log behind its successor's snapshot."""
     store = MemoryStore()
     async with Member(tmp_path / "member", store, hold_level=True) as member:

@@ -19,7 +19,7 @@ def test_links_written_by_0_10_are_parsed_with_all_their_fields() -> None:
     assert json.loads(json.dumps(links)) == EXPECTED["links"]
 
 
-def test_the_links_decide_what_is_restored_and_retired() -> None:
+def test_an_archive_written_by_0_10_restores_its_current_timeline_not_the_retired_one() -> None:
     catalog = Archive.open(PLACE).catalog()
     succession = catalog.succession
     by_origin = {succession.origin(each): each for each in catalog.timelines}

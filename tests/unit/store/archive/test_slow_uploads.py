@@ -131,7 +131,7 @@ async def test_no_log_is_written_after_pending_changes_were_discarded(tmp_path):
         assert store.paths("log") == before
 
 
-async def test_a_slow_snapshot_does_not_make_the_store_grow(tmp_path):
+async def test_a_slow_snapshot_upload_does_not_make_the_database_file_grow(tmp_path):
     """Each commit takes new pages while a reader has the old ones."""
     quota = 2 << 20
     async with uploading(tmp_path, quota_backend_bytes=quota) as (member, _):
@@ -154,7 +154,7 @@ async def test_a_slow_snapshot_upload_is_aborted_when_the_disk_has_no_room_to_sp
 
 
 @pytest.mark.parametrize("cause", ["disk", "limit", "damage"])
-async def test_a_snapshot_ends_the_gap_of_a_lost_backlog(tmp_path, monkeypatch, cause):
+async def test_losing_the_unarchived_changes_triggers_a_new_snapshot(tmp_path, monkeypatch, cause):
     async with uploading(tmp_path) as (member, store):
         if cause == "disk":
             monkeypatch.setattr(spool, "RESERVE_BYTES", 1 << 60)
@@ -184,7 +184,7 @@ async def test_a_new_backlog_is_limited_by_the_current_store_size_not_an_earlier
         await waiting.spill(Mock())
 
 
-async def test_changes_are_not_archived_without_their_snapshot(tmp_path):
+async def test_a_failed_first_snapshot_upload_leaves_no_orphaned_logs_in_the_archive(tmp_path):
     async with uploading(tmp_path) as (member, store):
         await put(member, 20)
         await compact(member)
@@ -197,7 +197,7 @@ async def test_changes_are_not_archived_without_their_snapshot(tmp_path):
         assert not member.archive.catalog().timelines[0].orphans()
 
 
-async def test_a_stop_archives_the_backlog(tmp_path):
+async def test_shutdown_archives_the_changes_buffered_during_a_snapshot_upload(tmp_path):
     async with uploading(tmp_path) as (member, store):
         await put(member, 20)
         await compact(member)

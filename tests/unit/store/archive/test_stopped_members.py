@@ -23,7 +23,9 @@ TIMELINE = Timeline(1, 10, 2, f"{10:032x}")
 
 @pytest.mark.parametrize("stop", TIMES)
 @pytest.mark.parametrize(("value", "revision"), [("good", 2), ("bad", 3)])
-def test_the_last_moments_that_0_11_archived_restore_by_time(stop, value, revision, tmp_path):
+def test_times_just_before_shutdown_in_an_archive_of_0_11_are_restorable(
+    stop, value, revision, tmp_path
+):
     at = TIMES[stop][value]
     archive = Archive(DirectoryStore(FILES / stop), time_ns=lambda: at + 3600 * SECOND)
     catalog = archive.catalog()

@@ -104,7 +104,9 @@ async def test_the_final_log_at_shutdown_does_not_wait_for_a_hung_snapshot_or_de
 @pytest.mark.parametrize(
     ("writes", "has_listed", "said"), [(0, True, ""), (1, True, "gone"), (1, False, "gone")]
 )
-async def test_a_stop_says_why_changes_are_not_archived(member, writes, has_listed, said):
+async def test_shutdown_reports_why_pending_changes_could_not_be_archived(
+    member, writes, has_listed, said
+):
     member.store.failure = StoreError("gone")
     if not has_listed:
         member.hand_over()

@@ -82,7 +82,9 @@ def test_a_download_is_resumed_as_long_as_it_makes_progress(
 
 
 @pytest.mark.parametrize("foreign", ["c//x", "c/logs//x", "c/0//x", f"c/{HISTORY}//x"])
-def test_a_foreign_key_does_not_fail_the_listing(bucket: Bucket, foreign: str) -> None:
+def test_an_unrelated_object_in_the_bucket_is_left_out_of_the_listing(
+    bucket: Bucket, foreign: str
+) -> None:
     bucket.objects = {foreign: b"x", f"c/{OBJECT}": b"x"}
     assert list(open_store(URL).list()) == [(OBJECT, 1)]
     assert list(open_store(URL).list(HISTORY, "02")) == []
@@ -123,7 +125,9 @@ def test_a_bucket_that_rejects_checksums_is_written_without_them_on_retry(bucket
 
 
 @pytest.mark.parametrize("code", ["SignatureDoesNotMatch", "ExpiredToken"])
-def test_an_error_has_its_reason_and_no_token(bucket: Bucket, code: str) -> None:
+def test_a_bucket_error_includes_the_servers_reason_but_no_secret_token(
+    bucket: Bucket, code: str
+) -> None:
     bucket.refusal = code
     with pytest.raises(StoreError, match=f"{code}: why$") as caught:
         list(open_store(URL).list())
@@ -154,7 +158,9 @@ def test_a_private_ca_is_trusted_through_aws_ca_bundle(
 
 
 @pytest.mark.parametrize("below", ["", "pykvd"])
-def test_nothing_is_written_to_a_bare_mount_point(tmp_path, monkeypatch, below):
+def test_an_archive_directory_on_an_unmounted_share_refuses_writes_and_listings(
+    tmp_path, monkeypatch, below
+):
     share, fstab, mounts = tmp_path / "the share", tmp_path / "fstab", tmp_path / "mounts"
     share.mkdir()
     line = f"server:/backups {tmp_path}/the\\040share/ nfs nofail 0 0\n"

@@ -43,7 +43,7 @@ def test_a_restore_follows_a_timeline_link_whatever_the_clocks(error):
     assert catalog([*OLD, child], LinkKind.RESTORED).plan().snapshot == child
 
 
-def test_only_a_retired_timeline_is_pruned_and_only_after_its_store_could_object():
+def test_another_timeline_is_pruned_only_once_retired_and_after_a_grace_period():
     for unretired in (catalog(OLD + NEW), catalog(OLD + NEW, LinkKind.RESTORED)):
         assert pruned(unretired) == []
         assert unretired.succession.kept(unretired.timeline(B)) == [unretired.timeline(A)]
@@ -67,13 +67,13 @@ def test_a_timeline_that_is_still_written_after_its_retirement_is_not_pruned(obj
         found.plan()
 
 
-def test_snapshots_shared_with_a_split_off_copy_are_not_pruned():
+def test_pruning_keeps_snapshots_from_before_a_clone_forked_off_the_timeline():
     names = hourly(7, A) + NEW
     assert pruned(catalog(names), by=A) == names[:5]
     assert pruned(catalog(names, LinkKind.SPLIT), by=A) == names[3:5]
 
 
-def test_snapshots_are_kept_up_to_the_later_of_two_split_off_copies():
+def test_with_two_clones_pruning_keeps_snapshots_up_to_the_later_fork():
     names, second = hourly(7, A), B._replace(number=B.number + 1)
     split = link_path(LinkKind.SPLIT, A, second, names[3], NOW)
     assert pruned(catalog([*names, *NEW, split], LinkKind.SPLIT), by=A) == names[4:5]
@@ -92,7 +92,7 @@ SHARED = {
 
 
 @pytest.mark.parametrize(("paths", "is_shared"), SHARED.values(), ids=SHARED)
-def test_only_a_copy_that_may_still_run_shares_the_past(paths, is_shared):
+def test_history_is_protected_from_pruning_only_for_a_clone_that_may_still_run(paths, is_shared):
     found = catalog([*OLD, *paths])
     assert bool(found.succession.shared_until(found.timeline(A))) is is_shared
 
@@ -105,18 +105,20 @@ def test_only_a_copy_that_may_still_run_shares_the_past(paths, is_shared):
         ([], False),
     ],
 )
-def test_only_a_restore_of_the_same_server_absorbs_a_timeline(kinds, expected):
+def test_an_old_timeline_becomes_prunable_only_if_the_same_server_was_restored_from_it(
+    kinds, expected
+):
     found = catalog(OLD + NEW, *kinds)
     assert found.succession.is_deployment(found.timeline(B)) is bool(pruned(found)) is expected
 
 
-def test_a_timeline_is_no_longer_reported_lost_once_its_store_continues():
+def test_a_timeline_is_no_longer_reported_as_lost_data_once_its_server_archives_again():
     for answers, count in ([], 1), ([LinkKind.CONTINUED], 0):
         found = catalog(OLD + NEW, LinkKind.LACKS_DATA, *answers)
         assert len(found.succession.lost(found.timeline(B))) == count
 
 
-def test_a_restore_chooses_neither_of_two_stores_that_have_retired_each_other():
+def test_restore_asks_to_choose_between_two_timelines_that_retired_each_other():
     found = catalog([*OLD, *NEW, link_path(LinkKind.RETIRED, B, A, NEW[-1])], LinkKind.RETIRED)
     with pytest.raises(ArchiveError, match="several clusters"):
         found.plan()
@@ -142,7 +144,7 @@ UNLINKED = {
 
 
 @pytest.mark.parametrize(("earlier", "writer", "labels"), UNLINKED.values(), ids=UNLINKED)
-def test_without_links_the_successor_timeline_is_chosen_despite_a_wrong_clock(
+def test_restore_chooses_the_child_timeline_by_its_parent_id_despite_a_wrong_clock(
     earlier, writer, labels
 ):
     later = [
@@ -152,12 +154,12 @@ def test_without_links_the_successor_timeline_is_chosen_despite_a_wrong_clock(
     assert catalog(earlier + later).plan().snapshot == later[-1]
 
 
-def test_a_retirement_does_not_cut_a_lineage_that_began_without_links():
+def test_restore_still_includes_a_retired_timeline_that_its_child_names_as_parent():
     child = snapshot(99, 3 * HOUR, timeline=B)._replace(parent=A.number)
     assert [each.id for each in catalog([*OLD, child], LinkKind.RETIRED).choose()] == [A, B]
 
 
-def test_without_links_a_repeated_writer_does_not_prove_that_a_store_has_ended():
+def test_restore_asks_which_cluster_if_the_original_wrote_again_after_a_trial_restore():
     """Up to 0.9, all snapshots of a restored store had the same writer."""
     before, after = (snapshot(3, at, timeline=A)._replace(parent=1) for at in (100, 300))
     rehearsal = snapshot(99, 200, timeline=B)._replace(parent=A.number, writer=before.writer)
@@ -166,7 +168,7 @@ def test_without_links_a_repeated_writer_does_not_prove_that_a_store_has_ended()
         catalog([before, rehearsal, after]).plan()
 
 
-def test_a_refusal_describes_the_timelines_that_hold_the_moment():
+def test_a_restore_error_describes_other_timelines_that_have_the_requested_revision():
     found = catalog(OLD + NEW, LinkKind.LACKS_DATA)
     for chosen in (found, found.only(A.short)):
         with pytest.raises(ArchiveError) as error:

@@ -70,7 +70,9 @@ async def test_a_certificate_without_a_common_name_identifies_no_user(node: Node
     assert refusal(access, Call()) == "etcdserver: user name is empty"
 
 
-async def test_the_gateways_certificate_is_not_the_callers(node: Node) -> None:
+async def test_a_grpc_gateways_client_certificate_does_not_authenticate_the_caller(
+    node: Node,
+) -> None:
     access = Access(node.applier, node.committer, node.audit, client_cert_auth=True)
     call = Call(metadata={"grpcgateway-accept": "*/*"}, common_name="root")
     assert refusal(access, call) == "etcdserver: user name is empty"

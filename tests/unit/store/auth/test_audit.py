@@ -51,7 +51,9 @@ def test_an_abandoned_login_is_logged_with_that_reason(lines: pytest.LogCaptureF
     assert lines.messages[0].endswith(f"reason={GAVE_UP}")
 
 
-def test_a_flood_of_denials_is_counted(lines: pytest.LogCaptureFixture) -> None:
+def test_denials_beyond_the_rate_limit_are_logged_only_as_a_count(
+    lines: pytest.LogCaptureFixture,
+) -> None:
     clock = Clock()
     audit = Audit(clock)
     for _ in range(DENIALS_PER_SECOND + 9):
@@ -62,7 +64,9 @@ def test_a_flood_of_denials_is_counted(lines: pytest.LogCaptureFixture) -> None:
     assert lines.messages[-2:-1] == ["more requests denied count=9"]
 
 
-def test_what_a_client_sends_does_not_fill_the_log(lines: pytest.LogCaptureFixture) -> None:
+def test_overlong_names_and_keys_are_truncated_in_audit_lines(
+    lines: pytest.LogCaptureFixture,
+) -> None:
     audit, long = Audit(Clock()), "n" * 1_000_000
     audit.refused("authenticate", None, "peer:1", Failure.AUTH_FAILED.error(), name=long)
     audit.changed("role_grant_permission", Identity(long, 1), "peer:1", key=long.encode())

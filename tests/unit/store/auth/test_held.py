@@ -99,7 +99,7 @@ async def test_a_failure_while_waiting_to_start_ends_the_stream_with_that_error(
     assert client.ended == (Failure.NO_LEADER.code, Failure.NO_LEADER.text)
 
 
-async def test_a_receiver_that_refuses_a_buffered_message_is_closed() -> None:
+async def test_a_handler_error_on_a_buffered_message_ends_the_stream_and_drops_the_rest() -> None:
     class Choosy(Receiver):
         def message_received(self, message: bytes) -> None:
             super().message_received(message)

@@ -84,7 +84,9 @@ def test_the_order_of_grants_does_not_matter(
     ("key", "range_end", "covered"),
     [(b"b", b"", True), (b"b", b"b", True), (b"b", b"a", True), (b"c", b"a", False)],
 )
-def test_an_inverted_range_stands_for_its_key(key: bytes, range_end: bytes, covered: bool) -> None:
+def test_a_permission_check_of_an_inverted_range_checks_only_its_start_key(
+    key: bytes, range_end: bytes, covered: bool
+) -> None:
     assert IntervalSet([(b"b", b"")]).covers(key, range_end) == covered
 
 
@@ -112,7 +114,7 @@ def test_only_valid_key_ranges_may_be_granted(key: bytes, range_end: bytes, vali
 
 
 @pytest.mark.parametrize("key", [b"a\xff", b"b", b"d", b"d\0", b"e\xff", b"f", b"\xff"])
-def test_ordered_keys_are_covered_up_to_the_ends_of_each_range(key: bytes) -> None:
+def test_a_sorted_key_set_is_permitted_only_if_all_keys_lie_in_granted_ranges(key: bytes) -> None:
     granted = IntervalSet([(b"b", b"d\0"), (b"f", b"\0")])
     for keys in ([key], [b"c", key, b"g"]):
         covered = granted.covers_ordered(SortedList(keys).irange)

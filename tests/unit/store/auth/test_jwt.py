@@ -32,7 +32,7 @@ def sign(claims: dict[str, Any], method: str = "HS256", key: Any = HMAC_SECRET) 
 
 
 @pytest.mark.parametrize("method", sorted(METHODS))
-def test_every_algorithm_signs_and_checks(method: str) -> None:
+def test_tokens_are_issued_and_verified_with_every_supported_algorithm(method: str) -> None:
     tokens = make(method)
     token = tokens.issue("u", 7)
     assert tokens.find(token, 99) == Identity("u", 7)
@@ -52,7 +52,7 @@ def test_a_public_key_alone_verifies_tokens_but_cannot_sign(method: str) -> None
     assert refused.value.message == "auth: token signing attempted with verify-only key"
 
 
-def test_a_private_key_alone_signs_and_checks() -> None:
+def test_a_private_key_alone_can_both_sign_and_verify_tokens() -> None:
     tokens = make("EdDSA", public=b"")
     assert tokens.find(tokens.issue("u", 7), 1) == Identity("u", 7)
 

@@ -102,7 +102,7 @@ async def test_wrong_passwords_are_never_remembered(passwords: Passwords) -> Non
 
 
 @pytest.mark.parametrize("most", [20, pytest.param(REMEMBERED, marks=pytest.mark.slow)])
-async def test_memory_is_bounded_and_holds_no_password(
+async def test_the_password_cache_is_bounded_and_stores_no_plaintext(
     passwords: Passwords, monkeypatch: pytest.MonkeyPatch, most: int
 ) -> None:
     monkeypatch.setattr("pykvd.api.v3.passwords.REMEMBERED", most)
@@ -115,7 +115,9 @@ async def test_memory_is_bounded_and_holds_no_password(
     assert len(digests) == most, "each entry has its own salt"
 
 
-async def test_an_unknown_user_costs_a_hash(passwords: Passwords) -> None:
+async def test_a_login_of_an_unknown_user_still_computes_a_bcrypt_hash(
+    passwords: Passwords,
+) -> None:
     assert not await passwords.check("nobody", "p", None, 1)
     assert passwords.computed == 1
 
@@ -129,7 +131,7 @@ async def test_an_invalid_stored_hash_fails_the_check_and_still_costs_a_hash(
 
 
 @pytest.mark.parametrize("cost", [4, 9, 10, 12])
-def test_the_hash_of_an_unknown_user_is_as_slow_as_any(cost: int) -> None:
+def test_the_dummy_hash_for_unknown_users_is_valid_bcrypt_of_the_configured_cost(cost: int) -> None:
     """bcrypt takes the cost from the hash; one that it cannot read would take no time."""
     assert bcrypt.hashpw(b"p", unknown_user_hash(cost))[:29] == unknown_user_hash(cost)[:29]
 

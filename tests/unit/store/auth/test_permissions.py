@@ -223,7 +223,7 @@ def test_cached_lease_permissions_stay_right_as_keys_are_attached_and_detached(
             assert allowed(checks.check_lease_writes, caller, 7) == expected
 
 
-def test_a_large_lease_is_checked_by_grants_and_not_by_keys() -> None:
+def test_checking_permissions_of_a_large_lease_does_not_visit_each_key() -> None:
     checks, _, caller = permissions([(WRITE, b"a", b"b"), (WRITE, b"c", b"d"), (WRITE, b"e", b"")])
     for number in range(SORTED_FROM):
         checks.lessor.attach(7, b"%c%d" % (b"ac"[number % 2], number))

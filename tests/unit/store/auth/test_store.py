@@ -55,7 +55,7 @@ def test_an_unknown_user_gets_permission_denied_or_user_not_found(store: AuthSto
         store.check_admin(caller)
 
 
-def test_admin_checks_ignore_the_revision(store: AuthStore) -> None:
+def test_the_admin_check_accepts_root_even_at_an_old_auth_revision(store: AuthStore) -> None:
     store.check_admin(Identity("root", 1))
     with pytest.raises(RpcError, match="permission denied"):
         store.check_admin(Identity("u", store.revision))
@@ -64,7 +64,9 @@ def test_admin_checks_ignore_the_revision(store: AuthStore) -> None:
             store.check_admin(nobody)
 
 
-def test_the_member_itself_may_do_all(store: AuthStore) -> None:
+def test_the_members_internal_identity_may_write_any_key_at_any_auth_revision(
+    store: AuthStore,
+) -> None:
     store.check_write(ITSELF, b"a", b"\x00")
     store.add_role("later")
     store.check_write(ITSELF, b"a", b"\x00")
@@ -110,7 +112,7 @@ def test_users_and_roles_other_than_root_are_removed_while_auth_is_on(store: Aut
     assert (list(store.users), list(store.roles)) == (["root"], [])
 
 
-def test_names_of_up_to_479_bytes_are_stored_under_themselves() -> None:
+def test_names_of_up_to_479_bytes_are_used_unchanged_as_storage_keys() -> None:
     """Under another key, a deletion would leave the row that an earlier release has written."""
     assert entry_key(b"n" * 479) == b"n" * 479
     assert len(entry_key(b"n" * 480)) == 511

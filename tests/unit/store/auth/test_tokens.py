@@ -73,7 +73,7 @@ def test_a_token_used_at_another_member_is_added_only_if_allowed() -> None:
         assert bool(store.find("prefix.7", 1)) == may_add
 
 
-def test_no_ttl_means_the_default() -> None:
+def test_a_token_ttl_of_zero_falls_back_to_the_default_ttl() -> None:
     clock = Clock()
     store = SimpleTokens(0, clock)
     token = store.assign("u", "prefix", 7)

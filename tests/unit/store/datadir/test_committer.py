@@ -51,7 +51,9 @@ def test_the_wal_is_released_by_size_when_entries_are_large(disk: Disk, refused:
     assert released(disk, entries=5, value_bytes=RELEASE_BYTES // 2, refused=refused) == [2, 4]
 
 
-def test_writes_behind_a_long_job_are_committed_in_parts(disk: Disk) -> None:
+def test_writes_queued_behind_a_long_backend_job_are_committed_in_several_batches(
+    disk: Disk,
+) -> None:
     backend, marks, over = disk.backend, [], threading.Event()
 
     async def apply() -> None:

@@ -38,7 +38,9 @@ def data(tmp_path: Path) -> Path:
     return tmp_path
 
 
-def test_a_directory_without_files_is_empty(tmp_path: Path) -> None:
+def test_a_missing_data_directory_or_one_with_only_empty_folders_counts_as_empty(
+    tmp_path: Path,
+) -> None:
     assert Directory.of(tmp_path / "none").examine().state is State.EMPTY
     (tmp_path / "member" / "wal").mkdir(parents=True)
     (tmp_path / "member" / "db").mkdir()
@@ -187,7 +189,9 @@ def test_a_wal_truncated_below_the_stores_applied_index_is_refused(
     assert max(accepted) < 80
 
 
-def test_a_received_store_may_be_ahead_of_the_log(data: Path, tmp_path: Path) -> None:
+def test_a_store_ahead_of_the_wal_opens_if_it_came_from_an_installed_snapshot(
+    data: Path, tmp_path: Path
+) -> None:
     """Power failed between the installed snapshot and its mark in the log."""
     storage = opened(data)
     storage.backend.set("meta", b"applied", (50).to_bytes(8, "big") + (3).to_bytes(8, "big"))
@@ -199,7 +203,9 @@ def test_a_received_store_may_be_ahead_of_the_log(data: Path, tmp_path: Path) ->
     closed(storage)
 
 
-def test_members_become_private_in_a_directory_that_stays_shared(tmp_path: Path) -> None:
+def test_startup_makes_member_directories_private_but_not_the_data_directory_itself(
+    tmp_path: Path,
+) -> None:
     modes = {".": 0o755, "other": 0o755, "member": 0o700, "member.set-aside-1": 0o700}
     for name in modes:
         (tmp_path / name).mkdir(exist_ok=True)

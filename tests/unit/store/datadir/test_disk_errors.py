@@ -9,7 +9,7 @@ import pytest
 from pykvd.store.datadir.disk_errors import explained, system_errors
 
 
-def test_a_file_system_without_fallocate_is_not_the_cause(tmp_path, monkeypatch):
+def test_unsupported_fallocate_is_not_reported_as_the_cause_of_an_lmdb_error(tmp_path, monkeypatch):
     def unsupported(*_):
         raise OSError(errno.EOPNOTSUPP, "Operation not supported")
 

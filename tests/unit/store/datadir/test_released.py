@@ -73,7 +73,7 @@ def test_a_data_directory_of_the_released_version_opens_with_all_its_data(
         closed(storage)
 
 
-def test_the_snapshot_is_read_and_restored(tmp_path: Path) -> None:
+def test_a_snapshot_file_of_the_released_version_is_read_and_restored(tmp_path: Path) -> None:
     file = tmp_path / "snapshot.db"
     file.write_bytes(lzma.decompress((FILES / "snapshot.db.xz").read_bytes()))
     status = snapshot_status(file)

@@ -112,7 +112,7 @@ def test_sizes_follow_commits_and_shrink_when_defragmented(disk: Disk) -> None:
     assert disk.backend.size < full / 10
 
 
-def test_history_is_whole_at_every_stage_of_a_commit() -> None:
+def test_history_reads_return_all_records_before_during_and_after_a_commit() -> None:
     """In memory only, under way, in the file, and out of memory again."""
     disk = Disk(recent_bytes=0)
     try:
@@ -189,7 +189,7 @@ def test_commits_without_records_leave_nothing_in_memory(disk: Disk) -> None:
     assert sys.getallocatedblocks() - before < 100
 
 
-def test_a_copy_is_the_state_at_its_start(disk: Disk) -> None:
+def test_an_export_excludes_writes_committed_after_it_began(disk: Disk) -> None:
     put(disk, b"before")
     disk.commit()
 
@@ -234,7 +234,7 @@ def test_closing_during_a_defragmentation_switch_does_not_deadlock(disk: Disk) -
     assert not disk.failures
 
 
-def test_a_successor_that_cannot_be_opened_is_removed(tmp_path: Path) -> None:
+def test_a_defragmented_copy_that_cannot_be_opened_is_deleted(tmp_path: Path) -> None:
     """Or it would be taken for the newest at the next start."""
     environment = Environment.open_latest(tmp_path, sync=False)
     environment.write([(1, b"kept")], [], {})

@@ -41,7 +41,9 @@ def foreign_file(disk: Disk) -> Path:
 
 
 @pytest.mark.parametrize("part", ["1", "1/data.mdb"])
-def test_a_store_that_is_restored_during_a_copy_stays_the_newest(tmp_path: Path, part: str) -> None:
+def test_defragmentation_fails_without_touching_a_store_restored_on_disk_meanwhile(
+    tmp_path: Path, part: str
+) -> None:
     def fill(path: Path) -> None:
         environment.copy_to(path)
         swap_for_copy(tmp_path / part)

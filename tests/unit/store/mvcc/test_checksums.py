@@ -55,7 +55,9 @@ READS = {
 
 @pytest.mark.parametrize("size", [1, 1000])
 @pytest.mark.parametrize("read", READS)
-def test_a_changed_record_is_not_read(store: Environment, read: str, size: int) -> None:
+def test_reading_a_record_corrupted_on_disk_raises_a_checksum_error(
+    store: Environment, read: str, size: int
+) -> None:
     raise_format(store)
     store.write([(n, (RIGHT if n == 5 else b"other") * size) for n in range(1, 10)], [], {})
     READS[read](store)
@@ -177,7 +179,9 @@ def content() -> bytes:
 
 
 @pytest.mark.parametrize("seed", seeds(10, short=1))
-def test_any_bytes_in_the_bookkeeping_give_a_clear_error(content: bytes, seed: int) -> None:
+def test_random_bytes_in_lmdb_metadata_give_a_damage_error_and_never_wrong_records(
+    content: bytes, seed: int
+) -> None:
     rng, kinds = Random(seed), sorted(bookkeeping(content).values())
     numbers = [0, 1, 2, 255, 4095, 4096, 1 << 31, 1 << 63, (1 << 64) - 1]
     with memory_directory() as home:

@@ -19,13 +19,13 @@ def names(directory: Path) -> set[str]:
     return {path.name for path in directory.iterdir()}
 
 
-def test_the_first_environment_has_sequence_1(tmp_path: Path) -> None:
+def test_a_new_lmdb_environment_is_created_in_a_directory_named_1(tmp_path: Path) -> None:
     environment = Environment.open_latest(tmp_path / "deep" / "db")
     environment.close()
     assert names(tmp_path / "deep" / "db") == {"1"}
 
 
-def test_opening_again_finds_what_was_written(tmp_path: Path) -> None:
+def test_a_reopened_lmdb_environment_has_all_records_written_before(tmp_path: Path) -> None:
     for number in range(1, 4):
         environment = Environment.open_latest(tmp_path)
         write_one(environment, number)
@@ -48,7 +48,9 @@ def test_an_unfinished_copy_is_removed(tmp_path: Path) -> None:
     assert names(tmp_path) == {"1"}
 
 
-def test_the_highest_sequence_wins_and_the_others_are_removed(tmp_path: Path) -> None:
+def test_opening_uses_the_highest_numbered_lmdb_directory_and_removes_the_others(
+    tmp_path: Path,
+) -> None:
     environment = Environment.open_latest(tmp_path)
     write_one(environment, 5)
     environment.close()
@@ -62,7 +64,9 @@ def test_the_highest_sequence_wins_and_the_others_are_removed(tmp_path: Path) ->
     assert names(tmp_path) == {"10"}
 
 
-def test_a_compacted_successor_is_the_newest_at_once(tmp_path: Path) -> None:
+def test_a_defragmented_copy_gets_the_next_directory_number_and_is_used_at_reopening(
+    tmp_path: Path,
+) -> None:
     environment = Environment.open_latest(tmp_path)
     write_one(environment, 5)
     (tmp_path / "2.tmp").mkdir()
@@ -94,7 +98,7 @@ def test_a_copy_loses_free_pages_and_keeps_every_record(tmp_path: Path) -> None:
     environment.close()
 
 
-def test_a_scan_is_bounded_on_both_sides_and_reads_one_moment(tmp_path: Path) -> None:
+def test_a_scan_returns_only_records_within_its_inclusive_bounds(tmp_path: Path) -> None:
     environment = Environment.open_latest(tmp_path)
     environment.write([(number, b"x") for number in range(10, 20)], [], {})
     assert [number for number, _ in environment.scan(12, 15)] == [12, 13, 14, 15]

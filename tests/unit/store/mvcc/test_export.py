@@ -74,7 +74,7 @@ def test_a_defragmentation_does_not_disturb_a_running_export(disk: Disk) -> None
     wait_until(lambda: directories(disk) == ["2"], "the old file to be removed")
 
 
-def test_a_slow_reader_does_not_make_the_store_grow_for_ever(
+def test_a_stalled_export_is_aborted_once_the_store_has_grown_too_much(
     disk: Disk, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(export_module, "GROWTH_BYTES", 1 << 20)
@@ -98,7 +98,9 @@ def test_a_slow_reader_does_not_make_the_store_grow_for_ever(
 
 @pytest.mark.parametrize("reopens", [False, True])
 @pytest.mark.parametrize("begun", [0, 100_000, (2 << 20) + 1, -1])
-def test_a_slow_receiver_gets_the_rest_from_the_spool(disk, tmp_path, begun, reopens) -> None:
+def test_a_slow_export_is_finished_from_a_spool_file_so_the_store_stops_growing(
+    disk, tmp_path, begun, reopens
+) -> None:
     """Its pages are used again, and the store stops growing."""
 
     async def read() -> None:
@@ -136,7 +138,9 @@ def test_nothing_is_spooled_for_a_receiver_that_keeps_up(disk, tmp_path, full) -
 
 @pytest.mark.parametrize("iterations", range(3))
 @pytest.mark.parametrize("ended", [0, 1])
-def test_an_export_may_end_before_it_is_spilled(disk, tmp_path, ended, iterations) -> None:
+def test_closing_one_export_while_exports_move_to_disk_leaves_the_other_intact(
+    disk, tmp_path, ended, iterations
+) -> None:
     async def read() -> None:
         backend, failures = disk.backend, []
         asyncio.get_running_loop().set_exception_handler(lambda _, each: failures.append(each))
@@ -155,7 +159,9 @@ def test_an_export_may_end_before_it_is_spilled(disk, tmp_path, ended, iteration
     disk.run(read())
 
 
-def test_a_replaced_file_is_not_kept_on_a_disk_that_is_short(disk, tmp_path, monkeypatch) -> None:
+def test_defragmenting_on_a_nearly_full_disk_aborts_an_export_to_free_the_old_file(
+    disk, tmp_path, monkeypatch
+) -> None:
     monkeypatch.setattr("pykvd.store.mvcc.backend.spool.RESERVE_BYTES", 1 << 60)
 
     async def read() -> None:
@@ -258,7 +264,7 @@ def test_a_failed_copy_raises_before_its_last_bytes_are_read(
     assert str(raised.value) == f"failed: {error}"
 
 
-def test_a_changed_page_counter_fails_the_copy(tmp_path: Path) -> None:
+def test_exporting_a_store_with_a_corrupt_page_count_fails_as_corrupt(tmp_path: Path) -> None:
     environment = Environment(tmp_path, sync=False)
     environment.write([(number, bytes(1000)) for number in range(1, 30)], [], {})
     environment.close()

@@ -89,7 +89,9 @@ def test_the_cost_of_a_limited_range_does_not_grow_with_the_store(disk: Disk) ->
     assert steps(4000) < 1.5 * steps(1000)
 
 
-def test_a_page_of_an_old_revision_costs_what_has_changed_since(disk: Disk) -> None:
+def test_the_cost_of_a_limited_range_at_an_old_revision_does_not_grow_with_the_store(
+    disk: Disk,
+) -> None:
     def steps(size: int) -> int:
         disk.store.index.__init__()
         fill(disk, size)
@@ -102,7 +104,9 @@ def test_a_page_of_an_old_revision_costs_what_has_changed_since(disk: Disk) -> N
     assert steps(4000) < 1.5 * steps(1000)
 
 
-def test_listing_keys_again_costs_what_has_changed_since(disk: Disk) -> None:
+def test_repeating_a_keys_only_range_after_few_changes_is_much_cheaper_than_the_first(
+    disk: Disk,
+) -> None:
     """Also where keys came or went at the beginning, which moves all others."""
     store = disk.store
     request = RangeRequest(key=b"\0", range_end=b"\0", keys_only=True)

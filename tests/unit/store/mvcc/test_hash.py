@@ -23,7 +23,7 @@ def kv_hash(disk: Disk, revision: int, compacted: int = -1) -> int:
     return disk.run(disk.backend.read(lambda env: hash_kv(env, revision, compacted)))
 
 
-def test_an_empty_store_hashes_the_bucket_name(disk: Disk) -> None:
+def test_hash_kv_of_an_empty_store_is_the_hash_of_the_bucket_name_alone(disk: Disk) -> None:
     assert kv_hash(disk, 1) == NO_RECORDS
 
 
@@ -53,7 +53,7 @@ def test_the_hash_changes_with_value_and_lease_and_matches_the_model(disk: Disk)
     assert len(seen) == 4
 
 
-def test_a_tombstone_that_a_compaction_keeps_never_counts(disk: Disk) -> None:
+def test_hash_kv_excludes_a_tombstone_kept_at_the_compaction_revision(disk: Disk) -> None:
     """Not even where it keeps nothing else, and all other records would count."""
     store, model = disk.store, Model()
     store.begin()
@@ -97,7 +97,7 @@ def test_the_hash_is_the_same_before_and_after_the_sweep(disk: Disk, history, co
     assert before == kv_hash(disk, store.revision, compacted) == model.hash_kv(store.revision)
 
 
-def test_the_whole_hash_sees_tables_too(disk: Disk) -> None:
+def test_the_whole_store_hash_changes_when_the_alarm_table_changes(disk: Disk) -> None:
     disk.backend.set("alarm", b"x", None)
     disk.commit()  # the first commit also writes the checksum
     before = disk.run(disk.backend.read(hash_all))

@@ -15,7 +15,7 @@ LEAF = 2
 
 
 @pytest.mark.parametrize("then", ["nothing", "restart", "compact", "defragment"])
-def test_a_page_that_loses_its_last_record_fails_the_read(then: str) -> None:
+def test_a_history_read_raises_corruption_if_a_page_has_lost_its_last_record(then: str) -> None:
     disk = Disk(recent_bytes=0)
     try:
         disk.backend.set("meta", b"format", b"3")

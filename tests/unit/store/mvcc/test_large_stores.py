@@ -87,7 +87,7 @@ def test_a_copy_reads_the_file_once_and_little_at_a_time(disk, monkeypatch):
     assert max(sizes) < 300_000
 
 
-def test_a_compaction_pauses_by_records_whatever_their_size(disk, monkeypatch):
+def test_compaction_throttling_depends_on_the_number_of_records_not_their_size(disk, monkeypatch):
     pauses, sleep = [], asyncio.sleep
     monkeypatch.setattr(compaction_hashes, "SLICE_BYTES", VALUE_BYTES)
     monkeypatch.setattr(asyncio, "sleep", lambda delay: pauses.append(delay) or sleep(0))
@@ -95,7 +95,7 @@ def test_a_compaction_pauses_by_records_whatever_their_size(disk, monkeypatch):
     assert sum(pauses) / PAUSE <= 4 * KEYS / BATCH + 1
 
 
-def test_a_sweep_waits_for_its_removals_to_be_committed(disk, monkeypatch):
+def test_a_compaction_commits_its_removals_in_bounded_batches(disk, monkeypatch):
     removed, write = [], Environment.write
 
     def counting(self, records, deleted, *more):
@@ -128,7 +128,7 @@ def test_loading_at_startup_keeps_few_large_values_in_memory_at_once(disk):
     assert max(sizes) < 600_000
 
 
-def test_a_start_reads_many_large_values_with_one_call(disk, monkeypatch):
+def test_loading_at_startup_reads_many_large_values_per_system_call(disk, monkeypatch):
     reads, pread = [], os.pread
     monkeypatch.setattr(os, "pread", lambda *given: reads.append(given) or pread(*given))
     disk.store.load()
@@ -166,7 +166,7 @@ def test_commits_do_not_wait_until_a_defragmented_file_is_freed(disk, slow_trunc
     assert [each.name for each in directory.iterdir()] == ["2"]
 
 
-def test_a_crash_while_an_unused_copy_is_freed_finds_the_whole_store(disk, slow_truncation):
+def test_a_start_during_the_removal_of_an_unused_copy_picks_the_intact_store(disk, slow_truncation):
     begun, ended = slow_truncation
     store = disk.backend.environment
     removing = threading.Thread(target=store.successor(store.copy_to).remove)

@@ -72,7 +72,9 @@ def flipping(file: Path, offsets, bits):
 @pytest.mark.parametrize(
     "options", [{}, {"number": b"2"}, {"removed": 0.7}, {"first": (1 << 64) - 8000}], ids=str
 )
-def test_the_records_are_those_that_lmdb_reads(tmp_path: Path, sizes, options) -> None:
+def test_the_batch_leaf_page_reader_returns_the_same_records_as_lmdb(
+    tmp_path: Path, sizes, options
+) -> None:
     copy = copied(tmp_path, sizes, 1500, **options)
     with closing(Environment(tmp_path, readonly=True)) as store:
         expected = list(store.scan(0, 1 << 95))
@@ -125,7 +127,7 @@ def refused_flips(file: Path, start: int) -> int:
     return refused
 
 
-def test_a_branch_with_a_flipped_bit_is_refused(tmp_path: Path) -> None:
+def test_reading_a_file_with_a_flipped_bit_in_a_branch_page_is_refused(tmp_path: Path) -> None:
     file = copied(tmp_path, [901], 24)
     start = file.stat().st_size - PAGE
     assert file.read_bytes()[start + 10] == BRANCH

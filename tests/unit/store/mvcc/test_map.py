@@ -32,7 +32,7 @@ def small(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.usefixtures("small")
-def test_a_full_map_grows_beside_reads(tmp_path: Path) -> None:
+def test_a_full_memory_map_grows_while_records_stay_readable(tmp_path: Path) -> None:
     disk = Disk(recent_bytes=1)
     try:
         (first,), (value,) = record(2, 20_000)

@@ -25,7 +25,9 @@ def test_searching_for_a_record_reads_nothing_beyond_the_end_of_the_file(tmp_pat
 
 
 @pytest.mark.parametrize("stored", [b"a", b"abc", b"longer than a read"])
-def test_only_bytes_that_occur_once_have_an_offset(tmp_path, monkeypatch, stored):
+def test_offset_of_finds_bytes_only_if_they_occur_exactly_once_in_the_file(
+    tmp_path, monkeypatch, stored
+):
     monkeypatch.setattr(verify, "SEARCH_BYTES", 8)
     file = tmp_path / "data.mdb"
     for offset in range(40):

@@ -61,7 +61,9 @@ def arrived(file: Path, size: int) -> Loaded | None:
 
 
 @pytest.mark.parametrize(("count", "number"), [(0, b"3"), (2, b"3"), (200, b"2"), (3000, b"3")])
-def test_lmdb_reads_and_changes_a_copy(tmp_path: Path, count: int, number: bytes) -> None:
+def test_an_exported_copy_can_be_read_and_written_by_lmdb(
+    tmp_path: Path, count: int, number: bytes
+) -> None:
     (tmp_path / "copy").mkdir()
     file = data_file(tmp_path / "copy")
     with closing(filled(tmp_path / "store", count, number)) as store:
@@ -83,7 +85,9 @@ def test_lmdb_reads_and_changes_a_copy(tmp_path: Path, count: int, number: bytes
 
 
 @pytest.mark.parametrize("number", [b"2", b"3"])
-def test_a_byte_that_changes_during_a_copy_fails_it(tmp_path: Path, number: bytes) -> None:
+def test_an_export_fails_as_corrupt_if_a_byte_changes_on_disk_meanwhile(
+    tmp_path: Path, number: bytes
+) -> None:
     with closing(filled(tmp_path / "s", 600, number)) as store, closing(store.export()) as export:
         reasons = []
         store.contents.on_damage = reasons.append
@@ -97,7 +101,7 @@ def test_a_byte_that_changes_during_a_copy_fails_it(tmp_path: Path, number: byte
 
 
 @pytest.mark.parametrize("at", [16, 144])  # the magic number, the transaction
-def test_a_changed_meta_page_gives_no_copy(tmp_path: Path, at: int) -> None:
+def test_exporting_a_store_with_a_corrupt_meta_page_fails(tmp_path: Path, at: int) -> None:
     with closing(filled(tmp_path / "store", 2)) as store:
         with data_file(store.path).open("r+b") as file:
             os.pwrite(file.fileno(), b"\x40", at)
@@ -117,7 +121,9 @@ def test_closing_an_export_during_a_read_is_not_reported_as_store_damage(
             source.read()
 
 
-def test_a_copy_of_a_flipped_bit_fails_or_is_right(tmp_path: Path) -> None:
+def test_exporting_a_store_with_a_flipped_bit_fails_or_gives_the_correct_data(
+    tmp_path: Path,
+) -> None:
     file, refused = tmp_path / "copy", 0
     with closing(filled(tmp_path / "store", 60)) as store:
         source, expected = data_file(store.path), list(store.everything())
@@ -156,7 +162,7 @@ def test_a_flipped_bit_that_startup_refuses_is_also_refused_in_a_received_snapsh
     assert refused > 200
 
 
-def test_records_are_read_as_they_arrive(tmp_path: Path) -> None:
+def test_records_of_an_incoming_snapshot_are_read_before_the_transfer_ends(tmp_path: Path) -> None:
     with closing(filled(tmp_path / "store", 3000)) as store:
         content, expected = copy(store), list(store.scan(0, 1 << 90))
     found, sizes, file = [], [], tmp_path / "copy"

@@ -126,7 +126,7 @@ def test_a_page_that_has_lost_its_last_entry_is_noticed(file: Path, tmp_path: Pa
     assert found > len(leaves) / 2, "the others are free pages"
 
 
-def test_the_records_are_those_that_lmdb_reads(file: Path) -> None:
+def test_reading_pages_directly_returns_the_same_records_as_lmdb(file: Path) -> None:
     slices = list(read_records(file, 1000))
     environment = Environment(file, readonly=True)
     expected = list(environment.scan(0, 1 << 95))

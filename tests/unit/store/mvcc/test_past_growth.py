@@ -93,7 +93,7 @@ def test_interleaved_paging_of_old_revisions_by_several_clients_takes_linear_tim
     assert growth(prepare) < 1.2 * FACTOR
 
 
-def test_a_short_list_does_not_pay_for_writes_elsewhere():
+def test_the_cost_of_an_old_revision_range_does_not_grow_with_writes_to_other_prefixes():
     def prepare(disk, size):
         disk.store.step = FACTOR * SIZE
         revision = create(disk.store, b"p/", 10)
@@ -110,7 +110,9 @@ def test_a_short_list_does_not_pay_for_writes_elsewhere():
     [{}, {"sort_order": "DESCEND"}, {"sort_order": "ASCEND", "sort_target": "MOD"}],
     ids=["first", "last", "oldest"],
 )
-def test_the_head_of_a_queue_does_not_pay_for_finished_jobs(jobs, is_writing, options):
+def test_the_cost_of_reading_a_prefixs_first_key_does_not_grow_with_deleted_keys(
+    jobs, is_writing, options
+):
     def prepare(disk, size):
         store = disk.store
         for prefix in (b"p/a", b"p/z"):
@@ -140,7 +142,7 @@ def store():
     disk.remove()
 
 
-def test_a_small_limit_passes_newer_keys_in_whole_steps(store):
+def test_a_limit_1_range_at_an_old_revision_skips_many_newer_keys_in_few_steps(store):
     revision = create(store, b"p/z", 1)
     create(store, b"p/a", 3 * store.step)
     steps = []

@@ -141,7 +141,7 @@ def test_large_records_are_read_fewer_at_a_time() -> None:
         assert max(sizes[1:]) < 1 << 20
 
 
-def test_keys_that_are_written_again_during_a_sweep_are_there_once() -> None:
+def test_keys_recreated_during_a_compaction_sweep_appear_once_in_a_range() -> None:
     with world() as each:
         names = [b"%02d" % number for number in range(20)]
         request = RangeRequest(key=b"\x00", range_end=b"\x00")

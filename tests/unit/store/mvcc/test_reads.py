@@ -25,7 +25,7 @@ def machine() -> Iterator[Machine]:
 
 
 @pytest.mark.parametrize("key", [b"k", b"empty", b"none"])
-def test_one_key_is_read_like_a_range_of_it(machine: Machine, key: bytes) -> None:
+def test_a_single_key_read_equals_a_range_over_only_that_key(machine: Machine, key: bytes) -> None:
     def answer(**fields) -> bytes:
         request = decode_range(RangeRequest(key=key, **fields).SerializeToString())
         return encode_range(machine.disk.store, b"", request)

@@ -27,7 +27,7 @@ paddings = st.sampled_from((0, 0, 0, 100, 127, 128, 16_384, 2_100_000))
     padding=paddings,
     lease=int64,
 )
-def test_a_key_value_is_what_protobuf_writes(
+def test_an_encoded_key_value_record_has_the_same_bytes_as_protobufs(
     key: bytes, create: int, mod: int, version: int, value: bytes, padding: int, lease: int
 ) -> None:
     value += bytes(padding)
@@ -51,7 +51,7 @@ def test_a_key_value_is_what_protobuf_writes(
 
 
 @given(key=keys, mod=positive)
-def test_a_deletion_is_what_protobuf_writes(key: bytes, mod: int) -> None:
+def test_encoded_tombstones_and_delete_events_match_protobuf(key: bytes, mod: int) -> None:
     tombstone = record.encode_tombstones([key])[0]
     assert record.parse(tombstone) == KeyValue(key=key)
     assert record.key_of(tombstone) == key

@@ -89,7 +89,7 @@ def outcome(read, source):
         return error.damage.reason
 
 
-def test_runs_find_the_damage_that_a_scan_finds():
+def test_batched_record_reads_detect_the_same_corruption_as_a_plain_scan():
     """Each byte of the ids, values and checksums changes, and each pointer becomes each other."""
     with memory_directory() as home, closing(Environment(home, sync=False)) as store:
         store.write([(each, b"value %d" % each) for each in range(1, 9)], [], CHECKSUMS)

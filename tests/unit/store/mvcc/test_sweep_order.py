@@ -52,7 +52,7 @@ def test_an_interrupted_sweep_is_completed_by_the_next_sweep(disk, steps, restar
     assert len(since(disk.backend, 0, 100)) == 1
 
 
-def test_sweeps_that_always_start_over_still_remove_records(disk):
+def test_repeatedly_restarted_compaction_sweeps_still_remove_records(disk):
     for _ in range(3):
         next(disk.store.sweep(1))
     assert disk.store.compacted_records == 2 * 4

@@ -156,7 +156,7 @@ def check_answers(timeline: RevisionTimes, times: list[int], asked: int, now: in
         assert dated is None or 0 <= time_ns - dated < RESOLUTION_NS
 
 
-def test_clocks_that_never_agree_cost_no_memory() -> None:
+def test_time_samples_stay_bounded_when_clocks_keep_disagreeing() -> None:
     timeline, now = RevisionTimes(), 2 * DAY
     for revision in range(EMPTY, 2000):
         now += RESOLUTION_NS // 3
@@ -186,7 +186,9 @@ def test_a_compaction_does_not_hide_that_clocks_disagree() -> None:
 
 @pytest.mark.parametrize("clocks", [2, 3, 5])
 @pytest.mark.parametrize(("tick", "apart"), [(1, 3600), (RESOLUTION_NS, 12)])
-def test_a_restart_changes_no_sample_however_many_clocks_are_wrong(clocks, tick, apart) -> None:
+def test_time_samples_are_the_same_with_or_without_a_restart_under_wrong_clocks(
+    clocks, tick, apart
+) -> None:
     """Else members' tables differ (seed 7831300). Coarse clocks show the same time twice."""
     rng = Random(clocks)
     for _ in range(100):

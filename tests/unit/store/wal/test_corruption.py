@@ -55,7 +55,7 @@ def frame_starts(content: bytes) -> list[int]:
     return starts
 
 
-def test_every_truncation_opens_with_a_first_part_of_the_records() -> None:
+def test_a_wal_truncated_at_any_length_opens_with_a_prefix_of_its_entries() -> None:
     files, content, starts = written_log()
     path = only_segment(files)
     whole = reopen(files)
@@ -90,7 +90,7 @@ def test_every_flipped_byte_is_reported_with_its_offset_or_cut_as_a_torn_tail() 
             assert f"{path} at byte {frame}" in state.torn
 
 
-def test_a_batch_that_was_taken_out_is_damage() -> None:
+def test_a_batch_missing_from_the_middle_of_the_wal_is_reported_as_damage() -> None:
     """Every record that is left is whole; only the chain tells."""
     files, content, starts = written_log()
     path = only_segment(files)
@@ -100,7 +100,7 @@ def test_a_batch_that_was_taken_out_is_damage() -> None:
     assert caught.value.offset == starts[1]
 
 
-def test_after_closing_every_flip_is_damage() -> None:
+def test_any_flipped_byte_in_a_cleanly_closed_wal_is_reported_as_damage() -> None:
     files = MemoryFileSystem()
     wal = create(files)
     wal.append(BATCHES[0])
@@ -153,7 +153,7 @@ def test_a_batch_with_lost_sectors_is_torn_even_if_later_records_are_whole(
     assert content[: starts[-1]] == files.content(path)[: starts[-1]]
 
 
-def test_client_data_does_not_pass_for_a_record() -> None:
+def test_a_value_that_resembles_wal_records_does_not_turn_a_torn_tail_into_damage() -> None:
     """A value that is itself a copy of this log must not make a torn tail look like damage."""
     files, _, starts = written_log()
     wal, _ = Wal.open(DIRECTORY, filesystem=files)
@@ -170,7 +170,7 @@ def test_client_data_does_not_pass_for_a_record() -> None:
     assert reopen(files).torn is not None
 
 
-def test_a_cut_tail_is_gone_for_good() -> None:
+def test_a_discarded_torn_tail_does_not_reappear_after_new_appends() -> None:
     """What is appended after the cut is not followed by what was cut."""
     files, content, starts = written_log()
     path = only_segment(files)

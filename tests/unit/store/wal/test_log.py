@@ -67,7 +67,7 @@ def test_a_wal_in_a_real_directory_reopens_with_its_state_and_entries(tmp_path: 
     wal.close()
 
 
-def test_a_log_is_not_made_over_another(tmp_path: Path) -> None:
+def test_creating_a_wal_where_one_exists_raises_wal_exists(tmp_path: Path) -> None:
     Wal.create(tmp_path, b"").close()
     with pytest.raises(WalExists):
         Wal.create(tmp_path, b"")
@@ -145,7 +145,7 @@ def test_release_works_on_a_log_that_was_opened() -> None:
     assert names(files) == before[1:]
 
 
-def test_an_overwritten_index_does_not_release_the_segment_it_was_in() -> None:
+def test_release_keeps_a_segment_if_the_log_was_later_overwritten_from_a_lower_index() -> None:
     files = MemoryFileSystem()
     wal = create(files, segment_bytes=SMALL)
     wal.append(entries(1, 20, size=60))
@@ -332,7 +332,7 @@ def test_the_file_size_limit_counts_as_a_full_disk() -> None:
         wal.append(entries(1, 1))
 
 
-def test_without_sync_the_disk_is_not_waited_for() -> None:
+def test_a_wal_with_sync_off_never_calls_fdatasync() -> None:
     files = MemoryFileSystem()
     files.fail_next("fdatasync")
     wal = Wal.create(DIRECTORY, b"", sync=False, filesystem=files)
@@ -341,6 +341,6 @@ def test_without_sync_the_disk_is_not_waited_for() -> None:
 
 
 @pytest.mark.parametrize("size", [0, 1 << 31])
-def test_segment_bytes_are_bounded(size: int) -> None:
+def test_an_out_of_range_segment_size_raises_value_error(size: int) -> None:
     with pytest.raises(ValueError, match="segment_bytes"):
         Wal.create(DIRECTORY, b"", segment_bytes=size, filesystem=MemoryFileSystem())

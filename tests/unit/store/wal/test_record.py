@@ -109,7 +109,7 @@ def test_unknown_records_are_refused(kind: int, payload: bytes) -> None:
     )
 
 
-def test_a_head_of_another_version_is_refused() -> None:
+def test_a_segment_header_of_a_newer_version_or_of_garbage_is_refused() -> None:
     with pytest.raises(NewerRecordError) as caught:
         decode_head(struct.pack("<8sI", b"pykvdwal", LOG + 1))
     assert caught.value.version == LOG + 1
@@ -133,13 +133,13 @@ def test_a_frame_with_a_right_checksum_but_another_magic_is_refused() -> None:
 
 
 @pytest.mark.parametrize("change", [lambda head: head[:-1], lambda head: head + b"\0"])
-def test_a_head_of_this_version_with_another_size_is_refused(change) -> None:
+def test_a_segment_header_of_the_wrong_size_is_refused(change) -> None:
     data, _ = encode([])
     with pytest.raises(FrameError, match="no head"):
         decode_head(change(data[HEADER_BYTES:]))
 
 
-def test_a_segment_whose_first_frame_only_looks_like_a_head_is_refused() -> None:
+def test_a_segment_that_starts_with_an_entry_imitating_a_header_is_refused() -> None:
     data, _ = encode([])
     head = data[HEADER_BYTES:]
     header = struct.pack("<IB3sII", len(head), RecordKind.ENTRY, b"\xd7WL", 0, 0)

@@ -27,7 +27,7 @@ def test_an_empty_log_is_at_index_zero() -> None:
     assert replay().last_index == 0
 
 
-def test_the_last_metadata_and_hard_state_count() -> None:
+def test_replay_returns_the_last_written_metadata_and_hard_state() -> None:
     state = replay(Metadata(b"a"), HardState(1, 1, 0), Metadata(b"b"), HardState(2, 0, 1))
     assert (state.metadata, state.hard_state) == (b"b", HardState(2, 0, 1))
 
@@ -38,7 +38,7 @@ def test_an_index_written_again_replaces_all_that_followed() -> None:
     assert state.last_index == 2
 
 
-def test_the_first_index_may_be_written_again() -> None:
+def test_rewriting_the_first_index_in_a_later_term_replaces_all_entries() -> None:
     assert replay(entry(1), entry(2), entry(1, term=2)).entries == [entry(1, term=2)]
 
 
@@ -80,5 +80,5 @@ def test_a_gap_between_entry_indexes_is_refused() -> None:
         replay(entry(1), entry(3))
 
 
-def test_entries_that_the_store_holds_are_ignored() -> None:
+def test_replay_ignores_entries_at_or_below_the_snapshot_index() -> None:
     assert replay(Snapshot(3, 1), entry(3), entry(4)).entries == [entry(4)]

@@ -68,7 +68,7 @@ def test_batches_queued_during_a_sync_share_the_next_sync() -> None:
     assert Wal.open(DIRECTORY, filesystem=files)[1].entries == entries(1, 10)
 
 
-def test_submissions_of_many_threads_all_arrive() -> None:
+def test_entries_submitted_from_many_threads_are_all_written_and_acknowledged() -> None:
     files = MemoryFileSystem()
     writer = WalWriter(create(files), no_failure)
     lock = threading.Lock()
@@ -92,7 +92,9 @@ def test_submissions_of_many_threads_all_arrive() -> None:
 
 
 @pytest.mark.parametrize(("operation", "kind"), [("fdatasync", WalFailed), ("pwritev", WalFailed)])
-def test_after_a_failure_nothing_is_reported_done(operation: str, kind: type[WalFailed]) -> None:
+def test_after_an_io_error_no_submitted_batch_is_acknowledged(
+    operation: str, kind: type[WalFailed]
+) -> None:
     files = MemoryFileSystem()
     failures: list[BaseException] = []
     done: list[int] = []
@@ -124,7 +126,7 @@ def test_a_full_disk_is_reported_as_wal_disk_full() -> None:
     assert Wal.open(DIRECTORY, filesystem=files)[1].last_index >= len(done)
 
 
-def test_releases_happen_after_what_was_submitted_before() -> None:
+def test_a_segment_release_runs_after_the_writes_submitted_before_it() -> None:
     files = MemoryFileSystem()
     writer = WalWriter(create(files, segment_bytes=500), no_failure)
     for index in range(1, 21):
@@ -136,7 +138,7 @@ def test_releases_happen_after_what_was_submitted_before() -> None:
     assert 1 <= len(names) <= 2
 
 
-def test_a_lone_batch_may_be_committed_by_its_caller() -> None:
+def test_commit_now_on_an_idle_writer_makes_the_batch_durable() -> None:
     files = MemoryFileSystem()
     writer = WalWriter(create(files), no_failure)
     assert writer.commit_now(entries(1, 2))
@@ -236,7 +238,9 @@ def test_a_sync_that_holds_up_its_caller_is_logged(
 
 
 @pytest.mark.slowness
-def test_a_stall_is_logged_after_the_thread_has_slept(monkeypatch, caplog) -> None:
+def test_a_stalled_inline_write_is_logged_even_after_the_writer_thread_went_idle(
+    monkeypatch, caplog
+) -> None:
     now = 100
 
     class HangingFileSystem(MemoryFileSystem):

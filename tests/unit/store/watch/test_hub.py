@@ -12,7 +12,7 @@ from tests.unit.store.watch.served import ALL_WITH_PREVIOUS, FRAGMENT_BYTES, Ser
 from tests.unit.store.watch.sessions import RecordingSession
 
 
-def test_each_revision_of_a_tick_has_its_own_response(
+def test_revisions_flushed_together_are_sent_as_separate_watch_responses(
     server: Server, session: RecordingSession
 ) -> None:
     watcher = server.watch(session)
@@ -40,7 +40,7 @@ def test_nothing_before_the_start_revision_is_delivered(
     assert revisions(session) == [4, 5]
 
 
-def test_a_start_reached_by_other_keys_alone_sends_nothing(
+def test_a_future_revision_watch_gets_nothing_if_only_other_keys_change_by_then(
     server: Server, session: RecordingSession
 ) -> None:
     one_key: Selector = (b"k", b"", False, False, False)
@@ -52,7 +52,9 @@ def test_a_start_reached_by_other_keys_alone_sends_nothing(
     assert session.responses == []
 
 
-def test_a_slow_session_resumes_where_it_was(server: Server, session: RecordingSession) -> None:
+def test_a_congested_watch_stream_gets_all_missed_events_once_it_drains(
+    server: Server, session: RecordingSession
+) -> None:
     watcher = server.watch(session)
     server.put(b"k")
     server.hub.flush()
@@ -70,7 +72,9 @@ def test_a_slow_session_resumes_where_it_was(server: Server, session: RecordingS
     assert session.responses[-1].header.revision == 7
 
 
-def test_a_slow_session_slows_no_other(server: Server, session: RecordingSession) -> None:
+def test_a_congested_watch_stream_does_not_delay_other_streams(
+    server: Server, session: RecordingSession
+) -> None:
     slow = RecordingSession()
     server.watch(slow)
     server.watch(session)
@@ -82,7 +86,7 @@ def test_a_slow_session_slows_no_other(server: Server, session: RecordingSession
     assert len(server.scheduled) == 1
 
 
-def test_history_comes_in_slices_that_split_no_revision(
+def test_catch_up_events_are_sent_in_batches_that_never_split_a_revision(
     server: Server, session: RecordingSession
 ) -> None:
     for number in range(CATCH_UP_RECORDS // 2):
@@ -104,7 +108,7 @@ def test_history_comes_in_slices_that_split_no_revision(
     assert ends[-1] == last
 
 
-def test_the_header_of_history_has_the_stores_revision(
+def test_a_catch_up_response_header_has_the_current_store_revision(
     server: Server, session: RecordingSession
 ) -> None:
     server.put(b"k")
@@ -205,7 +209,7 @@ def test_a_removed_watcher_gets_nothing(server: Server, session: RecordingSessio
     assert session.responses == []
 
 
-def test_the_previous_value_is_that_of_the_revision_before(
+def test_prev_kv_of_an_event_is_the_value_at_the_preceding_revision(
     server: Server, session: RecordingSession
 ) -> None:
     """Not that of an earlier change of the same transaction; none for what was compacted."""
@@ -307,7 +311,7 @@ def test_a_single_event_is_never_marked_as_a_fragment(
         (b"\0", b"\0", 201),
     ],
 )
-def test_a_long_write_is_read_only_for_watchers_of_its_keys(
+def test_a_large_write_causes_delivery_work_only_for_watchers_of_its_keys(
     server: Server, session: RecordingSession, key: bytes, end: bytes, count: int
 ) -> None:
     store, keys = server.disk.store, [b"k%03d" % number for number in range(200)]
@@ -340,7 +344,9 @@ def test_no_history_is_read_after_the_stop(server: Server, session: RecordingSes
 
 
 @pytest.mark.parametrize("groups", [SELECTING_GROUPS, SELECTING_GROUPS + 1])
-def test_history_equals_live_events_for_few_groups_and_many(server: Server, groups: int) -> None:
+def test_catch_up_watchers_get_the_same_events_as_live_watchers_for_any_filters(
+    server: Server, groups: int
+) -> None:
     selectors = [(b"%d" % n, b"a", n == 2, n == 3, n % 2 == 0) for n in range(groups)]
     live, late = ([RecordingSession() for _ in selectors] for _ in range(2))
     for session, selector in zip(live, selectors, strict=True):

@@ -38,7 +38,7 @@ def test_events_that_are_being_sent_keep_their_previous_values(sending, session)
     assert have_previous(session) == [True] * len(KEYS)
 
 
-def test_nothing_is_sent_after_the_stop(sending, session):
+def test_stopping_the_watch_hub_drops_a_delivery_in_progress(sending, session):
     sending.hub.stop()
     sending.settle()
     assert session.responses == []
@@ -110,7 +110,7 @@ def test_a_revision_pin_lasts_until_the_compacted_history_is_sent(
     assert have_previous(session) == [True] * 7
 
 
-def test_large_values_end_a_slice_early(server, session, monkeypatch):
+def test_catch_up_responses_with_large_values_are_limited_by_size(server, session, monkeypatch):
     monkeypatch.setattr("pykvd.store.watch.hub.CATCH_UP_BYTES", 50_000)
     for _ in range(10):
         server.put(b"k", size=20_000)

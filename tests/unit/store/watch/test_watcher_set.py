@@ -87,7 +87,7 @@ def test_matching_stays_right_as_overlapping_range_watchers_are_removed_in_any_o
             assert matched(found, key) == expected(watchers, key)
 
 
-def test_watchers_of_the_same_thing_share_a_group() -> None:
+def test_watchers_with_the_same_key_and_options_share_one_group() -> None:
     found = WatcherSet()
     for watcher in make([(b"a", b"", False, False, True)] * 3):
         found.add(watcher)

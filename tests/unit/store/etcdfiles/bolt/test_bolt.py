@@ -118,7 +118,9 @@ SOME = {b"key": {b"%06d" % n: b"v" * (n % 400) for n in range(400)}, b"meta": {b
 
 
 @given(st.data())
-def test_damage_is_an_error_or_harmless(data: st.DataObject) -> None:
+def test_reading_a_randomly_damaged_file_raises_bolt_error_or_returns_bounded_data(
+    data: st.DataObject,
+) -> None:
     content = bytearray(written(SOME, 1024))
     size = len(content)
     for _ in range(data.draw(st.integers(1, 3))):
@@ -135,7 +137,9 @@ def test_damage_is_an_error_or_harmless(data: st.DataObject) -> None:
 
 
 @pytest.mark.parametrize("page_size", [1024, 4096, 65536])
-def test_the_other_meta_is_taken_when_one_is_damaged(page_size: int) -> None:
+def test_a_file_with_one_damaged_meta_page_is_read_through_the_second_meta_page(
+    page_size: int,
+) -> None:
     content = written(SOME, page_size)
     for number, left in ((0, 1), (1, 2)):
         damaged = bytearray(content)
