@@ -152,7 +152,7 @@ def test_resuming_a_mirror_with_a_mistyped_empty_prefix_fails_and_changes_nothin
     assert destination.pairs() == before
 
 
-def test_a_mirror_finding_another_sources_checkpoint_copies_anew_and_deletes_nothing(
+def test_a_mirror_finding_another_sources_bookmark_copies_anew_and_deletes_nothing(
     source, destination
 ):
     source.put("/app/first")
@@ -201,7 +201,7 @@ def test_recopying_from_a_source_that_lost_its_data_deletes_no_destination_keys(
     assert destination.pairs("/app/").keys() == {*copied, "/app/new"}
 
 
-def test_a_mirror_with_format_1_metadata_resumes_from_its_checkpoint_without_recopying(
+def test_a_mirror_with_format_1_metadata_resumes_from_its_bookmark_without_recopying(
     source, destination
 ):
     source.put("/app/1", "/app/2")
@@ -218,7 +218,7 @@ def test_a_mirror_with_format_1_metadata_resumes_from_its_checkpoint_without_rec
 
 
 @pytest.mark.parametrize("is_its_own", [True, False])
-def test_a_mirror_resumes_from_a_0_11_checkpoint_and_warns_if_older_keys_are_missing(
+def test_a_mirror_resumes_from_a_0_11_bookmark_and_warns_if_older_keys_are_missing(
     source, destination, is_its_own
 ):
     source.put("/app/1", "/app/2")
@@ -235,7 +235,7 @@ def test_a_mirror_resumes_from_a_0_11_checkpoint_and_warns_if_older_keys_are_mis
     ("key", "value"),
     [(BOOKMARK, ""), (BOOKMARK, "99999"), (ORIGIN, "Rome"), (ORIGIN, json.dumps({"format": 2}))],
 )
-def test_make_mirror_refuses_to_overwrite_foreign_data_at_its_checkpoint_keys(
+def test_make_mirror_refuses_to_overwrite_foreign_data_at_its_bookmark_keys(
     source, destination, key, value
 ):
     source.put("/app/1")
@@ -250,7 +250,7 @@ def test_a_source_key_that_would_overwrite_the_mirrors_metadata_key_is_refused(s
     assert "would replace this mirror's own" in lines[0]
 
 
-def test_make_mirror_works_with_permissions_for_only_its_prefix_and_checkpoint_key(source):
+def test_make_mirror_works_with_permissions_for_only_its_prefix_and_bookmark_key(source):
     source.put("/app/1")
     with side() as destination:
         for line in (
@@ -340,7 +340,7 @@ class Terminal(io.BytesIO):
     ("word", "advice"),
     [("--rev=2", "again without --rev; keys that"), (APP[1], f'delete the key "{BOOKMARK}"')],
 )
-def test_make_mirror_with_a_compacted_checkpoint_and_no_metadata_hints_on_a_terminal(
+def test_make_mirror_with_a_compacted_bookmark_and_no_metadata_hints_on_a_terminal(
     source, destination, word, advice
 ):
     source.compact()
@@ -370,7 +370,7 @@ def fail_before(monkeypatch, module, name, fail):
 
 
 @pytest.mark.parametrize("moment", ["start", "middle", "end"])
-def test_a_source_failure_keeps_mirrored_keys_and_checkpoints_only_a_complete_copy(
+def test_a_source_failure_keeps_mirrored_keys_and_bookmarks_only_a_complete_copy(
     destination, monkeypatch, moment
 ):
     keys = [f"/app/{number:04}" for number in range(FIRST_PAGE + 300)]
@@ -399,7 +399,7 @@ def test_a_source_failure_keeps_mirrored_keys_and_checkpoints_only_a_complete_co
     assert (BOOKMARK in copy) == (moment == "end")
 
 
-def test_a_compaction_during_the_initial_copy_fails_the_mirror_without_a_checkpoint(
+def test_a_compaction_during_the_initial_copy_fails_the_mirror_without_a_bookmark(
     source, destination, monkeypatch
 ):
     source.put(*(f"/app/{number:04}" for number in range(FIRST_PAGE + 1)))

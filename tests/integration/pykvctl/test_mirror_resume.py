@@ -160,7 +160,7 @@ def test_a_restarted_mirror_does_not_repeat_its_initial_copy(
             client.delete("k/a")
 
 
-def test_changes_outside_the_mirrored_prefix_advance_the_mirrors_checkpoint() -> None:
+def test_changes_outside_the_mirrored_prefix_advance_the_mirrors_bookmark() -> None:
     """So that a compaction does not overtake the mirror of keys that seldom change."""
     kind = kind_from_environment("PYKVCTL_TEST_SERVER", PYKVD)
     often = ["--experimental-watch-progress-notify-interval=100ms"]
@@ -176,7 +176,7 @@ def test_changes_outside_the_mirrored_prefix_advance_the_mirrors_checkpoint() ->
             wait_until(lambda: "k/a" in pairs(destination), "a change", WAIT_S)
 
 
-def test_a_mirror_whose_checkpoint_revision_was_compacted_exits_with_an_error(
+def test_a_mirror_whose_bookmark_revision_was_compacted_exits_with_an_error(
     servers: tuple[Server, Server],
 ) -> None:
     source, destination = servers
@@ -188,7 +188,7 @@ def test_a_mirror_whose_checkpoint_revision_was_compacted_exits_with_an_error(
     assert run_cli(words, environment(source)) == (b"", error, 1)
 
 
-def test_a_mirror_stops_if_its_checkpoint_key_is_invalid_or_changed_by_another_writer(
+def test_a_mirror_stops_if_its_bookmark_key_is_invalid_or_changed_by_another_writer(
     servers: tuple[Server, Server],
 ) -> None:
     """Another value, or one that another mirror moves: it writes nothing more."""
