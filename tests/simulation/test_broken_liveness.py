@@ -41,7 +41,7 @@ def nothing(*_):
         ("new leaders", "pykvd.store.lessor.Lessor._time_with_leader", lambda *_: 0, "not ended"),
     ],
 )
-def test_the_liveness_check_detects_each_injected_bug_that_stalls_the_cluster(
+def test_the_liveness_check_detects_each_injected_forwarding_read_or_lease_bug(
     monkeypatch, trouble, name, value, finding
 ):
     monkeypatch.setattr(name, value)

@@ -239,7 +239,7 @@ def test_the_simulation_detects_a_commit_in_the_middle_of_a_large_write(
         _crash_in_the_middle(script)
 
 
-def test_an_isolated_follower_with_an_unpublished_large_write_can_be_stopped() -> None:
+def test_an_isolated_follower_whose_large_write_is_not_yet_visible_can_be_stopped() -> None:
     with cluster() as script:
         begin_deleting(script, script.leader)
         lone = script.followers[0]

@@ -40,7 +40,7 @@ def test_a_cluster_whose_majority_needs_an_added_voter_waits_for_its_start() -> 
 
 
 @pytest.mark.parametrize("release", [Release.OLD, Release.HELD])
-def test_a_power_cut_after_joining_gets_only_an_old_release_member_refused_by_peers(
+def test_an_upgraded_new_member_is_refused_after_a_crash_only_if_it_ran_the_old_release(
     release: Release,
 ) -> None:
     """It loses power as soon as the others know its name (ADR 13, seed 700450)."""

@@ -50,7 +50,7 @@ def test_touch_applies_each_new_ttl_and_infinity_makes_the_key_permanent(world):
         assert not await client.touch("absent", math.inf)
 
 
-def test_undo_of_a_key_whose_ttl_was_removed_restores_the_earlier_value_and_warns(world):
+def test_undo_after_a_ttl_removal_warns_that_only_the_expiry_was_undone(world):
     @running(world)
     async def _(client):
         await client.put("k", "good")

@@ -275,7 +275,7 @@ def test_a_removal_plan_removes_only_dead_members_and_frees_a_learner_slot(
         ("n9", "n9", ("", True), "a learner is starting"),
     ],
 )
-def test_a_removed_member_that_rejoins_may_replace_only_a_member_on_its_own_host(
+def test_a_rejoining_removed_member_displaces_only_its_old_entry_or_an_unstarted_learner(
     name, host, learner, outcome
 ):
     seen, planner = members("1 2 3-"), MembershipPlanner(Policy())

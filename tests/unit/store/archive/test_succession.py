@@ -105,7 +105,7 @@ def test_history_is_protected_from_pruning_only_for_a_clone_that_may_still_run(p
         ([], False),
     ],
 )
-def test_an_old_timeline_becomes_prunable_only_if_the_same_server_was_restored_from_it(
+def test_an_unretired_timeline_is_prunable_only_if_the_same_server_was_restored_from_it(
     kinds, expected
 ):
     found = catalog(OLD + NEW, *kinds)
