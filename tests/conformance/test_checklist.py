@@ -138,7 +138,7 @@ def test_a_fresh_store_can_be_compacted_at_revision_0_only_once(fresh: Client) -
     assert compact(fresh, -1) == compacted
 
 
-def test_a_compacted_watch_is_created_and_canceled(client: Client) -> None:
+def test_a_watch_from_a_compacted_revision_is_created_and_then_canceled(client: Client) -> None:
     revision = write(client, b"9/a", 4)
     compact(client, revision)
     with WatchStream(client) as stream:
@@ -154,7 +154,9 @@ def test_a_compacted_watch_is_created_and_canceled(client: Client) -> None:
         assert stream.responses[1].header.revision == 0
 
 
-def test_progress_is_silent_beside_a_compacted_watch(client: Client) -> None:
+def test_progress_requests_get_no_response_until_the_streams_compacted_watch_is_canceled(
+    client: Client,
+) -> None:
     revision = write(client, b"10/a", 4)
     compact(client, revision)
     with WatchStream(client) as stream:
@@ -228,7 +230,7 @@ def test_an_expired_lease_deletes_its_keys_in_order(client: Client) -> None:
         assert len({event.kv.mod_revision for event in deleted}) == 1
 
 
-def test_alarms_are_cleared_by_exact_member(fresh: Client) -> None:
+def test_deactivating_an_alarm_clears_it_only_for_the_exact_member_id(fresh: Client) -> None:
     request = rpc_pb2.AlarmRequest
     raised = rpc_pb2.AlarmMember(memberID=42, alarm=rpc_pb2.NOSPACE)
     activate = request(action=request.ACTIVATE, memberID=42, alarm=rpc_pb2.NOSPACE)
@@ -332,7 +334,7 @@ def test_hash_kv_is_the_crc32c_of_the_known_records(fresh: Client) -> None:
     assert negative.hash == google_crc32c.value(b"key")
 
 
-def test_hash_kv_keeps_its_value_at_the_compacted_revision_and_later_covers_the_rest(
+def test_hash_kv_is_unchanged_at_the_compacted_revision_and_later_covers_only_kept_records(
     fresh: Client,
 ) -> None:
     """At its revision it is what the compaction found; later it is of what is kept."""
@@ -393,7 +395,9 @@ def test_a_delete_at_the_compacted_revision_is_still_sent_to_watches(client: Cli
         assert event == kv_pb2.Event(type=kv_pb2.Event.DELETE, kv=kv)
 
 
-def test_a_compacted_watch_is_canceled_once_more_on_request(client: Client) -> None:
+def test_canceling_a_watch_already_canceled_by_compaction_gets_another_canceled_response(
+    client: Client,
+) -> None:
     revision = write(client, b"20/a", 3)
     compact(client, revision)
     with WatchStream(client) as stream:
@@ -424,7 +428,9 @@ def test_compacting_keeps_the_last_change_of_a_key_at_its_revision(client: Clien
         assert kinds == [kv_pb2.Event.DELETE, kv_pb2.Event.PUT]
 
 
-def test_a_key_made_anew_in_a_transaction_has_no_previous_state(client: Client) -> None:
+def test_a_key_deleted_and_recreated_in_one_transaction_has_no_prev_kv_in_its_put_event(
+    client: Client,
+) -> None:
     key = b"22/a"
     write(client, key)
     with WatchStream(client) as stream:
@@ -440,7 +446,9 @@ def test_a_key_made_anew_in_a_transaction_has_no_previous_state(client: Client) 
 
 
 @pytest.mark.parametrize("end", [b"23/a", b"23/0", b"\x01"])
-def test_comparing_an_inverted_range_compares_a_missing_key(client: Client, end: bytes) -> None:
+def test_a_txn_compare_on_an_inverted_range_behaves_as_for_a_missing_key(
+    client: Client, end: bytes
+) -> None:
     write(client, b"23/a")
     compare = rpc_pb2.Compare(key=b"23/a", range_end=end, version=0)
     assert client.call(methods.TXN, rpc_pb2.TxnRequest(compare=[compare])).succeeded
@@ -470,7 +478,9 @@ def test_streams_end_seven_seconds_after_sigterm(subject_kind: Kind) -> None:
         assert status in (0, -15)
 
 
-def test_status_names_the_api_level(server: Server, client: Client) -> None:
+def test_status_reports_version_3_6_the_leader_and_the_default_quota(
+    server: Server, client: Client
+) -> None:
     status = client.call(methods.STATUS)
     assert status.version.startswith("3.6.")
     assert status.leader == status.header.member_id
@@ -481,7 +491,7 @@ def test_status_names_the_api_level(server: Server, client: Client) -> None:
     assert 0 < status.raftAppliedIndex <= status.raftIndex
 
 
-def test_auth_permissions_are_listed(fresh: Client) -> None:
+def test_role_get_returns_the_permission_granted_to_the_role(fresh: Client) -> None:
     fresh.call(methods.ROLE_ADD, rpc_pb2.AuthRoleAddRequest(name="r"))
     permission = auth_pb2.Permission(permType=auth_pb2.Permission.READ, key=b"k", range_end=b"l")
     grant = rpc_pb2.AuthRoleGrantPermissionRequest(name="r", perm=permission)

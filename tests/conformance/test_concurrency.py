@@ -81,7 +81,7 @@ def test_a_lock_is_a_key_with_a_lease(client: Client) -> None:
     assert keys_below(client, b"plain") == []
 
 
-def test_a_lock_without_a_lease_gets_one(client: Client) -> None:
+def test_a_lock_request_without_a_lease_is_given_a_60_second_lease(client: Client) -> None:
     taken = client.call(methods.LOCK, LOCK(name=b"own"))
     [pair] = client.call(methods.RANGE, rpc_pb2.RangeRequest(key=taken.key)).kvs
     left = client.call(methods.TIME_TO_LIVE, rpc_pb2.LeaseTimeToLiveRequest(ID=pair.lease))
@@ -104,7 +104,7 @@ def test_locks_are_granted_in_order_and_with_rising_revisions(client: Client) ->
     assert revisions == sorted(set(revisions))
 
 
-def test_a_waiting_call_that_is_cancelled_leaves_no_key(client: Client) -> None:
+def test_a_cancelled_lock_request_deletes_its_waiter_key(client: Client) -> None:
     held = lock(client, b"cancel", grant(client))
     waiting = begin(client, methods.LOCK, LOCK(name=b"cancel", lease=grant(client)))
     wait_for_keys(client, b"cancel", 2)
@@ -113,7 +113,7 @@ def test_a_waiting_call_that_is_cancelled_leaves_no_key(client: Client) -> None:
     assert keys_below(client, b"cancel") == [held.key]
 
 
-def test_a_waiting_call_out_of_time_leaves_no_key(client: Client) -> None:
+def test_a_timed_out_lock_request_deletes_its_waiter_key(client: Client) -> None:
     held = lock(client, b"late", grant(client))
     request = LOCK(name=b"late", lease=grant(client))
     assert isinstance(client.attempt(methods.LOCK, request, timeout=0.2), Failure)
@@ -173,7 +173,9 @@ def login(client: Client, name: str) -> tuple[tuple[str, str], ...]:
     return (("token", client.call(methods.AUTHENTICATE, request).token),)
 
 
-def test_locks_are_taken_in_the_name_of_the_caller(fresh: Client, subject_kind: Kind) -> None:
+def test_the_lock_service_creates_and_deletes_keys_with_the_callers_permissions(
+    fresh: Client, subject_kind: Kind
+) -> None:
     """A user who may write the keys of a lock may take it, and give it up while waiting."""
     for user in ("root", "alice"):
         add = rpc_pb2.AuthUserAddRequest(name=user, password="p")
@@ -251,7 +253,7 @@ def test_the_next_candidate_becomes_leader_when_the_leader_resigns(client: Clien
     assert client.call(methods.LEADER, LEADER(name=b"next")).kv.key == second.leader.key
 
 
-def test_a_candidate_that_is_cancelled_is_gone(client: Client) -> None:
+def test_a_cancelled_campaign_deletes_its_candidate_key(client: Client) -> None:
     first = campaign(client, b"withdraw", b"one")
     waiting = begin(client, methods.CAMPAIGN, CAMPAIGN(name=b"withdraw", value=b"two"))
     wait_for_keys(client, b"withdraw", 2)

@@ -104,7 +104,7 @@ def test_hundreds_of_watches_each_get_their_events_once_and_in_order(
 
 
 @costly
-def test_readers_that_stop_hold_nobody_up(way_in: Entrance) -> None:
+def test_a_paused_watcher_blocks_no_other_watcher_and_misses_no_events(way_in: Entrance) -> None:
     rng = random.Random(SEED)
     with ExitStack() as stack:
         clients = [stack.enter_context(way_in.connect()) for _ in range(3)]
@@ -124,7 +124,9 @@ def test_readers_that_stop_hold_nobody_up(way_in: Entrance) -> None:
         assert not check(slow, writer)
 
 
-def test_a_broken_stream_resumes_where_it_was(way_in: Entrance) -> None:
+def test_a_watch_resumed_after_a_broken_stream_misses_and_repeats_no_events(
+    way_in: Entrance,
+) -> None:
     rng = random.Random(SEED)
     with ExitStack() as stack:
         client = stack.enter_context(way_in.connect())
@@ -267,7 +269,7 @@ def test_a_watch_near_a_compaction_sees_its_deletes_or_is_canceled_as_compacted(
 
 
 @pytest.mark.timeout(60)
-def test_large_batches_come_in_fragments(client: Client) -> None:
+def test_large_watch_responses_are_fragmented_only_on_request(client: Client) -> None:
     rng = random.Random(SEED)
     keys = [b"f/%d" % number for number in range(6)]
     writer = Writer(client, keys, rng)

@@ -81,7 +81,7 @@ def test_a_watcher_that_keeps_up_gets_a_response_for_each_revision(client):
         assert shapes(stream, one) == [(each, [each]) for each in revisions]
 
 
-def test_history_is_joined_and_no_header_is_ahead_of_an_event(client):
+def test_past_events_are_batched_and_no_header_revision_passes_an_undelivered_event(client):
     missed = []
     for _ in range(3):
         missed += [write(client, b"past/a"), write(client, b"past/a")]
@@ -98,7 +98,7 @@ def test_history_is_joined_and_no_header_is_ahead_of_an_event(client):
     assert all(header < later[0] for (header, _), (_, later) in pairwise(found))
 
 
-def test_a_slow_reader_can_resume_from_every_header(client):
+def test_a_slow_watchers_header_revisions_never_pass_an_undelivered_event(client):
     with WatchStream(client) as stream:
         watch_id = stream.create(prefix(b"slow")).watch_id
         stream.pause()
@@ -110,7 +110,7 @@ def test_a_slow_reader_can_resume_from_every_header(client):
     assert all(header < later[0] for (header, _), (_, later) in pairwise(found))
 
 
-def test_created_events_progress_and_cancel_come_in_order(way_in, client):
+def test_a_watch_gets_created_event_progress_and_cancel_responses_in_that_order(way_in, client):
     if way_in.way is Way.JSON:
         pytest.skip("all requests of a JSON stream are in its body")
     with WatchStream(client) as stream:
@@ -132,7 +132,7 @@ def test_created_events_progress_and_cancel_come_in_order(way_in, client):
     ]
 
 
-def test_fragments_share_their_header_and_end_with_their_revision(client):
+def test_watch_fragments_share_a_header_revision_and_never_include_the_next_revision(client):
     keys = [b"large/%d" % number for number in range(3)]
     for key in keys:
         write(client, key, value=bytes(1_200_000))

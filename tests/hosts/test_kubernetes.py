@@ -117,7 +117,9 @@ def space(site: Site) -> Iterator[Namespace]:
     space.run("kubectl delete statefulsets,pods --all --now")
 
 
-def test_pods_are_confined_restarted_and_given_new_disks(space: Namespace) -> None:
+def test_pods_run_unprivileged_and_the_cluster_survives_restarts_and_volume_replacement(
+    space: Namespace,
+) -> None:
     space.run(APPLY)
     space.settle(3)
     process = space.run("kubectl exec pykvd-0 -- cat /proc/1/status /proc/1/mounts")

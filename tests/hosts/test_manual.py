@@ -256,7 +256,7 @@ def test_the_manuals_recovery_steps_undo_operator_mistakes(site: Site) -> None:
     site.wait_for("pykvctl doctor", "cannot read older backups")
 
 
-def test_a_host_of_0_5_0_is_rolled_back_after_an_alarm_and_a_broken_release(site: Site) -> None:
+def test_a_failed_settings_change_or_upgrade_rolls_a_0_5_0_host_back(site: Site) -> None:
     check_out(site, "0.5.0", "old")
     site.run(f"export PYTHONPATH=old; pykvctl init {N1}; pykvctl hosts install old; {APPLY}")
     site.run(f"test ! -e pykvd-cluster/admin/history; pykvctl hosts recover {N1} --dir rebuilt")
@@ -349,7 +349,7 @@ def test_a_cluster_of_0_4_0_is_upgraded_and_rolled_back(site: Site) -> None:
         assert float(metric(site, "pykvd_feature_level_held").split()[1]) == 0
 
 
-def test_a_single_host_goes_from_a_wheel_to_the_compiled_build(site: Site) -> None:
+def test_a_host_reinstalled_from_a_wheel_to_the_compiled_build_keeps_its_data(site: Site) -> None:
     site.run(f"pykvctl init {N1}; pip wheel -q --no-deps ./pykvd")
     site.run(f"pykvctl hosts install pykvd-*.whl; {APPLY}")
     site.run("pykvctl put greeting hello; pykvctl hosts install ./pykvd --compile")
@@ -357,6 +357,6 @@ def test_a_single_host_goes_from_a_wheel_to_the_compiled_build(site: Site) -> No
     assert "hello" in site.run("pykvctl get greeting")
 
 
-def test_a_host_is_uninstalled(site: Site) -> None:
+def test_the_manuals_uninstall_steps_remove_pykvd_from_a_provisioned_host(site: Site) -> None:
     site.run(f"pykvctl init {N1}\n{INSTALL}{APPLY}")
     one_host.uninstall(partial(site.run, on=N1))

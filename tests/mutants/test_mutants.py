@@ -57,7 +57,7 @@ def mutants(folder: Path, *flags: str) -> str:
     return subprocess.check_output(words, cwd=folder, env=variables, text=True).strip()
 
 
-def test_survivors_are_listed_until_a_test_catches_them(tmp_path):
+def test_mutation_testing_lists_a_surviving_mutant_until_a_test_catches_it(tmp_path):
     (tmp_path / "voting.py").write_text(SOURCE)
     (tmp_path / "test_it.py").write_text(TESTS)
     first = mutants(tmp_path)
@@ -80,14 +80,14 @@ def test_survivors_are_listed_until_a_test_catches_them(tmp_path):
     ]
 
 
-def test_a_run_without_mutants_is_no_success(tmp_path, capfd):
+def test_rerunning_mutation_tests_with_an_empty_survivor_list_fails(tmp_path, capfd):
     (tmp_path / "voting.py").write_text(SOURCE)
     with pytest.raises(subprocess.CalledProcessError):
         mutants(tmp_path, f"--again={os.devnull}")
     assert "names no survivor" in capfd.readouterr().err
 
 
-def test_a_mutated_guard_survives_unless_a_test_triggers_the_guard(tmp_path):
+def test_a_mutant_that_disables_an_error_check_survives_unless_a_test_triggers_that_check(tmp_path):
     guards = (f"    if {name}:\n        raise ValueError\n" for name in ("is_late", "is_learner"))
     (tmp_path / "voting.py").write_text("def vote(is_late, is_learner):\n" + "".join(guards))
     (tmp_path / "test_it.py").write_text(

@@ -11,7 +11,7 @@ def pykvctl(*words, cwd=None):
     return subprocess.check_output([sys.executable, "-m", "pykvctl", *words], cwd=cwd)
 
 
-def test_the_command_keeps_its_data_through_a_kill(tmp_path):
+def test_the_server_process_keeps_its_data_after_a_kill_and_restart(tmp_path):
     def start():
         return subprocess.Popen([sys.executable, "-m", "pykvd"], cwd=tmp_path)
 
@@ -30,14 +30,16 @@ async def test_the_sync_client_sees_a_put_of_the_async_client(pykvd_server):
         assert watch.get(timeout=60).value == b"v"
 
 
-def test_a_cluster_outlives_its_leader(pykvd_cluster):
+def test_a_cluster_still_serves_reads_after_its_leader_is_killed(pykvd_cluster):
     with pykvd_cluster.client() as client:
         client.put("k", "v")
         pykvd_cluster.leader().kill()
         assert client.get_text("k", timeout=60) == "v"
 
 
-def test_a_snapshot_is_restored(pykvd_server, etcd_client, tmp_path):
+def test_a_server_started_from_a_restored_snapshot_has_the_saved_keys(
+    pykvd_server, etcd_client, tmp_path
+):
     etcd_client.put("k", "v")
     pykvctl("snapshot", "save", "s.db", "--endpoints", pykvd_server.endpoint, cwd=tmp_path)
     pykvctl("snapshot", "restore", "s.db", "--data-dir", "new", cwd=tmp_path)

@@ -71,7 +71,7 @@ def console(server, line):
             os.close(ours)
 
 
-def test_a_password_is_not_shown(server, client):
+def test_the_password_prompt_does_not_echo_the_password(server, client):
     with console(server, "user add root") as user:
         user.expect("Password")
         user.type("hidden\r")
@@ -85,7 +85,7 @@ def test_a_password_is_not_shown(server, client):
         assert root.get("k")
 
 
-def test_a_password_may_have_any_letter(server, client):
+def test_a_non_ascii_password_typed_at_the_prompt_works_for_login(server, client):
     with console(server, "user add root") as user:
         for prompt in ("Password", "again"):
             user.expect(prompt)
@@ -113,7 +113,9 @@ def test_non_ascii_text_is_shown_correctly_at_the_console(server, client):
         ("elect held candidate", "candidate"),
     ],
 )
-def test_ctrl_c_ends_a_command(server, client, line, shown):
+def test_ctrl_c_ends_a_long_running_command_with_status_0_and_releases_its_keys(
+    server, client, line, shown
+):
     with console(server, line) as user:
         user.expect(shown)
         user.type(CTRL_C)
@@ -121,7 +123,7 @@ def test_ctrl_c_ends_a_command(server, client, line, shown):
     assert not client.range("held/", prefix=True).count
 
 
-def test_ctrl_c_ends_a_prompt(server, client):
+def test_ctrl_c_at_the_password_prompt_exits_with_130_and_adds_no_user(server, client):
     with console(server, "user add root") as user:
         user.expect("Password")
         user.type(CTRL_C + "\r")  # under Wine the read goes on until Enter
@@ -137,7 +139,7 @@ def test_ctrl_c_ends_the_wait_for_a_lock(server, client):
         assert client.range("held/", prefix=True).count == 1
 
 
-def test_ctrl_c_completes_a_migration(server, client):
+def test_ctrl_c_during_migrate_from_still_verifies_the_copy_and_exits_with_130(server, client):
     with running(PYKVD) as new, console(new, f"migrate-from {server.url}") as user:
         user.expect("level")
         user.type(CTRL_C)

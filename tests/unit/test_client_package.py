@@ -57,14 +57,16 @@ def imported() -> dict[str, set[str]]:
     }
 
 
-def test_imported_packages_are_listed(imported) -> None:
+def test_the_client_distribution_includes_every_package_that_its_client_code_imports(
+    imported,
+) -> None:
     absent = tuple(f"{package}." for package in PACKAGES.keys() - LISTED)
     assert {
         file for file, names in imported.items() if any(f"{n}.".startswith(absent) for n in names)
     } == NEED_THE_SERVER
 
 
-def test_imported_libraries_are_required(imported) -> None:
+def test_the_client_distributions_dependencies_match_the_libraries_it_imports(imported) -> None:
     tops = {name.partition(".")[0] for names in imported.values() for name in names}
     libraries = tops - sys.stdlib_module_names - PACKAGES.keys()
     project = CLIENT["project"]
@@ -75,7 +77,7 @@ def test_imported_libraries_are_required(imported) -> None:
     }
 
 
-def test_the_client_package_lists_the_same_data_files_except_the_servers() -> None:
+def test_the_client_distribution_ships_all_package_data_except_server_only_files() -> None:
     whole = tomllib.loads((ROOT / "pyproject.toml").read_text())["tool"]["setuptools"]
     assert SETUPTOOLS["package-data"] == {
         package: [pattern for pattern in patterns if not pattern.startswith("api/")]

@@ -36,7 +36,7 @@ def compiled_classes() -> list[type]:
     ]
 
 
-def test_the_types_of_compiled_fields_are_imported() -> None:
+def test_field_annotations_of_mypyc_compiled_classes_resolve_at_run_time() -> None:
     """Otherwise importing the compiled module raises KeyError."""
     for each in compiled_classes():
         if is_dataclass(each) or hasattr(each, "_fields"):
@@ -59,7 +59,7 @@ def test_classes_that_derive_from_compiled_ones_are_compiled() -> None:
     assert derived - set(map(module_of, FILES)) == set()
 
 
-def test_no_coroutine_is_defined_in_a_function() -> None:
+def test_mypyc_compiled_modules_define_no_nested_async_functions() -> None:
     """Closing one that has finished raises AttributeError."""
     nested = [
         name for name, nodes in functions("async") if ast.AsyncFunctionDef in map(type, nodes)
@@ -89,6 +89,6 @@ def test_compiled_modules_do_not_use_raise_from_with_a_cause() -> None:
     assert with_cause == []
 
 
-def test_no_module_is_listed_twice() -> None:
+def test_the_list_of_mypyc_compiled_modules_has_no_duplicates() -> None:
     """Otherwise mypyc refuses the list."""
     assert len(set(FILES)) == len(FILES)

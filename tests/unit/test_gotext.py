@@ -26,7 +26,7 @@ from pykvd.common.gotext.quoting import quote, unquote
         ("9223372036854775807", 10, (1 << 63) - 1),
     ],
 )
-def test_numbers_are_read(text: str, base: int, value: int) -> None:
+def test_parse_int_reads_valid_integers_in_each_base(text: str, base: int, value: int) -> None:
     assert parse_int(text, base) == value
 
 
@@ -43,7 +43,7 @@ def test_numbers_are_read(text: str, base: int, value: int) -> None:
         ("9223372036854775808", "value out of range"),
     ],
 )
-def test_bad_numbers_are_named(text: str, reason: str) -> None:
+def test_parse_int_rejects_invalid_input_with_gos_error_text(text: str, reason: str) -> None:
     with pytest.raises(ValueError, match=r"strconv\.ParseInt: parsing") as caught:
         parse_int(text)
     assert str(caught.value) == f'strconv.ParseInt: parsing "{text}": {reason}'
@@ -63,13 +63,13 @@ def test_extremely_long_numbers_fail_with_gos_error_texts() -> None:
         parse_duration("9" * 10_000 + "s")
 
 
-def test_unsigned_numbers_have_no_sign() -> None:
+def test_parse_uint_accepts_the_64_bit_maximum_and_rejects_a_minus_sign() -> None:
     assert parse_uint("ffffffffffffffff", 16) == (1 << 64) - 1
     with pytest.raises(ValueError, match=r'strconv\.ParseUint: parsing "-1": invalid syntax'):
         parse_uint("-1", 16)
 
 
-def test_booleans_have_twelve_spellings() -> None:
+def test_parse_bool_accepts_gos_twelve_spellings_and_rejects_other_text() -> None:
     assert all(map(parse_bool, ["1", "t", "T", "TRUE", "true", "True"]))
     assert not any(map(parse_bool, ["0", "f", "F", "FALSE", "false", "False"]))
     with pytest.raises(ValueError, match=r'strconv\.ParseBool: parsing "x": invalid syntax'):
@@ -92,7 +92,7 @@ def test_booleans_have_twelve_spellings() -> None:
         (1_000_000_000, "1.0 GB"),
     ],
 )
-def test_sizes_have_one_decimal_below_ten(size: int, text: str) -> None:
+def test_human_readable_byte_sizes_show_one_decimal_only_below_ten(size: int, text: str) -> None:
     assert human_bytes(size) == text
 
 
@@ -111,7 +111,7 @@ def test_sizes_have_one_decimal_below_ten(size: int, text: str) -> None:
         ("0", 0),
     ],
 )
-def test_durations_are_read(text: str, value: int) -> None:
+def test_go_duration_strings_are_parsed_to_the_expected_values(text: str, value: int) -> None:
     assert parse_duration(text) == value
 
 
@@ -125,7 +125,7 @@ def test_durations_are_read(text: str, value: int) -> None:
         ("1s5", 'time: missing unit in duration "1s5"'),
     ],
 )
-def test_bad_durations_are_named(text: str, complaint: str) -> None:
+def test_invalid_durations_are_rejected_with_gos_error_text(text: str, complaint: str) -> None:
     with pytest.raises(ValueError, match="time: ") as caught:
         parse_duration(text)
     assert str(caught.value) == complaint
@@ -143,7 +143,7 @@ def test_bad_durations_are_named(text: str, complaint: str) -> None:
         (3_600_500_000_000, "1h0m0.5s"),
     ],
 )
-def test_durations_are_written(value: int, text: str) -> None:
+def test_durations_are_formatted_in_go_notation(value: int, text: str) -> None:
     assert format_duration(value) == text
 
 
@@ -165,7 +165,7 @@ def test_a_written_duration_reads_back(value: int) -> None:
         ("\U000e0001".encode(), r'"\U000e0001"'),
     ],
 )
-def test_strings_are_quoted(value: bytes, text: str) -> None:
+def test_strings_are_quoted_and_escaped_as_in_go(value: bytes, text: str) -> None:
     assert quote(value) == text
 
 

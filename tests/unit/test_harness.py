@@ -73,7 +73,7 @@ def run(folder, plugin, source, prelude="", **variables):
     return failed, {name for _, name in found} - failed
 
 
-def test_a_leak_fails_the_test_that_made_it_and_no_other(tmp_path):
+def test_a_resource_leak_fails_only_the_test_that_caused_it(tmp_path):
     leaking = {"cycle", "fixture", "logged", "failed"}
     assert run(tmp_path, "leaks", LEAKS) == (leaking, {f"after_{each}" for each in leaking})
 
@@ -91,13 +91,13 @@ def test_tests_inherit_no_environment_variables_or_ignored_signals(tmp_path):
     assert (failed, len(passed)) == (set(), 4)
 
 
-def test_only_test_files_have_the_mark_quick():
+def test_the_quick_pytest_mark_is_applied_only_in_test_files():
     """`plain_run.py` searches them for it; a test that got it elsewhere would run in no target."""
     marking = [path for path in (ROOT / "tests").rglob("*.py") if "mark.quick" in path.read_text()]
     assert [path for path in marking if not path.match("test_*")] == [ROOT / "tests/conftest.py"]
 
 
-def test_a_model_fails_if_many_runs_skip_a_check():
+def test_a_model_test_fails_if_too_many_of_its_runs_skip_an_invariant_check():
     runs = [Counter() for _ in range(4)]
     for counts, excused in zip(runs, [True, False, False], strict=False):
         assert excuses.skips(counts, "losses", excused=excused) == excused

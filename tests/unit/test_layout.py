@@ -61,7 +61,7 @@ def imports_of(part: Path) -> set[str]:
 
 
 @pytest.mark.parametrize("folder", LAYERS)
-def test_imports_run_downward(folder: str) -> None:
+def test_packages_import_only_from_lower_architecture_layers(folder: str) -> None:
     depth = {name: depth for depth, line in enumerate(LAYERS[folder]) for name in line.split()}
     parts = {
         path.stem: "*" if "*" in depth and not path.is_dir() else path.stem
@@ -96,7 +96,7 @@ def test_the_modules_of_the_node_have_no_import_cycle() -> None:
     TopologicalSorter(graph).prepare()
 
 
-def test_the_core_of_the_client_knows_no_service() -> None:
+def test_the_client_core_imports_no_service_modules() -> None:
     named = {name for file in (ROOT / "client/core").glob("*.py") for name in named_modules(file)}
     assert "pykvd.client.core.steps" in named
     assert [name for name in named if name.startswith("pykvd.client.services")] == []
@@ -138,7 +138,7 @@ def test_type_checkers_find_misspelt_imports() -> None:
 
 
 @pytest.mark.parametrize("part", PURE)
-def test_pure_packages_have_no_clock_files_or_threads(part: str) -> None:
+def test_io_free_packages_import_no_clock_file_or_threading_modules(part: str) -> None:
     assert {name.split(".")[0] for name in imports_of(ROOT / part)} & IMPURE_MODULES == set()
 
 

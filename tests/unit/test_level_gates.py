@@ -398,12 +398,14 @@ def a_release_of_level_2_is_refused_by_a_cluster_at(level):
         for level, expected in outcomes.items()
     ],
 )
-def test_each_gate_behaves_as_its_table_row_says_at_each_feature_level(probe, level, expected):
+def test_each_version_gated_feature_behaves_as_expected_at_each_cluster_feature_level(
+    probe, level, expected
+):
     found = probe(level)
     assert (asyncio.run(found) if iscoroutine(found) else found) == expected
 
 
-def test_each_gate_row_has_two_adjacent_levels_with_different_behaviour():
+def test_each_gated_feature_is_tested_just_below_and_at_its_required_feature_level():
     for _, probe, by_level in TABLE:
         assert any(by_level.get(at + 1, found) != found for at, found in by_level.items()), probe
 
@@ -428,7 +430,7 @@ def gates_in(node, scope=()):
         yield from gates_in(child, (*scope, child.name) if is_named and is_outer else scope)
 
 
-def test_the_table_has_every_gate_of_the_source_and_no_other():
+def test_every_feature_level_check_in_the_source_has_a_row_in_the_test_table():
     texts = [path.read_text() for path in ROOT.glob("pykv*/**/*.py")]
     trees = [ast.parse(text) for text in texts if _COMPARED.search(text)]
     in_source = Counter(name for tree in trees for name, _ in gates_in(tree))

@@ -51,7 +51,7 @@ def run(folder, part):
 
 
 @pytest.mark.slow
-def test_the_parts_run_each_test_once(tmp_path):
+def test_the_shards_of_the_long_suite_together_run_each_test_exactly_once(tmp_path):
     (first, some), (second, others) = run(tmp_path, "1/2"), run(tmp_path, "2/2")
     assert (first, second, some + others) == (0, 0, ALL)
     assert {some.total(), others.total()} == {2, 3}
@@ -66,7 +66,7 @@ def test_a_failed_run_resumes_at_the_failure_and_a_green_run_starts_over(tmp_pat
     assert not list((tmp_path / "passed").iterdir())
 
 
-def test_seeds_are_new_unless_one_is_given(monkeypatch):
+def test_random_seeds_differ_between_runs_unless_the_seed_variable_is_set(monkeypatch):
     def two(test):
         monkeypatch.setenv("PYTEST_CURRENT_TEST", test)
         return new_seed(), new_seed()

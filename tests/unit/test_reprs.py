@@ -49,13 +49,13 @@ def test_reprs_of_servers_watches_and_proxies_show_their_state_but_no_secrets(tm
     assert repr(Forwarder([("a", 1)], timedelta(minutes=1))) == "<Forwarder to a:1>"
 
 
-def test_a_database_names_its_directory(tmp_path):
+def test_the_repr_of_a_database_shows_its_directory(tmp_path):
     with pykvd.open(tmp_path) as db:
         assert repr(db) == f"<Database {str(tmp_path)!r}>"
         db.wait_stopped(timedelta(minutes=1))
 
 
-def test_a_config_shows_what_was_set():
+def test_the_repr_of_a_config_shows_only_non_default_fields_and_no_secrets():
     assert repr(pykvd.Config()) == "Config()"
     config = pykvd.Config(
         name="m1", listen_client_urls="http://a:1", backend_batch_interval=timedelta(minutes=1)

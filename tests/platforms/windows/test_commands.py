@@ -166,7 +166,7 @@ def test_lock_exits_with_the_full_32_bit_status_of_its_command(command, status):
 
 
 @pytest.mark.parametrize("name", ["deploy", "deploy.cmd", "tools/deploy"])
-def test_a_lock_finds_a_batch_file(command, tmp_path, name):
+def test_the_lock_command_finds_and_runs_a_cmd_batch_file_on_the_path(command, tmp_path, name):
     (tools := tmp_path / "tools").mkdir()
     (tools / "deploy").write_text("#!/bin/sh")  # as beside npm.cmd
     (tools / "deploy.cmd").write_text("@echo deployed %1")
@@ -175,7 +175,7 @@ def test_a_lock_finds_a_batch_file(command, tmp_path, name):
     assert output(arguments).strip() == b"deployed now"
 
 
-def test_a_password_comes_from_a_pipe(command, server):  # noqa: F811
+def test_a_non_ascii_password_piped_to_stdin_works_for_user_add_and_login(command, server):  # noqa: F811
     output(command("user add root"), "pässword\r\npässword\r\n".encode())
     output(command("auth enable"))
     with Client(server.endpoint, user="root", password="pässword") as root:
@@ -192,7 +192,7 @@ def test_a_closed_pipe_ends_a_command_quietly(command, client):
         assert (started.stderr.read(), started.wait()) == (b"", 141)
 
 
-def test_a_lost_lock_ends_its_command(command, client):
+def test_the_lock_command_ends_its_child_and_fails_when_the_lock_key_is_deleted(command, client):
     line = "lock l -- {python} -c 'print(flush=True); import time; time.sleep(600)'"
     pipes = dict.fromkeys(("stdin", "stdout", "stderr"), subprocess.PIPE)
     with subprocess.Popen(**command(line), **pipes) as started:
@@ -203,7 +203,7 @@ def test_a_lost_lock_ends_its_command(command, client):
     assert error.startswith(b"Error: ")
 
 
-def test_a_refused_connection_is_named(command):
+def test_an_endpoint_without_a_listener_fails_with_connection_refused(command):
     done = run(
         command("get k --dial-timeout=5s")
         | {"env": os.environ | {"ETCDCTL_ENDPOINTS": f"127.0.0.1:{free_port()}"}}

@@ -85,7 +85,7 @@ def share(port: int, seconds: float) -> Share:
     return Share(port, 0, 1, now, now + int(seconds * 1e9))
 
 
-async def test_call_returns_the_reply() -> None:
+async def test_a_unary_call_returns_the_servers_response() -> None:
     async with listening_on_loop(Responder) as port:
         connection = await connect(port)
         reply = rpc_pb2.PutResponse.FromString(await call(connection, METHOD, MESSAGE))
@@ -95,7 +95,9 @@ async def test_call_returns_the_reply() -> None:
 
 
 @pytest.mark.parametrize("source", [put_calls, put_calls_with_deadline])
-async def test_closed_loop_counts_every_answer(source, monkeypatch) -> None:
+async def test_the_closed_loop_load_generator_records_a_latency_for_every_response(
+    source, monkeypatch
+) -> None:
     # The measured time ends after 900 answers, however slow the machine is.
     def record(self, sent_ns, now_ns, real=Recorder.record):
         real(self, sent_ns, now_ns)
@@ -111,7 +113,7 @@ async def test_closed_loop_counts_every_answer(source, monkeypatch) -> None:
     assert 0 < outcome.latencies.percentile(50) <= outcome.latencies.percentile(99)
 
 
-async def test_short_replies_are_an_error() -> None:
+async def test_responses_smaller_than_expected_fail_the_benchmark() -> None:
     async with listening_on_loop(Responder) as port:
         with pytest.raises(BenchmarkError, match="replies had"):
             await ClosedLoop(1, 1, put_calls, min_reply_bytes=1000)(share(port, 0.05))
@@ -154,7 +156,7 @@ async def test_calls_wait_until_the_connections_flow_control_window_has_room() -
     assert sent == [len(big)] * 8
 
 
-async def test_streams_wait_for_their_own_window() -> None:
+async def test_a_stream_sends_only_when_its_flow_control_window_has_room() -> None:
     class Ended:
         def __init__(self) -> None:
             self.done = asyncio.get_running_loop().create_future()
@@ -195,7 +197,9 @@ async def test_streams_wait_for_their_own_window() -> None:
         (None, "connection lost"),
     ],
 )
-async def test_failures_reach_the_caller(answer: Frame | None, message: str) -> None:
+async def test_a_call_that_the_server_fails_raises_call_error(
+    answer: Frame | None, message: str
+) -> None:
     async def script(peer: Peer) -> None:
         await peer.read_until(frames.DATA)
         if answer is not None:
@@ -206,7 +210,7 @@ async def test_failures_reach_the_caller(answer: Frame | None, message: str) -> 
             await call(connection, METHOD, MESSAGE)
 
 
-async def test_padding_is_stripped() -> None:
+async def test_padded_http2_response_frames_are_decoded_without_their_padding() -> None:
     body = framed(rpc_pb2.PutResponse(header={"revision": 7}))
 
     async def script(peer: Peer) -> None:
@@ -221,7 +225,7 @@ async def test_padding_is_stripped() -> None:
     assert rpc_pb2.PutResponse.FromString(reply).header.revision == 7
 
 
-async def test_frames_may_arrive_in_any_pieces() -> None:
+async def test_a_response_arriving_byte_by_byte_is_reassembled() -> None:
     async def script(peer: Peer) -> None:
         await peer.read_until(frames.DATA)
         answer = frames.frame(frames.DATA, 0, 1, MESSAGE) + frames.frame(
@@ -236,7 +240,7 @@ async def test_frames_may_arrive_in_any_pieces() -> None:
         assert await call(connection, METHOD, MESSAGE) == MESSAGE[5:]
 
 
-async def test_too_few_streams_are_refused() -> None:
+async def test_the_benchmark_fails_if_the_server_allows_too_few_concurrent_streams() -> None:
     async def script(peer: Peer) -> None:
         await peer.read_until(frames.SETTINGS)
 

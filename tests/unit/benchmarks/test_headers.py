@@ -22,7 +22,7 @@ def test_header_blocks_without_a_deadline_become_fully_indexed_after_the_first()
     assert all(octet & 0x80 for octet in second)
 
 
-def test_every_deadline_is_a_new_entry_that_shifts_the_indices() -> None:
+def test_each_grpc_timeout_header_adds_a_new_hpack_table_entry() -> None:
     encoder, decoder = HeaderEncoder(), Decoder()
     method = Method("/etcdserverpb.KV/Put", AUTHORITY, deadline=True)
     blocks = [encoder.encode(method) for _ in range(3000)]
@@ -48,7 +48,7 @@ def test_every_deadline_is_a_new_entry_that_shifts_the_indices() -> None:
     ),
     st.dictionaries(st.integers(0, 299), st.integers(0, 2 * DEFAULT_TABLE_SIZE), max_size=5),
 )
-def test_any_sequence_decodes_to_what_was_encoded(
+def test_random_header_sequences_survive_an_hpack_round_trip_with_table_resizes(
     calls: list[tuple[str, bool]], resizes: dict[int, int]
 ) -> None:
     encoder, decoder = HeaderEncoder(), Decoder()

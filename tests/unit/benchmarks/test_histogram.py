@@ -18,7 +18,9 @@ def test_percentiles_are_within_one_percent(durations: list[int], percent: float
 
 
 @given(DURATIONS, DURATIONS)
-def test_merging_equals_counting_together(one: list[int], other: list[int]) -> None:
+def test_merged_histograms_equal_one_histogram_of_all_values(
+    one: list[int], other: list[int]
+) -> None:
     merged = Histogram(one)
     merged.merge(Histogram(other))
     together = Histogram(one + other)

@@ -11,12 +11,12 @@ def test_numbers_are_rounded_to_two_significant_digits(value, text):
     assert number(value) == text
 
 
-def test_medians_are_taken_figure_by_figure():
+def test_the_median_over_rounds_is_computed_separately_for_each_metric():
     rounds = [{"etcd": {"put": {RATE: a, CPU: b}}} for a, b in ((100, 20), (900, 10), (200, 90))]
     assert medians(rounds) == {RATE: {"put": {"etcd": 200}}, CPU: {"put": {"etcd": 20}}}
 
 
-def test_one_failed_round_leaves_no_figure():
+def test_a_server_that_failed_one_benchmark_round_gets_no_median():
     rows = {"put": {RATE: 1000}}
     rounds = [{"pykvd": rows, "etcd": rows}, {"pykvd": {}, "etcd": rows}]
     assert medians(rounds) == {RATE: {"put": {"etcd": 1000}}}
@@ -32,11 +32,11 @@ def test_one_failed_round_leaves_no_figure():
         (CPU, 3000, []),
     ],
 )
-def test_every_build_is_compared_with_etcd(title, etcd, behind):
+def test_the_report_detects_which_builds_perform_worse_than_etcd(title, etcd, behind):
     assert behind_etcd(title, {"pure": 1200, "compiled": 2000, "etcd": etcd}) == behind
 
 
-def test_a_table_has_one_quantity_and_marks_where_etcd_is_ahead():
+def test_the_report_has_one_table_per_metric_with_etcds_wins_in_bold():
     found = {
         "etcd": {"put": {RATE: 12_345}, "get": {RATE: 50}, "": {"memory, MB": 100}},
         "pykvd": {"put": {RATE: 24_000}, "": {"memory, MB": 150}},

@@ -35,14 +35,14 @@ def test_the_last_common_name_of_the_subject_is_used(subject, expected):
     assert common_name(certificate(subject)) == expected
 
 
-def test_the_first_certificate_of_a_file_counts(tmp_path):
+def test_the_common_name_is_read_from_the_first_certificate_of_a_pem_bundle(tmp_path):
     authority = CertificateAuthority(tmp_path)
     pair = authority.issue("app")
     bundle = b"".join(file.read_bytes() for file in (pair.key, pair.cert, authority.file))
     assert common_name(bundle.replace(b"\n", b"\r\n")) == "app"
 
 
-def test_a_file_that_is_cut_off_has_no_name():
+def test_a_truncated_certificate_gives_an_empty_common_name():
     der = ssl.PEM_cert_to_DER_cert(certificate(named("CN=app")).decode())
     files = [ssl.DER_cert_to_PEM_cert(der[:end]).encode() for end in range(len(der))]
     assert set(map(common_name, [b"", *files])) == {""}

@@ -37,7 +37,7 @@ def after(history):
 
 @settings(max_examples=40)
 @given(histories, st.integers(0, MOST))
-def test_items_come_out_once_and_in_the_order_of_their_connection(history, removed_above):
+def test_each_item_is_dequeued_once_and_in_fifo_order_per_connection(history, removed_above):
     queue, waiting = after(history)
     removed = queue.remove(lambda cost: cost > removed_above)
     assert Counter(removed) == Counter(
@@ -103,5 +103,5 @@ def test_a_client_opening_a_connection_per_request_does_not_starve_an_old_connec
         ("10.0.0.1:4242", "10.0.0.1", "user 10.0.0.1"),
     ],
 )
-def test_the_tenant_is_the_user_or_else_the_address(peer, user, tenant):
+def test_requests_are_grouped_by_user_name_or_by_address_if_anonymous(peer, user, tenant):
     assert client_of(peer, user) == Client(tenant, peer)

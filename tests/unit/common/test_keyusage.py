@@ -68,7 +68,9 @@ def delivered(ca, pair, *, shake=True, interrupt_at=None):
 
 @pytest.mark.parametrize("wrong", [{"hosts": ["other.example"]}, {"usages": [CLIENT]}], ids=str)
 @pytest.mark.slow
-def test_an_interrupt_at_any_line_lets_no_data_reach_a_wrong_server(ca, wrong):
+def test_an_interrupted_tls_handshake_never_sends_data_to_a_server_with_a_bad_certificate(
+    ca, wrong
+):
     assert b"secret" in delivered(ca, ca.issue("right"), interrupt_at=0)
     pair = ca.issue("wrong", **wrong)
     for line in count():
@@ -79,7 +81,7 @@ def test_an_interrupt_at_any_line_lets_no_data_reach_a_wrong_server(ca, wrong):
     assert line > 4
 
 
-def test_a_handshake_that_a_write_starts_is_checked_too(ca):
+def test_an_implicit_handshake_on_write_rejects_a_certificate_with_the_wrong_key_usage(ca):
     assert b"secret" in delivered(ca, ca.issue("any", usages=[ANY]), shake=False)
     assert delivered(ca, ca.issue("wrong", usages=[CLIENT]), shake=False) == b""
 
@@ -98,7 +100,7 @@ def test_a_leaf_cannot_issue_certificates(ca, tmp_path):
 
 
 @pytest.mark.parametrize("first", ["do_handshake", "sendall", "write", "recv"])
-def test_sockets_are_checked_before_their_first_byte(ca, first):
+def test_a_sockets_first_io_call_rejects_a_server_certificate_with_the_wrong_key_usage(ca, first):
     def accept(sock):
         with serving(ca.issue("wrong", usages=[CLIENT])).wrap_socket(sock, True) as secure:
             secure.sendall(b"forged")

@@ -6,7 +6,7 @@ from pykvd.common import clocks
 from pykvd.common.logs.progress import Progress
 
 
-def test_the_first_line_comes_within_two_seconds_and_others_every_five(monkeypatch, caplog):
+def test_progress_is_logged_after_two_seconds_and_then_every_five_seconds(monkeypatch, caplog):
     caplog.set_level(logging.INFO)
     now = 0
     monkeypatch.setattr(clocks, "monotonic", lambda: now)

@@ -42,7 +42,7 @@ def test_control_characters_do_not_reach_the_console(tmp_path: Path) -> None:
     assert path.read_text().endswith(f'\t{shown} has joined\t{{"name":"{shown}"}}\n')
 
 
-def test_json_lines_escape_what_a_terminal_would_obey(tmp_path: Path) -> None:
+def test_json_log_lines_escape_terminal_control_characters(tmp_path: Path) -> None:
     path, name = tmp_path / "log", "é\x7f\x9b\u202e\u2028\U000e0041\udc80"
     with open_log(outputs=[str(path)]):
         _log.info(name, key=name)
@@ -125,7 +125,7 @@ def test_each_of_several_outputs_gets_the_same_line(
     assert out.out == out.err == path.read_text() != ""
 
 
-def test_files_are_found_again_after_a_rotation(tmp_path: Path) -> None:
+def test_reopening_a_renamed_log_writes_to_a_new_file_at_the_original_path(tmp_path: Path) -> None:
     path = tmp_path / "log"
     with open_log(outputs=[str(path)]) as opened:
         _log.info("one")

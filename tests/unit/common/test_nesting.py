@@ -26,7 +26,7 @@ def field(number, data):
     return bytes([number << 3 | 2, *length, size]) + data
 
 
-def test_the_deepest_reply_can_be_read():
+def test_a_txn_response_nested_exactly_to_the_limit_can_be_decoded():
     assert TxnResponse.FromString(reply(MAX_NESTED_TRANSACTIONS)).responses
 
 

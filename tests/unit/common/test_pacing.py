@@ -29,7 +29,9 @@ def copy(slices, size, rate, latency):
     ("latency", "rate", "longest"),
     [(0.0001, 3e9, 0.01), (0.001, 50e6, 0.013), (0.02, 150e6, 0.05), (0.001, 10e6, 0.06)],
 )
-def test_sync_slices_adapt_to_the_disk_staying_short_at_over_half_its_speed(latency, rate, longest):
+def test_bytes_per_fsync_adapt_to_keep_syncs_short_at_over_half_the_disks_throughput(
+    latency, rate, longest
+):
     slices = new_slices()
     for _ in range(20):
         slices.took(seconds := latency + slices.size / rate)
@@ -37,7 +39,7 @@ def test_sync_slices_adapt_to_the_disk_staying_short_at_over_half_its_speed(late
     assert slices.size / seconds > rate / 2
 
 
-def test_sync_slices_grow_slowly_and_shrink_at_once():
+def test_bytes_per_fsync_grow_slowly_and_shrink_at_once():
     slices, sizes = Slices(10, 50, 1), []
     for seconds in (0, 0, 0, 0, 0, 2, 100):
         slices.took(seconds)
@@ -46,7 +48,7 @@ def test_sync_slices_grow_slowly_and_shrink_at_once():
 
 
 @pytest.mark.parametrize("size", [64e6, 2e9])
-def test_syncs_that_vary_at_most_double_the_time_of_a_copy(size):
+def test_random_fsync_latency_at_most_doubles_the_duration_of_a_paced_copy(size):
     random = Random(1)
     runs = [copy(new_slices(), size, 200e6, lambda: random.uniform(0.004, 0.03)) for _ in range(20)]
     in_largest_slices = size / 200e6 + size / pacing.SLICE_BYTES_MAX * 0.017
@@ -55,7 +57,9 @@ def test_syncs_that_vary_at_most_double_the_time_of_a_copy(size):
 
 
 @pytest.mark.parametrize(("before", "after"), [(0.001, 0.03), (0.03, 0.001)])
-def test_slice_times_adapt_to_a_new_disk_latency_regardless_of_the_earlier_latency(before, after):
+def test_bytes_per_fsync_adapt_to_a_new_disk_latency_regardless_of_the_earlier_latency(
+    before, after
+):
     times = []
     for first in (before, after):
         slices = new_slices()
@@ -65,7 +69,7 @@ def test_slice_times_adapt_to_a_new_disk_latency_regardless_of_the_earlier_laten
 
 
 @pytest.mark.parametrize("position", range(20))
-def test_one_stall_makes_no_slice_larger(position):
+def test_a_single_disk_stall_does_not_increase_the_bytes_per_fsync(position):
     latencies = iter([0.001] * position + [1.0])
     times = copy(new_slices(), 50e6, 50e6, lambda: next(latencies, 0.001))
     assert sorted(times)[-2] < 0.013
@@ -79,7 +83,7 @@ def synced(monkeypatch):
     return sizes
 
 
-def test_short_writes_lose_nothing(tmp_path, synced):
+def test_the_paced_writer_writes_all_data_despite_short_writes(tmp_path, synced):
     data = os.urandom(25_000)
     with (tmp_path / "file").open("wb", buffering=0) as file:
         pacer = pacing.Pacer(file.fileno(), lambda some: file.write(some[:3000]))
@@ -88,7 +92,9 @@ def test_short_writes_lose_nothing(tmp_path, synced):
 
 
 @pytest.mark.parametrize(("kind", "syncs"), [("ext4", 2), ("fuse.s3fs", 0), ("nfs4", 0), ("", 0)])
-def test_only_a_local_archive_is_synced_in_slices(tmp_path, monkeypatch, synced, kind, syncs):
+def test_backup_files_are_fsynced_incrementally_only_on_a_local_file_system(
+    tmp_path, monkeypatch, synced, kind, syncs
+):
     monkeypatch.setattr(pacing, "MOUNTS", tmp_path / "mounts")
     device = tmp_path.stat().st_dev
     if kind:

@@ -56,7 +56,7 @@ def test_without_proc_writes_to_a_replaced_directory_are_refused(pins, change, m
         change(top)
 
 
-def test_a_new_directory_is_pinned_from_its_first_use_and_never_made_again(pins):
+def test_a_data_directory_deleted_after_first_use_is_reported_lost_and_not_recreated(pins):
     top = pins.pin("new")
     assert pins.loss() is None
     durable.make_directory(top / "sub")
@@ -83,7 +83,7 @@ def test_a_failing_stat_does_not_count_as_a_lost_directory(pins, monkeypatch):
         assert pins.loss() is None
 
 
-def test_closing_frees_the_descriptors_and_ends_the_paths(pins):
+def test_closing_pinned_paths_frees_their_descriptors_and_makes_later_use_raise(pins):
     file = pins.pin("data") / "file"
     alias = os.fspath(file)
     pins.close()

@@ -43,7 +43,7 @@ def test_a_refusal_by_the_last_working_address_fails_without_waiting_for_others(
         race("crashed.test", port, [REFUSING, SILENT], 3600)
 
 
-def test_an_address_that_fails_at_once_is_not_taken_for_connected(port, monkeypatch):
+def test_an_immediate_network_unreachable_error_fails_the_connect(port, monkeypatch):
     monkeypatch.setattr(socket.socket, "connect_ex", lambda *_: errno.ENETUNREACH)
     with pytest.raises(OSError, match="unreachable"):
         race("racing.test", port, [REFUSING], 60)

@@ -9,7 +9,7 @@ from pykvd.common.logs.rotation import DEFAULT_SIZE, RotationConfig
 from tests.unit.common.log_lines import LINE, write
 
 
-def test_settings_are_read_as_etcd_reads_them() -> None:
+def test_log_rotation_json_is_parsed_with_case_insensitive_keys_as_in_etcd() -> None:
     text = '{"maxsize": 7, "maxAge": 1, "MaxBackups": 2, "localtime": true, "compress": true}'
     assert RotationConfig.parse(text) == RotationConfig(7, 1, 2, True, True)
     assert RotationConfig.parse('{"maxsize": 0}').max_size == DEFAULT_SIZE
@@ -21,7 +21,7 @@ def test_invalid_rotation_settings_are_refused(text: str) -> None:
         RotationConfig.parse(text)
 
 
-def test_a_full_file_is_put_aside_and_no_line_is_lost(tmp_path: Path) -> None:
+def test_a_full_log_file_is_rotated_without_losing_lines(tmp_path: Path) -> None:
     path = tmp_path / "log.json"
     files = write(path, RotationConfig(max_size=1), 3)
     assert len(files) == 3
@@ -40,7 +40,9 @@ def test_old_files_are_compressed_and_limited_to_max_backups(tmp_path: Path) -> 
 
 
 @pytest.mark.parametrize("stem", ["etcd", "e[t]cd", "*"])
-def test_only_our_own_old_files_are_touched(tmp_path: Path, stem: str) -> None:
+def test_log_cleanup_does_not_delete_unrelated_files_with_similar_names(
+    tmp_path: Path, stem: str
+) -> None:
     stamp = "2020-01-02T03-04-05.678"
     middles = "audit", f"audit-{stamp}", f"{stamp}-kept", "2020-13-02T03-04-05.678"
     foreign = [f"{stem}-{middle}.log{packed}" for middle in middles for packed in ("", ".gz")]

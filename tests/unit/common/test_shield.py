@@ -8,13 +8,13 @@ import pytest
 from pykvd.common.tasks import shield
 
 
-async def test_the_caller_gets_the_result_or_the_error() -> None:
+async def test_awaiting_a_shielded_task_returns_its_result_or_raises_its_error() -> None:
     assert await shield(asyncio.create_task(asyncio.sleep(0, "result"))) == "result"
     with pytest.raises(TimeoutError):
         await shield(asyncio.create_task(asyncio.wait_for(asyncio.Event().wait(), 0)))
 
 
-async def test_work_continues_without_its_caller_and_fails_quietly() -> None:
+async def test_a_shielded_task_survives_caller_cancellation_and_its_error_is_not_logged() -> None:
     loop, reports = asyncio.get_running_loop(), []
     loop.set_exception_handler(lambda _, report: reports.append(report))
     work = loop.create_future()

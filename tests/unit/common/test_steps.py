@@ -10,18 +10,18 @@ keys = st.integers(0, 150).map(lambda number: b"%03d" % number)
 
 
 @given(st.sets(keys, max_size=100), st.integers(1, 5))
-def test_keys_are_sorted_in_portions(unsorted, step):
+def test_incremental_sort_yields_all_keys_in_order_in_bounded_batches(unsorted, step):
     found = list(in_order(unsorted, step))
     assert [key for some in found for key in some] == sorted(unsorted)
     assert all(len(some) <= step for some in found)
 
 
-def test_large_keys_are_sorted_one_per_step():
+def test_incremental_sort_yields_very_large_keys_one_at_a_time():
     large = [bytes([number]) * 10 * ITEM_BYTES for number in range(9)]
     assert [some for some in in_order(large[::-1], 10) if some] == [[key] for key in large]
 
 
-def test_large_pieces_are_joined_one_per_step():
+def test_incremental_join_yields_after_each_very_large_chunk():
     pieces = [bytes([number]) * 10 * ITEM_BYTES for number in range(9)]
     assert len(list(joined(pieces.copy(), Budget(10)))) == 9
     assert finish(joined(pieces.copy(), Budget(10))) == b"".join(pieces)
@@ -36,7 +36,7 @@ spans = st.builds(
 
 @given(st.lists(st.tuples(st.booleans(), spans | st.sets(keys)), max_size=12))
 @example([(True, {b"%03d" % number for number in span}) for span in (range(21, 30), range(21))])
-def test_sorted_keys_keep_the_invariants_of_the_library(changes):
+def test_bulk_adds_and_removes_keep_sorted_keys_equal_to_a_model_set(changes):
     listed, model = SortedKeys(), set()
     listed._reset(4)
     for adds, some in changes:

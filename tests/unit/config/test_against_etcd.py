@@ -96,7 +96,9 @@ def files(draw: st.DrawFn) -> str:
 @pytest.mark.long
 @settings(max_examples=100, deadline=None)
 @given(text=files())
-def test_a_file_that_etcd_reads_is_read_alike(tmp_path_factory, text: str) -> None:
+def test_generated_yaml_files_give_the_same_heartbeat_interval_as_in_etcd(
+    tmp_path_factory, text: str
+) -> None:
     folder = tmp_path_factory.getbasetemp()
     (file := folder / "generated.yml").write_bytes(text.encode())
     words = [ETCD, f"--config-file={file}"]

@@ -77,7 +77,7 @@ def test_the_gateway_hints_that_a_duration_needs_a_unit(capsys) -> None:
     assert "\nhint: a duration has a unit" in capsys.readouterr().err
 
 
-def test_wrong_configuration_is_one_log_line() -> None:
+def test_an_invalid_flag_value_exits_with_1_and_one_json_log_line() -> None:
     done = pykvd("--heartbeat-interval=0")
     assert (done.returncode, done.stdout) == (1, "")
     [line] = [json.loads(text) for text in done.stderr.splitlines()]

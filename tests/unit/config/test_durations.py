@@ -88,7 +88,7 @@ def from_everywhere(flag, text, folder):
 
 
 @pytest.mark.parametrize("flag", SERVER)
-def test_an_option_of_the_server_takes_all_units_and_a_timedelta(flag, tmp_path):
+def test_server_duration_options_accept_every_time_unit_and_a_timedelta(flag, tmp_path):
     seconds, texts = SHORT.get(flag, (YEAR, A_YEAR))
     name = OPTIONS[flag].field_name
     configs = [Config(**{name: given}) for given in (*texts, timedelta(seconds=seconds))]
@@ -98,7 +98,9 @@ def test_an_option_of_the_server_takes_all_units_and_a_timedelta(flag, tmp_path)
 
 
 @pytest.mark.parametrize("flag", SERVER)
-def test_a_bare_number_keeps_its_unit_or_is_refused_with_advice(flag, tmp_path):
+def test_a_unitless_duration_uses_the_options_default_unit_or_is_refused_with_a_hint(
+    flag, tmp_path
+):
     number = 2000 if flag == "election-timeout" else 20
     if flag in UNITS:
         for config in from_everywhere(flag, str(number), tmp_path):
@@ -117,7 +119,7 @@ def test_a_bare_number_keeps_its_unit_or_is_refused_with_advice(flag, tmp_path):
         ("self_signed_cert_validity", "90d"),
     ],
 )
-def test_an_option_that_counts_a_unit_never_rounds(name, given):
+def test_a_duration_that_is_no_whole_number_of_the_options_unit_is_refused(name, given):
     with pytest.raises(ConfigError, match=f"^{name} is .*whole"):
         Config(**{name: given})
 
@@ -138,7 +140,9 @@ def test_unusual_age_formats_of_earlier_releases_keep_their_meaning(text, days):
         ("0", 0, False),
     ],
 )
-def test_a_file_warns_of_nanoseconds_that_look_like_seconds(text, seconds, warns, tmp_path, caplog):
+def test_a_small_unitless_duration_in_a_config_file_is_read_as_nanoseconds_with_a_warning(
+    text, seconds, warns, tmp_path, caplog
+):
     path = tmp_path / "pykvd.yml"
     path.write_text(f"remove-dead-after: {text}\nheartbeat-interval: 50")
     assert Config.from_file(str(path)).remove_dead_after == seconds
@@ -167,7 +171,7 @@ def flags_below(program, command, words=()):
     ("program", "words", "option"),
     [each for program in (ROOT, gateway, grpc_proxy) for each in flags_below(program, program)],
 )
-def test_a_flag_of_a_command_takes_all_units(program, words, option):
+def test_duration_flags_of_subcommands_accept_every_time_unit(program, words, option):
     flag = option.long[2:]
 
     def seconds_of(text):

@@ -7,7 +7,9 @@ import pytest
 from pykvd.config import Config, ConfigError, ShadowedVariableError
 
 
-def test_variables_set_options(caplog: pytest.LogCaptureFixture) -> None:
+def test_etcd_environment_variables_set_config_fields_and_are_logged(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
     caplog.set_level(logging.INFO)
     environ = {"ETCD_NAME": "n", "ETCD_MAX_TXN_OPS": "5", "NAME": "x", "ETCDCTL_API": "3"}
     config = Config.from_args([], environ)
@@ -46,7 +48,9 @@ def test_flag_and_variable_together_are_fatal() -> None:
     assert caught.value.fields == {"environment_variable": "ETCD_NAME"}
 
 
-def test_passwords_are_not_logged(caplog: pytest.LogCaptureFixture) -> None:
+def test_a_password_from_an_environment_variable_is_not_logged(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
     caplog.set_level(logging.INFO)
     Config.from_args([], {"ETCD_DISCOVERY_PASSWORD": "hunter2"})
     assert "ETCD_DISCOVERY_PASSWORD" in caplog.text

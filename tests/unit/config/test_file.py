@@ -100,7 +100,7 @@ def test_supported_encodings_are_read_and_latin_1_is_refused(tmp_path: Path, enc
         load(tmp_path, "\nname: ü", "latin-1")
 
 
-def test_keys_about_tls_take_effect_under_the_names_of_their_flags(tmp_path: Path) -> None:
+def test_tls_settings_in_a_config_file_are_accepted_under_their_flag_names(tmp_path: Path) -> None:
     text = """
         client-transport-security: {cert-file: c}
         client-cert-auth: true
@@ -282,6 +282,8 @@ def test_a_config_file_overrides_all_flags_and_environment_variables(
         ("'&word'", False),
     ],
 )
-def test_a_value_that_yaml_takes_for_syntax_is_logged(tmp_path, caplog, value, is_named):
+def test_an_unquoted_value_with_yaml_syntax_characters_logs_advice_to_quote_it(
+    tmp_path, caplog, value, is_named
+):
     load(tmp_path, f"initial-cluster-token: {value}\n")
     assert ("put it into quotes" in caplog.text) == is_named

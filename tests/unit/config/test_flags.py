@@ -139,7 +139,7 @@ def test_a_help_flag_requests_help_even_after_other_flags(flag: str) -> None:
         config("--name", "x", flag)
 
 
-def test_listening_elsewhere_needs_an_advertised_address() -> None:
+def test_explicit_listen_client_urls_require_advertise_client_urls() -> None:
     listen = ["--listen-client-urls", "http://0.0.0.0:2379"]
     with pytest.raises(ConfigError) as caught:
         config(*listen)
@@ -149,7 +149,7 @@ def test_listening_elsewhere_needs_an_advertised_address() -> None:
     assert config(*listen, *ADVERTISE).listen_client_urls[0].host == "0.0.0.0"
 
 
-def test_a_name_alone_is_enough_for_a_new_cluster() -> None:
+def test_initial_cluster_defaults_to_the_members_name_and_peer_url() -> None:
     named = config("--name", "n", "--initial-advertise-peer-urls", "http://h:2380")
     assert {n: tuple(map(str, u)) for n, u in named.initial_members.items()} == {
         "n": ("http://h:2380",)

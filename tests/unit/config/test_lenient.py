@@ -12,7 +12,7 @@ SIZES = [each for each in OPTIONS.values() if each.flag.endswith("-bytes")]
 
 @pytest.mark.parametrize("option", SIZES, ids=lambda each: each.flag)
 @pytest.mark.parametrize(("text", "size"), [("1.5MiB", 3 << 19), ("8mb", 8_000_000), ("0x1B", 27)])
-def test_sizes_take_units(option, text, size):
+def test_size_options_accept_unit_suffixes_in_flags_variables_and_arguments(option, text, size):
     for config in (
         Config.from_args([f"--{option.flag}={text}"], {}),
         Config.from_args([], {variable_of(option.flag): text}),
@@ -32,7 +32,7 @@ def test_a_request_limit_above_the_maximum_is_lowered_to_the_maximum(caplog):
     assert "using the highest limit" in caplog.text
 
 
-def test_a_duration_in_the_mode_revision_compacts_nothing(caplog):
+def test_a_duration_as_retention_in_revision_mode_disables_auto_compaction(caplog):
     flags = ["--auto-compaction-mode=revision", "--auto-compaction-retention=5m"]
     assert Config.from_args(flags, {}).compaction_retention == 0
     assert "nothing is compacted" in caplog.text

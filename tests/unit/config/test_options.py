@@ -10,14 +10,14 @@ import pytest
 from pykvd.config import Config
 
 
-def test_arguments_are_by_keyword_and_have_defaults() -> None:
+def test_config_arguments_are_keyword_only_and_have_defaults() -> None:
     parameters = signature(Config).parameters
     assert list(parameters) == [field.name for field in fields(Config)]
     assert {parameter.kind for parameter in parameters.values()} == {Parameter.KEYWORD_ONLY}
     assert parameters["name"].default == Config().name == "default"
 
 
-def test_an_unknown_argument_is_named() -> None:
+def test_an_unknown_config_argument_raises_type_error_with_its_name() -> None:
     with pytest.raises(TypeError, match=r"Config\(\) got an unexpected keyword argument 'nam'"):
         Config(nam="m1")  # type: ignore[call-arg]
 
@@ -31,7 +31,7 @@ def test_config_fields_cannot_be_assigned_or_deleted() -> None:
     assert config == Config(name="m1")
 
 
-def test_replace_fills_in_defaults_as_the_constructor_does() -> None:
+def test_dataclasses_replace_fills_in_config_defaults_like_the_constructor() -> None:
     config = replace(Config(name="m1", data_dir="d"), data_dir="", snapshot_count=0)
     assert config.data_dir == "m1.etcd"
     assert config.snapshot_count == Config().snapshot_count

@@ -75,7 +75,7 @@ def test_the_flags_that_etcd_lacks_are_exactly_the_expected_set() -> None:
     }
 
 
-def test_tables_of_unsupported_flags_name_real_ones() -> None:
+def test_each_ignored_or_refused_flag_is_a_known_option_and_listed_only_once() -> None:
     assert set(OPTIONS) >= NO_EFFECT | set(REFUSED)
     assert not NO_EFFECT & set(REFUSED)
 
@@ -96,7 +96,7 @@ def test_flags_listed_as_unsupported_are_exactly_those_the_server_never_reads() 
     assert {field.name for field in fields(Config)} - named - checked_only - always_on == read
 
 
-def test_every_option_shows_and_reads_its_default() -> None:
+def test_every_options_default_survives_formatting_and_parsing() -> None:
     for option in OPTIONS.values():
         assert option.kind.parse(option.kind.show(option.default)) == option.default
 
@@ -115,7 +115,7 @@ def test_help_has_every_option() -> None:
     ),
 )
 @example("config-file", "\0")
-def test_any_value_is_taken_or_refused_in_one_line(name: str, value: str) -> None:
+def test_any_flag_value_is_accepted_or_refused_with_a_one_line_error(name: str, value: str) -> None:
     try:
         Config.from_args([f"--{name}={value}"], {})
     except ConfigError as error:

@@ -69,7 +69,7 @@ def test_an_invalid_url_is_refused_with_its_reason(text: str, reason: str) -> No
         URL.parse(text)
 
 
-def test_list_is_trimmed_sorted_and_distinct() -> None:
+def test_a_url_list_is_trimmed_sorted_and_deduplicated() -> None:
     urls = parse_urls("http://b:2, http://a:1 ,http://b:2")
     assert format_urls(urls) == "http://a:1,http://b:2"
     assert parse_urls("") == ()
@@ -84,7 +84,7 @@ def test_a_member_list_is_parsed_into_urls_by_name() -> None:
 
 
 @pytest.mark.parametrize("text", ["foo", "a=", "a=http://a:1,http://b:1"])
-def test_members_need_urls(text: str) -> None:
+def test_a_member_list_entry_without_a_url_is_refused(text: str) -> None:
     with pytest.raises(ValueError, match=r"URL scheme must be http, https, unix, or unixs: $"):
         parse_members(text)
 
@@ -95,7 +95,7 @@ def test_listen_urls_with_host_names_other_than_localhost_are_refused() -> None:
         check_bindable(parse_urls("http://a.b:1"))
 
 
-def test_advertised_addresses_have_a_host() -> None:
+def test_an_advertised_url_with_an_empty_host_is_refused() -> None:
     check_reachable(parse_urls("http://a.b:1,unix:///s"))
     with pytest.raises(ValueError, match=r"^unexpected empty host \(http://:1\)$"):
         check_reachable(parse_urls("http://:1"))

@@ -110,7 +110,7 @@ def test_a_malformed_integer_is_a_parse_error(text: str) -> None:
 
 
 @pytest.mark.parametrize("text", ["-1", "+1"])
-def test_unsigned_takes_no_sign(text: str) -> None:
+def test_a_sign_on_an_unsigned_integer_is_a_parse_error(text: str) -> None:
     with pytest.raises(ValueError, match=r"^parse error$"):
         parse_integer(text, 0, 100)
 

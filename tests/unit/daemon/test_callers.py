@@ -26,7 +26,7 @@ HELLOS = st.builds(
 @pytest.mark.slow
 @model_settings(max_examples=1000)
 @given(st.lists(HELLOS | st.integers(0, 3) | st.sampled_from([1.0, 2.0]), min_size=5))
-def test_the_daemon_admits_all_compatible_callers_and_ends_only_without_callers(steps):
+def test_the_daemon_admits_compatible_clients_and_exits_only_when_none_is_attached(steps):
     """A step is an arrival, the departure of the nth user, or seconds that pass."""
     callers, present, now, used = Callers("1.2.0", SETTINGS, 0), [], 0, 0
     ending = awaited = False
@@ -80,7 +80,7 @@ TLS = {"listen_client_urls": ["https://a:1"]}
         (TLS, "1.2.0", {"listen_client_urls": ["http://a:1"]}, "open", "protection"),
     ],
 )
-def test_a_second_caller_is_admitted_refused_or_restarts_the_daemon_as_its_hello_implies(
+def test_a_second_clients_release_and_settings_decide_admission_refusal_or_daemon_restart(
     runs, release, wants, step, outcome
 ):
     callers = Callers("1.2.0", runs, 0)
@@ -124,7 +124,9 @@ def assert_refused(runs, user, caller, reason):
 
 
 @pytest.mark.parametrize(("safer", "other", "loss"), LOSSES)
-def test_a_caller_whose_settings_would_drop_anothers_protection_is_refused(safer, other, loss):
+def test_a_client_is_refused_if_its_settings_would_weaken_another_clients_safety_options(
+    safer, other, loss
+):
     for runs, caller in [
         (safer, Hello("application", "1.2.0", other, "open")),
         (safer, Hello("application", "1.2.0", other, "take over")),
@@ -141,7 +143,7 @@ def test_new_settings_are_refused_while_a_client_of_release_0_5_is_attached():
     assert_refused({}, user, caller, "pykvd 0.5 would bring its own back")
 
 
-def test_new_settings_do_not_start_without_the_caller_that_asked_for_them():
+def test_a_daemon_with_new_settings_exits_if_the_client_that_requested_them_disconnects():
     callers = Callers("1.2.0", {"a": 1}, 0)
     callers.adopt(1, Hello("application", "1.2.0", {}, "open"))
     callers.adopt(2, Hello("application", "1.2.0", {"a": 1}, "take over"))
@@ -162,7 +164,7 @@ def test_only_one_caller_at_a_time_may_restart_the_daemon():
     assert callers.arrive(4, new._replace(step="take over")) is Arrival.SUCCESSOR
 
 
-def test_a_hello_of_release_0_5_is_parsed_as_legacy_and_encoded_with_an_empty_step():
+def test_a_handshake_message_of_release_0_5_is_parsed_as_legacy_and_round_trips():
     hello = Hello.parse(b'{"role": "application", "release": "0.5.0", "settings": null}')
     assert (hello.step, json.loads(encode(hello))["step"]) == ("legacy", "")
     assert Hello.parse(encode(hello)) == hello

@@ -37,7 +37,7 @@ def test_the_shared_table_keeps_the_byte_layout_of_format_1(monkeypatch, has_mem
     assert not any(map(os.get_inheritable, (writer.descriptor, table.descriptor)))
 
 
-def test_a_table_closed_during_the_writer_check_reports_no_writer(monkeypatch):
+def test_a_shared_memory_table_closed_during_the_liveness_check_reports_no_server(monkeypatch):
     _, table = passed(TableWriter())
     monkeypatch.setattr(fcntl, "fcntl", lambda *_: _LOCKED)
     assert table.has_writer()
@@ -45,7 +45,7 @@ def test_a_table_closed_during_the_writer_check_reports_no_writer(monkeypatch):
     assert (table.has_writer(), table.slots[0]) == (False, CLOSED)
 
 
-def test_the_ready_message_is_sent_even_if_passing_the_table_fails(monkeypatch):
+def test_the_ready_message_is_sent_even_if_passing_the_shared_memory_descriptor_fails(monkeypatch):
     def refuse(*_):
         raise OSError("too many references")
 
@@ -53,7 +53,9 @@ def test_the_ready_message_is_sent_even_if_passing_the_table_fails(monkeypatch):
     assert passed(TableWriter()) == (b'{"ready": false}\n', None)
 
 
-def test_a_new_server_waits_until_clients_stop_trusting_its_dead_predecessor(tmp_path, monkeypatch):
+def test_server_start_waits_until_client_caches_of_a_previous_server_have_expired(
+    tmp_path, monkeypatch
+):
     """A lower bound, which a busy machine cannot break."""
     flock, locked = fcntl.flock, []
     monkeypatch.setattr(

@@ -21,7 +21,7 @@ CALLS = {
 
 
 @pytest.mark.parametrize("name", CALLS)
-def test_a_store_with_any_write_is_kept_even_if_only_the_wal_has_it(tmp_path, name):
+def test_joining_a_cluster_deletes_the_local_store_only_if_it_never_had_a_write(tmp_path, name):
     config = pykvd.Config(backend_batch_interval="1h", listen_peer_urls=())
     with pykvd.serve(config, data_dir=tmp_path / "stopped", port=None) as server:
         CALLS[name](server.client())

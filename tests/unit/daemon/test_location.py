@@ -13,7 +13,7 @@ ADDRESSES = ["http://h:1", Path("https://h"), "unix:///s", "10.0.0.1:7,b:7", "[:
 
 
 @pytest.mark.parametrize("path", [*ADDRESSES, "~/x"])
-def test_a_url_or_tilde_path_is_taken_literally_only_if_such_a_store_exists(
+def test_open_refuses_a_url_and_expands_a_tilde_unless_a_store_has_that_literal_path(
     path, tmp_path, monkeypatch
 ):
     monkeypatch.chdir(tmp_path)
@@ -31,7 +31,9 @@ def test_ordinary_directory_names_are_used_unchanged(name):
     assert directory_named(name) == name
 
 
-def test_a_folder_of_our_group_is_refused_where_anyone_could_have_put_it(tmp_path, monkeypatch):
+def test_another_users_group_writable_store_is_refused_inside_a_world_writable_directory(
+    tmp_path, monkeypatch
+):
     folder = tmp_path / "store"
     folder.mkdir()
     folder.chmod(0o770)

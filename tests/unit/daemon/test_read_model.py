@@ -260,7 +260,7 @@ def code_with(old="", new=""):
     return SimpleNamespace(**names)
 
 
-def test_reads_are_linearizable():
+def test_cached_reads_stay_linearizable_through_simulated_server_kills_and_restarts():
     seen = sum((World(seed, code_with()).run() for seed in range(6)), Counter())
     assert seen["from memory"] > 300
     assert all(seen[each] for each in ("kill", "hand over", "rejoin", "served between steps"))
@@ -313,7 +313,7 @@ IN_CI = (
     "fault",
     [pytest.param(each, marks=() if each in IN_CI else pytest.mark.long) for each in FAULTS],
 )
-def test_a_planted_fault_is_found(fault):
+def test_the_linearizability_check_detects_each_bug_injected_into_the_read_cache(fault):
     code = code_with(*FAULTS[fault])
     with pytest.raises(WrongReadError):
         [World(seed, code).run() for seed in range(300)]
@@ -340,7 +340,7 @@ def test_a_read_at_a_revision_goes_to_the_server_although_the_key_is_in_memory()
         assert not client.cache.find(client.engine, b"k", old, False, None)
 
 
-def test_a_read_without_a_response_still_reveals_a_stopped_clock_and_bypasses_the_cache():
+def test_a_cache_miss_that_detects_a_stopped_server_heartbeat_disables_cached_reads():
     world = World(0, code_with())
     with closing(world.machine):
         client = world.clients[0]

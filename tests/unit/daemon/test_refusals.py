@@ -87,7 +87,7 @@ def test_open_fails_clearly_if_sys_executable_is_not_python(path, monkeypatch):
         pykvd.open(path)
 
 
-def test_pykvctl_makes_no_store_in_another_directory(tmp_path):
+def test_pykvctl_refuses_an_endpoint_directory_without_a_store_and_creates_nothing(tmp_path):
     _, err, status = run_cli([f"--endpoints={tmp_path}", "put", "k", "v"], {})
     assert (status, b"is no directory of pykvd.open" in err, os.listdir(tmp_path)) == (2, True, [])
 
@@ -101,7 +101,7 @@ def with_settings(path, **settings):
 @pytest.mark.parametrize(
     "name", ["wal_dir", "backup_to", "log_outputs", "join", "discovery", "listen_client_urls"]
 )
-def test_a_copied_directory_refuses_settings_with_paths_of_the_original(path, name):
+def test_a_copied_store_is_refused_if_its_saved_settings_point_into_the_original(path, name):
     with_settings(path, **{name: str(path.parent)})
     copy = shutil.copytree(path, path.with_name("copy"))
     with pytest.raises(OpenError, match=rf"its settings were made for {path} \({name}\)"):
@@ -144,7 +144,7 @@ def test_a_refused_takeover_raises_with_the_daemons_reason(tmp_path, monkeypatch
                 taking.result()
 
 
-def test_a_config_that_drops_a_protection_of_the_running_server_is_refused(path, monkeypatch):
+def test_open_refuses_a_config_that_would_turn_off_the_running_servers_audit_log(path, monkeypatch):
     monkeypatch.setattr("pykvd.daemon.attachment.LINGER_S", 0)  # how long it asks again
     with pykvd.open(path, Config(audit_log="writes"), timeout=60):
         running = daemon(path)
@@ -160,7 +160,7 @@ def test_a_caller_newer_than_the_installed_release_is_told_to_restart(path):
     assert not (path / "member").exists()
 
 
-def test_a_config_is_not_ignored_when_no_server_can_be_started_for_it(path, monkeypatch):
+def test_open_with_a_new_config_raises_if_the_server_cannot_be_restarted_with_it(path, monkeypatch):
     with pykvd.open(path, timeout=60) as db:
         monkeypatch.setattr(sys, "executable", "/bin/sh")
         with pytest.raises(OpenError, match="is no Python"):
@@ -182,7 +182,7 @@ def test_a_client_refuses_to_reconnect_to_a_replaced_store(path):
         assert contents(path / "member") == before
 
 
-def test_a_store_with_keys_is_not_merged_with_a_cluster(path):
+def test_open_refuses_to_join_an_existing_store_with_keys_to_another_cluster(path):
     ours, theirs = (f"http://127.0.0.1:{free_port()}" for _ in range(2))
     lone, other = (
         Config(name=name, listen_peer_urls=url, initial_advertise_peer_urls=url)
@@ -211,7 +211,7 @@ def test_a_client_refuses_a_store_that_is_replaced_while_its_server_starts(path,
             attachment.ensure(clocks.monotonic() + 60)
 
 
-def test_a_daemon_serves_only_the_directory_that_its_launcher_has_locked(path, monkeypatch):
+def test_daemon_start_fails_if_its_directory_was_replaced_after_being_locked(path, monkeypatch):
     files = Files(str(path))
     (path / "daemon").mkdir(parents=True)
     Path(files.lock).touch()
@@ -223,7 +223,7 @@ def test_a_daemon_serves_only_the_directory_that_its_launcher_has_locked(path, m
             process._pin(files)
 
 
-def test_owned_locks_are_recorded_in_a_new_file_if_the_daemon_removed_the_first(
+def test_the_file_of_held_locks_is_recreated_if_it_is_deleted_before_its_flock(
     tmp_path, monkeypatch
 ):
     flock, removed = fcntl.flock, []

@@ -71,7 +71,7 @@ def metrics_in(text):
     return set(re.findall(pattern, text))
 
 
-def test_each_check_has_a_rule_and_each_rule_a_check():
+def test_doctor_checks_and_prometheus_alert_rules_cover_the_same_problems():
     # Metrics are open to all, so they do not tell that a cluster is unprotected.
     assert {rule["annotations"]["check"] for rule in RULES.values()} == NAMES - {"exposure"}
 
@@ -99,13 +99,13 @@ def test_doctor_and_alert_rules_count_the_same_codes_as_failures():
     assert f'"{"|".join(clients.SERVER_CODES)}"' in RULES["ManyFailedCalls"]["expr"]
 
 
-def test_what_is_critical_for_the_doctor_has_a_critical_rule():
+def test_each_critical_doctor_finding_has_a_critical_prometheus_alert():
     critical = {case.split()[1] for case in SICK if case.startswith("critical")}
     alerted = (rule for rule in RULES.values() if rule["labels"]["severity"] == "critical")
     assert critical <= {rule["annotations"]["check"] for rule in alerted}
 
 
-def test_each_check_is_in_the_manual_and_is_tried_on_real_processes():
+def test_each_doctor_check_is_documented_and_has_an_integration_test():
     manual = (ROOT / "docs/doctor.md").read_text()
     assert set(re.findall(r"^\| `(\w+)` \|", manual, re.MULTILINE)) == NAMES
     tests = "".join(file.read_text() for file in (ROOT / "tests/integration/doctor").glob("*.py"))

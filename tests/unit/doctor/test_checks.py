@@ -39,7 +39,7 @@ def test_each_single_fault_yields_exactly_one_finding_with_advice(expected):
 
 
 @pytest.mark.parametrize("second", WELL)
-def test_below_the_thresholds_all_is_well(second):
+def test_metrics_just_below_the_warning_thresholds_give_status_ok(second):
     assert verdict(member(1), second, member(3), protected=False)["status"] == "ok"
 
 
@@ -63,12 +63,12 @@ def test_the_headline_reflects_how_many_voters_are_down(voters, down, headline):
     assert verdict(*members)["headline"] == headline
 
 
-def test_a_member_that_only_its_peers_reach_is_not_down():
+def test_a_member_unreachable_for_doctor_but_connected_to_its_peers_counts_as_up():
     found = verdict(member(1, 'etcd_network_active_peers{Remote="2"} 1'), member(2, down=True))
     assert (found["summary"], found["complete"]) == ("n1 leads; 2 of 2 members are up", False)
 
 
-def test_a_member_with_only_a_unix_socket_is_no_warning():
+def test_an_unreachable_member_with_only_a_unix_socket_gives_a_note_not_a_warning():
     other = member(2, down=True)
     other.member.clientURLs[:] = ["unix:///app.pykvd/daemon/socket"]
     found = verdict(member(1, 'etcd_network_active_peers{Remote="2"} 1'), other)
@@ -77,13 +77,13 @@ def test_a_member_with_only_a_unix_socket_is_no_warning():
     ]
 
 
-def test_a_level_that_is_held_during_an_upgrade_is_only_noted():
+def test_a_feature_level_pinned_during_an_upgrade_gives_a_note_not_a_warning():
     found = verdict(member(1, "pykvd_feature_level 4\npykvd_feature_level_held 1"))
     (note,) = (each for each in found["findings"] if each["check"] == "level")
     assert (found["status"], note["text"]) == ("ok", "the feature level is held at 4 by n1")
 
 
-def test_mixed_releases_are_named():
+def test_members_running_different_releases_are_reported_with_their_versions():
     first, second = (member(n, f'pykvd_version{{version="0.{n}.0"}} 1') for n in (1, 2))
     text = verdict(first, second, member(3))["findings"][0]["text"]
     assert text == "mixed releases: pykvd 0.1.0 (n1), pykvd 0.2.0 (n2)"
@@ -94,7 +94,7 @@ def test_missing_auth_is_reported_on_a_public_address(protected, status):
     assert verdict(member(1), protected=protected, urls=["https://0.0.0.0:1"])["status"] == status
 
 
-def test_a_member_without_metrics_may_be_the_one_that_archives():
+def test_no_missing_backup_warning_is_given_if_an_old_member_lacks_backup_metrics():
     old = member(2, 'pykvd_version{version="0.3.0"} 1')
     assert verdict(member(1, ARCHIVES), old, member(3))["status"] == "ok"
     assert verdict(*(member(n, ARCHIVES) for n in (1, 2, 3)))["status"] == "warning"
@@ -154,7 +154,9 @@ def test_recent_trouble_is_reported_and_trouble_older_than_the_window_is_not():
 
 
 @pytest.mark.parametrize(("trip", "checks"), [(0.2048, ["cpu"]), (0.8192, ["cpu", "links"])])
-def test_cpu_starvation_explains_slow_syncs_and_links_only_up_to_its_own_delay(trip, checks):
+def test_slow_fsync_and_network_are_blamed_on_cpu_starvation_only_if_it_explains_the_delay(
+    trip, checks
+):
     starved = lately(2, f"{histogram(SYNC, 60, 0.064)}{late(20, 5)}{WAITED} 200")
     found = said(lately(1, histogram(TRIP, 100, trip, 'To="2",')), starved, member(3))
     assert [line.partition(":")[0] for line in found] == checks
@@ -237,7 +239,7 @@ def test_the_advice_for_corrupt_replaces_only_a_member_that_the_alarm_names(blam
     assert advice in said(member(1, alarm), member(2), member(3))[0]
 
 
-def test_a_member_that_began_with_other_data_is_reported_with_that_cause():
+def test_a_member_bootstrapped_with_different_data_is_reported_as_not_voting_for_that_cause():
     detail = "the initial members began with different data: this member with no data"
     waiting = member(3, leader=0, health={"detail": detail})
     leader = member(1, 'pykvd_consistency_uncompared_seconds{To="3"} 60')
@@ -256,7 +258,7 @@ def test_a_member_that_leads_another_cluster_counts_neither_as_leader_nor_as_up(
     assert found["summary"] == "n1 leads; 2 of 3 members are up; the cluster survives no failure"
 
 
-def test_a_follower_that_cannot_continue_the_backups_is_reported():
+def test_a_follower_whose_backup_failing_metric_is_set_is_reported():
     found = said(member(1, f"{AGE}1"), member(2, f"{ARCHIVES}pykvd_backup_failing 1"), member(3))
     assert [line.partition(" ->")[0] for line in found] == [
         "backups: n2 could not continue the backups: see its log"

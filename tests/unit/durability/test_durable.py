@@ -26,7 +26,7 @@ def fail_syncs(disk, of, number: int) -> None:
 
 
 @pytest.mark.parametrize("number", [errno.EIO, errno.EINVAL, errno.EACCES])
-def test_a_file_that_cannot_be_synced_leaves_the_old_one(disk, number):
+def test_a_failed_fsync_during_an_atomic_write_raises_and_keeps_the_old_file(disk, number):
     durable.write_file(Path("file"), b"old")
     fail_syncs(disk, Path.is_file, number)
     with pytest.raises(OSError, match=os.strerror(number)):
@@ -49,7 +49,7 @@ def test_without_directory_syncs_files_can_be_written_but_a_wal_is_refused(disk)
         Wal.create(Path("log"), b"")
 
 
-def test_an_unreadable_directory_is_synced_with_its_file_system(tmp_path, monkeypatch):
+def test_a_directory_that_cannot_be_opened_for_fsync_falls_back_to_os_sync(tmp_path, monkeypatch):
     def refusing(path, *args, real=os.open):  # modes would not stop root
         if path == tmp_path:
             raise PermissionError(errno.EACCES, "Permission denied", path)
@@ -96,7 +96,7 @@ def test_only_abandoned_temporary_files_are_removed_by_the_next_write(
     assert (tmp_path / "key").stat().st_mode & 0o777 == 0o600
 
 
-def test_macos_flushes_the_cache_of_the_drive(monkeypatch):
+def test_sync_data_uses_f_fullfsync_on_macos(monkeypatch):
     calls = []
     monkeypatch.delattr(os, "fdatasync", raising=False)
     monkeypatch.setattr(fcntl, "F_FULLFSYNC", 51, raising=False)

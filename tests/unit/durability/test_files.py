@@ -20,20 +20,20 @@ def test_an_object_of_a_new_archive_is_synced_with_its_directories(disk):
     assert disk.unsynced() == []
 
 
-def test_a_bootstrap_promise_is_synced_before_the_response(disk):
+def test_a_paxos_promise_during_cluster_bootstrap_is_fsynced_before_the_response(disk):
     acceptor = BootstrapAcceptor(BootstrapMember("n1", ()), "token", Path("data/member/promise"))
     assert json.loads(acceptor.serve(None, acceptor.request("prepare", ballot=[1, "n2"])))["ok"]
     assert disk.names(Path("data/member")) == {"promise"}
     assert disk.unsynced() == []
 
 
-def test_the_cluster_seen_file_is_synced(disk):
+def test_the_file_recording_that_a_cluster_already_exists_is_fsynced(disk):
     KnownCluster(Path("data/member")).note("it has called")
     assert disk.names(Path("data/member")) == {"cluster-seen"}
     assert disk.unsynced() == []
 
 
-def test_the_file_that_records_a_members_leaving_is_synced(disk):
+def test_the_file_recording_that_a_member_left_its_cluster_is_fsynced(disk):
     record_leaving(disk.root)
     assert disk.names(disk.root) == {"left"}
 
@@ -49,7 +49,7 @@ def test_the_ports_file_of_an_embedded_cluster_is_synced(disk):
     assert disk.unsynced() == []
 
 
-def test_an_old_certificate_is_gone_before_its_key_is_replaced(disk):
+def test_regenerating_a_self_signed_pair_durably_deletes_the_old_certificate_first(disk):
     self_signed(Path("new/tls"), ["localhost"], 1)
     Path("new/tls/key.pem").write_bytes(b"")
     names = {}

@@ -46,7 +46,9 @@ def test_a_first_start_syncs_every_new_directory(disk, wal_dir):
 
 
 @pytest.mark.parametrize("made_before", ["", "member/db/founding"])
-def test_a_first_start_may_lose_power_at_any_step(disk, tmp_path, made_before):
+def test_a_power_cut_at_any_step_of_the_first_start_leaves_a_usable_data_directory(
+    disk, tmp_path, made_before
+):
     (disk.root / made_before).mkdir(parents=True, exist_ok=True)
     with pykvd.serve(data_dir=disk.root, port=None):
         pass
@@ -54,7 +56,7 @@ def test_a_first_start_may_lose_power_at_any_step(disk, tmp_path, made_before):
     assert_every_cut_opens(disk, tmp_path, ".")
 
 
-def test_a_start_syncs_the_rename_of_a_killed_defragmentation(disk):
+def test_startup_fsyncs_a_rename_left_unsynced_by_a_killed_defragmentation(disk):
     fill(Directory.of(disk.root), BOOTSTRAP, sync=True)
     assert disk.names(Path("member/db")) == {"1"}
     Path("member/db/1").rename("member/db/2")
@@ -118,7 +120,7 @@ def test_a_snapshot_is_synced_before_the_wal_records_it(disk, tmp_path, monkeypa
 
 
 @pytest.mark.parametrize("wal_dir", ["", "log"])
-def test_setting_data_aside_is_synced_so_a_power_cut_cannot_undo_it(disk, wal_dir):
+def test_moving_damaged_member_data_to_a_quarantine_directory_is_fsynced(disk, wal_dir):
     config = Config(data_dir="data", wal_dir=wal_dir)
     with pykvd.serve(config, port=None):
         pass

@@ -71,7 +71,9 @@ def leftovers():
 
 
 @pytest.mark.parametrize("command", WRITERS)
-def test_commands_that_overlap_leave_a_whole_result(words, meanwhile, command):
+def test_two_concurrent_commands_with_one_output_path_leave_a_valid_result(
+    words, meanwhile, command
+):
     """Both have the same process ID, as on two hosts."""
     second = meanwhile(lambda: run(*words(command)))
     _, error, status = run_cli(words(command), {})
@@ -111,7 +113,9 @@ def test_a_certificate_generated_by_two_processes_at_once_matches_its_key(tmp_pa
 
 
 @pytest.mark.parametrize("job", ["--renew", "--rotate-ca", "--drop-old-ca"])
-def test_one_command_at_a_time_changes_the_keys_of_a_folder(words, meanwhile, job):
+def test_a_second_init_command_is_refused_while_another_uses_the_cluster_folder(
+    words, meanwhile, job
+):
     run(*words("init one.example"))
     second = meanwhile(lambda: run_cli(["init", job], {}))
     run(*words("init --renew"))
@@ -131,7 +135,7 @@ def test_commands_can_write_to_a_file_name_of_the_maximum_length(words, command)
         for x in WRITERS
     ],
 )
-def test_the_next_run_removes_what_a_killed_one_left(words, command):
+def test_rerunning_a_killed_command_removes_its_temporary_files(words, command):
     if command in DIRECTORIES:
         Path("out").mkdir()
     killed = subprocess.run(

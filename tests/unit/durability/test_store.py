@@ -20,20 +20,20 @@ def store(disk):
         yield store
 
 
-def test_an_adopted_file_is_synced_whoever_wrote_it(disk, store):
+def test_a_received_database_file_is_fsynced_when_it_becomes_the_store(disk, store):
     Path("received").write_bytes(Path("1/data.mdb").read_bytes())
     store.successor(lambda path: store.adopt(Path("received"), path)).close()
     assert disk.unsynced(Path("2")) == []
     assert disk.names(disk.root) == {"1", "2"}
 
 
-def test_a_copy_that_adds_checksums_is_synced(disk, store):
+def test_a_store_copy_that_upgrades_to_the_checksummed_format_is_fsynced(disk, store):
     raise_format(store)
     store.successor(store.copy_to).close()
     assert disk.unsynced(Path("2")) == []
 
 
-def test_a_failed_switch_is_undone_durably(disk, store):
+def test_a_failed_fsync_while_switching_store_files_is_durably_rolled_back(disk, store):
     def fail(_: Path) -> None:
         if Path("2").exists():
             raise OSError(errno.EIO, "the disk fails")
@@ -56,7 +56,7 @@ def test_releasing_the_wal_syncs_the_snapshot_record_and_segment_removals(disk):
         assert oldest not in disk.names(disk.root)
 
 
-def test_the_rest_of_a_short_write_is_synced(disk, monkeypatch):
+def test_a_wal_commit_is_fully_synced_despite_short_writes(disk, monkeypatch):
     def short(descriptor, buffers, *args, write=os.pwritev):
         return write(descriptor, [b"".join(buffers)[:10]], *args)
 

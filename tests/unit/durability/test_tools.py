@@ -36,7 +36,7 @@ def test_each_commands_output_file_is_synced(endpoint, inputs, disk, command):
     assert disk.unsynced() == []
 
 
-def test_a_restore_syncs_a_directory_that_was_just_made_for_it(inputs, disk):
+def test_restore_into_a_freshly_created_empty_directory_leaves_nothing_unsynced(inputs, disk):
     Path("out").mkdir()
     run("snapshot", "restore", inputs / "pykvd", "--data-dir=out")
     assert disk.unsynced() == []
@@ -77,7 +77,7 @@ def test_renewed_certificates_and_the_copies_of_the_old_ones_are_synced(disk):
     assert disk.unsynced() == []
 
 
-def test_a_password_is_synced_before_its_user_exists(disk):
+def test_auth_app_fsyncs_the_password_file_before_creating_the_user(disk):
     users = []
     with pykvd.serve(pykvd.Config(bcrypt_cost=4), data_dir="../data", port=0) as server:
         disk.before_sync = lambda _: users.extend(server.client().auth.users())

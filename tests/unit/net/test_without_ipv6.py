@@ -75,18 +75,20 @@ def assert_taken(port):
 @pytest.mark.usefixtures("no_family")
 @pytest.mark.parametrize("listen", [member, gateway])
 @pytest.mark.parametrize(("host", "warnings"), [("0.0.0.0", 0), ("[::]", 1)])
-def test_a_wildcard_means_ipv4(listen, host, warnings, tmp_path, caplog):
+def test_a_wildcard_listener_falls_back_to_ipv4_if_the_host_lacks_ipv6(
+    listen, host, warnings, tmp_path, caplog
+):
     uvloop.run(listen(host, tmp_path))
     assert caplog.text.count("this machine has no IPv6") == warnings
 
 
 @pytest.mark.usefixtures("no_family")
 @pytest.mark.parametrize("listen", [member, gateway])
-def test_an_ipv6_address_is_refused(listen, tmp_path):
+def test_listening_on_an_ipv6_address_fails_if_the_host_lacks_ipv6(listen, tmp_path):
     with pytest.raises(OSError, match="family not supported"):
         uvloop.run(listen("[::1]", tmp_path))
 
 
 @pytest.mark.usefixtures("no_address")
-def test_localhost_means_ipv4(tmp_path):
+def test_a_member_on_localhost_starts_if_the_host_lacks_ipv6(tmp_path):
     uvloop.run(member("localhost", tmp_path))

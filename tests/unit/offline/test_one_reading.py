@@ -83,7 +83,9 @@ def unreadable(old: Old) -> bytes:
     return old.data.replace(RECORDS[0][1], b"\xff" * len(RECORDS[0][1]))
 
 
-def test_a_wrong_digest_is_reported_before_damaged_records(old: Old, read) -> None:
+def test_a_snapshot_with_both_a_wrong_digest_and_damaged_records_reports_the_digest(
+    old: Old, read
+) -> None:
     with pytest.raises(RestoreError, match="expected sha256"):
         read(unreadable(old) + sha256(old.data).digest())
     with pytest.raises(RestoreError, match="records differ from their checksum"):
@@ -123,7 +125,9 @@ def test_the_digest_is_still_checked_if_no_thread_can_be_started(
     read(old.file.read_bytes())
 
 
-def test_a_read_error_of_the_thread_reaches_the_caller(old: Old, read, monkeypatch) -> None:
+def test_an_io_error_in_the_snapshot_hashing_thread_is_raised_to_the_caller(
+    old: Old, read, monkeypatch
+) -> None:
     pread = os.pread
 
     def fail(*arguments) -> bytes:
@@ -136,7 +140,7 @@ def test_a_read_error_of_the_thread_reaches_the_caller(old: Old, read, monkeypat
         read(old.file.read_bytes())
 
 
-def test_status_imports_no_event_loop(old: Old) -> None:
+def test_snapshot_status_does_not_import_asyncio(old: Old) -> None:
     command = [sys.executable, "-Ximporttime", "-m", "pykvctl", "snapshot", "status", old.file]
     imports = subprocess.run(command, capture_output=True, text=True, check=True).stderr
     assert "lmdb" in imports
@@ -144,6 +148,8 @@ def test_status_imports_no_event_loop(old: Old) -> None:
 
 
 @pytest.mark.parametrize("length", [1, 31, 33])
-def test_a_digest_of_another_length_is_refused(old: Old, read, length: int) -> None:
+def test_a_snapshot_with_a_truncated_or_overlong_digest_is_refused(
+    old: Old, read, length: int
+) -> None:
     with pytest.raises(RestoreError, match=r"does not end with its checksum|missing hash"):
         read(old.data + (sha256(old.data).digest() + b"\n")[:length])

@@ -79,7 +79,9 @@ def test_a_damaged_store_with_another_page_size_can_be_salvaged(
 
 
 @pytest.mark.parametrize("content", [bytes, Random(1).randbytes])
-def test_a_file_without_pages_is_refused(tmp_path: Path, content) -> None:
+def test_salvaging_a_file_without_database_pages_fails_and_writes_no_output(
+    tmp_path: Path, content
+) -> None:
     (tmp_path / "junk").write_bytes(content(200_000))
     with pytest.raises(RestoreError, match="nothing can be read"):
         salvage(tmp_path / "junk", tmp_path / "saved.db")

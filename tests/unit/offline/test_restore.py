@@ -16,7 +16,7 @@ from tests.unit.offline.conftest import ALARM_ENTRY, LEASE_ENTRY, RECORDS, REVIS
 from tests.unit.offline.restored import closed, opened, tables, target
 
 
-def test_keys_leases_and_alarms_are_kept(old: Old, tmp_path: Path) -> None:
+def test_restore_keeps_the_snapshots_keys_leases_and_alarms(old: Old, tmp_path: Path) -> None:
     restore(old.file, target(tmp_path))
     kept = tables(tmp_path / "m1")
     assert kept["kv"] == [(number.to_bytes(12, "big"), framed) for number, framed in RECORDS]
@@ -47,7 +47,7 @@ def test_members_restored_from_one_snapshot_start_with_the_same_membership_and_r
             closed(storage)
 
 
-def test_ids_are_those_that_etcd_computes(old: Old, tmp_path: Path) -> None:
+def test_restore_computes_the_same_member_and_cluster_ids_as_etcd(old: Old, tmp_path: Path) -> None:
     bootstrap = restore(old.file, Target(data_dir=tmp_path / "default.etcd"))
     assert f"{bootstrap.identity.member_id:x}" == "8e9e05c52164694d"
     assert f"{bootstrap.identity.cluster_id:x}" == "cdf818194e3a8c32"
@@ -78,7 +78,7 @@ def test_restore_can_bump_the_revision_and_mark_older_revisions_compacted(
         closed(storage)
 
 
-def test_a_bumped_store_can_be_bumped_again(old: Old, tmp_path: Path) -> None:
+def test_restoring_twice_with_bump_revision_adds_up_both_bumps(old: Old, tmp_path: Path) -> None:
     restore(old.file, target(tmp_path), bump_revision=10, mark_compacted=True)
     data = tmp_path / "m1" / "member" / "db" / "1" / "data.mdb"
     assert snapshot_status(data).revision == REVISION + 10
@@ -120,7 +120,7 @@ def test_the_wal_can_be_restored_to_a_custom_place_inside_the_data_directory(
     assert [path.name for path in tmp_path.iterdir()] == ["m1"]
 
 
-def test_an_empty_directory_is_filled(old: Old, tmp_path: Path) -> None:
+def test_restore_into_an_existing_empty_directory_succeeds(old: Old, tmp_path: Path) -> None:
     (tmp_path / "m1").mkdir()
     restore(old.file, target(tmp_path))
     assert [path.name for path in (tmp_path / "m1").iterdir()] == ["member"]
@@ -132,7 +132,9 @@ def test_missing_parent_directories_are_created(old: Old, tmp_path: Path) -> Non
     assert (tmp_path / "a" / "b" / "c" / "member" / "db").is_dir()
 
 
-def test_an_existing_directory_is_left_alone(old: Old, tmp_path: Path) -> None:
+def test_restore_into_a_non_empty_directory_is_refused_and_changes_nothing(
+    old: Old, tmp_path: Path
+) -> None:
     (tmp_path / "m1").mkdir()
     (tmp_path / "m1" / "precious").touch()
     text = f'data-dir "{tmp_path / "m1"}" not empty or could not be read'
@@ -141,14 +143,16 @@ def test_an_existing_directory_is_left_alone(old: Old, tmp_path: Path) -> None:
     assert [path.name for path in (tmp_path / "m1").iterdir()] == ["precious"]
 
 
-def test_an_existing_log_is_left_alone(old: Old, tmp_path: Path) -> None:
+def test_restore_is_refused_if_the_wal_directory_already_exists(old: Old, tmp_path: Path) -> None:
     (tmp_path / "wal").mkdir()
     with pytest.raises(RestoreError, match=re.escape(f'wal-dir "{tmp_path / "wal"}" exists')):
         restore(old.file, target(tmp_path, wal_dir=tmp_path / "wal"))
     assert [path.name for path in tmp_path.iterdir()] == ["wal"]
 
 
-def test_a_failure_on_the_last_step_leaves_nothing(old: Old, tmp_path: Path) -> None:
+def test_a_restore_that_fails_at_its_last_step_removes_its_partial_output(
+    old: Old, tmp_path: Path
+) -> None:
     apart = target(tmp_path, wal_dir=tmp_path / "wal")
 
     def interfere(message: str, **_: object) -> None:
@@ -259,7 +263,9 @@ def test_restore_keeps_all_history_that_was_not_compacted(tmp_path: Path) -> Non
         ]
 
 
-def test_replace_in_a_directory_without_a_member_advises_a_new_directory(tmp_path: Path) -> None:
+def test_restore_with_replace_is_refused_if_the_directory_has_no_member_data(
+    tmp_path: Path,
+) -> None:
     (tmp_path / "notes").touch()
     with pytest.raises(RestoreError, match="no member to replace: name a new directory"):
         restore(tmp_path / "notes", Target(data_dir=tmp_path, replaces=True))

@@ -24,7 +24,7 @@ def test_status_reports_the_revision_key_count_and_size(old: Old) -> None:
     assert status.total_size == len(old.data) == old.file.stat().st_size - 32
 
 
-def test_hash_is_that_of_the_maintenance_service(old: Old) -> None:
+def test_the_snapshot_status_hash_equals_that_of_the_maintenance_hash_rpc(old: Old) -> None:
     environment = Environment(old.file.parent / "member" / "db" / "1", sync=False)
     try:
         expected = hash_all(environment)
@@ -72,7 +72,9 @@ def test_status_of_a_missing_file_fails_with_its_name(tmp_path: Path) -> None:
 
 @SHARED_FOLDER
 @given(st.data())
-def test_every_altered_byte_is_noticed(old: Old, tmp_path: Path, data: st.DataObject) -> None:
+def test_a_snapshot_with_any_altered_byte_fails_status_and_restore(
+    old: Old, tmp_path: Path, data: st.DataObject
+) -> None:
     content = bytearray(old.file.read_bytes())
     content[data.draw(st.integers(0, len(content) - 1))] ^= data.draw(st.integers(1, 255))
     altered = tmp_path / "altered.db"
@@ -86,7 +88,9 @@ def test_every_altered_byte_is_noticed(old: Old, tmp_path: Path, data: st.DataOb
 
 @SHARED_FOLDER
 @given(st.data())
-def test_every_truncation_is_noticed(old: Old, tmp_path: Path, data: st.DataObject) -> None:
+def test_a_snapshot_truncated_at_any_length_fails_status_and_restore(
+    old: Old, tmp_path: Path, data: st.DataObject
+) -> None:
     # Cuts at page boundaries, which look most like a store, are as likely as all others.
     pages = st.integers(0, len(old.data) // 4096 - 1).map(lambda n: n * 4096)
     length = data.draw(pages | pages.map(lambda n: n + 32) | st.integers(0, len(old.data) - 1))

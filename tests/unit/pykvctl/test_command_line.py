@@ -91,14 +91,16 @@ def test_the_position_of_the_double_dash_is_recorded() -> None:
         ),
     ],
 )
-def test_malformed_words_are_named(words: list[str], complaint: str) -> None:
+def test_malformed_flags_raise_flag_error_with_the_expected_text(
+    words: list[str], complaint: str
+) -> None:
     with pytest.raises(FlagError) as caught:
         FLAGS.read(words)
     assert str(caught.value) == complaint
 
 
 @pytest.mark.parametrize("later", ["--rev=1", "--bogus"])
-def test_the_first_mistake_is_named(later: str) -> None:
+def test_of_several_invalid_flags_the_first_is_reported(later: str) -> None:
     with pytest.raises(FlagError, match='invalid argument "x"'):
         FLAGS.read(["--rev=x", later])
 
@@ -127,7 +129,7 @@ def test_words_resolve_to_their_command_with_its_flags_and_arguments(
 
 
 @pytest.mark.parametrize("word", ["bogus", "\u2013endpoints=x", "\u2013version", "lz", "m"])
-def test_unknown_commands_are_named_once(word: str) -> None:
+def test_an_unknown_command_exits_with_1_an_error_and_a_usage_hint(word: str) -> None:
     out, err, status = cli(word)
     assert (out, status) == ("", 1)
     lines = err.splitlines()
@@ -152,7 +154,7 @@ def test_the_nearest_flag_is_suggested() -> None:
 
 
 @pytest.mark.parametrize("word", ["version", "--version", "-v"])
-def test_the_version_is_a_command_and_a_flag(word: str) -> None:
+def test_the_version_command_and_the_version_flag_both_print_the_version(word: str) -> None:
     out, _, status = cli(word)
     assert out.startswith("pykvctl version: ")
     assert status == 0
@@ -165,7 +167,7 @@ def test_asking_for_usage_prints_it_and_exits_with_0(words: list[str]) -> None:
     assert (err, status) == ("", 0)
 
 
-def test_usage_of_the_program_names_every_command_but_the_retired() -> None:
+def test_top_level_help_lists_every_command_except_the_obsolete_ones() -> None:
     out, _, _ = cli("--help")
     for name in ROOT.names():
         node = ROOT.load(name)
@@ -181,7 +183,7 @@ def test_every_command_has_a_short_help_text() -> None:
             nodes += [node.load(name) for name in node.names()]
 
 
-def test_version_ignores_format_and_arguments() -> None:
+def test_the_version_command_ignores_the_output_format_and_extra_arguments() -> None:
     out, err, status = cli("-w", "json", "version", "extra")
     assert out.splitlines()[1].startswith("API version: 3.")
     assert (err, status) == ("", 0)
@@ -208,7 +210,7 @@ def test_invalid_commands_fail_with_their_error_and_status_without_a_server(
     assert (out, without_hint(err.encode()).decode(), got) == ("", f"Error: {text}\n", status)
 
 
-def test_a_flag_and_its_variable_exclude_each_other() -> None:
+def test_setting_both_a_flag_and_its_environment_variable_is_a_fatal_error() -> None:
     _, err, status = cli("get", "k", "-w", "json", environ={"ETCDCTL_WRITE_OUT": "json"})
     assert '"level":"fatal"' in err
     assert '"environment-variable":"ETCDCTL_WRITE_OUT"' in err

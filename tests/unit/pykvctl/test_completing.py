@@ -77,7 +77,7 @@ def test_files_and_directories_are_proposed_only_where_a_path_is_expected() -> N
         assert proposed(*words) == []
 
 
-def test_every_command_is_reached_by_what_is_proposed() -> None:
+def test_shell_completion_offers_exactly_the_subcommands_of_each_group() -> None:
     """Each group proposes exactly its commands, and each of them is found under its name."""
 
     def walk(group: Group, path: list[str]) -> None:

@@ -17,7 +17,7 @@ COMMANDS = dict(leaves(ROOT))
 RETIRED = ["mkdir", "setdir", "updatedir", "rmdir", "exec-watch"]
 
 
-def test_every_command_is_in_the_catalogue() -> None:
+def test_every_command_has_a_help_entry_under_a_known_topic() -> None:
     assert COMMANDS.keys() == CATALOG.keys()
     assert {entry.topic for entry in CATALOG.values()} == set(TOPICS)
 
@@ -64,7 +64,7 @@ def test_help_shows_topics_and_examples() -> None:
 
 
 @pytest.mark.parametrize("name", RETIRED)
-def test_a_command_that_the_help_omits_still_names_its_replacement(name: str) -> None:
+def test_a_hidden_etcd_v2_command_fails_and_suggests_its_replacement(name: str) -> None:
     _, err, status = cli(name, "a")
     assert status == 1
     assert re.match(f"Error: {name} is a command of etcd v2: .*`pykvctl ", err)

@@ -48,7 +48,7 @@ def assert_refused(text, form):
 
 @pytest.mark.parametrize("pairs", [PAIRS, []], ids=["keys", "no keys"])
 @pytest.mark.parametrize("form", FORMATS)
-def test_an_export_that_is_marked_as_failed_after_any_byte_is_refused(form, pairs):
+def test_import_refuses_a_partial_export_that_ends_with_the_failure_notice(form, pairs):
     whole = b"".join(records(pairs, form))
     for length in range(len(whole) + 1):
         file = io.BytesIO()

@@ -114,11 +114,13 @@ def test_certificates_pass_a_strict_verifier_for_names_and_addresses() -> None:
         (("--renew",), "not a folder that init has written"),
     ],
 )
-def test_bad_arguments_write_nothing(words: tuple[str, ...], text: str) -> None:
+def test_init_with_invalid_arguments_fails_and_writes_no_files(
+    words: tuple[str, ...], text: str
+) -> None:
     assert text in refusal(*words)
 
 
-def test_nothing_is_overwritten() -> None:
+def test_init_refuses_to_overwrite_an_existing_cluster_host_or_user() -> None:
     init(*HOSTS)
     init("--user-cert=alice")
     assert "nothing is overwritten" in refusal("other")
@@ -180,7 +182,7 @@ def test_the_steps_of_a_ca_rotation_are_refused_out_of_order() -> None:
     certificates("hosts/10.0.0.2/tls.crt")[0].verify_directly_issued_by(new)
 
 
-def test_an_existing_ca_is_trusted_without_its_issuer_and_stays_encrypted() -> None:
+def test_init_with_an_intermediate_ca_omits_its_issuer_and_keeps_its_key_encrypted() -> None:
     above = CertificateAuthority(Path(), "above")
     flags = existing("own", rsa.generate_private_key(65537, 2048), signed_by=above)
     own = Path("own.pem").read_bytes()
@@ -196,7 +198,7 @@ def test_an_existing_ca_is_trusted_without_its_issuer_and_stays_encrypted() -> N
     assert member.not_valid_after_utc == ca.not_valid_after_utc
 
 
-def test_a_ca_that_members_would_refuse_is_refused() -> None:
+def test_init_refuses_a_supplied_ca_with_a_wrong_key_weak_key_or_wrong_usage() -> None:
     certificate, key = existing("ca")
     assert "not the key of a certificate" in refusal("a", certificate, existing("other")[1])
     assert "has no private key" in refusal("a", certificate, "--ca-key=ca.pem")

@@ -29,7 +29,7 @@ def read(data):
 
 
 @given(st.dictionaries(DATA.filter(bool), DATA, max_size=4))
-def test_any_bytes_make_the_round_trip(pairs):
+def test_arbitrary_bytes_survive_export_and_import_in_every_format(pairs):
     for form in FORMATS:
         assert read(written(pairs, form)) == pairs
 
@@ -81,7 +81,7 @@ def test_hand_written_files_are_read_with_their_scalars_as_literal_text(text, en
         pytest.param(b'[\n{"key": ' + b"[" * 200_000, "line 2: a number is too", id="deep"),
     ],
 )
-def test_a_fault_is_named_with_its_line(data, error):
+def test_a_malformed_import_file_raises_an_error_with_the_line_number(data, error):
     with pytest.raises(KeyFileError) as raised:
         read(data)
     assert str(raised.value).startswith(error)
@@ -121,7 +121,7 @@ OURS = {"a/": "", "a/é": {"base64": "/wA="}}
 
 @pytest.mark.parametrize("content", [ANSWER, EXPORT, RECURSE, OURS])
 @pytest.mark.parametrize("layout", [{}, {"indent": "\t"}, {"indent": 2, "sort_keys": True}])
-def test_json_is_read_wherever_a_chunk_ends(content, layout, monkeypatch):
+def test_a_json_import_file_parses_the_same_for_any_read_chunk_size(content, layout, monkeypatch):
     text = json.dumps(content, **layout)
     for size in range(2, 40):
         monkeypatch.setattr(filetext, "CHUNK_BYTES", size)

@@ -69,7 +69,7 @@ def test_hex_output_escapes_every_byte_of_a_value(value):
     assert shown.decode() == "".join(f"\\x{byte:02x}" for byte in value) + "\n"
 
 
-def test_a_character_is_quoted_the_same_beside_any_other():
+def test_quoting_escapes_each_character_independently_of_its_neighbours():
     wide = [char.encode() for char in "é\x85\xa0\u2028😀\U000e0001"]
     for data in [*(bytes([byte]) for byte in range(256)), *wide]:
         alone = quote(data)[1:-1]

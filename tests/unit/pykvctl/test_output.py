@@ -22,7 +22,7 @@ def test_unknown_format_is_refused() -> None:
         printed("yaml", lambda _: None)
 
 
-def test_simple_pairs_are_raw_or_hexadecimal() -> None:
+def test_simple_format_prints_keys_and_values_raw_or_hex_escaped() -> None:
     answer = rpc.RangeResponse(header=HEADER, kvs=[PAIR])
     assert printed("simple", lambda p: p.get(answer)) == b"foo\na\xff\n"
     assert printed("simple", lambda p: p.get(answer, value_only=True)) == b"a\xff\n"
@@ -30,7 +30,7 @@ def test_simple_pairs_are_raw_or_hexadecimal() -> None:
     assert printed("simple", lambda p: p.get(answer), hex_bytes=True) == expected
 
 
-def test_json_leaves_zero_values_out_and_keeps_the_order_of_the_definition() -> None:
+def test_json_output_omits_zero_values_and_keeps_protobuf_field_order() -> None:
     answer = rpc.RangeResponse(header=HEADER, kvs=[PAIR], count=1)
     assert dumps(to_json(answer)) == (
         '{"header":{"cluster_id":1,"member_id":17972519140695862508,"revision":3,"raft_term":2},'
@@ -39,7 +39,7 @@ def test_json_leaves_zero_values_out_and_keeps_the_order_of_the_definition() -> 
     )
 
 
-def test_json_wraps_the_members_of_unions() -> None:
+def test_json_output_wraps_oneof_fields_in_an_extra_object() -> None:
     answer = rpc.TxnResponse(
         succeeded=True, responses=[rpc.ResponseOp(response_put=rpc.PutResponse())]
     )
@@ -61,7 +61,7 @@ def test_json_and_errors_contain_no_terminal_control_characters() -> None:
     assert str(RequestError("Unknown", f"etcdserver: {name}")).isprintable()
 
 
-def test_watch_json_keeps_zero_values_at_the_top() -> None:
+def test_watch_json_output_includes_top_level_fields_with_zero_values() -> None:
     event = kvpb.Event(type=kvpb.Event.DELETE, kv=kvpb.KeyValue(key=b"k", mod_revision=5))
     update = WatchUpdate(rpc.WatchResponse(header=HEADER, events=[event]))
     assert printed("json", lambda p: p.watch(update)) == (
@@ -71,7 +71,7 @@ def test_watch_json_keeps_zero_values_at_the_top() -> None:
     )
 
 
-def test_lease_json_is_flat() -> None:
+def test_lease_json_output_has_the_header_fields_at_the_top_level() -> None:
     answer = rpc.LeaseTimeToLiveResponse(header=HEADER, ID=7, TTL=-1)
     assert printed("json", lambda p: p.lease_time_to_live(answer, keys=False)) == (
         b'{"cluster_id":1,"member_id":17972519140695862508,"revision":3,"raft_term":2,'
@@ -79,7 +79,7 @@ def test_lease_json_is_flat() -> None:
     )
 
 
-def test_fields_quote_strings_and_show_ids_in_hexadecimal_on_demand() -> None:
+def test_fields_format_quotes_strings_and_prints_ids_in_hex_on_request() -> None:
     answer = rpc.PutResponse(header=HEADER, prev_kv=PAIR)
     assert printed("fields", lambda p: p.put(answer), hex_bytes=True).decode().splitlines() == [
         '"ClusterID" : 1',
@@ -95,7 +95,7 @@ def test_fields_quote_strings_and_show_ids_in_hexadecimal_on_demand() -> None:
     ]
 
 
-def test_fields_leave_out_a_revision_that_is_not_there() -> None:
+def test_fields_format_omits_the_revision_if_the_header_has_none() -> None:
     answer = rpc.MemberListResponse(header=rpc.ResponseHeader(cluster_id=1, raft_term=2))
     assert b"Revision" not in printed("fields", lambda p: p.member_list(answer))
 
@@ -139,7 +139,7 @@ def test_the_simple_member_list_has_one_comma_separated_line_per_member() -> Non
     ]
 
 
-def test_long_cells_are_broken_at_blanks() -> None:
+def test_long_table_cells_are_wrapped_at_spaces() -> None:
     table = draw_table(["a", "errors"], [["x", "memberID:17972519140695862508 alarm:NOSPACE "]])
     assert table.splitlines() == [
         "+---+--------------------------------+",
@@ -151,7 +151,7 @@ def test_long_cells_are_broken_at_blanks() -> None:
     ]
 
 
-def test_an_empty_table_has_three_rules() -> None:
+def test_an_empty_table_prints_only_its_header_and_borders() -> None:
     assert draw_table(["a"], []).splitlines() == ["+---+", "| A |", "+---+", "+---+"]
 
 
@@ -163,7 +163,9 @@ LISTS: list[tuple[str, Any]] = [
 
 
 @pytest.mark.parametrize(("method", "items"), LISTS)
-def test_lists_of_endpoints_have_no_protobuf_form(method: str, items: object) -> None:
+def test_endpoint_commands_support_every_output_format_except_protobuf(
+    method: str, items: object
+) -> None:
     for name in ("simple", "json", "fields", "table"):
         assert printed(name, lambda p: getattr(p, method)(items))
     with pytest.raises(CommandError, match="protobuf not supported as output format"):

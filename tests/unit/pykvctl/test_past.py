@@ -30,7 +30,7 @@ def pairs(store: dict[bytes, int]) -> Iterator[kvpb.KeyValue]:
 
 
 @given(STORES, STORES)
-def test_differences_turn_one_store_into_the_other(
+def test_applying_the_computed_diff_to_the_old_keys_yields_the_new_keys(
     old: dict[bytes, int], new: dict[bytes, int]
 ) -> None:
     store = dict(old)
@@ -52,7 +52,7 @@ def test_added_removed_and_changed_keys_get_plus_minus_and_tilde() -> None:
 
 
 @given(PATHS)
-def test_a_tree_counts_every_key_once(keys: list[bytes]) -> None:
+def test_the_tree_command_counts_each_key_once_in_every_parent_prefix(keys: list[bytes]) -> None:
     root = build(b"", (kvpb.KeyValue(key=key, value=b"v") for key in sorted(keys)))
     assert root.keys == len(keys)
     assert root.size == sum(len(key) + 1 for key in keys)
@@ -65,7 +65,7 @@ def test_a_tree_counts_every_key_once(keys: list[bytes]) -> None:
 
 
 @given(PATHS)
-def test_ls_shows_every_first_name_once(keys: list[bytes]) -> None:
+def test_ls_lists_each_top_level_path_segment_once(keys: list[bytes]) -> None:
     names = list(names_below(iter(sorted(keys)), b"", deep=False, mark=False))
     assert len(set(names)) == len(names)
     for key in keys:
@@ -109,7 +109,7 @@ def test_iso_times_are_read_as_python_does(day: str) -> None:
         assert parse_time(day + rest, NOW) / SECOND == pytest.approx(expected, abs=1e-6), rest
 
 
-def test_a_time_of_day_is_local_and_of_today() -> None:
+def test_a_time_without_a_date_means_today_in_local_time_and_is_refused_if_in_the_future() -> None:
     now = parse_time("2026-01-01T15:00", NOW)
     assert parse_time("14:05", now) == now - 55 * 60 * SECOND
     with pytest.raises(BadArgumentsError, match="add the date"):
@@ -131,7 +131,7 @@ def test_a_time_of_day_is_local_and_of_today() -> None:
         " ago",
     ],
 )
-def test_a_doubtful_time_is_refused(rest: str) -> None:
+def test_a_date_followed_by_an_ambiguous_or_invalid_time_is_refused(rest: str) -> None:
     with pytest.raises(BadArgumentsError, match="bad time"):
         parse_time("2025-12-30" + rest, NOW)
 
@@ -190,7 +190,9 @@ def test_top_computes_each_members_lag_and_request_rate_from_two_samples() -> No
         (40, "-", {"note", "term", "in use", "index", "id", "db size", "endpoint"}),
     ],
 )
-def test_a_narrow_terminal_gets_fewer_columns(width: int, note: str, left_out: set[str]) -> None:
+def test_the_top_command_drops_columns_to_fit_a_narrow_terminal(
+    width: int, note: str, left_out: set[str]
+) -> None:
     cells = ["http://10.0.0.1:2379", "5b87eb416de7fc4f", "false", "2", "8035"]
     cells += ["0", "412", "74 MB", "37 MB", note, "0.3.0 pure", "2", "n1", "0.4ms"]
     shown = [TITLES[at] for at in fitting([cells], width)]

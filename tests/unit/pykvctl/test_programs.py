@@ -20,11 +20,13 @@ ENVIRON = {"PATH": "/usr/bin:/bin"}
         (signal.SIGVTALRM, "signal 26"),
     ],
 )
-def test_signals_have_the_names_that_go_gives_them(number: int, name: str) -> None:
+def test_a_child_process_killed_by_a_signal_is_reported_with_gos_signal_name(
+    number: int, name: str
+) -> None:
     program = ["sh", "-c", f"kill -{int(number)} $$"]
     assert run_program(program, ENVIRON) == (-1, f"signal: {name}")
 
 
-def test_exit_statuses_are_passed_on() -> None:
+def test_a_child_process_exit_status_is_returned_with_its_message() -> None:
     assert run_program(["true"], ENVIRON) == (0, "")
     assert run_program(["sh", "-c", "exit 7"], ENVIRON) == (7, "exit status 7")

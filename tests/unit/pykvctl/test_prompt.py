@@ -14,7 +14,7 @@ from pykvctl.terminal.streams import Streams
 from tests.harness import wait_until
 
 
-def test_a_signal_just_before_the_read_ends_it_without_input() -> None:
+def test_ctrl_c_just_before_the_password_read_aborts_the_prompt_without_waiting_for_input() -> None:
     """Such a signal is only recorded and interrupts no system call, as with `interrupt_main`."""
     master, slave = pty.openpty()
     out, ended = io.BytesIO(), threading.Event()

@@ -56,13 +56,15 @@ def test_defragmenting_a_member_reachable_only_through_a_peer_is_refused():
         (MembersResponse(members=[{"member": {"ID": 7}}]), "no leader"),
     ],
 )
-def test_a_remote_member_is_not_healthy_just_because_its_peer_is(answer, text):
+def test_a_health_check_relayed_through_a_healthy_peer_fails_if_the_target_is_unhealthy(
+    answer, text
+):
     with pytest.raises(RequestError, match=text) as raised:
         remote.check_remote(Mock(unary=Mock(side_effect=[answer])), REMOTE, 1)
     assert raised.value.code == "Unavailable"
 
 
-def test_both_health_commands_report_the_remote_member_rather_than_its_peer():
+def test_health_commands_relayed_through_a_peer_report_the_target_members_state():
     client = Mock(**{"unary.return_value": MembersResponse(members=[{"member": {"ID": 7}}])})
     session = Mock(client=client, full_timeout_s=1)
     assert cluster_health._ask(session, REMOTE) == ("", False)

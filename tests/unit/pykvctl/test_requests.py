@@ -57,13 +57,15 @@ def test_txn_comparisons_are_parsed_into_compare_messages() -> None:
         ('mod("a") >> "0"', 'malformed comparison: mod("a") >> "0" (unknown operator >>)', 2),
     ],
 )
-def test_bad_compares_are_named(line: str, text: str, status: int) -> None:
+def test_an_invalid_txn_comparison_fails_with_the_expected_error_and_exit_code(
+    line: str, text: str, status: int
+) -> None:
     with pytest.raises(CommandError) as caught:
         parse_compare(line)
     assert (str(caught.value), caught.value.exit_code) == (text, status)
 
 
-def test_operations_take_the_flags_of_their_commands() -> None:
+def test_txn_operations_accept_the_flags_of_put_get_and_del() -> None:
     put = parse_operation("put k v --prev-kv").request_put
     assert (put.key, put.value, put.prev_kv) == (b"k", b"v", True)
     get = parse_operation("get --prefix k --keys-only").request_range
@@ -81,7 +83,9 @@ def test_operations_take_the_flags_of_their_commands() -> None:
         ("put k", "put command needs 1 argument and input from stdin or 2 arguments", 128),
     ],
 )
-def test_bad_operations_are_named(line: str, text: str, status: int) -> None:
+def test_an_invalid_txn_operation_fails_with_the_expected_error_and_exit_code(
+    line: str, text: str, status: int
+) -> None:
     with pytest.raises(CommandError) as caught:
         parse_operation(line)
     assert (str(caught.value), caught.value.exit_code) == (text, status)
@@ -115,7 +119,7 @@ def test_watch_arguments_are_split_into_keys_and_a_command() -> None:
         ),
     ],
 )
-def test_bad_watch_arguments_are_named(
+def test_invalid_watch_arguments_raise_the_expected_error_text(
     args: list[str], dash: int | None, environ: dict[str, str], text: str
 ) -> None:
     with pytest.raises(BadArgumentsError) as caught:
@@ -149,7 +153,7 @@ def test_request_errors_keep_the_class_of_the_clients_error():
         assert request_error(error).is_a(type(error))
 
 
-def test_only_the_size_of_a_request_makes_it_too_large():
+def test_only_request_size_and_op_count_errors_are_classified_as_too_large():
     of_grpc = errors.ResourceExhausted("grpc: received message larger than max (2 vs. 1)")
     for error in (errors.TooManyOps(), errors.RequestTooLarge(), of_grpc):
         assert is_too_large(request_error(error))

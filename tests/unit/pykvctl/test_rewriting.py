@@ -18,7 +18,7 @@ def pykvctl(server, *words, stdin=""):
 
 
 @pytest.mark.parametrize("size", [1, (1536 << 10) - 35], ids=["guarded", "too large for a guard"])
-def test_an_import_leaves_each_key_its_own_lease(server, size):
+def test_import_keeps_the_existing_lease_of_each_overwritten_key(server, size):
     client = server.client()
     leases = {"a": client.lease(600).id, "c": 0, "d": client.lease(600).id}
     for key, lease in leases.items():

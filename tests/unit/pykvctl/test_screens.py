@@ -33,14 +33,14 @@ def show(monkeypatch):
 
 
 @pytest.mark.parametrize("line", ["", "--help", "help"])
-def test_the_overview_fits_24_rows_with_its_prompts_and_names_every_group(show, line):
+def test_top_level_help_fits_a_24_row_terminal_and_lists_every_command_group(show, line):
     text = show(line)
     assert len(text.splitlines()) <= 23
     assert set(GROUPS) <= set(re.findall(r"\w+", text.partition("Groups of commands:")[2]))
     assert "pykvctl help --all" in text
 
 
-def test_the_common_commands_exist():
+def test_every_command_that_help_lists_as_common_is_a_real_command():
     assert {name for names in COMMON.values() for name in names} <= CATALOG.keys()
 
 
@@ -49,7 +49,7 @@ def test_the_help_of_get_fits_24_rows(show):
     assert show("help get") == show("get -h")
 
 
-def test_each_help_has_its_own_flags_an_example_and_the_way_to_the_global_flags(show):
+def test_each_commands_help_shows_its_flags_an_example_and_a_pointer_to_global_flags(show):
     for name in [*CATALOG, *GROUPS]:
         text = show(f"{name} --help")
         listed = set(re.findall(r"^  (?:-\w, |    )?(-[\w-]+)", text, re.MULTILINE))
@@ -65,13 +65,13 @@ def test_a_group_lists_its_commands(show):
 
 
 @pytest.mark.parametrize("line", ["", "get -h", "options", "help --all", "backup restore -h"])
-def test_a_narrow_terminal_gets_the_same_words_on_more_lines(show, line):
+def test_help_is_rewrapped_for_a_narrow_terminal_without_losing_words(show, line):
     narrow = show(line, 44)
     assert max(map(len, narrow.splitlines())) <= 44
     assert narrow.replace(" \\\n", " ").split() == show(line, 100).replace(" \\\n", " ").split()
 
 
-def test_a_continued_example_is_the_same_shell_command(show):
+def test_a_help_example_wrapped_with_backslashes_is_still_the_same_shell_command(show):
     example = show("txn -h", 44).partition("Example: ")[2].partition("\n\n")[0]
     assert "\\\n" in example
     assert shlex.split(example.replace("\\\n", "")) == shlex.split(CATALOG["txn"].example)

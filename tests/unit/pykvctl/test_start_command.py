@@ -34,14 +34,16 @@ def added(peer_url, old_client_url, old_peer_url="http://localhost:2380"):
         ("unix:///run/n2", "unix:///run/n1", *["unix:///run/n2-client"] * 2),
     ],
 )
-def test_the_flags_are_a_valid_configuration(peer_url, old_client_url, listening, advertised):
+def test_the_start_flags_printed_by_member_add_form_a_valid_server_config(
+    peer_url, old_client_url, listening, advertised
+):
     flags = start_flags("new", added(peer_url, old_client_url))
     config = Config.from_args(shlex.split(" ".join(flags)), {})
     assert [str(url) for url in config.listen_client_urls] == [listening]
     assert [str(url) for url in config.advertise_client_urls] == [advertised]
 
 
-def test_certificates_are_needed_if_peers_or_clients_use_tls():
+def test_member_add_detects_tls_from_either_peer_or_client_urls():
     assert uses_tls(added("https://n2:2380", "http://n1:2379"))
     assert uses_tls(added("http://n2:2380", "https://n1:2379"))
     assert not uses_tls(added("http://n2:2380", "http://n1:2379"))

@@ -32,14 +32,14 @@ def test_a_command_group_refuses_an_unknown_subcommand(group):
 
 
 @pytest.mark.parametrize("group", GROUPS)
-def test_the_nearest_command_is_named(group):
+def test_a_misspelt_subcommand_gets_a_did_you_mean_suggestion(group):
     for name in ROOT.read(group.split()).command.names():
         _, err, status = cli(*group.split(), name + "q", "argument")
         assert status == 1
         assert f"Did you mean this?\n\t{name}\n" in err
 
 
-def test_all_subcommands_are_named_if_none_is_near():
+def test_an_unknown_subcommand_without_a_close_match_lists_all_subcommands():
     _, err, _ = cli("backup", "nightly.db")
     assert all(f"\t{name}\n" in err for name in ROOT.load("backup").names())
     assert "pykvctl snapshot save" in err
@@ -79,7 +79,7 @@ def test_every_kind_of_typographic_dash_is_refused_except_after_a_double_dash(re
 
 
 @pytest.mark.parametrize("rest", ["", "5", "prefix", "what", "done.", "user said", " help", "=x"])
-def test_other_text_after_a_typographic_dash_is_an_ordinary_argument(rest):
+def test_an_en_dash_followed_by_text_that_is_no_flag_is_an_ordinary_argument(rest):
     assert ROOT.read(["put", "lease", EN + rest]).args == ["lease", EN + rest]
 
 

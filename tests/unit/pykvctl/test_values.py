@@ -40,7 +40,7 @@ def test_a_new_kubernetes_object_is_summarized_and_decoded_on_request():
     ]
 
 
-def test_objects_json_and_text_are_compared_by_lines():
+def test_changed_protobuf_json_and_multiline_values_are_shown_as_line_diffs():
     changed = ["- 2.2[main]: nginx:1", "+ 2.2[main]: nginx:2", "  2.4: 30"]
     assert described(pod(b"nginx:1"), pod(b"nginx:2"))[1][1:] == changed
     old = json.dumps({"long": "x" * 60, "n": 1, "z": []}).encode()
@@ -74,7 +74,7 @@ def test_tables_fit_100_columns(host):
         assert f"{big:x}" in table
 
 
-def test_every_kind_of_json_is_told_from_text():
+def test_value_summaries_distinguish_every_json_type_from_plain_text():
     for text in ("{}", "[1]", '"a"', "true", "false", "null", "NaN", "-Infinity", "-1.5E+3"):
         assert readable(f"\n\t{text} \n".encode()).summary.startswith("JSON, ")
         assert readable(f"\n\t{text}x\n".encode()).summary.startswith("text, ")

@@ -61,7 +61,7 @@ def test_events_that_were_already_delivered_are_not_delivered_again() -> None:
     assert [revisions(watched.read(message)) for message in messages] == [[[2, 3]], [], [[4, 4]]]
 
 
-def test_only_messages_without_events_are_progress() -> None:
+def test_only_a_watch_response_without_events_or_cancellation_is_a_progress_notification() -> None:
     assert WatchUpdate(response(header=5)).is_progress
     assert not WatchUpdate(response(5, header=5)).is_progress
     assert not WatchUpdate(rpc.WatchResponse(canceled=True)).is_progress

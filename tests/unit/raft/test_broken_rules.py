@@ -57,7 +57,9 @@ def test_the_checks_catch_votes_and_acknowledgements_sent_before_the_sync() -> N
 
 
 @pytest.mark.slow
-def test_two_votes_in_a_term_elect_two_leaders(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_safety_checker_catches_two_leaders_if_nodes_vote_twice_in_a_term(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     """5.2: at most one vote a term."""
     handle = Raft._handle_vote_request
 
@@ -70,7 +72,7 @@ def test_two_votes_in_a_term_elect_two_leaders(monkeypatch: pytest.MonkeyPatch) 
 
 
 @pytest.mark.slow
-def test_votes_for_any_log_elect_leaders_without_committed_entries(
+def test_the_safety_checker_catches_votes_for_candidates_with_outdated_logs(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """5.4.1: the election restriction."""
@@ -89,7 +91,7 @@ def test_the_checks_catch_two_membership_changes_in_flight(monkeypatch: pytest.M
     assert_caught(worlds(first=100), message="two membership changes")  # 107 is the first
 
 
-def test_counting_replicas_of_old_terms_loses_a_committed_entry(
+def test_the_safety_checker_catches_committing_old_term_entries_by_counting_replicas(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """5.4.2, figure 8: the term check on commit."""
@@ -98,7 +100,7 @@ def test_counting_replicas_of_old_terms_loses_a_committed_entry(
         play_file("paper_5_4_2_figure_8_old_terms.txt")
 
 
-def test_counting_what_only_memory_holds_loses_a_committed_entry(
+def test_the_safety_checker_catches_a_leader_counting_its_unsynced_entries_for_commit(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """Thesis 10.2.1: the leader counts itself when its own write is done."""
@@ -119,7 +121,9 @@ def test_counting_what_only_memory_holds_loses_a_committed_entry(
         play_file("thesis_10_2_1_parallel_disk_write.txt")
 
 
-def test_reads_without_a_quorum_are_stale(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_safety_checker_catches_stale_reads_served_without_a_quorum(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     """Thesis 6.4: a leader that was replaced must not answer from its own commit index."""
 
     def answer_at_once(self: Leader) -> None:

@@ -61,7 +61,7 @@ def test_configurations_round_trip(conf: ConfState) -> None:
 
 
 @given(conf_changes)
-def test_changes_round_trip(change: ConfChange) -> None:
+def test_a_conf_change_survives_encoding_and_decoding(change: ConfChange) -> None:
     assert ConfChange.decode(change.encode()) == change
 
 

@@ -48,7 +48,7 @@ def check(conf: ConfState) -> None:
 
 
 @given(configurations(), changes)
-def test_simple_and_joint_changes_agree(
+def test_a_single_membership_change_gives_the_same_result_directly_or_via_joint_consensus(
     conf: ConfState, change: tuple[ConfChangeSingle, ...]
 ) -> None:
     try:
@@ -97,7 +97,7 @@ def test_a_demoted_voter_votes_until_the_joint_configuration_is_left() -> None:
     assert leave_joint(joint) == ConfState((1, 2), (3,))
 
 
-def test_a_member_without_configuration_takes_its_first_one_whole() -> None:
+def test_the_first_conf_change_adds_several_voters_without_joint_consensus() -> None:
     add = tuple(ConfChangeSingle(ConfChangeKind.ADD_VOTER, node) for node in (3, 1, 2))
     assert apply_change(ConfState(), ConfChange(add)) == ConfState(voters=(1, 2, 3))
 

@@ -138,12 +138,14 @@ AFTER_A_START = {
 
 
 @pytest.mark.parametrize(("settings", "story"), WITH_A_LEADER.values(), ids=WITH_A_LEADER)
-def test_a_member_with_a_leader_sends_the_fast_election_messages_of_each_story(settings, story):
+def test_a_follower_sends_the_expected_messages_in_each_fast_election_scenario(settings, story):
     play(connected(**settings), story)
 
 
 @pytest.mark.parametrize(("settings", "story"), AFTER_A_START.values(), ids=AFTER_A_START)
-def test_a_freshly_started_member_sends_the_fast_election_messages_of_each_story(settings, story):
+def test_a_freshly_started_member_sends_the_expected_messages_in_each_fast_election_scenario(
+    settings, story
+):
     member = Subject(**{"fast_elections": True} | settings)
     member.node.set_priority(1)
     play(member, story)
@@ -155,7 +157,7 @@ def test_a_fast_election_pre_vote_asks_for_the_next_term_without_raising_the_ter
     assert (request.term, member.node.term, member.node.leader) == (3, 2, 2)
 
 
-def test_a_member_asks_to_lead_only_once_it_has_applied_a_committed_change():
+def test_a_fast_election_campaign_waits_until_a_committed_conf_change_is_applied():
     member = connected(change(2, 3, 4))
     member.step(Kind.HEARTBEAT, 2, commit=3, hint=1)
     play(member, ["refused 2 > offer 3", "ticks 1 > poll 3"])

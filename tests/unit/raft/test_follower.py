@@ -21,14 +21,14 @@ def test_an_entry_that_replaces_a_durable_one_is_applied_only_after_its_own_writ
     assert node.ready().committed_entries == [normal(3, 3)]
 
 
-def test_only_entries_that_are_both_compared_and_committed_count_as_committed():
+def test_a_follower_commits_up_to_the_lower_of_matched_index_and_leader_commit():
     for index, commit in (3, 4), (4, 3):
         follower = following(normal(2, 3), normal(2, 4))
         follower.hears(Kind.COMMIT, 2, index=index, log_term=2, commit=commit)
         assert follower.node.commit == 3
 
 
-def test_of_two_snapshots_on_their_way_to_the_disk_only_the_second_counts():
+def test_with_two_snapshots_being_persisted_only_the_later_ones_membership_takes_effect():
     follower, writes = following(), []
     node = follower.node
     for index, voters in (7, (1, 2)), (9, (1, 2, 4)):
@@ -50,7 +50,7 @@ def test_a_follower_reports_a_pending_membership_change_until_it_is_applied():
     assert follower.node.log_state() == ((4, 2), (4, 2), False)
 
 
-def test_a_range_of_entries_is_returned_whole_or_not_at_all():
+def test_reading_a_log_range_returns_none_if_any_of_its_entries_is_missing():
     node = following(normal(2, 3), normal(2, 4)).node
     node.compact(2, spare_bytes=1000)
     assert node.entries(2, 4) == [normal(2, 3), normal(2, 4)]
@@ -60,7 +60,7 @@ def test_a_range_of_entries_is_returned_whole_or_not_at_all():
 # Requests to the leader
 
 
-def test_a_read_waits_for_the_next_leader():
+def test_a_pending_read_index_request_is_resent_to_the_next_leader():
     follower = following()
     follower.reads()
     assert follower.hears(Kind.VOTE_RESPONSE, 3, term=3, reject=True) == []
@@ -72,7 +72,7 @@ def test_a_follower_sends_an_unresponsive_leader_a_limited_number_of_reads():
     assert sum(len(follower.reads()) for _ in range(2 * MAX_ROUNDS)) == MAX_ROUNDS
 
 
-def test_a_new_link_to_the_leader_is_probed_until_the_proposal_has_come_back():
+def test_a_follower_probes_the_leader_on_reconnect_until_its_forwarded_proposal_is_appended():
     follower = following()
     follower.proposes(1)
     assert follower.link(2, Link.DOWN) == follower.link(3, Link.UP) == []
@@ -91,7 +91,7 @@ def test_a_forwarded_proposal_is_resent_only_if_the_leader_has_seen_a_gap():
     assert repeated.entries == second.entries
 
 
-def test_an_overdue_proposal_is_not_probed_without_a_leader():
+def test_a_follower_without_a_leader_sends_no_probe_for_an_overdue_forwarded_proposal():
     follower = following()
     follower.proposes(1)
     follower.node.campaign()

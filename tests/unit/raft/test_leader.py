@@ -36,7 +36,7 @@ def test_uncommitted_data_are_limited_but_one_entry_may_have_any_size():
         leader.proposes(400)
 
 
-def test_a_probe_behind_the_last_proposal_finds_no_gap():
+def test_the_leader_acknowledges_a_followers_probe_if_no_forwarded_proposal_was_lost():
     leader = leading()
     leader.hears(Kind.PROPOSE, 2, index=1, log_term=1, entries=[normal()])
     (answer,) = leader.hears(Kind.PROPOSE, 2, index=2, log_term=1)
@@ -56,7 +56,7 @@ def test_a_pending_membership_change_queues_a_few_more_changes_and_blocks_no_wri
     assert leader.node.status().conf_state.learners == tuple(learners[: 1 + MAX_EARLY_CHANGES])
 
 
-def test_a_joint_configuration_is_left_once():
+def test_the_leader_appends_exactly_one_entry_to_leave_a_joint_configuration():
     leader = leading()
     leader.node.propose_conf_change(change_of(ConfChangeKind.ADD_VOTER, 4, 5))
     leader.proposes(1)
@@ -68,7 +68,7 @@ def test_a_joint_configuration_is_left_once():
 
 
 @pytest.mark.parametrize("kind", [ConfChangeKind.REMOVE, ConfChangeKind.ADD_LEARNER])
-def test_a_leader_without_a_vote_hands_over_to_a_full_log_once_a_majority_knows(kind):
+def test_a_removed_or_demoted_leader_transfers_leadership_to_an_up_to_date_follower(kind):
     leader = leading(voters=(1, 2, 3, 4))
     leader.node.propose_conf_change(change_of(kind, 1))
     leader.proposes(1)
@@ -79,7 +79,7 @@ def test_a_leader_without_a_vote_hands_over_to_a_full_log_once_a_majority_knows(
     assert (receivers(Kind.APPEND, sent), receivers(Kind.TIMEOUT_NOW, sent)) == ([2, 3, 4], [3])
 
 
-def test_a_transfer_outlasts_a_change_of_another_member():
+def test_a_leadership_transfer_continues_across_a_conf_change_for_another_member():
     leader = leading()
     leader.node.propose_conf_change(change_of(ConfChangeKind.ADD_LEARNER, 4))
     leader.node.transfer_leader(3)
@@ -98,7 +98,7 @@ def test_a_followers_read_index_response_is_for_its_latest_request():
     assert (answer.to, answer.context, answer.index) == (3, b"2", 3)
 
 
-def test_reads_beyond_the_rounds_in_flight_go_on_after_a_heartbeat_response():
+def test_reads_queued_by_the_in_flight_limit_are_confirmed_after_a_heartbeat_response():
     leader = leading(voters=(1, 2))
     sent = [each for _ in range(MAX_ROUNDS + 5) for each in leader.reads()]
     (last,) = leader.hears(Kind.HEARTBEAT_RESPONSE, 2, context=sent[-1].context)
@@ -106,7 +106,7 @@ def test_reads_beyond_the_rounds_in_flight_go_on_after_a_heartbeat_response():
     assert len(leader.node.ready().read_states) == 5
 
 
-def test_a_follower_that_lags_behind_the_reads_gets_only_the_heartbeats_of_ticks():
+def test_an_unresponsive_follower_gets_periodic_heartbeats_but_none_for_read_index():
     leader = leading()
     for _ in range(2 * MAX_ROUNDS):
         leader.hears(Kind.HEARTBEAT_RESPONSE, 2, context=leader.reads()[0].context)
@@ -117,7 +117,7 @@ def test_a_follower_that_lags_behind_the_reads_gets_only_the_heartbeats_of_ticks
 # Replication
 
 
-def test_a_large_entry_goes_only_to_a_follower_that_is_known_to_take_it():
+def test_a_large_entry_is_withheld_from_a_probed_follower_until_it_acknowledges():
     leader = leading()
     leader.node.report_unreachable(3)
     assert {each.to: len(each.entries) for each in leader.proposes(100_000)} == {2: 1, 3: 0}
@@ -134,7 +134,7 @@ def test_an_idle_follower_that_was_unreachable_is_probed_and_then_streamed_to():
     assert leader.node.status().progress[3].state is ProgressState.REPLICATE
 
 
-def test_a_lost_window_is_noticed_after_its_entries_were_compacted():
+def test_a_follower_whose_in_flight_entries_were_lost_and_compacted_gets_a_snapshot():
     leader = leading(max_inflight_messages=1)
     for index in 4, 5:
         leader.proposes(1)
@@ -156,7 +156,7 @@ def sending_a_snapshot():
     return leader
 
 
-def test_appends_wait_for_a_snapshot_unless_the_log_turns_out_to_suffice():
+def test_appends_pause_during_a_snapshot_until_the_follower_acks_an_index_still_in_the_log():
     leader = sending_a_snapshot()
     leader.node.report_unreachable(3)
     assert leader.hears(Kind.HEARTBEAT_RESPONSE, 3) == []
@@ -166,7 +166,9 @@ def test_appends_wait_for_a_snapshot_unless_the_log_turns_out_to_suffice():
 
 @pytest.mark.parametrize("has_arrived", [False, True])
 @pytest.mark.parametrize(("spare_bytes", "first_index"), [(500, 6), (150, 8)])
-def test_compaction_spares_the_entries_after_a_snapshot(has_arrived, spare_bytes, first_index):
+def test_log_compaction_retains_entries_that_a_follower_needs_after_its_snapshot(
+    has_arrived, spare_bytes, first_index
+):
     leader = sending_a_snapshot()
     if has_arrived:
         leader.node.report_snapshot(3, ok=True)

@@ -10,7 +10,7 @@ from pykvd.raft import ProgressState
 from pykvd.raft.progress import Inflights, Progress
 
 
-def test_the_window_is_full_by_messages_or_by_bytes() -> None:
+def test_the_inflight_window_is_full_at_its_message_limit_or_its_byte_limit() -> None:
     window = Inflights(2, 100)
     window.add(1, 10)
     assert not window.full
@@ -38,7 +38,9 @@ def test_the_window_is_full_by_messages_or_by_bytes() -> None:
         (ProgressState.PROBE, 9, 2, 6),
     ],
 )
-def test_a_rejection_never_leads_back_to_acknowledged_entries(state, rejected, hint, next_index):
+def test_an_append_rejection_never_lowers_next_index_to_already_matched_entries(
+    state, rejected, hint, next_index
+):
     progress = Progress(10, Inflights(3, 1000))
     progress.state, progress.match = state, 5
     assert progress.maybe_decrement(rejected, hint) is (next_index < 10)

@@ -21,7 +21,7 @@ votes = st.dictionaries(st.integers(1, 7), st.booleans())
 
 
 @given(voters, indexes)
-def test_a_majority_has_reached_the_index_and_no_more(
+def test_majority_index_is_the_highest_index_that_a_majority_has_reached(
     group: tuple[int, ...], reached: dict[int, int]
 ) -> None:
     index = majority_index(group, lambda node: reached.get(node, 0))
@@ -50,7 +50,7 @@ def test_an_election_is_won_by_a_majority_and_lost_when_none_can_come(
 
 
 @given(voters, voters, indexes, votes)
-def test_a_joint_configuration_needs_both_halves(
+def test_joint_consensus_needs_old_and_new_majorities_for_commits_and_votes(
     new: tuple[int, ...], old: tuple[int, ...], reached: dict[int, int], cast: dict[int, bool]
 ) -> None:
     conf = ConfState(voters=new, voters_outgoing=old)

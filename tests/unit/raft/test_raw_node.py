@@ -72,7 +72,7 @@ def test_committed_entries_are_handed_out_in_batches_of_bounded_size() -> None:
     assert slices == [[1, 2, 3], [4], [5], [6]]
 
 
-def test_a_new_member_has_nothing_to_do() -> None:
+def test_a_fresh_raw_node_has_an_empty_ready() -> None:
     node = make()
     assert not node.has_ready()
     ready = node.ready()
@@ -104,14 +104,14 @@ def test_committed_entries_are_handed_out_again_after_a_restart() -> None:
     assert not node.has_ready()
 
 
-def test_a_torn_ready_leaves_the_term_of_the_log_and_no_vote() -> None:
+def test_restart_with_entries_newer_than_the_hard_state_adopts_their_term_without_a_vote() -> None:
     """The entries of term 3 were written, the hard state that came with them was not."""
     node = make(normal(1, 1), normal(3, 2), hard_state=HardState(2, 1, 1), voters=(1, 2))
     assert (node.status().term, node.status().vote) == (3, 0)
     assert node.ready().hard_state == HardState(3, 0, 1)
 
 
-def test_applied_entries_were_committed_even_if_the_commit_index_is_lost() -> None:
+def test_restart_raises_a_stale_commit_index_to_the_applied_index() -> None:
     node = make(normal(1, 1), normal(1, 2), hard_state=HardState(1, 0, 0), applied=2)
     assert node.status().commit == 2
 
@@ -139,7 +139,7 @@ def test_recovering_from_an_inconsistent_disk_state_raises(recover: Callable[[],
         recover()
 
 
-def test_confirmations_of_what_was_not_handed_out_are_refused() -> None:
+def test_persisting_applying_or_compacting_beyond_what_ready_delivered_raises() -> None:
     node = make()
     with pytest.raises(InvariantError):
         node.persisted(1)
@@ -151,7 +151,7 @@ def test_confirmations_of_what_was_not_handed_out_are_refused() -> None:
         node.compact(2)
 
 
-def test_compaction_keeps_the_end_and_may_be_repeated() -> None:
+def test_log_compaction_keeps_later_entries_and_ignores_an_already_compacted_index() -> None:
     node = make()
     node.campaign()
     for _ in range(3):
@@ -166,13 +166,13 @@ def test_compaction_keeps_the_end_and_may_be_repeated() -> None:
     assert node.status().applied == 5
 
 
-def test_a_change_without_a_configuration_before_it_is_refused() -> None:
+def test_a_conf_change_in_a_log_without_an_initial_configuration_raises() -> None:
     node = make(normal(1, 1), change(1, 2, 1), hard_state=HardState(1, 0, 2), voters=())
     with pytest.raises(InvariantError, match="no configuration"):
         run(node)
 
 
-def test_a_cluster_can_begin_with_a_change_that_adds_all() -> None:
+def test_a_node_can_campaign_after_applying_a_first_conf_change_that_adds_all_voters() -> None:
     singles = tuple(ConfChangeSingle(ConfChangeKind.ADD_VOTER, node) for node in (1, 2))
     first = Entry(1, 1, EntryKind.CONF_CHANGE, ConfChange(singles).encode())
     node = make(first, hard_state=HardState(1, 0, 1), voters=())
@@ -183,7 +183,7 @@ def test_a_cluster_can_begin_with_a_change_that_adds_all() -> None:
     assert node.status().role is Role.PRE_CANDIDATE
 
 
-def test_the_driver_may_refuse_a_committed_change() -> None:
+def test_applying_an_empty_conf_change_instead_of_the_committed_one_keeps_the_membership() -> None:
     node = make(voters=(1,))
     node.campaign()
     run(node)
@@ -202,14 +202,14 @@ def snapshot_message(index: int, term: int, voters: tuple[int, ...]) -> Message:
     return Message(MessageKind.SNAPSHOT, to=1, sender=2, term=2, snapshot=snapshot)
 
 
-def test_a_snapshot_of_entries_that_are_there_only_commits_them() -> None:
+def test_a_snapshot_matching_the_local_log_only_advances_the_commit_index() -> None:
     node = make(normal(1, 1), normal(1, 2), hard_state=HardState(1, 0, 1), voters=(1, 2))
     node.step(snapshot_message(2, 1, (1, 2)))
     assert node.ready().snapshot is None
     assert (node.status().commit, node.status().first_index) == (2, 1)
 
 
-def test_a_snapshot_that_replaces_the_log_waits_for_the_disk() -> None:
+def test_a_received_snapshot_takes_effect_only_after_it_is_persisted() -> None:
     node = make(normal(1, 1), normal(1, 2), hard_state=HardState(1, 0, 1), voters=(1, 2))
     node.step(snapshot_message(7, 2, (1, 2, 3)))
     first = node.ready()
@@ -333,7 +333,7 @@ def test_the_raft_core_imports_no_io_modules() -> None:
                 assert name in allowed or name.startswith("pykvd.raft"), f"{path.name}: {name}"
 
 
-def test_a_run_is_the_same_whatever_the_hash_seed() -> None:
+def test_the_raft_simulation_is_deterministic_regardless_of_pythonhashseed() -> None:
     code = (
         "from tests.unit.raft.world import World, run\n"
         "world = run(World(7))\n"
@@ -355,7 +355,7 @@ def test_a_run_is_the_same_whatever_the_hash_seed() -> None:
 
 
 @pytest.mark.parametrize("streaming", [True, False])
-def test_rounds_of_reads_probe_a_follower_once_a_tick(streaming: bool) -> None:
+def test_read_index_heartbeats_trigger_at_most_one_append_probe_per_tick(streaming: bool) -> None:
     """An append in flight is no sign of a loss, however many heartbeats reads need."""
     node = make(voters=(1, 2))
     node.campaign()

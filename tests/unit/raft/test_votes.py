@@ -19,7 +19,7 @@ REQUESTS = {
 
 
 @pytest.mark.parametrize("row", REQUESTS.values(), ids=REQUESTS)
-def test_a_member_supports_one_leader_in_a_term(row):
+def test_a_member_grants_votes_and_pre_votes_to_only_one_candidate_per_term(row):
     before, kind, sender, term, is_granted = row
     voter = Subject()
     voter.hears(before, 2, term=3, **UP_TO_DATE)
@@ -37,14 +37,14 @@ def test_candidates_are_ignored_only_for_a_timeout_after_the_leaders_last_messag
     assert ignored == [*range(10)]
 
 
-def test_a_vote_is_synced_also_if_its_term_was_known():
+def test_a_vote_in_the_current_term_is_synced_before_the_response_is_sent():
     voter = Subject(term=3)
     voter.step(Kind.VOTE, 2, **UP_TO_DATE)
     ready = voter.node.ready()
     assert (ready.hard_state, ready.must_sync, ready.messages) == (HardState(3, 2, 2), True, [])
 
 
-def test_a_refused_pre_vote_tells_of_a_later_term():
+def test_a_pre_vote_rejection_with_a_higher_term_advances_the_local_term():
     member = Subject()
     member.step(Kind.PRE_VOTE_RESPONSE, 2, term=7, reject=True)
     assert member.node.has_ready()
@@ -67,7 +67,7 @@ def test_a_stale_leader_is_told_the_new_term_only_with_check_quorum_or_pre_vote(
     assert [each.term for each in member.hears(kind, 2, term=1)] == terms
 
 
-def test_the_write_of_an_earlier_vote_elects_no_candidate():
+def test_a_sole_voter_becomes_leader_only_when_its_latest_self_vote_is_persisted():
     node = Subject(voters=(1,)).node
     node.campaign()
     first = node.ready()
@@ -82,7 +82,7 @@ def test_the_write_of_an_earlier_vote_elects_no_candidate():
 @pytest.mark.parametrize(
     ("is_candidate", "kind"), [(True, Kind.VOTE), (False, Kind.PRE_VOTE_RESPONSE)]
 )
-def test_a_member_whose_campaign_was_overtaken_waits_for_a_whole_timeout(is_candidate, kind):
+def test_learning_of_a_higher_term_restarts_the_full_election_timeout(is_candidate, kind):
     member = Subject(delay=0)
     if is_candidate:
         member.node.campaign()
@@ -95,7 +95,9 @@ def test_a_member_whose_campaign_was_overtaken_waits_for_a_whole_timeout(is_cand
 @pytest.mark.parametrize(
     ("entry", "role"), [(normal(2, 3), Role.PRE_CANDIDATE), (change(2, 3, 4), Role.FOLLOWER)]
 )
-def test_a_refusal_that_commits_an_entry_ends_a_campaign_only_for_a_change(entry, role):
+def test_a_commit_learned_from_a_vote_rejection_stops_the_campaign_only_for_a_conf_change(
+    entry, role
+):
     candidate, follower = Subject(entry), following(entry)
     candidate.node.campaign()
     for each in candidate, follower:
@@ -111,7 +113,7 @@ def test_a_member_barred_from_campaigning_still_accepts_a_leadership_transfer():
     assert receivers(Kind.VOTE, member.hears(Kind.TIMEOUT_NOW, 2)) == [2, 3]
 
 
-def test_a_successor_campaigns_once_it_has_applied_a_change_behind_other_entries():
+def test_timeout_now_starts_a_campaign_once_a_pending_committed_conf_change_is_applied():
     member = following(normal(2, 3), change(2, 4, 4))
     member.step(Kind.HEARTBEAT, 2, commit=4)
     assert receivers(Kind.VOTE, member.hears(Kind.TIMEOUT_NOW, 2)) == [2, 3]

@@ -5,7 +5,9 @@ from pykvd.common.corruption import DamagedError
 from pykvd.server.advice import advise
 
 
-def test_a_damaged_member_with_join_is_advised_only_to_set_its_data_aside(tmp_path):
+def test_a_damaged_member_using_the_join_flag_is_advised_to_move_its_data_away_and_restart(
+    tmp_path,
+):
     (tmp_path / "member").mkdir()
     error = DamagedError("a fault")
     advise(Config(data_dir=str(tmp_path), join=("n1.example:2380",)), error)

@@ -74,7 +74,7 @@ def test_memory_use_counts_the_whole_cgroup_except_cached_files(
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="needs /proc")
-def test_a_limit_of_the_process_counts_reserved_memory_too(monkeypatch):
+def test_memory_left_under_an_rlimit_accounts_for_mapped_but_untouched_memory(monkeypatch):
     limits = {resource.RLIMIT_DATA: psutil.Process().memory_info().data + (50 << 20)}
     monkeypatch.setattr(resource, "getrlimit", lambda kind: (limits.get(kind, -1), -1))
     with mmap.mmap(-1, 30 << 20, flags=mmap.MAP_PRIVATE):

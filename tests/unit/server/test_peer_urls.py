@@ -57,7 +57,9 @@ def test_existing_members_are_matched_by_their_peer_addresses() -> None:
         match_members(named, existing, {})
 
 
-async def test_a_name_that_resolves_late_is_waited_for(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_peer_url_resolution_is_retried_after_a_dns_failure(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     answers = iter([socket.gaierror("not yet"), [(0, 0, 0, "", ("10.0.0.7", 0))]])
 
     def getaddrinfo(*_: object, **__: object) -> object:

@@ -22,7 +22,9 @@ if TYPE_CHECKING:
 
 
 @pytest.mark.parametrize("wal", ["", "wal", "data/log"])
-def test_directories_stay_and_nothing_is_lost(tmp_path: Path, wal: str) -> None:
+def test_quarantining_member_data_moves_all_files_but_keeps_the_top_directories_in_place(
+    tmp_path: Path, wal: str
+) -> None:
     data, log = tmp_path / "data", tmp_path / (wal or "data/member/wal")
     config = replace(Config(), data_dir=str(data), wal_dir=str(log) if wal else "")
     for number in (1, 2):
@@ -42,7 +44,7 @@ def test_directories_stay_and_nothing_is_lost(tmp_path: Path, wal: str) -> None:
     assert was_set_aside(config)
 
 
-async def test_a_replaced_data_directory_is_neither_marked_as_removed_nor_set_aside(
+async def test_removal_or_quarantine_raises_and_writes_nothing_if_the_data_directory_was_swapped(
     tmp_path: Path,
 ) -> None:
     named = directory_of(Config(data_dir=str(tmp_path)))
@@ -60,7 +62,7 @@ async def test_a_replaced_data_directory_is_neither_marked_as_removed_nor_set_as
 
 
 @pytest.mark.parametrize("part", ["member", "wal"])
-def test_a_replaced_data_directory_with_a_separate_wal_is_not_set_aside(
+def test_quarantine_with_a_separate_wal_raises_and_moves_nothing_if_a_directory_was_swapped(
     tmp_path: Path, part: str
 ) -> None:
     named = directory_of(Config(data_dir=str(tmp_path / "data"), wal_dir=str(tmp_path / "log")))

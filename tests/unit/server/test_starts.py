@@ -25,7 +25,7 @@ def urls():
     return {name: f"http://127.0.0.1:{free_port()}" for name in "ab"}
 
 
-async def test_a_leftover_force_new_cluster_flag_expels_only_an_unresponsive_member(
+async def test_restarting_with_force_new_cluster_still_set_removes_a_peer_only_if_it_is_down(
     tmp_path, urls, monkeypatch
 ):
     def forced():
@@ -52,7 +52,7 @@ async def test_a_start_without_a_majority_ends_and_says_why(tmp_path, urls):
         await server.start()
 
 
-def test_a_stopped_server_takes_no_call():
+def test_a_put_to_a_stopped_embedded_server_fails_as_definitely_not_applied():
     with pykvd.serve(port=None) as server, server.client() as client:
         server.stop()
         with pytest.raises(pykvd.client.EtcdError, match="not running") as raised:

@@ -61,7 +61,7 @@ def test_a_message_written_as_json_parses_back_to_the_same_message(message: Mess
 
 @model_settings(max_examples=100)
 @given(ANY_MESSAGE)
-def test_lower_camel_names_are_read_too(message: Message) -> None:
+def test_json_with_lower_camel_case_field_names_is_parsed(message: Message) -> None:
     (value,) = load(json_format.MessageToJson(message).encode())
     assert codec(message.DESCRIPTOR).parse(value) == message
 
@@ -165,7 +165,7 @@ def test_enum_fields_are_parsed_from_each_accepted_json_form(text: str, order: i
         '"text"',
     ],
 )
-def test_wrong_values_are_refused(text: str) -> None:
+def test_invalid_json_field_values_raise_json_error(text: str) -> None:
     with pytest.raises(JsonError):
         read("etcdserverpb.RangeRequest", text)
 
@@ -181,7 +181,7 @@ def test_wrong_values_are_refused(text: str) -> None:
         ("MemberAddRequest", '{"peerURLs":[5]}'),
     ],
 )
-def test_wrong_messages_are_refused(name: str, text: str) -> None:
+def test_json_with_an_invalid_message_structure_raises_json_error(name: str, text: str) -> None:
     with pytest.raises(JsonError):
         read(f"etcdserverpb.{name}", text)
 
@@ -228,7 +228,7 @@ def nested_transactions(count: int) -> str:
     return '{"success":[{"requestTxn":' * count + "{}" + "}]}" * count
 
 
-def test_messages_nest_as_deeply_as_protobuf_reads() -> None:
+def test_json_nested_up_to_the_protobuf_depth_limit_is_accepted() -> None:
     deepest = (MAX_MESSAGE_DEPTH - 1) // 2
     message = read("etcdserverpb.TxnRequest", nested_transactions(deepest))
     assert rpc.TxnRequest.FromString(message.SerializeToString()) == message

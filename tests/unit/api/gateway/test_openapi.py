@@ -29,7 +29,7 @@ def test_the_generated_openapi_description_passes_validation() -> None:
     validate(describe())
 
 
-def test_every_rpc_has_a_path() -> None:
+def test_every_rpc_has_an_http_route_unless_listed_as_exempt() -> None:
     methods = {
         (service.full_name, method.name)
         for module in (rpc_pb2, v3lock_pb2, v3election_pb2)

@@ -17,13 +17,13 @@ ANY_MESSAGE = st.sampled_from(sorted(DESCRIPTORS)).flatmap(lambda name: messages
 
 
 @given(ANY_MESSAGE, st.integers(1, 200))
-def test_the_pieces_join_to_the_text_of_the_whole(message: Message, size: int) -> None:
+def test_json_encoded_in_chunks_equals_json_encoded_at_once(message: Message, size: int) -> None:
     own = codec(message.DESCRIPTOR)
     pieces = list(Pieces(own, message.SerializeToString(), size))
     assert b"".join(pieces).decode() == own.text(message)
 
 
-def test_a_large_range_comes_in_many_small_pieces() -> None:
+def test_a_large_range_response_is_encoded_as_many_small_json_chunks() -> None:
     kvs = [kv_pb2.KeyValue(key=b"k%d" % number, value=b"v" * 100) for number in range(1000)]
     message = rpc.RangeResponse(kvs=kvs, count=1000)
     own = codec(message.DESCRIPTOR)

@@ -98,7 +98,7 @@ def test_a_symlink_switched_back_to_the_loaded_file_clears_the_reload_failure(ro
         assert member.failed() == failed
 
 
-def test_files_that_no_connection_uses_are_not_reported(root):
+def test_unused_tls_files_are_omitted_from_certificate_metrics(root):
     pair = root.issue("server")
     revoked = root.revoke()
     own = {"cert_file": pair.cert, "key_file": pair.key, "client_crl_file": revoked}
@@ -108,13 +108,13 @@ def test_files_that_no_connection_uses_are_not_reported(root):
     assert member.failed() == set()
 
 
-def test_the_members_issuing_ca_and_its_root_are_both_reported_as_needed(root, tmp_path):
+def test_expiry_metric_covers_both_the_members_intermediate_ca_and_its_root(root, tmp_path):
     issuing = CertificateAuthority(tmp_path, "issuing", root, ends=3 * DAY)
     member = trusting(issuing, root, pair=issuing.issue("server"))
     assert member.days(NEEDED) == [("trusted-ca-file", 3), ("trusted-ca-file", 3000)]
 
 
-def test_the_ca_of_a_peer_certificate_is_reported_as_needed_despite_a_newer_ca(root, tmp_path):
+def test_expiry_metric_covers_the_ca_of_the_peer_certificate_despite_a_newer_ca(root, tmp_path):
     old = CertificateAuthority(tmp_path, "old", ends=3 * DAY)
     pair = old.issue("peer")
     files = {"peer_cert_file": pair.cert, "peer_key_file": pair.key}
@@ -122,14 +122,14 @@ def test_the_ca_of_a_peer_certificate_is_reported_as_needed_despite_a_newer_ca(r
     assert member.days(NEEDED) == [("peer-trusted-ca-file", 3)]
 
 
-def test_an_old_ca_with_the_name_of_the_new_one_is_not_needed(root, tmp_path):
+def test_expiry_metric_ignores_an_unused_old_ca_with_the_same_name_as_the_new_ca(root, tmp_path):
     (tmp_path / "old").mkdir()
     old = CertificateAuthority(tmp_path / "old", "root", ends=3 * DAY)
     assert trusting(old, root, pair=root.issue("new")).days(NEEDED) == [("trusted-ca-file", 3000)]
     assert trusting(old, root, pair=old.issue("old")).days(NEEDED) == [("trusted-ca-file", 3)]
 
 
-def test_an_old_ca_is_needed_until_its_last_client_has_moved(root, tmp_path):
+def test_expiry_metric_covers_an_old_ca_until_its_last_client_uses_the_new_ca(root, tmp_path):
     old = CertificateAuthority(tmp_path, "old", ends=3 * DAY)
     member = trusting(old, root, pair=root.issue("server"))
     member.accept_client_of(old)
@@ -138,7 +138,7 @@ def test_an_old_ca_is_needed_until_its_last_client_has_moved(root, tmp_path):
     assert member.days(NEEDED) == [("trusted-ca-file", 3000)]
 
 
-def test_a_ca_reissued_with_its_key_is_reported_instead_of_the_older_ca_certificate(root, tmp_path):
+def test_expiry_metric_uses_the_later_expiry_of_a_ca_reissued_with_the_same_key(root, tmp_path):
     key = ec.generate_private_key(ec.SECP256R1())
     (tmp_path / "old").mkdir()
     old = CertificateAuthority(tmp_path / "old", "users", key=key, ends=3 * DAY)

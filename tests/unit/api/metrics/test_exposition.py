@@ -42,7 +42,7 @@ def test_label_values_are_escaped(value: str) -> None:
         assert [(each.labels, each.value) for each in family.samples] == [({"name": value}, 3.0)]
 
 
-def test_bounds_are_written_as_go_writes_them() -> None:
+def test_histogram_bucket_bounds_are_formatted_like_go_floats() -> None:
     text = render([histogram("h", "Help.", Histogram(TTL_BOUNDS))]).decode()
     for bound in ("1", "524288", "1.048576e+06", "8.388608e+06"):
         assert f'h_bucket{{le="{bound}"}} 0\n' in text
@@ -51,7 +51,7 @@ def test_bounds_are_written_as_go_writes_them() -> None:
         assert f'h_bucket{{le="{bound}"}} 0\n' in fine
 
 
-def test_families_are_sorted_and_labels_kept_beside_le() -> None:
+def test_metrics_are_rendered_sorted_by_name_and_buckets_keep_their_own_labels() -> None:
     observed = Histogram((1,))
     text = render(
         [

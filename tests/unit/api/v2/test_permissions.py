@@ -74,7 +74,7 @@ async def test_a_v2_user_can_access_only_the_keys_that_its_role_permits(ask, met
 
 
 @pytest.mark.parametrize("whose", ["v2", "v3"])
-async def test_administration_needs_root(ask, whose):
+async def test_v2_auth_and_member_administration_is_refused_for_everyone_but_root(ask, whose):
     requests = ["GET auth/users", "GET auth/roles", "PUT auth/users/a", "DELETE auth/roles/a"]
     if whose == "v2":
         await enable(ask)
@@ -96,7 +96,7 @@ async def test_administration_needs_root(ask, whose):
         ("PUT auth/enable", {}),
     ],
 )
-async def test_a_watch_ends_with_its_permission(member, ask, loss, body):
+async def test_a_v2_watch_is_closed_when_its_user_loses_read_permission(member, ask, loss, body):
     async def watch(login, path):
         connection = stack.enter_context(closing(HTTPConnection(*member.addresses[0])))
         response = await asyncio.to_thread(send, connection, login, "GET", f"keys/{path}")

@@ -45,7 +45,7 @@ def test_a_ttl_counts_down_from_when_the_member_learns_of_the_key() -> None:
     assert state.apply([Record(LEASES + b"a", None, 11)]) == [10]  # to be expired now
 
 
-def test_loading_the_state_finds_keys_whose_lease_ended_while_nothing_watched() -> None:
+def test_reloading_v2_state_detects_keys_whose_lease_expired_in_the_meantime() -> None:
     clock = Clock()
     state = State(clock, clock.stamp)
     alive = written("/a", 4, 10, expiration=HOURS_AGO, ttl=10)

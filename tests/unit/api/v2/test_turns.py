@@ -8,7 +8,7 @@ from pykvd.api.v2.changes import KeyRequest
 from tests.unit.cluster.node.running import CONFIG, HeldLog, start_node
 
 
-async def test_a_quiet_client_passes_the_backlog_of_another(tmp_path):
+async def test_a_single_v2_write_overtakes_another_clients_backlog_of_large_writes(tmp_path):
     node, _ = await start_node(tmp_path, HeldLog, config=CONFIG._replace(election_timeout=600.0))
     store = make_v2_store(node, SimpleNamespace(admit=lambda _: True))
     store.start()

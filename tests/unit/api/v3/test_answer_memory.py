@@ -58,7 +58,7 @@ async def looked_at(connection, times=3):
     await eventually(lambda: connection.looks >= before + times)
 
 
-async def test_a_response_waits_for_a_slow_readers_memory_until_that_reader_stalls(
+async def test_a_response_waits_for_memory_used_by_a_slow_client_but_not_by_a_stalled_client(
     member, monkeypatch
 ):
     monkeypatch.setattr(answer_memory, "STALL_S", 0)
@@ -114,7 +114,9 @@ async def test_freed_memory_is_shared_fairly_among_waiting_connections(member):
     assert [each.done() for each in asked] == [True, True, False, True, True, False]
 
 
-async def test_a_stalled_connection_gets_one_more_response_at_a_time(member, monkeypatch):
+async def test_a_client_that_stopped_reading_is_granted_memory_for_one_response_at_a_time(
+    member, monkeypatch
+):
     """Its client may want that answer before it reads the others."""
     slow = member.unread("slow", 20 * MB)
     slow.reads = False

@@ -68,7 +68,9 @@ async def test_writes_in_envelopes_are_unimplemented_below_feature_level_4(tmp_p
         assert (answer.code, await log_index(member)) == (Code.UNIMPLEMENTED, before)
 
 
-async def test_a_read_only_pick_needs_permission_for_both_prefixes_and_skips_the_raft_log(tmp_path):
+async def test_a_queue_peek_needs_permission_on_item_and_claim_prefixes_and_skips_the_raft_log(
+    tmp_path,
+):
     async with secured(tmp_path) as member:
         await member.root("KV.Put", key=b"q/1")
         _, look, fields = pick(READ, compare=[IS_FREE])

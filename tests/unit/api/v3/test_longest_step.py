@@ -204,7 +204,9 @@ async def test_a_put_during_a_long_read_waits_less_than_one_time_slice(member, w
 @pytest.mark.in_ci("0.0005-old")
 @pytest.mark.parametrize("kind", ["old", "history"])
 @pytest.mark.parametrize("busy_s", [0.0005, 0.002, 0.01])
-async def test_long_reading_keeps_its_share_of_a_busy_loop(member, work, kind, busy_s):
+async def test_a_long_read_gets_at_least_a_fifth_of_the_time_of_a_busy_event_loop(
+    member, work, kind, busy_s
+):
     fill(member, 2000, 1)
     with counting() as work.steps:
         started, others, reading = work(), 0.0, long_reading(member, 2000, kind)
@@ -227,9 +229,7 @@ async def test_the_fast_path_declines_a_large_range_without_scanning_it(member, 
     assert steps.count < 200
 
 
-async def test_a_lease_lists_its_keys_as_before_or_after_a_long_write_never_in_between(
-    member, work
-):
+async def test_lease_time_to_live_never_lists_keys_from_a_half_applied_write(member, work):
     fill(member, 1500, 1)
     request = rpc.LeaseTimeToLiveRequest(ID=HELD, keys=True)
 
@@ -262,7 +262,7 @@ async def test_too_many_operations_are_refused_before_they_are_decoded(member, n
     assert steps.count < 10_000
 
 
-async def test_progress_is_reported_after_the_events_that_are_still_being_sent(member):
+async def test_a_watch_progress_response_is_sent_after_the_pending_events(member):
     fill(member, 500, 1)
     call = Asked("", 3)
     call.send_shared = lambda framed, count=1: [*map(call.send, unframed(framed, count))]
@@ -286,7 +286,7 @@ def nested_puts(outer, inner):
     return rpc.TxnRequest(success=[{"request_txn": {"success": row}} for row in rows])
 
 
-async def test_nested_operations_are_decoded_and_validated_in_steps(member, work):
+async def test_a_large_nested_txn_is_validated_without_blocking_the_event_loop(member, work):
     request = nested_puts(15, 20)
     longest, _ = await work.of(ask(member, KV + "Txn", request))
     assert longest < 0.04
@@ -295,7 +295,9 @@ async def test_nested_operations_are_decoded_and_validated_in_steps(member, work
     assert (await member.ask(KV + "Txn", [request])).error == Failure.DUPLICATE_KEY.text
 
 
-async def test_nested_operations_of_another_member_are_decoded_in_steps(member, work):
+async def test_a_large_nested_txn_from_another_member_is_applied_without_blocking_the_loop(
+    member, work
+):
     batches, payload = member.node.writes.batches, nested_puts(15, 40).SerializeToString()
 
     async def apply():
@@ -310,7 +312,7 @@ async def test_nested_operations_of_another_member_are_decoded_in_steps(member, 
     assert member.node.store.index.count(b"n/", b"n0") == 600
 
 
-async def test_many_users_are_listed_and_lose_a_role_in_steps(member, work):
+async def test_user_list_and_role_deletion_yield_to_the_event_loop_with_many_users(member, work):
     auth, names = member.node.applier.auth, [f"é{number}" for number in range(1200)]
     auth.add_role("shared")
     for name in names:
@@ -363,7 +365,7 @@ async def test_a_v2_directory_is_deleted_in_steps_and_never_seen_in_part(member,
     assert list(store.state.tree.find("/d").children) == ["0"]
 
 
-async def test_the_versions_of_one_key_are_swept_in_parts(member):
+async def test_compaction_removes_many_versions_of_one_key_in_bounded_batches(member):
     store = member.node.store
     for _ in range(12_000):
         put_alone(store, b"often", b"")
@@ -408,7 +410,9 @@ async def test_a_short_lease_expires_without_waiting_for_a_mass_expiry(member):
     assert max(order.index(later), order.index(together)) < len(crowd) * 2 // 3
 
 
-async def test_the_times_rpc_limits_its_revisions_and_needs_a_read_permission(member):
+async def test_a_revision_timestamp_lookup_needs_read_permission_and_at_most_10000_revisions(
+    member,
+):
     async def times(count):
         return (
             await member.ask(TIMELINE + "Times", [pb.TimesRequest(revisions=[1] * count)])
@@ -437,7 +441,9 @@ async def test_the_times_rpc_limits_its_revisions_and_needs_a_read_permission(me
 
 
 @pytest.mark.slowness
-async def test_the_request_behind_a_long_step_is_logged(member, work, caplog):
+async def test_a_request_that_blocks_the_event_loop_is_logged_without_its_value(
+    member, work, caplog
+):
     steps = member.node.timings.loop_steps = LoopSteps(0.1, cpu_time=work)
     member.node.applier.listeners.append(lambda *_: setattr(work, "read", work.read + 0.3 / BYTE_S))
     steps.tick = lambda *_: None
@@ -450,7 +456,7 @@ async def test_the_request_behind_a_long_step_is_logged(member, work, caplog):
 
 
 @pytest.mark.slowness
-def test_the_longest_step_is_forgotten_after_a_minute_and_waiting_is_not_logged(caplog):
+def test_a_loop_stall_without_cpu_use_is_not_logged_and_leaves_the_metric_after_a_minute(caplog):
     steps = LoopSteps(0.1, cpu_time=lambda: 0.0)
     steps.tick(1.0, 0.0)
     steps.note(0.5, "Range")

@@ -24,7 +24,9 @@ async def node(tmp_path):
     node.close()
 
 
-async def test_a_migration_begin_overtaken_by_a_clients_lease_grant_is_refused(node, tmp_path):
+async def test_starting_a_migration_is_refused_if_a_client_lease_grant_commits_first(
+    node, tmp_path
+):
     fill = make_services(node, Config(), tmp_path, make_space(node, 0)).unary[MIGRATION_FILL]
 
     def begin():

@@ -306,7 +306,7 @@ async def test_a_delayed_read_is_denied_if_its_permission_is_revoked_meanwhile(m
     assert verdict(await answer) == DENIED
 
 
-async def test_a_watch_stream_accepts_new_watches_after_token_expiry_until_its_user_changes(empty):
+async def test_a_watch_stream_with_an_expired_token_accepts_watches_until_a_password_change(empty):
     await empty.grant(EVERYTHING)
     answers = asyncio.Queue()
     stream = empty.services.stream(WATCH.path, empty.metadata["user"], answers.put_nowait)
@@ -365,7 +365,9 @@ async def test_a_lagging_follower_catches_up_rather_than_deny_a_permitted_renewa
         await expect(member, "user", calls("Lease", "LeaseKeepAlive", ID=LEASE), OK)
 
 
-async def test_no_password_is_hashed_for_other_users_than_root(empty, monkeypatch):
+async def test_user_add_by_a_non_root_user_is_denied_before_the_password_is_hashed(
+    empty, monkeypatch
+):
     monkeypatch.setattr(passwords.Passwords, "hash", hashing := AsyncMock(return_value=""))
     await expect(empty, "user", calls("Auth", "UserAdd", name="new", password="new"), DENIED)
     hashing.assert_not_called()

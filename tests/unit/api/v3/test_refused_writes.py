@@ -113,7 +113,7 @@ async def test_a_full_store_compacts_history_only_if_configured_to(tmp_path, dro
         assert (verdict(answer), verdict(oldest)) == expected
 
 
-async def test_the_writes_that_wait_for_room_are_bounded(tmp_path, monkeypatch):
+async def test_too_many_writes_waiting_for_free_space_get_too_many_requests(tmp_path, monkeypatch):
     monkeypatch.setattr(owner, "WAITING_BYTES_MAX", 0)
     async with serving(tmp_path, drops_history=True) as member:
         answers = await asyncio.gather(*(member.start("", "KV.Put", **PUT) for _ in range(2)))
@@ -164,7 +164,9 @@ async def test_writes_to_keys_are_refused_during_a_corrupt_alarm(tmp_path):
         assert member.node.raft.status().last_index == before
 
 
-async def test_a_full_store_accepts_spare_room_writes_only_up_to_a_size_limit(tmp_path):
+async def test_a_store_over_quota_accepts_small_but_not_large_writes_flagged_to_use_its_reserve(
+    tmp_path,
+):
     async with serving(tmp_path, quota_backend_bytes=1) as member:
         for size, expected in ((owner.SPARE_MIN, Failure.NO_SPACE.text), (1000, OK)):
             request = rpc.TxnRequest(success=[{"request_put": {"key": b"k", "value": bytes(size)}}])
@@ -172,7 +174,7 @@ async def test_a_full_store_accepts_spare_room_writes_only_up_to_a_size_limit(tm
             assert verdict(answer) == expected
 
 
-async def test_writes_into_the_spare_room_do_not_raise_its_limit(tmp_path):
+async def test_repeated_writes_to_the_reserve_above_the_quota_end_in_no_space(tmp_path):
     put = {"key": b"k", "value": bytes(owner.SPARE_MIN * 2 // 5)}
     request = rpc.TxnRequest(success=[{"request_put": put}])
     async with serving(tmp_path, quota_backend_bytes=1) as member:

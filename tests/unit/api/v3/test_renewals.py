@@ -51,7 +51,9 @@ async def follower(tmp_path):
         yield Follower(leader)
 
 
-async def test_the_leader_checks_each_renewal_of_a_batch(follower):
+async def test_a_batch_of_keep_alives_renews_only_existing_leases_that_the_user_may_access(
+    follower,
+):
     assert await follower.renew(FOREIGN, OWN, UNKNOWN) == [None, TTL, None]
     assert follower.sizes == [3]
     assert follower.leader.node.applier.lessor.renewed == 1
@@ -62,7 +64,7 @@ async def test_too_many_renewals_for_one_request_are_split_into_batches(follower
     assert follower.sizes == [CALLS_AT_ONCE, 1]
 
 
-async def test_a_follower_that_has_missed_a_change_of_auth_renews_nothing(follower):
+async def test_a_keep_alive_forwarded_with_stale_auth_state_does_not_renew_the_lease(follower):
     await follower.leader.root("Lease.LeaseGrant", ID=UNKNOWN, TTL=TTL)
     assert await follower.forward(UNKNOWN, None) is None
     assert await follower.renew(UNKNOWN) == [TTL]
@@ -100,7 +102,7 @@ async def test_stopping_the_member_ends_its_pending_renewal_requests(follower):
     assert await renewed == await follower.renew(OWN) == [None]
 
 
-async def test_a_slow_response_and_a_caller_that_leaves_hold_back_no_other_renewal(follower):
+async def test_a_slow_or_cancelled_forwarded_keep_alive_does_not_block_other_keep_alives(follower):
     follower.link.clear()
     left, stays = follower.renew(OWN), follower.renew(OWN)
     await turn()

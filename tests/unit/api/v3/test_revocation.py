@@ -33,7 +33,7 @@ async def member(tmp_path):
 
 
 @pytest.mark.parametrize("keys", [[b"lost"], [b"lost", b"kept"]])
-async def test_go_client_learns_of_its_last_revoked_watch_by_the_end_of_the_stream(member, keys):
+async def test_revoking_a_go_clients_last_watch_ends_its_stream_with_unavailable(member, keys):
     member.metadata["user"]["user-agent"] = "grpc-go/1.70.0"
     stream = Stream(member)
     for key in keys:
@@ -126,7 +126,7 @@ async def test_many_revoked_watches_stop_at_once_and_are_cancelled_in_batches(me
     assert member.node.hub.watchers == 0
 
 
-async def test_an_allowed_watch_outlasts_its_token_and_other_changes(member):
+async def test_a_permitted_watch_survives_token_invalidation_and_unrelated_auth_changes(member):
     stream = Stream(member)
     await stream.watch(key=b"kept")
     member.node.applier.tokens.forget_user("user")
@@ -170,7 +170,7 @@ async def test_a_running_download_ends_when_its_user_loses_permission(
     assert verdict(last) == (OLD if method == "KV.RangeStream" and reason != OK else reason)
 
 
-async def test_a_top_call_is_denied_if_root_is_revoked_while_it_samples(member):
+async def test_the_top_rpc_is_denied_if_the_caller_loses_the_root_role_during_the_call(member):
     await member.root("Auth.UserGrantRole", user="user", role="root")
     answer = member.start("user", "Overview.Top", milliseconds=1)
     member.node.applier.auth.revoke_role("user", "root")

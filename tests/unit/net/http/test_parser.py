@@ -70,7 +70,7 @@ def requests(draw: st.DrawFn) -> bytes:
 
 
 @given(st.lists(requests(), min_size=1, max_size=5), st.lists(st.integers(0, 900), max_size=8))
-def test_any_division_of_the_bytes_gives_the_same_requests(
+def test_requests_split_at_arbitrary_bytes_parse_the_same_as_with_h11(
     sent: list[bytes], cuts: list[int]
 ) -> None:
     data = b"".join(sent)
@@ -124,7 +124,7 @@ def test_heads_with_bare_line_feeds_are_not_remembered() -> None:
     assert first[1] == second[1] == b"ab\r\n\r\nc"
 
 
-def test_paths_are_decoded_and_absolute_targets_are_cut() -> None:
+def test_an_absolute_request_url_is_parsed_into_a_decoded_path_and_query() -> None:
     ((head, _),) = parse(b"GET http://other/a%2Fb?x=1&y HTTP/1.1\r\nHost: h\r\n\r\n")
     assert (head.path, head.query) == ("/a/b", "x=1&y")
     assert head.parameters == {"x": ["1"], "y": [""]}
@@ -198,7 +198,7 @@ def test_invalid_requests_are_refused_with_the_right_status(data: bytes, status:
 
 
 @given(st.binary(max_size=300))
-def test_noise_is_refused_or_awaits_more(data: bytes) -> None:
+def test_random_bytes_are_refused_or_treated_as_an_incomplete_request(data: bytes) -> None:
     try:
         found = parse(data)
     except BadRequestError:

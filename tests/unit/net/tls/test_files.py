@@ -46,7 +46,9 @@ def serve(cert: Path, key: Path, **options: object) -> TlsServer:
     )
 
 
-def test_missing_files_are_named(ca: CertificateAuthority, pair: Pair) -> None:
+def test_a_missing_tls_file_raises_an_error_with_its_path(
+    ca: CertificateAuthority, pair: Pair
+) -> None:
     for arguments in ((Path("/no/cert"), pair.key), (pair.cert, Path("/no/cert"))):
         with pytest.raises(TlsError, match=MISSING):
             serve(*arguments)
@@ -134,7 +136,9 @@ def test_a_client_without_tls_files_still_verifies_certificate_and_host_name() -
     assert client.context().check_hostname
 
 
-def test_a_fail_closed_file_raises_until_it_can_be_read_again(tmp_path: Path) -> None:
+def test_a_reloaded_file_without_fallback_raises_while_missing_and_recovers_when_restored(
+    tmp_path: Path,
+) -> None:
     path = tmp_path / "file"
     path.write_bytes(b"1")
     value = Reloaded((str(path),), lambda: read_bytes(str(path)), keep_last_good=False)
@@ -228,7 +232,7 @@ def test_every_revocation_list_of_a_pem_file_counts(ca: CertificateAuthority) ->
 
 
 @pytest.mark.parametrize("kept", [slice(None, 100), slice(100, None)], ids=["its start", "its end"])
-def test_a_part_of_a_second_revocation_list_is_refused(ca: CertificateAuthority, kept) -> None:
+def test_a_pem_file_with_a_truncated_second_crl_is_refused(ca: CertificateAuthority, kept) -> None:
     whole = ca.revoke(5).read_bytes()
     with pytest.raises(TlsError, match="malformed crl"):
         revoked_serials(whole + ca.revoke(6).read_bytes()[kept])

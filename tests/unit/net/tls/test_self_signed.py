@@ -153,14 +153,18 @@ def test_https_urls_without_a_certificate_are_refused(
 
 
 @pytest.mark.parametrize(("name", "length"), [("key.pem", 0), ("cert.pem", 0), ("cert.pem", 99)])
-def test_an_incomplete_pair_is_made_again(tmp_path: Path, name: str, length: int) -> None:
+def test_a_truncated_self_signed_certificate_or_key_is_regenerated(
+    tmp_path: Path, name: str, length: int
+) -> None:
     self_signed(tmp_path, ["localhost"], 1)
     os.truncate(tmp_path / name, length)
     pair = self_signed(tmp_path, ["localhost"], 1)
     ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER).load_cert_chain(pair.certificate, pair.key)
 
 
-def test_files_and_directories_are_synced(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_generating_a_self_signed_certificate_fsyncs_all_new_files_and_directories(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     synced = set()
     monkeypatch.setattr(os, "fsync", lambda descriptor: synced.add(os.fstat(descriptor).st_ino))
     self_signed(tmp_path / "fixtures" / "peer", ["localhost"], 1)
@@ -199,14 +203,16 @@ def test_a_start_replaces_a_generated_pair_that_is_expired_or_about_to_expire(
         {"ends": -DAY, "curve": ec.SECP521R1},
     ],
 )
-def test_a_pair_that_has_time_left_or_another_maker_is_kept(tmp_path, pair) -> None:
+def test_a_certificate_that_is_still_valid_or_not_self_generated_is_not_replaced(
+    tmp_path, pair
+) -> None:
     write_generated_pair(tmp_path, **pair)
     before = contents(tmp_path)
     self_signed(tmp_path, ["localhost"], 1)
     assert contents(tmp_path) == before
 
 
-def test_links_to_an_expired_pair_elsewhere_are_kept(tmp_path: Path) -> None:
+def test_symlinks_to_an_expired_certificate_and_key_are_not_replaced(tmp_path: Path) -> None:
     write_generated_pair(tmp_path, -DAY)
     (directory := tmp_path / "peer").mkdir()
     for name in ("cert.pem", "key.pem"):
@@ -215,7 +221,9 @@ def test_links_to_an_expired_pair_elsewhere_are_kept(tmp_path: Path) -> None:
     assert all(path.is_symlink() for path in directory.iterdir())
 
 
-def test_a_full_disk_leaves_the_old_pair_in_use(tmp_path, monkeypatch, caplog) -> None:
+def test_certificate_renewal_on_a_full_disk_keeps_using_the_old_certificate(
+    tmp_path, monkeypatch, caplog
+) -> None:
     def fail(*_):
         raise OSError(errno.ENOSPC, "No space left on device")
 
@@ -227,7 +235,9 @@ def test_a_full_disk_leaves_the_old_pair_in_use(tmp_path, monkeypatch, caplog) -
     assert "cannot renew the generated certificate" in caplog.text
 
 
-def test_a_crash_at_any_sync_of_a_renewal_is_mended_by_the_next_start(tmp_path, monkeypatch):
+def test_a_crash_at_any_fsync_of_certificate_renewal_is_repaired_by_the_next_start(
+    tmp_path, monkeypatch
+):
     crashes = []
     write_generated_pair(tmp_path, -DAY)
     with monkeypatch.context() as patch:

@@ -266,7 +266,7 @@ def test_unknown_encoding_is_unimplemented_and_lists_the_supported_encodings() -
     assert peer.fields(peer.of(stream_id)[0])["grpc-accept-encoding"] == "identity,gzip"
 
 
-def test_incomplete_messages_of_a_connection_are_bounded() -> None:
+def test_partial_requests_beyond_the_connections_buffer_limit_get_resource_exhausted() -> None:
     peer = Peer(Limits(max_buffered_request_bytes=30_000))
     ids = []
     for _ in range(4):
@@ -295,7 +295,7 @@ def test_malformed_binary_metadata_is_an_internal_error() -> None:
 # Deadlines and cancellation.
 
 
-def test_deadline_ends_the_call_and_tells_the_service_once() -> None:
+def test_an_expired_deadline_ends_the_call_and_runs_on_done_once() -> None:
     peer = Peer()
     ended: list[bool] = []
     stream_id = peer.call(LATER, extra=[("grpc-timeout", "50m")])
@@ -311,7 +311,7 @@ def test_deadline_ends_the_call_and_tells_the_service_once() -> None:
     assert len(peer.of(stream_id)) == 1
 
 
-def test_a_deadline_of_a_few_milliseconds_is_kept() -> None:
+def test_a_3_ms_timeout_expires_on_time_with_deadline_exceeded() -> None:
     peer = Peer()
     stream_id = peer.call(LATER, extra=[("grpc-timeout", "3m")])
     assert 1000.003 <= peer.timers[-1] <= 1000.0041
@@ -356,7 +356,7 @@ def test_malformed_timeout_is_an_internal_error() -> None:
     assert not peer.calls
 
 
-def test_late_answer_behind_closed_windows_is_reset_at_the_deadline() -> None:
+def test_a_response_blocked_by_flow_control_is_reset_at_its_deadline() -> None:
     peer = Peer()
     peer.send(frames.settings_frame({frames.SETTINGS_INITIAL_WINDOW_SIZE: 0}))
     stream_id = peer.call(message=b"abc", extra=[("grpc-timeout", "1S")])
@@ -365,7 +365,7 @@ def test_late_answer_behind_closed_windows_is_reset_at_the_deadline() -> None:
     assert peer.connection.queued_bytes == 0
 
 
-def test_reset_ends_the_call_and_tells_the_service_once() -> None:
+def test_rst_stream_ends_the_call_and_runs_on_done_once() -> None:
     peer = Peer()
     ended: list[int] = []
     stream_id = peer.call(LATER)
@@ -449,7 +449,9 @@ def test_a_large_reply_is_written_in_bounded_pieces() -> None:
 
 @pytest.mark.parametrize("timed", [False, True])
 @pytest.mark.parametrize("extra", [[], GZIP], ids=["plain", "gzip"])
-def test_reply_in_pieces_is_one_message(extra: list[tuple[str, str]], timed: bool) -> None:
+def test_a_response_supplied_in_chunks_is_sent_as_one_grpc_message(
+    extra: list[tuple[str, str]], timed: bool
+) -> None:
     """Pieces end anywhere in frames."""
     pieces = [b"%d " % size * size for size in range(7, 1200, 7)]
     whole = b"".join(pieces)

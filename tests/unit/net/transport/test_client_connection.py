@@ -95,7 +95,9 @@ def test_a_unary_call_sends_its_request_and_receives_the_response() -> None:
 
 
 @given(st.integers(1, 40), st.lists(st.binary(max_size=50), max_size=5))
-def test_answers_may_arrive_in_any_pieces(chunk: int, messages: list[bytes]) -> None:
+def test_responses_split_into_arbitrary_chunks_are_reassembled(
+    chunk: int, messages: list[bytes]
+) -> None:
     pair = Pair()
     calls = [pair.start(), pair.start()]
     for call in calls:
@@ -107,7 +109,7 @@ def test_answers_may_arrive_in_any_pieces(chunk: int, messages: list[bytes]) -> 
 
 
 @given(st.integers(0, 300_000))
-def test_large_messages_pass_the_windows(size: int) -> None:
+def test_a_request_larger_than_the_flow_control_window_is_sent_completely(size: int) -> None:
     pair = Pair()
     call = pair.client.start(PATH, (), "")
     pair.client.send(call, b"m" * size, last=True)
@@ -122,7 +124,7 @@ def test_large_messages_pass_the_windows(size: int) -> None:
     assert received == frame_message(b"m" * size)
 
 
-def test_unread_messages_close_the_window_until_the_client_takes_them() -> None:
+def test_the_receive_window_is_replenished_only_as_the_client_reads_messages() -> None:
     pair = Pair()
     call = pair.start()
     pair.server.send_headers(call.stream_id, [(":status", "200")])
@@ -177,7 +179,7 @@ def test_a_lost_connection_ends_calls_as_unavailable_but_not_as_refused() -> Non
     assert (call.code, call.text, call.refused) == (Code.UNAVAILABLE, "gone", False)
 
 
-def test_cancelling_tells_the_server() -> None:
+def test_cancelling_a_call_sends_rst_stream_to_the_server() -> None:
     pair = Pair()
     call = pair.start()
     pair.client.cancel(call)
@@ -290,7 +292,7 @@ def test_a_new_initial_window_setting_applies_to_open_streams() -> None:
     assert sum(len(event.data) for event in pair.received(h2.events.DataReceived)) == 1000
 
 
-def test_calls_wait_while_the_server_admits_no_more() -> None:
+def test_calls_beyond_max_concurrent_streams_are_queued_until_a_stream_ends() -> None:
     pair = Pair(settings={frames.SETTINGS_MAX_CONCURRENT_STREAMS: 2})
     first, second, third, fourth = (pair.start(b"%d" % number) for number in range(4))
     assert [call.opened for call in (first, second, third, fourth)] == [True, True, False, False]
@@ -320,7 +322,7 @@ def test_a_raised_stream_limit_opens_waiting_calls() -> None:
     assert pair.received(h2.events.StreamEnded)
 
 
-def test_calls_that_wait_can_be_cancelled() -> None:
+def test_a_cancelled_queued_call_is_never_sent_to_the_server() -> None:
     pair = Pair(settings={frames.SETTINGS_MAX_CONCURRENT_STREAMS: 1})
     first, second, third = pair.start(), pair.start(), pair.start()
     pair.client.cancel(second)
@@ -332,7 +334,7 @@ def test_calls_that_wait_can_be_cancelled() -> None:
 
 
 @pytest.mark.parametrize("away", [True, False])
-def test_calls_that_wait_are_refused_when_the_server_goes_away(away: bool) -> None:
+def test_queued_calls_fail_as_unavailable_on_goaway_or_connection_close(away: bool) -> None:
     pair = Pair(settings={frames.SETTINGS_MAX_CONCURRENT_STREAMS: 1})
     first, second = pair.start(), pair.start()
     if away:
@@ -404,7 +406,7 @@ def test_protocol_violations_end_the_connection_with_goaway(data: bytes, code: E
     assert goaway[13:17] == code.to_bytes(4, "big")
 
 
-def test_an_endless_header_block_is_cut() -> None:
+def test_an_oversized_run_of_continuation_frames_closes_the_connection() -> None:
     pair = Pair()
     pair.start()
     pair.client.receive(frames.frame_header(1, frames.HEADERS, 0, 1) + b"\x88")
@@ -416,7 +418,7 @@ def test_an_endless_header_block_is_cut() -> None:
     assert pair.client.closed
 
 
-def test_headers_past_the_limit_end_one_call() -> None:
+def test_oversized_response_headers_fail_their_call_but_not_the_connection() -> None:
     pair = Pair()
     calls = [pair.start(), pair.start()]
     answer = [(":status", "200"), ("content-type", "application/grpc")]
@@ -447,7 +449,7 @@ def test_input_that_is_not_http2_ends_the_connection(data: bytes) -> None:
 
 
 @given(st.binary(max_size=200))
-def test_garbage_never_raises(data: bytes) -> None:
+def test_receiving_random_bytes_never_raises_an_exception(data: bytes) -> None:
     pair = Pair()
     call = pair.start()
     pair.client.receive(data)
@@ -462,7 +464,9 @@ def test_garbage_never_raises(data: bytes) -> None:
         max_size=20,
     )
 )
-def test_frames_of_every_kind_never_raise(shapes: list[tuple[int, int, int, bytes]]) -> None:
+def test_receiving_random_http2_frames_never_raises_an_exception(
+    shapes: list[tuple[int, int, int, bytes]],
+) -> None:
     pair = Pair()
     call = pair.start()
     for kind, flags, stream_id, payload in shapes:
@@ -474,13 +478,15 @@ def test_frames_of_every_kind_never_raise(shapes: list[tuple[int, int, int, byte
     ("seconds", "text"),
     [(10.0, "10000m"), (9.999, "10000m"), (0.05, "100m"), (-1.0, "100m"), (1e9, "99999900m")],
 )
-def test_timeouts_are_rounded_up(seconds: float, text: str) -> None:
+def test_the_grpc_timeout_header_value_is_rounded_up(seconds: float, text: str) -> None:
     assert timeout_text(seconds) == text
 
 
 @pytest.mark.parametrize("cut", [5, frames.HEADER_BYTES, 4000])
 @pytest.mark.parametrize("cancelled_first", [True, False])
-def test_half_a_frame_of_a_cancelled_call_is_not_kept(cut: int, cancelled_first: bool) -> None:
+def test_a_partial_data_frame_of_a_cancelled_call_is_discarded_instead_of_buffered(
+    cut: int, cancelled_first: bool
+) -> None:
     """A blocking client may not read from the connection again for a long time."""
     pair = Pair()
     call, other = pair.start(), pair.start()

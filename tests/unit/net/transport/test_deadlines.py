@@ -27,7 +27,9 @@ class Entry:
 
 
 @given(st.lists(st.floats(0, 0.09), min_size=1), st.floats(0, 1e6))
-def test_near_deadlines_are_kept_to_the_millisecond(timeouts: list[float], now: float) -> None:
+def test_short_deadlines_fire_never_early_and_at_most_a_millisecond_late(
+    timeouts: list[float], now: float
+) -> None:
     armed: list[float] = []
     wheel = DeadlineWheel(armed.append)
     entries = [Entry(now + timeout) for timeout in timeouts]
@@ -80,7 +82,7 @@ def test_each_call_expires_once_at_most_20_ms_late(
     assert all(entry.fired == 1 for entry in entries)
 
 
-def test_slots_are_bounded_whatever_the_timeouts() -> None:
+def test_the_timer_wheel_has_a_bounded_number_of_slots_for_any_timeouts() -> None:
     wheel = DeadlineWheel(lambda _: None)
     for number in range(20_000):
         entry = Entry(number * 7.3)
@@ -89,7 +91,7 @@ def test_slots_are_bounded_whatever_the_timeouts() -> None:
     assert len(wheel._ticks) == len(wheel._slots)
 
 
-def test_timer_is_armed_only_when_the_earliest_slot_moves() -> None:
+def test_the_timer_is_rearmed_only_for_a_deadline_in_an_earlier_wheel_slot() -> None:
     armed: list[float] = []
     wheel = DeadlineWheel(armed.append)
     for deadline in (5.0, 6.0, 4.0, 4.001):

@@ -82,7 +82,7 @@ def window_updates(count: int) -> tuple[Peer, bytes]:
         (window_updates, 1000),
     ],
 )
-def test_twice_as_much_takes_twice_the_steps(
+def test_http2_parsing_work_grows_linearly_with_the_number_of_frames_and_headers(
     build: Callable[[int], tuple[Peer, bytes]], size: int, piece: int
 ) -> None:
     def work(count: int) -> Callable[[], None]:

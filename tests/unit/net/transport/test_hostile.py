@@ -54,7 +54,9 @@ def test_resets_in_moderation_are_allowed() -> None:
 
 
 @pytest.mark.parametrize("kind", ["answered", "old", "ended"])
-def test_any_number_of_streams_may_be_cancelled(kind: str) -> None:
+def test_cancelling_many_established_streams_does_not_trigger_the_reset_flood_limit(
+    kind: str,
+) -> None:
     peer = Peer(Limits(reset_burst=10, resets_per_second=0, max_idle_frames=10))
     opened = [peer.start_call(CHAT) for _ in range(200)]
     peer.send(*(head for _, head in opened))
@@ -73,7 +75,9 @@ def test_any_number_of_streams_may_be_cancelled(kind: str) -> None:
 
 
 @pytest.mark.parametrize("limit", ["max_queued_reply_bytes", "max_streams_hard"])
-def test_calls_beyond_a_limit_that_is_not_advertised_do_not_end_the_connection(limit: str) -> None:
+def test_calls_refused_by_an_internal_limit_are_reset_without_closing_the_connection(
+    limit: str,
+) -> None:
     peer = Peer(Limits(reset_burst=10, resets_per_second=0)._replace(**{limit: 1}))
     peer.call(LATER)
     peer.calls[0].reply(bytes(200_000))
@@ -215,7 +219,7 @@ def test_an_oversized_compressed_header_block_ends_the_connection() -> None:
     assert_ended(peer, CALM)
 
 
-def test_a_long_header_block_ends_one_call() -> None:
+def test_oversized_request_headers_fail_their_call_with_431_but_not_the_connection() -> None:
     """Whatever comes in many frames, the table stays in step: the next call refers to it."""
     peer = Peer()
     peer.call(extra=[("known", "before")])
@@ -285,7 +289,7 @@ def test_the_number_of_remembered_reset_streams_is_bounded() -> None:
 # Time.
 
 
-def test_slow_preface_is_cut() -> None:
+def test_an_incomplete_http2_preface_closes_the_connection_after_a_timeout() -> None:
     peer = Peer(Limits(preface_timeout=10), start=False)
     peer.send(frames.CLIENT_PREFACE[:20])
     peer.advance(9)
@@ -294,7 +298,7 @@ def test_slow_preface_is_cut() -> None:
     assert peer.connection.closing
 
 
-def test_half_open_peer_is_pinged_and_cut() -> None:
+def test_a_silent_client_is_pinged_and_disconnected_after_the_keepalive_timeout() -> None:
     peer = Peer(Limits(keepalive_interval=100, keepalive_timeout=20))
     ended: list[int] = []
     peer.call(LATER)
@@ -317,7 +321,7 @@ def test_keepalive_is_off_without_interval_or_timeout(off: dict[str, float]) -> 
     assert not peer.connection.closing
 
 
-def test_any_sign_of_life_answers_the_keepalive_ping() -> None:
+def test_an_acknowledged_keepalive_ping_keeps_the_connection_open() -> None:
     peer = Peer(Limits(keepalive_interval=100, keepalive_timeout=20))
     (ping,) = peer.advance(101)
     peer.now += 5
@@ -330,7 +334,9 @@ def test_any_sign_of_life_answers_the_keepalive_ping() -> None:
 
 
 @given(st.binary(max_size=400))
-def test_garbage_before_the_preface_ends_the_connection_or_waits(data: bytes) -> None:
+def test_random_bytes_close_the_connection_unless_they_are_a_prefix_of_the_preface(
+    data: bytes,
+) -> None:
     peer = Peer(start=False)
     peer.send(data)
     assert peer.connection.closing or frames.CLIENT_PREFACE.startswith(data)
@@ -360,7 +366,7 @@ frame_soup = st.lists(
 
 @model_settings(max_examples=400)
 @given(frame_soup)
-def test_well_framed_nonsense_never_raises(
+def test_random_frames_with_valid_framing_never_raise_an_exception(
     soup: list[tuple[int, int, int, bytes]],
 ) -> None:
     peer = Peer()

@@ -39,7 +39,9 @@ def test_decodes_what_the_hpack_library_encodes(
 
 
 @given(st.lists(st.binary(max_size=60), max_size=8))
-def test_agrees_with_the_hpack_library_on_garbage(blocks: list[bytes]) -> None:
+def test_random_header_blocks_are_refused_or_decoded_like_the_hpack_library(
+    blocks: list[bytes],
+) -> None:
     """Either both decode to the same fields or ours refuses.
 
     Ours raises nothing but its own error.
@@ -58,7 +60,7 @@ def test_agrees_with_the_hpack_library_on_garbage(blocks: list[bytes]) -> None:
         assert fields == expected
 
 
-def test_rfc7541_c4_requests_with_huffman_coding() -> None:
+def test_the_huffman_examples_of_rfc7541_c4_decode_to_the_expected_headers() -> None:
     decoder = HpackDecoder(4096)
     blocks = [
         "828684418cf1e3c2e5f23a6ba0ab90f4ff",
@@ -105,7 +107,7 @@ def test_malformed_block_is_refused(block: bytes, reason: str) -> None:
         HpackDecoder(1 << 16).decode(block)
 
 
-def test_list_above_the_limit_is_refused_but_keeps_the_table_in_step() -> None:
+def test_an_oversized_header_list_is_refused_but_still_updates_the_dynamic_table() -> None:
     """An HPACK bomb: one large entry, referenced again and again."""
     encoder = Encoder()
     decoder = HpackDecoder(8192)

@@ -37,7 +37,7 @@ def test_cached_decoding_gives_the_same_requests_as_fresh_decoding(
         assert (head.path, text) == (path, timeout)
 
 
-def test_many_calls_with_new_deadlines_are_decoded_rightly() -> None:
+def test_header_blocks_with_changing_grpc_timeouts_decode_like_the_hpack_library() -> None:
     """Indexes of one and of two bytes, evictions, and calls without a deadline in between."""
     encoder, oracle, decoder = Encoder(), Decoder(), new_decoder()
     numbers = random.Random(1)
@@ -56,7 +56,7 @@ def test_many_calls_with_new_deadlines_are_decoded_rightly() -> None:
         assert fields == expected
 
 
-def test_same_bytes_mean_another_request_after_the_table_has_changed() -> None:
+def test_a_cached_header_block_is_decoded_again_after_the_hpack_table_changes() -> None:
     """The newest entry has index 62: the block that names it by index changes its meaning."""
     encoder, decoder = Encoder(), new_decoder()
     head = encoder.encode([field for field in request_headers() if field[0] != ":path"][:2])
@@ -67,7 +67,7 @@ def test_same_bytes_mean_another_request_after_the_table_has_changed() -> None:
         assert decoder.decode(newest_path)[0].path == path
 
 
-def test_heads_are_routed_once_and_shared() -> None:
+def test_requests_that_differ_only_in_timeout_share_one_cached_route_lookup() -> None:
     routed: list[RequestHead] = []
     encoder, decoder = Encoder(), new_decoder(routed)
     heads = []

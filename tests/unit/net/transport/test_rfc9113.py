@@ -57,7 +57,7 @@ def test_a_frame_above_max_frame_size_is_a_frame_size_error() -> None:
     assert connection_error(peer) == ErrorCode.FRAME_SIZE_ERROR
 
 
-def test_a_larger_frame_size_is_announced_and_is_the_limit() -> None:
+def test_a_configured_max_frame_size_is_advertised_and_enforced() -> None:
     """6.5.2: SETTINGS_MAX_FRAME_SIZE is the largest payload that its sender will receive."""
     peer = Peer(Limits(max_frame_bytes=65_536), start=False)
     peer.send(frames.CLIENT_PREFACE + frames.settings_frame({}))
@@ -352,7 +352,7 @@ def test_receive_windows_are_returned_in_batches() -> None:
     assert len(returned[0]) <= 4
 
 
-def test_trailers_end_the_request() -> None:
+def test_a_request_ended_by_trailers_is_served_successfully() -> None:
     """8.1: a field block with END_STREAM after the DATA frames."""
     peer = Peer()
     stream_id, head = peer.start_call()
@@ -436,7 +436,7 @@ def test_graceful_shutdown_sends_two_goaways_and_finishes_accepted_calls() -> No
     assert peer.connection.closing
 
 
-def test_drain_does_not_wait_for_a_silent_client() -> None:
+def test_graceful_shutdown_closes_after_a_timeout_if_the_client_never_acks_the_ping() -> None:
     """6.8: the second GOAWAY comes after a time even without the answer to the ping."""
     peer = Peer(Limits(drain_ping_timeout=1))
     peer.connection.drain(peer.now)

@@ -54,7 +54,7 @@ async def test_clients_get_equal_time_rather_than_equal_numbers_of_jobs():
     assert 9 <= Counter(rig.served[:110])["a:1"] <= 11
 
 
-async def test_the_penalty_for_one_very_long_job_is_bounded():
+async def test_one_very_long_job_delays_its_clients_next_job_only_for_a_bounded_time():
     rig = Rig()
     for port in range(50):
         rig.submit(f"a:{port}", 0.001, times=40)
@@ -65,7 +65,7 @@ async def test_the_penalty_for_one_very_long_job_is_bounded():
     assert second - first <= (DEBT_S + 50 * REQUESTS_SLICE_S) / 0.001
 
 
-async def test_nothing_runs_during_a_pause():
+async def test_a_paused_scheduler_runs_no_jobs_until_resumed():
     rig = Rig()
     rig.submit("a:1", 0.001)
     rig.scheduler.pause(True)
@@ -78,7 +78,7 @@ async def test_nothing_runs_during_a_pause():
     assert rig.served == ["a:1"]
 
 
-async def test_input_of_earlier_iterations_does_not_count_against_the_slice():
+async def test_the_schedulers_time_budget_resets_in_each_event_loop_iteration():
     scheduler = Rig().scheduler
     for _ in range(10):
         scheduler.spend(REQUESTS_SLICE_S / 2)

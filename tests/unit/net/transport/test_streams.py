@@ -55,7 +55,7 @@ def test_finishing_while_the_client_still_sends_resets_the_stream_without_error(
     assert peer.goaway() is None
 
 
-def test_slow_client_backs_up_the_stream_and_writable_comes_once() -> None:
+def test_a_backlogged_stream_signals_writable_once_when_it_drains_to_the_low_watermark() -> None:
     peer = Peer(Limits(stream_high_water=50_000, stream_low_water=10_000))
     peer.send(frames.settings_frame({frames.SETTINGS_INITIAL_WINDOW_SIZE: 0}))
     stream_id, head = peer.start_call(CHAT)
@@ -91,7 +91,7 @@ def test_trailers_are_sent_only_after_all_queued_data() -> None:
     assert peer.recorders[0].events == []
 
 
-def test_full_socket_holds_stream_data_back() -> None:
+def test_stream_data_is_buffered_until_the_socket_is_writable_again() -> None:
     peer = Peer()
     stream_id, head = peer.start_call(CHAT)
     peer.send(head)
@@ -126,7 +126,9 @@ def test_too_large_stream_message_closes_the_receiver() -> None:
 
 
 @pytest.mark.parametrize("error", [RpcError(Code.INTERNAL, "no"), ValueError("no")])
-def test_receiver_that_raises_is_closed(error: Exception) -> None:
+def test_an_exception_in_a_stream_handler_fails_the_stream_and_stops_delivery(
+    error: Exception,
+) -> None:
     class Choosy(Recorder):
         def message_received(self, message: bytes) -> None:
             super().message_received(message)
@@ -148,7 +150,7 @@ def test_receiver_that_raises_is_closed(error: Exception) -> None:
     assert recorders[0].events == [b"good", b"bad", "closed"]
 
 
-def test_reading_pause_stops_the_window_and_resume_returns_it() -> None:
+def test_a_paused_stream_sends_no_window_update_until_reading_resumes() -> None:
     peer = Peer(Limits(stream_window_bytes=65_535))
     stream_id, head = peer.start_call(CHAT)
     peer.send(head)

@@ -13,7 +13,7 @@ NAME = "ETCD_BACKUP_TO"
 @pytest.mark.parametrize(
     "text", [f"\xa0{NAME}=/b", f"{NAME}=/b\xa0", f"{NAME}='/b'\u3000", f"# old \\\n{NAME}=/b"]
 )
-def test_a_host_with_a_line_that_systemd_misread_is_fixed_by_the_next_apply(three, text):
+def test_hosts_apply_repairs_a_deployed_setting_whose_whitespace_systemd_misread(three, text):
     with three.folder.shared.open("a") as shared:
         shared.write(f"{text}\n")
     for name, host in three.hosts.items():

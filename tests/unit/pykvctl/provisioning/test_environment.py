@@ -80,7 +80,7 @@ def test_endpoints_are_updated_even_if_the_old_hosts_were_deleted_before_the_add
         (f"${{OTHER:-{BALANCER}}}", BALANCER),
     ],
 )
-def test_endpoints_that_the_user_wrote_stay(shop, written, expected):
+def test_init_refresh_keeps_hand_edited_endpoints_in_env_files(shop, written, expected):
     edit(shop, "ENDPOINTS", written)
     init("--add", "c")
     shutil.rmtree(HOME / "hosts/a")
@@ -105,7 +105,7 @@ def test_user_env_files_are_refreshed_in_a_copy_whose_admin_env_was_edited(shop)
     assert value(copy / "users/shop/env", "KEY") == str(copy / "users/shop/tls.key")
 
 
-def test_a_folder_that_is_mounted_read_only_elsewhere_is_usable(shop, monkeypatch):
+def test_init_refresh_on_a_moved_read_only_folder_warns_instead_of_failing(shop, monkeypatch):
     def refuse(*_):
         raise OSError(errno.EROFS, "Read-only file system")
 
@@ -116,7 +116,7 @@ def test_a_folder_that_is_mounted_read_only_elsewhere_is_usable(shop, monkeypatc
 
 @pytest.mark.slow
 @pytest.mark.parametrize("release", ["0.4.0", "0.5.0", "0.10.0"])
-def test_a_folder_of_an_earlier_release_is_mended(home, release):
+def test_init_refresh_updates_endpoints_and_paths_in_a_folder_from_an_older_release(home, release):
     def old_init(*words):
         command = [sys.executable, "-m", "pykvctl", "init", *words]
         subprocess.run(command, env={}, check=True, capture_output=True)

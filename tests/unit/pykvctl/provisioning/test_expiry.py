@@ -116,7 +116,7 @@ def test_a_ca_reissued_with_the_same_key_allows_long_lived_certificates_again(ho
     assert end_of(path / "hosts/a/tls.crt") > datetime.now(UTC) + 12 * MONTH
 
 
-def test_a_reissued_ca_that_was_copied_over_the_old_one_reaches_all_holders(path, init):
+def test_renewal_adds_a_manually_reissued_ca_certificate_to_the_hosts_trust_bundle(path, init):
     end_ca(path, MONTH)
     old = (path / "admin/ca.crt").read_bytes()
     reissued = redated(path, path / "admin/ca.crt", 100 * MONTH)
@@ -130,7 +130,7 @@ def test_a_reissued_ca_that_was_copied_over_the_old_one_reaches_all_holders(path
     "expire", [expire_certificates, expire_root, expire_ca, expire_ca_in_a_rotation]
 )
 @pytest.mark.parametrize("words", [("apply",), ("apply", "--dry-run"), ("remove", "c"), RESTORE])
-def test_expired_certificates_change_no_host_and_the_advice_works(
+def test_expired_certificates_block_deployment_until_the_advised_commands_are_run(
     three, path, run_hosts, follow, expire, words
 ):
     expire(path)
@@ -150,7 +150,7 @@ def test_an_upgrade_with_expired_certificates_is_refused_before_the_build(three,
     assert b"--renew" in err
 
 
-def test_an_install_on_new_hosts_needs_no_valid_certificate(three, path, run_hosts):
+def test_installing_on_fresh_hosts_succeeds_even_with_an_expired_ca(three, path, run_hosts):
     expire_ca(path)
     for host in three.hosts.values():
         host.service, host.present, host.installed = "dead", {}, {}
@@ -175,7 +175,7 @@ def test_rotating_an_expired_ca_advises_the_renewal_as_the_only_next_step(path, 
     assert re.findall("pykvctl .*", out) == [f"pykvctl hosts apply --renew --dir {path}"]
 
 
-def test_an_unfinished_restore_gives_its_running_members_the_renewed_certificates(
+def test_resuming_an_interrupted_restore_deploys_renewed_certificates_to_running_members(
     three, path, run_hosts, follow
 ):
     def interrupt():
@@ -201,7 +201,9 @@ def test_a_stale_folder_with_an_expired_ca_is_rebuilt_with_a_new_ca(three, path)
     assert stale.rebuild(homes, "", admin | {"history": homes["a"]["history"]})
 
 
-def test_a_clock_that_is_behind_the_certificates_is_named(three, path, run_hosts, monkeypatch):
+def test_hosts_apply_refuses_not_yet_valid_certificates_and_points_to_the_clock(
+    three, path, run_hosts, monkeypatch
+):
     monkeypatch.setattr("pykvctl.provisioning.authority.BACKDATE", -timedelta(hours=1))
     three.folder.renew()
     _, err, status = run_hosts("apply")

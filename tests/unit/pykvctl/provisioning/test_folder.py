@@ -34,7 +34,7 @@ def test_values_are_read_as_systemd_reads_them():
             parse(line, "")
 
 
-def test_an_edit_of_a_hosts_copy_of_shared_settings_is_not_overwritten(folder):
+def test_refresh_refuses_to_overwrite_manual_edits_in_a_hosts_generated_config_section(folder):
     file = folder.home("b") / "pykvd.conf"
     file.write_text(file.read_text().replace("RETENTION=1h", "RETENTION=2h"))
     with pytest.raises(CommandError, match="edited between BEGIN and END"):
@@ -66,7 +66,7 @@ def test_an_edit_of_a_hosts_copy_of_shared_settings_is_not_overwritten(folder):
         ("remove d", "d is not a host"),
     ],
 )
-def test_bad_arguments_reach_no_host(folder, line, text):
+def test_invalid_arguments_to_pykvctl_hosts_fail_with_the_expected_error(folder, line, text):
     _, error, status = run_cli(["hosts", *line.split()], {}, b"")
     assert status != 0
     assert text in error.decode()
@@ -84,7 +84,9 @@ def test_a_release_contains_only_source_files_and_is_named_by_their_content(fold
 
 
 @pytest.mark.slow
-def test_a_folder_of_0_4_0_keeps_its_settings_wherever_its_conversion_fails(tmp_path, monkeypatch):
+def test_converting_a_0_4_0_cluster_folder_keeps_its_settings_despite_a_failure_at_any_step(
+    tmp_path, monkeypatch
+):
     released("0.4.0", tmp_path)
     command = [sys.executable, "-m", "pykvctl", "init", "a", "b", "--backup-to=/mnt/backups"]
     subprocess.run(command, cwd=tmp_path, env={}, check=True, capture_output=True)

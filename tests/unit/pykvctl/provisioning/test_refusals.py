@@ -47,7 +47,7 @@ def test_no_other_command_runs_during_a_restore(three, hosts, words):
     assert three.steps == []
 
 
-def test_a_restore_does_not_go_on_without_the_host_that_has_its_data(three):
+def test_resuming_a_restore_is_refused_if_the_host_with_the_restored_data_is_lost(three):
     almost_restore(three, "latest")
     three.lose("a")
     three.steps = []
@@ -95,7 +95,9 @@ def with_only_a_removed_host(model):
         (of_other_hosts, "is the folder of other hosts"),
     ],
 )
-def test_a_folder_is_not_rebuilt_from_nothing_or_from_another_cluster(three, home, prepare, text):
+def test_hosts_recover_refuses_unconfigured_hosts_and_hosts_of_another_cluster(
+    three, home, prepare, text
+):
     folder = prepare(three) or three.folder
     before = contents(home)
     with pytest.raises(CommandError, match=text):
@@ -103,7 +105,7 @@ def test_a_folder_is_not_rebuilt_from_nothing_or_from_another_cluster(three, hom
     assert contents(home) == before
 
 
-def test_a_recovery_needs_a_host_and_fails_if_it_misses_one(three, hosts):
+def test_hosts_recover_fails_without_a_host_argument_or_if_a_host_is_unreachable(three, hosts):
     shutil.rmtree(three.folder.path)
     assert "needs a host of the cluster" in hosts("recover")
     assert not three.folder.path.exists()
@@ -145,7 +147,7 @@ def program(home, monkeypatch):
     return write
 
 
-def test_a_failure_of_ssh_is_not_taken_for_one_of_sudo(program):
+def test_an_ssh_login_failure_is_reported_without_prompting_for_a_sudo_password(program):
     program("ssh", "echo 'Permission denied (publickey).' >&2; exit 255")
     remote = Remote(lambda _: pytest.fail("it asks for a password"), str)
     with pytest.raises(HostError, match=r"a\.test: Permission denied"):

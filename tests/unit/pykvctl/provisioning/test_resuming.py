@@ -144,7 +144,9 @@ def test_resuming_a_restore_a_day_later_needs_confirmation_again(three, wait_a_d
     assert_as_before(three)
 
 
-def test_a_later_restore_does_not_need_the_first_host_of_an_old_one(three, wait_a_day):
+def test_a_new_restore_succeeds_without_the_seed_host_of_an_older_unfinished_restore(
+    three, wait_a_day
+):
     almost_restore(three, "latest")
     use(three)
     three.lose("a")
@@ -155,7 +157,9 @@ def test_a_later_restore_does_not_need_the_first_host_of_an_old_one(three, wait_
 
 @pytest.mark.parametrize("is_down", [False, True])
 @pytest.mark.parametrize("step", ["set_aside", "restart"])
-def test_aborting_a_later_restore_returns_to_the_data_in_use(three, wait_a_day, step, is_down):
+def test_aborting_a_second_restore_reverts_to_the_live_data_not_to_older_data(
+    three, wait_a_day, step, is_down
+):
     interrupt(three, step)
     use(three, service="dead" if is_down else "running")
     if is_down:
@@ -165,7 +169,7 @@ def test_aborting_a_later_restore_returns_to_the_data_in_use(three, wait_a_day, 
     assert data(three) == {"live"}
 
 
-def test_a_host_that_missed_the_restore_and_serves_is_not_stopped_unasked(three):
+def test_a_running_host_that_missed_a_restore_is_not_stopped_without_confirmation(three):
     three.lose("c")
     interrupt(three, "restart")
     three.voters.remove("c")

@@ -44,7 +44,7 @@ def test_a_dry_run_performs_only_check_steps_on_the_hosts(three):
         ("ETCD_DATA_DIR=/srv", "would lose its data"),
     ],
 )
-def test_a_bad_setting_changes_no_host(three, line, text):
+def test_hosts_apply_with_an_invalid_setting_fails_before_touching_any_host(three, line, text):
     with pytest.raises(CommandError, match=text):
         three.apply(line)
     assert three.steps == []
@@ -65,7 +65,9 @@ def test_a_leftover_force_new_cluster_flag_on_a_host_never_takes_effect(three):
 
 
 @pytest.mark.parametrize("fault", ["CRASH", "HANG"])
-def test_a_harmful_setting_reaches_one_member_however_often_it_is_applied(home, fault):
+def test_a_setting_that_breaks_members_is_rolled_back_after_the_first_host_on_each_apply(
+    home, fault
+):
     five = Model(home, "abcde")
     for _ in range(2):
         with pytest.raises(CommandError, match="b is not healthy"):
@@ -85,7 +87,7 @@ def test_with_one_of_three_hosts_dead_the_others_get_certificates_but_no_restart
         assert three.hosts[name].certificate == three.folder.files(name)["tls.crt"]
 
 
-def test_a_member_that_comes_up_meanwhile_counts_for_the_majority(three):
+def test_hosts_apply_counts_a_member_that_started_meanwhile_and_refuses_to_lose_quorum(three):
     three.lose("c")
     three.hosts["b"].service = "start"
     three.meanwhile["certify"] = lambda: setattr(three.hosts["b"], "service", "running")
@@ -126,7 +128,7 @@ def test_a_rollout_command_is_refused_without_a_majority_of_members(home, comman
     assert (too_few.health(), too_few.did("restart")) == (before, "")
 
 
-def test_an_edit_on_a_host_is_replaced_only_on_request(three):
+def test_a_manual_config_edit_on_a_host_blocks_the_rollout_unless_overwrite_is_given(three):
     three.hosts["b"].present[KEEP] = "9d"
     for command in (Model.apply, install, restore_latest):
         with pytest.raises(CommandError, match=f"b: {KEEP}"):
@@ -137,7 +139,7 @@ def test_an_edit_on_a_host_is_replaced_only_on_request(three):
     assert KEEP not in three.hosts["b"].present
 
 
-def test_an_edit_during_a_build_is_not_replaced(three):
+def test_a_manual_config_edit_on_a_host_during_the_build_aborts_the_install(three):
     host = three.hosts["b"]
     three.meanwhile["build"] = lambda: setattr(host, "present", host.present | {KEEP: "9d"})
     with pytest.raises(CommandError, match=f"b: {KEEP}"):
@@ -145,27 +147,27 @@ def test_an_edit_during_a_build_is_not_replaced(three):
     assert host.present[KEEP] == "9d"
 
 
-def test_a_hosts_edit_takes_effect_once_the_folder_has_the_same_setting(three):
+def test_hosts_apply_accepts_a_manual_edit_on_a_host_if_the_local_config_has_it_too(three):
     three.hosts["b"].present[KEEP] = "9d"
     three.apply(f"{KEEP}=9d")
     assert three.hosts["b"].running_with[KEEP] == "9d"
 
 
-def test_applications_of_a_cluster_without_auth_are_not_locked_out(three):
+def test_applying_require_auth_is_refused_while_the_cluster_has_auth_disabled(three):
     three.is_auth_on = False
     three.apply("ETCD_REQUIRE_AUTH=false")
     with pytest.raises(CommandError, match="lock the applications out"):
         three.apply("ETCD_REQUIRE_AUTH=true")
 
 
-def test_a_change_is_completed_after_a_kill(home):
+def test_rerunning_a_killed_hosts_apply_completes_the_settings_change(home):
     for model in killed_at_each_step(home, lambda model: model.apply(f"{KEEP}=2d")):
         model.apply()
         assert {host.running_with.get(KEEP) for host in model.hosts.values()} == {"2d"}
         assert model.fewest_healthy == 2
 
 
-def test_an_upgrade_is_completed_after_a_kill_and_holds_the_feature_level(home):
+def test_rerunning_a_killed_upgrade_completes_it_with_the_feature_level_pinned(home):
     for model in killed_at_each_step(home, install):
         install(model)
         for host in model.hosts.values():
@@ -173,7 +175,7 @@ def test_an_upgrade_is_completed_after_a_kill_and_holds_the_feature_level(home):
         assert model.fewest_healthy == 2
 
 
-def test_a_release_gets_the_extra_for_tracing_if_the_settings_ask_for_it(three):
+def test_hosts_install_adds_the_tracing_extra_if_tracing_is_enabled(three):
     install(three)
     three.apply("ETCD_ENABLE_DISTRIBUTED_TRACING=true")
     install(three)
@@ -181,7 +183,7 @@ def test_a_release_gets_the_extra_for_tracing_if_the_settings_ask_for_it(three):
     assert {host.release for host in three.hosts.values()} == {"second-tracing"}
 
 
-def test_new_hosts_start_only_from_the_backup(three):
+def test_replacement_hosts_stay_stopped_after_install_until_a_backup_is_restored(three):
     three.hosts = {name: Host(release="") for name in "abc"}
     install(three)
     assert three.did("restart") == ""
@@ -189,7 +191,7 @@ def test_new_hosts_start_only_from_the_backup(three):
     assert len({host.data for host in three.hosts.values()} - {"empty"}) == 1
 
 
-def test_a_restore_is_completed_after_a_kill_and_keeps_what_was_written_since(home):
+def test_rerunning_a_killed_restore_completes_it_and_keeps_writes_made_since(home):
     for model in killed_at_each_step(home, restore_latest):
         serving = [x for x in model.hosts.values() if x.service == "running" and x.data != "old"]
         for host in serving:
@@ -223,7 +225,7 @@ def test_a_restore_needs_a_majority_of_hosts_and_the_others_follow_on_apply(thre
     assert three.hosts["a"].data == three.hosts["b"].data != "old"
 
 
-def test_a_removal_is_completed_after_a_kill(home):
+def test_rerunning_a_killed_hosts_remove_completes_the_removal(home):
     for model in killed_at_each_step(home, lambda model: model.rollout().remove("c")):
         model.rollout().remove("c")
         assert sorted(model.voters) == model.folder.hosts == ["a", "b"]

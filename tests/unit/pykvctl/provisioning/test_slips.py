@@ -48,7 +48,7 @@ def recover(model: Model, *, is_lost: bool = False) -> str:
     "change",
     [lambda x: x.apply(f"{KEEP}=2d"), lambda x: (x.folder.renew(), x.apply()), remove_first],
 )
-def test_a_folder_copy_that_missed_a_change_is_refused(three, change):
+def test_hosts_commands_refuse_an_outdated_copy_of_the_cluster_config_folder(three, change):
     copy = copy_of(three)
     change(three)
     three.folder, three.steps = copy, []
@@ -89,7 +89,7 @@ def test_a_stale_folder_copy_is_updated_by_recover_and_keeps_its_ca(three):
     assert (copy.hosts, copy.files("b")["ca.crt"], three.did("restart")) == (["b", "c"], ca, "")
 
 
-def test_a_moved_folder_is_recovered_with_its_endpoints_and_new_paths(three, home):
+def test_hosts_recover_in_a_moved_folder_keeps_custom_endpoints_and_updates_paths(three, home):
     three.folder.add_user("shop")
     env = three.folder.admin / "env"
     env.write_text(env.read_text().replace("ENDPOINTS=", "ENDPOINTS=balancer:2379,"))
@@ -99,7 +99,7 @@ def test_a_moved_folder_is_recovered_with_its_endpoints_and_new_paths(three, hom
     assert "moved/users/shop/tls.key" in (home / "moved/users/shop/env").read_text()
 
 
-def test_a_dropped_ca_does_not_come_back_with_a_stale_copy(three):
+def test_hosts_recover_removes_a_rotated_out_ca_from_an_outdated_config_folder(three):
     copy, dropped = copy_of(three), three.folder.authority.certificate
     three.folder.begin_rotation(Authority.new())
     del three.folder.authority
@@ -112,7 +112,7 @@ def test_a_dropped_ca_does_not_come_back_with_a_stale_copy(three):
 
 
 @pytest.mark.parametrize("ran_init", [False, True])
-def test_a_lost_folder_is_rebuilt_and_the_old_ca_stays_trusted(three, ran_init):
+def test_hosts_recover_rebuilds_a_lost_config_folder_and_keeps_trusting_the_old_ca(three, ran_init):
     with (three.folder.home("b") / "pykvd.conf").open("a") as own:
         own.write(f"{KEEP}=3d\n")
     three.apply(f"{KEEP}=2d")
@@ -131,7 +131,7 @@ def test_a_lost_folder_is_rebuilt_and_the_old_ca_stays_trusted(three, ran_init):
     three.folder.end_rotation()
 
 
-def test_a_rebuilt_folder_has_the_backup_keys_of_all_hosts(three):
+def test_a_config_folder_rebuilt_from_the_hosts_has_all_their_backup_encryption_keys(three):
     first = (three.folder.admin / "backup.key").read_text()
     behind = deepcopy(three.hosts["c"])
     (three.folder.admin / "backup.key").write_text(KEY)
@@ -144,7 +144,7 @@ def test_a_rebuilt_folder_has_the_backup_keys_of_all_hosts(three):
     ]
 
 
-def test_a_dead_host_stays_in_a_rebuilt_folder(three):
+def test_hosts_recover_keeps_an_unreachable_host_in_the_rebuilt_config_folder(three):
     three.lose("c")
     assert "c: no route" in recover(three, is_lost=True)
     assert three.folder.hosts == ["a", "b", "c"]
@@ -269,7 +269,7 @@ def test_settings_with_export_comments_crlf_and_other_encodings_are_applied(thre
     assert three.hosts["a"].running_with == before | new
 
 
-def test_an_overridden_setting_is_named(three):
+def test_a_shared_setting_overridden_by_a_hosts_config_gives_a_warning_with_the_line(three):
     assert three.folder.warnings() == []
     three.apply("ETCD_LISTEN_METRICS_URLS=http://0.0.0.0:1")
     assert "a/pykvd.conf, line " in three.folder.warnings()[0]

@@ -23,7 +23,7 @@ from tests.unit.pykvctl.provisioning.model import Killed
 pytestmark = MARKS
 
 
-def test_a_snapshot_becomes_a_new_cluster_that_reuses_no_revision(site):
+def test_restoring_a_snapshot_creates_a_new_cluster_that_reuses_no_old_revision(site):
     file = str(site.root / "saved.db")
     with pykvd.serve(data_dir=site.data) as server:
         server.client().put("k", "saved")
@@ -53,7 +53,9 @@ def test_an_archive_is_restored_at_a_given_revision_as_a_new_cluster(site):
             client.get("color", revision=7)  # the archive's last
 
 
-def test_the_timeline_of_the_replaced_cluster_is_named_and_retired(site, capfd):
+def test_restore_prints_the_old_clusters_backup_history_id_and_makes_that_history_prunable(
+    site, capfd
+):
     place = site.root / "archive"
     shutil.copy(ARCHIVE / "key", key := site.root / "etc/pykvd/backup.key")
     config = pykvd.Config(backup_to=str(place), backup_key_file=str(key))

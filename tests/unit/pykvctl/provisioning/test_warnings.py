@@ -21,7 +21,7 @@ def warnings(run_hosts):
 
 
 @pytest.mark.parametrize("words", [[], ["--dry-run"], ["a"]])
-def test_members_without_a_folder_are_named(three, warnings, words):
+def test_hosts_apply_warns_of_cluster_members_missing_from_the_local_config(three, warnings, words):
     warnings("remove", "c")
     assert warnings("apply", *words) == ""
     three.hosts["x"] = Host("running")
@@ -32,7 +32,7 @@ def test_members_without_a_folder_are_named(three, warnings, words):
     assert f"`pykvctl member remove {ord('x'):x}`" in stranger
 
 
-def test_unknown_members_are_named_when_their_votes_prevent_a_restart(three):
+def test_a_quorum_loss_error_lists_members_missing_from_the_local_config(three):
     three.hosts["x"] = Host()
     three.voters.add("x")
     with pytest.raises(CommandError, match=r"(?s)quorum would be lost.*x is a member"):
@@ -40,7 +40,7 @@ def test_unknown_members_are_named_when_their_votes_prevent_a_restart(three):
 
 
 @pytest.mark.parametrize("words", [[], ["--dry-run"], ["c"]])
-def test_releases_that_differ_are_named(three, warnings, words):
+def test_hosts_apply_warns_if_hosts_run_different_releases(three, warnings, words):
     three.hosts["c"] = Host(release="second")
     assert "first on a, b; second on c" in warnings("apply", *words)
     three.apply()
@@ -48,13 +48,15 @@ def test_releases_that_differ_are_named(three, warnings, words):
     assert warnings("apply", *words) == ""
 
 
-def test_differing_releases_are_named_even_if_installed_by_hand(three, warnings):
+def test_hosts_apply_warns_of_different_versions_even_if_installed_by_hand(three, warnings):
     for name, version in zip("abc", (b"0.9.0", b"0.10.0", b"0.10.0"), strict=True):
         three.hosts[name].files = three.hosts[name].files | {"version": version}
     assert "0.9.0 (first) on a; 0.10.0 (first) on b, c" in warnings("apply")
 
 
-def test_a_renewal_names_users_without_a_folder(three, warnings):
+def test_certificate_renewal_warns_of_cluster_users_without_local_certificate_files(
+    three, warnings
+):
     three.folder.add_user("shop")
     three.user_names += ["shop", "billing"]
     assert warnings("apply") == ""
@@ -66,7 +68,7 @@ def test_a_renewal_names_users_without_a_folder(three, warnings):
     assert warnings("apply", "--renew") == ""
 
 
-def test_a_ca_rotation_names_users_without_a_folder_before_any_host_changes(three):
+def test_ca_rotation_warns_of_users_without_local_certificates_before_changing_any_host(three):
     three.user_names.append("billing")
     three.folder.begin_rotation(Authority.new())
     three.meanwhile["certify"] = lambda: three.warned.append("certified")
@@ -86,14 +88,16 @@ def test_users_without_a_folder_are_named_afterwards_if_the_admin_certificate_wa
     assert "billing" in three.warned[0]
 
 
-def test_a_host_that_was_not_reached_is_disabled_before_its_data_are_deleted(three, run_hosts):
+def test_removing_an_unreachable_host_advises_disabling_its_service_before_deleting_data(
+    three, run_hosts
+):
     three.lose("c")
     out, _, status = run_hosts("remove", "c")
     assert status == 1
     assert out.index(b"systemctl disable --now") < out.index(b"delete")
 
 
-def test_a_restore_names_the_endpoints_that_it_keeps(three, warnings):
+def test_hosts_restore_warns_that_custom_client_endpoints_are_kept(three, warnings):
     assert warnings("restore", "/archive", "--latest", "--yes") == ""
     (three.folder.admin / "env").write_text("export ETCDCTL_ENDPOINTS=https://balancer:2379\n")
     assert "keep https://balancer:2379" in warnings("restore", "/archive", "--latest", "--yes")

@@ -44,7 +44,9 @@ def pair() -> Iterator[tuple[socket.socket, socket.socket]]:
         yield ours, theirs
 
 
-async def test_records_arrive_in_order(pair: tuple[socket.socket, socket.socket]) -> None:
+async def test_records_sent_over_a_worker_channel_arrive_complete_and_in_order(
+    pair: tuple[socket.socket, socket.socket],
+) -> None:
     recorder, ended = Recorder(2 * len(RECORDS) + 1), asyncio.Event()
     loop = asyncio.get_running_loop()
     receiver = Channel(recorder.handlers, ended.set)
@@ -61,7 +63,7 @@ async def test_records_arrive_in_order(pair: tuple[socket.socket, socket.socket]
 
 
 @pytest.mark.parametrize("size", [1, 11, 12, 13, 100, 10_000])
-async def test_batches_may_come_in_pieces(
+async def test_a_record_batch_split_across_socket_reads_is_reassembled(
     pair: tuple[socket.socket, socket.socket], size: int
 ) -> None:
     sender, recorder = Channel({}, lambda: None), Recorder()
