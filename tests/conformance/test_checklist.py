@@ -104,7 +104,7 @@ def test_a_limit_is_applied_before_sorting_if_no_sort_order_is_given(client: Cli
 
 
 @pytest.mark.parametrize("result", rpc_pb2.Compare.CompareResult.values())
-def test_the_value_of_a_missing_key_compares_false(
+def test_a_txn_value_compare_on_a_missing_key_is_always_false(
     client: Client, result: rpc_pb2.Compare.CompareResult
 ) -> None:
     compare = rpc_pb2.Compare(
@@ -368,7 +368,7 @@ def at_revision(client: Client, revision: int) -> tuple[int, int, int]:
     return reply.hash, reply.compact_revision, reply.hash_revision
 
 
-def test_a_tombstone_that_a_compaction_keeps_counts_in_no_hash(fresh: Client) -> None:
+def test_hash_kv_excludes_a_tombstone_kept_by_an_earlier_compaction(fresh: Client) -> None:
     """Releases of etcd before 3.4.34 remove it, and all must come to the same hash."""
     write(fresh, b"a")
     fresh.call(methods.DELETE, DELETE(key=b"a"))

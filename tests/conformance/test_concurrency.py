@@ -68,7 +68,7 @@ def wait_for_keys(client: Client, name: bytes, count: int) -> None:
 # Locks
 
 
-def test_a_lock_is_a_key_with_a_lease(client: Client) -> None:
+def test_acquiring_a_lock_creates_a_key_on_the_lease_and_unlock_deletes_it(client: Client) -> None:
     lease = grant(client)
     taken = lock(client, b"plain", lease)
     assert taken.key == f"plain/{lease:x}".encode()
@@ -121,7 +121,9 @@ def test_a_timed_out_lock_request_deletes_its_waiter_key(client: Client) -> None
     assert keys_below(client, b"late") == [held.key]
 
 
-def test_a_lock_is_not_granted_to_a_dead_lease(client: Client, subject_kind: Kind) -> None:
+def test_a_lock_waiter_whose_lease_was_revoked_fails_with_session_expired(
+    client: Client, subject_kind: Kind
+) -> None:
     """etcd-io/etcd#11408, found by Jepsen."""
     if subject_kind == ETCD:
         pytest.skip("the installed etcd may be of the releases that grant it")

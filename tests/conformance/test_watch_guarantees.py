@@ -145,7 +145,9 @@ def test_a_watch_resumed_after_a_broken_stream_misses_and_repeats_no_events(
         check_events(got, writer.owed(whole, got[-1].kv.mod_revision), writer, whole=True)
 
 
-def test_progress_is_never_ahead_of_events(way_in: Entrance) -> None:
+def test_watch_progress_notifications_never_report_a_revision_ahead_of_undelivered_events(
+    way_in: Entrance,
+) -> None:
     """etcd-io/etcd#15220."""
     if way_in.way is Way.JSON:
         pytest.skip("all requests of a JSON stream are in its body: see the next test")

@@ -44,7 +44,7 @@ def test_field_annotations_of_mypyc_compiled_classes_resolve_at_run_time() -> No
             assert get_type_hints(each).keys() == names
 
 
-def test_classes_that_derive_from_compiled_ones_are_compiled() -> None:
+def test_subclasses_of_mypyc_compiled_classes_are_also_compiled() -> None:
     """Otherwise the compiled wheel raises TypeError, and only when it makes an instance."""
     for file in ROOT.glob("pykvd/**/*.py"):
         if re.search(r"^class \w+\(", file.read_text(), re.MULTILINE):

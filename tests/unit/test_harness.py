@@ -78,7 +78,7 @@ def test_a_resource_leak_fails_only_the_test_that_caused_it(tmp_path):
     assert run(tmp_path, "leaks", LEAKS) == (leaking, {f"after_{each}" for each in leaking})
 
 
-def test_a_skip_fails_unless_it_is_expected(tmp_path):
+def test_a_skipped_test_fails_unless_its_reason_is_in_the_expected_skips_list(tmp_path):
     (tmp_path / "expected").write_text("as usual\n")
     (tmp_path / "test_whole.py").write_text("import pytest; pytest.importorskip('absent')")
     failed, _ = run(tmp_path, "skips", SKIPS, **{skips.VARIABLE: "expected"})

@@ -122,7 +122,7 @@ def test_only_modules_that_assemble_a_member_import_the_node() -> None:
     }
 
 
-def test_type_checkers_find_misspelt_imports() -> None:
+def test_lazy_module_getattr_is_hidden_from_type_checkers_so_they_catch_bad_imports() -> None:
     """A module's `__getattr__` that they see makes them take any name for one of the module's."""
     lazy = {
         file: text for file in ROOT.rglob("*.py") if "__getattr__" in (text := file.read_text())

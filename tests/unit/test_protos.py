@@ -12,7 +12,7 @@ ROOT = Path(__file__).resolve().parents[2]
 GENERATED = ROOT / "pykvd" / "pb"
 
 
-def test_generated_code_is_current(tmp_path: Path) -> None:
+def test_committed_protobuf_code_matches_freshly_generated_code(tmp_path: Path) -> None:
     pytest.importorskip("grpc_tools")
     script = [sys.executable, str(ROOT / "scripts" / "protos.py"), str(tmp_path)]
     subprocess.run(script, check=True, timeout=60, cwd=ROOT)

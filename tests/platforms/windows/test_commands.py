@@ -152,7 +152,7 @@ def test_the_tests_run_with_microsofts_c_runtime_rather_than_wines(tmp_path):
     assert (tmp_path / "file").read_bytes() == b"a"
 
 
-def test_a_saved_file_keeps_a_final_ctrl_z(tmp_path):
+def test_a_written_file_keeps_a_trailing_ctrl_z_byte(tmp_path):
     durable.write_file(tmp_path / "file", BYTES + b"\x1a")
     assert (tmp_path / "file").read_bytes() == BYTES + b"\x1a"
 
@@ -183,7 +183,7 @@ def test_a_non_ascii_password_piped_to_stdin_works_for_user_add_and_login(comman
     assert output(command("get k --user root"), "pässword\r\n".encode()).endswith(b"secret\n")
 
 
-def test_a_closed_pipe_ends_a_command_quietly(command, client):
+def test_closing_the_stdout_pipe_ends_a_command_with_141_and_no_error_output(command, client):
     pipes = dict.fromkeys(("stdin", "stdout", "stderr"), subprocess.PIPE)
     with subprocess.Popen(**command("watch k --rev=1"), **pipes) as started:
         assert started.stdout.readline() == b"PUT\n"

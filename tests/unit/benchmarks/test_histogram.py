@@ -10,7 +10,9 @@ DURATIONS = st.lists(st.integers(1, 10**12), min_size=1)
 
 
 @given(DURATIONS, st.sampled_from([0.1, 50, 90, 99, 99.9, 100]))
-def test_percentiles_are_within_one_percent(durations: list[int], percent: float) -> None:
+def test_histogram_percentiles_are_within_one_percent_of_the_exact_values(
+    durations: list[int], percent: float
+) -> None:
     rank = max(1, ceil(len(durations) * percent / 100))
     exact = sorted(durations)[rank - 1]
 
@@ -44,5 +46,5 @@ def test_a_zero_duration_counts_as_one_and_an_empty_histogram_gives_nan() -> Non
     assert isnan(Histogram().percentile(50))
 
 
-def test_the_mean_is_within_a_percent() -> None:
+def test_the_histogram_mean_is_within_one_percent_of_the_exact_mean() -> None:
     assert abs(Histogram([1000, 1000, 7000]).mean - 3000) < 30

@@ -20,7 +20,7 @@ def pipe(tmp_path, monkeypatch):
         yield made
 
 
-def test_background_lines_stay_in_order_dropped_lines_are_counted_and_the_last_is_kept(pipe):
+def test_a_stalled_log_output_drops_and_counts_lines_but_keeps_their_order_and_the_last(pipe):
     with open_log(outputs=[pipe.path], background=True):
         for number in range(100):
             _log.info("ordinary", n=number)

@@ -18,7 +18,7 @@ def test_a_joined_host_and_port_split_back_into_the_same_values(host, port):
 
 
 @pytest.mark.parametrize(("address", "host"), [("a", "a"), ("a:", "a"), ("[::1]", "::1")])
-def test_a_missing_port_is_the_default_or_an_error(address, host):
+def test_an_address_without_a_port_uses_the_default_port_or_raises_if_there_is_none(address, host):
     assert split_host_port(address, 2379) == (host, 2379)
     with pytest.raises(MissingPortError):
         split_host_port(address)

@@ -94,7 +94,7 @@ def test_a_ca_with_restricted_key_usage_restricts_the_certificates_it_issues(
     assert bool(delivered(ca, lesser.issue("leaf"))) is accepted
 
 
-def test_a_leaf_cannot_issue_certificates(ca, tmp_path):
+def test_a_certificate_signed_by_a_non_ca_certificate_is_rejected(ca, tmp_path):
     leaf = CertificateAuthority(tmp_path, "leaf", signed_by=ca, is_ca=False)
     assert delivered(ca, leaf.issue("forged")) == b""
 
@@ -132,7 +132,7 @@ def test_a_server_certificate_for_another_host_name_is_rejected(ca, host, text):
         client.do_handshake()
 
 
-def test_without_access_to_openssl_its_default_strict_usage_rules_apply(ca, monkeypatch):
+def test_strict_key_usage_checks_apply_if_the_openssl_library_cannot_be_loaded(ca, monkeypatch):
     monkeypatch.setattr(keyusage, "_openssl", lambda: None)
     assert b"secret" in delivered(ca, ca.issue("plain"))
     assert delivered(ca, ca.issue("any", usages=[ANY])) == b""

@@ -137,7 +137,7 @@ def test_reopening_a_renamed_log_writes_to_a_new_file_at_the_original_path(tmp_p
     assert [line["msg"] for line in lines(path)] == ["two"]
 
 
-def test_embedding_programs_get_readable_records_and_keep_their_handlers(
+def test_a_host_application_gets_readable_log_records_and_its_logging_setup_is_restored(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     root = logging.getLogger(ROOT)

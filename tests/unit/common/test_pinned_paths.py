@@ -48,7 +48,9 @@ def test_writes_through_a_pinned_path_follow_a_renamed_directory(pins, change):
 
 
 @pytest.mark.parametrize("change", CHANGES)
-def test_without_proc_writes_to_a_replaced_directory_are_refused(pins, change, monkeypatch):
+def test_without_procfs_writes_to_a_directory_swapped_after_opening_are_refused(
+    pins, change, monkeypatch
+):
     monkeypatch.setattr(pinned_paths, "DESCRIPTORS", "/nowhere")
     top = pins.pin("data")
     swap_for_copy(Path("data"))
@@ -73,7 +75,9 @@ def test_errors_show_the_original_path_instead_of_the_pinned_alias(pins):
     assert opening(caught.value) == "open data/none: no such file or directory"
 
 
-def test_a_failing_stat_does_not_count_as_a_lost_directory(pins, monkeypatch):
+def test_a_permission_error_from_stat_is_not_reported_as_a_missing_data_directory(
+    pins, monkeypatch
+):
     def refuse(_):
         raise OSError(errno.EACCES, "")
 

@@ -30,7 +30,9 @@ def port():
         ([SILENT], TimeoutError),
     ],
 )
-def test_a_failed_connect_is_a_plain_refusal_only_if_all_addresses_refuse(port, addresses, kind):
+def test_connect_raises_connection_refused_only_if_every_address_of_the_host_refuses(
+    port, addresses, kind
+):
     with pytest.raises(kind) as raised:
         race("racing.test", port, addresses, 0.1 if SILENT in addresses else 60)
     assert raised.type is kind

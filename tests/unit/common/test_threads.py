@@ -14,7 +14,7 @@ async def settle():
 
 
 @pytest.mark.parametrize(("times", "loop_ends"), [(1, False), (3, False), (1, True)])
-async def test_a_cancelled_caller_waits_for_its_thread(times, loop_ends):
+async def test_cancelling_a_task_waits_until_its_blocking_thread_has_finished(times, loop_ends):
     others, may_end = asyncio.all_tasks(), threading.Event()
     caller = asyncio.create_task(off_loop(may_end.wait))
     try:

@@ -48,6 +48,6 @@ def test_an_error_in_a_callback_is_one_log_line_without_its_arguments(tmp_path, 
         ("Traceback\n", ["Traceback"]),
     ],
 )
-def test_the_output_check_finds_lines_that_are_not_log_lines(output, expected):
+def test_the_harness_detects_server_output_that_is_not_a_structured_log_line(output, expected):
     stray.check_output(output)
     assert taken() == expected

@@ -214,7 +214,7 @@ def test_flags_without_effect_are_accepted_with_a_log_line(
     ]
 
 
-def test_a_constructed_config_is_checked_only_by_validate() -> None:
+def test_an_invalid_config_value_raises_in_validate_not_in_the_constructor() -> None:
     config = Config(heartbeat_interval=0)
     with pytest.raises(ConfigError):
         config.validate()

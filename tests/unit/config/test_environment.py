@@ -38,7 +38,7 @@ def test_the_etcd_version_variable_is_ignored_with_a_log_line(
     assert "cannot set special environment variable" in caplog.text
 
 
-def test_flag_and_variable_together_are_fatal() -> None:
+def test_setting_both_a_flag_and_its_environment_variable_raises_an_error() -> None:
     with pytest.raises(ShadowedVariableError) as caught:
         Config.from_args(["--name", "a"], {"ETCD_NAME": "a"})
     assert caught.value.event == (

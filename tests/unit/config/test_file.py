@@ -220,7 +220,9 @@ def test_the_discovery_fallback_of_etcds_sample_file_is_accepted_without_discove
     assert load(tmp_path, "discovery:\ndiscovery-fallback: 'proxy'\nproxy: 'off'").name == "default"
 
 
-def test_unknown_keys_are_warned_of(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+def test_unknown_and_duplicate_keys_in_a_config_file_log_warnings(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
     load(tmp_path, "data-dirs: x\nzzz: 1\nname: a\nName: b")
     path = f"path={tmp_path}/pykvd.yml"
     assert [record.getMessage() for record in caplog.records] == [
@@ -231,7 +233,9 @@ def test_unknown_keys_are_warned_of(tmp_path: Path, caplog: pytest.LogCaptureFix
 
 
 @pytest.mark.parametrize(("rest", "is_named"), [("# end\n...", False), ("\nname: b", True)])
-def test_a_second_document_is_warned_of(tmp_path, caplog, rest, is_named) -> None:
+def test_a_second_yaml_document_in_a_config_file_is_ignored_with_a_warning(
+    tmp_path, caplog, rest, is_named
+) -> None:
     load(tmp_path, f"name: a\n---\n{rest}")
     warning = f"ignored what follows the first YAML document path={tmp_path}/pykvd.yml line=4"
     assert caplog.messages == [warning] * is_named

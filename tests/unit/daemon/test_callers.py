@@ -170,6 +170,6 @@ def test_a_handshake_message_of_release_0_5_is_parsed_as_legacy_and_round_trips(
     assert Hello.parse(encode(hello)) == hello
 
 
-def test_the_lists_of_cluster_and_protection_options_name_real_config_fields():
+def test_options_guarded_against_daemon_reconfiguration_are_real_config_fields_and_tested():
     tried = {name for safer, other, _ in LOSSES for name in safer | other}
     assert {*CLUSTER, *PROTECTIONS} <= tried <= vars(Config()).keys()

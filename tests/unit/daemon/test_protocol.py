@@ -22,7 +22,7 @@ def test_each_response_encodes_to_and_parses_from_its_fixed_bytes(line):
         assert repr(protocol.parse_response(each)) == repr(LINES[line])
 
 
-def test_responses_of_other_releases_are_tolerated_and_foreign_output_is_malformed():
+def test_responses_of_other_daemon_releases_parse_but_non_protocol_output_raises():
     assert protocol.parse_response(b'{"refused": "why"}').release == protocol.LEGACY_RELEASE
     assert protocol.parse_response(b'{"failed": "why"}') == protocol.Failed("why", "")
     assert protocol.parse_response(b'{"later": 1}') is None

@@ -117,7 +117,7 @@ def test_a_moved_directory_does_not_start_without_its_wal_directory(path):
     assert remembered(moved, HELLO) == {"wal_dir": str(log)}
 
 
-def test_damaged_settings_are_not_replaced_by_the_defaults(path):
+def test_open_fails_on_a_corrupt_settings_file_instead_of_using_defaults(path):
     with_settings(path)
     (path / "daemon" / "settings.json").write_text("{")
     with pytest.raises(OpenError, match="is damaged: open it with its Config"):

@@ -85,7 +85,7 @@ def test_options_of_every_type_reach_the_server_unchanged():
         ),
     ],
 )
-def test_peer_urls_are_derived_from_the_hosts_own_entry_in_join(
+def test_peer_urls_default_to_the_local_hosts_address_in_the_join_list(
     options, listens, advertises, expects, monkeypatch
 ):
     def look_up(host, port, **_):
@@ -102,7 +102,7 @@ def test_peer_urls_are_derived_from_the_hosts_own_entry_in_join(
 @pytest.mark.parametrize(
     "join", ["203.0.113.1,203.0.113.2", "127.0.0.1:1,127.0.0.1:2", "127.0.0.1"]
 )
-def test_a_host_that_cannot_find_itself_in_join_must_be_given_its_peer_url(join):
+def test_a_join_list_without_the_local_host_requires_an_explicit_peer_url(join):
     with pytest.raises(ConfigError, match="initial_advertise_peer_urls"):
         served(Config(join=join))
 

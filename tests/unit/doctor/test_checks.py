@@ -125,7 +125,7 @@ def said(*members, **facts):
     ],
     ids=["pykvd", "etcd", "unknown"],
 )
-def test_only_for_etcd_is_disarming_an_alarm_advised_unconditionally(
+def test_alarm_disarm_is_advised_outright_for_etcd_but_only_conditionally_for_pykvd(
     alarm, size, metrics, condition
 ):
     alarmed = member(1, metrics, errors=[f"alarm:{alarm}"], dbSize=size, dbSizeQuota=1000)
@@ -139,7 +139,7 @@ def test_metric_windows_are_counter_differences_and_survive_a_reset():
     assert ([long.total(name) for name in "abc"], long.seconds) == ([4, 2, 7], 60)
 
 
-def test_recent_trouble_is_reported_and_trouble_older_than_the_window_is_not():
+def test_slow_fsyncs_are_reported_if_recent_but_not_if_only_in_older_metrics():
     slow, fast = histogram(SYNC, 100, 0.128), histogram(SYNC, 1, 0.128)
 
     def judged(*counted):
@@ -216,7 +216,7 @@ def test_heavy_load_is_blamed_on_a_connection_or_host_not_on_the_anonymous_user(
     assert "user" not in line
 
 
-def test_members_not_compared_in_full_for_an_hour_are_reported():
+def test_a_cluster_without_a_full_consistency_check_for_an_hour_is_reported():
     def passed(number, ago):
         return member(number, f"pykvd_consistency_last_pass_timestamp_seconds {NOW - ago}")
 
@@ -234,7 +234,7 @@ def test_a_member_left_out_of_consistency_checks_is_reported_after_ten_seconds()
 
 
 @pytest.mark.parametrize(("blamed", "advice"), [("3", "replace the member"), ("0", "blames none")])
-def test_the_advice_for_corrupt_replaces_only_a_member_that_the_alarm_names(blamed, advice):
+def test_a_corrupt_alarm_advises_replacing_a_member_only_if_the_alarm_identifies_it(blamed, advice):
     alarm = f'etcd_debugging_server_alarms{{alarm_type="CORRUPT",server_id="{blamed}"}} 1'
     assert advice in said(member(1, alarm), member(2), member(3))[0]
 
@@ -272,7 +272,7 @@ def test_a_missing_backup_is_reported_without_an_age(fails, text):
     assert text in line
 
 
-def test_metrics_that_cannot_be_read_are_mentioned():
+def test_an_unreadable_metrics_endpoint_gives_a_note():
     (finding,) = verdict(replace(member(1), scraped=(NOW, NOW)))["findings"]
     assert (finding["severity"], "no /metrics" in finding["text"]) == ("note", True)
 

@@ -40,7 +40,7 @@ def test_a_failed_sync_of_the_directory_is_an_error(disk):
         durable.write_file(Path("file"), b"new")
 
 
-def test_without_directory_syncs_files_can_be_written_but_a_wal_is_refused(disk):
+def test_if_directory_fsync_is_unsupported_plain_writes_succeed_but_wal_creation_fails(disk):
     fail_syncs(disk, Path.is_dir, errno.EINVAL)
     durable.make_directory(Path("new"))
     durable.write_file(Path("new/file"), b"new")
@@ -128,7 +128,7 @@ def test_the_lint_rule_finds_bare_renames(tmp_path):
     assert {lines[int(each.split(b":")[1]) - 1] for each in done.stderr.splitlines()} == set(bad)
 
 
-def test_lint_refuses_a_bare_open_in_code_for_windows(tmp_path):
+def test_lint_refuses_direct_os_open_calls_in_modules_that_run_on_windows(tmp_path):
     lines = ["import os", "os.open(a, b)", "from os import open", "os.open(a, os.O_BINARY)"]
     for folder in ("pykvctl/commands", "pykvd/common/files", "pykvd/store"):
         (tmp_path / folder).mkdir(parents=True)

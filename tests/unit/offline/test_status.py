@@ -33,7 +33,7 @@ def test_the_snapshot_status_hash_equals_that_of_the_maintenance_hash_rpc(old: O
     assert snapshot_status(old.file).hash == expected != google_crc32c.value(old.data)
 
 
-def test_status_changes_nothing(old: Old) -> None:
+def test_snapshot_status_modifies_and_creates_no_files(old: Old) -> None:
     before = sorted(old.file.parent.iterdir()), old.file.read_bytes()
     snapshot_status(old.file)
     assert (sorted(old.file.parent.iterdir()), old.file.read_bytes()) == before

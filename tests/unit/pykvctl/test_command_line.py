@@ -148,7 +148,7 @@ def test_a_bad_flag_is_named_on_standard_error() -> None:
     assert err == "Error: unknown flag: --bogus\nRun 'pykvctl get --help' for usage.\n"
 
 
-def test_the_nearest_flag_is_suggested() -> None:
+def test_a_misspelt_flag_gets_a_did_you_mean_suggestion() -> None:
     _, err, _ = cli("get", "k", "--prefx")
     assert "\nDid you mean this?\n\t--prefix\n\n" in err
 

@@ -62,7 +62,7 @@ def existing(name: str, key=None, **options) -> tuple[str, ...]:
     return f"--ca-cert={name}.pem", f"--ca-key={name}.key"
 
 
-def test_secrets_are_private_and_the_key_of_the_ca_goes_to_no_host() -> None:
+def test_init_makes_secret_files_owner_only_and_copies_the_ca_key_to_no_host() -> None:
     assert "pykvctl hosts apply\n" in init(*HOSTS)
     init("--user-cert", "alice")
     init("--renew")
@@ -130,7 +130,7 @@ def test_init_refuses_to_overwrite_an_existing_cluster_host_or_user() -> None:
     assert "cannot be a user" in refusal("--user-cert=../admin")
 
 
-def test_an_added_host_has_the_settings_of_the_others_and_never_bootstraps() -> None:
+def test_init_add_gives_a_new_host_the_shared_settings_without_bootstrap_expect() -> None:
     assert "no backups" not in init("a", "b", "c", "--backup-to=s3://bucket/path")
     with (HOME / "shared.conf").open("a") as file:
         file.write("ETCD_BACKUP_KEEP=2d\n")

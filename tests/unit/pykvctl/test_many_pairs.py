@@ -81,7 +81,7 @@ def test_quoting_escapes_each_character_independently_of_its_neighbours():
 
 @pytest.mark.parametrize("name", ["simple", "json", "fields"])
 @pytest.mark.parametrize("method", ["get", "delete", "txn"])
-def test_a_long_output_is_never_whole_in_memory(name, method):
+def test_large_output_is_written_in_chunks_rather_than_all_at_once(name, method):
     writes = []
 
     class Output(io.BytesIO):

@@ -128,7 +128,7 @@ MEMBER_TABLE = """\
 """  # noqa: E501
 
 
-def test_table_of_members_is_that_of_etcdctl() -> None:
+def test_the_member_list_table_matches_the_output_of_etcdctl() -> None:
     assert printed("table", lambda p: p.member_list(MEMBERS)).decode() == MEMBER_TABLE
 
 

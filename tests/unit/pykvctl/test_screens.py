@@ -60,7 +60,7 @@ def test_each_commands_help_shows_its_flags_an_example_and_a_pointer_to_global_f
         assert max(map(len, text.splitlines())) <= 80, name
 
 
-def test_a_group_lists_its_commands(show):
+def test_help_for_a_command_group_lists_its_subcommands(show):
     assert re.search(r"^  promote +Promotes", show("member"), re.MULTILINE)
 
 

@@ -51,12 +51,12 @@ messages = st.builds(
 
 
 @given(messages)
-def test_messages_round_trip(message: Message) -> None:
+def test_raft_messages_survive_encoding_and_decoding(message: Message) -> None:
     assert decode_message(encode_message(message)) == message
 
 
 @given(conf_states)
-def test_configurations_round_trip(conf: ConfState) -> None:
+def test_a_conf_state_survives_encoding_and_decoding(conf: ConfState) -> None:
     assert ConfState.decode(conf.encode()) == conf
 
 
@@ -66,7 +66,9 @@ def test_a_conf_change_survives_encoding_and_decoding(change: ConfChange) -> Non
 
 
 @given(messages, st.data())
-def test_a_cut_or_longer_message_is_refused(message: Message, data: st.DataObject) -> None:
+def test_a_truncated_message_or_one_with_trailing_bytes_fails_to_decode(
+    message: Message, data: st.DataObject
+) -> None:
     encoded = encode_message(message)
     cut = data.draw(st.integers(0, len(encoded) - 1))
     with pytest.raises(MessageDecodeError):
@@ -76,7 +78,7 @@ def test_a_cut_or_longer_message_is_refused(message: Message, data: st.DataObjec
 
 
 @given(st.binary(max_size=200))
-def test_noise_is_refused_or_decoded_but_never_crashes(data: bytes) -> None:
+def test_decoding_random_bytes_succeeds_or_raises_only_a_decode_error(data: bytes) -> None:
     for decode in (decode_message, ConfState.decode, ConfChange.decode):
         try:
             decode(data)
@@ -85,7 +87,9 @@ def test_noise_is_refused_or_decoded_but_never_crashes(data: bytes) -> None:
 
 
 @given(messages, st.data())
-def test_a_flipped_byte_is_refused_or_decoded(message: Message, data: st.DataObject) -> None:
+def test_decoding_a_message_with_a_flipped_byte_succeeds_or_raises_only_a_decode_error(
+    message: Message, data: st.DataObject
+) -> None:
     encoded = bytearray(encode_message(message))
     encoded[data.draw(st.integers(0, len(encoded) - 1))] ^= data.draw(st.integers(1, 255))
     try:
@@ -95,7 +99,9 @@ def test_a_flipped_byte_is_refused_or_decoded(message: Message, data: st.DataObj
 
 
 @given(conf_states, conf_changes)
-def test_a_cut_configuration_or_change_is_refused(conf: ConfState, change: ConfChange) -> None:
+def test_a_truncated_conf_state_or_conf_change_fails_to_decode(
+    conf: ConfState, change: ConfChange
+) -> None:
     with pytest.raises(MessageDecodeError):
         ConfState.decode(conf.encode()[:-1])
     with pytest.raises(MessageDecodeError):

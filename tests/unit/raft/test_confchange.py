@@ -85,7 +85,7 @@ def test_every_change_keeps_the_invariants_or_is_refused(
 
 
 @given(configurations())
-def test_an_empty_change_leaves_a_simple_configuration_alone(conf: ConfState) -> None:
+def test_an_empty_conf_change_does_not_alter_a_non_joint_configuration(conf: ConfState) -> None:
     assert apply_change(conf, ConfChange()) == conf
 
 

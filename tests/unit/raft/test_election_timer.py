@@ -47,9 +47,9 @@ def ticks_to_campaign(node: RawNode, requests_index: int) -> int:
     return 10 * ELECTION_TICKS
 
 
-def test_a_refused_candidate_does_not_keep_others_from_campaigning() -> None:
+def test_rejecting_a_vote_request_does_not_reset_the_election_timer() -> None:
     assert ticks_to_campaign(member(), requests_index=1) < 2 * ELECTION_TICKS
 
 
-def test_a_vote_given_starts_the_timer_over() -> None:
+def test_granting_a_vote_resets_the_election_timer() -> None:
     assert ticks_to_campaign(member(), requests_index=2) == 10 * ELECTION_TICKS

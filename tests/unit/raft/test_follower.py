@@ -82,7 +82,7 @@ def test_a_follower_probes_the_leader_on_reconnect_until_its_forwarded_proposal_
     assert follower.link(2, Link.UP) == []
 
 
-def test_a_forwarded_proposal_is_resent_only_if_the_leader_has_seen_a_gap():
+def test_a_follower_resends_a_forwarded_proposal_only_if_the_leader_reports_it_missing():
     follower = following()
     _, second = follower.proposes(1, 2)
     answer = {"index": second.index, "context": second.context}

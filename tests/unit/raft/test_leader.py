@@ -25,7 +25,7 @@ def test_a_leader_counts_itself_when_it_checks_for_a_majority(check_quorum, answ
 # Proposals
 
 
-def test_uncommitted_data_are_limited_but_one_entry_may_have_any_size():
+def test_proposals_over_the_uncommitted_size_limit_are_dropped_except_a_single_large_entry():
     leader = leading(max_uncommitted_bytes=1000)
     leader.proposes(5000)
     leader.acknowledged(4, by=[2])
@@ -166,7 +166,7 @@ def test_appends_pause_during_a_snapshot_until_the_follower_acks_an_index_still_
 
 @pytest.mark.parametrize("has_arrived", [False, True])
 @pytest.mark.parametrize(("spare_bytes", "first_index"), [(500, 6), (150, 8)])
-def test_log_compaction_retains_entries_that_a_follower_needs_after_its_snapshot(
+def test_log_compaction_retains_a_bounded_tail_for_a_follower_receiving_a_snapshot(
     has_arrived, spare_bytes, first_index
 ):
     leader = sending_a_snapshot()

@@ -47,7 +47,7 @@ def test_an_append_rejection_never_lowers_next_index_to_already_matched_entries(
     assert progress.next == next_index
 
 
-def test_a_late_acknowledgement_skips_the_entries_that_it_covers() -> None:
+def test_a_late_append_ack_advances_next_index_past_the_acknowledged_entries() -> None:
     progress = Progress(3, Inflights(3, 1000))
     assert progress.maybe_update(7)
     assert (progress.match, progress.next) == (7, 8)

@@ -98,7 +98,7 @@ def test_requests_without_a_leader_are_dropped() -> None:
     assert not node.has_ready()
 
 
-def test_committed_entries_are_handed_out_again_after_a_restart() -> None:
+def test_committed_but_unapplied_entries_are_delivered_again_after_a_restart() -> None:
     node = make(normal(1, 1), normal(1, 2), hard_state=HardState(1, 0, 2), applied=1)
     assert [entry.index for entry in node.ready().committed_entries] == [2]
     assert not node.has_ready()
@@ -116,7 +116,7 @@ def test_restart_raises_a_stale_commit_index_to_the_applied_index() -> None:
     assert node.status().commit == 2
 
 
-def test_on_restart_a_later_membership_change_proves_the_earlier_one_committed() -> None:
+def test_restart_treats_a_conf_change_as_committed_if_a_later_one_is_in_the_log() -> None:
     """At most one is in flight, so the one before was applied by a leader."""
     entries = (change(1, 1, 2), normal(1, 2), change(1, 3, 3))
     assert make(*entries, hard_state=HardState(1, 0, 0)).status().commit == 1
@@ -236,7 +236,7 @@ def test_a_snapshot_for_a_cluster_without_this_member_is_ignored() -> None:
     assert node.ready().snapshot is None
 
 
-def test_a_leader_that_contradicts_what_is_committed_stops_the_member() -> None:
+def test_a_leader_message_that_conflicts_with_the_committed_log_raises_an_invariant_error() -> None:
     node = make(normal(1, 1), hard_state=HardState(1, 0, 1), voters=(1, 2))
     with pytest.raises(InvariantError, match="past the last entry"):
         node.step(Message(MessageKind.HEARTBEAT, 1, 2, 2, commit=5))
@@ -413,7 +413,7 @@ def test_a_late_acknowledgement_from_before_a_snapshot_causes_no_second_snapshot
     ],
     ids=str,
 )
-def test_a_leader_knows_which_single_follower_is_enough_for_a_commit(
+def test_the_leader_identifies_followers_whose_ack_alone_completes_a_quorum(
     conf: ConfState, partners: set[int]
 ) -> None:
     node = RawNode(

@@ -28,7 +28,7 @@ def test_a_member_grants_votes_and_pre_votes_to_only_one_candidate_per_term(row)
 
 
 @pytest.mark.parametrize("voters", [(1, 2, 3), (2, 3)], ids=["voter", "learner"])
-def test_candidates_are_ignored_only_for_a_timeout_after_the_leaders_last_message(voters):
+def test_pre_votes_are_ignored_for_one_election_timeout_after_hearing_from_the_leader(voters):
     member, ignored = following(voters=voters), []
     for tick in range(25):
         if not member.hears(Kind.PRE_VOTE, 3, term=3, **UP_TO_DATE):

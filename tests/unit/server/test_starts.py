@@ -45,7 +45,9 @@ async def test_restarting_with_force_new_cluster_still_set_removes_a_peer_only_i
         assert len(await client.cluster.members()) == 1
 
 
-async def test_a_start_without_a_majority_ends_and_says_why(tmp_path, urls):
+async def test_starting_without_a_quorum_times_out_with_an_error_that_gives_the_reason(
+    tmp_path, urls
+):
     server = member(tmp_path, "a", urls)
     server.timeout = 0.3
     with pytest.raises(TimeoutError, match=r"not serving after 0\.3 s: \w"):

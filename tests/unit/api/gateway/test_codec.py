@@ -275,7 +275,9 @@ def test_a_body_with_several_json_values_yields_each_value() -> None:
 
 
 @pytest.mark.parametrize("values", [("Yg==", None), (None, "Yg=="), (None, None), ("Yg==", "Yg==")])
-def test_a_field_under_both_its_names_is_refused(values: tuple[str | None, ...]) -> None:
+def test_a_json_field_given_in_both_snake_case_and_camel_case_is_refused(
+    values: tuple[str | None, ...],
+) -> None:
     """As by etcd 3.7, also if one of the values is null."""
     text = json.dumps(dict(zip(("range_end", "rangeEnd"), values, strict=True)))
     assert read_or_reason("etcdserverpb.RangeRequest", text) == 'proto: duplicate field "rangeEnd"'

@@ -48,7 +48,9 @@ WRONG = [
 ]
 
 
-async def test_invalid_envelopes_are_refused_and_envelopes_at_the_limits_are_accepted(tmp_path):
+async def test_invalid_extended_write_options_are_refused_and_values_at_the_limits_are_accepted(
+    tmp_path,
+):
     async with secured(tmp_path) as member:
         before = await log_index(member)
         for method, request, fields, text in WRONG:
@@ -61,7 +63,9 @@ async def test_invalid_envelopes_are_refused_and_envelopes_at_the_limits_are_acc
 
 
 @pytest.mark.parametrize("epoch", [0, 1])
-async def test_writes_in_envelopes_are_unimplemented_below_feature_level_4(tmp_path, epoch):
+async def test_extended_write_rpcs_return_unimplemented_below_cluster_feature_level_4(
+    tmp_path, epoch
+):
     async with secured(tmp_path, hold_level=True) as member:
         before = await log_index(member)
         answer = await member.write("root", "Writes.Put", PUT, epoch=epoch)

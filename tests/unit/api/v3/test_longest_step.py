@@ -338,7 +338,9 @@ async def test_user_list_and_role_deletion_yield_to_the_event_loop_with_many_use
     assert rpc.AuthUserListResponse.FromString(call.messages[0]).users == sorted(names)
 
 
-async def test_a_v2_directory_is_deleted_in_steps_and_never_seen_in_part(member, work):
+async def test_a_large_v2_directory_is_deleted_atomically_without_blocking_the_event_loop(
+    member, work
+):
     node, value = member.node, b'{"createdIndex":1,"modifiedIndex":1}'
     folder = rpc.PutRequest(key=node_key("/d"), value=b'{"dir":true,' + value[1:])
     node.applier.apply(Command.PUT, folder)

@@ -218,7 +218,7 @@ IS_FREE = CLAIM | {"target": "CREATE", "create_revision": 0}
         ([], [{"request_put": ITEM}, {"request_range": CLAIM}], [write(**PREFIX), read(**CLAIMS)]),
     ],
 )
-async def test_a_queue_pick_needs_permission_for_its_whole_prefixes_whichever_item_it_finds(
+async def test_a_queue_dequeue_txn_needs_permission_for_whole_prefixes_not_just_the_chosen_item(
     member, compare, success, needs
 ):
     template = rpc.TxnRequest(compare=compare, success=success)
@@ -233,7 +233,7 @@ async def test_user_level_calls_are_refused_without_a_valid_token(empty):
             await expect(empty, caller, [call], expected)
 
 
-async def test_a_token_that_outlives_its_user_lists_no_alarms(empty):
+async def test_alarm_list_is_denied_for_the_token_of_a_deleted_user(empty):
     del empty.node.applier.auth.users["user"]  # which leaves its token valid, as a JWT stays
     await expect(empty, "user", calls("Maintenance", "Alarm"), DENIED)
 
@@ -260,7 +260,7 @@ async def test_the_times_rpc_needs_read_permission_on_at_least_one_key(empty):
         await expect(empty, "user", calls("Timeline", "Times", revisions=[1]), expected)
 
 
-async def test_a_quota_is_listed_for_its_users_but_its_usage_only_for_readers_of_all_keys(empty):
+async def test_quota_list_shows_usage_only_to_users_who_can_read_the_whole_prefix(empty):
     await empty.root("Quotas.Set", prefix=b"p/", max_keys=5)
     ends = (b"p/", LAST[b"p0"])
     for granted, hidden in [

@@ -47,7 +47,9 @@ async def test_revoking_a_go_clients_last_watch_ends_its_stream_with_unavailable
 
 
 @pytest.mark.parametrize("state", ["synced", "behind", "future"])
-async def test_a_watch_gets_no_event_for_a_put_in_the_same_entry_as_its_revocation(member, state):
+async def test_a_watch_gets_no_event_for_a_put_in_the_raft_entry_that_revokes_its_permission(
+    member, state
+):
     stream = Stream(member)
     await stream.watch(key=b"kept")
     await stream.watch(key=b"lost", start_revision=3 if state == "future" else 0)
@@ -177,7 +179,7 @@ async def test_the_top_rpc_is_denied_if_the_caller_loses_the_root_role_during_th
     assert verdict(await answer) == DENIED
 
 
-async def test_a_lease_grant_succeeds_for_a_user_that_the_member_has_yet_to_apply(
+async def test_a_lease_grant_by_a_new_user_succeeds_on_a_lagging_member_after_it_catches_up(
     member, monkeypatch
 ):
     auth = member.node.applier.auth

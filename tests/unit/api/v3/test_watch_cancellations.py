@@ -74,7 +74,7 @@ async def test_an_ended_stream_counts_each_of_its_watches_under_its_reason(membe
     assert counts(member) == {reason: 2}
 
 
-def test_a_flood_of_cancellations_hides_no_other_reason_or_later_log_line(lines, monkeypatch):
+def test_watch_cancellation_logging_is_rate_limited_per_reason_and_period(lines, monkeypatch):
     noted = Cancellations()
     for period in (1, 2):
         now = period * cancellations.PERIOD_S

@@ -109,7 +109,9 @@ def test_a_conflicting_second_content_length_in_upper_case_is_refused() -> None:
         parse(head % 2)
 
 
-def test_the_tail_of_one_head_is_never_taken_for_another_cached_head() -> None:
+def test_cached_headers_of_one_request_never_leak_into_a_request_that_matches_their_suffix() -> (
+    None
+):
     """What stands in a header of one client must not decide how another's request is read."""
     victim = b"GET /victim HTTP/1.1\r\nHost: h\r\n\r\n"
     assert len(parse(b"GET /victim HTTP/1.1\r\nAuthorization: x", victim)) == 1
@@ -117,7 +119,7 @@ def test_the_tail_of_one_head_is_never_taken_for_another_cached_head() -> None:
     assert "authorization" not in head.headers
 
 
-def test_heads_with_bare_line_feeds_are_not_remembered() -> None:
+def test_request_headers_with_bare_line_feeds_are_parsed_but_not_cached() -> None:
     request = b"POST /lf HTTP/1.1\r\nContent-Length: 7\r\nHost: h\n\nab\r\n\r\nc"
     first, second = parse(request, request)
     assert first[0] is not second[0]

@@ -151,7 +151,9 @@ def test_a_reloaded_file_without_fallback_raises_while_missing_and_recovers_when
     assert value.get() == b"2"
 
 
-def test_revoked_serials_are_found_in_the_whole_chain(ca: CertificateAuthority, pair: Pair) -> None:
+def test_a_revoked_serial_anywhere_in_the_certificate_chain_is_rejected(
+    ca: CertificateAuthority, pair: Pair
+) -> None:
     chain = [
         each.public_bytes(serialization.Encoding.DER)
         for each in x509.load_pem_x509_certificates(pair.cert.read_bytes() + ca.file.read_bytes())
@@ -222,7 +224,7 @@ def test_damaged_certificate_and_crl_encodings_raise_only_tls_error(
         revoked_serials(data.draw(_damaged(originals["crl"])))
 
 
-def test_every_revocation_list_of_a_pem_file_counts(ca: CertificateAuthority) -> None:
+def test_revoked_serials_are_read_from_every_crl_in_a_pem_file(ca: CertificateAuthority) -> None:
     first = ca.revoke(5).read_bytes()
     second = ca.revoke(6, 7).read_bytes()
     for between in (b"", b"# the list of the second CA\n", ca.file.read_bytes()):

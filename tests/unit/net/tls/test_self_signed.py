@@ -107,7 +107,7 @@ def test_auto_tls_options_generate_certificates_and_ignored_options_are_logged(
 
 
 @pytest.mark.parametrize("verifies", [False, True])
-def test_client_certificate_rules_without_verification_log_a_warning(
+def test_a_client_crl_without_client_certificate_verification_logs_a_warning(
     tmp_path: Path, caplog: pytest.LogCaptureFixture, verifies: bool
 ) -> None:
     ca = CertificateAuthority(tmp_path)

@@ -20,7 +20,7 @@ from tests.unit.net.transport.harness import (
 )
 
 
-def test_unary_reply_at_once_is_headers_data_trailers() -> None:
+def test_an_immediate_unary_response_is_sent_as_headers_data_and_trailers() -> None:
     peer = Peer()
     stream_id = peer.call(message=b"hello")
     assert [frame.kind for frame in peer.of(stream_id)] == [1, 0, 1]
@@ -31,7 +31,7 @@ def test_unary_reply_at_once_is_headers_data_trailers() -> None:
     assert not peer.connection.streams
 
 
-def test_reply_made_later_wakes_the_driver_once_for_many_calls() -> None:
+def test_several_deferred_responses_trigger_only_one_flush_wakeup() -> None:
     peer = Peer()
     ids = [peer.call(LATER) for _ in range(5)]
     for call in peer.calls:
@@ -73,7 +73,7 @@ def test_rpc_error_becomes_a_trailers_only_response() -> None:
     assert peer.status(stream_id)[0] == Code.OUT_OF_RANGE
 
 
-def test_other_exception_is_logged_and_answered_without_its_text(
+def test_an_unexpected_handler_exception_is_logged_and_returned_as_a_generic_error(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     def broken(_: Call, __: bytes) -> bytes:
@@ -416,7 +416,7 @@ def test_streams_with_large_replies_alternate_frame_by_frame() -> None:
     assert len(peer.body(first)) == len(peer.body(second)) == 100_005
 
 
-def test_new_calls_are_refused_while_too_much_is_queued() -> None:
+def test_new_calls_are_refused_while_unsent_response_bytes_exceed_the_limit() -> None:
     peer = Peer(Limits(max_queued_reply_bytes=1000), unary={ECHO: lambda _, __: bytes(2000)})
     peer.send(frames.settings_frame({frames.SETTINGS_INITIAL_WINDOW_SIZE: 0}))
     first = peer.call()

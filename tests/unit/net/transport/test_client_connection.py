@@ -190,7 +190,7 @@ def test_cancelling_a_call_sends_rst_stream_to_the_server() -> None:
 
 
 @pytest.mark.parametrize("trailers", [None, [("other", "field")]])
-def test_a_response_that_ends_without_a_status_counts_as_lost(trailers) -> None:
+def test_a_response_that_ends_without_grpc_status_fails_as_unavailable(trailers) -> None:
     pair = Pair()
     call = pair.start()
     pair.server.send_headers(call.stream_id, [(":status", "200")])

@@ -44,7 +44,7 @@ def test_a_rapid_reset_flood_ends_the_connection() -> None:
     assert_ended(peer, CALM)
 
 
-def test_resets_in_moderation_are_allowed() -> None:
+def test_stream_resets_within_the_rate_limit_keep_the_connection_open() -> None:
     peer = Peer(Limits(reset_burst=100, resets_per_second=10))
     for _ in range(500):
         stream_id, head = peer.start_call(LATER)
@@ -87,7 +87,7 @@ def test_calls_refused_by_an_internal_limit_are_reset_without_closing_the_connec
     assert peer.goaway() is None
 
 
-def test_rare_pings_never_add_up_to_the_idle_frame_limit() -> None:
+def test_infrequent_pings_never_trigger_the_flood_limit_for_empty_frames() -> None:
     peer = Peer(Limits(max_idle_frames=10))
     for _ in range(100):
         peer.send(frames.ping_frame(bytes(8), ack=True))
@@ -184,7 +184,7 @@ def test_pings_at_the_allowed_rate_keep_the_connection_open() -> None:
     assert peer.goaway() is None
 
 
-def test_pings_without_a_stream_are_allowed_every_two_hours() -> None:
+def test_too_frequent_pings_without_an_open_stream_end_the_connection() -> None:
     peer = Peer()
     for _ in range(3):
         peer.send(frames.ping_frame(bytes(8)))
@@ -343,7 +343,9 @@ def test_random_bytes_close_the_connection_unless_they_are_a_prefix_of_the_prefa
 
 
 @given(st.binary(max_size=600), st.integers(1, 50))
-def test_garbage_after_the_preface_never_raises(data: bytes, chunk: int) -> None:
+def test_random_bytes_after_the_http2_preface_never_raise_an_exception(
+    data: bytes, chunk: int
+) -> None:
     peer = Peer()
     peer.call(LATER)
     for at in range(0, len(data), chunk):

@@ -69,7 +69,7 @@ def test_a_configured_max_frame_size_is_advertised_and_enforced() -> None:
     assert connection_error(peer) == ErrorCode.FRAME_SIZE_ERROR
 
 
-def test_reserved_bit_is_ignored() -> None:
+def test_the_reserved_bit_of_a_stream_id_is_ignored() -> None:
     """4.1: the reserved bit before the stream identifier must be ignored."""
     peer = Peer()
     stream_id, head = peer.start_call()
@@ -94,7 +94,7 @@ def test_undecodable_block_is_a_compression_error() -> None:
         raw_frame(0x77, 0, 1, b"x"),
     ],
 )
-def test_field_block_must_be_contiguous(intruder: bytes) -> None:
+def test_another_frame_inside_a_header_block_is_a_protocol_error(intruder: bytes) -> None:
     """4.3, 6.10: nothing may come between the frames of one field block."""
     peer = Peer()
     peer.send(raw_frame(frames.HEADERS, 0, 1, b"\x83"), intruder)
@@ -309,7 +309,7 @@ def test_bad_window_update_of_a_stream_is_a_stream_error(increment: int, code: E
     assert peer.goaway() is None
 
 
-def test_initial_window_change_may_make_windows_negative() -> None:
+def test_a_window_made_negative_by_settings_blocks_data_until_it_is_positive_again() -> None:
     """6.9.2: the sender then waits until updates make the window positive again."""
     peer = Peer(unary={LATER: lambda _, __: bytes(999)})
     peer.send(frames.settings_frame({frames.SETTINGS_INITIAL_WINDOW_SIZE: 600}))
@@ -334,7 +334,7 @@ def test_an_initial_window_change_that_overflows_a_stream_is_a_flow_control_erro
     assert connection_error(peer) == ErrorCode.FLOW_CONTROL_ERROR
 
 
-def test_receive_windows_are_returned_in_batches() -> None:
+def test_window_updates_are_sent_in_batches_when_half_the_window_is_used() -> None:
     """6.9: WINDOW_UPDATE for the stream and for the connection, each when half of it is used."""
     limits = Limits(stream_window_bytes=100_000, connection_window_bytes=200_000)
     peer = Peer(limits)

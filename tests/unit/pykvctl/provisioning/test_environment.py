@@ -60,7 +60,7 @@ def test_env_files_of_a_copied_folder_point_only_to_the_copy_after_adding_hosts(
 
 
 @pytest.mark.parametrize(("written", "expected"), [(f"{A},{B}", C), (BALANCER, BALANCER)])
-def test_endpoints_are_updated_even_if_the_old_hosts_were_deleted_before_the_add(
+def test_init_add_updates_env_file_endpoints_even_if_the_old_host_folders_were_deleted(
     shop, written, expected
 ):
     edit(shop, "ENDPOINTS", written)
@@ -88,7 +88,7 @@ def test_init_refresh_keeps_hand_edited_endpoints_in_env_files(shop, written, ex
     assert value(shop) == expected
 
 
-def test_paths_and_lines_that_the_user_wrote_survive_a_refresh(shop):
+def test_init_refresh_keeps_hand_edited_paths_and_extra_lines_in_env_files(shop):
     edit(shop, "CACERT", "/etc/shop/ca.crt")
     edit(shop, "CERT", "/srv/users/shop/tls.crt")
     edit(shop, "KEY", '"$HOME/users/shop/tls.key"\n# note\nexport OTHER=1')

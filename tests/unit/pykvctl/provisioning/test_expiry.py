@@ -158,7 +158,7 @@ def test_installing_on_fresh_hosts_succeeds_even_with_an_expired_ca(three, path,
 
 
 @pytest.mark.parametrize("expire", [expire_ca, expire_ca_in_a_rotation])
-def test_a_renewal_by_an_expired_ca_advises_a_rotation_that_works(
+def test_renewal_with_an_expired_ca_fails_and_succeeds_after_the_advised_ca_rotation(
     three, path, run_hosts, follow, expire
 ):
     expire(path)
@@ -193,7 +193,7 @@ def test_resuming_an_interrupted_restore_deploys_renewed_certificates_to_running
     assert has_valid_certificates(three)
 
 
-def test_a_stale_folder_with_an_expired_ca_is_rebuilt_with_a_new_ca(three, path):
+def test_rebuilding_an_outdated_config_folder_replaces_its_expired_ca(three, path):
     homes = {host: three.folder.files(host) for host in three.hosts}
     admin = {name: (path / "admin" / name).read_bytes() for name in ("ca.crt", "backup.key")}
     expire_ca(path)

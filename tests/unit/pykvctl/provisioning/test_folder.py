@@ -72,7 +72,7 @@ def test_invalid_arguments_to_pykvctl_hosts_fail_with_the_expected_error(folder,
     assert text in error.decode()
 
 
-def test_a_release_contains_only_source_files_and_is_named_by_their_content(folder):
+def test_a_release_bundle_has_only_source_files_and_its_name_depends_on_their_content(folder):
     Path("pykvd").mkdir()
     for name in ("pyproject.toml", "pykvd/a.py", "pykvd/a.pyc"):
         Path(name).touch()

@@ -95,7 +95,7 @@ def with_only_a_removed_host(model):
         (of_other_hosts, "is the folder of other hosts"),
     ],
 )
-def test_hosts_recover_refuses_unconfigured_hosts_and_hosts_of_another_cluster(
+def test_hosts_recover_is_refused_if_no_host_supplies_its_files_or_the_cluster_differs(
     three, home, prepare, text
 ):
     folder = prepare(three) or three.folder

@@ -213,7 +213,7 @@ def test_a_restore_asks_before_it_stops_a_member(three):
     assert not three.folder.restoring.exists()
 
 
-def test_a_restore_needs_a_majority_of_hosts_and_the_others_follow_on_apply(three):
+def test_restore_needs_a_majority_of_hosts_and_a_later_apply_updates_the_missing_hosts(three):
     three.lose("a")
     three.lose("b")
     with pytest.raises(CommandError, match="needs most hosts"):

@@ -63,7 +63,7 @@ def test_hosts_commands_refuse_an_outdated_copy_of_the_cluster_config_folder(thr
     assert three.steps == []
 
 
-def test_a_stale_folder_copy_does_not_start_a_host_removed_while_it_was_down(three):
+def test_an_outdated_config_folder_cannot_start_a_host_that_was_removed_while_down(three):
     copy = copy_of(three)
     three.lose("a")
     remove_first(three)
@@ -72,14 +72,14 @@ def test_a_stale_folder_copy_does_not_start_a_host_removed_while_it_was_down(thr
         three.rollout().apply("a")
 
 
-def test_an_up_to_date_folder_copy_can_manage_the_cluster(three):
+def test_hosts_apply_works_from_an_up_to_date_copy_of_the_config_folder(three):
     copy = copy_of(three)
     three.apply()
     three.folder = copy
     assert not three.apply(f"{KEEP}=2d").skipped
 
 
-def test_a_stale_folder_copy_is_updated_by_recover_and_keeps_its_ca(three):
+def test_hosts_recover_updates_an_outdated_config_folder_and_keeps_its_ca(three):
     copy, ca = copy_of(three), three.folder.files("b")["ca.crt"]
     remove_first(three)
     three.apply(f"{KEEP}=2d")
@@ -169,7 +169,7 @@ def test_a_folder_and_hosts_of_release_0_5_0_keep_working_without_a_restart(thre
     assert "history" in three.hosts["a"].files
 
 
-def test_the_active_backup_key_is_dropped_only_with_overwrite(three):
+def test_hosts_apply_refuses_to_drop_the_active_backup_encryption_key_without_overwrite(three):
     three.apply("ETCD_BACKUP_TO=/mnt/b")
     file = three.folder.admin / "backup.key"
     old = file.read_text()
@@ -275,6 +275,6 @@ def test_a_shared_setting_overridden_by_a_hosts_config_gives_a_warning_with_the_
     assert "a/pykvd.conf, line " in three.folder.warnings()[0]
 
 
-def test_removing_a_host_names_the_secrets_that_remain_on_it(three):
+def test_hosts_remove_lists_the_secret_files_that_remain_on_the_removed_host(three):
     remove_first(three)
     assert "backup.key" in "".join(three.said)

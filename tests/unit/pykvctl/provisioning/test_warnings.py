@@ -76,7 +76,7 @@ def test_ca_rotation_warns_of_users_without_local_certificates_before_changing_a
     assert "billing" in three.warned[0]
 
 
-def test_users_without_a_folder_are_named_afterwards_if_the_admin_certificate_was_rejected(three):
+def test_users_without_local_certificates_are_reported_after_renewal_if_user_list_failed(three):
     def users(_):
         if not three.did("certify"):
             raise RequestError("Unavailable", "bad certificate")
