@@ -234,7 +234,8 @@ class Draft:
     """
 
     _engine: Engine | None = None
-    #: The namespace of a draft that belongs to no client: that of its first operation that has one.
+    #: For a transaction that was not made by a client's `txn()`: its namespace (key prefix),
+    #: adopted from the first of its operations that was made in one.
     _adopted: bytes | None = None
     _is_committed = False
 
@@ -311,8 +312,9 @@ class Draft:
         self._is_committed = False
 
     def _commit(self, engine: Engine, timeout: Duration | None) -> Plan[TxnResult]:
-        # Send a copy, because the program may extend the draft before the response comes.
-        # An engine in a namespace reads the namespace tags itself (see `origins`), so keep them.
+        # Send a copy, because the program may add to this transaction before the response comes. A
+        # client in a namespace still needs the hidden fields that record each operation's namespace
+        # (see `origins`), so its copy keeps them.
         if engine.namespace:
             request = rpc.TxnRequest()
             request.CopyFrom(self.request)

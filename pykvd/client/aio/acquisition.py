@@ -75,7 +75,7 @@ def by_caller(method: F) -> F:
 
 
 class Acquisition(BaseAcquisition[R]):
-    """One use of a lock, election or claim under asyncio, which is given up if a step fails."""
+    """One use of a lock, election or queue claim under asyncio; any exception gives it up."""
 
     def __init__(self, runner: Runner, recipe: R) -> None:
         super().__init__(recipe)
@@ -83,17 +83,17 @@ class Acquisition(BaseAcquisition[R]):
 
     @staticmethod
     def caller() -> object:
-        """The task that made the present call; outside of one, the thread."""
+        """The task that made this call, even if another runs it; outside a task, the thread."""
         task = _running()
         return _callers[task][0] if task in _callers else task
 
     @staticmethod
     def is_delegated() -> bool:
-        """Whether the present call runs in another task than the one that made it."""
+        """Whether this call runs in another task than its caller's, as under `asyncio.gather`."""
         return _running() in _callers
 
     def was_held_at_call(self) -> bool:
-        """Whether the caller already held this acquisition when it made the present call.
+        """Whether the caller already held the lock or leadership when it made this call.
 
         False if it was won between the making of that call and its start in a task.
         """
@@ -108,7 +108,7 @@ class Acquisition(BaseAcquisition[R]):
         return owner not in threading.enumerate()
 
     async def run(self, plan: Plan[T]) -> T:
-        """Run a plan of this lock, election or claim; on any exception give up what it holds."""
+        """Run the I/O steps in `plan`; on any exception give up the lock, leadership or item."""
         try:
             return await self._runner.settle(plan)
         except GeneratorExit:
@@ -118,11 +118,14 @@ class Acquisition(BaseAcquisition[R]):
             raise
 
     async def end(self, plan: Plan[T]) -> T | None:
-        """Run a plan that releases the recipe's lock, lead or item."""
+        """Run the I/O steps in `plan`, which release the lock, leadership or queue item."""
         return await self.run(plan)
 
     def watch(self, key_watch: KeyWatch[Any]) -> None:
-        """Watch the holder's key in the background; called by a plan. Raises ClientClosed."""
+        """Start a task that notices if the lock's or leader's key is deleted.
+
+        Called by the plan that has won. Raises ClientClosed.
+        """
         self._runner.spawn(key_watch.watch(), key_watch.stop)
 
     async def abandon(self) -> None:

@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 
 
 def is_single(transport: AsyncTransport | None) -> bool:
-    """Whether the client's `transport` carries all calls, so that its endpoints do not count."""
+    """Whether the program has passed its own `transport`, which then replaces all endpoints."""
     return bool(transport)
 
 

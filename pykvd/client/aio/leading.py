@@ -18,7 +18,7 @@ T = TypeVar("T")
 
 
 class Term(leading.Term[Lease]):
-    """One term of leadership; the work is cancelled at its end."""
+    """One period in which this program leads an election; its work is cancelled at the end."""
 
 
 async def lead(
@@ -33,7 +33,8 @@ async def lead(
             runner.spawn(leadership.watch_key(), stop)
             working = asyncio.ensure_future(work(term))
             await _until_lost(working, term.lease)
-            # Raise the work's exception even after the term has ended.
+            # If the leader's work has raised an exception, pass it on, even if leadership has been
+            # lost meanwhile.
             if term.leading or (not working.cancelled() and working.exception()):
                 return working.result()
         finally:
@@ -43,7 +44,7 @@ async def lead(
 
 
 async def _until_lost(working: asyncio.Future[Any], lease: Lease) -> None:
-    """Wait until the work has ended; cancel it if the lease is lost or the caller leaves."""
+    """Wait for the leader's work; cancel it if the lease is lost or the caller is cancelled."""
     lost = asyncio.ensure_future(lease.lost.wait())
     try:
         await asyncio.wait([working, lost], return_when=asyncio.FIRST_COMPLETED)

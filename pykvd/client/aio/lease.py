@@ -42,7 +42,8 @@ class Lease:
         """The lease's id, which other clients can pass as `lease=` or to `existing_lease`."""
         self.ttl = ttl
         """The time to live after each renewal, in seconds."""
-        #: The lease lives at least `ttl` from this time, which is before the grant was sent.
+        #: A time before the grant request was sent, so the lease lives at least `ttl` seconds from
+        #: then.
         self._since = engine.clock() if since is None else since
         self._owner = OwningProcess()
         self._block: Acquisition[_Block] | None = None

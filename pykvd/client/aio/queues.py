@@ -69,7 +69,7 @@ class Claim:
 
     @property
     def key(self) -> bytes:
-        """The key of the item; empty before the block."""
+        """The key of the claimed item; empty until the `with` block is entered."""
         return self._acquisitions.current().recipe.key
 
     @property
@@ -197,7 +197,10 @@ class _Taking:
         )
 
     async def failed(self, *, limit: int = 0) -> list[KeyValue]:
-        """The items that `claim` has set aside, or `limit` of them; delete a key to drop one."""
+        """The items that have used up their attempts, or `limit` of them.
+
+        Delete an item's key to drop it.
+        """
         return await self._runner.run(self._queue.failed(limit))
 
     async def put_back(self, item: KeyValue) -> bool:

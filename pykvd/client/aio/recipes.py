@@ -41,7 +41,7 @@ C = TypeVar("C", bound="mutex.Mutex[Lease] | election.Candidacy[Lease]")
 
 
 async def _abandon(use: Acquisition[Any] | None) -> None:
-    """Give up a lock or lead that is still held because an interrupt has skipped its release."""
+    """Give up a lock or leadership that is still held because an interrupt skipped its release."""
     if use and use.active and not use.waiting:
         await use.abandon()
 
@@ -49,7 +49,7 @@ async def _abandon(use: Acquisition[Any] | None) -> None:
 async def _begin_block(
     manager: object, acquisitions: Acquisitions[Acquisition[Any]], begin: Callable[[], Awaitable[T]]
 ) -> tuple[T, Statement]:
-    """Run `begin`, and give the acquisition that it starts to the `with` statement being entered.
+    """Acquire a lock or leadership with `begin`, and tie it to the `with` statement being entered.
 
     `begin` calls `acquire` or `campaign`, which a subclass may override.
     """
@@ -89,7 +89,7 @@ class _Contest(Generic[C]):
         return True in [u.recipe.holds for u in self._acquisitions.possible() if not u.abandoned]
 
     def _winning(self, use: Acquisition[C], plan: Plan[bool]) -> Plan[bool]:
-        """Run the plan that competes, and start watching the contender's key if it wins."""
+        """Compete for the lock or leadership; after a win, watch our key for its deletion."""
         won = yield from plan
         if key_watch := use.recipe.key_watch:
             try:
@@ -208,8 +208,9 @@ class Lock(_Contest["mutex.Mutex[Lease]"]):
         """
         deadline = arguments.deadline(timeout)
         text = f"the {self._kind} is held already"
-        # A caller that already holds the lock would wait for itself, so raise. The exception is a
-        # call in a task of its own, whose caller goes on and can still release the lock.
+        # A caller that already holds the lock would wait for itself for ever, so raise. Do not
+        # raise if this `acquire` runs in a separate task: the caller then keeps running, and can
+        # still release the lock.
         if len(self._acquisitions.all_own()) >= self._n and not Acquisition.is_delegated():
             raise RuntimeError(text)
         orphans = self._acquisitions.orphans() if blocking and deadline is None else []
@@ -317,7 +318,10 @@ class Election(_Contest["election.Candidacy[Lease]"]):
         return await use.run(self._acquisitions.entering(use, self._campaign(use, data, deadline)))
 
     def _present_lead(self) -> Acquisition[election.Candidacy[Lease]] | None:
-        """Return the leadership that `campaign` can keep: the caller's, or an ended caller's."""
+        """Return a leadership already won by this caller, or by a task or thread that has ended.
+
+        `campaign` can keep such a leadership.
+        """
         if own := self._acquisitions.own():
             return own if own.was_held_at_call() else None
         orphan = next(iter(self._acquisitions.orphans()), None)

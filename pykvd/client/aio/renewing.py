@@ -37,7 +37,8 @@ class Renewer(PerProcess):
         """The `lost` event, which all `Lease` objects with this id share."""
         self._check_process()
         event = self._lost.get(lease_id)
-        # An event that is already set belongs to a lost lease, whose id a new one may have.
+        # If this id's `lost` event is already set, it belongs to an earlier lease that was lost. A
+        # new lease may reuse the id, so give it a new event.
         if event is None or event.is_set():
             event = self._lost[lease_id] = asyncio.Event()
         return event

@@ -43,12 +43,18 @@ def _is_in_task_of(loop: asyncio.AbstractEventLoop) -> bool:
 
 
 class Runner(PerProcess):
-    """Executes the steps of plans, with one transport per endpoint. Belongs to one event loop."""
+    """Does the I/O of `AsyncClient`, whose calls are plans: generators that yield I/O steps.
+
+    A runner has one transport per endpoint, and belongs to one event loop.
+    """
 
     def __init__(
         self, dial: Callable[[str], AsyncTransport], *, redials: bool = False, tracing: bool = False
     ) -> None:
-        """Set up a runner that connects with `dial`; with `redials`, also in a forked child."""
+        """Set up the client's I/O; `dial` creates the transport to an endpoint.
+
+        With `redials`, a forked child may use the runner too, and connects anew.
+        """
         self.dial = dial
         self._redials = redials
         self._tracing = tracing
@@ -72,12 +78,15 @@ class Runner(PerProcess):
         """The event loop on which the runner's streams were opened."""
 
     async def run(self, plan: Plan[T]) -> T:
-        """Run a plan and return its result; raises its errors, and ClientClosed."""
+        """Perform the I/O steps that the generator `plan` yields, and return its result.
+
+        Raises the plan's errors, and ClientClosed.
+        """
         self.check()
         return await self._drive(self._as_call(plan))
 
     async def settle(self, plan: Plan[T]) -> T:
-        """Run a plan that undoes its writes if the client is closed; `close` waits for that."""
+        """Like `run`, but `close` waits for `plan`, so that it can still undo its writes."""
         self.check()
         settled = asyncio.get_running_loop().create_future()
         self._unsettled.add(settled)
@@ -99,7 +108,10 @@ class Runner(PerProcess):
             await self._drive(time_slice.give_way())
 
     def _as_call(self, plan: Plan[T]) -> Plan[T]:
-        """Wrap the plan of an application's call for tracing; background plans are not traced."""
+        """Wrap a call that the program has made for OpenTelemetry tracing, if tracing is on.
+
+        Background plans are not traced.
+        """
         if not self._tracing:
             return plan
         from pykvd.client.core.tracing import traced_call  # noqa: PLC0415 - an extra
@@ -121,12 +133,13 @@ class Runner(PerProcess):
         except StopIteration as done:
             return cast("T", done.value)
         except BaseException:
-            # Close the plan now: a stored traceback would delay its clean-up.
+            # Close the generator now, so that its `finally` blocks run: a stored traceback would
+            # keep it alive, and delay them.
             plan.close()
             raise
 
     def check(self) -> None:
-        """Raise ClientClosed if closed, or RuntimeError in a child that cannot connect anew."""
+        """Raise ClientClosed if closed, or RuntimeError in a forked child that cannot reconnect."""
         if self.closed:
             raise ClientClosed
         if not self._redials:
@@ -134,7 +147,7 @@ class Runner(PerProcess):
         self._check_process()
 
     def spawn(self, plan: Plan[None], stop: Callable[[], None]) -> None:
-        """Run a plan in a task of its own; `close` calls `stop` to end it."""
+        """Run the I/O steps of `plan` in a new task; closing the client calls `stop` to end it."""
         self.check()
         task = asyncio.get_running_loop().create_task(self._ignore(plan), name="pykvd-client")
         self._spawned[task] = stop
@@ -153,11 +166,14 @@ class Runner(PerProcess):
                 loop.call_soon_threadsafe(close)
 
     async def end(self, work: Callable[[], Awaitable[T]]) -> T | None:
-        """Await `work`, a release at a server; unlike the blocking runner, never defer it."""
+        """Await `work`, which releases something on the server, such as a lock.
+
+        Unlike the blocking runner, this one never defers the release.
+        """
         return await work()
 
     async def close(self, wake: Callable[[], None]) -> None:
-        """End all calls; `wake` ends the waits of plans that may have something to undo."""
+        """End all calls; `wake` first interrupts waiting calls, so that they can undo writes."""
         self._check_process()
         self.closed = True
         self.finalizers.clear()

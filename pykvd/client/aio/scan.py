@@ -31,7 +31,8 @@ class ScanIterator:
         return self
 
     async def __anext__(self) -> KeyValue:
-        # This is `is_over` inlined, which would cost a call for each key.
+        # Let other tasks run once this iterator has used up its time slice. The test is
+        # `TimeSlice.is_over` inlined, to save a function call for each key.
         if clocks.monotonic() > self._slice.end:
             await self._runner.give_way(self._slice)
         while not self._page:

@@ -37,7 +37,7 @@ class AwaitableContext(Generic[T]):
         return self._once().__await__()
 
     def _once(self) -> Awaitable[T]:
-        """Return the awaitable that starts the object; raises RuntimeError the second time."""
+        """Return the awaitable that starts the lease or watch; RuntimeError if asked twice."""
         if self._used:
             raise RuntimeError("can be awaited or entered only once: keep the result of that")
         self._used = True

@@ -63,8 +63,8 @@ async def run(runner: Runner, memory: Memory, function: Callable[[STM], Awaitabl
         try:
             result = await function(STM(runner, current))
         except Exception:
-            # If a read has hit a compaction, the function may have wrapped that in any error. Then
-            # ignore the error, and run the function again.
+            # If one of the transaction's reads has failed as compacted, the user's function may
+            # have wrapped that in any error. Then ignore the error, and run the function again.
             if not current.is_compacted:
                 raise
         finally:

@@ -120,8 +120,8 @@ class Attempts:
             if not isinstance(failure, CallError):
                 self._doubt()
             raise
-        # Ignore the revision of an endpoint that the caller has named: it may be of another
-        # cluster.
+        # Track the response's revision to detect a rollback of the store, unless the caller has
+        # named the endpoint for this call: that one may belong to another cluster.
         if not self._only and (header := getattr(response, "header", None)):
             epoch.note(revision := header.revision)
             if revision < before and self._is_linearizable_read():
@@ -133,7 +133,7 @@ class Attempts:
         return isinstance(read, rpc.RangeRequest) and not (read.serializable or read.revision)
 
     def drop_identity(self) -> None:
-        """Go on as a plain write, because the endpoint cannot recognize retried writes."""
+        """Send this write without the id that makes retries safe, as the endpoint lacks support."""
         self.identified = False
         if not self._method.repeatable:
             self.until = self.deadline
@@ -242,7 +242,8 @@ class Attempts:
             return error
         self._failures += 1
         left = self.deadline - now
-        # The last pauses are shorter, so that a server that starts late is still found.
+        # Pause for at most half of the time left, so that attempts continue until the deadline and
+        # still find a server that starts late.
         seconds = min(retry.pause(self._failures, 1 if self._only else len(engine.pool)), left / 2)
         if left <= retry.PAUSE_MIN:
             yield Pause(max(0.0, left))

@@ -31,7 +31,10 @@ class SeenRevisions:
         """The highest revision of the earlier epochs."""
 
     def roll_back(self, epoch: Epoch, actual: int) -> None:
-        """Record that a linearizable read has found the store below what `epoch` had reached."""
+        """Record a rollback: a linearizable read gave a revision below one seen before.
+
+        `epoch` is the period in which that higher revision was seen.
+        """
         if epoch is self.epoch:
             self.lost = max(self.lost, epoch.revision)
             self.epoch = Epoch(actual)

@@ -38,7 +38,7 @@ class DeletedRanges:
         self._recent.append(_Deleted(namespace, request.key, request.range_end, revision, now))
 
     def last(self, namespace: bytes, request: rpc.DeleteRangeRequest, since: float) -> int:
-        """The revision of the last equal request since a time; 0 if there was none."""
+        """The revision at which this client last deleted this range, if after `since`; else 0."""
         wanted = namespace, request.key, request.range_end
         return max(
             (

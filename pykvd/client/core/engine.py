@@ -53,9 +53,10 @@ LOGIN_PAUSE: Final = 0.01
 
 
 class Engine(PerProcess):
-    """Builds each call as a plan: a generator of I/O steps, which either client can run."""
+    """Builds each call as a generator of I/O steps (a plan), for the blocking or asyncio client."""
 
-    #: The namespace that this engine's keys are in; set only in the engines of `core.view`.
+    #: The namespace (a prefix added to every key) in which this engine works; set only in the
+    #: engines that `core.view` creates.
     namespace: Namespace | None = None
     #: Called for each lease or key that must end when this process does; assigned by `pykvd.open`,
     #: `pykvctl lock` and `pykvctl elect`. Its arguments: the lease's id; the key's create revision,
@@ -78,7 +79,9 @@ class Engine(PerProcess):
         signal: Callable[[], Signal] = threading.Event,
         identifies: bool | Callable[[], bool] = False,
     ) -> None:
-        """Set up endpoints, login and limits; with `identifies`, retries apply once (ADR 20).
+        """Set up endpoints, login and limits; `identifies` makes retried writes apply only once.
+
+        See ADR 20 for how servers recognize a retry.
 
         If `identifies` is a function, it is asked before each write.
         """
@@ -94,7 +97,8 @@ class Engine(PerProcess):
         self._sync_due = self.clock() if sync_interval is not None else math.inf
         self.seen = SeenRevisions()
         self.deleted_ranges = DeletedRanges()
-        # The keys and names in the two tables below are stored with their namespace's prefix.
+        # The two caches below serve all namespaces of the client, so the keys and names in them
+        # include their namespace's prefix.
         self.warned: Recent[tuple[str, bytes], bool] = Recent(1024)
         """The kind of each misuse that was reported, and the recipe's name."""
         self.touch_leases: Recent[tuple[bytes, int], tuple[int, int]] = Recent(65_536)
@@ -113,7 +117,7 @@ class Engine(PerProcess):
 
     @property
     def writers(self) -> identity.WriteIdentities:
-        """The writer ids and tickets of this process, by which servers recognize retries."""
+        """The writer ids of this process, by which servers recognize a retry and apply it once."""
         self._check_process()
         return self._writers
 
@@ -135,7 +139,10 @@ class Engine(PerProcess):
         return watches
 
     def shut_watches(self) -> None:
-        """End all waits for watches with ClientClosed, without creating `Watches` if unused."""
+        """Make all callers that wait for watch events raise ClientClosed, now and later.
+
+        This does not create `Watches` if the client has never used it.
+        """
         self._check_process()
         self._are_watches_shut = True
         if watches := self._watches.get(in_greenlet()):
@@ -148,7 +155,7 @@ class Engine(PerProcess):
         return self.clock() + arguments.seconds("timeout", timeout)
 
     def left(self, deadline: float) -> float:
-        """The timeout of a call that may take until the deadline."""
+        """Convert a deadline to a call's timeout in seconds, clamped to the allowed range."""
         return min(max(deadline - self.clock(), SHORTEST_TIMEOUT), arguments.MAX_SECONDS)
 
     def timeout_until(self, deadline: float | None) -> float | None:
@@ -183,8 +190,9 @@ class Engine(PerProcess):
         attempts = Attempts(self, deadline, method, request, data, only=endpoint, on_doubt=in_doubt)
         attempts.identified = identified
         plan = self._call(attempts, extension)
-        # While this client has claimed queue items, record its writes to them, to tell those from a
-        # producer's. Skip guarded transactions: only recipes send them, as when a claim ends.
+        # While this client works on queue items that it has claimed, record its own writes to their
+        # keys, so that they are not mistaken for a producer putting a new job there. Do not record
+        # GUARDED_TXN calls: only pykvd's own code sends them, as when it ends a claim.
         if writes and self.claimed and method is not methods.GUARDED_TXN:
             return recorded(self.claimed, request, plan)
         return plan
@@ -229,11 +237,11 @@ class Engine(PerProcess):
         return (yield from attempts.run(attempt))
 
     def as_request(self, method: Method[Any, Any], plan: Plan[Resp]) -> Plan[Resp]:  # noqa: ARG002
-        """Trace a plan that makes its own retries as one request; this engine does not trace."""
+        """Return `plan` unchanged; `TracingEngine` overrides this to record it as one span."""
         return plan
 
     def probe(self, now: float) -> Plan[None]:
-        """Start the probes that are due, in the background; a lone endpoint needs none."""
+        """Start the endpoints' health probes that are due; a single endpoint is never probed."""
         for endpoint in self.pool.to_probe(now) if len(self.pool) > 1 else ():
             token = as_metadata(self.login.token) if self.login else ()
             yield Detach(health.probe(self.pool, endpoint, self.clock, token), expendable=True)

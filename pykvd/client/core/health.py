@@ -50,7 +50,7 @@ def needs_leader(path: str, request: Message) -> bool:
 
 
 def probe(pool: Pool, endpoint: str, clock: Callable[[], float], token: Metadata) -> Plan[None]:
-    """Probe a member, and tell the pool whether it serves again.
+    """Check a member's health with a request, and record the outcome in the endpoint pool.
 
     The probe is a linearizable MemberList: that needs the way to the leader and back, and every
     user may list the members.

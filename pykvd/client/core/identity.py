@@ -31,7 +31,9 @@ ONLY_ETCD: Final = "this endpoint has only etcd's writes"
 
 
 class Ticket(NamedTuple):
-    """The ticket that an endpoint has issued for retry-safe writes, and when to replace it.
+    """A stamp from a server that dates writes, so that it can tell new ones from forgotten ones.
+
+    It is replaced at the time `until`.
 
     The epoch is 0 if the endpoint gives no tickets.
     """
@@ -55,14 +57,14 @@ class WriteIdentity:
 
 
 class WriteIdentities:
-    """A process's pool of unused write identities, and the ticket from each endpoint."""
+    """A process's unused writer ids, which make retries safe, and each endpoint's `Ticket`."""
 
     def __init__(self) -> None:
         self.tickets: dict[str, Ticket] = {}
         self.idle: deque[WriteIdentity] = deque(maxlen=IDLE_WRITERS)
 
     def take(self) -> WriteIdentity:
-        """Take the identity used last, which members most likely remember, or make a new one."""
+        """Reuse the latest idle writer id, which members most likely remember, or make one."""
         try:
             return self.idle.pop()
         except IndexError:
@@ -82,19 +84,24 @@ class Extension(NamedTuple):
 
 
 def write(engine: Engine, attempts: Attempts, extension: Extension | None) -> Plan[Any]:
-    """Retry a write until it gets a response; without an identity if the endpoint has none."""
+    """Send a write under an id that makes retries safe, and retry until it gets a response.
+
+    The write goes without the id if the endpoint does not support that.
+    """
     writers = engine.writers
     given = extension and extension.writer
     writer = given or writers.take()
-    # The sequence number comes from the clock, so that two copies of a process, as after a VM
-    # snapshot, do not use the same numbers.
+    # A server recognizes a retried write by its writer id and sequence number. Take the number from
+    # the clock, so that two copies of a process, as after a VM snapshot, do not use the same
+    # numbers.
     writer.sequence = max(writer.sequence + 1, int(engine.clock() * 1e9))
     ticket = _NO_TICKET
 
     def attempt(endpoint: str, metadata: Metadata) -> Plan[Any]:
         nonlocal ticket
-        # The server recognizes a retry only under the same ticket. So take a new ticket only while
-        # no earlier attempt can have been applied.
+        # A ticket is a stamp from the server that dates a write, and the server recognizes a retry
+        # only if it carries the same ticket. So take a new ticket only while no earlier attempt can
+        # have been applied.
         if attempts.identified and not attempts.in_doubt:
             ticket = writers.tickets.get(endpoint, _NO_TICKET)
             if ticket.until <= engine.clock():
@@ -146,8 +153,8 @@ def _fetch_ticket(engine: Engine, endpoint: str, deadline: float) -> Plan[Ticket
     except CallError as failure:
         if retry.blames_member(failure) or not failure.sent:
             raise _unsent(failure) from None
-        # Treat any refusal, not only Unimplemented, as "this endpoint issues no tickets for
-        # identified writes": a gateway may forbid the methods that it does not know.
+        # Treat any refusal, not only Unimplemented, as "this endpoint does not support pykvd's
+        # retry-safe writes": a gateway may forbid the methods that it does not know.
         given = pb.Ticket()
         seconds = TICKET_S
     engine.pool.exists()
@@ -161,8 +168,9 @@ def _for_retry(
 ) -> CallError:
     """Return a failed write's error, marked as "not sent" if starting over is safe."""
     if failure.message == FORGOTTEN and not attempts.in_doubt:
-        # The cluster no longer remembers this writer's writes, but no attempt can have been
-        # applied. So start over with a new writer id and new tickets.
+        # The cluster has dropped the records by which it recognizes this writer's retries. No
+        # attempt of this write can have been applied, so it is safe to start over with a new writer
+        # id, and with new tickets (the servers' stamps that date a write).
         writer.id = platforms.urandom(16)
         writer.doubted = False
         writers.tickets.clear()

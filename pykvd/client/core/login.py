@@ -56,7 +56,7 @@ class Login:
 
 
 class Refusals:
-    """Counts how often the tokens of one call, or of attempts to open a stream, were refused."""
+    """Counts refusals of the auth token during one call or stream, to limit repeated logins."""
 
     def __init__(self, login: Login | None, only: str | None = None) -> None:
         """Set up one call's count of refused tokens; `only` is its fixed endpoint, if any."""
@@ -89,8 +89,9 @@ class Refusals:
         self._logins += 1
         self._offered = None
         if self._only in login.own_tokens:
-            # This endpoint's own login token was refused. Go back to the token that all endpoints
-            # share: by now the members may accept the same tokens.
+            # This endpoint had a separate auth token, because it had refused the one that all
+            # endpoints share. Now it has refused the separate one, so go back to the shared token,
+            # which it may accept by now.
             login.own_tokens.pop(self._only, None)
         elif self._only and members_may_differ:
             login.own_tokens[self._only] = None
@@ -100,7 +101,7 @@ class Refusals:
         return True
 
     def forget_logins(self) -> None:
-        """Allow further logins after a server was lost: a restart may have ended all tokens."""
+        """Reset the count of logins after a lost connection: a restart may have voided tokens."""
         self._logins = 0
 
     def _may_offer_again(self, used: Metadata, now: float, deadline: float) -> bool:

@@ -34,20 +34,24 @@ def needs_markers(version: str) -> bool:
 
 
 def may_have_more(response: rpc.WatchResponse) -> bool:
-    """Whether a response is a batch of the past, which further batches may follow."""
+    """Whether a watch response ends before the store's revision, so more events may follow."""
     events = response.events
     return bool(events) and events[-1].kv.mod_revision < response.header.revision
 
 
 class MarkerRefusedError(CallError):
-    """etcd has refused a probe watch (a marker), usually because the stream's token has expired.
+    """etcd has refused a marker, a dummy watch that shows how far it has sent a stream's events.
+
+    The usual cause is that the stream's token has expired.
 
     The watch itself goes on, because etcd checks a token only when a watch is created.
     """
 
 
 class Markers:
-    """Sends probe watches on a stream to make the progress reports of its one watch reliable.
+    """Works around old etcd's early progress reports, by waiting for dummy watches (markers).
+
+    The stream must have only one real watch.
 
     The server must have confirmed that watch already.
     """
@@ -55,7 +59,7 @@ class Markers:
     def __init__(
         self, watch: rpc.WatchCreateRequest, watch_id: int, send: Callable[[bytes], None]
     ) -> None:
-        """Prepare the probe watches that check `watch`; `send` writes a request to its stream."""
+        """Set up the checks of `watch`'s progress reports; `send` writes to its stream."""
         self._send = send
         self._watch_id = watch_id
         self._marker = rpc.WatchCreateRequest(
@@ -72,7 +76,7 @@ class Markers:
         """The progress report that is held back until those markers are cancelled."""
 
     def ask_progress(self) -> None:
-        """Ask etcd for a progress report, or first send the probe watch that must precede it."""
+        """Ask etcd for a progress report, after dummy watches show that events are all sent."""
         if not self._rounds:
             self._send(PROGRESS_REQUEST)
         elif not self._is_pending:
@@ -92,8 +96,9 @@ class Markers:
                 self._rounds = _ROUNDS
             return response
         if response.created and response.canceled:
-            # The latest etcd releases, whose progress reports are sound, refuse a marker (our probe
-            # watch) at once as compacted. That counts as its end; any other refusal is an error.
+            # A marker is a dummy watch of a compacted revision, sent only to see when etcd cancels
+            # it. The latest etcd releases refuse it at once as compacted instead, which counts as
+            # its cancellation. Any other refusal is an error.
             if not response.cancel_reason.endswith(Failure.COMPACTED.text):
                 self._is_pending = False
                 self._report = None
@@ -104,14 +109,14 @@ class Markers:
             self._rounds = _ROUNDS
             self.ask_progress()
         elif response.compact_revision and self._is_pending_marker(response.watch_id):
-            # Cancel the marker (our probe watch), or etcd would go on counting it as a watch that
-            # is behind.
+            # etcd has reported our marker (a dummy watch of a compacted revision) as compacted.
+            # Cancel it explicitly, or etcd would go on counting it as a watch that is behind.
             self._request(rpc.WatchRequest(cancel_request={"watch_id": response.watch_id}))
             return self._marker_ended()
         return None
 
     def _is_pending_marker(self, watch_id: int) -> bool:
-        """Whether a cancellation is for the probe watch that is open now, and no duplicate.
+        """Whether a cancellation is for the dummy watch (marker) now open, and no duplicate.
 
         With hundreds of watches behind, etcd sends a cancellation more than once.
         """

@@ -17,9 +17,10 @@ def quoted(key: bytes) -> str:
 
 
 def warn_once(engine: Engine, kind: str, name: bytes, text: str) -> None:
-    """Warn, unless this client has given that kind of warning for the recipe's name."""
+    """Warn, unless this client has already given this kind of warning for this `name`."""
     if not engine.warned.swap((kind, prefix_of(engine) + name), value=True):
-        # Never raise the warning as an error: the call may hold a job or a lock by now.
+        # Never raise the warning, even if warnings are set to be errors: the call may have taken a
+        # queue item or a lock by now, which its caller would then never get.
         warn_caller(text, may_raise=False)
 
 

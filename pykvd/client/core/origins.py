@@ -17,7 +17,8 @@ from pykvd.pb.rpc_pb2 import Compare, TxnRequest
 if TYPE_CHECKING:
     from google.protobuf.message import Message
 
-# The field number of the namespace tag. Protobuf reserves it, so no release of the API can use it.
+# The number of the extra protobuf field in which an operation records its namespace. Protobuf
+# reserves this number, so no release of etcd's API can use it.
 _FIELD: Final = 19_000
 _TAG: Final = b"\xc2\xa3\x09"
 """The number `_FIELD` with the type bytes, as protobuf encodes them."""
@@ -35,13 +36,13 @@ def _encoded(data: bytes) -> bytes:
 
 
 def origin_of(part: Message) -> bytes | None:
-    """The prefix that `set_origin` has recorded, if any."""
+    """The namespace prefix with which `set_origin` has tagged an operation or condition, if any."""
     fields = UnknownFieldSet(part)
     return bytes(fields[0].data) if fields and fields[0].field_number == _FIELD else None
 
 
 def set_guard(condition: Compare, prefix: bytes) -> None:
-    """Tag a condition on a lock's key with its namespace, so that it works in any other."""
+    """Tag a condition on a lock's key with its namespace, for use in Txns of other namespaces."""
     condition.MergeFromString(_encoded(prefix) + _encoded(condition.key))
 
 
@@ -54,11 +55,16 @@ def guarded_key(condition: Compare) -> bytes:
 
 
 def resolved(request: TxnRequest) -> TxnRequest:
-    """Copy a Txn for sending: drop namespace tags, and prefix the keys that `set_guard` tagged."""
+    """Copy a Txn for sending, without the hidden fields that record its operations' namespaces.
+
+    The keys that `set_guard` has tagged get their namespace's prefix.
+    """
     copy = TxnRequest()
     copy.CopyFrom(request)
     copy.DiscardUnknownFields()
-    # Most requests have no tags, and comparing sizes is quicker than searching for them.
+    # If dropping the unknown fields has changed the size, some of them may record a condition's
+    # namespace, which must be added to its key. Most requests have none, and comparing sizes is
+    # quicker than searching.
     if copy.ByteSize() != request.ByteSize():
         _complete_guards(request, copy)
     return copy

@@ -146,7 +146,7 @@ class Pool:
 
     @property
     def absent(self) -> bool:
-        """Whether there is no server to wait for: none has responded yet, and none listens."""
+        """Whether calls should fail at once: no server has ever responded, and none listens."""
         return not self._waits and all(state.absent for state in self._states.values())
 
     def failed(
@@ -171,11 +171,15 @@ class Pool:
             state.overdue_at = now + OVERDUE
 
     def exists(self) -> None:
-        """Record that there is a server, which is worth waiting for from now on."""
+        """Record that a server has been reached, so that calls wait out outages from now on."""
         self._waits = True
 
     def responded(self, endpoint: str, *, recovered: bool = True) -> None:
-        """Record a response; `recovered` is false if a cut-off member could have sent it too."""
+        """Record an endpoint's response; with `recovered`, also clear its recent failures.
+
+        `recovered` is false if a member that is cut off from the cluster could have sent the
+        response too.
+        """
         self._waits = True
         state = self._states.get(endpoint)
         if state is None:
@@ -190,7 +194,7 @@ class Pool:
             state.refuses = state.hangs = False
 
     def to_probe(self, now: float) -> list[str]:
-        """The endpoints that the caller has to probe now; they are skipped meanwhile."""
+        """Return the endpoints whose health probe is due; calls avoid them while it runs."""
         due = []
         for endpoint, state in self._order:
             if (state.failures or state.overdue_at <= now) and state.skipped_until() <= now:
@@ -203,7 +207,8 @@ class Pool:
         state = self._states.get(endpoint)
         if state is not None:
             state.probed_until = 0.0
-            # Allow some slack, because the server may time out just before the probe does.
+            # A health probe that took about its whole timeout means that the endpoint hangs. Allow
+            # some slack, because the server may time out just before the probe does.
             state.hangs = seconds > PROBE_TIMEOUT - REST_MIN
 
     def replace(self, endpoints: Iterable[str]) -> None:

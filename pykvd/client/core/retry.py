@@ -71,7 +71,10 @@ def pause(failures: int, endpoints: int) -> float:
 
 
 def after_conflict(conflicts: int, took: float) -> float:
-    """A random pause in seconds, which grows with `conflicts` and with the last try's duration."""
+    """A random backoff in seconds after a write conflict; grows with `conflicts` and `took`.
+
+    `took` is the duration of the last try.
+    """
     share = int.from_bytes(platforms.urandom(2)) / 0xFFFF
     return share * min(PAUSE_MAX, took * (1 << min(conflicts, 6)))
 

@@ -24,7 +24,7 @@ REQUIRE_LEADER: Final[Metadata] = (("hasleader", "true"),)
 
 
 class Signal(Protocol):
-    """What a plan can wait for: `threading.Event` or `asyncio.Event`."""
+    """An event for which client code can wait: `threading.Event` or `asyncio.Event`."""
 
     def set(self) -> None:
         """Wake the waiters, and let later ones pass."""
@@ -37,7 +37,7 @@ class Signal(Protocol):
 
 
 class Send(NamedTuple):
-    """A step of a plan that makes a unary call; gives the reply's bytes, or raises CallError."""
+    """An I/O step that makes a unary call; gives the reply's bytes, or raises CallError."""
 
     endpoint: str
     path: str
@@ -47,7 +47,7 @@ class Send(NamedTuple):
 
 
 class Open(NamedTuple):
-    """A step of a plan that opens a stream; gives the stream, or raises CallError."""
+    """An I/O step that opens a gRPC stream; gives the stream, or raises CallError."""
 
     endpoint: str
     path: str
@@ -65,7 +65,7 @@ class Receive(NamedTuple):
 
 
 class Await(NamedTuple):
-    """A step of a plan that waits until an event is set, or raises TimeoutError."""
+    """An I/O step that waits until an event is set, or raises TimeoutError."""
 
     signal: Signal
     deadline: float | None
@@ -78,7 +78,9 @@ class Pause(NamedTuple):
 
 
 class Finish(NamedTuple):
-    """A step that runs a plan to its end, even if the caller leaves, and gives its result.
+    """An I/O step that runs the generator `plan` to its end, even if the caller stops waiting.
+
+    The step gives the plan's result.
 
     A caller that is cancelled leaves at once, and so does one whose deadline has passed, with
     TimeoutError; the plan continues in the background.
@@ -89,7 +91,10 @@ class Finish(NamedTuple):
 
 
 class Detach(NamedTuple):
-    """Run a plan in the background. It has to end by itself; errors of the API are ignored."""
+    """An I/O step that runs the generator `plan` in the background, ignoring etcd errors.
+
+    The plan has to end by itself.
+    """
 
     plan: Plan[None]
     expendable: bool = False
@@ -101,5 +106,5 @@ Plan = Generator[Step, Any, T]
 
 
 def mapped(plan: Plan[T], convert: Callable[[T], U]) -> Plan[U]:
-    """Run a plan, and return its result converted by `convert`."""
+    """Run `plan`, a generator of I/O steps, and return its result converted by `convert`."""
     return convert((yield from plan))

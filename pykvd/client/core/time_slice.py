@@ -17,7 +17,7 @@ SLICE_S: Final = 0.005
 
 
 class TimeSlice:
-    """The time that the consumer of one iterator may use before others run."""
+    """How long a loop over an iterator may run before it lets other tasks or greenlets run."""
 
     def __init__(self) -> None:
         self.end = clocks.monotonic() + SLICE_S
@@ -32,7 +32,7 @@ class TimeSlice:
         self.end = clocks.monotonic() + SLICE_S
 
     def fetching(self, plan: Plan[T]) -> Plan[T]:
-        """Run the plan that waits for the next items, without charging its time to the slice."""
+        """Fetch an iterator's next items with `plan`; the wait does not use up its time slice."""
         if self.is_over():
             yield from self.give_way()
         began = clocks.monotonic()

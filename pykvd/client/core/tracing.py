@@ -42,13 +42,13 @@ write that ends a long wait has a span.
 
 #: The client's tracer. It records nothing until the program sets an OpenTelemetry provider.
 _tracer = trace.get_tracer("pykvd.client", VERSION)
-#: The traced call whose plan is running, set only while that plan computes its next step. The
-#: thread's id is included, as the plan may start another thread.
+#: The API call that is being traced, set only while its generator of I/O steps is executing. The
+#: thread's id is included, because a thread that the generator starts may inherit this variable.
 _current: ContextVar[tuple[_Call, int]] = ContextVar("pykvd_traced_call")
 
 
 class TracingEngine(Engine):
-    """An engine whose requests are spans; a span covers all attempts, and a login."""
+    """An engine that records an OpenTelemetry span for each request, with its retries and login."""
 
     def call(self, method: Method[Any, Any], *args: Any, **kwargs: Any) -> Plan[Any]:
         """Make a unary call as `Engine.call` does, inside a span."""
@@ -59,12 +59,12 @@ class TracingEngine(Engine):
         return _traced_request(method, super().download(method, *args, **kwargs))
 
     def as_request(self, method: Method[Any, Any], plan: Plan[T]) -> Plan[T]:
-        """Wrap a plan that makes its own attempts in one span."""
+        """Record one span for `plan`, a request that does its own retries."""
         return _traced_request(method, plan)
 
 
 def traced_call(plan: Plan[T]) -> Plan[T]:
-    """Run the plan of a call that the application has made, with spans for its requests."""
+    """Run the I/O steps of one call of the client's API, with a tracing span for its requests."""
     call = _Call()
     try:
         result = yield from call.run(plan)
@@ -94,7 +94,7 @@ class _Call:
         self._has_ended = False
 
     def run(self, plan: Plan[T]) -> Plan[T]:
-        """Run a plan as part of this call."""
+        """Run the I/O steps of `plan`, so that its requests are traced as part of this call."""
         try:
             step = self._advance(plan.send, None)
             while True:
@@ -129,7 +129,7 @@ class _Call:
         return self.round in rounds and not self._has_ended
 
     def request_failed(self, span: trace.Span, error: BaseException) -> None:
-        """Keep a span until the call's end shows whether the error was handled."""
+        """Keep a failed request's span open until it is known whether the whole call fails."""
         if isinstance(error, EtcdError):
             span.set_attribute("db.response.status_code", str(int(error.code)))
         self._failed.append(_Failed(span, error, clocks.time_ns()))
@@ -139,10 +139,10 @@ class _Call:
             self.end(error)
 
     def end(self, failure: BaseException | None) -> None:
-        """End the spans that were kept; `failure` is what the call raises."""
+        """End the spans of this call's failed requests; `failure` is what the call raises."""
         self._has_ended = True
-        # Ignore an empty queue: the thread of a write whose caller has given up may take the last
-        # span concurrently.
+        # Ignore IndexError from an empty deque: a write that goes on in another thread after its
+        # caller gave up may pop the last span at the same time.
         with suppress(IndexError):
             while True:
                 failed = self._failed.popleft()
@@ -164,12 +164,13 @@ def _traced_request(method: Method[Any, Any], plan: Plan[T]) -> Plan[T]:
     call, thread = _current.get((None, 0))
     if call is None or thread != threading.get_ident() or not call.admit(method):
         return (yield from plan)
-    # Run the plan's first step before starting the span, so that a request for a feature that the
-    # server is known to lack raises without leaving a span.
+    # Advance the request to its first I/O step before starting the span. A request for a feature
+    # that the server is known to lack raises there, and so leaves no span.
     first = next(plan)
     name = method.path.rpartition("/")[2]
     attributes = {"db.system.name": "pykvd", "db.operation.name": name}
-    # The span is never made the current one, because a plan may go on in another thread or task.
+    # The span is never made OpenTelemetry's current span, because the request may continue in
+    # another thread or task.
     span = _tracer.start_span(name, kind=trace.SpanKind.CLIENT, attributes=attributes)
     began_in = call.round
     try:
@@ -178,15 +179,16 @@ def _traced_request(method: Method[Any, Any], plan: Plan[T]) -> Plan[T]:
         call.request_failed(span, failure)
         raise
     finally:
-        # Only a call's first rounds of requests get spans. Restore the count of rounds, so that the
-        # pauses between this request's retries do not use them up.
+        # A call that waits or polls gets spans only for its first few rounds of requests, and a
+        # pause begins a new round. Restore the round number, so that the pauses between this
+        # request's retries do not count.
         call.round = began_in
     span.end()
     return result
 
 
 def _as_parent(span: trace.Span, plan: Plan[T], step: Step) -> Plan[T]:
-    """Run a plan from its first step, and add the span's `traceparent` to what it sends."""
+    """Run a request's I/O steps from `step` on, adding the span's `traceparent` to each call."""
     headers: dict[str, str] = {}
     TraceContextTextMapPropagator().inject(headers, trace.set_span_in_context(span))
     try:

@@ -42,11 +42,11 @@ class Creations:
 
     @property
     def is_waiting(self) -> bool:
-        """Whether the server owes a response."""
+        """Whether a request to create a watch was sent and has no response yet."""
         return bool(self._under_way)
 
     def add(self, watcher: AnyWatcher) -> None:
-        """Queue a watch for `take_requests`."""
+        """Queue a watch, so that `take_requests` yields the request that creates it."""
         self._unsent.append(watcher)
 
     def match(self, response: rpc.WatchResponse) -> AnyWatcher:

@@ -38,7 +38,7 @@ class Doubts:
         self.is_resolving = False
 
     def resolve(self, then: Callable[[AnyWatcher, errors.EtcdError | None], None]) -> Plan[None]:
-        """Read the store's revision until no watch is in doubt.
+        """Read the store's revision until each suspect watch is checked for a store rollback.
 
         `then` is called under the lock with each watch, and with its failure if the store was
         rolled back.
@@ -50,8 +50,9 @@ class Doubts:
         failures = 0
         while positions := self._next_round():
             try:
-                # Read a watch's own key, which its user may read. After a failure take the next
-                # watch's key, as permissions may be lost.
+                # Any read tells the store's revision, so read a watched key, for which the user
+                # should have permission. After a failure try the next watch's key, as that
+                # permission may have been revoked.
                 actual = yield from self._read([*positions][failures % len(positions)].key)
             except errors.EtcdError:
                 failures += 1

@@ -173,7 +173,8 @@ class Watches:
         if self._leader is None and not watcher.is_confirmed():
             yield Detach(self._resume(watcher), expendable=True)
         if self._stream is None:
-            # Yield, or a loop of polls would starve the plan that resumes the watch.
+            # Pause briefly, or a program that polls in a tight loop would starve the background
+            # work that reopens the watch stream.
             yield Pause(POLL_S)
         raise TimeoutError
 
@@ -228,13 +229,13 @@ class Watches:
                 self._stream.interrupt()
 
     def _leave(self, watcher: AnyWatcher) -> None:
-        """End a caller's wait; another waiting caller takes over reading."""
+        """End a caller's wait for events; if it was the stream's reader, another takes over."""
         with self.lock:
             watcher.awaited = False
             self._sleepers.pop(watcher, None)
             self._pass_lead(watcher)
 
-    # The following methods are called under the lock.
+    # The following methods must be called with `self.lock` held.
 
     def _pass_lead(self, leaving: object) -> None:
         if self._leader is leaving:
@@ -349,7 +350,8 @@ class Watches:
         try:
             stream = yield Open(self._endpoint, methods.WATCH.path, until, metadata)
         except CallError:
-            # The caller's own short timeout may be the cause, so do not blame the endpoint.
+            # If opening the stream ran into the caller's own deadline, that may just have been too
+            # short. So raise TimeoutError, and do not count a failure of the endpoint.
             if until == deadline and engine.clock() >= until:
                 raise TimeoutError from None
             raise
@@ -363,7 +365,7 @@ class Watches:
                 self._drop()
 
     def _rest(self, watcher: AnyWatcher, deadline: float | None) -> Plan[None]:
-        """Sleep until the next attempt; ends early if the watch is closed."""
+        """Sleep until the next attempt to reopen the stream; ends early if the watch is closed."""
         until = self._rests_until
         if deadline is not None:
             until = min(until, deadline)
@@ -420,9 +422,9 @@ class Watches:
                 self._drop()
             raise
         if creating and not response.created and self.is_behind_etcds_proxy:
-            # etcd's grpc-proxy never responds to a create request that its member has refused, and
-            # all later ones wait for it. So keep counting towards the timeout, even if events of
-            # other watches arrive.
+            # etcd's grpc-proxy never responds to a watch's create request if the member has refused
+            # it, and holds back all later create requests. So count this time towards the timeout
+            # for the response, even though events of other watches arrive.
             self._silence += engine.clock() - began
             if self._silence >= OPEN_TIMEOUT:
                 raise CallError(Code.DEADLINE_EXCEEDED, "no answer to a watch")
@@ -430,7 +432,9 @@ class Watches:
             self._silence = 0.0
 
     def _check_cluster(self, now: float) -> Plan[None]:
-        """Start a linearizable read; raises CallError if the one before has not succeeded yet.
+        """Test with a linearizable read whether a silent grpc-proxy still reaches the cluster.
+
+        Raises CallError if the previous such read has not succeeded yet.
 
         etcd's grpc-proxy keeps a stream open and silent while its members are gone, and after they
         were restored to an earlier revision. Only a read shows either.
@@ -502,7 +506,7 @@ class Watches:
         return watcher
 
     def _broken(self, failure: CallError) -> None:
-        """Prepare for another stream; ends the watches that are not to be resumed."""
+        """Handle a failed watch stream: prepare to reconnect, or end watches that cannot resume."""
         self._drop()
         engine = self._engine
         now = engine.clock()

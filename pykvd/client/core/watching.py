@@ -114,7 +114,7 @@ class WatchPosition:
         return events
 
     def _whole(self, fragment: list[kv_pb2.Event], *, last: bool) -> list[kv_pb2.Event]:
-        """The events of the revisions that are complete with this fragment."""
+        """Return the events of whole revisions; hold back one that a later fragment may extend."""
         events, self._held = self._held + fragment, []
         if events and not last:
             newest = events[-1].kv.mod_revision
@@ -261,8 +261,8 @@ class BaseWatcher(Generic[T]):
         """Record that the watch has lost its stream, and so its id."""
         self.watch_id = -1
         self._progress.detached()
-        # Go back to the position after the last stored event: an interrupt in `receive` may have
-        # advanced it past events that were not stored.
+        # Resume the watch after the last event that was really buffered: an interrupt such as
+        # Ctrl-C in `receive` may have advanced the resume revision past events that were then lost.
         self._progress.next_revision = self._next_revision
 
     def end(self, failure: errors.EtcdError | None) -> None:
@@ -346,7 +346,7 @@ class ProgramWatcher(Watcher):
                 self._events = [event for event in self._events if event.revision > seen]
 
     def load(self, deadline: float | None, *, polls: bool = False) -> Plan[None]:
-        """Wait for events and move them into `pending`; for `polls` see `Watches.poll`."""
+        """Wait for events and queue them in `pending`; with `polls`, take only what has arrived."""
         self._owner.check("watch")
         if polls:
             yield from self._watches.poll(self, self._has_events)

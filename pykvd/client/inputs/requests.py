@@ -129,7 +129,7 @@ def put_request(
 
 
 def set_ttl(request: rpc.PutRequest, ttl: Duration) -> None:
-    """Encode `ttl` in the put's lease field, where `expiring.write` replaces it with a lease.
+    """Encode `ttl` in a put's lease field; `expiring.write` later swaps in a real lease.
 
     `ignore_lease` is set too, so that a server refuses the put if it is sent unchanged.
     """

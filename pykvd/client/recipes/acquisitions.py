@@ -103,7 +103,9 @@ U = TypeVar("U", bound=BaseAcquisition[Any])
 
 
 class Acquisitions(Generic[U]):
-    """Tracks the acquisitions of one lock or similar object, and finds the one a call means.
+    """Tracks each use of one lock object by threads or tasks, so `release` finds the right one.
+
+    Elections, claims and the like use it too.
 
     The class uses no mutex, because an interrupt or a fork could leave a mutex locked. It builds
     lists instead of generators, because closing an unfinished generator would swallow an interrupt.
@@ -140,13 +142,14 @@ class Acquisitions(Generic[U]):
             _within.set(cell)
             yield
         finally:
-            # Empty the shared dict instead of only resetting the context variable, so that tasks
-            # and threads that have copied the context stop seeing this `with` statement too.
+            # Tasks and threads started meanwhile have copied the context, and resetting the context
+            # variable does not reach them. So also empty the dict that they share, or their calls
+            # would still act on this `with` statement's lock.
             cell.clear()
             _within.set(before)
 
     def entering(self, use: U, plan: Plan[T]) -> Plan[T]:
-        """Run the plan that waits for a lock or lead, marking the acquisition as waiting."""
+        """Run `plan`, which waits for a lock or leadership, and mark `use` as waiting meanwhile."""
         use.waiting = True
         self._entered[use] = None
         try:
@@ -161,7 +164,7 @@ class Acquisitions(Generic[U]):
             use.waiting = False
 
     def replace_lost(self) -> None:
-        """Forget earlier holders after a new win, since they must have lost the lock.
+        """After the lock is won again, forget its earlier holders, which must have lost it.
 
         Only their owners and their `with` blocks still see them.
         """
@@ -170,11 +173,11 @@ class Acquisitions(Generic[U]):
                 self._entered.pop(other, None)
 
     def own(self) -> U | None:
-        """Return the caller's own acquisition, if it holds the lock, the lead or an item."""
+        """Return the calling thread's or task's acquisition, if it holds the lock or the like."""
         return next(iter(self.all_own()), None)
 
     def all_own(self) -> list[U]:
-        """Return the caller's acquisitions that hold the lock, lead or item, the latest first."""
+        """Return the caller's acquisitions that hold the lock or the like, the latest first."""
         caller = self._caller()
         held = self._holding()[::-1]
         return [t for t in held if t.owner() is caller and (self._thread_local or t.in_block)]
@@ -185,11 +188,11 @@ class Acquisitions(Generic[U]):
         return [use for use in held if not use.in_block and use.orphaned]
 
     def current(self) -> U:
-        """The acquisition that the caller means; raises RuntimeError if that is ambiguous."""
+        """The acquisition that a call like `release` refers to; RuntimeError if ambiguous."""
         return self._meant()[0]
 
     def possible(self) -> list[U]:
-        """Return the acquisition that the caller means, or all holders if that is ambiguous."""
+        """Return the acquisition that a call refers to, or all that hold if that is ambiguous."""
         try:
             return [self.current()]
         except RuntimeError:
@@ -224,7 +227,7 @@ class Acquisitions(Generic[U]):
         return f" by this caller, but by another; {self._advice}" if self._holding() else ""
 
     def _meant(self) -> list[U]:
-        """The acquisitions that the caller may mean, the most likely one first."""
+        """The acquisitions that a call like `release` may refer to, the most likely one first."""
         if (statement := self._statement()) and statement.acquisition:
             return [statement.acquisition]
         if own := self.all_own():
@@ -234,7 +237,8 @@ class Acquisitions(Generic[U]):
         holding = self._holding()
         if self._thread_local:
             self._require_one(holding)
-        # Prefer holders outside `with` blocks, because a block ends its own acquisition.
+        # When choosing which holder of the lock a call such as `release` refers to, prefer those
+        # outside `with` blocks, because a block releases its own when it ends.
         else:
             holding.sort(key=lambda use: use.in_block)
         return holding or [self._latest]
@@ -262,12 +266,12 @@ class Block:
         self.is_strict = on_lost == "raise"
 
     def timed_out(self, line: Line) -> Plan[TimeoutError]:
-        """Build the TimeoutError for a `with` block that did not get its lock or lead in time."""
+        """Build the TimeoutError for a `with` block that did not get its lock or leadership."""
         within = "" if self.timeout is None else f" within {self.timeout:g} s"
         return TimeoutError(f"{self._what} was not free{within}: {(yield from line.blocker())}")
 
     def lost(self, *, failed: bool) -> None:
-        """Raise or warn, as `on_lost` says, that the lock, lead or claim was lost in the block.
+        """Raise or warn, as `on_lost` says, that a `with` block lost its lock or the like.
 
         If the block has `failed`, its own exception is not replaced.
         """

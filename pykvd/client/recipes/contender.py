@@ -40,7 +40,7 @@ if TYPE_CHECKING:
 
 
 def new_token() -> bytes:
-    """A token that is unique to this attempt."""
+    """Return a random token that identifies one attempt to win a lock or an election."""
     return platforms.urandom(8).hex().encode()
 
 
@@ -115,7 +115,7 @@ class ContenderKey:
     def enter_after_others(
         self, line: Line, deadline: float | None, *reads: Operation
     ) -> Plan[TxnResult]:
-        """Like `enter`, but wait while another contender with our lease has the key.
+        """Create our key, waiting while another contender that shares our lease occupies it.
 
         Raises:
             TimeoutError: the other contender still had it at the deadline.
@@ -130,8 +130,9 @@ class ContenderKey:
             if done is not None:
                 return done
             poll_at = None
-            # If the key in our way has lost its lease, no watch event will report that our lease
-            # has ended, so poll the lease.
+            # We wait for another contender that shares our lease, and so our key's name. If a put
+            # has detached that key from the lease, the lease's end no longer deletes it and causes
+            # no watch event, so poll the lease.
             if self._is_unleased:
                 yield from through_outages(
                     self._engine, partial(self._check_lease, deadline), deadline
@@ -192,15 +193,19 @@ class ContenderKey:
     def give_up(
         self, failure: BaseException | None, deadline: float | None, *also: Operation
     ) -> Plan[None]:
-        """Delete the key: at once if servers respond, else in the background; see `undo`."""
+        """Delete the contender's key: at once if servers respond, else in the background.
+
+        For the arguments see `undo`.
+        """
         if (self.revision or self._doubtful) and not self._is_given_up:
             self._is_given_up = True
             attempt = partial(self._undo, also=also)
             yield from undo(self._engine, attempt, failure, deadline, stays=self._stays)
 
     def _stays(self) -> bool:
-        # Keep retrying the deletion only if we can tell our key from a later candidate's: by its
-        # revision, by a unique value, or by the signature key that holds our token.
+        # Keep retrying the deletion only if it cannot hit a later contender's key of the same name.
+        # That needs a way to recognize ours: its revision, a unique value, or a helper key that
+        # holds our random token.
         is_recognizable = bool(self.revision or self._unique or self._signature)
         return is_recognizable and self._shared is not None and is_kept(self._shared)
 
@@ -217,8 +222,9 @@ class ContenderKey:
     def leave(self, timeout: float | None, *also: Operation) -> Plan[None]:
         """Delete the key and apply `also` in the same transaction; a no-op if the key is gone."""
         self._left.append(True)
-        # Use local copies of the two helper keys (see the module's docstring): after a refusal this
-        # call does without them, but the next call tries them again.
+        # Two helper keys guard against delayed requests (see the module's docstring). Copy their
+        # names into locals: if the server refuses to write them, this call goes on without them,
+        # but the next call tries them again.
         marker = self._void
         signature = self._signature
         while self.revision or self._doubtful:
@@ -244,8 +250,8 @@ class ContenderKey:
             except errors.NoSpace:
                 if not void:
                     raise
-                # The store is full, so do without the void key, which blocks a delayed create
-                # request: such a request would find no room either.
+                # The store is full, so do not write the helper key that stops a delayed request
+                # from recreating our key: such a request would be refused for lack of space too.
                 marker = b""
                 continue
             except errors.LeaseNotFound:

@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 
 
 class Candidacy(Generic[L]):
-    """One candidate, or an observer that never becomes one."""
+    """One candidate in an election; also used just to look up the leader, without campaigning."""
 
     def __init__(self, name: bytes, session: Session[L]) -> None:
         self._engine = session.engine
@@ -100,7 +100,10 @@ class Candidacy(Generic[L]):
             raise errors.ElectionNotLeader
 
     def resign(self, *, check: bool = False) -> Plan[bool]:
-        """Withdraw the candidate; the result and `check` are those of `Mutex.release`."""
+        """Withdraw from the election; False if the servers say that the key was lost before.
+
+        `check` is as for `Mutex.release`.
+        """
         entry = self._entry
         key_watch = self.key_watch
         self._step_down()

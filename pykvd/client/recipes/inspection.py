@@ -34,7 +34,7 @@ _LANE: Final = re.compile(rb"/\d{5}/\Z")
 
 
 class FailedItems:
-    """Reads failed items in pages, without those that fail after the first page."""
+    """Reads a queue's failed items in pages, omitting items that fail after the reading began."""
 
     def __init__(self, queue: BaseQueue) -> None:
         self._queue = queue
@@ -87,7 +87,10 @@ def retry_key(queue: BaseQueue, key: bytes) -> Plan[bool]:
 
 
 def namespaces_in_use(engine: Engine, prefix: bytes) -> Plan[list[bytes]]:
-    """The namespaces, b"" too, that hold claims or failed items for the items below `prefix`."""
+    """Return the namespaces from which workers have claimed or failed the items below `prefix`.
+
+    Only claims and failed items that still exist count. b"" stands for no namespace.
+    """
     found = []
     for place in bookkeeping_prefixes(prefix):
         namespace, _, name = place.partition(CLAIMS)

@@ -35,7 +35,7 @@ class ItemCounts:
         """The number of the item's earlier claims with `attempts`."""
 
     def are_older(self, revision: int) -> bool:
-        """Whether the counters predate `revision`, and so were left by an earlier job."""
+        """Whether the attempt counters predate `revision`, left by an earlier item of this key."""
         return any(each.create_revision < revision for each in self._found)
 
     def reset(self, repeats: int = 0) -> list[Operation]:

@@ -24,7 +24,7 @@ SHORT_HOLD: Final = 0.1
 
 
 class KeyWatch(Generic[L]):
-    """Watches a holder's key from winning to releasing, to notice that it was deleted.
+    """Watches the key of a lock's holder or of a leader, to notice if someone deletes it.
 
     A deletion ends the recipe's own lease too.
     """
@@ -85,7 +85,10 @@ class KeyWatch(Generic[L]):
                 watcher.close()
 
     def revoke(self) -> Plan[bool]:
-        """Revoke the recipe's own lease; False if the key was gone, which `watch` may not know."""
+        """Revoke the lock's or leader's own lease; False if its key was already gone.
+
+        `watch` may not have noticed that yet.
+        """
         if self._session.ends_with_key:
             return (yield from self._session.end())
         deadline = self._engine.deadline(None)

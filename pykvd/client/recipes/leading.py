@@ -26,18 +26,22 @@ if TYPE_CHECKING:
 
 
 def _checked_grace(grace: Duration | None, ttl: int) -> float:
-    """The seconds that work gets to stop; raises TypeError or ValueError."""
+    """Return the seconds before its lease expires at which a leader's work is told to stop.
+
+    Raises TypeError or ValueError for a bad `grace`.
+    """
     if grace is None:
         return ttl / 4
-    # Allow at most half of the ttl: a renewal is due when two thirds of it are left, and needs some
-    # time itself before the grace period begins.
+    # `grace` is how long before the lease's expiry the leader's work is told to stop. Allow at most
+    # half of the ttl: the lease is renewed when two thirds are left, and that renewal needs time to
+    # succeed before the work is stopped.
     if (seconds := arguments.seconds("grace", grace)) > ttl / 2:
         raise ValueError(f"grace: {grace} is more than half of the ttl")
     return seconds
 
 
 class Term(Generic[L]):
-    """One term of leadership; passed to the work."""
+    """One period in which this program leads an election; passed to the leader's work function."""
 
     def __init__(self, candidacy: Candidacy[L], lease: L) -> None:
         self._held = candidacy.held()
@@ -120,7 +124,7 @@ class Leadership(Generic[L]):
             lease.let_go()
 
     def watch_key(self) -> Plan[None]:
-        """End the term when its key is deleted; `stop` ends this plan."""
+        """Step down when the leader's key is deleted; runs until then, or until `stop`."""
         assert self._candidacy.key_watch
         return self._candidacy.key_watch.watch(0)
 
@@ -134,7 +138,7 @@ class Leadership(Generic[L]):
         return self._candidacy.abandon()
 
     def stop(self, lease: L) -> None:
-        """End the term and its plans."""
+        """End this period of leadership: stop renewing its lease and watching its key."""
         lease.let_go()
         if key_watch := self._candidacy.key_watch:
             key_watch.stop()

@@ -47,7 +47,8 @@ KEY_OVERHEAD: Final = 200
 LARGEST_PAGE: Final = 10_000
 #: Seconds between attempts after a failure that will last, such as a missing permission.
 REFUSED_PAUSE: Final = 5.0
-#: Seconds that `wait` relies on the watch before it asks the cluster; doubled up to a second.
+#: Seconds that a mirror's `wait` gives the watch to reach the wanted revision, before it reads the
+#: cluster's revision itself. The interval then doubles, up to a second.
 FIRST_PROBE: Final = 0.02
 
 _ABSENT: Final[Any] = object()
@@ -77,7 +78,7 @@ class _Unresumed(Watcher):
 
 
 class Replica(Generic[V]):
-    """A mirror's local copy of a prefix, and the plans that keep the copy up to date.
+    """A mirror's local copy of the keys under a prefix, and the logic that keeps it up to date.
 
     One plan writes the copy; any thread may read it.
     """
@@ -242,8 +243,9 @@ class Replica(Generic[V]):
         values = {n: _ABSENT if each.deleted else self._value(each.kv) for n, each in last.items()}
         with self._lock:
             if revision <= self.revision:
-                # Skip these events: `wait` has already advanced the mirror past their revision,
-                # having found that the changes cancel out.
+                # Skip these events: `wait` has already marked the mirror as current beyond their
+                # revision, because its read found the same keys (as when a key was created and
+                # deleted again).
                 return []
             growth = sum(size - self._sizes.get(name, 0) for name, size in sizes.items())
             self._bytes = self._within_limit(self._bytes + growth)
@@ -326,7 +328,7 @@ class Replica(Generic[V]):
             self._waiters.discard(signal)
 
     def _probe(self, deadline: float) -> Plan[int]:
-        """Return the cluster's revision, and advance to it if the prefix has not changed.
+        """Return the cluster's revision; if the prefix is unchanged, mark the copy as current.
 
         A watch does not report revisions that change only other keys.
         """
@@ -385,7 +387,8 @@ _replicas: WeakValues[int, Replica[Any]] = WeakValues()
 
 
 def _follow_in_child() -> None:
-    # Restart the mirrors at once: a worker's first read may come hours after the fork.
+    # Restart the mirrors' watches right after the fork, not on first use: the child's first read
+    # may come hours later, and would get stale data.
     for replica in _replicas.values():
         replica.forked()
 

@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 
 
 class Producer:
-    """Adds items to a queue below the prefix `lane`, all with the same delay."""
+    """Adds items to a queue, all under the key prefix `lane` and with the same delivery delay."""
 
     def __init__(self, queue: BaseQueue, lane: bytes, delay: Duration) -> None:
         self._queue = queue

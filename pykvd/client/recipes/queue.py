@@ -87,7 +87,7 @@ class BaseQueue:
         """The serialized Txn of a claim, by whether it counts the attempt."""
 
     def explained(self, plan: Plan[T], *prefixes: bytes) -> Plan[T]:
-        """Run a plan, and add the queue's prefix and `prefixes` as a hint to PermissionDenied."""
+        """Run `plan`; if it raises PermissionDenied, add the prefixes that the user needs."""
         try:
             return (yield from plan)
         except errors.PermissionDenied as error:
@@ -156,8 +156,8 @@ class BaseQueue:
         name = key.removeprefix(self.prefix)
         failed = delete(self.aside + name + b"/0", self.aside + name + b"/:")
         draft = Draft().then(get(key, keys_only=True), get(self.claims + name))
-        # Also delete `<key>/at-...`, where `_restore` puts back an item that a cancelled `get` had
-        # removed.
+        # Also delete `<key>/at-...`: if a `get` had removed this item and was then cancelled,
+        # `_restore` has put the item back under such a key.
         draft.then(delete(key + b"/at-", prefix=True))
         draft.then(nested(Draft().when(version(key) == 0).then(failed)))
         owned = self.prefix, self.claims, self.delays, self.attempts, self.returns, self.repeats
@@ -218,8 +218,9 @@ class BaseQueue:
         item = yield from self._remove_first(items, deadline)
         if item is None:
             return None
-        # Check here too that the removed key is an item and not a lock's key. The member's check
-        # cannot see keys that are still in the log, and members of 0.8.0 do not check.
+        # Check in the client too that the removed key is a queue item and not a lock's key. The
+        # server's check misses keys whose writes are not yet applied from the Raft log, and servers
+        # of pykvd 0.8.0 do not check.
         if is_no_item(item):
             items.note_holder()
             self.checks.refuse_holder(item, is_deleted=True)

@@ -42,7 +42,10 @@ def is_no_item(pair: KeyValue) -> bool:
 
 @lru_cache(maxsize=1024)
 def _claims_by_namespace(name: bytes) -> dict[bytes, Operation]:
-    """For each way to split a queue's name into namespace and rest, build a count of claims."""
+    """Build reads that count the claims made on this queue from within a namespace.
+
+    There is one read for each way to split the queue's name into a namespace and the rest.
+    """
     ends = [each.end() for each in _SEPARATOR.finditer(name)][:NAMESPACES_MAX]
     return {
         name[:end]: get(name[:end] + CLAIMS + name[end:] + b"/", prefix=True, count_only=True)
@@ -89,7 +92,10 @@ class NameChecks:
             paging.advance_page(request, page.kvs, SCAN_PAGE)
 
     def warn_if_foreign(self, key: bytes) -> None:
-        """Warn if the key of an item, or of a failed one, was made by a queue below this one."""
+        """Warn if an item's key belongs to another queue, whose name is nested under this one's.
+
+        The key may also be that of a failed item.
+        """
         if not key.startswith(self._prefix):
             key = key.removeprefix(FAILED).rpartition(b"/")[0]
         # Warn only of keys that pykvd has generated, which end in 34 digits. A key that a program
@@ -117,7 +123,7 @@ class NameChecks:
                 request.key = prefix + own[0][:4] + b":"  # ":" is the byte after "9"
 
     def read(self, draft: Draft, timeout: float | None) -> Plan[tuple[int, list[RangeResult]]]:
-        """Run a draft's reads, and return the revision and their results.
+        """Run the reads of the transaction `draft`, and return the revision and their results.
 
         The same request counts the queue's claims in namespaces, and a warning is given if it finds
         any.
@@ -140,7 +146,10 @@ class NameChecks:
         return done.revision, results[:asked]
 
     def _inner_claims(self) -> dict[bytes, Operation]:
-        """Return reads that look for this queue's claims made through namespaces, if allowed."""
+        """Return reads that detect workers who use this queue through a namespace.
+
+        There are none for a user other than root, who may lack the permission.
+        """
         if (reads := _claims_by_namespace(self._name)) and self._user is None:
             # Ask for the user only once, because that may read a certificate.
             self._user = self._engine.user()

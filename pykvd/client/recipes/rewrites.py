@@ -60,7 +60,10 @@ class ClaimedItem:
 
     @property
     def version(self) -> int | None:
-        """Return the item's version if only this worker has written it; None if any will do."""
+        """Return the key version that the item has unless a producer has overwritten it.
+
+        Returns None if writes by others do not matter.
+        """
         if self.on_rewrite == "progress":
             return None
         return self.pair.version + (len(self.own.revisions) if self.on_rewrite == "auto" else 0)
@@ -72,8 +75,9 @@ class ClaimedItem:
         """
         if self.on_rewrite != "auto":
             return now if self.on_rewrite == "deliver" else None
-        # Copy the writes that await a response first, and the confirmed revisions second. A write
-        # whose response arrives in between is then in at least one of the copies.
+        # To recognize this client's own writes to the item, copy those still in flight first, and
+        # the revisions of the completed ones second. A write that completes in between is then in
+        # at least one of the copies.
         unconfirmed = set(self.own.unconfirmed)
         revisions = sorted(
             each for each in self.own.revisions.copy() if each >= now.create_revision
@@ -92,14 +96,18 @@ class ClaimedItem:
         return pair
 
     def adopt(self, now: KeyValue, job: KeyValue, deadline: float | None) -> Plan[None]:
-        """Switch to a producer's new job, and restore its value if this worker overwrote it."""
+        """Take over the value that a producer put into the claimed item as the item's new job.
+
+        If this worker has overwritten that value, it is restored.
+        """
         self.pair = now
-        # Stop treating writes as new jobs, or each further one could keep the claim from ending.
+        # From now on treat writes to the item as the worker's notes, not as new jobs from a
+        # producer. Otherwise each further write could again keep the claim from ending.
         self.on_rewrite = "progress"
         if job == now:
             return
-        # A lease from put(ttl=) ends with its last key, so it may be gone. Then write the job
-        # without a lease.
+        # Restore the producer's value with its lease. A lease that put(ttl=) has created ends once
+        # it has no keys, so it may be gone; then write the value without a lease.
         for lease in (job.lease, 0):
             draft = Draft().when(*self.is_at(now.version))
             draft.then(put(self.key, job.value, lease=lease))
@@ -121,8 +129,9 @@ class ClaimedItem:
         return now is not None and now.create_revision == self.pair.create_revision
 
     def _is_touched_progress(self, pair: KeyValue, deadline: float | None) -> Plan[bool]:
-        # A `touch` of the value that was claimed looks like a producer's put of the same job with a
-        # `ttl`. So treat it as a new job, not as this worker's note of its progress.
+        # If the value is still the one that was claimed, a `touch` (which only gives the key a new
+        # lease) looks just like a producer putting the same job again with a `ttl`. So treat it as
+        # a new job, not as this worker's own write.
         if not (pair.lease and self.own.revisions) or pair.value == self.pair.value:
             return False
         before = yield from self._before(pair, deadline)

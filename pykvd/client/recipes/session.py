@@ -72,14 +72,18 @@ class Session(Generic[L]):
     def __init__(
         self, engine: Engine, ttl: Duration, given: L | None, make: Callable[[int, int, float], L]
     ) -> None:
-        """Set up a session on the `given` lease, or on its own, whose object `make` creates."""
+        """Use the caller's `given` lease, or else prepare to grant one of `ttl` seconds.
+
+        `make` creates the object for a lease that the session grants.
+        """
         self.engine = engine
         self.given = given is not None
         """Whether the lease is the caller's, and stays when the recipe is over."""
         self.lease = given
         self.ttl = arguments.ttl(ttl)
         self._make = make
-        #: When our own lease was requested; it lives at least its time to live from then.
+        #: The time at which this session sent the request to grant its lease. The lease lives at
+        #: least `ttl` seconds from then.
         self.granted_at = 0.0
         self.ends_with_key = False
         """Whether servers end our own lease when the recipe's key is deleted."""
@@ -99,7 +103,7 @@ class Session(Generic[L]):
         return Session(self.engine, self.ttl, self.given_lease, self._make)
 
     def guard(self, condition: Condition) -> Condition:
-        """Tag a condition on the recipe's key, so that it works in a Txn of any namespace."""
+        """Tag a condition on a lock's or similar key, so that a Txn of any namespace can use it."""
         set_guard(condition, prefix_of(self.engine))
         return condition
 
@@ -128,8 +132,9 @@ class Session(Generic[L]):
         self.granted_at = self.engine.clock()
         fields.leases.add(ID=lease_id, TTL=self.ttl)
         lease = self._make(lease_id, self.ttl, self.granted_at)
-        # Tell `on_owned`, which has a dead process's leases revoked, before sending the request:
-        # the process may die before the response.
+        # Report the lease to `on_owned`, the hook that gets it revoked if this process dies. Do so
+        # before sending the request that grants it, because the process may die before the
+        # response.
         if engine.on_owned:
             engine.on_owned(lease_id, 0, lease.lost.is_set)
         try:
@@ -152,17 +157,17 @@ class Session(Generic[L]):
         return response
 
     def share_lease(self) -> L | None:
-        """Hand out the lease. The caller may attach more keys, so it must be revoked at the end."""
+        """Return the lease to the program, which may attach keys, so revoke it explicitly later."""
         self.ends_with_key = False
         return self.lease
 
     def emptied(self) -> None:
-        """Record that our key has left the lease; if that has ended the lease, skip revoking it."""
+        """Record that our key is off the lease; if servers then end the lease, skip revoking it."""
         if self.ends_with_key:
             self._leave()
 
     def adopt(self, lease: L) -> None:
-        """Keep a new lease alive as our own."""
+        """Make a newly granted lease this session's own, and renew it in the background."""
         self.lease = lease
         if self.engine.on_owned:
             self.engine.on_owned(lease.id, 0, lease.lost.is_set)
@@ -184,7 +189,10 @@ class Session(Generic[L]):
             yield from self.end(deadline)
 
     def give_up(self, failure: BaseException | None, deadline: float | None) -> Plan[None]:
-        """Revoke our own lease after a failure, in the background if need be; see `undo`."""
+        """Revoke our own lease after a failure: at once if possible, else in the background.
+
+        For the arguments see `undo`.
+        """
         lease_id = self._leave()
         if lease_id is not None:
             attempt = partial(leases.revoke_once, self.engine, lease_id)

@@ -83,7 +83,7 @@ class Memory:
         self._pauses = self._runs_at_once = 0
 
     def begin(self) -> Plan[Run]:
-        """Start a run: prefetch keys in one request."""
+        """Start one attempt at the software transaction; prefetch its keys in one request."""
         self._began = self.engine.clock()
         run = Run(self, self._known)
         if self._known:
@@ -102,10 +102,11 @@ class Memory:
         return dict(zip(keys, _reads(done, at), strict=True))
 
     def commit(self, run: Run) -> Plan[bool]:
-        """Commit a run's writes; return False if a conflict or a compaction requires a new run."""
+        """Commit an attempt's writes; False if a conflict or a compaction requires a retry."""
         self._known = {}
         if not run.is_compacted:
-            # Copy the reads, because one that the function has left running may still arrive.
+            # Copy the recorded reads: the user's function may have left a read running in another
+            # task or thread, whose result could be added during the commit.
             reads = run.reads.copy()
             if done := (yield from self._send(self._draft(run, reads))):
                 return True
@@ -137,7 +138,10 @@ class Memory:
 
 
 class Run:
-    """What one call of the function has read and written. Its reads may overlap."""
+    """The reads and buffered writes of one attempt at a software transaction (STM).
+
+    Its reads may run concurrently.
+    """
 
     def __init__(self, memory: Memory, known: dict[bytes, Read]) -> None:
         self.memory = memory
@@ -151,7 +155,7 @@ class Run:
         self.has_ended = False
 
     def get(self, key: Data) -> Plan[bytes | None]:
-        """The value as this run sees it; None if there is no such key."""
+        """A key's value, including this attempt's buffered writes; None if the key is absent."""
         name = arguments.key("key", key)
         found = None if name in self.writes else (yield from self._read(name)).found
         # Check again, because another task may have written the key during the read.
@@ -197,8 +201,9 @@ class Run:
         if key in self._known:
             self.keep({key: self._known[key]})
         try:
-            # Loop, because a concurrent read may fix the snapshot's revision meanwhile. The key is
-            # then read again at that revision.
+            # With snapshot isolation the first response fixes the revision of all the transaction's
+            # reads. If a concurrent read has fixed another revision meanwhile, this result is
+            # dropped, so loop to read the key at that revision.
             while key not in self.reads:
                 self.keep((yield from self.memory.fetch([key], self.snapshot)))
         except errors.Compacted:
@@ -215,7 +220,7 @@ class Run:
 
 
 def _reads(done: TxnResult, at: int = 0) -> Iterator[Read]:
-    """The results of a read-only transaction; `at` is the revision that was requested."""
+    """Yield a `Read` for each get in a Txn's result; `at` is the revision that was requested."""
     for response in done.responses:
         assert isinstance(response, RangeResult)
         yield Read(at or done.revision, only(response))

@@ -177,7 +177,7 @@ def first_created(prefix: bytes) -> rpc.RangeRequest:
 
 
 def blocks(key: bytes) -> str:
-    """Return the part of a message that names the key that blocks a wait."""
+    """Return the phrase "the key ... blocks it" for the message of a wait that is held up."""
     return f"the key {quoted(key)} blocks it"
 
 

@@ -26,8 +26,9 @@ _INTERFACES: Final = frozenset(
     [f"pykvd.client.sync.{name}" for name in ("client", "leading", "live", "recipes", "stm")]
     + ["pykvd.client.runtime.statements", "pykvd.daemon.opening", "pykvd.daemon.sync"]
 )
-#: Functions of `threading` and `logging` that hold a lock which closing an object may need too. A
-#: call that interrupts one of them counts as reentrant.
+#: Functions of `threading` and `logging` that hold a lock which closing a watch or the like may
+#: need too. If a signal handler or finalizer interrupts one of them and calls pykvd, the call
+#: counts as reentrant, so that the closing is deferred and cannot deadlock.
 _LOCKING: Final = frozenset({"Event.wait", "Handler.handle"})
 
 
@@ -37,7 +38,9 @@ def call_back(function: Callable[[T], object], argument: T) -> None:
 
 
 def is_reentrant() -> bool:
-    """Whether the code that is calling pykvd has itself interrupted pykvd, or gevent's hub.
+    """Whether this call has interrupted pykvd's own code, as a signal handler or finalizer may.
+
+    A call from gevent's event loop (the hub) counts too.
 
     The stack tells that at no cost to other calls, and no exception can leave it wrong.
     """
@@ -56,7 +59,7 @@ def is_reentrant() -> bool:
 
 
 class Closable(Protocol):
-    """The state behind a watch, an observer, a mirror or a download."""
+    """The interface by which a watch, observer, mirror or download is closed internally."""
 
     closed: bool
 
@@ -83,7 +86,7 @@ class Closer:
             runner.finalizers.add(owner, self.close)
 
     def close(self) -> None:
-        """Close the source; it counts as closed at once, even if the cleanup is deferred."""
+        """Mark the watch, mirror or download as closed at once; its cleanup may be deferred."""
         self._source.closed = True
         self._runner.cancel(self._source.close, defer=is_reentrant())
         self._runner.finalizers.discard(self.close)

@@ -50,8 +50,9 @@ class Statement:
     def at_end(self, then: Callable[[], None]) -> object:
         """Call `then` when the `with` statement ends, as long as the returned object is kept."""
         found = self.exit()
-        # The statement is over when Python drops its bound `__exit__`. An `__exit__` that was
-        # looked up on the class may be dropped at any time, so that one is not watched.
+        # Python holds the bound `__exit__` until the `with` statement is over, so a weak reference
+        # to it signals the end. An `__exit__` that was looked up on the class, as by ExitStack, may
+        # be freed at any time, so it gets no such reference.
         return weakref.ref(found, lambda _: then()) if isinstance(found, partial) else None
 
     def abandon_if_collected(self) -> bool:
@@ -70,8 +71,9 @@ class Statement:
 
 def _is_exit_of(found: object, manager: object) -> bool:
     if isinstance(found, FunctionType):
-        # Match only if the class still has our descriptor. If a wrapper has replaced `__exit__`,
-        # all `with` statements share one lookup, and cannot be told apart.
+        # Each lookup of our `_Exit` descriptor identifies one `with` statement, so match only if
+        # the class still has it. If a wrapper has replaced `__exit__`, it has looked ours up only
+        # once, and the `with` statements cannot be told apart.
         kinds = [kind for kind in type(manager).__mro__ if found.__name__ in vars(kind)]
         return bool(kinds) and isinstance(vars(kinds[0])[found.__name__], _Exit)
     return isinstance(found, partial) and found.args[0] is manager
@@ -97,8 +99,8 @@ class _Exit(partial[Any]):
         # it is freed exactly when the `with` statement ends.
         else:
             found = partial(method, manager, _statement=statement)
-        # The weak reference has a callback, so that the collector of every Python version clears it
-        # before running finalizers.
+        # Give the weak reference a dummy callback (`id`): only then does the garbage collector of
+        # every Python version clear the reference before it runs finalizers.
         statement.exit = weakref.ref(found, id)
         _looked_up.set([statement])
         return found

@@ -105,8 +105,8 @@ class Deletions:
             self._follow_lease(event)
             if not event.deleted:
                 self._written(event.kv)
-        # Fall back to the event's own key: it has no `previous` if a compaction has just removed
-        # that version.
+        # Take each deleted key's last version from the event. If a compaction has just removed that
+        # version, the event has no `previous`, so fall back to its bare key.
         if pairs := [event.previous or event.kv for event in events if event.deleted]:
             self._deleted(pairs)
 
@@ -121,9 +121,9 @@ class Deletions:
     def _written(self, pair: KeyValue) -> None:
         if deletion := self._by_key.pop(pair.key, None):
             deletion.missing.discard(pair.key)
-            # A key of the deletion that emptied the prefix is written again, so that deletion is
-            # being repaired. Forget the last lease expiry, or a second undo would restore its keys
-            # too.
+            # A key is written again that was lost when the whole prefix was deleted, so that
+            # deletion is being undone. Drop the last lease expiry as a candidate for `undo`, or a
+            # second `undo` would bring back the expired keys too.
             if deletion is self.emptying:
                 self.expiry = None
                 self.repaired = self.newest
@@ -165,7 +165,7 @@ class Deletions:
             self.doubtful.append(found)
 
     def _outweighs_expiry(self, found: UndoCandidate) -> bool:
-        """Whether a new expiry replaces the remembered one as a candidate for an undo.
+        """Whether a lease expiry replaces the previous one as the expiry that `undo` may reverse.
 
         A single key that expires must not hide the many keys to which `put_many` gave one lease.
         """
@@ -176,7 +176,7 @@ class Deletions:
         return sorted(set(self._by_key.values()), key=lambda each: each.revision)
 
     def others(self, revision: int) -> list[UndoCandidate]:
-        """Return the other deletions that a user may mean, leaving out old ones of single keys."""
+        """Return other deletions that a user may want undone, except old ones of single keys."""
         unrestored = self.unrestored()
         known = (*unrestored, *self.doubtful, self.emptying, self.expiry, self.last)
         series = {each.series for each in known if each and each.revision == revision}
@@ -188,11 +188,12 @@ class Deletions:
         ]
 
     def rivals(self, chosen: UndoCandidate) -> list[UndoCandidate]:
-        """Return the deletions that a user could mean as well as `chosen`, however recent it is."""
+        """Return the deletions that make it ambiguous whether `chosen` is the one to undo."""
         rest = [each for each in self.unrestored() if each is not chosen]
         rivals = _earlier_parts(chosen, rest) if len(chosen.keys) == 1 else []
-        # If the chosen deletion is of one key or is not the last change, it may be a program's
-        # routine work, so a far larger deletion may be the one that the user wants undone.
+        # The deletion chosen for the undo may be a program's routine work if it removed only one
+        # key, or if other changes followed it. Then a far larger deletion may be what the user
+        # wants undone, so count it as an alternative.
         if len(chosen.keys) == 1 or (chosen.missing and chosen is not self.last):
             rivals += [each for each in rest if len(each.missing) > FAR_MORE * len(chosen.keys)]
         if not chosen.missing:
@@ -201,7 +202,7 @@ class Deletions:
 
 
 def _earlier_parts(last: UndoCandidate, rest: list[UndoCandidate]) -> list[UndoCandidate]:
-    """Return the deletions just before `last`, if the prefix was emptied key by key."""
+    """Return the deletions that led up to `last`, if a prefix was emptied one key at a time."""
     parts = [
         each
         for each in rest
@@ -214,7 +215,7 @@ def _earlier_parts(last: UndoCandidate, rest: list[UndoCandidate]) -> list[UndoC
 
 
 def moments_before(deletions: list[UndoCandidate]) -> Counter[int]:
-    """Return revisions to revert to, each with the number of missing keys that it restores.
+    """Return revisions from before the deletions, with how many keys a revert to each restores.
 
     They are the revisions before the last series of deletions, and before all deletions.
     """
@@ -224,7 +225,10 @@ def moments_before(deletions: list[UndoCandidate]) -> Counter[int]:
 
 
 def _covering(deletions: list[UndoCandidate]) -> Counter[int]:
-    """Return the fewest revisions that restore all missing unleased keys, each with a count."""
+    """Return the fewest revisions to revert to that bring back all deleted keys without a lease.
+
+    Each comes with the number of keys that it restores.
+    """
     moments = Counter[int]()
     moment = 0
     for each in sorted(deletions, key=lambda each: each.revision):

@@ -27,7 +27,7 @@ MEMBERS: Final = Method(OVERVIEW_MEMBERS, pb.MembersRequest, pb.MembersResponse,
 #: The timeout for asking one member for the status of all. That member itself waits 2 s for silent
 #: members.
 SURVEY_S: Final = 5.0
-#: The errors that `why_refused` explains.
+#: The errors of membership changes whose cause `why_refused` can explain to the user.
 REFUSALS: Final = (
     errors.LearnerNotReady,
     errors.MemberNotFound,
@@ -67,7 +67,7 @@ def survey(engine: Engine, deadline: float) -> Plan[list[pb.MemberStatus]]:
 def why_refused(
     kind: type[errors.EtcdError], change: Change, members: Sequence[pb.MemberStatus]
 ) -> str:
-    """Explain the cause of one of the `REFUSALS` and what to do; empty if none is visible."""
+    """Explain why a membership change was refused, and what to do; empty if no cause is visible."""
     if not members:
         return ""
     if kind is errors.MemberNotFound:
@@ -123,7 +123,8 @@ def _why_too_few(
 
 
 def _is_down(member: pb.MemberStatus) -> bool:
-    # A member that responded has a version. Its status is no sign, because 0.1.0 sends none.
+    # Only a member that responded has a `version`. An empty `status` field does not mean that it is
+    # down, because pykvd 0.1.0 never sends one.
     return not member.version
 
 

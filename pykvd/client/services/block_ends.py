@@ -28,7 +28,7 @@ T = TypeVar("T")
 
 
 def is_interrupt(failure: object) -> bool:
-    """Whether the body was told to stop, as by Ctrl-C, `sys.exit` or a cancellation."""
+    """Whether a `with` block was ended by Ctrl-C, `sys.exit`, a cancellation or the like."""
     return isinstance(failure, type) and not issubclass(failure, Exception)
 
 
@@ -48,7 +48,7 @@ def log(block: object, error: Exception) -> None:
 
 
 def ending(block: object, engine: Engine, release: Plan[T], failure: object) -> Plan[T | None]:
-    """Return the plan that runs `release` at the end of a `with` block.
+    """Return the I/O steps that run `release` at the end of a `with` block, even a failed one.
 
     If the body has failed, the result is None when the release fails or is still running. After an
     interrupt, or an error while no endpoint works, the plan waits only for `GRACE`. After other

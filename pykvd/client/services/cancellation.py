@@ -98,8 +98,9 @@ def _undo_in_background(
         return
     except errors.EtcdError:
         if stays():
-            # Retry in a new plan instead of a loop: the blocking client has few threads for all
-            # background plans, and the waiting plans should run first.
+            # Queue the retry as a new background job instead of looping here: the blocking client
+            # has only a few threads for all background jobs, and those that are waiting should run
+            # first.
             yield Detach(_after_pause(_undo_in_background(attempt, stays)))
 
 
@@ -116,7 +117,7 @@ def finished(
     *,
     stays: Callable[[], bool] = _never,
 ) -> Plan[T]:
-    """Run a write of one call and return its result; undo it if the caller gets no result.
+    """Run a write and return its result; undo it if the caller is cancelled or times out first.
 
     For `attempt` and `stays` see `undo`. With a deadline the caller leaves soon after it by
     TimeoutError, and the write may continue until its own timeout, so that its outcome becomes
@@ -126,8 +127,8 @@ def finished(
     pending = _PendingWrite(write, partial(_undo_in_background, attempt, stays))
     try:
         until = None if deadline is None else deadline + GRACE
-        # The result is never None here: `run` returns None only after this caller has abandoned the
-        # write, and so has stopped waiting.
+        # The result is never None here: `pending.run` returns None only if the caller has given up
+        # on the write, and then nobody waits at this line any more.
         result: T = yield Finish(pending.run(), until)
     except GeneratorExit:
         raise
@@ -186,7 +187,7 @@ class _PendingWrite(Generic[T]):
         return result
 
     def _end(self) -> Signal | None:
-        """Record that the write has finished; returns the signal of an earlier `abandon`."""
+        """Mark the write as finished; if its caller gave up, return the event to set on undo."""
         with self._lock:
             self._running = False
             return self._over

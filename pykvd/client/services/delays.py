@@ -21,7 +21,7 @@ KEYS_AT_ONCE = 1000
 
 
 def bookkeeping_prefixes_of(keys: Iterable[bytes]) -> list[bytes]:
-    """Return the prefixes below which the claims and delays of these queue items can lie."""
+    """Return the possible prefixes of the keys that mark these queue items claimed or delayed."""
     queues = set(map(queue_of, keys)) - {b""}
     return [prefix for queue in queues for prefix in bookkeeping_prefixes(queue)]
 
@@ -53,14 +53,14 @@ def delayed_in_queues_of(
 def cut_short(
     engine: Engine, keys: Collection[bytes], deletion: int, timeout: Duration | None
 ) -> Plan[list[bytes]]:
-    """Return the deleted items whose delay an undo would cut short.
+    """Return the deleted queue items that an undo would release before their delay is over.
 
     These are the keys that were delayed before the deletion, unless the delay is known to have
     ended since.
     """
     before = yield from delayed(engine, keys, deletion - 1, timeout)
-    # If the deletion removed an item but not the key that times its delay, that delay kept running.
-    # Leave out the items whose delay has ended by now.
+    # A queue item's delay is timed by a separate leased key. If the deletion removed only the item,
+    # that timer kept running, so leave out the items whose timer has expired by now.
     running = yield from delayed(engine, before, deletion, timeout)
     ended = running - (yield from delayed(engine, running, 0, timeout))
     return sorted(before - ended)

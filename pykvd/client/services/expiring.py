@@ -87,7 +87,9 @@ def _revoke(engine: Engine, lease_ids: Iterable[int], error: Exception | None) -
 def write_with_leases(
     engine: Engine, request: rpc.TxnRequest, fields: WriteRequest, deadline: float | None
 ) -> Plan[rpc.TxnResponse]:
-    """Send a Txn that grants the leases of `fields`, for a lock or a claim that renews them.
+    """Send a Txn that also grants the leases listed in `fields`, for a lock or a queue's claim.
+
+    The lock or claim renews these leases.
 
     If the outcome stays unknown, the leases are revoked as `undo` says. The revocation has the same
     writer identity, so no delayed attempt can grant them afterwards. Raises Unimplemented as

@@ -20,7 +20,8 @@ if TYPE_CHECKING:
     from pykvd.client.services.differences import Difference
     from pykvd.common.clocks import Duration
 
-#: Keys and bytes in one transaction; servers allow 128 operations and 1.5 MiB by default.
+#: The most keys and bytes to write in one transaction; by default, servers allow 128 operations and
+#: 1.5 MiB.
 KEYS_AT_ONCE = 128
 BYTES_AT_ONCE = 1 << 20
 #: Bytes of a request in addition to the key (sent twice) and the value.
@@ -120,7 +121,7 @@ class GuardedWrites:
         return response.succeeded
 
     def _put(self, put: rpc.PutRequest, revision: int) -> Plan[bool]:
-        """Write a value that leaves no room for a guard, if its key is unchanged just before."""
+        """Put a value too large for a conditional Txn, if a read first shows its key unchanged."""
         read = rpc.RangeRequest(key=put.key, keys_only=True)
         found = (yield from self._call(methods.RANGE, read)).kvs
         if (found[0].mod_revision if found else 0) != revision:

@@ -42,7 +42,8 @@ HISTORY: Final = methods.Method(
     methods.TIMELINE_HISTORY, pb.HistoryRequest, pb.HistoryResponse, repeatable=True
 )
 TIMES_AT_ONCE: Final = 10_000
-#: How many values are read at once only to be hashed; at the largest usual size they take 24 MiB.
+#: How many versions of a key are read in one request when only their hashes are kept. At the
+#: default limit of 1.5 MiB per value, they take 24 MiB.
 VALUES_AT_ONCE: Final = 16
 
 _EPOCH: Final = datetime.fromtimestamp(0, UTC)
@@ -245,7 +246,7 @@ def revision_at(engine: Engine, time_ns: int, timeout: Duration | None) -> Plan[
 
 
 def _why_unknown(engine: Engine, when: str, timeout: Duration | None) -> Plan[str]:
-    """Explain why the server has refused, as compacted, a time before all that it knows."""
+    """Explain why the server cannot find the revision for a time older than its records."""
     unknown = "the server has no times that old, as after a restore from etcd: name a revision"
     try:
         oldest = requests.range_request(b"\0", revision=1, count_only=True)

@@ -202,8 +202,9 @@ def keep_alive(
 
     def attempt(endpoint: str, metadata: Metadata) -> Plan[rpc.LeaseKeepAliveResponse]:
         now = engine.clock()
-        # Use short timeouts only while the lease can still be saved. If it is alive past its
-        # expiry, no member was able to end it, so there is no hurry.
+        # Use short timeouts only before the lease's expiry, while a quick retry can still save it.
+        # If it is still alive after that, the cluster was unable to expire it, so there is no
+        # hurry.
         seconds = attempt_timeout(expires - now, ttl) if now < expires else RENEWAL_MAX
         until = min(call.until, now + seconds)
         try:
@@ -240,12 +241,13 @@ class Renewal:
         self.confirmed = True
         self.due = now + ttl / RENEWALS
         self.expires = now + ttl
-        #: How many renewals may share a stream with this lease's next one. Refusals halve the
-        #: number, to find the lease at fault; 0 means that it is this one.
+        #: The most leases that may be renewed on one stream together with this one. When the server
+        #: refuses a stream, the number is halved to find the lease that causes it; 0 means that
+        #: this lease is the cause.
         self.batch = sys.maxsize
 
     def refused(self, suspects: int, now: float) -> None:
-        """Record that the server refused one of `suspects` renewals, which may be this one."""
+        """Record that a stream renewing `suspects` leases, including this one, was refused."""
         self.batch = suspects // 2
         if not self.batch:
             self.due = min(now + self.ttl / REFUSED_RENEWALS, self.expires)
@@ -321,8 +323,8 @@ class Keeper:
         size = max(renewal.batch for renewal in due)
         batch = [renewal for renewal in due if renewal.batch == size][: size or 1]
         metadata: Metadata = ()
-        # Leases that are not due yet cannot be renewed until this round ends, so the earliest
-        # expiry among all leases limits the round.
+        # No other lease can be renewed until this batch of renewals is over. So limit its time by
+        # the earliest expiry among all leases, including those that are not due yet.
         waiting = [*batch, *(each for each in list(self._renewals.values()) if each.batch)]
         expires = min(renewal.expires for renewal in waiting)
         try:
@@ -345,7 +347,7 @@ class Keeper:
         self._expire(due)
 
     def _pause(self, began: float, expires: float) -> Plan[None]:
-        """Wait after a round that has failed quickly, but not beyond the end of a lease."""
+        """Back off after a failed attempt to renew leases, but not beyond a lease's expiry."""
         self._refusals.forget_logins()
         self._failures += 1
         seconds = retry.pause(self._failures, len(self._engine.pool))
@@ -360,8 +362,9 @@ class Keeper:
         seconds = attempt_timeout(left, first.ttl)
         if self._attempts.failures:
             return seconds
-        # A first attempt is cancelled at its timeout. On a slow link that would always come before
-        # the response, so allow for the recent round trips.
+        # The first attempt at a renewal is cancelled at its timeout, which on a slow network would
+        # always come before the response. So extend the timeout to twice the recent round-trip
+        # time, within half of the lease's remaining time.
         return max(seconds, min(2 * self._attempts.recent_duration, left / 2))
 
     def _renew(self, due: Iterable[Renewal], metadata: Metadata, deadline: float) -> Plan[None]:

@@ -25,7 +25,7 @@ class Neighbours:
                 self._names.add(key[: key.find(b"/", len(self._prefix)) + 1] or key)
 
     def warning(self, option: str) -> str:
-        """Return the warning for a revert that includes neighbouring keys.
+        """Return the warning that a revert of a prefix like `app` also changes `apple/x`.
 
         `option` is the flag or argument with which the user allows that.
         """

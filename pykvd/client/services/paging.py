@@ -12,9 +12,10 @@ if TYPE_CHECKING:
     from pykvd.pb import rpc_pb2 as rpc
 
 PAGE_BYTES: Final = 4 << 20
-#: Keys in a first page: few, because each value may have 1.5 MiB.
+#: The number of keys in the first page of a paged read: small, because each value may be 1.5 MiB.
 FIRST_PAGE: Final = 32
-#: The largest factor by which a page grows, since the page before may have had only small values.
+#: The largest factor by which a page's key limit may exceed the previous page's. It is capped
+#: because small values so far do not mean that the next ones are small too.
 GROWTH: Final = 4
 
 

@@ -94,7 +94,7 @@ class ProxiedSearch:
         """The revision up to which all changes were returned."""
 
     def next_batch(self) -> Plan[list[Event]]:
-        """Advance `reached`, and return the wanted events up to it, which may be none.
+        """Return the next batch of past events (maybe empty), and set `reached` to its end.
 
         Raises:
             Unimplemented: nothing shows whether there are further events.
@@ -128,7 +128,10 @@ class ProxiedSearch:
     def _first_batch(
         self, keys: rpc.WatchCreateRequest, wait: Duration | None
     ) -> Plan[list[Event]]:
-        """Return the first events of a new watch after `reached`; none if silent for `wait`."""
+        """Open a watch after revision `reached`, and return its first batch of events.
+
+        Returns no events if the watch is silent for `wait`.
+        """
         engine = self._engine
         request = rpc.WatchCreateRequest()
         request.CopyFrom(keys)

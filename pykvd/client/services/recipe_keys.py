@@ -52,8 +52,12 @@ def may_be_held(pair: KeyValue) -> bool:
 
 
 def ends_work(deleted: list[KeyValue]) -> bool:
-    """Whether a deletion is a queue's or election's own work, judged by its helper keys."""
-    # A deleted key that only delayed an item looks like a claim, but shows no worker's activity.
+    """Whether deleted keys show routine work, such as a finished queue job or a resignation.
+
+    That is judged by the helper keys among them.
+    """
+    # The key that hides a delayed queue item looks like a worker's claim on it. But its deletion
+    # does not show that a worker has finished a job, so it does not count as routine work.
     if any(map(delayed_item, deleted)):
         return False
     return any(

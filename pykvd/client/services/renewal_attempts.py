@@ -45,7 +45,7 @@ RECONNECT_PAUSE: Final = 0.5
 
 
 def attempt_timeout(left: float, ttl: float) -> float:
-    """The time until the next attempt, for a lease that ends in `left` seconds."""
+    """The timeout of one attempt to renew a lease that expires in `left` seconds."""
     shortest = min(PROXY_TICK, ttl / RENEWALS, max(left, RENEWAL_MIN))
     return min(max(left / RENEWAL_SHARE, shortest), RENEWAL_MAX)
 
@@ -80,8 +80,8 @@ class RenewalAttempts:
                 until = max(deadline, self._engine.clock() + RETRY_LIFETIME)
                 opening = Open(endpoint, path, until, metadata, self._should_reconnect())
                 yield Finish(self._exchange(opening, lease_ids, on_response), deadline)
-            # Run a first attempt, the usual case, directly. Only a retry needs a thread or task of
-            # its own, to go on after the deadline.
+            # Run the first attempt at a renewal, the usual case, directly. Only a retry needs its
+            # own thread or task, because it keeps waiting for its response after the deadline.
             else:
                 opening = Open(endpoint, path, deadline, metadata)
                 yield from self._exchange(opening, lease_ids, on_response)

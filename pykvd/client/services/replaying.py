@@ -103,11 +103,11 @@ class Replay:
                 take(list(group))
 
     def _search(self, create: rpc.WatchCreateRequest) -> Plan[_Search]:
-        """Create the watch for the search, with the options that the server's version needs."""
+        """Create the watch that replays past events, with options to suit the server's version."""
         try:
             status = yield from calls.status(self._engine, None, self._timeout)
-        # The old etcd releases whose progress reports need checking never refuse a Status call, so
-        # after a refusal search without that check.
+        # The server's version is unknown, because Status was denied. Only old etcd releases send
+        # unreliable progress reports, and those never deny Status, so trust this server's reports.
         except errors.PermissionDenied:
             return _Search(self._engine, create, marked=False, may_be_whole=False)
         is_etcd = status.version != API_VERSION
@@ -147,8 +147,9 @@ class _Search(Watcher):
         self, engine: Engine, request: rpc.WatchCreateRequest, *, marked: bool, may_be_whole: bool
     ) -> None:
         super().__init__(engine, request, None)
-        # Use a separate stream: a watch of a future revision on the shared one would stop the
-        # progress reports.
+        # Give this watch its own stream. If any watch on the client's shared stream waited for a
+        # future revision, the server would send no progress reports there, and this watch relies on
+        # them.
         self._watches = Watches(engine, engine.watches.signal, marked=request if marked else None)
         self.reported = 0
         """The revision of the last progress report."""
@@ -156,7 +157,7 @@ class _Search(Watcher):
         self._silent_checks = 0
 
     def note_check(self) -> None:
-        """Count a check that found the watch silent; after several, ask for no fragments."""
+        """Count a check that found no new events; after several, rewatch without fragmenting."""
         self._silent_checks += 1
         if self._may_be_whole and self._silent_checks >= CUTTING_CHECKS:
             self._may_be_whole = self._progress.fragments = False

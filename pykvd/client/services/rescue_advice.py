@@ -90,7 +90,7 @@ def repair_of_leased(prefix: bytes, revision: int, *flags: str) -> str:
 
 @contextmanager
 def keeping_history(revision: int, verb: str) -> Iterator[None]:
-    """Add a warning to NoSpace that the usual compaction would drop the values of `revision`."""
+    """On NoSpace, add advice not to compact past `revision`, whose values are still needed."""
     try:
         yield
     except errors.NoSpace as error:

@@ -183,7 +183,8 @@ class Revert:
         count.revision = self._revision
         found = yield from self._reading(calls.range_(self._engine, count, self._timeout))
         self.total = found.count
-        # When pruning, free space in a first pass: the damage may have used up the prefix's quota.
+        # With `prune`, write the changes that free space in a first pass: the writes being reverted
+        # may have used up the prefix's quota, which would block restoring the old values.
         selectors = [_frees_space, self._must_restore] if self._prune else [self._must_restore]
         for selects in selectors:
             self._passes.append((_Comparison(self._prefix, self._start, self._revision), selects))
@@ -233,7 +234,7 @@ class Revert:
         self._writer.pending.extend(self._writer.batches(wanted))
 
     def _must_restore(self, difference: Difference) -> bool:
-        """Whether a key needs its old value written; if not, count it under its reason."""
+        """Whether a revert must write this key's old value; if not, count why it is skipped."""
         now, then = difference
         if then:
             self.compared += 1
@@ -251,8 +252,8 @@ class Revert:
 
     def _count_leased(self, now: KeyValue | None, then: KeyValue | None) -> None:
         self._counts["leased"] += 1
-        # Do not report a lock's key, or a key that did not exist then, as one that the revert has
-        # failed to restore.
+        # A revert skips leased keys, and reports them as not restored. Leave out of that report a
+        # lock's key, and a key that did not exist at the target revision.
         if not then or is_held(then):
             return
         if not then.lease:

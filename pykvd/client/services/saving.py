@@ -49,7 +49,7 @@ class SnapshotFile:
         return self._file
 
     def write(self, *chunks: bytes) -> None:
-        """Append bytes in paced slices, because the disk may also hold a member's log."""
+        """Append bytes with throttling, so as not to stall a member's log on the same disk."""
         assert self._file
         for chunk in chunks:
             (self._pacer or self._file).write(chunk)

@@ -75,7 +75,9 @@ class Checksum:
         """Add the next bytes."""
         if len(blob) < DIGEST_BYTES:
             data = self._tail + blob
-        # Hash a large blob apart from the tail: joining them would copy the whole file once more.
+        # The last bytes so far are held back, as they may be the checksum. Hash them separately
+        # from a large new chunk: concatenating the two each time would copy the whole file once
+        # more.
         else:
             self._digest.update(self._tail)
             data = blob
@@ -103,7 +105,10 @@ class Snapshot:
         timeout: Duration | None,
         reach: float | None = None,
     ) -> None:
-        """Prepare the download; for `reach` see `Engine.download`."""
+        """Prepare to download a snapshot from `endpoint`, or from any member if that is None.
+
+        For `reach` see `Engine.download`.
+        """
         if not isinstance(endpoint, str | None):
             raise TypeError(
                 f"endpoint: expected a member's address, got {type(endpoint).__name__}; "
@@ -147,7 +152,7 @@ class Snapshot:
 
     @classmethod
     def for_saving(cls, engine: Engine, endpoint: str | None, timeout: Duration | None) -> Snapshot:
-        """Create a download that, without `timeout`, limits only the search for a member.
+        """Create a snapshot download; without `timeout`, only finding a member is time-limited.
 
         A member may take long to begin sending its snapshot.
         """

@@ -133,7 +133,9 @@ class Choice:
             raise _offering(errors.AmbiguousUndo, text, listed)
 
     def _last_doubtful(self) -> Plan[int]:
-        """Return the revision of the last deletion that may be routine, or raise NothingToUndo.
+        """Choose the last deletion for the undo, though it may be routine work, as of a queue.
+
+        Returns its revision, or raises NothingToUndo.
 
         The deletion is chosen only if it is undone at once and no other deletion could be meant.
         """
@@ -154,7 +156,7 @@ class Choice:
         return [each for each in found if each.missing and each.revision != revision]
 
     def unrestored(self) -> list[UndoCandidate]:
-        """All deletions with missing keys that could be an accident."""
+        """All deletions that may have been accidents, and whose keys are not all back yet."""
         return list({*self._deletions.unrestored(), *self.others(0)})
 
     @property

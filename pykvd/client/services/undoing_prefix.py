@@ -70,7 +70,7 @@ class Shortfall(NamedTuple):
 
 @dataclass
 class _Work:
-    """The keys of one deletion, by what an undo does with them."""
+    """The keys that one revision deleted, grouped by whether an undo restores them, or why not."""
 
     revision: int
     pairs: list[KeyValue] = field(default_factory=list)
@@ -140,7 +140,7 @@ class PrefixUndo:
     # The following methods choose the deletion to undo.
 
     def _choose(self) -> Plan[_Work]:
-        """Choose the deletion of the whole prefix, or else a last deletion of several keys.
+        """Choose what to undo: the deletion of the whole prefix, else a last one of several keys.
 
         The latter is chosen if undoing the former would restore nothing.
         """
@@ -154,8 +154,9 @@ class PrefixUndo:
 
     def _of_whole_prefix(self) -> Plan[_Work]:
         if own := self._choice.own():
-            # Try this client's own deletion first. KeyChanged means that a later deletion has
-            # removed those keys again; then fall back to the one that emptied the prefix.
+            # Try to undo this client's own deletion of the prefix first. KeyChanged means that a
+            # later deletion has removed those keys again; then undo the deletion that the history
+            # shows to have emptied the prefix.
             with suppress(errors.KeyChanged):
                 return (yield from self._prepare(own))
         return (yield from self._prepare((yield from self._choice.emptying())))
@@ -210,9 +211,9 @@ class PrefixUndo:
         work.held = {kv.key for kv in pairs if is_held(kv) or may_be_held(kv)}
         leased = [] if self._without_lease else [kv for kv in pairs if not is_held(kv)]
         ended = yield from ended_leases(self._engine, (kv.lease for kv in leased), self._timeout)
-        # A key named after its lease may be a service or an election's candidate. Restore it only
-        # if nothing else can be meant, and never without its lease: an election must not become
-        # permanent.
+        # A key named after its lease may be a service's registration or an election's candidate.
+        # Restore it only if the user has named the revision, or the deletion has no other keys to
+        # restore. Never restore it without its lease: a candidate would then stay for ever.
         services = {kv.key for kv in leased if may_be_held(kv) and kv.lease not in ended}
         if is_named or len(work.held) == len(pairs) + len(work.skipped):
             work.held -= services
@@ -339,8 +340,9 @@ class PrefixUndo:
         ):
             if keys:
                 reasons.append(f"keys {which}: {len(keys)}, such as {quote(min(keys))}")
-                # Count the keys that the suggested revert would restore. It skips leased keys,
-                # except the expired ones, which had no lease yet at the revision to revert to.
+                # Count the keys that a revert, which the advice suggests, would restore. A revert
+                # skips keys with a lease. Keys that got a lease and expired do count, because they
+                # had no lease yet at the revert's target revision.
                 mended = keys if keys is expired else set(keys) - work.leased
                 moments[moment] += len(mended)
         if reasons or others:

@@ -31,11 +31,11 @@ T = TypeVar("T")
 
 
 class _Abandoned(BaseException):
-    """Ends the waits of a plan, as a cancellation does under asyncio."""
+    """Raised into a wait, as for a lock, whose caller has given up; like asyncio's cancellation."""
 
 
 class Acquisition(BaseAcquisition[R]):
-    """One use of a recipe by a blocking caller: runs its plans in threads of their own."""
+    """One use of a lock or similar recipe; its I/O runs in other threads, safe from Ctrl-C."""
 
     def __init__(self, runner: Runner, recipe: R) -> None:
         super().__init__(recipe)
@@ -56,12 +56,12 @@ class Acquisition(BaseAcquisition[R]):
         return self.owner() not in threading.enumerate()
 
     def bind(self, statement: Statement) -> None:
-        """End this acquisition with the statement, even if an interrupt cuts `__exit__` short."""
+        """Release when this `with` statement ends, even if Ctrl-C cuts its `__exit__` short."""
         super().bind(statement)
         self._guard = statement.at_end(self.abandon_later)
 
     def run(self, plan: Plan[T]) -> T:
-        """Run a plan of the recipe in another thread; an interrupt abandons the acquisition."""
+        """Run the I/O steps of `plan` in another thread; on Ctrl-C, give up what was acquired."""
         left: list[bool] = []
         caller = [sys._getframe()]
 
@@ -69,7 +69,8 @@ class Acquisition(BaseAcquisition[R]):
             waiting_caller.set(caller)
             self._steps[plan] = None
             try:
-                # The caller has left, and its undo may have run already, so do not start the plan.
+                # The caller was interrupted before this thread began, and its clean-up may have run
+                # already. So do not start: nothing would release what this thread acquires.
                 if left:
                     raise _Abandoned
                 return self._runner.settle(self._while_wanted(plan, left))
@@ -87,11 +88,17 @@ class Acquisition(BaseAcquisition[R]):
         return Job(work, self._watch).run(undo=undo)
 
     def end(self, plan: Plan[T]) -> T | None:
-        """Run a plan that releases the recipe's lock, lead or item; see `Runner.end`."""
+        """Run the I/O steps in `plan`, which release the lock, leadership or queue item.
+
+        See `Runner.end`.
+        """
         return self._runner.end(partial(self.run, plan))
 
     def watch(self, key_watch: KeyWatch[Any]) -> None:
-        """Have the running plan's thread watch the holder's key afterwards. Raises ClientClosed."""
+        """Have the thread that won the lock or election go on to watch its key for deletion.
+
+        Raises ClientClosed.
+        """
         self._runner.check()
         self._unwatched = key_watch
 
@@ -130,7 +137,7 @@ class Acquisition(BaseAcquisition[R]):
         yield from self.recipe.abandon()
 
     def _while_wanted(self, plan: Plan[T], left: list[bool]) -> Plan[T]:
-        """Run a plan, but cut its waits short once the caller has `left`.
+        """Run the I/O steps of `plan`, but abort its waits once `left` says the caller gave up.
 
         Unary calls are still completed, so that their outcome is known and can be undone.
         """

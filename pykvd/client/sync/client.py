@@ -8,8 +8,9 @@ import threading
 from functools import partial
 from typing import TYPE_CHECKING, Any, Literal, Self, TypeVar, Unpack, overload
 
-# Import these two modules now. The engine imports them late, so that pykvctl starts sooner. In a
-# program that could be too late: when it has no descriptors left, while it exits, or beside a fork.
+# Import these two modules now. The engine imports them only on first use, so that pykvctl starts
+# sooner. But in a long-running program that late import could fail: when no file descriptors are
+# left, while Python exits, or during a fork.
 import pykvd.client.core.watch_multiplexer
 import pykvd.common.etcd.errors  # noqa: F401
 from pykvd.client.core.engine import DEFAULT_TIMEOUT
@@ -481,8 +482,8 @@ class Client:
         timeout: Duration | None = None,
     ) -> PutResult:
         """Write a value as JSON; the rest is as for `put`. With `ignore_value` it must be None."""
-        # Pass only the flags that are set: a `put` that a subclass has overridden for 0.7.0 may not
-        # take them.
+        # Pass only the flags that are set: a subclass written for pykvd 0.7.0 may override `put`
+        # without these parameters.
         flags = {"prev_kv": prev_kv, "ignore_value": ignore_value, "ignore_lease": ignore_lease}
         given = {name: flag for name, flag in flags.items() if flag is not False}
         data = b"" if ignore_value and value is None else formats.as_json(value)
@@ -636,7 +637,9 @@ class Client:
     def revision_at(
         self, time: datetime | timedelta | float, *, timeout: Duration | None = None
     ) -> int:
-        """The newest revision at a time, or up to a second earlier: for `get(key, revision=...)`.
+        """The store's revision as it was at `time`, or up to a second earlier.
+
+        Pass it to `get(key, revision=...)` to read a key as it was then.
 
         Args:
             time: a `datetime`, which is local unless it has a time zone; a `timedelta` before now;

@@ -65,7 +65,8 @@ class DeferredEndings:
         if in_hub():
             self.start(work)
             return None
-        # An unfinished ending of this thread shows that waiting is of no use now.
+        # If an earlier background release of this thread is still unfinished, waiting for this one
+        # would be of no use either, so wait only long enough for its request to be sent.
         callers = [caller for _, caller in self._jobs.copy().values()]
         deadline = clocks.monotonic() + (START_S if threading.get_ident() in callers else WAIT_S)
         left: list[bool] = []
@@ -92,13 +93,14 @@ class DeferredEndings:
         key = object()
         self._jobs[key] = job, threading.get_ident()
         if not self._waits_at_exit:
-            # Register this late, so that it runs before an embedded server stops.
+            # Register the exit hook only now: hooks run in reverse order, so this one then waits
+            # for the releases before an embedded server is stopped.
             atexit.register(self.wait)
             self._waits_at_exit = True
         return job
 
     def wait(self, thread: int | None = None) -> None:
-        """Wait briefly for the earlier endings of a thread, or of all."""
+        """Wait briefly for the background releases that a thread has started; None means all."""
         deadline = clocks.monotonic() + CLOSE_TIMEOUT
         for job, caller in self._jobs.copy().values():
             if thread in {None, caller} and not job.wait(deadline):

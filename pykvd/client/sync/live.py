@@ -28,7 +28,7 @@ V = TypeVar("V")
 
 
 class HasRevision(Protocol):
-    """The result of a write."""
+    """Any result of a write, such as a `PutResult`, that tells the store's revision after it."""
 
     @property
     def revision(self) -> int:

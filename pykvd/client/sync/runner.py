@@ -47,12 +47,18 @@ POLL: Final = 0.005
 
 
 class Runner(PerProcess):
-    """Executes the steps of plans, with one transport per endpoint. Any thread may use it."""
+    """Does the I/O of `Client`, whose calls are plans: generators that yield I/O steps.
+
+    A runner has one transport per endpoint. Any thread may use it.
+    """
 
     def __init__(
         self, dial: Callable[[str], Transport], *, redials: bool = False, tracing: bool = False
     ) -> None:
-        """Set up the runner; `redials` says that `dial` also works in a forked child."""
+        """Set up the client's I/O; `dial` creates the transport to an endpoint.
+
+        `redials` says that `dial` also works in a forked child.
+        """
         self.dial = dial
         self._redials = redials
         self._tracing = tracing
@@ -82,22 +88,25 @@ class Runner(PerProcess):
         return self._closed
 
     def run(self, plan: Plan[T]) -> T:
-        """Run a plan and return its result; raises its errors, and ClientClosed."""
+        """Perform the I/O steps that the generator `plan` yields, and return its result.
+
+        Raises the plan's errors, and ClientClosed.
+        """
         self.check()
         return self._drive(self._as_call(plan))
 
     def run_untraced(self, plan: Plan[T]) -> T:
-        """Run a plan of background work, which is never traced."""
+        """Like `run`, but without tracing; for the client's background work."""
         self.check()
         return self._drive(plan)
 
     def settle(self, plan: Plan[T]) -> T:
-        """Run a plan that undoes its writes if the client is closed; `close` waits for that."""
+        """Like `run`, but `close` waits for `plan`, so that it can still undo its writes."""
         self.check()
         return self.settle_late(self._as_call(plan))
 
     def settle_late(self, plan: Plan[T]) -> T:
-        """Run a plan as `settle` does, but also while the client is closing."""
+        """Run the I/O steps of `plan` even while the client is closing; `close` waits for them."""
         try:
             self._unsettled.add(plan)
             return self._drive(plan)
@@ -114,7 +123,10 @@ class Runner(PerProcess):
             self._drive(time_slice.give_way())
 
     def _as_call(self, plan: Plan[T]) -> Plan[T]:
-        """Wrap the plan of an application's call for tracing; background plans are not traced."""
+        """Wrap a call that the program has made for OpenTelemetry tracing, if tracing is on.
+
+        Background plans are not traced.
+        """
         if not self._tracing:
             return plan
         from pykvd.client.core.tracing import traced_call  # noqa: PLC0415 - an extra
@@ -135,12 +147,13 @@ class Runner(PerProcess):
             result = done.value
             return cast("T", result)
         except BaseException:
-            # Close the plan now: a stored traceback would delay its clean-up.
+            # Close the generator now, so that its `finally` blocks run: a stored traceback would
+            # keep it alive, and delay them.
             plan.close()
             raise
 
     def check(self) -> None:
-        """Raise ClientClosed if closed, or RuntimeError in a child that cannot connect anew."""
+        """Raise ClientClosed if closed, or RuntimeError in a forked child that cannot reconnect."""
         if self._closed:
             raise ClientClosed
         if not self._redials:
@@ -148,12 +161,12 @@ class Runner(PerProcess):
         self._check_process()
 
     def spawn(self, plan: Plan[None], stop: Callable[[], None]) -> None:
-        """Run a plan in a thread of its own; `close` calls `stop` to end it."""
+        """Run the I/O steps of `plan` in a new thread; closing the client calls `stop`."""
         self.check()
         job = Job(partial(self._ignore, plan), lambda: self._spawned.pop(job, None))
         self._spawned[job] = stop
         try:
-            # Use a real `threading.Thread`, because the plan may run the program's callbacks.
+            # Use a real `threading.Thread`, because this work may call the program's callbacks.
             job.start_thread()
         except RuntimeError:
             self._spawned.pop(job, None)
@@ -168,7 +181,7 @@ class Runner(PerProcess):
             self._deferred.cancel(close)
 
     def end(self, work: Callable[[], T]) -> T | None:
-        """Call a function that ends something at a server; None if it goes on in the background."""
+        """Call `work`, which releases a lock or the like; None if it goes on in the background."""
         self._check_process()
         if is_reentrant():
             return self._deferred.run(work)
@@ -176,12 +189,12 @@ class Runner(PerProcess):
         return work()
 
     def end_later(self, work: Callable[[], None]) -> None:
-        """Start a function that ends something at a server, without waiting; for finalizers."""
+        """Start `work`, which releases a lock or the like, without waiting; for finalizers."""
         if not self._closed:
             self._deferred.start(work)
 
     def close(self, wake: Callable[[], None]) -> None:
-        """End all calls; `wake` ends the waits of plans that may have something to undo."""
+        """End all calls; `wake` first interrupts waiting calls, so that they can undo writes."""
         self._check_process()
         self._deferred.wait()
         self._closed = True
@@ -221,7 +234,8 @@ class Runner(PerProcess):
         if isinstance(step, Finish):
             if step.deadline is None:
                 return self._drive(step.plan)
-            # Register the plan now, since the caller may leave before the job begins.
+            # Register the work now as one that `close` must wait for: the caller may time out and
+            # close the client before the new thread has begun.
             self._unsettled.add(step.plan)
             return Job(partial(self.settle_late, step.plan)).run(step.deadline)
         if isinstance(step, Detach):
@@ -236,7 +250,7 @@ class Runner(PerProcess):
         return None
 
     def _ignore(self, plan: Plan[None]) -> None:
-        """Run a plan whose result no caller waits for."""
+        """Run the I/O steps of a background job, and ignore its etcd errors and timeouts."""
         with contextlib.suppress(EtcdError, TimeoutError):
             self._drive(plan)
 
@@ -248,11 +262,12 @@ class Runner(PerProcess):
             self._helpers += 1
         if not Job(self._help).start():
             with self._lock:
-                # No thread could start, so the plan waits for the next helper thread.
+                # No thread could be started, so the background job stays queued until a later job
+                # starts one.
                 self._helpers -= 1
 
     def _help(self) -> None:
-        """Run detached plans until there is none."""
+        """Run the queued background jobs in this thread until none is left."""
         while True:
             with self._lock:
                 if not self._detached:

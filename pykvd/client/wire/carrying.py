@@ -20,7 +20,7 @@ def ours(kind: T) -> T:
 
 
 def carries_any_method(transport: Any) -> bool:
-    """Whether a transport or its factory has opted in to carrying pykvd's own methods.
+    """Whether a transport or its factory declares that it forwards RPCs beyond etcd's API too.
 
     A transport that has not may filter calls by etcd's paths.
     """
@@ -31,6 +31,7 @@ def carries_any_method(transport: Any) -> bool:
     kind = transport if isinstance(transport, type) else type(transport)
     if kind in _OURS:
         return getattr(transport.unary, "__func__", transport.unary) is _OURS[kind]
-    # A subclass or wrapper of pykvd's transports must opt in by setting the attribute in its own
-    # class. One that is inherited from pykvd or forwarded by `__getattr__` does not count.
+    # A subclass or wrapper of pykvd's transports must declare that it forwards RPCs beyond etcd's
+    # API, by setting `carries_any_method` in its own class. An attribute that is inherited from
+    # pykvd or forwarded by `__getattr__` does not count.
     return next((each not in _OURS for each in kind.__mro__ if _NAME in vars(each)), False)

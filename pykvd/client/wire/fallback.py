@@ -59,8 +59,8 @@ class FallbackTransport:
         route = self._choose(deadline)
         try:
             return route.stream(path, deadline, metadata)
-        # The route cannot open streams, as with grpcio under gevent: prefer the direct route next
-        # time.
+        # This way of connecting cannot open streams, as happens with the HTTP proxy's transport
+        # (grpcio) under gevent. Record that, so that a direct connection is preferred next time.
         except CallError as failure:
             self._objection = failure.message
             raise
@@ -118,8 +118,9 @@ class FallbackTransport:
                     raise CallError(Code.CANCELLED, CLOSED, sent=False) from None
                 failures[name] = failure
                 if order == ["direct"] and failure.code == Code.DEADLINE_EXCEEDED:
-                    # Try the proxy once more at the end: it may only be slow, and grpcio goes on
-                    # connecting.
+                    # The direct connection has timed out too, so try the HTTP proxy once more: it
+                    # may only have been slow, and grpcio has kept connecting to it in the
+                    # background.
                     order.append("proxy")
             else:
                 if "proxy" in failures:

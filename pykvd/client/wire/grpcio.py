@@ -20,22 +20,24 @@ from pykvd.common.caller_warnings import warn_caller
 from pykvd.common.certificates.pem import read_file
 from pykvd.common.status import CANNOT_CONNECT, DEADLINE, Code
 
-#: Messages that a stream reads before they are asked for.
+#: How many messages a stream's reader thread may read ahead of the caller.
 AHEAD = 8
 CLOSE_TIMEOUT_S = 2.0
 #: Seconds that calls get to end on a channel that was replaced; grpcio cannot close a channel when
 #: its last call ends.
 DRAIN_S = 30.0
-#: A signal that comes just before a thread blocks does not wake it, so waits are this short.
+#: The longest single wait, in seconds. A signal such as Ctrl-C that arrives just before a thread
+#: blocks does not wake it, so the thread wakes this often to handle it.
 LONGEST_WAIT_S = 0.5
-#: Beginnings of the descriptions of calls that never left this process.
+#: grpcio's error texts begin with one of these if the call never left this process.
 _NEVER_SENT = (
     "failed to connect to all addresses",
     "errors resolving ",
     "DNS resolution failed",
     "empty address list",
 )
-#: Beginnings of the descriptions of responses that were reset, or that ended without a status.
+#: grpcio's error texts begin with one of these if the response stream was reset, or ended without a
+#: status.
 _CUT = ("Stream removed", "Received RST_STREAM")
 
 

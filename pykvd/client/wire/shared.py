@@ -88,7 +88,7 @@ class _Waiter:
 
 
 class Connection:
-    """A socket and the `ClientConnection` on it.
+    """A socket and its HTTP/2 state, shared by threads that take turns at reading it.
 
     Invariant: everything but reading from the socket happens under `_lock`; only the leader reads,
     and at most one thread leads.
@@ -358,7 +358,7 @@ class Connection:
             self._core.close(self._session.failure or GONE)
 
     def _catch_up(self) -> None:
-        """Handle what has arrived while no thread read."""
+        """Process data that arrived on the socket while no thread was reading it."""
         while not self._core.closed and (data := self._receive()) is not None:
             self._received(data)
 
