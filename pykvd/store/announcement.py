@@ -34,7 +34,7 @@ class Announcement(NamedTuple):
 
     @property
     def is_silent(self) -> bool:
-        """Whether the member runs a release that announces nothing."""
+        """Whether the member runs release 0.2.0 or older, which announces no feature level."""
         return self.highest == Level.BASE
 
     @property
@@ -49,7 +49,10 @@ def is_foreign(own: Announcement, other: Announcement) -> bool:
 
 
 def refusal(receiver: Announcement, sender: Announcement) -> str:
-    """Return why two members must not exchange messages, for both logs; empty if they may."""
+    """Return why two members must not exchange messages; empty if they may.
+
+    The text is worded for the log output of both members.
+    """
     for role, old, new in (("sender", sender, receiver), ("receiver", receiver, sender)):
         if old.highest < new.level:
             return (
@@ -71,8 +74,8 @@ def _disagree(identified: Announcement, other: Announcement) -> bool:
     if not identified.identity or other.identity or other.is_silent:
         return False
     # A member publishes its name only after the cluster's identity is on its disk, at any feature
-    # level. So lag explains a missing identity only if both sides agree on whether it has
-    # published.
+    # level. So if `other` lacks the identity only because it lags, both members agree on whether it
+    # has published its name. If they disagree, it is not lag.
     return other.started != identified.peer_started
 
 

@@ -23,8 +23,8 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
 
 SLOTS: Final = 1 << 16
-#: The revision in every slot of a closed change table, which makes every cached response look
-#: outdated.
+#: To close the shared table of key changes, the daemon writes this highest possible revision to
+#: every slot, so that clients take every cached response for outdated.
 CLOSED: Final = (1 << 63) - 1
 _WORD: Final = struct.Struct("q")
 _DESCRIPTOR: Final = struct.Struct("i")
@@ -76,8 +76,8 @@ class ChangeTable:
             lock = fcntl.fcntl(self.descriptor, fcntl.F_GETLK, _WHOLE_FILE)
         except OSError:
             return False
-        # Check the finalizer last: after another thread's `close`, the descriptor's number may be
-        # that of a newer table.
+        # Check last that this table is still open: if another thread has closed it, the lock just
+        # seen may be that of a newer table which reuses the descriptor's number.
         return lock.startswith(_LOCKED) and self._finalizer.alive
 
     def close(self) -> None:
@@ -96,20 +96,21 @@ class TableWriter(ChangeTable):
             file.write(_WORD.pack(formats.DAEMON_TABLE) + _WORD.pack(CLOSED) * SLOTS)
             descriptor = os.dup(file.fileno())
         super().__init__(descriptor, mmap.ACCESS_WRITE)
-        with suppress(PermissionError):  # a file in /dev/shm takes no seals
+        # A file in /dev/shm cannot be sealed against resizing, so ignore that refusal.
+        with suppress(PermissionError):
             fcntl.fcntl(descriptor, _ADD_SEALS, _SEAL_SIZE)
-        # Use `lockf`, not `flock`: when the daemon dies, this lock must end before that of the data
-        # directory.
+        # Clients take this lock as the sign that the daemon lives. Use `lockf`, not `flock`, so
+        # that a dying daemon loses this lock before its lock on the data directory.
         fcntl.lockf(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB, _BYTES)
         #: Whether the table is closed for good, and must not be opened again.
         self.is_retired = False
 
     def fill(self, revision: int) -> None:
-        """Say that every key may have changed at a revision; `CLOSED` closes the table."""
+        """Tell clients that every key may have changed at `revision`; CLOSED closes the table."""
         self.slots[:] = memoryview(_WORD.pack(revision) * SLOTS).cast("q")
 
     def mark(self, keys: Sequence[bytes], _value: bytes | None, revision: int) -> None:
-        """Say that keys change at a revision, which is the highest so far."""
+        """Tell clients that these keys change at `revision`, which is the highest so far."""
         slots = self.slots
         for key in keys:
             slots[crc32(key) % SLOTS] = revision

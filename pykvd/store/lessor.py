@@ -65,7 +65,8 @@ class Lease:
         self.remaining = row.remaining
         #: Whether the lease ends when its last key is removed.
         self.bound = row.bound
-        #: When this member learnt `remaining`, on the clock that only runs while there is a leader.
+        #: When this member learnt the lease's remaining TTL, measured in seconds during which the
+        #: cluster had a leader.
         self.recorded_at = 0.0
         self.recording = 0
         self.expiry = inf
@@ -102,8 +103,8 @@ class Lessor:
     def __init__(self, save: Save) -> None:
         self._save = save
         self.leases: dict[int, Lease] = {}
-        #: The leases that end with their last key, and whose last key the write in progress has
-        #: detached.
+        #: Some leases are set to end when their last key is removed. These are the ids of those
+        #: whose last key the write in progress has detached.
         self.emptied: list[int] = []
         self.primary = False
         #: Whether all lease clocks are stopped, even on the leader.
@@ -116,8 +117,8 @@ class Lessor:
         #: leader. `_promoted` is the time that they run from.
         self._unstarted: list[Lease] = []
         self._promoted = 0.0
-        #: The seconds with a leader up to the last change of leader. `_led_since` is when the
-        #: present leader became known.
+        #: For how many seconds the cluster has had a leader, up to the last change of leader.
+        #: `_led_since` is when the present leader became known.
         self._led = 0.0
         self._led_since = inf
         #: The last time at which the member was reading lease renewals. After a stall, renewals
@@ -153,8 +154,9 @@ class Lessor:
         if lease.remaining:
             lease.recorded_at = self._time_with_leader(now)
         if self.primary:
-            # If an earlier leader granted the lease, it may still accept renewals, so the lease
-            # gets the grace period.
+            # If this leader is still applying an earlier leader's entries, that leader granted the
+            # lease and may still accept renewals. So start the countdown only after the new
+            # leader's grace period.
             self._start(lease, max(now, self._promoted) if self.inherits() else now)
         return lease
 
@@ -163,7 +165,7 @@ class Lessor:
         self._save(LEASE_TABLE, LEASE_ID.pack(lease.id), row.encode())
 
     def reset(self, lease_id: int, ttl: int) -> None:
-        """Give a lease a new TTL, all of which remains, while the clocks are frozen."""
+        """Give a lease a new TTL and let it start in full; used while lease expiry is frozen."""
         lease = self.leases[lease_id]
         lease.ttl = ttl
         lease.remaining = 0
@@ -189,7 +191,7 @@ class Lessor:
         return self._led + max(0.0, now - self._led_since)
 
     def time(self, now: float) -> float:
-        """Return the time against which leases expire: `now`, or the start of a recent stall."""
+        """Return the time for expiring leases: `now`, or when a stall of this process began."""
         return now if now - self.awake_at < STALL_S else self.awake_at
 
     def _restart(self, lease: Lease, now: float) -> None:
@@ -229,7 +231,7 @@ class Lessor:
                 self.revoke(lease_id)
 
     def _drop_leftovers(self) -> None:
-        """Remove outdated entries from the queue, once there are many."""
+        """Rebuild the heap of lease expiries without its outdated entries."""
         self._queue = [(each.due, each.id) for each in self.leases.values() if each.due < inf]
         heapify(self._queue)
 
@@ -301,7 +303,10 @@ class Lessor:
         self.start_clocks()
 
     def start_clocks(self) -> bool:
-        """Start the next leases' countdowns from when leadership began; return if more are left."""
+        """Start the countdowns of a batch of leases on a new leader; return whether more remain.
+
+        The countdowns run from when leadership began.
+        """
         for lease in self._unstarted[-STEP:]:
             lease.recording = 0
             # Skip a lease that was revoked, or whose countdown a renewal has already started.
@@ -311,7 +316,7 @@ class Lessor:
         return bool(self._unstarted)
 
     def resume(self, left: Mapping[int, float], now: float) -> None:
-        """Start all clocks of a new leader, which knows the seconds `left` of some leases."""
+        """Start all lease countdowns on a new leader; those in `left` get that many seconds."""
         while self.start_clocks():
             pass
         self.awake_at = now
@@ -329,7 +334,7 @@ class Lessor:
         self._stop_clocks()
 
     def thaw(self, now: float) -> None:
-        """Let the leases' clocks run again on the leader, each from its start."""
+        """End a freeze of lease expiry; on the leader, every lease's countdown starts anew."""
         self.frozen = False
         if self.primary:
             self.promote(now, 0.0)

@@ -47,11 +47,12 @@ from pykvd.store.mvcc.timeline import Entry, RevisionTimes
 Outcome = bytes | Work[bytes]
 Handler = Callable[..., Outcome]
 
-#: A write that changes more keys than this counts as a large write. All members must use the same
-#: number, so it is part of feature level 2.
+#: A write that changes more keys than this counts as large, and may have to wait before it becomes
+#: visible. All members must use the same number, so it is part of feature level 2.
 LARGE_CHANGES = 10_000
-#: Stands in for a write's response that was too large to keep. Like the dropped response, the
-#: stand-in is too large to be stored in a receipt.
+#: Stands in for a write's response that was too large to keep in memory. The stand-in is itself too
+#: large for a receipt (the outcome that is stored to answer a retry), so the receipt is the same as
+#: on members that kept the response.
 DROPPED = bytes(2 + LARGE_BYTES)
 _DOWNGRADE_KEY = b"downgrade"
 
@@ -174,7 +175,7 @@ class Applier:
 
     @property
     def key_count(self) -> int:
-        """The number of live keys, without a write in progress."""
+        """The number of live keys, not counting the changes of an unfinished write."""
         return self._keys_before if self.store.suspended else len(self.store.index.live)
 
     def wrap(self, wrapper: Callable[[Command, Handler], Handler]) -> None:
@@ -249,8 +250,9 @@ class Applier:
         if not self.space_exceeded or self._is_unmetered(caller):
             return
         if self.quota_check.spare is not None:
-            # The member that proposed this write has checked that its store has the spare room for
-            # it.
+            # Let this write pass despite the NOSPACE alarm. It asks for the spare room that is
+            # reserved for writes that free space, and the member that proposed it has checked that
+            # its store has that room.
             return
         grows = command in (Command.PUT, Command.LEASE_GRANT)
         if isinstance(request, TxnOp):
@@ -305,14 +307,14 @@ class Applier:
         return self.header.at(self.store.revision) + body
 
     def _fits(self, size: int) -> bool:
-        """Return whether this member keeps a write's response of `size` bytes.
+        """Return whether this member builds a write's response of `size` bytes, or drops it.
 
         A response that is small enough for a receipt is replicated state, so all members keep it.
         """
         return size <= LARGE_BYTES or self.hooks.may_keep_response(size)
 
     def _written(self, changes: Work[list[bytes]], budget: Budget) -> Work[bytes]:
-        """Run `changes` as one revision, and return the whole response with its header."""
+        """Apply a write's `changes` as one revision; return its response, with the header."""
         self.store.begin()
         pieces = yield from changes
         pieces.insert(0, self.header.at(self.store.newest))
@@ -324,7 +326,10 @@ class Applier:
 
     @property
     def in_large_write(self) -> bool:
-        """Whether the write in progress is known to be large (`large_writes.py`)."""
+        """Whether the write in progress is known to change over `large_changes` keys.
+
+        Such a write may have to wait before it becomes visible (`large_writes.py`).
+        """
         is_large = max(self.store.changes, self._expected) > self.large_changes
         return is_large and self.cluster.level >= Level.V0_3 and not self.migration.active
 

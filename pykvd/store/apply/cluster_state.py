@@ -22,7 +22,7 @@ def identity_request(identity: str, *, replaces: bool = False) -> rpc.Member:
 
 
 def split_identity(former: str, fresh: str) -> str:
-    """Make the new cluster identity for a lone member that has met its own clone.
+    """Make a new cluster identity for a lone member that found a copy of itself running.
 
     The new identity keeps the second half of `former`. That records the reason for the change,
     because --force-new-cluster replaces both halves.
@@ -43,10 +43,12 @@ class ClusterState:
         self.level = Level.BASE
         #: The cluster's identity as 32 hex digits; empty while the cluster has none.
         self.identity = ""
-        #: The identities that --force-new-cluster or a split has replaced, the latest first.
+        #: The cluster's earlier identities, the latest first. An identity is replaced by
+        #: --force-new-cluster, or when a lone member meets a clone of itself.
         self.former: tuple[str, ...] = ()
-        #: The first half of the cluster's identity as a number; 0 below feature level 4. Identified
-        #: writes carry it in their ticket, so that another cluster refuses them (ADR 20).
+        #: The first half of the cluster's identity as a number; 0 below feature level 4. A write
+        #: that is safe to retry carries this number, so that a cluster with another identity
+        #: refuses the retry (ADR 20).
         self.epoch = 0
         #: Called after every change of the level or the identity. `Node` assigns this callback.
         self.changed: Callable[[], None] = lambda: None
@@ -59,7 +61,10 @@ class ClusterState:
         self._follow()
 
     def offer_identity(self, request: rpc.Member, *, is_new: bool) -> None:
-        """Apply an `identity_request`; in a cluster that `is_new`, the first offer wins."""
+        """Apply a request that replaces the cluster's identity, or offers it a first one.
+
+        `identity_request` builds the request. In a cluster that `is_new`, the first offer wins.
+        """
         if request.isLearner or (is_new and not self.identity):
             self._identify(request.name)
             self._follow()

@@ -64,8 +64,8 @@ class Command(IntEnum):
     ROLE_GRANT_PERMISSION = 20
     ROLE_REVOKE_PERMISSION = 21
     DOWNGRADE = 22
-    # The following commands exist from feature level 2 on. In every log a LEVEL command comes
-    # before any of the others.
+    # The following commands exist from feature level 2 on. In the Raft log, none of them appears
+    # before the first LEVEL command, which raises the feature level.
     LEVEL = 23
     FILL = 30
     QUOTA_SET = 31
@@ -178,7 +178,7 @@ def has_one_command(data: bytes) -> bool:
 def decode_commands(
     data: bytes,
 ) -> Iterator[tuple[Command, Request, Identity | None, WriteRequest | None]]:
-    """Yield each command of an entry with its parsed request, its caller and its envelope.
+    """Yield each command of a Raft entry, its request, its caller and any `WriteRequest`.
 
     Raises NewerFormatError for a command of a later release.
     """

@@ -32,16 +32,17 @@ from pykvd.store.mvcc.store import Store
 from pykvd.store.mvcc.tables import META_TABLE
 
 #: The entry of the table `meta` that holds the id of the migrate-from session, and the revision up
-#: to which the store is a copy of the source. An older release leaves the entry in place while it
-#: accepts writes, so the entry only counts while the store is at exactly that revision.
+#: to which the store is a copy of the source cluster. A client's write ends a migration, but an
+#: older release would leave this entry in place. So the entry only counts while the store is at
+#: exactly that revision.
 MIGRATION_KEY: Final = b"filling"
 MIGRATION_FORMAT: Final = Struct(">Qq")
 #: The value of MIGRATION_KEY once the migration has ended; no store is ever at its revision, -1.
 MIGRATION_ENDED: Final = MIGRATION_FORMAT.pack(0, -1)
-#: The prefix of the numbered `meta` entries that buffer the parts of a change set until its last
-#: part arrives.
+#: `migrate-from` may send one batch of the source cluster's changes in several commands. Their data
+#: waits in numbered `meta` entries with this prefix until the last command arrives.
 _PART_KEY: Final = b"filling_part/"
-#: The largest change set that can be parsed: protobuf's size limit for one message.
+#: The largest batch of changes that `migrate-from` can send: protobuf's size limit for one message.
 CHANGES_BYTES_MAX: Final = (1 << 31) - 1
 
 
@@ -171,8 +172,8 @@ class MigrationState:
             changes = Changes.FromString(b"".join((*self._parts, request.data)))
         except DecodeError as error:
             if memory.is_shortage(error):
-                # Running out of memory must not become a refusal, because the other members carry
-                # the command out.
+                # Raise a memory shortage instead of refusing the command as invalid: the other
+                # members apply the command, so a refusal would make this member diverge.
                 raise
             raise _invalid("changes cannot be parsed") from None
         budget = Budget(self._store.step)
@@ -226,8 +227,9 @@ class MigrationState:
                     self._writer.write(kv.key, kv.value, kv.lease)
                 if budget.spend(4, kv.ByteSize()):
                     yield
-            # Keep leases that have lost their last key until all revisions are replayed: `_check`
-            # has allowed the later revisions to use them.
+            # Some leases end with their last key. Put off ending them until all copied revisions
+            # are replayed, because the check before the replay has allowed later revisions to use
+            # these leases.
             unused += self._lessor.emptied
             self._lessor.emptied.clear()
             self._end_write()

@@ -15,8 +15,8 @@ from pykvd.common.etcd.errors import Failure
 from pykvd.common.steps import STEP, Budget, Work, finish
 from pykvd.store.mvcc.operations import DeleteOp, Op, PutOp, RangeOp, TxnOp
 
-#: The fixed cost of checking one transaction branch, which is charged to the step's `Budget` in
-#: addition to the branch's operations.
+#: The fixed cost of checking one transaction branch, in addition to its operations. It counts
+#: against the `Budget` of work after which the check lets the event loop run.
 _BRANCH: Final = 16
 
 
@@ -67,8 +67,9 @@ class _Ranges:
         bounds = self.bounds
         first = bisect_left(bounds, start)
         last = bisect_right(bounds, end)
-        # Replace the bounds that the new range covers. An odd position lies inside an existing
-        # range, whose own bound stays on that side.
+        # `bounds` alternates between starts and ends of ranges; replace those that the new range
+        # covers. If the new start or end falls at an odd position, it lies inside an existing
+        # range, so keep that range's bound instead.
         new_bounds: list[bytes] = []
         if first % 2 == 0:
             new_bounds.append(start)

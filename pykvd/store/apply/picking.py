@@ -28,24 +28,25 @@ from pykvd.store.mvcc.record import MAIN_SHIFT
 from pykvd.store.mvcc.store import Store
 
 OPERATIONS_MAX: Final = 4
-#: A pick scans this many keys of a queue directly. Only if the scan does not find the next item
-#: does the member follow the queue, which means keeping its free items sorted.
+#: To find a work queue's next free item, a member first scans this many of its keys. Only if that
+#: is not enough does it start to keep the queue's free items sorted in memory.
 SHORT = 16
-#: How many leading keys of a priority queue are searched for a lock's key. Picks that are still in
-#: flight may take many of them, so the first key alone is not enough.
+#: This many leading keys of a priority queue are checked for being a lock's key, which must not be
+#: taken as an item. The first key alone is not enough, because other requests in flight may take
+#: many items first.
 LOOKAHEAD: Final = 128
-#: The fixed weight, an estimate of memory, of a queue whose free items are kept sorted. Each item
-#: and each byte of the queue's prefixes adds one.
+#: A queue whose free items are kept sorted has a weight, which estimates its memory: this number,
+#: plus one for each item and for each byte of the queue's key prefixes.
 QUEUE_WEIGHT = 64
-#: The sorted queues together may weigh at most WEIGHT_MIN plus this factor times the number of keys
-#: in the store.
+#: Limits the memory of the queues that are kept sorted: their total weight (about one per item) is
+#: at most WEIGHT_MIN plus this factor times the number of keys in the store.
 WEIGHT_FACTOR = 4
 WEIGHT_MIN = 1 << 16
 #: At most this many sorted queues may share a prefix, because each of them slows down every write
 #: under that prefix.
 SHARING_MAX: Final = 8
-#: A pick finds two free items: the one to take, and another that tells the worker whether more work
-#: is waiting.
+#: A request for a queue's next item looks for two free items: the one to take, and another that
+#: tells the worker whether more work is waiting.
 _WANTED: Final = 2
 
 #: A queue item as (sort position, key). The position is the key's mod_revision, or 0 in a queue
@@ -54,7 +55,7 @@ _Item = tuple[int, bytes]
 
 
 def is_template(request: TxnOp) -> bool:
-    """Return whether a Txn is a valid template for a pick, which takes a queue's next item.
+    """Return whether a Txn is a valid template for taking the next item of a work queue.
 
     A template without a write only peeks.
     """
@@ -88,12 +89,13 @@ class _Queue(NamedTuple):
     prefix: bytes
     claims: bytes
     by_key: bool
-    #: Whether an item counts as taken only if its claim has a lease. An imported claim has no
-    #: lease, and would otherwise hide its item for ever.
+    #: Whether a queue item counts as taken only if its claim, the key that a worker writes to take
+    #: it, has a lease. An imported claim has no lease, so it would never expire and would hide its
+    #: item for ever.
     needs_lease: bool
 
     def item(self, store: Store, key: bytes) -> _Item | None:
-        """The item with this key, if it exists and is free."""
+        """Return the queue item with this key, or None if it is missing or already claimed."""
         revision = store.index.mod_revision(key)
         taken = store.lease_of if self.needs_lease else store.index.live
         if not revision or (self.claims and self.claims + key[len(self.prefix) :] in taken):
@@ -101,14 +103,14 @@ class _Queue(NamedTuple):
         return 0 if self.by_key else revision, key
 
     def lower_bound(self, store: Store, keys: list[bytes]) -> _Item:
-        """Return a lower bound for the queue items of `keys`, which must be live and ascending."""
+        """Return a queue position that none of `keys` precedes; they must be live and ascend."""
         if self.by_key:
             return 0, keys[0]
         return min(ids_of(map(store.index.live.__getitem__, keys))) >> MAIN_SHIFT, keys[0]
 
 
 class _FreeItems:
-    """Keeps the free items of one queue sorted, as far as picks need them.
+    """Keeps a work queue's unclaimed items sorted, as far as needed to find the first ones.
 
     All writes wait for a pick, so only the pages that a pick needs are sorted.
 
@@ -120,16 +122,17 @@ class _FreeItems:
         self._store = store
         self.queue = queue
         self._sorted: SortedList[_Item] = SortedList()
-        #: Pages of keys that are not sorted into the queue yet, as a heap ordered by each page's
-        #: lower bound.
+        #: Batches of the queue's keys that are not sorted yet, as a heap ordered by the earliest
+        #: queue position that each batch may contain.
         self._unsorted: list[tuple[_Item, list[bytes]]] = []
         self._by_key: dict[bytes, _Item] = {}
-        #: The free items that are really keys of locks or similar recipes. The set is complete once
-        #: `read` has finished.
+        #: The keys under the queue's prefix that look like free items, but belong to locks or
+        #: similar recipes. The set is complete once `read` has finished.
         self.holders: set[bytes] = set()
         self._unread: tuple[bytes, bytes] | None = queue.prefix, prefix_end(queue.prefix)
         self.weight = 0
-        #: How many items and claims of this queue have changed since the last pick.
+        #: How many of this queue's keys (its items, and workers' claims on them) have changed since
+        #: a worker last asked for an item.
         self.changes = 0
 
     def update(self, key: bytes) -> None:
@@ -184,8 +187,8 @@ class Picker:
         #: The queues whose free items are kept sorted, with the most recently used queue last.
         self._followed: OrderedDict[_Queue, _FreeItems] = OrderedDict()
         self._weight = 0
-        #: The sorted queues, indexed by the prefixes of their items and claims; `_lengths` has the
-        #: lengths of those prefixes.
+        #: The queues that are kept sorted, indexed by the key prefixes of their items and of
+        #: workers' claims on the items; `_lengths` has the lengths of those prefixes.
         self._by_prefix: dict[bytes, tuple[_FreeItems, ...]] = {}
         self._lengths: set[int] = set()
         self._changing: Sequence[bytes] = ()
@@ -279,7 +282,7 @@ class Picker:
         self._store.set_hook(self._catch_up, on=bool(self._followed))
 
     def _catch_up(self, changing: Sequence[bytes] = (), *_: object) -> None:
-        """Update the items for the previous change, and remember the keys that change next."""
+        """Update the sorted queues for the keys that changed last; note those that change next."""
         keys, self._changing = self._changing, changing
         for length in self._lengths:
             for key in keys:

@@ -32,8 +32,9 @@ class QuotaCheck:
         self._quotas = quotas
         #: Whether the command in progress is exempt from all quotas.
         self.unmetered = False
-        #: None unless the command in progress may use a full quota's spare room. Then the number of
-        #: further keys that it may add, as the argument of `PrefixQuota.spare_room`.
+        #: None unless the command in progress frees space and so may exceed a full quota by a
+        #: margin, the spare room. Otherwise the number of keys that it may add on top of that
+        #: margin (the argument of `PrefixQuota.spare_room`).
         self.spare: int | None = None
 
     def put(self, request: PutOp) -> None:
@@ -109,7 +110,7 @@ class QuotaCheck:
         self._conclude(exceeded)
 
     def _exceeds(self, quota: PrefixQuota, size: int, keys: int) -> bool:
-        """Whether a growth by so many bytes and keys is beyond the quota."""
+        """Whether adding `size` bytes and `keys` keys under a prefix would exceed its quota."""
         if quota.uncounted:
             return False
         if self.spare is not None:

@@ -36,20 +36,21 @@ MAX_PREFIX_BYTES: Final = 256
 #: bytes.
 COUNT_KEYS: Final = 1000
 COUNT_BYTES: Final = 4 << 20
-#: Looking up a key's size is charged to a step's `Budget` as this many items of work.
+#: Looking up a key's size counts as this many items against the `Budget` of work after which a
+#: write lets the event loop run.
 LOOKUP_ITEMS: Final = 3
 #: A full prefix has headroom, in which its existing keys may still grow: its byte limit divided by
 #: HEADROOM_PART, and at least HEADROOM_MIN bytes. One write may take HEADROOM_STEP bytes of the
 #: headroom. All members must use the same numbers, so they are part of feature level 3.
 HEADROOM_PART: Final = 10
 HEADROOM_MIN: Final = 64 << 10
-#: A full prefix has spare room for writes that free space: its headroom in bytes, and its key limit
-#: divided by HEADROOM_PART, but at least SPARE_KEYS_MIN keys. These numbers are part of feature
-#: level 5.
+#: A write that frees space may exceed a full prefix quota by some spare room. In bytes that is the
+#: quota's headroom; in keys it is the key limit divided by HEADROOM_PART, but at least
+#: SPARE_KEYS_MIN. These numbers are part of feature level 5.
 SPARE_KEYS_MIN: Final = 64
-#: A queue's claims may exceed a quota's spare room by this many leased keys, and locks by twice as
-#: many. So a queue's attempt counters cannot crowd out its claims, and claims cannot crowd out the
-#: lock that a clean-up needs.
+#: Beyond a full quota's spare room, workers may still add this many leased keys to claim queue
+#: items, and locks twice as many. So keys without a lease, such as a queue's attempt counters,
+#: cannot block the claims, and claims cannot block the lock that a clean-up needs.
 SPARE_LEASED_KEYS: Final = 1024
 SPARE_KEY_BYTES: Final = 256
 
@@ -83,13 +84,13 @@ class PrefixQuota:
         return min(HEADROOM_STEP, self.spare_room(0)[0])
 
     def spare_room(self, further_keys: int) -> tuple[int, int]:
-        """The bytes and keys beyond the limits that are left for a write that frees space."""
+        """Return the bytes and keys by which a write that frees space may exceed this quota."""
         size = max(HEADROOM_MIN, self.max_bytes // HEADROOM_PART) + further_keys * SPARE_KEY_BYTES
         keys = max(SPARE_KEYS_MIN, self.max_keys // HEADROOM_PART) + further_keys
         return size - self.borrowed, keys - self.borrowed_keys
 
     def message(self, revision: int) -> pb.Quota:
-        """The quota as the API shows it, at the store's revision: without a write in progress."""
+        """Return the quota as an API message, without the changes of an unfinished write."""
         began, size, keys = self.earlier
         if began != revision:
             size = self.used_bytes
@@ -134,8 +135,8 @@ class Quotas:
         #: The quotas whose existing keys are still being counted, in ascending order of their
         #: prefixes.
         self.counting: list[PrefixQuota] = []
-        #: The sizes of keys that are about to be deleted, which `prepare` has read in advance so
-        #: that `_change` need not.
+        #: The sizes of keys that are about to be deleted. Reading them may be slow, so `prepare`
+        #: does it before the deletion updates the quotas' use.
         self._sizes: dict[bytes, int] = {}
         #: How many keys one QUOTA_COUNT command counts; the simulation tests lower the number.
         self.count_keys = COUNT_KEYS
@@ -175,7 +176,7 @@ class Quotas:
             quota.uncounted = stored[QUOTA_USE.size :]
 
     def _arrange(self) -> None:
-        """Rebuild what is derived from the set of quotas."""
+        """Sort the quotas by prefix, and link each to the quota whose prefix encloses it."""
         self.by_prefix = dict(sorted(self.by_prefix.items()))
         self._prefixes = list(self.by_prefix)
         self.counting = [each for each in self.by_prefix.values() if each.uncounted]
@@ -201,7 +202,7 @@ class Quotas:
                     yield
 
     def _change(self, keys: Sequence[bytes], value: bytes | None, _revision: int) -> None:
-        """Update the use before the keys get a value, or are deleted."""
+        """Update the bytes and keys that quotas count, just before keys are put or deleted."""
         changed: dict[PrefixQuota, tuple[int, int]] = {}
         revision = self._store.revision
         for key in keys:
@@ -278,7 +279,7 @@ class Quotas:
         return self._header.at(self._store.revision)
 
     def count(self, _request: pb.QuotaCountRequest) -> bytes:
-        """Apply a QUOTA_COUNT: count some keys of the first quota that needs it, if any."""
+        """Apply a QUOTA_COUNT: add more existing keys to a quota whose use is being counted."""
         if self.counting:
             self._count_next(self.counting[0])
             if not self.counting[0].uncounted:
@@ -307,7 +308,7 @@ def key_growth(old_size: int, new_size: int) -> int:
 
 
 def _beyond(borrowed: int, used: int, limit: int) -> int:
-    """Return how much of the `borrowed` amount still lies above a quota's limit; 0 if unlimited."""
+    """Return by how much `used` exceeds a quota's limit, at most `borrowed`; 0 if unlimited."""
     return max(0, min(borrowed, used - limit)) if limit else 0
 
 

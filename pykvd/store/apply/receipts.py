@@ -19,19 +19,22 @@ from pykvd.common.status import ANSWER_DROPPED, FORGOTTEN, Code, RpcError
 from pykvd.pb.writes_pb2 import WriteRequest
 from pykvd.store.mvcc.tables import META_TABLE, RECEIPT_KEY, Save
 
-# All members must use the same limits for receipts, so the limits are part of feature level 4.
+# A receipt is the stored outcome of a write, which answers its retries. All members must keep the
+# same receipts, so these limits are part of feature level 4.
 RECEIPTS_MAX: Final = 16_384
-#: Receipts larger than this share a total of LARGE_BYTES. Beyond that total, the oldest of them
-#: lose their stored responses.
+#: Receipts (stored outcomes of writes) above this size may take LARGE_BYTES together. Beyond that
+#: total, the oldest of them lose their stored responses.
 SMALL_RECEIPT_BYTES: Final = 256
 LARGE_BYTES: Final = 4 << 20
 
-#: The head of a stored receipt: its number, the write's sequence number and `doubted` flag, the
-#: status code, the revision, and the length of the user's name. The name follows, then the response
-#: without its header, or the text of the error.
+#: The head of a receipt, the stored outcome of a write: the receipt's number, the write's sequence
+#: number, whether its writer ever missed a response (`doubted`), the status code, the revision, and
+#: the length of the user's name. The name follows, then the response without its header, or the
+#: text of the error.
 _HEAD: Final = Struct(">QQ?BqI")
-#: The value stored under the bare RECEIPT_KEY: the number of the last dropped receipt, and the
-#: number of the last dropped receipt of a `doubted` write.
+#: The value stored under RECEIPT_KEY without a writer's id. It has the numbers of two receipts
+#: (stored outcomes of writes): the last that was dropped, and the last dropped one of a writer that
+#: had ever missed a response (`doubted`).
 _DROPPED: Final = Struct(">QQ")
 _NO_RESPONSE: Final = 255
 
@@ -50,11 +53,11 @@ class Receipts:
         self._save = save
         self.limit = RECEIPTS_MAX
         self.large_limit = LARGE_BYTES
-        #: The number of the newest receipt.
+        #: The serial number of the newest receipt, the stored outcome of a write.
         self.count = 0
         self._dropped = self._dropped_doubted = self._large_bytes = 0
-        #: All receipts by writer id, oldest first; `_large` has the sizes of the large receipts in
-        #: the same order.
+        #: The receipt (stored outcome) of each writer's last write by writer id, oldest first;
+        #: `_large` has the sizes of the large receipts in the same order.
         self._all: OrderedDict[bytes, bytes] = OrderedDict()
         self._large: OrderedDict[bytes, int] = OrderedDict()
 
@@ -95,7 +98,7 @@ class Receipts:
         return receipt is not None and _HEAD.unpack_from(receipt)[1] == write.sequence
 
     def add(self, write: WriteRequest, user: bytes, code: int, revision: int, body: bytes) -> None:
-        """Replace the receipt of a writer."""
+        """Store a write's outcome for its retries, in place of its writer's previous outcome."""
         self.count += 1
         writer = write.writer
         head = _HEAD.pack(self.count, write.sequence, write.doubted, code, revision, len(user))

@@ -67,7 +67,7 @@ def _check_counts(request: TxnRequest, max_ops: int, budget: Budget) -> Work[Non
 
 
 def _check_fields(request: TxnOp, max_ops: int, levels: int, left: int) -> int:
-    """Check one transaction and those in it, which may nest `levels` deep.
+    """Validate the fields of a transaction and of those nested in it, up to `levels` deep.
 
     At most `left` operations are allowed; returns how many are left after these.
     """
@@ -102,7 +102,10 @@ def _check_fields(request: TxnOp, max_ops: int, levels: int, left: int) -> int:
 
 
 def compares_store_revision(request: TxnOp) -> bool:
-    """Whether a checked Txn, at any level, compares STORE_REVISION (always true in 0.1.0)."""
+    """Whether a Txn, or one nested in it, compares the store's revision (STORE_REVISION).
+
+    The Txn must be checked already. In release 0.1.0 such a comparison is always true.
+    """
     return any(compare.target == STORE_REVISION for compare in request.compare) or any(
         isinstance(op, TxnOp) and compares_store_revision(op)
         for op in request.success + request.failure

@@ -20,7 +20,7 @@ class KeyWriter:
         self._lessor = lessor
 
     def check_put(self, request: PutOp) -> None:
-        """Raise if the lease, or the key whose value or lease is kept, does not exist."""
+        """Raise if a Put's lease is missing, or its key with `ignore_value` or `ignore_lease`."""
         self.check_lease(request.lease)
         self._check_key(request)
 
@@ -52,7 +52,7 @@ class KeyWriter:
         return b""
 
     def _put_with_previous(self, request: PutOp) -> bytes:
-        """A put that returns the key's previous version, or keeps a part of it."""
+        """Apply a Put that needs the key's previous version, to return it or keep a part of it."""
         store = self._store
         key = request.key
         value = request.value

@@ -11,10 +11,11 @@ Start reading at `names`, `timeline` and `catalog`: what a listing can restore. 
 from pykvd.common import formats
 
 FORMAT = formats.BACKUP
-#: In the table `meta` of a restored store: the number of the timeline that it follows, in hex.
+#: The `meta` entry of a restored store that holds, in hex, the number of the timeline (one
+#: cluster's series of backups) that the store continues.
 PARENT_KEY = b"backup_parent"
-#: In the table `meta` of a store that was restored to the newest state: the name of the parent
-#: timeline's last object at that time.
+#: The `meta` entry of a store that was restored to an archive's newest state. It holds the name of
+#: the last backup object that the restored timeline had at that time.
 PARENT_END_KEY = b"backup_parent_end"
 #: In the table `meta` of a restored store: present if --if-missing restored the newest state.
 DEPLOYED_KEY = b"backup_deployed"
@@ -38,7 +39,7 @@ class NewerArchiveError(ArchiveError):
 
 
 class RefusedError(ArchiveError):
-    """A moment cannot be restored; the text advises the revision `nearest`, if there is one."""
+    """A revision or time cannot be restored; the text advises the revision `nearest`, if any."""
 
     def __init__(self, text: str, nearest: int | None) -> None:
         super().__init__(text)

@@ -27,7 +27,10 @@ _HOW_TO_RETIRE = (
 
 
 class Catalog:
-    """The listing of an archive, as timelines in the order of their last timestamps."""
+    """The listing of a backup archive, grouped into timelines (series of one store's backups).
+
+    The timelines are in the order of their last timestamps.
+    """
 
     def __init__(self, listing: Iterable[tuple[str, int]], now_ns: int) -> None:
         """Parse a listing of paths and sizes, ignoring files that are no part of an archive."""
@@ -37,7 +40,8 @@ class Catalog:
         self.format = FORMAT
         #: Directories of timelines that this user may not read.
         self.unreadable: list[str] = []
-        #: The links by the paths of their files. Most links have two files, one in each timeline.
+        #: The links (recorded facts about two timelines, such as a restore) by the paths of their
+        #: files. Most links have two files, one in each timeline's directory.
         self.link_files: dict[str, Link] = {}
         for path, size in listing:
             if name := Name.parse(path):
@@ -114,11 +118,13 @@ class Catalog:
         return self.succession.lineage(timeline)
 
     def lineages(self) -> list[list[RestorableTimeline]]:
-        """Return the lineage of each timeline that has no successor."""
+        """Return, for each timeline without a successor, that timeline and its ancestors."""
         return [self.lineage(each) for each in self.succession.heads()]
 
     def stretches(self, *, past: bool = True) -> list[Stretch]:
-        """Return the restorable ranges and the gaps between them, lineage by lineage.
+        """Return the archive's restorable ranges of revisions, and the gaps between them.
+
+        They are ordered lineage by lineage.
 
         `past` includes the keys from before a store's oldest snapshot.
         """
@@ -135,7 +141,9 @@ class Catalog:
         return found
 
     def choose(self, cluster_id: int = 0, includes: Includes | None = None) -> Lineage:
-        """Choose the lineage to restore: the only current one, or the only one of a cluster.
+        """Choose the timeline to restore, with its ancestors; `cluster_id` narrows the choice.
+
+        The choice is the only current timeline, or the only one of that cluster.
 
         Without `includes` the newest state is wanted. Raises ArchiveError if the choice is unclear.
         """
@@ -175,11 +183,14 @@ class Catalog:
         raise refusal(reason, lineage, newest)
 
     def restorable(self, lineage: Lineage) -> list[Stretch]:
-        """Return the ranges of a lineage that can be restored, without the gaps."""
+        """Return the ranges of revisions that a timeline and its ancestors can restore."""
         return [e for e in stretches_of(lineage, periods_of(lineage, self.now_ns)) if not e.gap]
 
     def lacks(self, lineage: Lineage, what: str, near: int, includes: Includes) -> ArchiveError:
-        """Build the error for a moment, close to revision `near`, that a lineage lacks."""
+        """Build the error for a revision or time that the chosen timelines cannot restore.
+
+        `near` is a revision close to the wanted moment.
+        """
         inside = set(lineage)
         others = [each for each in self._all if each not in inside]
         if choices := self._holders(includes, others):
@@ -196,11 +207,11 @@ class Catalog:
         return refusal(reason, lineage, near)
 
     def retired_with(self, lineage: Lineage, includes: Includes) -> str:
-        """Describe the timelines that a lineage has retired and that fully restore a moment."""
+        """Describe the timelines that `lineage` replaced and that fully hold the wanted state."""
         retired: dict[RestorableTimeline, None] = {}
         for timeline in reversed(lineage):
-            # Skip a timeline that is already collected: the timelines that it has retired were
-            # collected with it.
+            # Skip a timeline that is already in `retired`: the older timelines that it has replaced
+            # were added together with it.
             if timeline not in retired:
                 retired |= dict.fromkeys(self.succession.prunable(timeline))
         inside = set(lineage)
@@ -209,7 +220,7 @@ class Catalog:
         return self._holders(lambda each: includes(each) and not each.gap, [*beside])
 
     def _holders(self, includes: Includes, timelines: Lineage) -> str:
-        """Describe those of the timelines that hold a moment; empty if there are none."""
+        """Describe the timelines that hold the wanted revision or time; empty if none does."""
         found = {each: [*filter(includes, self._alone(each))] for each in timelines}
         whole = [each for each in timelines if not all(e.keys_only for e in found[each])]
         rest = [each for each in timelines if found[each] and each not in whole]
@@ -257,7 +268,7 @@ def nearest(lineage: Lineage, revision: int) -> int | None:
 
 
 def refusal(reason: str, lineage: Lineage, near: int) -> RefusedError:
-    """Build the error for an unrestorable moment, advising a revision close to `near`."""
+    """Build the error for an unrestorable revision or time; it advises a revision near `near`."""
     found = nearest(lineage, near)
     if found is None:
         return RefusedError(f"{reason}; the archive holds no snapshot that can be read", None)
@@ -275,7 +286,8 @@ def _plan(lineage: Lineage, revision: int) -> RestorePlan | None:
         plan = timeline.plan_revision(revision)
         if plan:
             plans.append(plan)
-        # This timeline covers the moment, so earlier ones, which diverged from it, do not count.
+        # The wanted revision was made in this timeline. Stop here: if an earlier timeline has the
+        # same revision number, that is from a history which has diverged.
         if timeline.oldest.last < revision <= timeline.newest.last:
             break
     return next((each for each in plans if not each.keys_only), plans[-1] if plans else None)
@@ -288,7 +300,7 @@ def _span(stretch: Stretch) -> str:
 
 
 def stretches_of(timelines: Lineage, periods: dict[Name, Period]) -> Iterator[Stretch]:
-    """Yield the restorable ranges of successive timelines, and the gaps between and after."""
+    """Yield the revision ranges that successive timelines can restore, and those they cannot."""
     stretches: list[Stretch] = []
     for timeline in timelines:
         own = list(_of_timeline(timeline, periods))
@@ -307,14 +319,15 @@ def stretches_of(timelines: Lineage, periods: dict[Name, Period]) -> Iterator[St
                 )
             )
         if stretches and own[0].keys_only and own[0].first <= stretches[-1].last <= own[0].last:
-            # Begin this timeline's range where the previous timeline ends: that timeline restores
-            # the shared revisions fully, this one only their keys.
+            # This timeline's first revisions overlap the previous timeline, which can restore them
+            # with users, roles and leases, not only keys. So list this timeline's range from where
+            # the previous one ends.
             own[0] = own[0]._replace(first=stretches[-1].last, since=stretches[-1].until)
         stretches += own
     yield from stretches[:1]
     for before, after in pairwise(stretches):
-        # Time between two timelines counts as a gap even without missing revisions, because users
-        # and roles may have changed meanwhile.
+        # Report the time between two timelines as not restorable even if no revision is missing,
+        # because users and roles may have changed meanwhile without a new revision.
         is_seam = after.history != before.history and not (before.gap or after.gap)
         is_apart = after.first > before.last or (is_seam and after.since > before.until)
         if is_apart and _is_one_store(before.history, after.history):

@@ -36,7 +36,8 @@ from pykvd.store.mvcc.timeline import TOLERANCE_NS
 
 #: The tables that a restored cluster keeps; it gets new members and a new log position.
 TABLES = (LEASE_TABLE, ALARM_TABLE, AUTH_TABLE, USER_TABLE, ROLE_TABLE, TIME_TABLE)
-#: A step consists of this many numbers: Raft index, time, and the revision before it.
+#: A log object stores this many numbers for each Raft entry that changed something: its index, its
+#: time, and the revision before it.
 STEP = 3
 _STEPS = Struct(">I")
 _HEAD = Struct(">IB")
@@ -73,7 +74,7 @@ class Step(NamedTuple):
 
 
 def first_after(steps: Sequence[Step], time_ns: int) -> Step | None:
-    """Return the first step after `time_ns`, or None.
+    """Return the first of the archived Raft entries `steps` that is after `time_ns`, or None.
 
     Raises UncertainTimeError if a step with a much earlier timestamp follows it.
     """
@@ -84,7 +85,9 @@ def first_after(steps: Sequence[Step], time_ns: int) -> Step | None:
 
 
 class Changes(NamedTuple):
-    """The content of a log object: records in ascending order, table changes and steps.
+    """The content of an archived log: key records, other table changes and Raft entry times.
+
+    The records are in ascending order.
 
     `complete` (format 1) means that `tables` begins with all entries as a new leader found them;
     they replace the entries of earlier objects. `steps` (format 2) has STEP numbers for each step.
@@ -197,5 +200,8 @@ def revision_of(record_id: int) -> int:
 
 
 def sampled_revision(value: bytes) -> int:
-    """Return the revision in a row of the table `time`, whose key dates the next change."""
+    """Return the revision in a (time, revision) sample of the table `time`.
+
+    The sample's key is the time of the change after that revision.
+    """
     return int.from_bytes(value) & ((1 << 63) - 1)

@@ -47,13 +47,14 @@ def is_keyless(name: Name) -> bool:
 
 
 class TimelineOfFormat1(RestorableTimeline):
-    """A timeline of format 1, where an object may be missing without a gap in revisions."""
+    """Backups in archive format 1, where a lost object may leave no gap in the revisions."""
 
     def _ordered(self, objects: Iterable[Archived]) -> list[Archived]:
         by_time = super()._ordered(objects)
         logs = (each.name for each in reversed(by_time) if each.name.kind is ObjectKind.LOG)
         leaving = {each.first: each for each in logs if not is_keyless(each)}
-        #: Logs whose place among the objects of their revision is unknown.
+        #: Archived logs that change no key, and that their timestamps fail to order among the other
+        #: objects that end at the same revision.
         self._unplaced: set[Name] = set()
         ordered: list[Archived] = []
         for revision, members in groupby(by_time, lambda each: each.name.last):
@@ -67,7 +68,7 @@ class TimelineOfFormat1(RestorableTimeline):
         return ordered
 
     def _connected(self) -> Iterator[list[Archived]]:
-        """Yield the groups of objects without a hole; an unusable object ends a group.
+        """Yield the groups of backup objects with none missing; an unusable one ends a group.
 
         Revisions alone do not show which changes such an object had.
         """
@@ -92,7 +93,7 @@ class TimelineOfFormat1(RestorableTimeline):
         )
 
     def orphans(self) -> list[Name]:
-        """Return the first log after each hole, except those that 0.2.0's pruning left.
+        """Return the archived logs whose predecessor is missing, unless release 0.2.0 pruned it.
 
         The retention of 0.2.0 leaves the logs that end at a snapshot.
         """
@@ -100,7 +101,7 @@ class TimelineOfFormat1(RestorableTimeline):
         return [each for each in super().orphans() if each.last not in left]
 
     def closest(self, run: Run, revision: int) -> int:
-        """Return the revision closest to `revision` at which an object of the run ends.
+        """Return the revision closest to `revision` at which one of the backups in `run` ends.
 
         Inside a new leader's first log, the tables may be unknown.
         """
@@ -111,7 +112,9 @@ class TimelineOfFormat1(RestorableTimeline):
         return min(ends, key=lambda each: abs(each - revision))
 
     def plan_time(self, run: Run, count: int, point: Name, time_ns: int, read: Read) -> RestorePlan:
-        """Plan the restore of a time in format 1. Raises UncertainTimeError.
+        """Choose the snapshot and logs of archive format 1 that restore the state at `time_ns`.
+
+        Raises UncertainTimeError.
 
         Only a log's `since` says that nothing changed until then.
         """
@@ -126,13 +129,14 @@ class TimelineOfFormat1(RestorableTimeline):
             return RestorePlan(base, whole, before.last, keys_only=True)
         changes = read(log)
         if time_ns < log.since:
-            # Restore only the keys if the log replaces all tables (users, roles, leases) right
-            # after a snapshot: it does not show what the tables held before the log.
+            # The wanted time lies between a snapshot and a log that replaces all users, roles and
+            # leases. That log does not show what they were before it, so restore only the keys.
             unknown = changes.complete and point.kind is ObjectKind.SNAPSHOT
             return RestorePlan(base, whole, before.last, keys_only=unknown)
         steps = self.steps(log, changes)
-        # A change dated outside its log's period means a wrong clock, so refuse the time. Logs of
-        # releases before 0.4.0 do not flag that in their names.
+        # A change dated outside its archived log's time span means a wrong clock, so refuse to
+        # restore by time. This check is needed because releases before 0.4.0 do not flag a wrong
+        # clock in a log's name.
         low = log.since - TOLERANCE_NS
         high = log.until + TOLERANCE_NS + RESOLUTION_NS
         if any(not low <= each.time_ns <= high for each in steps):
@@ -142,7 +146,7 @@ class TimelineOfFormat1(RestorableTimeline):
         return RestorePlan(base, [*whole, log], revision, loose=True)
 
     def steps(self, log: Name, changes: Changes) -> list[Step]:
-        """Derive a log's steps from its time samples; their times are up to a second late."""
+        """Return the times of a log's changes from its time samples, up to a second late."""
         samples = sorted(
             (sampled_revision(value), int.from_bytes(key))
             for _, table, key, value, _ in changes.tables
@@ -166,8 +170,8 @@ def _in_order(names: Sequence[Name], leaving: Name | None) -> bool:
     """
     logs = [each for each in names if each.kind is ObjectKind.LOG]
     keyless = [each for each in logs if is_keyless(each)]
-    # Trust the objects' order if one has no start time: only a writer that keeps its timestamps in
-    # order leaves objects undated.
+    # Trust the order of the objects' timestamps if any object lacks a start time: only releases
+    # that keep their timestamps in order omit the start time.
     if not keyless or not all(each.since for each in (*names, leaving) if each):
         return True
     if any(each.since > each.until for each in keyless):
@@ -179,7 +183,7 @@ def _in_order(names: Sequence[Name], leaving: Name | None) -> bool:
 
 
 def is_upgrade(child: RestorableTimeline, parent: RestorableTimeline) -> bool:
-    """Return whether `child` continues `parent`, of format 1, after the cluster's upgrade.
+    """Return whether `child` continues the format 1 backups `parent` after a cluster upgrade.
 
     The parent must end where the child begins, except for one log of a deposed leader.
     """
@@ -206,7 +210,7 @@ def follows(later: RestorableTimeline, timeline: RestorableTimeline) -> bool:
 
 
 class ReplayOfFormat1(ArchiveReplay):
-    """Replays format 1, in which a table change has only a revision.
+    """Replays logs of archive format 1, whose changes have a revision but no Raft index.
 
     The first log of each leader has the tables as it found them, which may be newer than most of
     its records. Where that or a loose position leaves a doubt, the result is `inexact`.
@@ -217,13 +221,15 @@ class ReplayOfFormat1(ArchiveReplay):
         self._tables: Entries = {
             (table, key): value for table in TABLES for key, value in environment.table(table)
         }
-        #: The last log that had the complete tables, as a new leader's first log does.
+        #: The last replayed log that had a full copy of users, roles and leases, as a new leader's
+        #: first log does.
         self._takeover: Name | None = None
-        #: The previous log, whose table changes the next one may repeat.
+        #: The previously replayed log; the next log may repeat its changes to users, roles and
+        #: leases.
         self._previous = Changes((), (), [])
 
     def take(self, name: Name, changes: Changes, at: int) -> Part:
-        """Return the part of the next log to apply to a store that is at revision `at`."""
+        """Return which changes of an archived log to apply to a store at revision `at`."""
         loose = self._plan.loose and name == self._plan.logs[-1]
         if self._is_stale(name, changes, at):
             if loose:
@@ -233,8 +239,9 @@ class ReplayOfFormat1(ArchiveReplay):
         is_last = loose or revision < name.last
         tables, complete = self._news(name, changes)
         if not complete:
-            # Skip table changes from before the snapshot: it has them, and a deposed leader's log
-            # may lack the changes that undid them.
+            # Skip changes to users, roles and leases from before the snapshot, which already
+            # includes them. Replaying them could do harm: a deposed leader's log may lack the later
+            # changes that undid them.
             base = self._plan.snapshot.last
             tables = [each for each in tables if each.revision >= base or each.table == TIME_TABLE]
         cleared: Entries = {key: None for key in self._tables if complete and key[0] in TABLES}
@@ -258,7 +265,10 @@ class ReplayOfFormat1(ArchiveReplay):
         return Part(revision, entries, is_last)
 
     def _news(self, name: Name, changes: Changes) -> tuple[Sequence[TableChange], bool]:
-        """Return a log's new table changes, and whether they replace the complete tables."""
+        """Return the table changes that a log adds to the previous log's, without repetitions.
+
+        Also return whether they replace the complete tables.
+        """
         before, self._previous = self._previous, changes
         if changes.complete:
             self._takeover = name
@@ -266,16 +276,16 @@ class ReplayOfFormat1(ArchiveReplay):
         else:
             previous = [each for each in before.tables if each.revision >= name.first]
         rest = changes.tables[len(previous) :]
-        # A log from another leader may begin with the same table changes as the previous log,
-        # without repeating it. Recognize such a log by the old time samples in the rest of its
-        # changes.
+        # A log that begins with the previous log's table changes usually just repeats them, but a
+        # log from another leader may begin that way too. Recognize the latter by (time, revision)
+        # samples of old revisions among its remaining changes.
         is_other = any(each.table == TIME_TABLE and each.revision <= name.first for each in rest)
         if previous and changes.tables[: len(previous)] == previous and not is_other:
             return rest, False
         return changes.tables, changes.complete
 
     def _hides_changes(self, cleared: Entries, tables: Sequence[TableChange], at: int) -> bool:
-        """Whether a new leader's tables show that something changed at an unknown revision."""
+        """Whether a new leader's log shows user, role or lease changes at an unknown revision."""
         found = cleared | entries_upto(tables, at)
         granted = {each.key for each in tables if each.table == LEASE_TABLE and each.value}
         ended = {each.key for each in tables if each.table == LEASE_TABLE} - granted

@@ -15,7 +15,7 @@ from pykvd.store.archive.names import Timeline
 
 
 class LinkKind(StrEnum):
-    """What a link says about the store of the later timeline."""
+    """How the store that wrote one series of backups relates to that of an earlier series."""
 
     RESTORED = "restored"
     """The later store was restored from this archive."""
@@ -42,7 +42,8 @@ class LinkKind(StrEnum):
     """A leader waited to prune since `time_ns`, and stopped. The next leader removes the link."""
 
 
-#: The kinds of link after which two copies of one store may both be running.
+#: The kinds of link (a recorded relation of two timelines) which mean that a store was copied, so
+#: that both the original and the copy may be running.
 COPIES = (LinkKind.BEHIND, LinkKind.SPLIT)
 _LINK = re.compile(
     rf"link-{BACKUP_LINK}-({'|'.join(LinkKind)})-([0-9a-f]{{8}})-([0-9a-f]{{8}})"

@@ -142,8 +142,8 @@ class Name(NamedTuple):
             ),
             *(int(start or 0), int(end or 0), int(term or 0), int(parent or "0", 16)),
         )
-        # Objects are read and removed by `str(name)`, so a path that is spelled differently must be
-        # another program's file.
+        # Accept only a path that the parsed name formats back to. Objects are read and removed by
+        # `str(name)`, so a path that is spelled differently must be another program's file.
         return name if str(name) == text else None
 
 

@@ -32,7 +32,7 @@ def of_loss(
     *,
     has_keys: bool,
 ) -> Notice | None:
-    """Build the warning that a store lacks the data of the `lost` timelines, if any."""
+    """Build the warning that a store lacks data that the backups in `lost` have, if any."""
     if not lost:
         return None
     key_flag = " --key-file FILE" if has_keys else ""
@@ -41,8 +41,9 @@ def of_loss(
         f"--replace --data-dir DIR{key_flag}`"
         for each in lost
     )
-    # A store that was restored from a lost timeline may be only a test of the backup, or may have
-    # taken over. So advise retiring this timeline only if its store is gone.
+    # Another store was restored from the backups whose data this store lacks. It may have replaced
+    # this store, or be only a test of the backup. So advise retiring this store's backups only on
+    # the condition that this store is gone.
     restored = (e for e in catalog.succession.successors(lost) if e not in (*lost, timeline))
     if_gone = "".join(
         f"; if the store of {timeline.id.short} is gone, run {_retire(each, [timeline], place)}"
@@ -63,7 +64,7 @@ def of_loss(
 
 
 def of_kept(catalog: Catalog, timeline: RestorableTimeline, place: str) -> Notice | None:
-    """Build the warning that a store leaves related timelines unpruned, if it does."""
+    """Build the warning that retention skips related stores' backups, which may be in use."""
     succession = catalog.succession
     kept = succession.kept(timeline)
     current = succession.current()

@@ -26,8 +26,8 @@ RECEIVED_BYTES = 64 << 10
 STALL_TIMEOUT = timedelta(seconds=60)
 #: The time for sending PART_BYTES. The library cannot see the progress of a request that it sends.
 UPLOAD_TIMEOUT = timedelta(minutes=10)
-#: There is one upload client for requests up to each of these sizes, because a client has only one
-#: timeout.
+#: Uploads use one obstore client for each of these size limits: a larger request needs a longer
+#: timeout, and a client has only one timeout.
 UPLOAD_SIZES = (64 << 10, 1 << 20, PART_BYTES)
 #: About the size of a request that deletes 1000 objects, the most that S3 allows.
 BATCH_BYTES = 256 << 10
@@ -35,7 +35,8 @@ BATCH_BYTES = 256 << 10
 RETRY_TIMEOUT = timedelta(seconds=20)
 #: Seconds to wait before successive attempts to resume a download that makes no progress.
 RESUME_PAUSES_S = (0.0, 1.0, 2.0, 4.0, 8.0, 15.0)
-#: After this many refused deletions in a row, assume that the newer objects are locked too.
+#: Objects are deleted oldest first. After this many refusals in a row, assume that the bucket's
+#: retention lock protects the newer objects too.
 LOCKED_MAX = 20
 _NO_TIMEOUT = timedelta(days=7)
 #: Environment variables that override the provider's endpoint.
@@ -165,7 +166,8 @@ class ObjectStore:
         # Start the listing at "0" to skip keys such as `a//b`: archive names begin with a digit,
         # and a second slash sorts before "0".
         offset = f"{directory}/{after or 0}" if directory else "0"
-        # Chunks are smaller than any store's pages, so that each page shows as progress.
+        # Ask obstore for fewer names at a time than any provider returns in one page of a listing,
+        # so that each page that arrives shows as progress.
         chunks = self._library.list(self._store, directory or None, offset=offset, chunk_size=50)
         return ((each["path"], each["size"]) for chunk in chunks for each in chunk)
 
@@ -324,7 +326,7 @@ def _read_bundle(path: str) -> bytes:
 
 
 def _joined_if_small(pieces: Iterator[Data]) -> bytes | Iterator[Data]:
-    """Join short data for a single request; return an iterator for an upload in parts."""
+    """Return an upload's data joined if it fits one request, else as an iterator of pieces."""
     head: list[Data] = []
     size = 0
     for piece in pieces:

@@ -83,7 +83,10 @@ class Archive:
         self.progress += 1
 
     def catalog(self, since: Name | None = None) -> Catalog:
-        """List all objects, or a timeline's from one object's revision on. Raises StoreError."""
+        """List the archive, or only the timeline of the object `since` from its revision on.
+
+        Raises StoreError.
+        """
         return (
             self._list(str(since.timeline), f"{since.last:020d}") if since else self._list("", "")
         )
@@ -100,7 +103,10 @@ class Archive:
         return Catalog(self._progressing(listing), self._time_ns())
 
     def check_parent(self) -> None:
-        """Raise StoreError for a directory without a parent, which a listing shows as empty."""
+        """Raise StoreError if the archive is a directory whose parent does not exist.
+
+        A listing would show such an archive as empty.
+        """
         if isinstance(self._store, DirectoryStore):
             self._store.check_parent()
 
@@ -148,11 +154,11 @@ class Archive:
             self._uploading.pop(path, None)
 
     def write_link(self, link: Link, timeline: Timeline) -> None:
-        """Put a link into the directory of a timeline. Raises StoreError."""
+        """Write a file that relates two timelines into the directory of one. Raises StoreError."""
         self._upload(link.path_in(timeline), [b"\n"])
 
     def remove_links(self, links: Sequence[Link], timeline: Timeline) -> list[Link]:
-        """Take links out of a timeline's directory; returns those that are gone.
+        """Remove files that relate two timelines from one's directory; return the removed links.
 
         If the first is locked, the others are not tried. Raises StoreError.
         """
@@ -170,7 +176,10 @@ class Archive:
         return [each for each in objects if str(each.name) not in locked]
 
     def remove_link_files(self, paths: Sequence[str]) -> None:
-        """Remove some of a catalog's `link_files`, unless they are locked. Raises StoreError."""
+        """Remove files that record relations between timelines, unless they are locked.
+
+        `paths` are some of a catalog's `link_files`. Raises StoreError.
+        """
         self._store.delete(paths)
 
 

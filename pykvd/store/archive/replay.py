@@ -21,19 +21,20 @@ class Part(NamedTuple):
 
 
 class ArchiveReplay:
-    """Cuts each log of format 2 at the restored position, by the Raft index of its changes."""
+    """Decides by Raft index which changes of each archived log (format 2) a restore applies."""
 
     def __init__(self, plan: RestorePlan) -> None:
         self._plan = plan
         self._entry = plan.snapshot.end
-        #: Whether users, roles or leases may be those of another moment.
+        #: Whether the restored users, roles or leases may be from another moment than the restored
+        #: keys.
         self.inexact = plan.keys_only
         #: If the result is `inexact`: a nearby revision whose users, roles and leases are known, if
         #: the replay has met one.
         self.known: int | None = None
 
     def take(self, name: Name, changes: Changes, at: int) -> Part:
-        """Return the part of the next log to apply to a store that is at revision `at`."""
+        """Return which changes of an archived log to apply to a store at revision `at`."""
         revision = max(at, min(self._plan.revision or name.last, name.last))
         first = self._entry
         last = min(self._plan.entry or name.end, name.end)
@@ -49,7 +50,7 @@ def entries_upto(changes: Iterable[TableChange], limit: int) -> Entries:
     return {
         (table, key): value
         for revision, table, key, value, _ in changes
-        # A row of the table `time` dates the change after its revision, so the row for `limit`
-        # itself is left out.
+        # A row of the table `time` holds a revision and the time of the change after it. The change
+        # after `limit` is not restored, so leave out the row for `limit` itself.
         if (sampled_revision(value) < limit if table == TIME_TABLE and value else revision <= limit)
     }

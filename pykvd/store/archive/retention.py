@@ -34,7 +34,7 @@ def to_remove_by_store(
     every_ns: int,
     waited_ns: int,
 ) -> list[Archived]:
-    """Return the expired objects that a leader may remove: none that a running copy needs.
+    """Return the expired backups to remove, except those that a copy of the store may need.
 
     A retired store gets the kept time, and at least `response_ns`, to show that it still runs.
     """
@@ -45,7 +45,8 @@ def to_remove_by_store(
     old = to_remove(
         timelines, keep, now_ns, every_ns=every_ns, waited_ns=waited_ns, absorbed=absorbed
     )
-    # A copy shares this timeline, so the retired timelines are the copy's past too and must stay.
+    # A copy of this store may still be running, and needs the backups from before it was copied. So
+    # remove only this timeline's later objects, and none of the older timelines.
     if shared:
         return [e for e in old if e.name.timeline == timeline.id and e.name.order > shared]
     spared = {each.id for each in succession.spared(timeline, retired_until)}
@@ -61,7 +62,7 @@ def to_remove(
     waited_ns: int = 0,
     absorbed: Container[RestorableTimeline] = (),
 ) -> list[Archived]:
-    """Return the objects of a lineage that the retention `keep` lets go, the oldest first.
+    """Return the backup objects that the retention policy `keep` lets expire, oldest first.
 
     Everything needed to restore any moment of the kept time stays, and the last state of each
     identity that is not `absorbed`. `every_ns` is the interval of snapshots; `waited_ns` is the
@@ -116,13 +117,15 @@ def _ages(
         is_planned = usual // 2 <= interval <= 2 * usual
         is_dated = name.since and snapshots[before].since
         if interval <= 0 or not (is_dated or is_planned):
-            # The clock was set between the two snapshots, so their interval adds no age.
+            # The clock was changed between these two snapshots, so do not add the time between them
+            # to the age of the older snapshots.
             continue
         if interval <= 2 * usual or (doubted and in_order):
             age += min(interval, usual)
         else:
-            # Do not count the first long interval between snapshots as age: it may be a jump of the
-            # clock. Several long intervals mean a cluster that is often down, and do count.
+            # Do not add the first unusually long interval to the older snapshots' age: it may be a
+            # jump of the clock, which must not expire them. Several long intervals mean a cluster
+            # that is often down, and do count.
             doubted = True
 
 
@@ -143,7 +146,8 @@ def _last_of_periods(
     newest = today
     for name, later in reversed([*zip_longest(snapshots, snapshots[1:])]):
         period = (name.until + offset) // length
-        # A snapshot dated in the future counts as old as the next snapshot that is not.
+        # For retention, give a snapshot that is dated in the future the age of the next newer
+        # snapshot with a plausible date.
         newest = period if period <= today else newest
         if later is None or period != (later.until + offset) // length:
             if later and 0 < later.until - name.until <= longest:

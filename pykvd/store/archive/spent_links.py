@@ -12,7 +12,7 @@ from pykvd.store.archive.timeline import RestorableTimeline
 
 
 def remove_spent_links(archive: Archive, catalog: Catalog, own: RestorableTimeline) -> None:
-    """Remove the link files of earlier timelines that `own` took over and has fully pruned.
+    """Remove leftover link files of the timelines that `own` replaced and has fully pruned.
 
     `catalog` must list the whole archive. Raises StoreError.
     """
@@ -31,7 +31,8 @@ def remove_spent_links(archive: Archive, catalog: Catalog, own: RestorableTimeli
         for timeline in filter(None, map(present.get, (link.later, link.earlier))):
             if link.path_in(timeline) not in catalog.link_files:
                 archive.write_link(link, timeline)
-    # Remove the oldest links first: they can only be found through the newer links.
+    # Remove the oldest link files first. They are only found by following the newer links, so an
+    # interruption would otherwise leave them behind for ever.
     spent = sorted(
         (link.time_ns, path)
         for path, link in catalog.link_files.items()

@@ -49,7 +49,7 @@ class Stretch(NamedTuple):
     dated: bool = True
 
     def covers(self, time_ns: int) -> bool:
-        """Whether the span includes this time and is not a gap."""
+        """Whether this range of revisions is restorable and its time span includes `time_ns`."""
         return not self.gap and self.since <= time_ns <= self.until
 
 
@@ -70,7 +70,7 @@ class RestorePlan(NamedTuple):
 
 
 class RestorableTimeline:
-    """The objects of one timeline, in order, with the plans for restoring from them.
+    """One store's series of snapshots and logs, which works out what to read for a restore.
 
     There is at least one object. Those in `bad` cannot be read.
     """
@@ -100,15 +100,16 @@ class RestorableTimeline:
 
     @cached_property
     def runs(self) -> list[Run]:
-        """The timeline's runs in order: each is a snapshot and what follows it without a hole."""
+        """The restorable sequences in order: each is a snapshot and its unbroken successors."""
         groups = self._connected()
         runs = (list(dropwhile(lambda each: not self.is_base(each.name), g)) for g in groups)
         return [each for each in runs if each]
 
     def _connected(self) -> Iterator[list[Archived]]:
-        """Yield the groups of objects that follow each other without a hole, in order."""
-        # Keep unreadable snapshots in the chain of objects. They leave no hole, because nothing
-        # changed between the Raft entries in a snapshot's name.
+        """Yield the groups of consecutive backup objects with no history missing in between."""
+        # Drop unreadable logs, but not unreadable snapshots. A snapshot's name gives a span of Raft
+        # entries in which nothing changed, so the name alone connects the objects before and after
+        # it.
         usable = [
             each
             for each in self.objects
@@ -117,7 +118,7 @@ class RestorableTimeline:
         return connected(usable)
 
     def orphans(self) -> list[Name]:
-        """Return the first log after each hole: the object that it continues is missing."""
+        """Return the archived logs that cannot be restored because their predecessor is missing."""
         restorable = {each.name for run in self.runs for each in run}
         found: list[Name] = []
         reach = -1
@@ -157,7 +158,7 @@ class RestorableTimeline:
         return [Step(*changes.steps[at : at + STEP]) for at in range(0, len(changes.steps), STEP)]
 
     def closest(self, run: Run, revision: int) -> int:
-        """Return the revision of a run that is closest to `revision` and surely restorable."""
+        """Return the revision closest to `revision` that the backups in `run` surely restore."""
         return min(max(revision, run[0].name.last), run[-1].name.last)
 
     def plan_newest(self) -> RestorePlan | None:
@@ -170,7 +171,7 @@ class RestorableTimeline:
         return name.end == self.newest.end
 
     def chain(self, run: Run, count: int) -> tuple[Name, list[Name]]:
-        """Return the last snapshot among a run's first `count` objects, and the logs after it."""
+        """Return the last snapshot among the first `count` backups in `run`, and the later logs."""
         position = max(each for each in range(count) if self.is_base(run[each].name))
         at = run[position].name.span[1]
         logs = []
@@ -189,7 +190,7 @@ Lineage = Sequence[RestorableTimeline]
 
 
 def connected(objects: Sequence[Archived]) -> Iterator[list[Archived]]:
-    """Split objects, sorted by their ends, into groups at each hole that no object spans."""
+    """Split backup objects, sorted by their ends, wherever none covers some of the history."""
     cuts = [len(objects)]
     start = None
     for position in reversed(range(len(objects))):

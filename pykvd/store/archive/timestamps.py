@@ -29,7 +29,7 @@ NEAR_NS = 60 * RESOLUTION_NS
 
 
 class Period(NamedTuple):
-    """The time between an archived object and the object `before` it in its run.
+    """The time span between an archived object and its predecessor, `before`.
 
     The first object of a run is its own `before`.
     """
@@ -41,7 +41,7 @@ class Period(NamedTuple):
 
 
 def periods_of(lineage: Lineage, now_ns: int) -> dict[Name, Period]:
-    """Return the period that ends with each object, and whether a time in it can be restored.
+    """Return each archived object's time span since its predecessor, and if that is trusted.
 
     A period is dated if the timestamps at both ends are trusted, no writer has flagged a wrong
     clock in it, and no wrong clock may have shown one of its times.
@@ -53,7 +53,8 @@ def periods_of(lineage: Lineage, now_ns: int) -> dict[Name, Period]:
     for timeline in lineage:
         previous = {b.name: a.name for run in timeline.runs for a, b in pairwise(run)}
         starts = {run[0].name: _start_of(run, times) for run in timeline.runs}
-        # The earliest start time of this and the later logs whose names flag a wrong clock.
+        # The lowest start position among this and the later archived logs whose names flag a wrong
+        # clock. An object that reaches past this position cannot be restored by time.
         flagged_from = inf
         for name, _ in reversed(timeline.objects):
             if name.kind is ObjectKind.LOG and not 0 < name.since <= name.until + TOLERANCE_NS:
@@ -72,7 +73,7 @@ def periods_of(lineage: Lineage, now_ns: int) -> dict[Name, Period]:
 
 
 def timestamps_of(lineage: Lineage) -> dict[Name, int]:
-    """Return each archived object's timestamp, raised to its predecessor's if merely too early.
+    """Return each archived object's timestamp, corrected if it lies before its predecessor's.
 
     A timestamp is raised only if correct clocks explain it as a lower bound.
     """
@@ -96,8 +97,9 @@ def _is_lower_bound(name: Name, before: Name, stamp_before: int) -> bool:
     if name.last != before.last or not 0 < name.since <= name.until < stamp_before:
         return False
     if name.kind is ObjectKind.SNAPSHOT:
-        # Allow a snapshot's timestamp to lag by at most the tolerance: with an older last change,
-        # its writer would have left it undated.
+        # Accept a snapshot that is dated before the previous object only by up to the clock
+        # tolerance. Had its last change been older than that, a member with a correct clock would
+        # have left the snapshot undated.
         return stamp_before - name.until <= TOLERANCE_NS
     has_no_change = name.since == name.until
     is_concurrent = name.start < before.end
@@ -105,7 +107,7 @@ def _is_lower_bound(name: Name, before: Name, stamp_before: int) -> bool:
 
 
 def _start_of(run: Run, times: dict[Name, int | None]) -> int | None:
-    """Return the time from which a run can be restored; None if that is not trusted.
+    """Return the earliest time that the backups in `run` can restore; None if it is untrusted.
 
     That is the run's first timestamp, or that of a snapshot which was raised to it by up to a
     second.
@@ -131,8 +133,9 @@ def _disputed(times: dict[Name, int | None], stamps: dict[Name, int]) -> Iterato
         if (raised := times[name] or 0) - stamps[name] > RESOLUTION_NS:
             yield stamps[name], raised
         apart = stamps[name] - stamps[before]
-        # A leader flags the jumps of its own clock, so two unflagged objects of one term were dated
-        # by a steady clock.
+        # A leader flags a jump of its clock in the object's name. So two successive unflagged
+        # objects count as dated by one steady clock if they are from one Raft term, or close in
+        # time.
         is_one_clock = name.since and (0 < before.term == name.term or apart <= NEAR_NS)
         if is_one_clock and apart > 0 and (times[before] is None) != (times[name] is None):
             yield stamps[before] + 1, stamps[name] - 1
@@ -154,8 +157,8 @@ def trusted(lineage: Lineage, now_ns: int) -> dict[Name, int | None]:
     kept = _longest_ascent(times, past)
     found: dict[Name, int | None] = dict.fromkeys(names)
     if kept:
-        # An out-of-order timestamp at either end of the sequence may be right, and the timestamps
-        # that it contradicts wrong. So trust neither.
+        # The first or last timestamps may contradict the longest ascending sequence. At the ends
+        # nothing shows which side is wrong, so also distrust the timestamps that they contradict.
         low = max((times[at] for at in past if at < kept[0]), default=-1)
         high = min((times[at] for at in past if at > kept[-1]), default=times[kept[-1]] + 1)
         for at in kept:

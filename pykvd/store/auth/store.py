@@ -114,7 +114,7 @@ class AuthStore:
         return self._password_revisions.get(name, self._loaded_revision)
 
     def check_user(self, caller: Identity | None) -> None:
-        """Raise unless the caller is a user: a certificate or a JWT outlives its user."""
+        """Raise unless the caller's user exists; a certificate or JWT may name a deleted user."""
         if caller is None:
             raise Failure.USER_EMPTY.error()
         if caller.user not in self.users:
@@ -172,7 +172,7 @@ class AuthStore:
     # The methods below turn auth on and off.
 
     def enable(self) -> None:
-        """Turn auth on, which needs a root user with the root role; the revision stays."""
+        """Turn auth on, without a new auth revision; needs a root user with the root role."""
         if self.enabled:
             return
         root = self.users.get(ROOT)

@@ -28,16 +28,19 @@ class Tokens(Protocol):
     key: bytes
 
     def find(self, token: str, revision: int) -> Identity | None:
-        """The user of the token, None if it is invalid; `revision` is the auth store's."""
+        """Return a token's user, or None if it is invalid; `revision` is the auth revision."""
 
     def awaits(self, token: str) -> int:
         """The log index that must be applied before the token can be checked, or 0."""
 
     def assign(self, user: str, prefix: str, index: int) -> str:
-        """Record the login at log `index`; returns the token if it is created at this point."""
+        """Record a login that is applied at Raft index `index`; return a simple token, if any."""
 
     def issue(self, user: str, revision: int) -> str:
-        """Make a token for a login, if `assign` does not. Slow: call it in a thread. May raise."""
+        """Make a signed token, such as a JWT, for a login. Slow: call it in a thread. May raise.
+
+        This is only needed for the kinds of token that `assign` does not make.
+        """
 
     def forget_user(self, user: str) -> None:
         """Drop the tokens of a user that was removed or has a new password."""
@@ -167,7 +170,7 @@ class SimpleTokens:
         return entry
 
     def _evict(self, mine: dict[str, None]) -> None:
-        """Evict the user's first token that was unused since the last check (second chance)."""
+        """Evict one of a user's tokens, giving recently used tokens a second chance."""
         while self._entries[token := next(iter(mine))].used:
             self._entries[token].used = False
             del mine[token]

@@ -25,15 +25,16 @@ REMEMBERED = 10
 #: Hashing works in slices of at most this many bytes of records, which take about a millisecond of
 #: the store's thread.
 SLICE_BYTES = 1 << 20
-#: etcd's compaction pauses once for each batch of records. Here the records are hashed, taken from
-#: the index and removed in three passes, so the hashing pass takes a third of that pause.
+#: etcd's compaction pauses once for each batch of records. pykvd goes over the records three times
+#: (to hash them, to take them from the index, and to remove them), so hashing pauses only a third
+#: as long for each batch.
 PAUSE_SHARE = 1 / 3
 
 _log = get_logger("compaction")
 
 
 class CompactionHash(NamedTuple):
-    """HashKV at `revision`, under the compaction at `compact_revision`."""
+    """The result of HashKV at `revision`, given the earlier compaction at `compact_revision`."""
 
     revision: int
     compact_revision: int
@@ -63,7 +64,7 @@ class CompactionHashes:
         return list(self._hashes.values())[::-1]
 
     async def take(self, revision: int, previous: int) -> None:
-        """Hash for the compaction at `revision` before anything is removed for it.
+        """Hash the store up to a compaction's `revision`, before the compaction removes records.
 
         The records superseded at `previous`, the compaction before (-1 for none), must be removed
         already.
@@ -94,15 +95,18 @@ class CompactionHashes:
         return crc
 
     async def _superseded(self, revision: int, previous: int) -> set[int]:
-        """The records up to `previous` that HashKV at `revision` leaves out (`mvcc.hash`)."""
+        """Return the ids of records that survived the `previous` compaction but are not hashed.
+
+        HashKV at `revision` leaves them out (`mvcc.hash`).
+        """
         index = self._store.index
         tombstones: set[int] = set()
         superseded: set[int] = set()
         compacted = _end(previous)
         end = _end(revision)
         for position, key in enumerate(list(index.past), 1):
-            # The previous compaction left at most one older record of each key, so only the key's
-            # first record needs checking.
+            # Look for records from before the previous compaction. It left at most one such record
+            # of each key, so only the key's first record needs checking.
             ids = index.past[key]
             if (first := ids[0]) < compacted:
                 if first & TOMBSTONE:

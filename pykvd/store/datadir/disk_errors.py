@@ -60,7 +60,7 @@ def system_errors(file: Path) -> Iterator[None]:
 
 
 def _number_in(text: str) -> int:
-    """The system's error with which a text ends, or 0: the errors of lmdb 2 have no `code`."""
+    """Return the errno whose message ends `text`, or 0; errors of lmdb 2 have only a text."""
     return next((each for each in errno.errorcode if text.endswith(f": {os.strerror(each)}")), 0)
 
 

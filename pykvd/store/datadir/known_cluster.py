@@ -23,7 +23,7 @@ class KnownCluster:
         self.path = member / self._NAME
 
     def note(self, evidence: str) -> None:
-        """Remember the first evidence of a cluster. Raises OSError."""
+        """Record why this member knows of a cluster, unless the file exists. Raises OSError."""
         if not self.path.exists():
             durable.make_directory(self.path.parent, 0o700)
             durable.write_file(self.path, evidence.encode(errors="replace"))
@@ -58,8 +58,8 @@ class KnownCopies:
     The file has one identity on each line.
     """
 
-    #: Only this many of the newest identities are kept; a copied cluster that still runs is soon
-    #: recorded again.
+    #: Only this many identities of copied clusters are kept, the newest. Dropping one is harmless,
+    #: because a copy that still runs is soon recorded again.
     LIMIT = 64
 
     def __init__(self, member: Path) -> None:

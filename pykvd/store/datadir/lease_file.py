@@ -132,8 +132,9 @@ class LeaseFile:
         #: The lease object last seen for each id, which tells a renewal from a new lease with the
         #: same id.
         self._known: dict[int, Lease] = {}
-        #: The ends of renewed leases, AHEAD_S later than the true ends. `_ahead` has those given to
-        #: the writing thread, `_written` those that the thread has written.
+        #: The expiry times recorded for renewed leases, which are AHEAD_S later than the true ones
+        #: so that not every renewal needs a write. `_ahead` has those given to the writing thread,
+        #: `_written` those that the thread has written.
         self._ahead: dict[int, float] = {}
         self._written: dict[int, float] = {}
         self._thread: ThreadPool | None = ThreadPool(1, "pykvd-leases")
@@ -155,8 +156,9 @@ class LeaseFile:
         try:
             line, _, records = self._path.read_bytes().partition(b"\n")
             head = json.loads(line)
-            # Use the file only if the previous start wrote it. Each start raises the Raft term by
-            # one, so then no other server has renewed a lease since.
+            # Use the lease file only if it is from the previous Raft term. Each start of a lone
+            # member raises the term by one, so any other term means that a server may have renewed
+            # leases without updating the file.
             expected = formats.DAEMON_LEASES, self._store, self._term - 1
             if (head["format"], head["store"], head["term"]) != expected:
                 return {}
@@ -191,7 +193,8 @@ class LeaseFile:
             for each in ends.keys() & self._ends.keys() & lessor.leases.keys()
             if max(0, ends[each] - now.wall) < self._ends[each] - now.uptime
         }
-        # Shortening the leases is not a renewal, so the lessor must not report it as one.
+        # Turn off the lessor's callback while the downtime is deducted from the leases, or the
+        # lease file would record that as a renewal.
         lessor.on_started = None
         lessor.resume(left, lessor_now)
         lessor.on_started = self._started
@@ -199,7 +202,7 @@ class LeaseFile:
         self._in_thread(self._rewriting(self._renewed))
 
     def follow(self, left: Mapping[int, float]) -> None:
-        """Record the present leases and all later changes; `left` is the result of `read`."""
+        """Start recording the leases' expiry times; `left` has their seconds from the old file."""
         uptime = self._now().uptime
         for lease in () if self._lessor.frozen else self._lessor.leases.values():
             self._ends[lease.id] = uptime + left.get(lease.id, lease.remaining or lease.ttl)
@@ -213,8 +216,9 @@ class LeaseFile:
         self._known[lease.id] = lease
         end = self._ends[lease.id] = self._now().uptime + lease.ttl
         if before is not lease or not self._thread:
-            # Write the record without the thread. A grant follows a sync of the log, so the disk
-            # has just shown that it is not stalled.
+            # Write a new lease's record directly instead of on the writing thread. That is unlikely
+            # to block: the grant was just synced to the write-ahead log, so the disk is not
+            # stalled.
             self.flush()
             self._ahead.pop(lease.id, None)
             self._written.pop(lease.id, None)
@@ -229,7 +233,7 @@ class LeaseFile:
         self._written[lease_id] = end
 
     async def covers(self, lease_id: int) -> bool:
-        """Whether the next start would honour a lease's last renewal; waits a moment for that."""
+        """Whether a lease's last renewal is in the lease file; waits briefly for the write."""
         if self._last_job and not self._is_written(lease_id):
             await asyncio.wait([asyncio.wrap_future(self._last_job)], timeout=STEP_S)
         return self._is_written(lease_id)
@@ -261,7 +265,10 @@ class LeaseFile:
             self._in_thread(self._rewriting(self._renewed))
 
     def stop(self) -> None:
-        """Write the exact ends durably; later renewals are recorded without the thread."""
+        """Save the leases' exact expiry times, and stop the thread that writes the lease file.
+
+        The times are saved durably; later renewals are recorded without the thread.
+        """
         if self._thread:
             self._thread.shutdown()
         self._thread = None

@@ -277,7 +277,7 @@ def received_meta(index: int, term: int, cluster_id: int) -> dict[tuple[str, byt
 
 
 def follow_store(wal: Wal, replay: Replay, applied: tuple[int, int]) -> None:
-    """Make the log continue from the store's (index, term) if it has other entries there.
+    """Add a snapshot record to the log if it lacks the store's last applied (index, term).
 
     That is after a crash between installing a snapshot and marking the log. The log's later entries
     are from a replaced leader and must not be taken for those that the store has applied.

@@ -16,12 +16,13 @@ from pykvd.store.mvcc.store import Store
 #: commit is done.
 PENDING_BYTES_MAX = 64 << 20
 PENDING_REMOVALS_MAX = 10_000
-#: Each removal may rewrite a page of the store, and the log's writes wait for that. So a commit
-#: gets only as many removals as take COMMIT_S seconds, but at least PENDING_REMOVALS_MIN.
+#: Removing a compacted record may rewrite a page of the store, which delays the write-ahead log's
+#: writes. So a commit gets only as many removals as take COMMIT_S seconds, but at least
+#: PENDING_REMOVALS_MIN.
 COMMIT_S = 0.05
 PENDING_REMOVALS_MIN = 250
-#: A commit may have this many more removals for each new record in it, so that writes cannot outrun
-#: a sweep.
+#: For each new record in a commit, the commit may remove this many more compacted records, so that
+#: heavy writes cannot outrun the removal.
 REMOVALS_PER_RECORD = 4
 
 _log = get_logger("compaction")
@@ -54,8 +55,8 @@ class Sweeper:
         self._removed = -1
         #: The number of callers waiting in `swept`, such as a physical compaction.
         self.waiting = 0
-        #: The revision of an urgent compaction. Its sweep skips hashing the store, because heavy
-        #: writes would outrun the hashing.
+        #: The revision of an urgent compaction, which removes its records without hashing the store
+        #: first: heavy writes would fill the store faster than it is hashed.
         self.urgent = -1
         self._batch = batch
         self._pause = pause
@@ -107,8 +108,9 @@ class Sweeper:
         await self._store.slow_readers.release_before(revision)
         while self._store.pinned_before(revision):
             self._released.clear()
-            # The archiver's revision pin may lag behind the newest compaction for ever, so do not
-            # wait for it: remove the records that are archived already.
+            # The backup archiver pins the revisions that it has not archived yet, and may always
+            # lag behind the newest compaction. So do not wait for all pins to go: meanwhile remove
+            # the compacted records that no pin protects.
             if self._store.sweepable > self._removed:
                 await self._remove(self._store.sweepable)
             else:

@@ -64,7 +64,7 @@ _TABLES = (
 
 
 def fill_store(database: EtcdDatabase, directory: Path, progress: Progress) -> None:
-    """Copy a whole database to a new store in `directory`; the caller syncs it.
+    """Copy etcd's database to a new pykvd store in `directory`; the caller syncs the store.
 
     Raises BoltError for corruption, OSError and lmdb.Error if it cannot be written.
     """

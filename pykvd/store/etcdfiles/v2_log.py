@@ -24,7 +24,9 @@ _CONF_CHANGE = 1
 def read_v2(
     snap: Path, wal: Path, tail: LogTail
 ) -> tuple[dict[str, Any] | None, list[V2Request | ConfChange]]:
-    """The v2 store as JSON, None if it was never saved, and its changes up to the end of `tail`.
+    """Return etcd's last saved v2 store (None if never saved) and the changes logged since.
+
+    The store is parsed JSON; the changes go up to the end of `tail`.
 
     Raises LogError, OSError.
     """

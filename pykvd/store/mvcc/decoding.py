@@ -247,8 +247,8 @@ def _comparison(data: bytes, at: int, end: int) -> Comparison | None:
         else:
             operand_tag = tag
             operand = number
-    # The loop took any unknown field for the operand, and the target may have come after it. So
-    # check only now that the operand's tag fits the target.
+    # The loop above took any other field of the Compare message for its operand, possibly before it
+    # had read the target. So check only now that the operand's tag fits the target.
     if at != end or _OPERAND_TAGS.get(target, -1) != operand_tag:
         return None
     return Comparison(key, b"", target, result, operand, value)

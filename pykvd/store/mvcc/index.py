@@ -283,13 +283,13 @@ class Index:
     def _first_deleted(
         self, key: bytes, end: bytes, revision: int, limit: int, *, reverse: bool
     ) -> list[bytes]:
-        """The first deleted keys of a range; those deleted up to `revision` may be left out."""
+        """Return a range's first deleted keys; may omit those already gone at `revision`."""
         names = _first(self._deleted, key, end, limit, reverse=reverse)
         if not names or self.id_at(names[-1], revision):
             return names
-        # The last of these keys did not exist at the revision, and many more old deletions may
-        # follow, as in a queue. Skip them by taking the keys deleted since the revision from the
-        # churn events.
+        # The last of these deleted keys was already gone at the wanted revision, and many more such
+        # keys may follow, as in a queue. To skip them, take the keys from the index's list of
+        # creations and deletions since that revision.
         churned = self.churned_keys(revision, CHURN_EVENTS_PER_KEY * len(names))
         if churned is None:
             return names
@@ -297,7 +297,7 @@ class Index:
         return sorted(filterfalse(self.live.__contains__, inside), reverse=reverse)[:limit]
 
     def entry_at(self, key: bytes, revision: int) -> LiveEntry:
-        """The entry of `live` for the version that was current at `revision`, or 0.
+        """Return the index entry of the key's version at `revision`, or 0 if it had none.
 
         An id that is not FRESH means that the key was overwritten, but not how often.
         """
@@ -337,7 +337,7 @@ class Index:
 
 
 def ids_of(entries: Iterable[LiveEntry]) -> list[int]:
-    """The record ids of entries of `live`."""
+    """Return the record id in each of these index entries (values of `Index.live`)."""
     return [entry if isinstance(entry, int) else entry[0] for entry in entries]
 
 

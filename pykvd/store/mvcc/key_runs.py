@@ -13,12 +13,13 @@ from pykvd.store.mvcc.index import Index, Page, Resume
 #: The cache of encoded keys takes at most this many bytes, including the index pages that it keeps
 #: for comparison.
 KEPT_BYTES = 16 << 20
-#: The memory, in bytes, that each key takes in a cached index page.
+#: The memory, in bytes, that each cached key takes besides its encoding, in the list that is kept
+#: for comparison with the index.
 LISTED_BYTES = 16
 
 
 class _Run(NamedTuple):
-    """The keys from a start key up to `end`, as an index page and encoded."""
+    """A cached sequence of adjacent keys before `end`: their index entries and encoding."""
 
     end: bytes
     page: Page
@@ -34,11 +35,14 @@ class KeyRuns:
 
     def __init__(self) -> None:
         self._runs: dict[bytes, _Run] = {}
-        #: The total size of the cached runs.
+        #: The total bytes of the cached sequences of encoded keys.
         self.kept_bytes = 0
 
     def page(self, index: Index, start: Resume, limit: int) -> tuple[Page, Resume | None]:
-        """Read a page of the index that ends where the cached run ends, so the next run hits too.
+        """Read keys from the index in the same batches as were cached, so that the cache hits.
+
+        The page ends where the cached run of keys ends, so the next page starts at a cached run
+        too.
 
         If the run has grown since, the page may have up to twice `limit` keys.
         """
@@ -50,12 +54,12 @@ class KeyRuns:
         return page, (rest[0] if rest else known.end, end)
 
     def find(self, key: bytes, page: Page) -> bytes | None:
-        """The cached encoding of the run at `key`, if the run still equals this index page."""
+        """Return the cached encoding of the keys from `key` on, if they still equal `page`."""
         known = self._runs.get(key)
         return known.encoded if known and known.page == page else None
 
     def keep(self, key: bytes, end: bytes, page: Page, encoded: bytes) -> None:
-        """Remember a run; the oldest are forgotten."""
+        """Cache the encoding of the adjacent keys from `key` to `end`; evict the oldest if full."""
         self._forget(key)
         run = self._runs[key] = _Run(end, page, encoded)
         self.kept_bytes += run.size

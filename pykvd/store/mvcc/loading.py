@@ -77,7 +77,7 @@ class Loaded:
 
 
 def _chosen(slices: Iterable[Slice], wanted: Callable[[bytes], bool]) -> Iterator[Slice]:
-    """Records of wanted keys, and of those that have or had a lease."""
+    """Yield only the records of `wanted` keys, and of keys that have or had a lease."""
     leased: set[bytes] = set()
     for ids, keys, entries in slices:
         leased.update(key for each, key in zip(ids, keys, strict=True) if each & LEASED)

@@ -119,8 +119,8 @@ def _across_gap(
 def _from_present(
     index: Index, key: bytes, end: bytes, revision: int, step: int
 ) -> Generator[list[bytes], None, int]:
-    # Take the present count and the churn events in the same step, so that later writes change
-    # neither.
+    # Take the present key count and the list of creations and deletions since the revision without
+    # a pause in between, so that no write can make them disagree.
     total = index.count(key, end)
     (ids, keys) = index.churn_events(revision)
     size = step * CHURN_EVENTS_PER_KEY

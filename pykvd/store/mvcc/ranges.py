@@ -37,7 +37,8 @@ T = TypeVar("T")
 STEP_BYTES = 128 << 10
 #: A Range first looks up this many records at once, before it knows how large they are.
 READ_TOGETHER = 64
-#: A sorted Range sorts the rows of this many steps together, which takes about a millisecond.
+#: A sorted Range sorts this many batches of keys together before it lets the event loop run; that
+#: takes about a millisecond.
 RUN_STEPS = 2
 #: A Range that sorts by value compares at most about this many bytes of values in one step.
 SORTED_BYTES = 2 << 20
@@ -133,7 +134,7 @@ class RangeReader:
         return 0 if request.count_only or (self._limit and not sorts) else self._total or 0
 
     def steps(self) -> Steps:
-        """Read the Range in steps. Raises CompactedError once a sweep may have removed a part."""
+        """Read the Range in steps; raise CompactedError if its revision is removed meanwhile."""
         is_counted = self._total is not None or not self._request.range_end
         return self.guarded(self._work() if is_counted else self._work_in_past())
 
@@ -153,7 +154,7 @@ class RangeReader:
             yield []
 
     def guarded(self, work: Generator[list[bytes], None, T]) -> Generator[list[bytes], None, T]:
-        """Run the steps of `work`; raise CompactedError once a sweep has passed the revision."""
+        """Run the steps of `work`; raise CompactedError if the read's revision gets removed."""
         while self._revision >= self._store.swept_revision:
             try:
                 kvs = next(work)
@@ -193,7 +194,7 @@ class RangeReader:
         return self._pages(self._step)
 
     def _pages(self, size: int) -> Iterator[Page]:
-        """The keys of the range, `size` at a time at first; pages may be empty."""
+        """Yield the range's keys in batches, the first of up to `size`; a batch may be empty."""
         store = self._store
         revision = self._revision
         reverse = self._by_key_descending
@@ -223,13 +224,14 @@ class RangeReader:
         return self._totals(more=False)
 
     def _by_key(self) -> Steps:
-        """Read in the order of keys, up to the limit; with filters, up to one key more."""
+        """Read a Range in key order up to its limit; with filters, look for one more match."""
         left = self._limit or UNLIMITED
         bounded = not self._filtered and self._total is not None
         for page in self._pages(min(self._step, left) if bounded else self._step):
             keys, entries = (yield from self._passing(page)) if self._filtered else page
             if len(keys) == self._step:
-                # Finding this page's keys took a whole step, so pause before reading their records.
+                # Finding this many keys has used up the work allowed between two pauses, so let the
+                # event loop run before reading their records.
                 yield []
             wanted = max(0, left)
             yield from self._read((keys[:wanted], entries[:wanted]))
@@ -250,7 +252,7 @@ class RangeReader:
         return plain and request.keys_only and bool(request.range_end) and self._total is not None
 
     def _all_keys(self) -> Steps:
-        """Read keys without values, reusing the encoded runs that have not changed."""
+        """Read a keys-only Range, reusing the cached encoding of keys that have not changed."""
         store = self._store
         runs = store.key_runs
         rest: Resume | None = (self._request.key, self._request.range_end)
@@ -298,8 +300,8 @@ class RangeReader:
             yield from self._read(
                 ([keys[each] for each in positions], [entries[each] for each in positions])
             )
-        # Free the sorted runs one step at a time, because freeing all their values at once would
-        # block the event loop too.
+        # Free the sorted lists one at a time with a pause in between, because freeing all their
+        # values at once would block the event loop.
         while len(runs) > 1:
             runs.pop().clear()
             yield []
@@ -315,7 +317,7 @@ class RangeReader:
         return _POSITIONS - position if self._descending else position
 
     def _finish(self, run: list[_Rank]) -> None:
-        """Sort a run, and drop rows that cannot be among the first `limit`."""
+        """Sort one batch of a Range's rows, and drop those that cannot be within its limit."""
         run.sort(reverse=self._descending)
         if self._limit:
             del run[self._limit :]
@@ -409,15 +411,15 @@ class RangeReader:
                 yield kvs
                 kvs = []
                 left = STEP_BYTES
-            # Ask next for about as many records as will fill the step, because each lookup takes an
-            # LMDB transaction.
+            # Ask next for about as many records as fit the bytes left before the next pause.
+            # Smaller lookups would be slower, because each takes an LMDB transaction.
             together = max(left, 0) * len(some) // size + 1
         yield kvs
 
     def convert(
         self, ids: list[int], part: Callable[[bytes], T]
     ) -> Generator[list[bytes], None, list[T]]:
-        """Read records in steps, and return a part of each."""
+        """Read records in steps, and return what the function `part` extracts from each."""
         parts: list[T] = []
         for records in self._records(ids):
             parts += map(part, records)

@@ -50,7 +50,7 @@ class RecordRun:
         return keys_of(self._values)
 
     def only(self, chosen: list[bool]) -> "RecordRun":
-        """The records whose place in `chosen` is true."""
+        """Return a batch of only those records whose flag in the list `chosen` is true."""
         keys = list(compress(self.keys, chosen))
         values = list(compress(self._values, chosen))
         return RecordRun(keys, values, checksums=self._checksums)
@@ -68,7 +68,7 @@ class RecordRun:
 
 
 def run_of(records: list[tuple[int, bytes]]) -> RecordRun:
-    """A run of these ids and framed KeyValues."""
+    """Build a `RecordRun`, a batch of records, from pairs of id and encoded KeyValue."""
     keys = list(map(int.to_bytes, [each[0] for each in records], repeat(ID_BYTES)))
     return RecordRun(keys, [each[1] for each in records], checksums=False)
 

@@ -23,8 +23,9 @@ class RevisionPin:
         #: Whether maintenance, such as a compaction, is waiting for this pin to be released.
         self.is_wanted = False
         self.released = asyncio.Event()
-        #: A read may set this to an event that fires once the rest of its response is put away.
-        #: Maintenance waits for the event before it asks the next read to release its pin.
+        #: A reader that releases its pinned revision early may set this to an event that fires once
+        #: the rest of its response is buffered for the client. A compaction or other maintenance
+        #: waits for the event before it asks the next reader to release its pin.
         self.put_away: asyncio.Event | None = None
         self._undo = undo
         self._on_wanted: Callable[[], object] = _nothing
@@ -97,7 +98,10 @@ class SlowReaders:
 
     @asynccontextmanager
     async def replacing(self) -> AsyncIterator[None]:
-        """Have all pins released for a block that replaces the store; `settled` waits for it."""
+        """Have all readers release their revisions, for a `with` block that replaces the store.
+
+        `settled` waits for the end of the block.
+        """
         self._replaced = replaced = asyncio.Event()
         try:
             await self.release_before(inf)

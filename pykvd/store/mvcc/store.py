@@ -44,14 +44,14 @@ from pykvd.store.mvcc.record import (
 from pykvd.store.mvcc.slow_readers import SlowReaders
 from pykvd.store.mvcc.tables import COMPACT_KEY, META_TABLE
 
-#: A Range is served at once, without pausing, if its records take no more than this many steps to
-#: copy.
+#: A Range is served without letting the event loop run if it needs at most this many steps, the
+#: bounded portions of work in which longer Ranges are read.
 SMALL_STEPS = 4
 #: One step of a compaction's sweep takes about this many records out of the index, if keys have
 #: many versions.
 SWEPT_TOGETHER = 5000
-#: A compaction's sweep collects and sorts the records of this many steps before it removes any from
-#: the file.
+#: A compaction takes this many batches of records out of the index and sorts them, before it
+#: removes any from the file.
 SORTED_STEPS = 100
 #: One step of a compaction's sweep removes at most this many records from the file.
 REMOVED_TOGETHER = 2000
@@ -90,7 +90,10 @@ class StoredEvents:
             yield from map(KeyEvent, keys_of(records), ids, records)
 
     def runs(self) -> Iterator[Records]:
-        """Yield the events' record ids and records in batches of a quarter of a step."""
+        """Yield the events' record ids and records in batches that are quick to process.
+
+        A batch is a quarter of a step.
+        """
         (first, end) = self._ids
         limit = -(-self._step // 4)
         while True:
@@ -153,8 +156,8 @@ class Store:
         self._main = 0
         self._sub = 0
         self._events: list[KeyEvent] = []
-        #: The lowest and highest key of each batch of a long write's deletions that is not listed
-        #: in `_events`.
+        #: For deletions of a long write that are not listed one by one in `_events`: the lowest and
+        #: the highest key of each batch.
         self._extremes: list[bytes] = []
         #: Counters of the reads, puts and deletions of keys since the start, including those in
         #: transactions.
@@ -260,7 +263,10 @@ class Store:
         return ids[first:]
 
     def deleted(self, key: bytes, end: bytes) -> Iterator[tuple[bytes, int]]:
-        """Deleted keys of a range, with the revision of the deletion; 0 if no value is left."""
+        """Yield a range's deleted keys, each with the revision of its deletion.
+
+        The revision is 0 if no earlier value of the key is left.
+        """
         for name in self.index.deleted(key, end):
             revision = self.index.past[name][-1] >> MAIN_SHIFT
             last_id = revision > self.compact_revision and self.index.id_at(name, revision - 1)
@@ -290,7 +296,7 @@ class Store:
     def small_range(
         self, request: RangeRequest, revision: int = 0, alone: bool = False
     ) -> RangeResult | None:
-        """Read a Range at once, or return None if that takes more than about a step.
+        """Read a Range without pausing; return None if that would block the event loop too long.
 
         An old revision is tried only for a Range that is `alone`: a Txn could not count that work.
         """
@@ -299,8 +305,8 @@ class Store:
             if revision < self.newest or request.keys_only or not is_by_key_unfiltered(request):
                 return self.range(request, revision)
         elif revision < self.newest:
-            # Try an old revision at once only for few keys, because the work is wasted if it does
-            # not end within the step.
+            # Try to read at an old revision without pausing only if the range has few keys: an
+            # attempt that takes too long is abandoned, and its work is wasted.
             is_short = alone and self.index.count(request.key, request.range_end) < self.step // 16
             return self._few(request, revision) if is_short else None
         if request.keys_only or not is_by_key_unfiltered(request):
@@ -316,7 +322,7 @@ class Store:
         return self.revision if self.suspended else self.newest
 
     def _few(self, request: RangeRequest, revision: int) -> RangeResult | None:
-        """Read a Range with options if a few steps are enough; otherwise return None."""
+        """Read a Range with options without pausing; return None if that would take too long."""
         reader = RangeReader(self, request, revision)
         if reader.least_keys > SMALL_STEPS * self.step:
             return None
@@ -368,7 +374,7 @@ class Store:
         return min([self.compact_revision, *self._pins.values()])
 
     def _plain(self, request: RangeRequest) -> RangeResult | None:
-        """Read a plain Range of the newest state; return None if it has many keys or bytes."""
+        """Read an unfiltered Range of the newest state in key order; None if it is too large."""
         index = self.index
         key = request.key
         end = request.range_end
@@ -497,12 +503,16 @@ class Store:
         yield from self._remove_unindexed(records)
 
     def _compact_index(self, batch: int, revision: int) -> Iterator[None]:
-        """Move the compacted records to `unindexed`; yields after each step."""
+        """Take compacted records out of the index and queue them for removal from the file.
+
+        The queue is `unindexed`. Yields after each step.
+        """
         past = self.index.past
         moved = 0
         for position, key in enumerate(list(past), 1):
-            # Compact a key with very many versions in parts. A sweep may stop at any yield, so each
-            # part is a complete compaction of the key at an earlier revision.
+            # Compact a key with very many versions a few thousand versions at a time. The work may
+            # be cancelled at any yield, so each round is a complete compaction of the key at an
+            # earlier revision.
             while (ids := past.get(key)) and len(ids) > SWEPT_TOGETHER:
                 earlier = ids[SWEPT_TOGETHER] >> MAIN_SHIFT
                 if earlier >= revision or not self._compact_key(key, earlier):

@@ -26,9 +26,9 @@ TOLERANCE_NS = 10 * RESOLUTION_NS
 #: The most (time, revision) samples that are kept: enough for three days with a change every
 #: second. The oldest are dropped first.
 MAX_SAMPLES = 1 << 18
-#: After time has gone backwards, the new samples override the earlier ones only if there are more
-#: than this many. A wrong clock may come right after the first change, when there are few earlier
-#: samples.
+#: When the time in the (time, revision) samples jumps backwards, the side with more samples is
+#: believed, but the later side needs more than this many. Otherwise a wrong clock could win right
+#: after the first change, when there are few earlier samples.
 FEW = 3
 #: If the samples' time goes backwards more often than this, the samples between those jumps are
 #: dropped.
@@ -40,8 +40,8 @@ EMPTY = 1
 Entry = tuple[bytes, bytes | None]
 
 _U64 = Struct(">Q")
-#: A flag bit in a stored sample's revision: the sample is vague, so the changes after it have no
-#: exact time.
+#: A flag bit in the revision of a stored (time, revision) sample: the sample replaces those of a
+#: wrong clock, so the changes after it have no exact time.
 _VAGUE = 1 << 63
 
 
@@ -57,7 +57,8 @@ class RevisionTimes:
         #: The positions of the breaks: samples whose time is earlier than that of the sample before
         #: them.
         self._breaks: list[int] = []
-        #: The times of the vague samples, which replace the samples of a wrong clock.
+        #: The times of the placeholder samples that stand in for the dropped (time, revision)
+        #: samples of a wrong clock.
         self._vague: set[int] = set()
 
     def __len__(self) -> int:
@@ -77,7 +78,7 @@ class RevisionTimes:
         self._breaks = [each for each in positions if times[each] < times[each - 1]]
 
     def is_due(self, time_ns: int) -> bool:
-        """Whether a change at that time begins a new sample."""
+        """Whether a change at `time_ns` needs a new (time, revision) sample."""
         if not self._times:
             return True
         for end in (*self._breaks, len(self._times)):
@@ -99,7 +100,8 @@ class RevisionTimes:
         while self._breaks and (outvoted := self._outvoted()):
             entries += self._drop(*outvoted)
         if len(self._breaks) > MAX_BREAKS:
-            # Keep only the first and the last breaks, which are enough to delimit the time that is
+            # The clock has jumped backwards too often. Drop the samples between the jumps, and keep
+            # only the first and the last jump, which are enough to delimit the time that is
             # uncertain.
             entries += self._remove(self._breaks[1], self._breaks[-1])
             self._find_breaks((self._breaks[0], self._breaks[1]))
@@ -127,7 +129,7 @@ class RevisionTimes:
         )
 
     def _outvoted(self) -> tuple[int, int] | None:
-        """Return the samples to drop at the last backward jump in time: the side with fewer.
+        """Return which time samples to drop at the clock's last backward jump: the fewer side.
 
         Returns None while that is undecided.
         """
@@ -186,7 +188,7 @@ class RevisionTimes:
         return self._times[0], self._revisions[0]
 
     def revision_at(self, time_ns: int, newest: int, now_ns: int) -> int | None:
-        """The newest revision at that time, `newest` being the one at `now_ns`.
+        """Return the store's revision at `time_ns`, given that it is `newest` at `now_ns`.
 
         Returns None for times before the first sample. Raises UncertainTimeError if clocks
         disagreed about the time.
@@ -218,7 +220,7 @@ class RevisionTimes:
             yield bisect_right(self._times, now_ns, start, end), end
 
     def _runs(self) -> Iterator[tuple[int, int]]:
-        """The ranges (from, to) in which samples are in the order of time."""
+        """Yield the position ranges of the time samples between backward jumps of the clock."""
         if self._times:
             yield from zip((0, *self._breaks), (*self._breaks, len(self._times)), strict=True)
 

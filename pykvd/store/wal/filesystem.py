@@ -90,7 +90,10 @@ def kind_of_file_system(path: Path) -> str:
 
 
 class OsFileSystem:
-    """Implements `FileSystem` on the real disk; in a pinned directory it pins the segments too."""
+    """Implements the write-ahead log's `FileSystem` on the real disk.
+
+    In a pinned directory it pins the segments too.
+    """
 
     def __init__(self) -> None:
         self._heeds_flag = bool(_RWF_DSYNC)
@@ -113,8 +116,8 @@ class OsFileSystem:
             self._kind = kind_of_file_system(path.parent)
             self._heeds_flag = self._heeds_flag and self._kind in HEEDING
         flags = os.O_RDWR | os.O_CLOEXEC | ((os.O_CREAT | os.O_TRUNC) if create else 0)
-        # Check that the directory is still the pinned one, because another log may have been put at
-        # the same path.
+        # Check that the path still leads to the directory that the member opened at its start,
+        # because another log may have been put at the same path.
         pinned_paths.verify(path.parent)
         descriptor = os.open(path, flags, 0o600)
         pinned_paths.pin(path)

@@ -365,7 +365,7 @@ class Wal:
         self.written_bytes += size
 
     def _grow(self, buffers: list[bytes], size: int, *, durable: bool) -> None:
-        """Write a batch that extends the file beyond its zeros; on a full disk, keep none of it."""
+        """Write records past the segment's preallocated zeros; on a full disk, keep none."""
         try:
             self._write_at(self._offset, buffers, size, durable=durable)
         except OSError:
@@ -375,7 +375,7 @@ class Wal:
         self._extent = self._offset + size
 
     def _note(self, record: Record | Synced) -> None:
-        """Remember the records that the next segment has to repeat."""
+        """Track the last index, hard state and snapshot record, for starting the next segment."""
         if isinstance(record, EntryRecord):
             self._last_index = self._segments[-1].last_index = record.index
         elif isinstance(record, HardState):
@@ -451,7 +451,7 @@ class Wal:
         self._offset = self._synced = size
 
     def _load(self, path: Path, replay: Replay, *, is_last: bool) -> bytes:
-        """Read one segment into the replay; the last one stays open.
+        """Feed one segment file's records to `replay`; the log's last segment stays open.
 
         Returns the good records that no later one confirms as durable.
         """
@@ -497,7 +497,7 @@ class Wal:
     def _load_end(
         self, path: Path, reader: SegmentReader, replay: Replay, size: int, *, is_last: bool
     ) -> None:
-        """Check the end of the segment, and continue from its position."""
+        """Raise if a segment is corrupt beyond a torn tail; set the write position to its end."""
         corruption = reader.corruption
         if corruption is not None:
             if not (is_last and corruption.torn):

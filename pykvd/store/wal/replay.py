@@ -67,8 +67,8 @@ class Replay:
             if position > len(entries):
                 raise ReplayError(f"entry {entry.index} follows entry {entries[-1].index}")
             del entries[max(position, 0) :]
-        # Accept a gap before the first entry: after old segments were deleted, it may lie beyond
-        # the oldest segment's snapshot record. A later snapshot record covers the gap, or `finish`
+        # Accept missing indexes between the snapshot record and the first entry: they may have been
+        # in old segments that were deleted. A later snapshot record must cover them, or `finish`
         # raises.
         entries.append(entry)
 
@@ -84,8 +84,9 @@ class Replay:
         self.snapshot = snapshot
         position = snapshot.index - self.entries[0].index if self.entries else -1
         if position < 0:
-            # The entries up to this snapshot record were in deleted segments; a later snapshot
-            # record covers any gap.
+            # No entry up to this snapshot's index was read, because those were in deleted segments,
+            # so there is nothing to drop. If entries after it are missing too, a later snapshot
+            # record covers them.
             return
         agrees = position < len(self.entries) and self.entries[position].term == snapshot.term
         self.entries = self.entries[position + 1 :] if agrees else []

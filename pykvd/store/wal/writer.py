@@ -119,8 +119,8 @@ class WalWriter:
         self._written_at = perf_counter()
         taken = self._written_at - started
         self.sync_seconds.observe(taken)
-        # Cap each latency in the moving average, so that a single slow sync counts only as a few
-        # fast ones. A stall replaces the average at once.
+        # Cap each sync's latency in the moving average, so that one slow sync does not make the
+        # disk seem slow. A sync that took STALL_S or longer replaces the average at once.
         weight = _SMOOTHING if taken < STALL_S else 1.0
         self._average_s += weight * (min(taken, 4 * QUICK_S) - self._average_s)
 
@@ -159,11 +159,12 @@ class WalWriter:
         return tasks
 
     def _wait(self) -> _Task:
-        """Wait for the next task, and meanwhile log a `commit_now` that hangs on its own thread."""
+        """Wait for the next task; meanwhile log a warning if a sync on a caller's thread hangs."""
         log_at = STALL_S
         while True:
-            # Wake up to check for a stall only after a recent write, because only then can
-            # `commit_now` begin.
+            # Wake up periodically to check whether a sync on the caller's thread (`commit_now`)
+            # hangs. Such a sync only begins shortly after another write, so an idle log needs no
+            # wake-ups.
             is_quiet = perf_counter() - self._written_at > BURST_S + STALL_S
             timeout = None if is_quiet and not self._caller_since else STALL_S
             try:

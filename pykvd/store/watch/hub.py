@@ -161,7 +161,7 @@ class Hub:
             self._lag(watcher)
 
     def remove(self, watcher: Watcher) -> None:
-        """Stop a watcher, wherever it is."""
+        """Stop a watcher, whether it is synced, lagging or waiting for a future revision."""
         watcher.active = False
         if watcher.synced:
             watcher.synced = False
@@ -186,8 +186,8 @@ class Hub:
         if pin is None:
             return
         if pin.revision < self._store.compact_revision:
-            # Check the lagging watchers against the compaction again: the slice of history in
-            # progress may need records that can now be swept.
+            # This pin kept compacted records from being removed, and the history that is being sent
+            # may need them. So check again which lagging watchers the compaction ends.
             self._compacted = -2
         pin.release()
 
@@ -214,7 +214,7 @@ class Hub:
             self._schedule(self.catch_up)
 
     def resync(self, seen: int) -> None:
-        """The store at revision `seen` was replaced by a newer one: read the events since then."""
+        """After a snapshot replaced the store at revision `seen`, let watchers catch up on it."""
         self._slice = None
         for watcher in self._unsynced:
             self.release(watcher)
@@ -245,8 +245,8 @@ class Hub:
     def flush(self) -> None:
         """Send the queued events, or as many as fit a step."""
         if self._applied and self._sending is None:
-            # The revisions to be sent can still be pinned here: a compaction may have been applied
-            # since, but its sweep runs in a later loop iteration.
+            # The records of these events still exist and can be pinned, even if a compaction was
+            # applied meanwhile: it only removes records in a later event loop iteration.
             needed = self._first_applied - 1
             work = self._send_applied()
             if self._send_step(work):
@@ -311,7 +311,7 @@ class Hub:
         previous_from: int,
         budget: Budget,
     ) -> Work[None]:
-        """Add events to their groups' `pending`, and those groups to `touched`."""
+        """Queue events for each watcher group that wants them; add those groups to `touched`."""
         for event in events:
             main = event.record_id >> MAIN_SHIFT
             plain = with_previous = b""
@@ -368,7 +368,7 @@ class Hub:
         last: int,
         budget: Budget,
     ) -> Work[None]:
-        """Send a group either small events, encoded once for all, or one large response each."""
+        """Send events to a watcher group: small ones encoded once for all, else per watcher."""
         first = revisions[0]
         newest = revisions[-1]
         shared = None
@@ -390,8 +390,8 @@ class Hub:
                     skipped = bisect_left(revisions, watcher.next)
                     own = Responses(events[skipped:], revisions[skipped:], self._header, last)
                     budget.left -= own.count
-                # Look into the cache of `frame` and update the budget directly, which saves two
-                # calls for each watcher.
+                # Inline the cache lookup of `frame` and the accounting of work, which saves two
+                # function calls for each watcher.
                 framed = own.framed.get(watcher.id) or own.frame(watcher.id)
                 budget.left -= len(framed) // ITEM_BYTES
                 watcher.noted = True
@@ -481,7 +481,7 @@ class Hub:
             watcher.session.compacted(watcher, compacted)
 
     def _next_slice(self) -> tuple[int, Work[None]] | None:
-        """Choose the next slice of history: for the most and least lagging watchers in turn.
+        """Choose the next revisions to send, for the most and the least lagging watchers in turn.
 
         So watchers that lag only a little never wait for those that lag far behind.
         """
@@ -559,7 +559,8 @@ class Hub:
         store = self._store
         newest = self._store.revision
         runs: list[Records] = []
-        # A slice of history is read without a pause, so its size is tied to the size of a step.
+        # The history for lagging watchers is read without letting the event loop run, so limit it
+        # to a few times the keys that a long read handles between pauses.
         left = min(CATCH_UP_RECORDS, 4 * store.step)
         bytes_left = CATCH_UP_BYTES
         stored = StoredEvents(store.backend, first << MAIN_SHIFT, newest, store.step)
@@ -588,7 +589,7 @@ class Hub:
                 self.release(watcher)
 
     def _continues(self, work: Work[None], slice_s: float) -> bool:
-        """Run the steps of one loop iteration; returns whether there are more."""
+        """Advance `work` as far as one event loop iteration allows; return whether more is left."""
         started = self._stopwatch()
         for count, _ in enumerate(work, 1):
             seconds = self._stopwatch() - started

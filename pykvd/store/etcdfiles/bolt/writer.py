@@ -26,7 +26,10 @@ PAGE_BYTES = 4096
 
 
 class BoltWriter:
-    """Writes buckets to an empty file; `finish` completes it. A `pacer` writes the pages."""
+    """Writes a bbolt database to an empty file, bucket by bucket; `finish` completes it.
+
+    If a `pacer` is given, the pages are written through it.
+    """
 
     def __init__(
         self, file: BinaryIO, page_size: int = PAGE_BYTES, pacer: Pacer | None = None

@@ -62,8 +62,8 @@ EARLIER_FILES = 4
 #: How many results of `size_of` are cached, at about 8 kB each. The cache helps because many
 #: clients list the same keys at once.
 SIZES_KEPT = 500
-#: While a long job occupies the writer thread, pending changes are split into batches of this many
-#: bytes. A single commit of them all would delay the writes of the log.
+#: While a long job occupies the writer thread, pending changes are queued in batches of this many
+#: bytes. One large commit after the job would keep the disk busy and delay the write-ahead log.
 QUEUED_BATCH_BYTES = 1 << 20
 
 
@@ -74,13 +74,15 @@ class Batch:
 
     def __init__(self) -> None:
         self.records: list[int] = []
-        #: The bytes of the batch's records. A record that is removed during the commit is still
-        #: written, or the file would not have the exact state at its applied index.
+        #: The bytes of the batch's records. They are held here so that a record which a compaction
+        #: removes during the commit is still written: the file must have the exact state at its
+        #: applied index.
         self.values: list[bytes] = []
         self.deleted: list[int] = []
         self.meta: dict[tuple[str, bytes], bytes | None] = {}
-        #: The ids of records that were removed before this batch was committed. They never reach
-        #: the file, but the digest includes every record ever written.
+        #: The ids of records that a compaction removed before this batch was committed. They never
+        #: reach the file, but must still enter the running checksum, which covers every record ever
+        #: written.
         self.dropped: set[int] = set()
         #: The total size of the batch's records in bytes; set when the batch's commit begins.
         self.size = 0
@@ -241,8 +243,9 @@ class Backend:
             older = [record_id for record_id in record_ids if record_id < oldest]
             stored = self.environment.get_some(older, size)
             if len(stored) < len(older):
-                # Cut the ids at the first record that was not read. Find it by position, because an
-                # id may be asked for twice.
+                # The size limit ended the read from the file early, so drop the ids from the first
+                # unread record on. Find that record by position, because an id may be asked for
+                # twice.
                 places = [at for at, each in enumerate(record_ids) if each < oldest]
                 record_ids = record_ids[: places[len(stored)]]
             read = iter(stored)
@@ -339,8 +342,9 @@ class Backend:
             batch = self._committing[0][0]
             return self._commits, RECORD_WORK_BYTES * (len(batch.records) + len(batch.deleted))
         if not self.idle:
-            # Include the copied bytes in the id, so that a copy that advances is not taken for a
-            # hung write, however slow it is.
+            # A write counts as hung if the id returned here stays the same for too long. Include
+            # the bytes copied so far in the id, so that a slow copy of the file that still advances
+            # does not count as hung.
             return -self._commits - self.environment.copied_bytes, self.size + self._incoming_bytes
         return 0, 0
 
@@ -489,8 +493,9 @@ class Backend:
             if self._switched.get():
                 environment.remove()
             else:
-                # The backend is closing and has not switched. Later jobs write to the old file,
-                # which must stay the newest, so remove the new file.
+                # The backend is closing and has not switched to the new data file. Remove that
+                # file: queued jobs still write to the old one, and the next start would open the
+                # new one instead.
                 successor.remove()
 
         await self.read(work)
@@ -507,7 +512,7 @@ class Backend:
         self._switched.put(True)
 
     def export(self, receiver: Receiver | None = None) -> AbstractAsyncContextManager[Export]:
-        """Open an export: a stream of the committed state, moved to disk for a slow `receiver`.
+        """Open a stream of the committed store; a slow `receiver` gets it via temporary files.
 
         If the export takes so long that the store's file grows too much, the block is cancelled and
         raises ExportEndedError. Starting it raises the same if the store is known to be corrupt,

@@ -185,7 +185,7 @@ class Contents:
     def runs(
         self, txn: Transaction, first: int, last: int, limit: int, size: int
     ) -> Iterator[RecordRun]:
-        """Yield the records from `first` to `last` in runs of up to `limit` records.
+        """Yield the records with ids from `first` to `last`, in batches of up to `limit`.
 
         Only a run's last record may take it above `size` bytes.
         """
@@ -199,8 +199,9 @@ class Contents:
                     keys, stored, taken = _take(chain([ahead], islice(pairs, count - 1)), size)
                     run, reached = self._checked_run(keys, stored, taken, first, last)
                     ahead = next(pairs, None) if reached <= last else None
-                    # Check the next record's order now, because the caller may continue with a new
-                    # search that would skip it.
+                    # Check already now that the next record's id is higher. The caller may stop
+                    # here and search anew by id, which would silently skip a record whose id is
+                    # corrupt.
                     if ahead and (following := int.from_bytes(ahead[0])) <= reached:
                         raise self.damaged(f"{record_name(following)} is out of order")
                     if run.keys:
@@ -268,7 +269,7 @@ class Contents:
             return int.from_bytes(cursor.key()) if cursor.last() else 0
 
     def lacks_checksums(self, txn: Transaction) -> bool:
-        """Whether the file's format gives each record a checksum, and older ones have none."""
+        """Whether the file's format has per-record checksums, but its oldest records lack them."""
         with txn.cursor(self._kv) as cursor:
             return cursor.first() and int.from_bytes(cursor.key()) < self.checked_from < NEVER
 
@@ -309,7 +310,7 @@ class Contents:
     # The methods below check the parts of the file that no client reads.
 
     def store_checksum(self, txn: Transaction) -> StoreChecksum | None:
-        """The checksum that the records should have; None if a release without it wrote last."""
+        """Return the stored checksum of all records; None if an older release wrote last."""
         meta = self._meta(txn, STORE_CHECKSUM_KEY, DIGEST_KEY, CHECKSUMS_KEY)
         checksum = stored_checksum(meta, txn.stat(self._kv)["entries"])
         if checksum is None and CHECKSUMS_KEY in meta:

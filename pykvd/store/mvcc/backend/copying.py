@@ -54,7 +54,10 @@ def copy_of(file: Path, descriptor: int, size: int, meta: Meta) -> Iterator[byte
 
 
 def _placed(trees: dict[str, Tree]) -> dict[str, Tree]:
-    """The trees with their roots in the copy, in the order in which they are checked."""
+    """Return the tables' B+ trees with the root page numbers that they get in the copy.
+
+    The trees are in the order in which they are checked.
+    """
     placed = {}
     last = META_PAGES
     for name in filter(trees.__contains__, (*SMALL_TABLES, RECORD_TABLE)):

@@ -60,7 +60,7 @@ SHRINK_PAUSE_S = 0.002
 
 
 def latest(directory: Path) -> Path | None:
-    """The newest complete environment under `directory`."""
+    """Return the store's newest complete LMDB directory under `directory`, or None."""
     complete = [path for path in directory.iterdir() if path.name.isdecimal()]
     return max(complete, key=lambda path: int(path.name), default=None)
 
@@ -95,7 +95,7 @@ def check_lmdb() -> None:
 
 
 def _open(path: Path, **options: Any) -> lmdb.Environment:
-    """Open a file with address space to grow, or with little if that is limited."""
+    """Open an LMDB file with a large memory map, or a small one under `ulimit -v`."""
     check_machine()
     file = data_file(path)
     size = file.stat().st_size if file.exists() else 0
@@ -295,7 +295,7 @@ class Environment:
             yield from self.contents.runs(txn, first, last, limit, size)
 
     def run(self, first: int, last: int, limit: int, size: int) -> RecordRun:
-        """Read one run of up to `limit` records from `first` on; empty if there are none."""
+        """Read one batch of up to `limit` records from id `first` on; empty if there are none."""
         with self._env.begin() as txn:
             return next(self.contents.runs(txn, first, last, limit, size), None) or run_of([])
 
@@ -412,7 +412,7 @@ class Environment:
         meta: Mapping[tuple[str, bytes], bytes | None] | None = None,
         finish: Callable[[Path], object] = lambda _: None,
     ) -> "Environment":
-        """Create the environment with the next sequence number, switch to it on disk and open it.
+        """Create and open the store's next numbered LMDB directory, which supersedes this one.
 
         `meta` has table entries that are written to the new file before the switch, and `finish`
         gets its directory after that.
@@ -459,7 +459,7 @@ class Environment:
         self.contents.on_damage = lambda _: None
 
     def remove(self) -> None:
-        """Close the environment and delete its files, after the last export of it."""
+        """Close the LMDB file and delete it, as soon as no export is reading it."""
         with self._lock:
             self._removed = True
             if self._exports:
@@ -469,8 +469,8 @@ class Environment:
     def _remove(self) -> None:
         """Delete the files; a thread releases the space of a large one, which may take minutes."""
         self.close()
-        # Rename the directory before deleting it: an unused successor has the highest number, and a
-        # start must not take its remains for the store.
+        # Rename the directory before deleting it. A start opens the directory with the highest
+        # number, which may be this one, and must not find it half deleted.
         leftover = self.path.with_suffix(".tmp")
         pinned_paths.release(self.path)
         durable.rename(self.path, leftover)

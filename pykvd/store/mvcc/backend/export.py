@@ -271,8 +271,8 @@ class Export:
         """Let the store reuse the export's pages; safe to call twice."""
         released, self._released = self._released, lambda: None
         if self._beside:
-            # Close the second reader before the pages are released, or it would mistake reused
-            # pages for damage.
+            # Close the export's additional reader (`open_beside`) before LMDB may reuse the pages,
+            # or that reader would report overwritten pages as corruption.
             self._beside.close()
         self._file.close()
         self._transaction.abort()
@@ -280,7 +280,7 @@ class Export:
 
     @asynccontextmanager
     async def limited(self) -> AsyncIterator[None]:
-        """Cancel the block when the export is ended; it then raises ExportInTheWayError."""
+        """Run a `with` block that is cancelled with ExportInTheWayError if the export is ended."""
         # Import asyncio only here, so that `snapshot status` starts without loading it.
         import asyncio  # noqa: PLC0415
 
@@ -299,7 +299,7 @@ class Export:
             self._scope = None
 
     def growth(self, total: int, in_use: int) -> int:
-        """Return how many bytes the store's file has grown by pages that the export blocks."""
+        """Return the bytes that the store's file grew because this export prevents page reuse."""
         return min(total - self.total, (total - in_use) - (self.total - self.size))
 
     def check_growth(self, total: int, in_use: int) -> None:
@@ -308,7 +308,9 @@ class Export:
             self.end(f"the receiver is too slow: the store has grown by {growth} bytes")
 
     def end(self, reason: str) -> None:
-        """End the export by cancelling the block in `limited`, now or when that block begins.
+        """Abort the export for `reason`, cancelling the `with` block that uses it.
+
+        That is the block in `limited`; if it has not begun yet, it fails when it begins.
 
         Calling it again does nothing.
         """
@@ -324,7 +326,7 @@ async def exporting(
     close_export: Callable[[Export], None],
     seconds: Histogram,
 ) -> AsyncIterator[Export]:
-    """An export for the length of a block, which is cancelled if the export has to end."""
+    """Keep an export open for a `with` block, which is cancelled if the export must end."""
     # Import asyncio only here, so that `snapshot status` starts without loading it.
     import asyncio  # noqa: PLC0415
 

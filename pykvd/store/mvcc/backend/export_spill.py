@@ -19,9 +19,10 @@ if TYPE_CHECKING:
     from pykvd.store.mvcc.backend.export import Export, Pipe
     from pykvd.store.mvcc.backend.spool import Spool
 
-#: Each time an export has made the store's file grow by GROWTH_SHARE of the growth that would end
-#: the export, its receiver must have read READ_SHARE of the export. Otherwise the export is spilled
-#: to temporary files, early enough for that copy to finish.
+#: An export (a streamed copy of the store) keeps LMDB from reusing pages, so the file grows, up to
+#: a limit that ends the export. For every GROWTH_SHARE of that limit, its receiver must read
+#: READ_SHARE of the export. Otherwise the export is moved to temporary files, early enough for that
+#: to finish.
 GROWTH_SHARE = 0.125
 READ_SHARE = 0.25
 #: An export is spilled to temporary files in jobs of this many bytes; commits run between the jobs.
@@ -77,8 +78,9 @@ class ExportSpill:
         size = self._backend.size
         quota = self._receiver.spool.quota
         growth = export.growth(size, self._backend.size_in_use)
-        # If the store was already over its quota, the quota leaves no room to protect, and a
-        # snapshot is needed most. Allow the export its normal growth then.
+        # An export may make the store's file grow by half the room left below the quota. If the
+        # store was already over its quota, a snapshot is needed most, so allow the export its
+        # normal growth instead of none.
         room = (quota - export.total) / 2 if quota > export.total else export.growth_allowed
         if self._task is None:
             if growth - self._growth > GROWTH_SHARE * min(room, export.growth_allowed):
@@ -123,8 +125,8 @@ class ExportSpill:
             return
         export.source = self._pieces
         if reader := export.reader:
-            # Switch the reader on the store's thread, because the switch blocks until a running
-            # read has ended.
+            # Redirect the export's reader to the temporary files on the store's thread, not the
+            # event loop, because that blocks until a running read has ended.
             await backend.read(lambda _: reader.switch(self._pieces))
         backend.release_export(export)
 
@@ -143,7 +145,7 @@ class ExportSpill:
                 self._chunks[position] = chunk
 
     def _pieces(self, start: int) -> Iterator[bytes]:
-        """The spilled bytes from `start` on; blocks."""
+        """Yield the export's bytes from `start` on out of the temporary files; blocks on disk."""
         # Yield nothing if the receiver has read the whole export: its last chunk was then never
         # written to a temporary file.
         if start == self.export.size:
@@ -156,7 +158,7 @@ class ExportSpill:
 
 
 class Spills:
-    """Tracks the `ExportSpill` of each export with a receiver, until its pages are released."""
+    """Tracks the running exports that may have to move to temporary files for a slow reader."""
 
     def __init__(self) -> None:
         self._spills: dict[Export, ExportSpill] = {}

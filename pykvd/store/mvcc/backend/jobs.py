@@ -15,7 +15,7 @@ HASH_BOUNDS = exponential(0.01, 2, 15)
 
 
 class Jobs(Protocol):
-    """Runs a backend's jobs; the simulation's runner has no thread."""
+    """The interface for running a backend's disk jobs in order, on a thread or in simulation."""
 
     running: Callable[[], None] | None
     """The job in progress."""

@@ -61,8 +61,8 @@ class PackedCopy:
         source = trees[RECORD_TABLE]
         for _ in checked(self._file, self._records(source), meta, source.entries, opened=False):
             yield self._output.take()
-        # Write the small tables last: a reader assumes that a file which ends with its records has
-        # the page order of `copying.py`.
+        # Write the small tables after the records. If a file ends with its records, a member that
+        # receives it assumes the page order of `copying.py`, which this packed copy does not have.
         for name, entries in tables.items():
             tree = _TreeWriter(self._output, max((len(key) for key, _ in entries), default=0))
             for key, value in entries:

@@ -67,8 +67,8 @@ def _advise(file: Path, advice: int) -> None:
     except ImportError as error:
         warn_once("scans of a store that is not in memory are slow", remedy(error))
         return
-    # Use `realpath`, because `resolve` would return a pinned path again instead of the name that
-    # /proc/self/maps shows.
+    # Use `realpath` to get the file's name as /proc/self/maps shows it. `resolve` would return a
+    # pinned path again, the alias by which the member keeps reaching a file after a rename.
     name = b" " + os.fsencode(os.path.realpath(file))
     for line in Path("/proc/self/maps").read_bytes().splitlines():
         if line.endswith(name):

@@ -35,11 +35,11 @@ FILE_BYTES = 64 << 20
 #: A temporary file above this size is closed on a thread, because freeing its blocks would block
 #: the event loop.
 LARGE_BYTES = 16 << 20
-#: A spool with a byte limit divides it among this many large files, so that it takes few of the
-#: file descriptors reserved for files.
+#: If the temporary files have a total byte limit, it is divided among this many large files, so
+#: that they take few of the file descriptors reserved for files.
 LIMITED_FILES = 8
-#: While a spool has fewer files than this, each response starts its own file, so that no other
-#: response keeps its disk space in use.
+#: While there are fewer temporary files than this, each response starts its own. A shared file's
+#: disk space would stay in use until all responses in it are read.
 OWN_FILES = 16
 #: The temporary files for clients take at most CLIENT_BYTES, or CLIENT_QUOTAS times the store's
 #: quota if that is more.
@@ -138,7 +138,7 @@ def _close(file: FileIO) -> None:
 
 
 class Chunk:
-    """Bytes that are in memory until a `Spool` takes them; any thread may read them."""
+    """Bytes that stay in memory until a `Spool` moves them to disk; any thread may read them."""
 
     def __init__(self, data: bytes) -> None:
         self.size = len(data)
@@ -190,7 +190,7 @@ class Spool:
         self._lock = threading.Lock()
 
     def take(self, chunk: Chunk, following: int = 0, *, is_first: bool = False) -> None:
-        """Move a chunk to the disk, if the `following` bytes will fit too; blocks.
+        """Move a chunk to a temporary file, if `following` more bytes would fit too; blocks.
 
         `is_first` says that the chunk begins a response. Raises SpoolError, and the chunk stays in
         memory.

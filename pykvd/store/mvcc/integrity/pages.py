@@ -76,7 +76,7 @@ class Copy(Protocol):
         """Receive a branch page."""
 
     def value(self, pointer: int, value: memoryview, pages: int) -> None:
-        """Take a large value; the next leaf has the number of its first page at `pointer`."""
+        """Receive a value from overflow pages; the next leaf points to it at offset `pointer`."""
 
     def leaf(self, page: bytes) -> None:
         """Receive a leaf page."""
@@ -112,7 +112,8 @@ class FilePages:
         #: many of them were used.
         self._window = b""
         self._window_offset = self._window_used = 0
-        #: The value of `_window_used` at the last read that missed the read-ahead buffer.
+        #: How many bytes of the read-ahead buffer were used when a read last missed it. If that is
+        #: unchanged at the next miss, the buffer is replaced.
         self._used_at_miss = 0
         #: If the caller sets this, it receives the pages of all trees that are read from then on.
         self.copy: Copy | None = None
@@ -165,7 +166,7 @@ class FilePages:
             raise self._corruption(meta.free.root, reason)
 
     def records(self, tree: Tree, together: int) -> Iterator[Records]:
-        """The ids of all records, ascending, and the key and value of each, joined as in a leaf.
+        """Yield all records in ascending batches of ids and raw entries (key and value joined).
 
         A batch has `together` records and at most a page more, or fewer if they fill `_PART_BYTES`.
         """
@@ -237,9 +238,9 @@ class FilePages:
             raise StoreDamagedError(self._file, 0, f"it has {found} pages instead of {pages}")
 
     def _record_leaves(self, tree: Tree) -> Iterator[_Leaf]:
-        # A file that is still arriving is read in its written order, if it ends with the records.
-        # Copies made by release 0.3 and older end with the list of tables instead, so they have
-        # fully arrived by now.
+        # Check a file that is still being received in the order of its pages, provided that it ends
+        # with the records. Copies made by release 0.3 and older end with the list of tables
+        # instead. That list was needed first, so they have fully arrived by now.
         if self.wait is not None and tree.root == self._meta.last_page:
             return self._leaves_as_written(tree)
         return self._leaves(tree, 0)
@@ -309,7 +310,7 @@ class FilePages:
         )
 
     def _join(self, number: int, page: bytes, below: list[tuple[int, int, bytes, bytes]]) -> None:
-        """Check a branch page against the last subtrees in `below`, and merge them under it."""
+        """Check a branch page against its child subtrees, and replace them in `below` with it."""
         children, bounds = self._children(number, page, 0, b"", b"")
         trees = below[-len(children) :]
         if [each[0] for each in trees] != children:
@@ -458,8 +459,8 @@ class FilePages:
             raise StoreCutShortError(
                 self._file, self._offset_of(number), "the file is cut short while it is read"
             )
-        # A branch page or a large value may lie elsewhere in the file, so a single miss does not
-        # move the read-ahead buffer.
+        # Keep the read-ahead buffer after a single read far from it: a branch page or a large value
+        # may lie elsewhere in the file, and the next read probably returns to the buffer.
         if is_near or self._window_used == self._used_at_miss:
             self._window = content
             self._window_offset = offset
@@ -479,7 +480,7 @@ class FilePages:
             )
 
     def _claim(self, first: int, count: int) -> None:
-        """Account for pages that are in the file."""
+        """Mark `count` pages from `first` on as seen; raise if one of them was seen before."""
         if count == 1 and not self._seen[first]:
             self._seen[first] = 1
             return

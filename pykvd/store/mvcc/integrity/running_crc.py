@@ -85,7 +85,7 @@ class Digest:
 
     @property
     def checkpoints(self) -> list[CrcCheckpoint]:
-        """The checksums that another member may also have: the last ones, and the newest."""
+        """Return the latest (revision, checksum) pairs, for a comparison with another member."""
         remembered = list(self._checkpoints.items())[-OFFERED:]
         return [*(CrcCheckpoint(*each) for each in remembered), self.newest]
 
@@ -115,7 +115,10 @@ class Recount:
 
     @property
     def difference(self) -> str:
-        """What is wrong with the records; empty if nothing is, or if that is unknown."""
+        """Describe how the recomputed checksum differs from the stored one; empty if it does not.
+
+        The text is also empty if that is unknown.
+        """
         found = self._found
         recorded = self._recorded
         if not self._possible or found == recorded.newest:

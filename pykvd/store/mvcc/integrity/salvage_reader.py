@@ -169,8 +169,8 @@ class SalvageReader:
                 continue
             for record in self._leaf(number, page) if is_leaf else ():
                 # A free page holds removed records, whose large values may have been overwritten.
-                # If free pages are searched, accept only records that lie in a gap and are not
-                # known to be corrupt.
+                # So if the search includes free pages, accept a record only if its id lies in a
+                # range where records are missing, and it is not known to be corrupt.
                 is_stale = with_free and (record.intact is False or not self._in_gap(record.id))
                 if not is_stale and record.id not in known:
                     known.add(record.id)
@@ -213,6 +213,7 @@ def _inferred_metas(descriptor: int, size: int) -> list[Meta]:
         return found
 
     found, page_size = max((pages_found(each), each) for each in PAGE_SIZES)
-    # A stand-in for the lost trees. It reads as damaged, because page 0 belongs to no tree.
+    # Use a placeholder for the B+ trees that the lost meta pages described. Its root is page 0,
+    # which belongs to no tree, so reading it reports damage.
     lost = Tree(0, 0, 0, 0, 0, 0, 0, root=0)
     return [Meta(0, size // page_size - 1, page_size, lost, lost)] if found else []

@@ -24,7 +24,7 @@ class Scrub:
     def __init__(self, contents: Contents, txn: Transaction) -> None:
         """Begin a pass over the file by checking its small tables. Raises CorruptStoreError."""
         self._contents = contents
-        #: The work of checking the small tables, expressed as a number of record slices.
+        #: How much work checking the small tables took, in the unit of one `step` over the records.
         self.table_slices = sum(2 for _ in contents.check_tables(txn))
         self._next = 0
         self._last = contents.newest(txn)
@@ -45,7 +45,10 @@ class Scrub:
         return True
 
     def removed(self, ids: list[int], parts: list[int]) -> None:
-        """Note the records that a commit has removed: ascending ids, and parts of the checksum."""
+        """Deduct records that a commit has removed from the checksum that the scrub expects.
+
+        `ids` ascend, and `parts` has each record's share of the checksum.
+        """
         if self._left:
             ahead = parts[bisect_left(ids, self._next) : bisect_right(ids, self._last)]
             self._left = self._left.without(StoreChecksum(len(ahead), sum(ahead)))

@@ -33,7 +33,7 @@ class StoreChecksum(NamedTuple):
     total: int = 0
 
     def encode(self, digest: bytes) -> bytes:
-        """Encode for the table `meta`, which has `digest` after the same commit."""
+        """Encode the checksum for the table `meta`, tied to the same commit's running CRC."""
         return _FORMAT.pack(*self) + digest
 
     @classmethod

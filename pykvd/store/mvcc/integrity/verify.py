@@ -128,8 +128,8 @@ def check_format(file: Path, tables: Collection[str], number: bytes | None) -> N
         raise NewerFormatError(file, version, formats.STORE)
     unknown = [name for name in tables if name not in TABLES]
     if unknown and not set(TABLES).issubset(tables):
-        # A newer release would add tables but keep the old ones. As an old table is missing, the
-        # unknown name is its corrupted name.
+        # The file has an unknown table and lacks a known one. A newer release would add tables but
+        # keep the old ones, so report a corrupted table name, not a newer format.
         raise StoreDamagedError(file, -1, f"its tables are called {sorted(tables)!a}")
     if unknown:
         raise NewerFormatError(file, formats.STORE + 1, formats.STORE, f"table {unknown[0]}")
@@ -141,7 +141,10 @@ def record_differs(record_id: int) -> str:
 
 
 def offset_of(file: Path, stored: bytes) -> int:
-    """The offset of bytes in a file; -1 if they are missing, or also in an old page."""
+    """Return the offset of the bytes `stored` in a file; -1 unless they occur exactly once.
+
+    An old page may have them too.
+    """
     if not stored:
         return -1
     try:
@@ -198,7 +201,7 @@ def checked(
     *,
     opened: bool = True,
 ) -> Iterator[Records]:
-    """The records of a file that says it has `count`, compared with all checksums that it has.
+    """Yield a file's record batches, verifying its checksums and the record count `count`.
 
     Unless they are to be `opened`, a batch may have only its ids.
     """
