@@ -47,7 +47,7 @@ def _silent(_message: str, **_fields: object) -> None:
 
 
 def list(place: str | Path, *, past: bool = False) -> builtins.list[Stretch]:  # noqa: A001 - the verb
-    """List what can be restored, and the gaps: cluster by cluster, in order.
+    """List each cluster's restorable ranges of revisions in an archive, and the gaps between them.
 
     `past` adds the revisions before a cluster's oldest snapshot, of which only the keys are known.
     Raises ArchiveError.
@@ -60,9 +60,10 @@ def _catalog(archive: Archive, place: str | Path, timeline: str = "") -> Catalog
 
 
 def _checked(catalog: Catalog, place: str | Path, timeline: str) -> Catalog:
-    """Return the catalog; raise ArchiveError if it is empty, as the URL is probably wrong.
+    """Return an archive's listing; raise ArchiveError if it is empty, as the URL is probably wrong.
 
-    Also if a part of it cannot be read, because the newest state may be there.
+    It also raises if a directory of the archive cannot be read, because the newest state may be
+    there.
     """
     if catalog.format > FORMAT:
         raise NewerArchiveError(os.fspath(place), catalog.format)
@@ -124,7 +125,7 @@ def restore(
     report: Callable[..., Any] = _silent,
     if_missing: bool = False,
 ) -> Restored | None:
-    """Make the data directory of one member of a new cluster.
+    """Restore an archived state into the data directory of one member of a new cluster.
 
     Each member is restored in the same way, with the same revision or time. Unless `exact` is set,
     the revision is raised above all in the archive, or by `bump_revision`, and the history counts
@@ -224,7 +225,7 @@ def restore_moment(
 
 
 def _bump(catalog: Catalog, revision: int) -> int:
-    """Return how far to raise a restored revision, to put it well above all archived ones.
+    """Return how far to raise a restored store's revision, to put it above all archived revisions.
 
     The margin is at least half of BUMP_REVISION.
 
@@ -235,9 +236,10 @@ def _bump(catalog: Catalog, revision: int) -> int:
 
 
 def _parent(catalog: Catalog, source_id: Timeline | None) -> RestorableTimeline:
-    """Choose the timeline that a restored cluster follows: the last of its source's lineage.
+    """Choose the archived timeline that a cluster restored from `source_id` will be the child of.
 
-    If that end has lost data of the source, the restore brings them back and follows the source.
+    That is the last timeline of the source's lineage. If that timeline has lost data of the source,
+    the restore brings them back and follows the source.
     """
     source = next(each for each in catalog.timelines if each.id == source_id)
     heads = [each[-1] for each in catalog.lineages() if source in each]
@@ -272,7 +274,10 @@ def reading(
     key_file: str | Path = "",
     progress: Progress = no_progress,
 ) -> Iterator[tuple[Restored, Iterable[KeyValue]]]:
-    """Yield a moment's pairs as `read` does, but from a file below TMPDIR, not from memory."""
+    """Yield the selected key-value pairs of an archived revision or time, without a server.
+
+    Unlike `read`, it takes the pairs from a file below TMPDIR instead of keeping them in memory.
+    """
     archive = Archive.open(place, key_file)
     catalog = _catalog(archive, place, moment.timeline)
     with tempfile.TemporaryDirectory(prefix="pykvd-read-") as name:
@@ -293,7 +298,7 @@ def read(
     key_file: str | Path = "",
     progress: Progress = no_progress,
 ) -> tuple[Restored, Sequence[KeyValue]]:
-    """Read the pairs under a prefix as of a moment, in the order of keys, without a server.
+    """Read the keys and values under a prefix from an archive, at a revision or time, in key order.
 
     A `timedelta` for `at` is an age. Raises ArchiveError, RestoreError, OSError.
     """
@@ -316,7 +321,7 @@ def verify(
 
 
 def retire(place: str | Path, history: str, *, successor: str) -> None:
-    """Record that the store of the timeline `history` is gone, and `successor` has taken its place.
+    """Mark the archived timeline `history` as ended, and replaced by the timeline `successor`.
 
     Restores then take it only on request, no loss of its data is reported, and the successor's
     retention applies to it. If its store archives again, it is no longer retired. Raises
@@ -348,7 +353,7 @@ def prune(
     dry_run: bool = False,
     locked: Callable[[int], object] = lambda _count: None,
 ) -> builtins.list[tuple[str, int]]:
-    """Remove what `keep` (as `--backup-keep`) does not keep; returns paths and sizes.
+    """Delete backups beyond the retention `keep` (as `--backup-keep`); return paths and sizes.
 
     It applies to every cluster in the archive, or to the one with `history`. `locked` is called
     with the number of objects that the store refuses to remove. Raises ArchiveError.

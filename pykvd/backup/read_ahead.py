@@ -9,8 +9,8 @@ from pykvd.store.archive.container import BLOCK_BYTES
 from pykvd.store.archive.names import Name
 from pykvd.store.archive.objects import Archive
 
-#: How many archived objects are downloaded ahead. Of a large object only the first block is, which
-#: bounds the memory.
+#: How many archived objects are downloaded before they are needed. Only the first block of a large
+#: object is downloaded early, which bounds the memory.
 OBJECTS_AHEAD = 16
 
 

@@ -80,7 +80,7 @@ def discard(directory: Path) -> None:
 
 
 def times_of(archive: Archive, snapshot: Name, directory: Path) -> RevisionTimes:
-    """Fetch a snapshot, and read the times of its revisions."""
+    """Download a snapshot, and return its table of when its revisions were written."""
     discard(directory)
     times = RevisionTimes()
     with opened(directory, fetch(archive, snapshot, directory).stat().st_size) as environment:
@@ -94,9 +94,10 @@ def rebuild(
     directory: Path,
     progress: Progress = lambda _done, _total: None,
 ) -> Rebuilt:
-    """Make the data file in `directory`, which is empty or has the plan's snapshot.
+    """Build a data file in `directory` from the archived snapshot and logs that `plan` lists.
 
-    Raises BadObjectError, other ArchiveErrors, RestoreError, OSError.
+    `directory` is empty or already has the plan's snapshot. Raises BadObjectError, other
+    ArchiveErrors, RestoreError, OSError.
     """
     total = 1 + len(plan.logs)
     file = fetch(archive, plan.snapshot, directory)
@@ -112,7 +113,7 @@ def rebuild(
 
 
 def read_through(name: Name, content: Iterable[bytes]) -> None:
-    """Check an object by reading it. Raises BadObjectError, StoreError."""
+    """Check an archived snapshot or log by reading all of it. Raises BadObjectError, StoreError."""
     if name.kind is ObjectKind.LOG:
         decode_log(name, content)
     else:
@@ -121,7 +122,7 @@ def read_through(name: Name, content: Iterable[bytes]) -> None:
 
 
 class _Builder:
-    """Applies archived logs to the data file of a snapshot, up to the end of a restore plan."""
+    """Replays archived change logs on a snapshot's data file, up to the point to be restored."""
 
     def __init__(self, environment: Environment, plan: RestorePlan) -> None:
         self._environment = environment
@@ -131,14 +132,19 @@ class _Builder:
         self._digest = Digest.decode(meta[DIGEST_KEY]) if DIGEST_KEY in meta else Digest()
         is_old = plan.snapshot.timeline.format == 1
         self._replay = ReplayOfFormat1(plan, environment) if is_old else ArchiveReplay(plan)
-        #: All samples of the times of revisions, including those that a compaction dropped.
+        #: All recorded (time, revision) pairs, which date the revisions, including the pairs that a
+        #: compaction dropped.
         self._samples = dict(environment.table(TIME_TABLE))
         self._last = plan.snapshot
-        #: Every lease seen in the snapshot and the logs, for restored keys whose lease is missing.
+        #: Every lease seen in the snapshot and the logs, kept in case a restored key refers to a
+        #: lease that the rebuilt store no longer has.
         self._leases = dict(environment.table(LEASE_TABLE))
 
     def apply(self, name: Name, changes: Changes) -> bool:
-        """Apply a log up to the plan's end; returns whether to continue. Raises ArchiveError."""
+        """Replay one archived log object; return False once the point to be restored is reached.
+
+        Raises ArchiveError.
+        """
         first = bisect_left(changes.ids, (self._at + 1) << MAIN_SHIFT)
         crc = self._digest.newest.crc
         for record in changes.records[first:]:
@@ -206,7 +212,8 @@ class _Builder:
             for key, value in environment.table(TIME_TABLE)
             if sampled_revision(value) >= revision
         }
-        # The checksum of the remaining records is unknown; the next change begins a new one.
+        # The store's running checksum includes the records that were just removed, so delete it.
+        # The next write begins a new checksum.
         entries[META_TABLE, DIGEST_KEY] = None
         environment.write([], [], entries)
         self._at = revision

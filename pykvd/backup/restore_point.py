@@ -85,13 +85,16 @@ class Moment:
 
     @property
     def includes(self) -> Includes | None:
-        """A test for whether a restorable range has this moment; None for the newest state."""
+        """A predicate that tells whether an archived range covers the wanted revision or time.
+
+        None if the newest state is wanted.
+        """
         if self.time_ns is not None:
             return has_time(self.time_ns)
         return None if self.revision is None else has_revision(self.revision)
 
     def among(self, catalog: Catalog) -> Catalog:
-        """Narrow a catalog to this moment's timeline, if it names one. Raises ArchiveError."""
+        """Narrow an archive listing to the requested timeline, if any. Raises ArchiveError."""
         return catalog.only(self.timeline) if self.timeline else catalog
 
 
@@ -104,7 +107,7 @@ def rebuild_moment(
     whole: bool = True,
     progress: Progress = no_progress,
 ) -> Restored:
-    """Make the data file of a moment in `directory`, avoiding objects that cannot be read.
+    """Build the data file for a revision or time from an archive, avoiding unreadable objects.
 
     Unless it must be `whole`, users, roles and leases may be those of a later moment. Raises
     ArchiveError, RestoreError, OSError.
@@ -164,7 +167,7 @@ def _attempt(
     *,
     whole: bool,
 ) -> tuple[RestorePlan, Rebuilt]:
-    """Rebuild a moment as if all objects of the catalog could be read."""
+    """Plan and rebuild the state at a revision or time, assuming that all objects can be read."""
     lineage = catalog.choose(moment.cluster_id, moment.includes)
     time_ns = moment.time_ns
     locator = None
@@ -172,8 +175,9 @@ def _attempt(
         times = partial(times_of, archive, directory=directory)
         locator = Locator(archive, catalog, lineage, time_ns, times)
     plan = locator.locate() if locator else catalog.plan(moment.revision, moment.cluster_id)
-    # The history in a snapshot of a rolled-back store lacks the writes that the rollback lost. So
-    # if a retired timeline has the requested moment too, make the user choose.
+    # If the store was once rolled back, the history in its snapshots lacks the writes that the
+    # rollback lost. So if the timeline that the store left also covers the requested revision or
+    # time, make the user choose between the two timelines.
     includes = moment.includes
     if plan.keys_only and includes and (others := catalog.retired_with(lineage, includes)):
         raise ArchiveError(
@@ -191,7 +195,7 @@ def _attempt(
 
 
 def _inexact(moment: Moment, known: int | None) -> ArchiveError:
-    """Build the error for a moment of which the archive has only the keys.
+    """Build the error for a restore point whose keys are archived, but not its users and leases.
 
     It advises revision `known`, whose users, roles and leases are known too.
     """

@@ -40,7 +40,7 @@ class Selection:
 
 
 class _SortedPairs:
-    """Iterates over the live pairs that `selected` has sorted, each time from the first key."""
+    """Iterates, any number of times, over the key-value pairs in a SQLite file, in key order."""
 
     def __init__(self, database: "sqlite3.Connection") -> None:
         self._database = database

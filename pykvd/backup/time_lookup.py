@@ -65,13 +65,14 @@ class Locator:
             for position, (name, _) in enumerate(run):
                 before, since, until, dated = self._periods[name]
                 if dated and since <= time_ns <= until:
-                    # Prefer an archived object whose own timestamp covers the requested time to an
-                    # object whose timestamp was only raised to keep the order.
+                    # Prefer an archived object whose own timestamp covers the requested time. The
+                    # other kind covers it only because its timestamp was moved later, to keep the
+                    # objects' timestamps ascending.
                     is_raised = min(before.until, name.until) < since == time_ns
                     if position == 0 and min(name.until, time_ns) < until:
                         is_raised = True
-                    # Count the archived objects of this unbroken run that end at or before the
-                    # requested time.
+                    # Count the objects in this gapless sequence of a snapshot and its logs that end
+                    # at or before the requested time.
                     count = position + 1 if time_ns == until else max(1, position)
                     places.append((is_raised, timeline, run, count, name))
         if not places:
@@ -96,13 +97,13 @@ class Locator:
         )
 
     def confirm(self, plan: RestorePlan, found: Rebuilt) -> None:
-        """Refuse the time if the rebuilt store's time samples contradict the object timestamps."""
+        """Raise if the times stored in the rebuilt store contradict the archive's timestamps."""
         base = plan.snapshot
         if self._after == base and found.base_ns > base.until + TOLERANCE_NS:
             raise self._doubt((base.last, base.until, found.base_ns))
-        # Archive format 1 dates changes by the store's (time, revision) samples, which are missing
-        # shortly before a sample that is dated in the future. So refuse a result whose sample does
-        # not fit the requested time.
+        # Archive format 1 dates changes by the (time, revision) samples that the store records.
+        # After a wrong clock has dated a sample in the future, samples are missing. So refuse the
+        # restored revision unless it has a sample at or before the requested time.
         is_sampled = plan.loose and self._after and found.revision > self._after.last
         if is_sampled and not 0 < found.time_ns <= self._time_ns:
             raise self._doubt()
@@ -110,7 +111,7 @@ class Locator:
     # The methods below build the errors for a time that cannot be restored.
 
     def _crossings(self) -> Iterator[tuple[RestorableTimeline, Name, Name]]:
-        """Yield the successive objects whose timestamps lie on both sides of the time."""
+        """Yield pairs of successive archived objects whose timestamps enclose the wanted time."""
         stamps = timestamps_of(self._lineage)
         for timeline, run in self._runs:
             for (before, _), (name, _) in pairwise([run[0], *run]):
@@ -119,7 +120,7 @@ class Locator:
                     yield timeline, before, name
 
     def _candidates(self) -> Iterator[tuple[int, int, int]]:
-        """Yield each revision that may have been current at the time, with its start and end."""
+        """Yield each revision that may have been current at the wanted time, and its period."""
         for timeline, before, name in islice(self._crossings(), 2 * CANDIDATES_MAX):
             steps = timeline.steps(name, self._read(name)) if name.kind is ObjectKind.LOG else []
             dated_steps = [Step(0, before.until, 0), *steps, Step(0, name.until, name.last)]
@@ -128,15 +129,15 @@ class Locator:
                     yield max(following.before, before.last), one.time_ns, following.time_ns
 
     def _doubt(self, *known: tuple[int, int, int]) -> ArchiveError:
-        """Build the error for a time that the timestamps do not settle, listing candidates.
+        """Build the error for a requested time that a wrong clock has left without a sure revision.
 
         The candidates are those in `known`, or else all that can be found.
         """
         found = known or list(islice(self._candidates(), CANDIDATES_MAX))
         shown = [f"revision {r} (from {show_time(a)} to {show_time(b)})" for r, a, b in found]
         listed = "; ".join(dict.fromkeys(shown))
-        # Suggest the candidate revision with the shortest period of time: a long period may be due
-        # to a jump of the clock.
+        # Of the revisions that may have been current at the requested time, suggest the one that
+        # was current for the shortest period: a long period may be due to a jump of the clock.
         near = min(found, key=lambda each: each[2] - each[1])[0] if found else self._closest()
         reason = f"a clock was wrong around {show_time(self._time_ns)}: name a revision instead"
         reason += f"; candidates by their labels: {listed}" if listed else ""

@@ -61,7 +61,7 @@ def verify_archive(archive: Archive, catalog: Catalog, place: str, progress: Pro
 def survey(
     archive: Archive, catalog: Catalog, progress: Progress = no_progress
 ) -> tuple[Catalog, list[str]]:
-    """Read every object; returns the catalog without the bad ones, and the problems."""
+    """Read every archived object; return the listing without unreadable ones, and the problems."""
     names = [each.name for timeline in catalog.timelines for each in timeline.objects]
     bad: dict[Name, str] = {}
     for number, (name, content) in enumerate(read_ahead(archive, names), 1):

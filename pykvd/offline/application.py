@@ -29,7 +29,7 @@ def is_applications(data_dir: Path) -> bool:
 
 
 def is_restored_alone(data_dir: Path) -> bool:
-    """Whether a directory was restored without a cluster's flags, and never started since."""
+    """Whether a data directory was restored with the default peer URLs alone, and never started."""
     from pykvd.server.advice import stored_members  # noqa: PLC0415 - imports the archive
 
     urls = tuple(map(str, DEFAULT_PEER_URLS))
@@ -39,7 +39,7 @@ def is_restored_alone(data_dir: Path) -> bool:
 
 @contextmanager
 def application_stopped(data_dir: Path) -> Iterator[Path | None]:
-    """Keep `pykvd.open` waiting while the store is replaced; yields the store's `wal_dir`.
+    """Keep `pykvd.open` from opening a data directory during a restore; yield its `wal_dir`.
 
     Does nothing for a directory that `pykvd.open` has never used. Raises RestoreError if a program
     has the directory open.
@@ -66,8 +66,8 @@ def application_stopped(data_dir: Path) -> Iterator[Path | None]:
             raise RestoreError(f"{data_dir} is open: stop its application first") from None
         except (OpenError, NewerFormatError) as error:
             raise RestoreError(f"cannot restore into {data_dir}: {error}") from None
-        # The directory's user controls the stored wal_dir and could point it anywhere, like a link.
-        # root must not write to a place that this user does not own.
+        # The owner of the data directory can set its stored wal_dir to any path, like a symbolic
+        # link. So when running as root, refuse a wal_dir that this user does not own.
         if owner and wal_dir and owners.user_of(Path(wal_dir)) != owner.user:
             raise RestoreError(
                 f"cannot restore into {data_dir}: its wal_dir {wal_dir} does not belong to user "

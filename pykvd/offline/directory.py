@@ -84,7 +84,7 @@ def stopped_member(data_dir: Path, wal_dir: Path | None = None) -> Iterator[Memb
 
 
 def check_links_in(member: Path, owner: owners.Owner | None) -> None:
-    """Raise OSError if a link in a member's directory leads out of the files of its user.
+    """Raise OSError if a symlink in a member's directory leads outside its owner's files.
 
     Otherwise that user could make a tool that runs as root write anywhere.
     """
@@ -94,7 +94,7 @@ def check_links_in(member: Path, owner: owners.Owner | None) -> None:
 
 @contextmanager
 def unused(path: Path) -> Iterator[Path]:
-    """Lock the member to which a data file belongs, if there is one; raises InUseError.
+    """Lock the member that owns a data file, if any; raise InUseError if a server is using it.
 
     Yields `data_file(path)`.
     """
@@ -141,8 +141,8 @@ def defragment(
             size_before, used_before = environment.sizes()
             started(file, size_before, used_before)
             began = time.monotonic_ns()
-            # Give the new file to the owner of the member, not of the old file: an earlier release
-            # may have left a store that belongs to root.
+            # Give the defragmented file to the owner of the member's directory, not to the owner of
+            # the old file: an earlier release may have left a store that belongs to root.
             owner = owners.owner_for(member.path)
             give = partial(owners.give_directory, owner=owner)
             successor = environment.successor(environment.copy_to, finish=give)

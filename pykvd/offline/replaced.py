@@ -30,8 +30,8 @@ def _describe(data_dir: Path) -> bytes:
     # then stays in the archive, and is reported.
     with suppress(Exception), _store_of(data_dir, readonly=True) as store:
         meta = dict(store.table(META_TABLE))
-        # The old store was itself restored and has never run, so the new store replaces what that
-        # one replaced.
+        # A store without a cluster identity was itself restored and never started. So pass on its
+        # record of the store that it had replaced.
         if IDENTITY_KEY not in meta:
             return meta.get(REPLACED_KEY, _NONE)
         crc = Digest.decode(meta[DIGEST_KEY]).newest.crc if DIGEST_KEY in meta else 0

@@ -81,7 +81,7 @@ class UsageError(RestoreError):
 
 @dataclass(frozen=True, kw_only=True)
 class Target:
-    """The member to make, its new cluster, and the directories."""
+    """The options of a restore: the new member's name, its cluster, and its directories."""
 
     name: str = "default"
     """The member's name."""
@@ -187,7 +187,7 @@ def make_member(
     fill_checks: bool = False,
     if_missing: bool = False,
 ) -> Bootstrap:
-    """Make the data directory of a new member, around the store that `fill` writes.
+    """Create a restored member's data directory; the callback `fill` writes its store.
 
     `fill` gets the directory for the store, and returns the amount by which to raise the revision.
     `source` names the data's origin for `report`. `how_to_bump` is how the caller's user asks for a
@@ -258,7 +258,8 @@ def _make(
             number = restored_cluster_id(bootstrap, environment, revision_of(environment))
             trim(environment, report)
         bootstrap = bootstrap._replace(identity=bootstrap.identity._replace(cluster_id=number))
-        # The commit in `bootstrap_again` syncs the whole data file, so `fill` need not sync.
+        # The commit in `bootstrap_again` syncs the whole data file, so the callback `fill`, which
+        # wrote the file, need not sync it.
         bootstrap_again(Directory(member_dir, wal_dir), bootstrap, sync=True)
         durable.sync(store)
         for member in bootstrap.members:
@@ -270,8 +271,8 @@ def _make(
                 added_peer_peer_urls=list(member.peer_urls),
                 added_peer_is_learner=member.is_learner,
             )
-        # Change the owner from the temporary parent directories down, so that a link in the place
-        # of a parent is not followed.
+        # Change the owner recursively, starting at the temporary parent directories. Starting below
+        # them would follow a symlink that someone has put in a parent's place.
         if not wal_dir.is_relative_to(member_dir):
             owners.give_directory(wal_dir.parent, owner)
         owners.give_directory(member_dir.parent, owner)
@@ -304,7 +305,7 @@ def _owner_of(data_dir: Path) -> owners.Owner | None:
 
 
 def _nothing_replaced(target: Target) -> str:
-    """A warning if the target has no member, as when its path is mistyped."""
+    """Return a warning if --replace found no data to replace, as when the path is mistyped."""
     if has_store(target):
         return ""
     return (
@@ -333,15 +334,15 @@ def _reuse(target: Target, revision: int, bump: int, how_to_bump: str) -> str:
 
 
 def restored_cluster_id(bootstrap: Bootstrap, source: Environment, revision: int) -> int:
-    """The id of a cluster that begins at `revision` with the data of `source`.
+    """Return the cluster id for a restored cluster, which must differ from the old cluster's.
 
     With the old peer URLs and token, etcd's rule gives the old id. But the term and the log begin
     again, and clients such as Patroni take a lower term under the same id for a stale member.
     """
     tables = (MEMBER_TABLE, REMOVED_TABLE)
     old = {int.from_bytes(key, "big") for table in tables for key, _ in source.table(table)}
-    # Keep the usual cluster ID only if all member IDs are known to be new. A salvaged store lists
-    # no members, so it gets a new cluster ID too.
+    # Keep the cluster ID that etcd's rule gives only if no new member has the ID of an old one. A
+    # store rescued from a corrupt file lists no old members, so it gets another cluster ID too.
     if old and old.isdisjoint(member.id for member in bootstrap.members):
         return bootstrap.identity.cluster_id
     former = int.from_bytes(dict(source.table(META_TABLE)).get(CLUSTER_KEY, b""), "big")
@@ -362,7 +363,7 @@ def _bootstrap(target: Target) -> Bootstrap:
 
 
 def _check_vacant(target: Target) -> None:
-    """Refuse existing directories as etcd does, except those whose data was set aside."""
+    """Refuse to restore into a non-empty directory, unless its data is or will be moved aside."""
     data_dir = target.data_dir
     wal_dir = target.wal_dir
     if target.replaces and (reason := foreign_folder(data_dir, "member")):
@@ -411,7 +412,7 @@ def _move_old_data(target: Target, report: RestoreReport) -> None:
 
 @contextmanager
 def _appearing(target: Target, owner: owners.Owner | None) -> Iterator[tuple[Path, Path]]:
-    """Yield temporary directories for `member` and the log; rename them on success.
+    """Yield temporary directories for a restored member and its log; move them in on success.
 
     A kill between the two renames leaves an incomplete member, which cannot be started.
     """
@@ -451,7 +452,10 @@ def _scratch_near(path: Path) -> AbstractContextManager[Path]:
 
 
 def _log_moves(source: Path, target: Path) -> dict[Path, Path]:
-    """The renames for the log; an existing directory stays, since it may be a mount point."""
+    """Return the renames that move a restored write-ahead log from `source` to `target`.
+
+    If `target` exists, the files are moved into it one by one, since it may be a mount point.
+    """
     if not target.exists():
         return {source: target}
     return {path: target / path.name for path in source.iterdir()}

@@ -136,7 +136,7 @@ def _digest_checked(path: Path) -> Iterator[int]:
 def comparing_digest(
     file: BinaryIO, expected: bytes, *, heading: str = ""
 ) -> Iterator[Callable[[int], None]]:
-    """Hash a file on a thread while the block runs; yields `BackgroundDigest.grown`.
+    """Check a growing file's SHA-256 on a thread; yield a function that is told each new size.
 
     Does nothing if `expected` is empty. A wrong digest raises RestoreError. That error also
     replaces an error of the block about the file's content, because it names the cause.
@@ -174,7 +174,7 @@ def snapshot_hash(path: Path, revision: int = 0) -> SnapshotHash:
 
 
 def readable_revision(store: StoreFile, revision: int) -> int:
-    """Resolve `revision`, where 0 means the newest; raises RestoreError if it cannot be read."""
+    """Return `revision`, or the newest for 0; raise RestoreError if it is compacted or future."""
     newest = revision_of(store)
     if revision > newest:
         raise RestoreError("mvcc: required revision is a future revision")

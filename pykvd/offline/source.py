@@ -15,11 +15,11 @@ from pykvd.offline.unpacking import missing_end, unpacked
 def plain_snapshot(
     source: Path | IO[bytes], name: str, limit: int, *, near: Path | None = None
 ) -> Iterator[Path]:
-    """Yield a plain file with the snapshot that no server is using. Raises RestoreError, OSError.
+    """Yield the path of the snapshot in `source`, unpacked if it is compressed or in a tar or zip.
 
-    Errors, also those of the block, call the file `name`. If unpacking needs a temporary copy, that
-    has up to `limit` bytes, and is on the disk of `near` or else in the system's temporary
-    directory.
+    A data file that a running server uses is refused. Errors, also those of the block, call the
+    file `name`. If unpacking needs a temporary copy, that has up to `limit` bytes, and is on the
+    disk of `near` or else in the system's temporary directory. Raises RestoreError, OSError.
     """
     directories = (near.absolute(), *near.absolute().parents) if near else ()
     scratch = next((each for each in directories if each.is_dir()), Path(tempfile.gettempdir()))

@@ -25,7 +25,7 @@ class StoreSummary:
         self._table = ""
 
     def read(self, file: Path, size: int, progress: Callable[[int, int], object]) -> None:
-        """Check a data file, and hash its records and the tables that sort before them."""
+        """Check a data file, and hash its tables in name order up to that of the key records."""
         batches = read_records(
             file, CHECKED_TOGETHER, size, free_list=False, progress=progress, on_table=self._note
         )
@@ -33,15 +33,16 @@ class StoreSummary:
             try:
                 keys = keys_of(records)
             except IndexError:
-                # Formats 1 and 2 have one checksum, which is compared at the end. Read on, because
-                # that error names the cause better.
+                # A record is malformed. Data files of formats 1 and 2 have a single checksum, which
+                # is compared only at their end. Read on to there, because a checksum error names
+                # the cause better.
                 for _ in batches:
                     pass
                 raise StoreDamagedError(file, -1, "a record has no key") from None
             self._add_records(ids, keys, records)
 
     def finish(self, store: StoreFile) -> int:
-        """Hash the tables that sort after the records; returns the hash of the whole store."""
+        """Hash the tables that follow the key records by name; return the whole store's hash."""
         for table in sorted(SMALL_TABLES):
             if table > RECORD_TABLE:
                 self._add_table(table, store.table(table))

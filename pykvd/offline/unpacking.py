@@ -48,7 +48,7 @@ class _ArchiveError(Exception):
 
 @contextmanager
 def unpacked(source: Path | IO[bytes], name: str, scratch: Path, limit: int) -> Iterator[Path]:
-    """The plain snapshot in a file or stream: the file itself, or a temporary one in `scratch`.
+    """Yield a snapshot file's path, first unpacking it into `scratch` if compressed or archived.
 
     No temporary file gets more than `limit` bytes. Raises RestoreError, which calls the source
     `name`, also for an empty file and for the error page of a failed download.
@@ -133,8 +133,9 @@ def _naming_errors(name: str, kind: str) -> Iterator[None]:
         advice = f"{remedy(error) or error}, or unpack the file first"
         raise RestoreError(f"{name} has {kind} data, and {advice}") from None
     except _UNPACKING_ERRORS as error:
-        # Only a real system error passes. For corrupt data, gzip and bz2 raise an OSError without a
-        # number, and zipfile raises that of an invalid seek.
+        # Re-raise only real system errors, and report the rest as corrupt data. For corrupt data,
+        # gzip and bz2 raise an OSError without errno, and zipfile raises EINVAL from an invalid
+        # seek.
         if isinstance(error, OSError) and error.errno not in {None, errno.EINVAL}:
             raise
         raise RestoreError(f"{name} has {kind} data that cannot be unpacked: {error}") from None

@@ -105,8 +105,8 @@ def _events(replay: V2Replay) -> Iterator[tuple[bytes, bytes]]:
             previous = old.previous and _as_clients_see(old.previous)
             event = replace(old, node=_as_clients_see(old.node), previous=previous)
         else:
-            # etcd's changes of members or users use up a v2 index too. Record each as a refresh,
-            # which keeps the index but reaches no watcher.
+            # In etcd's v2 store, changes of members or users take an event index too. Record each
+            # as a TTL refresh event, which keeps the indexes consecutive but is sent to no watcher.
             event = V2Event("set", {"key": "/", "modifiedIndex": old.index}, refresh=True)
         yield records.event_key(event.index), records.encode_event(event)
 

@@ -39,8 +39,8 @@ class V2Replay:
     def __init__(self, saved: dict[str, Any] | None, now: float) -> None:
         self.tree = Tree()
         self.history: deque[V2Event] = deque(maxlen=CAPACITY)
-        #: Whether an entry of the log has given the time of day since the first node with a TTL
-        #: appeared. Only then do all members agree on the remaining TTLs.
+        #: Whether an entry of etcd's log has carried the wall-clock time since the first v2 key
+        #: with a TTL appeared. Only then do all members compute the same remaining TTLs.
         self.has_time = False
         self._now = now
         self._serials = count(1)
@@ -86,7 +86,7 @@ class V2Replay:
         self.history.extend(sorted(events, key=lambda event: event.index))
 
     def _is_refused(self, request: KeyRequest) -> bool:
-        """Whether etcd refuses a v2 request that pykvd's v2 planner would accept."""
+        """Whether etcd refused a logged v2 request that pykvd's own v2 API would accept."""
         if request.path in (CLUSTER, KEYS):
             return not request.in_order
         if request.path.startswith(f"{_MEMBERS}/"):

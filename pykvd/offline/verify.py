@@ -51,7 +51,7 @@ class Verification:
 
 
 class ReadOnlyFileSystem(OsFileSystem):
-    """Lets the log be opened as at a start, while all of its repairs are ignored."""
+    """A file system that ignores writes, so that opening the log to check it repairs nothing."""
 
     def open(self, path: Path, *, create: bool) -> int:
         """Open a segment of the log for reading only; refuses to create one."""
@@ -204,7 +204,7 @@ def _leftovers(store: Path) -> Iterator[Finding]:
 
 
 def _compare(member: MemberDirectory, replay: Replay, store: StoreReport) -> Iterator[Finding]:
-    """Check that the store is at an entry of the log, or at the log's snapshot mark.
+    """Check that the store's applied index matches an entry or the snapshot record of the log.
 
     Differences that `datadir.storage.follow_store` repairs are only notes.
     """

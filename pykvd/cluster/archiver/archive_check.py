@@ -20,13 +20,13 @@ BYTES_PER_SECOND = 512 << 10
 BYTES_MAX = 8 << 20
 #: Each read counts as at least this many bytes of a check's budget, however small the object is.
 REQUEST_BYTES = 128 << 10
-#: Testing the encryption keys may download at most this share of the uploaded bytes from an object
-#: store.
+#: To test that its encryption keys can still decrypt the backups, a member downloads at most this
+#: fraction of the bytes that it has uploaded to a remote object store.
 KEY_TRIALS_SHARE = 0.5
 
 
 class Verdict(NamedTuple):
-    """The result of checking whether a timeline's newest moment can be restored.
+    """The result of checking whether the newest archived state of a cluster can be restored.
 
     `problem` is empty if it can. Otherwise `until_ns` is the newest restorable time, or 0.
     """
@@ -65,7 +65,7 @@ class Inspector:
         self._unreadable: Name | None = None
 
     def find_unreadable(self, snapshots: Sequence[Archived], uploaded: int) -> Name | None:
-        """Test the encryption keys on one more object; return an object that no key fits.
+        """Try to decrypt one more archived object; return one that this member has no key for.
 
         Such an object is returned for as long as it exists. `snapshots` are the cluster's, in
         order; `uploaded` is the bytes that this member has sent. Raises StoreError.
@@ -80,8 +80,8 @@ class Inspector:
         if untried and (is_first or bad or is_affordable or not self._archive.is_remote):
             name, size = untried[0]
             lacks_key = self._archive.lacks_key(name)
-            # Count more than the first block, which is all that the key test reads: the object
-            # store sends more than that.
+            # The test of the encryption keys reads only an object's first block, but the object
+            # store sends more than that. So count more bytes as downloaded.
             self._tried_bytes += min(size, BYTES_MAX)
             self._unreadable = name if lacks_key else None
             if not lacks_key:
@@ -89,7 +89,7 @@ class Inspector:
         return self._unreadable
 
     def check(self, catalog: Catalog, base: Name, reached: int) -> Verdict:
-        """Check that the snapshot `base` and its logs lead to the position `reached`.
+        """Check that the archived snapshot `base` and its logs can restore all up to `reached`.
 
         Raises StoreError.
         """
@@ -99,8 +99,8 @@ class Inspector:
         if timeline is None or not timeline.runs:
             return Verdict(self._bad.get(base, f"{base} is missing"))
         end = timeline.runs[-1][-1].name
-        # Any bad object is a problem: a restore may get around it, but only through objects that
-        # have not been read back.
+        # Report a problem if any archived object is unreadable. A restore might avoid that object,
+        # but only by using other objects, which have not been checked.
         if end.span[1] >= reached and timeline.plan_newest() and not self._bad:
             return Verdict(timeline=timeline)
         missing = f"the object that follows {end} is missing"
@@ -142,6 +142,6 @@ class Inspector:
 
 
 def _spread(snapshots: Sequence[Archived]) -> list[Archived]:
-    """Reorder snapshots (0, 4, 2, 6, 1, ...) so that the first few checked span the whole time."""
+    """Reorder snapshots (0, 4, 2, 6, 1, ...) so that the first few cover old and new ones alike."""
     later = sorted(range(1, len(snapshots)), key=lambda each: each & -each, reverse=True)
     return [*snapshots[:1], *(snapshots[each] for each in later)]

@@ -20,8 +20,9 @@ from pykvd.store.mvcc.backend.environment import Environment
 from pykvd.store.mvcc.backend.export import Export
 from pykvd.store.mvcc.timeline import RESOLUTION_NS
 
-#: In format 1, each log repeats earlier table changes. Beyond this many, a new writer starts over
-#: with the complete tables.
+#: In archive format 1, each log object repeats earlier changes of users, roles and other small
+#: tables. With more repeated changes than this, a new writer starts over with a full copy of the
+#: tables.
 REPEATED_MAX = 10_000
 #: In format 1, the writer remembers the timestamps of its objects for this many revisions.
 REVISIONS_KEPT = 8
@@ -30,7 +31,7 @@ _TICK_NS = 10**6
 
 
 class Tip(NamedTuple):
-    """The end of a timeline: its last Raft entry, and the revision, checksum and time there."""
+    """The last archived state of a store: its Raft index, revision, checksum and time."""
 
     entry: int
     revision: int
@@ -56,13 +57,13 @@ def timeline_of(local: LocalMember) -> Timeline:
 
 
 class Format2:
-    """Decides where a writer of format 2 resumes, and how it dates and fills its objects.
+    """The rules of archive format 2: where archiving resumes, and how objects are dated and filled.
 
     `Format1` overrides these decisions. The methods that do nothing here exist for it.
     """
 
-    #: Whether object names have the cluster's identity and Raft indexes. If so, a follower may add
-    #: to the timeline too.
+    #: Whether the names of archived objects contain the cluster's identity and Raft indexes. If so,
+    #: a follower may upload objects too, not only the leader.
     has_entries = True
 
     def __init__(self, source: Source, journal: Journal) -> None:
@@ -74,21 +75,22 @@ class Format2:
         self.is_spent = False
         #: No log object may end before the Raft entry with this index.
         self.first_end = 0
-        #: The archive's last revision when the writer joined it. A snapshot up to this revision
-        #: must be known to be current, since its name would not show that it is older than the
-        #: archived objects.
+        #: The last revision in the archive when this writer started. A snapshot at or below it is
+        #: uploaded only if a majority confirms that this member is up to date, because the
+        #: snapshot's name would not show that its state is older than the archive's.
         self.listed_revision = 0
 
     def new_timeline(self, own: Timeline, *, is_taken: bool) -> Timeline:
-        """Return the id for a new timeline: `own`, or with a random number if `own` is taken."""
+        """Return the id for a new archive timeline: `own`, with a random number if `is_taken`."""
         if not is_taken:
             return own
         return own._replace(number=self._source.local.machine.rng.getrandbits(32))
 
     def ends(self, timeline: RestorableTimeline) -> list[Name]:
         """Return the objects from which the writer may continue a timeline, the best first."""
-        # Offer the ends of the last two unbroken runs of objects: a change of leader can leave a
-        # hole between them, which this member may be able to fill.
+        # Return the last object of each of the two newest gapless sequences of objects. A change of
+        # leader can leave changes unarchived between the two, which this member may still be able
+        # to upload.
         return [run[-1].name for run in timeline.runs[-2:]]
 
     async def resume(self, name: Name) -> int | None:
@@ -97,10 +99,10 @@ class Format2:
         return name.end if is_covered else None
 
     def seen(self, timeline: RestorableTimeline) -> None:
-        """Take note of the objects that a periodic check has listed at the timeline's end."""
+        """Inspect the newest archived objects that a check has listed; only format 1 needs to."""
 
     def position(self, tip: Tip) -> int:
-        """Return the position of a timeline's end in the unit of `Name.span`: a Raft index."""
+        """Return how far an archived timeline reaches, which in format 2 is a Raft index."""
         return tip.entry
 
     def quiet(self, time_ns: int) -> None:
@@ -111,7 +113,7 @@ class Format2:
         return end.time_ns
 
     def snapshot_is_head(self, end: Tip, export: Export) -> None:
-        """Note that the next log will follow this snapshot; only format 1 acts on that.
+        """Note that archiving continues from this snapshot; only archive format 1 acts on that.
 
         It is called before the upload reads `export`.
         """
@@ -126,11 +128,11 @@ class Format2:
         return since, end.time_ns, Tables(self._journal.tables(head.entry, end.entry))
 
     def log_is_head(self, name: Name, tables: Tables) -> None:
-        """Note that the log object `name` is encoded, and that the next log will follow it."""
+        """Note that archiving continues from the log object `name`; only format 1 acts on that."""
 
 
 class Format1(Format2):
-    """Decides how a writer of format 1, whose names lack Raft indexes, fills its objects.
+    """The rules for writing archive format 1, whose object names lack Raft indexes.
 
     Names do not show that a log without a new revision is lost. So each log repeats the table
     changes of the revision at which it begins, and the `since` of such logs before it. A writer
@@ -142,18 +144,20 @@ class Format1(Format2):
     def __init__(self, source: Source, journal: Journal) -> None:
         super().__init__(source, journal)
         self._term = source.raft.term
-        #: The changes of users, roles and other tables that the next log object repeats. If they
-        #: are the complete tables, those were read at revision `_read_at`.
+        #: The changes of users, roles and other small tables that the next log object repeats from
+        #: earlier ones. If they are a full copy of the tables, `_read_at` is the revision at which
+        #: it was read.
         self._repeated = Tables([])
         self._read_at = self._read_count = 0
-        #: The last revision at which log objects without key changes were written, and the start
-        #: time (`since`) in the names of those logs.
+        #: Log objects that change only users, roles or leases do not advance the revision. This is
+        #: the last revision with such objects, and the start time (`since`) in their names.
         self._keyless = (0, 0)
         self._quiet_ns = 0
         #: The revision, Raft index and timestamp of each recent object.
         self._dated: list[tuple[int, int, int]] = []
-        #: Whether the timeline already has objects. If so, the log after a new snapshot repeats
-        #: all tables, in case that snapshot gets lost.
+        #: Whether the timeline already has archived objects. If so, the first log object after a
+        #: new snapshot carries a full copy of the users, roles and other small tables, in case that
+        #: snapshot gets lost.
         self._has_past = False
 
     def new_timeline(self, own: Timeline, *, is_taken: bool) -> Timeline:
@@ -171,13 +175,14 @@ class Format1(Format2):
         self._dated = [(last, -1, each.until) for each in names]
         self._has_past = True
         if keyless := [each.since for each in names if is_keyless(each)]:
-            # If the order of the logs without key changes is in doubt, give the next log no start
-            # time: an undated log with the complete tables settles the order.
+            # Log objects without key changes share one revision, so their order may be unclear.
+            # Then give the next log object no start time: an undated object with a full copy of the
+            # small tables settles the order.
             self._keyless = last, min(keyless) if timeline.plan_newest() else 0
         return [run[-1].name for run in timeline.runs[-1:]]
 
     def seen(self, timeline: RestorableTimeline) -> None:
-        """Ask for a new writer if a deposed leader has written an object that may sort last."""
+        """Ask for a new archive writer if a deposed leader has written at the newest revision."""
         last = timeline.newest.last
         known = {
             timestamp // _TICK_NS for revision, _, timestamp in self._dated if revision == last
@@ -187,7 +192,7 @@ class Format1(Format2):
             self.is_spent = True
 
     async def resume(self, name: Name) -> int | None:
-        """Read the complete tables for the next log; return the Raft index to resume from.
+        """Read users, roles and leases for the next log object; return the Raft index to resume at.
 
         Returns None if the journal lacks what happened after the object's revision.
         """
@@ -203,7 +208,7 @@ class Format1(Format2):
         return self._journal.at_revision(name.last)
 
     def _begin_with(self, entries: Iterable[tuple[str, bytes, bytes]], first: int, at: int) -> None:
-        """Make the next logs carry the complete tables, as changes at revision `first`."""
+        """Make the next log objects carry a full copy of users, roles and other small tables."""
         self._repeated = Tables([TableChange(first, *each) for each in entries], complete=True)
         self._read_at = at
         self._read_count = len(self._repeated.changes)
@@ -214,7 +219,7 @@ class Format1(Format2):
         return tip.revision
 
     def quiet(self, time_ns: int) -> None:
-        """Note that nothing changed until `time_ns`, so that the next log is dated from then.
+        """Note that the store was unchanged until `time_ns`, where the next log object then starts.
 
         Its table changes then count as later than that time.
         """
@@ -225,38 +230,38 @@ class Format1(Format2):
         return self._in_order(end)
 
     def snapshot_is_head(self, end: Tip, export: Export) -> None:
-        """Have the next log repeat all tables, in case the snapshot gets lost."""
+        """Make the next log object repeat users, roles and leases, lest the snapshot be lost."""
         if self._has_past:
             entries = ((table, *entry) for table in TABLES for entry in export.table(table).items())
             self._begin_with(entries, end.revision, end.revision)
         self._has_past = True
 
     def log(self, head: Tip, end: Tip, since: int, earliest: int) -> tuple[int, int, Tables]:
-        """Return a log's timestamps and table changes, with those repeated from earlier logs."""
+        """Return a log object's start time, end time, and changes of users, roles and leases."""
         until = self._in_order(end)
         if max(until, head.time_ns) - end.time_ns > RESOLUTION_NS:
-            # Give the log no start time, which marks it as undated: the timestamp that keeps it in
-            # order with the other objects would misdate its changes.
+            # The timestamp that keeps this log object in order with the others is later than its
+            # real end, and would misdate its changes. So mark it as undated, by a start time of 0.
             since = 0
         if head.revision < self._keyless[0] == end.revision:
-            # This log replaces a lost log. Give it no start time, or its name would suggest that
-            # the clock was set back.
+            # This log object replaces an earlier one that the archive has lost. Give it no start
+            # time, or the times in its name would suggest that the clock was set back.
             since = 0
         if since and self._keyless[0] == head.revision:
             since = self._keyless[1]
         elif since:
             since = max(since, min(self._quiet_ns, earliest))
         repeated, complete = self._repeated
-        # Repeat the complete tables in each log until one begins above the revision at which they
-        # were read, and changes keys. A restore can then recognize a deposed leader's log, which
-        # lacks them.
+        # Repeat the full copy of the small tables (users, roles, leases) in each log object, until
+        # one changes keys and begins above the revision at which the copy was read. A restore can
+        # then recognize an object from a deposed leader, because it lacks the copy.
         if not (complete and (head.revision <= self._read_at or head.revision == end.revision)):
             repeated, complete = [e for e in repeated if e.revision >= head.revision], False
         changes = [*repeated, *self._journal.tables(head.entry, end.entry)]
         return min(since, until), until, Tables(changes, complete)
 
     def log_is_head(self, name: Name, tables: Tables) -> None:
-        """Remember the log's table changes, which the next log repeats."""
+        """Remember a log object's changes of users, roles and leases, for the next to repeat."""
         self._repeated = tables
         self.owes_log = False
         self._quiet_ns = 0
@@ -266,7 +271,7 @@ class Format1(Format2):
                 self.is_spent = True
 
     def _in_order(self, end: Tip) -> int:
-        """Return a timestamp that sorts an object by Raft index among those of its revision."""
+        """Return a timestamp that keeps archived objects of one revision in Raft index order."""
         local = self._source.local
         is_deposed = not local.is_leader or self._source.raft.term != self._term
         if is_deposed and timeline_of(local).format > 1:
@@ -277,8 +282,8 @@ class Format1(Format2):
         earlier = [timestamp + _TICK_NS for at, timestamp in same if at <= end.entry]
         later = [timestamp - _TICK_NS for at, timestamp in same if at > end.entry]
         timestamp = min([max([end.time_ns, *earlier]), *later])
-        # Remember several revisions: a snapshot may get its name only after logs of later revisions
-        # got theirs.
+        # Keep the timestamps of the objects of several revisions, not only of the newest: a
+        # snapshot may need its timestamp after log objects of later revisions got theirs.
         kept = sorted({end.revision, *(each[0] for each in self._dated)})[-REVISIONS_KEPT:]
         self._dated = [each for each in self._dated if each[0] in kept]
         self._dated.append((end.revision, end.entry, timestamp))

@@ -25,8 +25,8 @@ POSITION_NAME = "archive-mark"
 #: disk syncs.
 EXCHANGE_S = 2.0
 NO_MAJORITY = "no majority confirms which backups are this cluster's"
-#: The `until` of an archive position while the store is archiving: there is no upper bound until it
-#: stops.
+#: Stands for "no limit" as the last Raft index that a store may have archived. It is recorded while
+#: the store is archiving, since the real index is known only when it stops.
 OPEN = 2**64 - 1
 
 _log = get_logger("backup")
@@ -54,7 +54,7 @@ class ArchivePosition(NamedTuple):
         return self.admits(name.timeline) and name.end <= self.until
 
     def merged(self, other: "ArchivePosition") -> "ArchivePosition":
-        """Combine two members' archive positions: the later timeline and the higher Raft index."""
+        """Merge two members' records of archiving: the later timeline, the higher Raft index."""
         later = max(self, other, key=lambda each: (each.since, each.number))
         return later._replace(until=max(self.until, other.until))
 
@@ -64,7 +64,7 @@ class ArchivePosition(NamedTuple):
 
     @classmethod
     def decode(cls, data: bytes) -> "ArchivePosition":
-        """Decode an archive position; invalid data give a position that covers every object."""
+        """Decode the record of how far a store has archived; invalid data mean "no limit"."""
         with suppress(ValueError, RecursionError):
             match json.loads(data):
                 case {
@@ -158,6 +158,7 @@ class PositionKeeper:
         except OSError as error:
             _log.warn("failed to record how far the archive reaches", error=str(error))
             with suppress(OSError):
-                # Remove the outdated record of how far this store has archived. Otherwise the
-                # archive would seem to be ahead of the store, as after a rollback.
+                # The file that records how far this store has archived could not be updated, so
+                # remove it. With the outdated file, the archive would seem to be ahead of the
+                # store, as if the store had been rolled back.
                 self._path.unlink()

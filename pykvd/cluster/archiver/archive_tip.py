@@ -42,15 +42,15 @@ class TipFinder:
         self._revisions.clear()
 
     async def own_catalog(self, base: Name | None) -> tuple[Catalog, bool]:
-        """List the end of this cluster's timeline if it is intact, else the whole object store.
+        """List the archive from the snapshot `base` on, or all of it if that is not enough.
 
         Also returns whether the listing is whole.
         """
         own = timeline_of(self._source.local)
         if base and own.identity and base.timeline.identity == own.identity:
             end = await self._list(base)
-            # If the store has been copied, the snapshot `base` may belong to the copy's timeline,
-            # so list the whole archive instead.
+            # If the archive records that this store was cloned, the snapshot `base` may have been
+            # written by the clone. So list the whole archive, not only the objects after `base`.
             has_copies = any(each.kind in COPIES for each in end.links)
             if end.timelines and end.timelines[-1].runs and not has_copies:
                 return end, False
@@ -64,8 +64,9 @@ class TipFinder:
         local = self._source.local
         revision = await self._archived_revision()
         self._revisions = [*self._revisions, revision][-UNSEEN_CHECKS:] if revision else []
-        # With a long --backup-lag, or without logs, recent revisions need not be archived yet: any
-        # object of this cluster will do.
+        # A follower normally expects to see the leader's last uploaded revision in the archive.
+        # With a long --backup-lag, or with snapshots only, recent revisions need not be archived
+        # yet, so any snapshot of this cluster is enough.
         is_due = self._revisions and self._state.allowed_age < self._interval_s
         wanted = self._revisions[0] if is_due else 0
         for since in (base, None) if base else (None,):
@@ -94,7 +95,8 @@ class TipFinder:
         def work() -> Catalog:
             catalog = self._archive.catalog(since)
             for timeline in catalog.timelines:
-                # Compute the runs in this thread: for a week of logs it would block the event loop.
+                # Group the objects into gapless sequences (`runs`, which is cached) in this worker
+                # thread: for a week of log objects, that would block the event loop.
                 _ = timeline.runs
             return catalog
 

@@ -63,14 +63,15 @@ class ArchiveWriter:
         self.joined = False
         #: Where the archive ends; None while only a snapshot can continue the timeline.
         self.tip: Tip | None = None
-        #: Where the next log begins: after the logs in the backlog, and after a snapshot that is
-        #: still being uploaded.
+        #: The state at which the next log object begins. It is ahead of the archive's end while log
+        #: objects or a snapshot still wait for their upload.
         self.head: Tip | None = None
         self._backlog = Backlog(self._store.backend)
         self._encoding = asyncio.Lock()
         self._spool = Spool(self._source.local.directory, self._store.backend, quota)
         self._parent = 0
-        #: The earlier timeline that this one takes over, after a restore with --if-missing.
+        #: After a restore with --if-missing: the archived timeline that was restored, if this store
+        #: has all of its data and so takes it over.
         self.absorbed: Timeline | None = None
         self.sole = SoleWriter(parts)
         #: How often the wall clock had been set (`Journal.jumps`) when the last snapshot was taken.
@@ -83,7 +84,7 @@ class ArchiveWriter:
         return timeline_of(self._source.local) == self._begun and not self.format.is_spent
 
     def drop(self) -> None:
-        """Give up the changes that are not archived; the next snapshot ends the gap."""
+        """Discard the unarchived changes; the archive has a gap until the next snapshot."""
         self.tip = self.head = None
         self._backlog.logs.clear()
         if self.feed:
@@ -94,7 +95,7 @@ class ArchiveWriter:
     async def join(
         self, catalog: Catalog, *, leads: bool = True, shared: Timeline | None = None
     ) -> RestorableTimeline | None:
-        """Continue the timeline that leads to this store's state, or else begin a new one.
+        """Continue the archived timeline that matches this store's past, or else begin a new one.
 
         Returns the continued timeline, if any. Unless this member `leads`, it only adds to a
         timeline that is behind it. After it has met another store in the timeline `shared`, it
@@ -154,7 +155,7 @@ class ArchiveWriter:
     # The methods below compute the timestamps of archived objects.
 
     async def _confirmed(self) -> int | None:
-        """Return a monotonic time at which a majority confirms that this member was current.
+        """Do a ReadIndex round, and return a monotonic time at which this member was up to date.
 
         Every entry committed by then is applied here. Returns None without a majority: a leader
         that was frozen or cut off must not claim that its state has lasted until now.
@@ -181,7 +182,7 @@ class ArchiveWriter:
         return min(max((at_least_ns, *steps[-STEP:][1:2])), now_ns)
 
     def _raised(self, end: Tip) -> Tip:
-        """Raise an object's unconfirmed timestamp so that it is not before earlier objects'.
+        """Move an object's timestamp later if needed, so that it follows earlier archived objects.
 
         Otherwise a restore would conclude that a clock was set back.
         """
@@ -265,8 +266,9 @@ class ArchiveWriter:
         confirmed = await self._confirmed()
         now = self._journal.index, self._journal.revision
         if confirmed is not None and begun < now[0] and self._journal.doubted >= begun:
-            # A change that arrived while a majority confirmed this member was dated by a wrong
-            # clock. Date the log by the present time instead of by that change.
+            # While a majority was confirming that this member is up to date, a change arrived with
+            # a timestamp from a wrong clock. So date the log object by the present time instead of
+            # by that change.
             confirmed = self._machine.elapsed_ns()
         compress = is_slow or self.feed.waiting_bytes < LOG_BYTES
         is_last = False
@@ -286,9 +288,9 @@ class ArchiveWriter:
     async def _read(
         self, feed: ChangeFeed, head: Tip, end: tuple[int, int]
     ) -> tuple[tuple[int, int], tuple[list[int], list[bytes]]]:
-        """Read the records for the next log, and return the position at which they end.
+        """Read the store's records for the next log object; return them and where they end.
 
-        That is `end`, a Raft index and its revision, or earlier if the log would be too large.
+        They end at `end`, a Raft index and its revision, or earlier if the log would be too large.
         """
         ids: list[int] = []
         records: list[bytes] = []
@@ -309,7 +311,7 @@ class ArchiveWriter:
         return end, (ids, records)
 
     def _checked(self, head: Tip | None) -> Tip:
-        """Return `head`, where the next log begins; raise ArchiveError if it is no longer valid.
+        """Return `head`, the start of the next log object; raise ArchiveError if it is outdated.
 
         It is invalid if it has moved, or if the journal has forgotten the changes after it.
         """
@@ -327,7 +329,7 @@ class ArchiveWriter:
         confirmed: int | None,
         content: tuple[list[int], list[bytes]],
     ) -> tuple[Name, Tip, Chunk]:
-        """Encode the log from `head` up to a Raft entry, and move the head there.
+        """Encode the changes from `head` to Raft index `entry` as a log object; advance `head`.
 
         `revision` is the store's revision after that entry.
         """
@@ -339,12 +341,12 @@ class ArchiveWriter:
         times = [*steps[1::STEP], end.time_ns]
         dated = self._journal.doubted < head.entry and _ascend([head.time_ns, *times])
         if self.format.owes_log and confirmed is None and not steps:
-            # Leave the log undated: its users, roles and other tables may have changed at any time
-            # since the previous archived object.
+            # Mark the log object as undated: the users, roles and other tables in it may have
+            # changed at any time since the previous archived object.
             dated = False
         if confirmed is None:
-            # The next log begins at this log's end time. So use the present time if a wrong clock
-            # has dated this log's changes.
+            # This log object's end time becomes the start time of the next. So if a wrong clock has
+            # dated its changes, use the present time as its end, to keep the error from spreading.
             end = self._raised(end) if dated else end._replace(time_ns=self._journal.now_ns())
         since, until, tables = self.format.log(head, end, head.time_ns if dated else 0, min(times))
         end = end._replace(time_ns=until)
@@ -391,20 +393,22 @@ class ArchiveWriter:
                 self.drop()
 
     def _describe(self, export: Export, begun: int, confirmed: int | None) -> tuple[Tip, Tip]:
-        """Return the oldest revision in an export and the exported state, each with its time."""
+        """Return the first and last revision of a snapshot's history, each with its timestamp."""
         meta = export.table(META_TABLE)
         entry, _ = APPLIED.unpack(meta[APPLIED_KEY])
         crc = Digest.decode(meta[DIGEST_KEY]).newest.crc if DIGEST_KEY in meta else 0
         first = max(int(meta.get(COMPACT_KEY, b"0")), EMPTY)
         newest = revision_of(export.newest())
-        # With a majority's confirmation, ignore the timestamps of the entries up to `begun`: those
-        # entries were applied before the confirmation, whatever their timestamps say.
+        # If a majority has confirmed that this member is up to date, date the snapshot without the
+        # timestamps of the Raft entries up to `begun`. Those entries were applied before the
+        # confirmation, whatever their timestamps say.
         steps = self._journal.steps(0 if confirmed is None else begun, entry)
         now_ns = self._journal.now_ns()
         since = until = self._timestamp(confirmed, 0, steps)
         oldest = first + 1 if first == EMPTY else first
-        # Date the snapshot's start by its oldest record, if there is one. Just after a restore with
-        # a raised revision there is none.
+        # The snapshot's history starts at the time of its oldest record. A store that was just
+        # restored with a bumped revision has no record that recent, and keeps the snapshot's end
+        # time as its start.
         if oldest <= newest:
             since = min(until, self._source.applier.revision_times.time_of(oldest, until) or until)
         # Without a majority's confirmation, the snapshot has the time of the last write, by the
@@ -420,9 +424,8 @@ class ArchiveWriter:
         if not end.time_ns or (confirmed is None and end.revision <= self.format.listed_revision):
             raise ArchiveError("no majority confirms that this member is up to date")
         if confirmed is None and first.time_ns:
-            # Raise the snapshot's timestamp to that of the archive's last object again: a new
-            # leader learns where the archive ends only after it has pinned the state for the
-            # snapshot.
+            # Make sure again that the snapshot's timestamp is not before that of the archive's last
+            # object. A new leader may have dated the snapshot before it had listed the archive.
             end = self._raised(end)
         head = self.head
         journal = self._journal

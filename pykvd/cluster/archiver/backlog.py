@@ -12,9 +12,9 @@ from pykvd.store.archive.names import Name
 from pykvd.store.mvcc.backend.backend import Backend
 from pykvd.store.mvcc.backend.spool import Chunk, Spool, SpoolError
 
-#: The backlog of logs may exceed the store's size by this much. If uploads are faster than writes,
-#: less than a snapshot's size is written during its upload; if not, a new snapshot catches up
-#: sooner than the logs.
+#: The log objects that wait for upload may exceed the store's size by this many bytes. A larger
+#: backlog is given up: it shows that uploads are slower than writes, and a new snapshot then
+#: catches up sooner.
 SLACK_BYTES = 256 << 20
 #: A log counts as at least this size, because each takes a request and some memory.
 LEAST_BYTES = 1 << 20
@@ -46,8 +46,8 @@ class Backlog:
 
     async def spill(self, spool: Spool) -> None:
         """Move the waiting logs from memory to the spool on disk. Raises SpoolError."""
-        # No waiting log is on disk, so the previous backlog has been uploaded. Forget the store
-        # size that limited it.
+        # If no waiting log object is on disk, a new backlog begins. Its limit depends on the
+        # store's largest size, so forget the size that was noted for the previous backlog.
         if all(each.content.in_memory for each in self.logs):
             self._largest_store = 0
         # Limit the backlog by the store's largest size, not its present size: the store may have

@@ -20,7 +20,8 @@ from pykvd.store.mvcc.record import MAIN_SHIFT
 #: Records read from the store in one loop iteration: about half a millisecond.
 SLICE_RECORDS = 500
 SLICE_BYTES = 1 << 20
-#: Compaction waits for unarchived changes until they reach this size or share of the free quota.
+#: Compaction waits for changes to be archived, but only until the unarchived changes reach
+#: WAITING_BYTES_MAX or the fraction ROOM_SHARE of the free backend quota.
 WAITING_BYTES_MAX = 256 << 20
 ROOM_SHARE = 0.25
 
@@ -73,7 +74,7 @@ class ChangeFeed:
 
     @property
     def waiting_bytes(self) -> int:
-        """Bytes of records written to the store since the revision pin last moved."""
+        """The bytes of records written since the revision that is pinned for archiving."""
         return self._all_written - self._written
 
     @property
@@ -92,7 +93,7 @@ class ChangeFeed:
 
     @property
     def has_room(self) -> bool:
-        """Whether all changes since this feed was created fit the space for unarchived ones."""
+        """Whether all writes since this object was made fit the byte limit for unarchived data."""
         return self._all_written - self._written_at_first < self._allowed_bytes
 
     @property
@@ -103,7 +104,7 @@ class ChangeFeed:
 
     @property
     def is_in_the_way(self) -> bool:
-        """Whether the revision pin delays a compaction that a client or a full store needs."""
+        """Whether unarchived changes delay a compaction that a client or a full store needs."""
         is_short = 0 < SHORT * self._quota < self._backend.size
         return self._delays_sweep and (is_short or self._source.sweeper.waiting > 0)
 

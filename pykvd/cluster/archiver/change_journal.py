@@ -24,14 +24,15 @@ from pykvd.store.mvcc.timeline import RESOLUTION_NS, TOLERANCE_NS
 #: everything, even if the archive then has a gap.
 STEPS_MAX = 1_000_000
 TABLE_CHANGES_MAX = 200_000
-#: When the journal is fuller than this share of its limits, archived changes are dropped and the
-#: others go to the spool.
+#: When the in-memory journal of recent changes is fuller than this fraction of its limits, it drops
+#: the archived changes, and the unarchived ones are moved to disk.
 CROWDED = 0.75
 #: The journal drops its records of old Raft entries at this interval, in seconds.
 TRIM_S = 5.0
 #: Bytes of entries that are decoded in one loop iteration.
 ITERATION_BYTES = 64 << 10
-#: Commands that change no user, role, alarm or quota, and end at most a lease without keys.
+#: The commands that matter to the archive only through keys: they change no user, role, alarm or
+#: quota, and at most end a lease that has no keys.
 _OF_KEYS = frozenset(
     (
         *(Command.PUT, Command.DELETE_RANGE, Command.TXN, Command.COMPACT),
@@ -89,8 +90,8 @@ class Journal:
     def _start_over(self, index: int) -> None:
         #: The journal knows all changes after the Raft entry with this index.
         self._start = index
-        #: The journal's records up to this Raft index were reconstructed afterwards by
-        #: `reach_back`, and all carry this index.
+        #: The changes up to this Raft index were not recorded as they were applied. `reach_back`
+        #: reconstructed them later, and gave them all this index.
         self._reconstructed = index
         #: The store's key index when the journal began. If the store has another index object
         #: later, a snapshot from the leader has replaced the store.
@@ -109,9 +110,9 @@ class Journal:
         """Record an applied entry's index and time if it changed anything (BatchListener)."""
         if self._store.revision != self._before or self._changed:
             now_ns = self.now_ns()
-            # To judge the entry's timestamp, find the earliest time at which it can have been
-            # proposed. Only on a leader that has caught up is that the present; other members may
-            # lag.
+            # The entry's timestamp is trusted only between the earliest time at which the entry can
+            # have been proposed and now. On a leader that has caught up, that earliest time is now.
+            # Other members may lag, so they use the time when they were last up to date.
             since = now_ns if self._local.keeps_leases else self._origin + self._current_at
             if not since - TOLERANCE_NS <= time_ns <= now_ns + TOLERANCE_NS:
                 self.doubted = max(self.doubted, index - 1)
@@ -163,7 +164,10 @@ class Journal:
         return self._store.index is self._keys and self._start <= index <= self.index
 
     def steps(self, after: int, last: int) -> Sequence[int]:
-        """Return the index, time and prior revision of each changing entry in `(after, last]`."""
+        """Return the journal's records of the Raft entries in `(after, last]` that changed data.
+
+        A record is three numbers: the entry's index, its time, and the revision before it.
+        """
         return self._steps[self._position(after) : self._position(last)]
 
     def tables(self, after: int, last: int) -> list[TableChange]:
@@ -177,7 +181,7 @@ class Journal:
         return STEP * bisect_right(positions, index, key=self._steps.__getitem__)
 
     def boundary(self, revision: int) -> tuple[int, int] | None:
-        """Find the first state at or after `revision` at which a log object may end.
+        """Find the first boundary of Raft entries from `revision` on, where a log object may end.
 
         Returns the Raft index and the revision just before a recorded step, or None.
         """
@@ -205,7 +209,7 @@ class Journal:
 
     @property
     def is_crowded(self) -> bool:
-        """Whether the journal is so full that it will soon have to forget everything."""
+        """Whether the in-memory record of recent changes nears the limit at which it is cleared."""
         return self._fullness > CROWDED
 
     def trim(self, now: float, needed: int | None) -> None:
@@ -238,7 +242,7 @@ class Journal:
         del self._tables[: bisect_right(self._tables, self._start, key=_ENTRY)]
 
     async def reach_back(self, index: int, revision: int) -> bool:
-        """Reconstruct the journal for entries before this start, if they changed only keys.
+        """Reconstruct what Raft entries from before recording began have changed, if only keys.
 
         `index` and `revision` name the state to reach. The Raft log shows what has changed, and the
         times of those changes are then known to a second. Returns whether `index` is covered.
@@ -257,7 +261,7 @@ class Journal:
         return True
 
     async def _time_of_keys(self, after: int, last: int) -> int | None:
-        """Return the latest time in a range of Raft entries, if they changed only keys.
+        """Return the latest timestamp of a range of Raft entries, if they changed only keys.
 
         Returns None if they changed anything else, or are no longer in the log.
         """
@@ -279,7 +283,7 @@ class Journal:
     def _add_samples(
         self, samples: list[tuple[bytes, bytes]], first: int, end: int, latest: int
     ) -> None:
-        """Reconstruct the journal's records of revisions `first` to `end` from time samples."""
+        """Reconstruct when revisions `first` to `end` were written, from the store's samples."""
         ordered = sorted((sampled_revision(value), key, value) for key, value in samples)
         # A time of 0 means that the store has no time sample for these revisions.
         bounds = [(0, b"", b""), *ordered, (end, b"", b"")]
@@ -289,8 +293,8 @@ class Journal:
             if max(before, first) < min(following, end):
                 time_ns = int.from_bytes(key) + RESOLUTION_NS if key else 0
                 if time_ns - RESOLUTION_NS <= latest < time_ns:
-                    # Do not round the time up: steps with exact times may follow within the
-                    # sample's second.
+                    # Use the known time of the latest write instead of rounding up to the end of
+                    # the second: changes with exact timestamps may follow within that second.
                     time_ns = latest
                 steps.extend((self._start, time_ns, max(before, first)))
                 if key:

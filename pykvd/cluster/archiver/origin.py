@@ -21,7 +21,7 @@ _log = get_logger("backup")
 
 
 class Origin:
-    """Works out where a store's data came from, as links from its timeline to earlier ones.
+    """Works out from which earlier archived timelines a store's data came, for the archive.
 
     Call one of `continues`, `splits` and `begins`; then read the attributes.
     """
@@ -36,7 +36,8 @@ class Origin:
         self._bootstrap_id = cluster_id(self._source.applier.membership.members)
         #: The number of the timeline that this one follows, or 0.
         self.parent = 0
-        #: The parent timeline, if --if-missing has restored all of its data.
+        #: The archive timeline from which --if-missing restored this store, if the store has all of
+        #: that timeline's data.
         self.absorbed: Timeline | None = None
         #: The links (archived records of how two timelines relate) that are still to be written,
         #: each with the earlier timeline that it names.
@@ -57,7 +58,7 @@ class Origin:
             self._link(LinkKind.SAME_SERVER, None)
 
     def continues(self, timeline: RestorableTimeline) -> None:
-        """Work out the links to other timelines for a store that continues its own timeline.
+        """Work out what to record about other timelines when a store resumes its own timeline.
 
         That timeline may be a retired one.
         """
@@ -70,7 +71,7 @@ class Origin:
         self._link_members(self._succession.cluster_ids(timeline))
 
     def splits(self, shared: Timeline) -> None:
-        """Find the link for a store that leaves a timeline because a clone writes there too."""
+        """Note that the store leaves the archive timeline `shared`, as a clone writes there too."""
         self._link(LinkKind.SPLIT, self._catalog.timeline(shared))
 
     async def begins(self) -> None:
@@ -164,8 +165,9 @@ class Origin:
                 await self._compare_with_end(parent, meta)
         else:
             self._follows(LinkKind.FILE, replaced[-1] if replaced else None)
-        # The timelines whose data the replaced store lacked stay reported as lost for the new store
-        # too, except the timeline from which the new store was restored.
+        # The restore replaced an old store. If that store lacked data of some archived timelines,
+        # report those timelines as lost for the new store too, except the one from which it was
+        # restored.
         for lost in (e for each in replaced for e in self._succession.lost(each)):
             self._link(
                 LinkKind.RETIRED if lost.id.number == self.parent else LinkKind.LACKS_DATA, lost
@@ -173,13 +175,14 @@ class Origin:
         self._link(LinkKind.LACKS_DATA, *(e for e in self._earlier_starts() if e not in replaced))
 
     async def _compare_with_end(self, parent: RestorableTimeline, meta: dict[bytes, bytes]) -> None:
-        """Mark the restored timeline as having lost data if it has grown since the restore.
+        """Note that this store lacks data, if the timeline it was restored from has grown since.
 
         The old container may have archived more between the restore and this start.
         """
         restored = Name.parse(meta.get(PARENT_END_KEY, b"").decode())
-        # Ignore a recorded end that belongs to another timeline: a restore by a release up to 0.10
-        # leaves PARENT_END_KEY as an earlier restore wrote it.
+        # PARENT_END_KEY names the last archived object that the restore used. Ignore it if it is of
+        # another timeline: releases up to 0.10 do not update it, so it may be from an earlier
+        # restore.
         if restored is None or restored.timeline != parent.id:
             return
         has_all = await is_unchanged_since(self._parts, parent, restored)

@@ -15,7 +15,7 @@ def own_timelines(catalog: Catalog, local: LocalMember) -> list[RestorableTimeli
 
 
 def timelines_like(catalog: Catalog, timeline_id: Timeline) -> list[RestorableTimeline]:
-    """Return the timelines that differ from `timeline_id` only in number, the newest first."""
+    """Return the archived timelines of the same cluster as `timeline_id`, the newest first."""
     own = timeline_id._replace(number=0)
     found = [each for each in catalog.timelines[::-1] if each.id._replace(number=0) == own]
     # Sort the timelines with the most ancestors first, so that a timeline comes before those that
@@ -24,13 +24,13 @@ def timelines_like(catalog: Catalog, timeline_id: Timeline) -> list[RestorableTi
 
 
 async def find_own(parts: Parts, timelines: list[RestorableTimeline]) -> RestorableTimeline | None:
-    """Find the timeline whose newest state this store once had.
+    """Find the archived timeline whose newest state is a present or past state of this store.
 
     If compaction has removed the proof, the same identity is enough. Format 1 has no identity.
     """
     unproven = None
-    # Try the timeline that reaches furthest first. A timeline that this store has left would match
-    # too, since the store once had its last state.
+    # Try the archived timeline with the highest Raft index first. An older timeline that this store
+    # has left would match too, since the store once had that timeline's last state.
     for timeline in sorted(timelines, key=lambda each: -each.newest.end):
         proof = await had_state(parts, timeline.newest)
         if proof:
@@ -44,7 +44,7 @@ async def find_own(parts: Parts, timelines: list[RestorableTimeline]) -> Restora
 async def _has_left(
     parts: Parts, timeline: RestorableTimeline, others: list[RestorableTimeline]
 ) -> bool:
-    """Return whether this store went on in another timeline, and was then rolled back."""
+    """Return whether this store once had a later state than `timeline`, archived in another one."""
     for other in others:
         later = next((name for name, _ in other.objects if name.end > timeline.newest.end), None)
         if later is None:
@@ -56,7 +56,7 @@ async def _has_left(
 
 
 async def had_state(parts: Parts, name: Name) -> bool | None:
-    """Return whether this store once had the state at an object's end; None if unknown."""
+    """Return whether this store once had an archived object's last state; None if unknown."""
     if name.end > parts.journal.index or name.last > parts.journal.revision:
         # The archived object is ahead of this member. A later leader may have written it, so catch
         # up before concluding that the data directory is an older copy.
@@ -68,5 +68,5 @@ async def had_state(parts: Parts, name: Name) -> bool | None:
 
 
 async def had_keys(parts: Parts, name: Name) -> bool | None:
-    """Return whether this store once had the keys at an object's end; None if unknown."""
+    """Return whether this store once had an archived object's last keys; None if unknown."""
     return await ChangeFeed(parts.source, 0).leads_on_from(name.last, name.crc)

@@ -27,8 +27,9 @@ from pykvd.store.archive.timeline import RestorableTimeline
 if TYPE_CHECKING:
     from pykvd.config import Config
 
-#: A running store notices what another store has written to the archive within this many of its
-#: periodic checks. Pruning waits that long for a reaction.
+#: A running store notices within this many of its periodic checks that another store has written to
+#: its archive. Deleting old backups waits that long, so that such a store can show that it still
+#: runs.
 RESPONSE_CHECKS = 2
 _NS = 10**9
 
@@ -36,7 +37,7 @@ _log = get_logger("backup")
 
 
 def is_postponement(link: Link) -> bool:
-    """Return whether a link only records a postponed pruning, and relates no two timelines."""
+    """Return whether an archived `Link` record only says that deleting old backups was put off."""
     return link.kind is LinkKind.PRUNING_POSTPONED
 
 
@@ -67,8 +68,9 @@ class Pruner:
     ) -> None:
         """Restart the delay before old backups are pruned, when a writer takes up a timeline."""
         self._wait_s = max(self._response_s, _longest_silence_s(absorbed) if absorbed else 0)
-        #: Whether this leader has written a snapshot, by which a clone that uses the same timeline
-        #: would notice it. True for a new timeline, which has no clone.
+        #: Whether this leader has uploaded a snapshot, which would make a clone that writes into
+        #: the same archive timeline notice this leader. True from the start for a new timeline,
+        #: which no clone can share.
         self._is_announced = is_new_timeline
         #: The monotonic times from which pruning is allowed, and at which it is next due.
         self._allowed_from = 0.0 if is_new_timeline else inf
@@ -81,7 +83,7 @@ class Pruner:
         self._locked: set[Link] = set()
 
     def want(self, *, has_written: bool) -> None:
-        """Ask for pruning, after a snapshot or after a failed write: the archive may be full."""
+        """Schedule the deletion of old backups, after a snapshot or after a failed upload."""
         if self._allowed_from == inf or (has_written and not self._is_announced):
             self._allowed_from = self._state.clock() + self._wait_s
         if has_written:
@@ -92,11 +94,11 @@ class Pruner:
 
     @property
     def is_due(self) -> bool:
-        """Whether pruning has been asked for, and the wait for a possible clone is over."""
+        """Whether old backups should be deleted now: any clone has had time to show itself."""
         return self._state.clock() >= self._due
 
     async def postpone(self, timeline: Timeline) -> bool:
-        """Write a link that lets the next leader finish this leader's wait before pruning.
+        """Record in the archive since when pruning has waited, so the next leader waits less.
 
         Returns False if the object store takes no write and may be full.
         """
@@ -143,7 +145,7 @@ class Pruner:
         base: Name,
         base_age_s: float,
     ) -> int:
-        """Remove the expired objects in the catalog from `listing`; return their number.
+        """Delete the archived objects that are beyond the retention, and return their number.
 
         `listing` also gives the catalog's age in seconds. `base` is the store's newest snapshot.
         """

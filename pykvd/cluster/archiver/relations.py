@@ -17,7 +17,7 @@ _log = get_logger("backup")
 async def write_links(
     parts: Parts, own: Timeline, links: dict[Link, Timeline | None], *, is_new: bool = False
 ) -> None:
-    """Write each link into the directories of both timelines that it relates.
+    """Write each record of how two archived timelines relate into the directories of both.
 
     Raises StoreError if a new timeline would begin without its links. Other failures are logged:
     the other directory may be another user's, and a leader must go on to prune a full archive.
@@ -33,7 +33,7 @@ async def write_links(
 
 
 async def respond_to_links(parts: Parts, catalog: Catalog, own: Timeline) -> None:
-    """Record that this store still runs, wherever a link says that it was replaced or lost."""
+    """Record in the archive that this store still runs, if it is listed as replaced or lost."""
     if timeline := catalog.timeline(own):
         ids = {each.id.number: each.id for each in catalog.timelines}
         responses = catalog.succession.responses(timeline)

@@ -28,7 +28,7 @@ class _Listing(NamedTuple):
 
 
 class Reviewer:
-    """Lists the whole archive when needed, to warn of lost timelines and respond to links.
+    """Lists the whole archive when needed, to warn of timelines with data that this store lacks.
 
     One reviewer serves one leader. Its coroutines raise StoreError.
     """
@@ -52,7 +52,7 @@ class Reviewer:
         self.snapshots: list[Archived] = []
 
     async def check(self, writer: ArchiveWriter, end: Catalog) -> None:
-        """Review the archive if it has a new link, or a watched timeline has changed.
+        """List the whole archive again if other timelines have grown or their relations changed.
 
         `end` lists the end of the writer's timeline.
         """
@@ -60,7 +60,8 @@ class Reviewer:
             self._drop_old_listing()
             has_news = bool(_new_links(end, self._links))
             if self._watched and not has_news:
-                # List one watched timeline per check, however many there are.
+                # Of the other timelines that are watched for new objects, list only one per check,
+                # in rotation, to bound the requests to the object store.
                 self._watched.rotate()
                 has_news = await self._has_changed(self._watched[0], self._links)
             if not has_news:
@@ -69,12 +70,12 @@ class Reviewer:
         await self._review(writer, self._of_start)
 
     async def before_pruning(self, writer: ArchiveWriter) -> tuple[Catalog | None, float]:
-        """Review the archive; returns the catalog to prune, if any, and its age in seconds."""
+        """Check the archive for other writers; return a listing to prune, if any, and its age."""
         self._drop_old_listing()
         listing = self._of_start
         catalog = await self._review(writer, listing)
-        # Do not reuse the archive's listing from the start: it has objects that are about to be
-        # pruned.
+        # Discard the archive listing that was made when this leader started: it includes objects
+        # that are about to be deleted.
         self._of_start = None
         return catalog, self._parts.state.clock() - listing.ended_at if listing else 0.0
 
@@ -83,7 +84,7 @@ class Reviewer:
             self._of_start = None
 
     async def _review(self, writer: ArchiveWriter, listing: _Listing | None) -> Catalog | None:
-        """Update the warnings about other timelines, and respond to their links.
+        """Warn of archived timelines with lost data, and record that this store still runs.
 
         Returns the catalog, or None unless this store is the only writer of its timeline.
         """
@@ -105,14 +106,15 @@ class Reviewer:
         if own:
             self._watched.extend(each.newest for each in catalog.succession.lost(own))
             if listing and writer.absorbed and (old := catalog.timeline(writer.absorbed)):
-                # Watch the timeline from which --if-missing restored this store. If the old store
-                # still runs, only its new objects show that: it writes no link in response.
+                # Watch the archived timeline from which --if-missing restored this store. If the
+                # old store still runs, it does not say so in the archive, so only new objects in
+                # its timeline reveal it.
                 self._watched.append(old.newest)
             self.snapshots = [e for each in catalog.lineage(own) for e in each.snapshots]
         return catalog
 
     async def _update(self, old: Catalog, writer: ArchiveWriter) -> Catalog | None:
-        """Add the writer's new objects to an old listing; None if another store has written."""
+        """Add our new objects to an old archive listing; None if another store has written too."""
         parts = self._parts
         catalog: Catalog = await parts.run(partial(parts.archive.relist, old, writer.timeline))
         own = catalog.timeline(writer.timeline)
@@ -127,7 +129,7 @@ class Reviewer:
         return None if has_gone_on else catalog
 
     async def _has_changed(self, newest: Name, links: set[Link]) -> bool:
-        """Return whether a timeline has grown past `newest`, or has links beyond `links`."""
+        """Return whether an archived timeline has objects after `newest`, or new `Link`s."""
         end: Catalog = await self._parts.run(partial(self._parts.archive.catalog, newest))
         timeline = end.timeline(newest.timeline)
         return not timeline or timeline.newest.order != newest.order or bool(_new_links(end, links))

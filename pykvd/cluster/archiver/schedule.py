@@ -31,7 +31,7 @@ class Schedule:
 
     @property
     def is_catching_up(self) -> bool:
-        """Whether the logs are still late after a slow snapshot, but less so with each upload."""
+        """Whether archiving still lags after a slow snapshot upload, but less with each upload."""
         return bool(self._round_s)
 
     def logged(self, started: float, now: float) -> None:

@@ -57,7 +57,7 @@ class SoleWriter:
         return size
 
     async def confirm(self, listed: RestorableTimeline | None) -> bool:
-        """Return whether this cluster wrote all listed objects; False if that is unknown."""
+        """Return whether this cluster, not a clone, wrote all listed objects; False if unknown."""
         for name, _ in reversed(listed.objects if listed else ()):
             if self.foreign or self._is_passed(name):
                 break
@@ -76,14 +76,14 @@ class SoleWriter:
         return not self.foreign
 
     def _is_passed(self, name: Name) -> bool:
-        """Return whether an object ends before the last confirmed one, and so needs no check.
+        """Return whether an object is older than the last listed one, and so needs no check.
 
         A clone that wrote such an object leaves the timeline by itself.
         """
         return self._listed is not None and name.order < self._listed.order
 
     def _has_own_term(self, name: Name) -> bool:
-        """Return whether an object's Raft term shows that this lone member did not write it.
+        """Return whether an archived object's Raft term proves that a clone wrote it.
 
         Each start raises the term. So an object with this member's term, or a later term, comes
         from another process, such as an idle clone.

@@ -18,7 +18,7 @@ _log = get_logger("backup")
 
 
 class Spiller:
-    """Moves unarchived changes to disk when they block compaction or crowd the journal."""
+    """Moves unarchived changes to disk when they block compaction or take too much memory."""
 
     def __init__(self, parts: Parts) -> None:
         self._journal = parts.journal
@@ -33,13 +33,14 @@ class Spiller:
         is_full = feed.pressure >= 1
         in_the_way = is_full or feed.is_in_the_way
         self._in_the_way_since = min(self._in_the_way_since, now) if in_the_way else math.inf
-        # Under a NOSPACE alarm, even one unarchived change takes more space than it may. Spill it
-        # to disk at once only if uploads fail: a working archive uploads the change in time.
+        # Under a NOSPACE alarm, a single unarchived change already exceeds the space allowed for
+        # such changes. So a full allowance moves them to disk at once only if uploads are failing;
+        # otherwise they get a grace period to be uploaded.
         is_late = (is_full and is_failing) or now >= self._in_the_way_since + GRACE_S
         return is_late or (writer.head is not None and self._journal.is_crowded)
 
     def restart_grace(self) -> None:
-        """Restart the grace period, since the changes so far are archived or spilled."""
+        """Restart the time for which unarchived changes may delay a compaction; none do now."""
         self._in_the_way_since = math.inf
 
     async def spill_changes(self, writer: ArchiveWriter) -> None:

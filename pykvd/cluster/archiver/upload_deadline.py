@@ -11,7 +11,8 @@ from pykvd.store.archive.objects import Archive
 STOP_S = 45.0
 #: Seconds that a stopping member waits for an archive that makes no progress.
 STALL_S = 5.0
-#: An upload shows no progress within a part. It counts as stalled below this many bytes a second.
+#: The slowest upload rate that is waited for, in bytes a second. A request to the object store
+#: shows no progress until it ends, so its size at this rate extends the stall timeout.
 SLOWEST_UPLOAD = 50_000
 _POLL_S = 0.25
 

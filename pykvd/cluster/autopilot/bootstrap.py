@@ -75,7 +75,7 @@ def as_bootstrap_members(items: list[tuple[str, list[str]]]) -> tuple[BootstrapM
 
 
 def electorate(expected: int) -> int:
-    """Return how many acceptors may take part so that two quorums of `expected` overlap."""
+    """Return the most Paxos acceptors among which any two groups of `expected` still overlap."""
     return 2 * expected - 1
 
 

@@ -251,7 +251,7 @@ def to_replace(members: Sequence[MemberHealth], newcomer: BootstrapMember) -> li
 
 
 def displaces(removed: BootstrapMember, member: int, name: str, urls: Sequence[str]) -> str:
-    """Return why a removed member must not rejoin beside this member; empty if it may.
+    """Return why a removed member must not rejoin: another has its name or address; else empty.
 
     The removed member would displace a member that has its name or its address. A member with both
     is the same host, which has run on another disk, and may be replaced.

@@ -16,13 +16,13 @@ from pykvd.config.member import DEFAULT_PEER_URLS
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
 
-#: Seconds for which the report of a clone or of another cluster stays valid. That covers several
-#: rounds of its calls.
+#: Seconds for which the status report from a clone or from a member of another cluster stays valid.
+#: The sender repeats its report several times within that period.
 APART_SECONDS = 10.0
 
 
 class Contacts:
-    """Stores the reports of real peers apart from those of clones, which have the same ids."""
+    """Stores real peers' status reports apart from those of clones, which have the same ids."""
 
     def __init__(self) -> None:
         #: The responses in the last round of calls to other members, by URL.
@@ -33,9 +33,9 @@ class Contacts:
         # The last report of each clone or other cluster and the time of its arrival, by id and
         # URLs.
         self._apart: dict[str, tuple[float, MemberState]] = {}
-        # The initial members that began with a different store, by URLs; their cluster id may
-        # differ. Such a member counts even while it is stopped, until a member at its URLs reports
-        # equal data.
+        # By peer URLs, the founding members whose store began with other data than this member's;
+        # their cluster id may differ too. An entry stays while that member is stopped, until a
+        # member at its URLs reports equal data.
         self._with_other_data: dict[str, MemberState] = {}
 
     @property
@@ -62,7 +62,7 @@ class Contacts:
         self._apart = {k: v for k, v in self._apart.items() if now - v[0] < APART_SECONDS}
 
     def reports(self, seconds: float = 0.0) -> PeerReports:
-        """Return all stored reports for `startup_policy`, after `seconds` of listening."""
+        """Return all status reports of other members, noting the `seconds` spent on collecting."""
         members = {f"{each:x}": other for each, other in self._members.items()}
         apart = {key: other for key, (_, other) in self._apart.items()}
         return PeerReports(self.responses, members | apart | self._with_other_data, seconds)
@@ -91,7 +91,7 @@ class Contacts:
         return {url: e for url, e in responses if url in urls and is_another_cluster(own, e)}
 
     def calling_copies(self, own: MemberState) -> list[MemberState]:
-        """Return the callers that belong to a copy of this cluster, or to its original."""
+        """Return the members that have called from a clone of this cluster, or its original."""
         others = (each for _, each in self._apart.values() if each.identity != own.identity)
         related = (each for each in others if has_common_past(own, each))
         return [each for each in related if {own.identity, each.identity} & {*own.copies}]

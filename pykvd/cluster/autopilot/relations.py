@@ -90,10 +90,10 @@ def began_with_other_data(own: MemberState, other: MemberState) -> bool:
         return True
     if own.member_at(other.urls) is None:
         return False
-    # The id of a restored cluster depends on its backup and its token, so a member with another
-    # cluster id may have been meant for this cluster. A member that has already served is instead
-    # left over from an older cluster. The exception is an empty store here: then the other member
-    # was restored alone, and this member should join it.
+    # The other member has another cluster id, but may still be meant for this cluster, because the
+    # id of a restored cluster depends on its backup and its token. If it has already served
+    # clients, take it for a leftover of an older cluster instead, unless this member began empty:
+    # then the other member was restored alone, and this member should join it.
     return not other.has_data or own.initial_data.is_empty
 
 
@@ -101,7 +101,7 @@ def began_with_other_data(own: MemberState, other: MemberState) -> bool:
 
 
 def descends_from(later: MemberState, earlier: MemberState) -> bool:
-    """Return whether the cluster of `later` split from that of `earlier`, forced or cloned."""
+    """Return whether `later`'s cluster came from `earlier`'s, by cloning or --force-new-cluster."""
     return earlier.identity != later.identity and earlier.identity in later.former
 
 
@@ -121,7 +121,7 @@ def is_in_place(own: MemberState, other: MemberState, reports: PeerReports) -> b
 
 
 def is_successor(own: MemberState, other: MemberState, reports: PeerReports) -> bool:
-    """Return whether the forced cluster of `other` has taken over from this member's cluster.
+    """Return whether `other` has replaced this member's cluster by --force-new-cluster.
 
     A cluster that works is replaced only on purpose. If the network between the two was down, the
     operator of `other` took this cluster for lost by mistake, and this cluster may have
@@ -169,19 +169,21 @@ def is_twin(own: MemberState, other: MemberState) -> bool:
 
 
 def is_clone(own: MemberState, other: MemberState) -> bool:
-    """Return whether `other` is this member's twin, or belongs to a cluster with such a twin.
+    """Return whether `other` runs on a copy of this member's disk, or is in a cluster with a copy.
 
     The log of a clone has grown separately, so it does not show that this member lacks entries.
     """
     if not own.identity or other.identity != own.identity or knows_more(own, other):
         return False
     if (other.member_id, other.nonce) == (own.member_id, own.nonce):
-        # An earlier report of this very process is no clone, although it may list former URLs.
+        # This is an earlier status report of this very process. It may list the process's former
+        # URLs, but does not come from a clone.
         return False
     if is_twin(own, other) and not knows_more(other, own):
         return True
-    # Take the other member for a clone only if this member has served and has not moved. Otherwise
-    # this member may itself be the copy, running on an old disk of the member at the listed URLs.
+    # The other cluster lists this member's id at different URLs. That proves a clone only if this
+    # member has served clients and has not changed its address. Otherwise this member may itself be
+    # the copy, started from an old disk of the member at those URLs.
     there = other.member(own.member_id).peer_urls
     is_elsewhere = bool(there) and set(there).isdisjoint(own.itself.peer_urls)
     return is_elsewhere and own.has_served and not own.has_moved

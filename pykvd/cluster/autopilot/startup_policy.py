@@ -44,7 +44,7 @@ BESIDE_MAJORITY = "another cluster lists this member, and has a majority"
 
 
 class Empty(NamedTuple):
-    """The input to `decide` for a member that has --join and no data: what its disk records."""
+    """What a member with --join and no data knows of itself when it decides how to start."""
 
     newcomer: Newcomer
     expected: int
@@ -59,7 +59,7 @@ class Empty(NamedTuple):
 
 
 class Data(NamedTuple):
-    """The input to `decide` for a member that has an id and a log: what its disk records."""
+    """What a member with an id and a log knows of itself when it decides how to start."""
 
     state: MemberState
     last: tuple[int, int] = (0, 0)
@@ -87,7 +87,7 @@ class Bootstrapped(NamedTuple):
 
 
 class Bootstrap(NamedTuple):
-    """Decision: start as a member of the `chosen` cluster, or else propose one to `voters`."""
+    """Decision: start in the new cluster `chosen`, or if there is none, propose one by Paxos."""
 
     chosen: Bootstrapped | None
     voters: Mapping[str, Newcomer] = {}
@@ -100,7 +100,7 @@ class Join(NamedTuple):
 
 
 class Added(NamedTuple):
-    """Decision: start as `member`, which `member add` has added to the cluster of `witness`."""
+    """Decision: start as `member`, which a running cluster already lists after `member add`."""
 
     member: Member
     witness: MemberState
@@ -111,7 +111,7 @@ class Serve(NamedTuple):
 
 
 class Split(NamedTuple):
-    """Decision: serve under a new cluster identity, because `clone` uses the present one."""
+    """Decision: serve under a new random cluster identity, as a clone of this member runs too."""
 
     clone: MemberState
 
@@ -172,15 +172,16 @@ def decide(disk: Empty | Data, reports: PeerReports) -> Decision:
             *_beside_forced(own, reports),
             *_beside_clones(own, reports),
             _with_entries(disk, [each for each in same_id if not is_clone(own, each)]),
-            # Wait if an initial member began with different data and the cluster has not served
-            # yet. That holds even with entries in the log, which may have come from a peer with
-            # equal data.
+            # Wait if a founding member began with different data and the cluster has not served
+            # clients yet. Do so even if this member's log has entries: they may have come from
+            # another peer, whose data are equal.
             _beside_other_data(own, reports) or Serve(),
         )
     if disk.was_restored_alone and len(own.members) == 1 and not own.removed:
         predecessor = _in_working_cluster(disk, reports)
-        # A cluster that has never seen this member run is a new cluster, and lacks the restored
-        # data. Only the member's old cluster is a reason to stop.
+        # This member was restored alone, and another running cluster lists it. Stop only if it has
+        # run in that cluster before. Otherwise that cluster is a new one, which lacks the restored
+        # data.
         if predecessor and predecessor[0].started:
             return Stop(StopCause.RESTORED, *predecessor)
     if disk.remembered and not isinstance(decision, Stop):
@@ -202,8 +203,8 @@ def _strictest(*decisions: Decision) -> Decision:
 def _without_data(disk: Empty, reports: PeerReports) -> Decision:
     own = disk.newcomer.member
     accepted = cluster_of(disk.accepted, own, disk.token)
-    # Bootstrap also if the cluster whose proposal this member accepted already runs: the message
-    # that the proposal was chosen must have been lost.
+    # Start with the accepted Paxos proposal of initial members if it is known to be chosen, or if
+    # that cluster already runs: then only the message that it was chosen was lost.
     cluster_ids = {each.cluster_id for _, each in reports.states}
     if accepted and (disk.is_chosen or accepted.cluster_id in cluster_ids):
         return Bootstrap(accepted)
@@ -219,14 +220,15 @@ def _may_join(disk: Empty, other: MemberState) -> bool:
         return False
     if not disk.removed_from or other.identity in ("", disk.removed_from):
         return True
-    # A removed member may wait for months, and at some moment reach only an unrelated cluster or a
-    # copy. It joins only a cluster that may be the successor of its own.
+    # A removed member may try to rejoin for months, and may at some moment reach only an unrelated
+    # cluster or a clone. So it joins only a cluster that can be the successor of the one that
+    # removed it.
     may_be_successor = disk.removed_from in other.former or has_token(other, disk.token)
     return may_be_successor and other.identity not in other.copies
 
 
 def _kept_out(disk: Empty, reports: PeerReports) -> Wait | None:
-    """Return a Wait if only its earlier removal keeps this member out of a cluster."""
+    """Return a Wait if this member was removed, and hears only a cluster that it must not join."""
     for _, other in reports.states:
         if not is_stranger(other, disk.token):
             return Wait(
@@ -237,8 +239,9 @@ def _kept_out(disk: Empty, reports: PeerReports) -> Wait | None:
 
 
 def _as_awaited(disk: Empty, running: list[MemberState]) -> Bootstrap | None:
-    # Start as an awaited initial member only if no member with data is known. A waiting member
-    # without entries cannot tell whether its cluster has already seen this member run.
+    # A new cluster that lists this empty member may be waiting for it. Start as that initial member
+    # only if no member with data is known, because members with empty logs cannot tell whether this
+    # member has run before.
     if disk.remembered or any(each.has_data for each in running):
         return None
     for each in running:
@@ -279,8 +282,9 @@ def _one_cluster(running: list[tuple[str, MemberState]], token: str) -> dict[str
     A refusal or an election in the chosen cluster must not make this member join another one.
     """
     known_copies = {identity for _, each in running for identity in each.copies}
-    # After a network partition has healed, the working cluster takes a moment to report a cluster
-    # that was forced from it as a copy. Draw that conclusion here already.
+    # Treat a cluster that --force-new-cluster split from a still working cluster as a copy, which
+    # should not be joined. The working cluster reports that too, but only a moment after a network
+    # partition has healed.
     working = [each for _, each in running if each.leader]
     for _, each in running:
         if not each.expels and any(descends_from(each, original) for original in working):
@@ -376,9 +380,9 @@ def _blank(disk: Data, reports: PeerReports, same_id: list[MemberState]) -> Deci
         return Stop(StopCause.RESTORED, *predecessor)
     for other in same_id:
         for each in other.members:
-            # Stop also if a member with another id has run at this member's URLs: it replaced this
-            # member. Without --join, an empty directory means that the replacement has lost its
-            # data too.
+            # This member's log is empty. Stop if the cluster has seen it run before. Without
+            # --join, also stop if a member with another id has run at its URLs: that member
+            # replaced this one, and has now lost its data too.
             replaces = not disk.joins and sorted(each.peer_urls) == sorted(own.peer_urls)
             if each.started and (each.id == own.id or replaces):
                 return Stop(StopCause.FORGOTTEN, each, other)
@@ -388,9 +392,9 @@ def _blank(disk: Data, reports: PeerReports, same_id: list[MemberState]) -> Deci
     if wait := _beside_other_data(disk.state, reports):
         return wait
     ids = {own.id, *(each.member_id for each in same_id)}
-    # Releases before 0.4.0 do not report their member id, so count their responses by URL. A member
-    # of another cluster does not count towards the majority: with its response, two members could
-    # both begin without comparing their data.
+    # Count the members that have responded, by id or else by URL, since releases before 0.4.0
+    # report no id. Leave out members of another cluster: otherwise two members could each count a
+    # majority, and start without having compared their initial data.
     urls = {url for url, each in reports.states if each in same_id}
     members = disk.state.members
     if predecessor and 2 * len(ids) <= len(members):
@@ -439,7 +443,7 @@ def _in_working_cluster(disk: Data, reports: PeerReports) -> tuple[Member, Membe
 
 
 def _among_duplicates(disk: Data, same_id: list[MemberState]) -> Decision | None:
-    """Return a Stop or Wait if another directory was restored as this same lone member.
+    """Return a Stop or Wait if two data directories were restored as the same single member.
 
     Only one of the directories may run: the first to start, or the one with the lowest URL.
     """
@@ -494,7 +498,7 @@ def _has_removed(other: MemberState, own: MemberState) -> bool:
 
 
 def _beside_forced(own: MemberState, reports: PeerReports) -> Iterator[Decision]:
-    """Yield a decision for each forced cluster that reports having removed this member.
+    """Yield a decision for each cluster that removed this member by --force-new-cluster.
 
     A real recovery and its rehearsal on a clone both report that, but only a recovery ends this
     member.
@@ -542,8 +546,9 @@ def _beside_clones(own: MemberState, reports: PeerReports) -> Iterator[Decision]
             is_original = (own.has_moved, own.nonce) < (other.has_moved, other.nonce)
             if is_clone(own, other) and (knows_more(other, own) or not is_original):
                 yield Split(other)
-    # A clone of the only voter elects itself. That the clone has a leader is then no reason for the
-    # original, which has not moved, to stop.
+    # Stop in favour of a clone that has a leader, unless this member is the only voter and still at
+    # its original address. A clone of the only voter always elects itself, so its leader proves
+    # nothing.
     elif not own.leader and (own.has_moved or len(own.voters) > 1):
         for other in reports.responding:
             if is_twin(own, other) and other.leader and not knows_more(own, other):

@@ -111,8 +111,9 @@ class BootstrapAcceptor:
     def refuse_stream(self, stream: Stream) -> NoReturn:
         """Refuse a Raft stream from a member that takes this empty member for its old peer."""
         handshake = wire.Handshake.parse(stream.metadata)
-        # Do not remember the cluster of a caller with another token yet. That caller also sends a
-        # hello, whose report shows whether its cluster is unrelated.
+        # If the caller has another --initial-cluster-token, do not yet record that a cluster
+        # exists. The caller also sends a status report (`hello`), which shows whether its cluster
+        # is unrelated.
         if handshake.announcement.has_data and handshake.token in ("", self.token):
             self.known_cluster.note(f"member {handshake.sender:x} of it has called")
         raise RpcError(Code.UNIMPLEMENTED, "this member has no data")
@@ -128,8 +129,8 @@ class BootstrapAcceptor:
 
     def _called_by(self, caller: MeetCaller) -> None:
         state = caller.state
-        # If one side has the default token, only equal --join addresses show that the caller's
-        # cluster is meant for this member.
+        # If one side has the default --initial-cluster-token, the tokens prove nothing. Then only
+        # equal --join addresses show that this member belongs to the caller's cluster.
         is_related = has_token(state, self.token) or self._join == set(caller.join)
         if is_stranger(state, self.token) or not is_related:
             return

@@ -88,9 +88,9 @@ class JoinLoop:
         self._highest_round = 0
         self._silence = 0.0
         self._begun = self._logged = self._now()
-        # Since when enough members for a bootstrap have responded. The wait for calls from an
-        # existing cluster starts only then, because that cluster may not have been able to reach
-        # them earlier either.
+        # Since when enough members have responded to bootstrap a new cluster. Before bootstrapping,
+        # they wait for a call from any existing cluster. That wait starts only now, because an
+        # existing cluster may not have reached them earlier either.
         self._complete: float | None = None
 
     async def run(self) -> Joined | startup_policy.Bootstrapped:

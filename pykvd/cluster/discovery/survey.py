@@ -135,8 +135,9 @@ class MeetCaller(NamedTuple):
 def _hello(own: MemberState | None, join: Sequence[str]) -> bytes:
     hello: dict[str, object] = {"kind": "hello", "join": join, "standing": None}
     if own:
-        # Members of releases before 0.11.0 stop if they find their identity in a caller's `former`.
-        # So send that field outside the report, where they ignore it.
+        # `former` lists the earlier identities of this member's cluster. Members before release
+        # 0.11.0 stop if they find their own identity there, so send the list outside the status
+        # report, where they ignore it.
         hello |= {"standing": as_json(own._replace(former=())), "former": own.former}
     return json.dumps(hello).encode()
 

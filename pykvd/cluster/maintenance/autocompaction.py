@@ -123,7 +123,7 @@ class AutoCompactor(PeriodicTask):
         return 0
 
     async def _keep_old_times(self) -> None:
-        """Save the oldest revision time to a file before the store drops that sample.
+        """Save the store's oldest (time, revision) sample to a file before the store drops it.
 
         A busy store's revision times may cover less than the retention.
         """
@@ -154,9 +154,10 @@ class AutoCompactor(PeriodicTask):
                     await self._compact(samples[0])
             elif self._overdue is not None:
                 if self._is_due(ticks):
-                    # If the wall clock has jumped forward, go by the elapsed time instead, so that
-                    # the jump does not make history look expired. Never compact what this run has
-                    # written: it is younger than the retention.
+                    # Use the earlier of the wall clock and the start time plus the elapsed time, so
+                    # that a forward jump of the clock does not make history look expired. Never
+                    # compact revisions written since this process started: they are younger than
+                    # the retention.
                     now = min(clock(), started + int(ticks * interval * 1e9))
                     self._overdue = min(self._expired_at(now), samples[0])
                 await self._compact(self._overdue)

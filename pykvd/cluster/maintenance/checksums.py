@@ -50,8 +50,8 @@ CATCH_UP_TIMEOUT_S = 2.0
 #: The checksum that a member reports when its file is corrupt; it counts as different from all
 #: others.
 UNREADABLE = -1
-#: The checksum that a member reports when it has applied the requested index but lacks the
-#: revision.
+#: The value that a member reports instead of a checksum if it has applied the requested Raft index,
+#: yet its store lacks the revision to be hashed.
 ABSENT = -2
 
 _DAMAGE = (CorruptStoreError, *WRONG_CONTENT)
@@ -69,7 +69,7 @@ def _log_refusal(error: lmdb.Error) -> None:
 
 
 class Slice(NamedTuple):
-    """A run of stored records that members compare: its last id, its length and its checksum."""
+    """Consecutive stored records that members compare: the last id, the count and the checksum."""
 
     last: int
     records: int
@@ -148,7 +148,7 @@ class MemberChecksums:
         return corrupt if backend.altered else found
 
     async def _settled(self, compacted: int) -> bool:
-        """Flush the store; return whether its file is fully compacted to exactly `compacted`.
+        """Flush the store; return whether its file is compacted to exactly revision `compacted`.
 
         The file then has all applied records that the compaction leaves. Later changes are
         committed after the next job of the store's thread.

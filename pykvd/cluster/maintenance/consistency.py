@@ -125,8 +125,9 @@ class ConsistencyMonitor(PeriodicTask):
         # Since when each member has responded that it cannot compare a slice of records, on the
         # loop's clock.
         self._skipped_since: dict[int, float] = {}
-        # The members whose slices cannot be compared because their compaction differs, but whose
-        # data the last shared hash has covered instead.
+        # The members that are compacted to another revision than this one, so that their records
+        # cannot be compared slice by slice. Their data were compared instead by a hash of the live
+        # keys and the common history.
         self._hashed_instead: set[int] = set()
         #: The number of comparisons made, by kind (CHECKS) and outcome (OUTCOMES).
         self.outcomes: Counter[tuple[str, str]] = Counter()
@@ -155,7 +156,7 @@ class ConsistencyMonitor(PeriodicTask):
             self._every(seconds, run)
 
     def uncompared_seconds(self) -> dict[int, float]:
-        """As leader, return for how long each member has responded without being comparable."""
+        """As leader, return for how many seconds each member's records could not be compared."""
         if not self._local.is_leader:
             return {}
         others = self._local.membership.members.keys() - {self._local.member_id}
@@ -167,7 +168,7 @@ class ConsistencyMonitor(PeriodicTask):
     # The comparisons
 
     async def _compare_digest(self) -> None:
-        """Compare the running checksum at a point that as many members as possible know."""
+        """Compare the members' checksums of all writes, at a point that most of them remember."""
         digest = self._applier.store.backend.digest
         revisions = [each.revision for each in digest.checkpoints]
         own = self._own.digest(digest.origin, revisions)
@@ -175,8 +176,8 @@ class ConsistencyMonitor(PeriodicTask):
         responses = await self._ask(DIGEST, query, CALL_TIMEOUT)
         responses[self._local.member_id] = own
         common = Counter(point for response in responses.values() for point in response)
-        # On a tie, compare at the last committed log index: it covers more writes than a remembered
-        # revision.
+        # Compare the checksums at the point (a revision or a log index) that most members have
+        # reported. On a tie prefer the log index, which covers more writes.
         point = max(common, key=lambda each: (common[each], each.startswith("index")), default="")
         readings = {member: response.get(point) for member, response in responses.items()}
         self._judge(DIGEST, readings, {"at": point})
@@ -187,8 +188,8 @@ class ConsistencyMonitor(PeriodicTask):
         first = self._cursor
         compacted = store.compact_revision
         if not first:
-            # Fix the last record of a pass when the pass begins. Otherwise the pass would follow
-            # new writes for ever.
+            # A new pass over all stored records begins: end it at the present revision. Otherwise
+            # it would follow new writes for ever.
             self._last = (store.revision + 1 << MAIN_SHIFT) - 1
         found = await self._own.read_slice(first, self._last)
         if found is None:
@@ -247,8 +248,8 @@ class ConsistencyMonitor(PeriodicTask):
             return
         if len(others) + 1 == len(self._local.membership.members):
             self._rounds_until_tables = ROUNDS_BETWEEN_TABLES
-        # Wait longer after large tables, so that on average they are read no faster than the slices
-        # of records.
+        # Delay the next comparison of users, roles and leases in proportion to their number of
+        # rows, so that on average it reads no more per round than the comparison of key records.
         self._rounds_until_tables += before.rows // SLICE_RECORDS
         await self._judge_tables(before, others, after)
 
@@ -349,7 +350,7 @@ class ConsistencyMonitor(PeriodicTask):
             self._accuse(member, kind, readings, where)
 
     def _may_tell_later(self, kind: str) -> bool:
-        """Return whether to delay an alarm, as a missing response could still make a majority."""
+        """Return whether to delay a CORRUPT alarm, as a late response may show who is wrong."""
         self._undecided[kind] += 1
         return self._undecided[kind] < ROUNDS_UNDECIDED
 

@@ -96,8 +96,9 @@ def differing_parts(
         # keys, and the rise to level 5 repairs that.
         if own.level >= Level.V0_7:
             comparable.append("leases")
-        # Compare revisions only if the running checksums cannot: with a common origin those find
-        # the difference too, and can name the member at fault.
+        # Compare the members' revisions only if their running checksums of all writes began at
+        # different revisions, or not at all. Otherwise those checksums find the difference too, and
+        # can name the member at fault.
         if not own.origin or own.origin != other.origin:
             comparable.append("revision")
     return [name for name in comparable if getattr(own, name) != getattr(other, name)]

@@ -50,9 +50,9 @@ class ApplyEvents:
         self.lease_comparison.note(comparison_id)
 
     def may_show(self) -> bool:
-        """Return whether a large write may become visible; a follower waits for the leader."""
+        """Return whether clients may see a large write yet; a follower waits for the leader."""
         return self.large_writes.may_show()
 
     def may_keep_response(self, size: int) -> bool:
-        """Return whether a caller waits here for a write's response, and `size` bytes fit."""
+        """Return whether a client waits here for a response, and `size` bytes can be sent."""
         return self.batches.may_keep_response(size)

@@ -88,13 +88,15 @@ class EventLog:
         #: The unlisted addresses from which a copy of this cluster, or its original, calls this
         #: member.
         self.calling_clusters: list[str] = []
-        #: A description of the forced cluster that has replaced this member's cluster, with advice.
+        #: If --force-new-cluster has replaced this member's cluster: a description of the new
+        #: cluster, with advice for the operator.
         self.replaced = ""
         #: The identity of the cluster that has replaced this member's cluster by
         #: --force-new-cluster.
         self.successor = ""
-        #: By URL, why a peer did not respond to the last survey. The survey comes before any Raft
-        #: connection, so at the start it has the only known error.
+        #: By URL, why a peer did not respond when this member last asked for its status. Those
+        #: calls precede any Raft connection, so right after the start theirs are the only known
+        #: errors.
         self.unanswered: Mapping[str, str] = {}
         self._split = _Lasting()
 

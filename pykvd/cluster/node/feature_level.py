@@ -150,8 +150,8 @@ class FeatureLevel:
             self._proposed = raft.term, level
 
     def _append(self, request: pb.LevelRequest) -> None:
-        # Give the level command straight to Raft: in the queue of `Proposals`, a membership change
-        # could overtake it.
+        # Give the command that raises the feature level straight to Raft. In the queue of
+        # `Proposals`, a membership change could overtake it, and add a member that lacks the level.
         command = Command.LEVEL, request.SerializeToString()
         self._driver.raft.propose(encode_batch(BatchId(0, 0), 0, [command]))
         self._driver.process()

@@ -23,8 +23,9 @@ from pykvd.pb.pykvd_pb2 import LevelRequest
 from pykvd.raft import ProposalDropped
 from pykvd.store.lessor import Lessor
 
-#: The peer call that asks a member for the leases that do not end with their last key, as it
-#: recorded them for a comparison.
+#: The peer call that fetches the ids of a member's ordinary leases, which all members noted at the
+#: same log entry. Ordinary leases are etcd's usual kind; pykvd's "bound" leases also end when their
+#: last key is deleted.
 ORDINARY_LEASES = "ordinary-leases"
 
 _log = get_logger("level")
@@ -51,12 +52,16 @@ class LeaseComparison:
         self._done = done
         self._task: asyncio.Task[None] | None = None
         self._repeats = Repeats()
-        #: The packed ids of the ordinary leases as of the last comparison, by that comparison's id.
+        #: The ids of this member's ordinary (not key-bound) leases, packed as bytes, under the id
+        #: of the leader's last request to compare the members' leases.
         self._noted: dict[bytes, bytes] = {}
         peers.serve(ORDINARY_LEASES, self._respond)
 
     def note(self, comparison_id: int) -> None:
-        """Record which leases do not end with their last key, for the leader to compare."""
+        """Note the ids of this member's ordinary leases, which the leader compares across members.
+
+        An ordinary lease, unlike a bound one, does not end when its last key is deleted.
+        """
         ids = [each.id for each in self._lessor.leases.values() if not each.bound]
         self._noted = {comparison_id.to_bytes(8): pack(f">{len(ids)}q", *ids)}
 

@@ -35,9 +35,9 @@ class LocalMember:
         self.machine = machine
         self.member_id = storage.identity.member_id
         self.cluster_id = storage.identity.cluster_id
-        #: The first sequence number of this run's proposals. It is random, so that no number of an
-        #: earlier run is reused whatever the clock says. It is below the time in nanoseconds, at
-        #: which older releases begin.
+        #: The sequence number of this process's first proposal. It is random, so that no number
+        #: from before a restart is reused, even with a wrong clock. It stays below the numbers of
+        #: older releases, which start from the time in nanoseconds.
         self.first_number = nonce % (1 << 60)
         #: The member's own directory in --data-dir.
         self.directory = storage.scratch
@@ -69,8 +69,8 @@ class LocalMember:
         self.has_left = False
         #: Callbacks that run about once a second while this member's data are known to be corrupt.
         self.while_corrupt: list[Callable[[], None]] = []
-        #: Tells whether the next start would honour a lease's last renewal (`LeaseFile.covers`);
-        #: None unless this member keeps such a file.
+        #: Returns whether a lease's last renewal would survive a restart (`LeaseFile.covers`). None
+        #: unless this member keeps a file with the leases' remaining time.
         self.covers_renewal: Callable[[int], Awaitable[bool]] | None = None
         #: Called after a change of the leader or of Raft's configuration; `server.table_keeper`
         #: sets it.

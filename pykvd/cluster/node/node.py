@@ -196,7 +196,7 @@ class Node:
     def _connect(
         self, make_network: Callable[[PeerEvents], Network] | None, inspector: NodeInspector | None
     ) -> None:
-        """Set the callbacks by which parts that were built first reach parts built later."""
+        """Wire the node's components together by the callbacks that constructors could not set."""
         applier = self.applier
         self._storage.backend.on_failure = self._post_failure
         self.apply_events = ApplyEvents(
@@ -344,8 +344,8 @@ class Node:
             error = MemoryError(memory.ENDED)
         try:
             self._halt(why)
-            # Log a corruption without its general advice, which could lose data. The advice that
-            # fits this member is added later.
+            # Log a corruption error without its generic repair advice, since following that could
+            # lose data here. Advice that fits this member is added later.
             text = error.text if isinstance(error, DamagedError) else str(error)
             _log.error("the member has failed and stops", error=text)
         # Halting and logging need memory and may fail too, but the owner must learn of the error.

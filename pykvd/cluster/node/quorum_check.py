@@ -45,8 +45,9 @@ class QuorumCheck:
             status = raft.status()
             if status.term != probe.term:
                 return False
-            # No member counts until the leader has synced the probe entry itself: a leader whose
-            # log hangs would never apply the change, and would keep counting the old voters.
+            # Count no member as able to write until the leader itself has synced the empty test
+            # entry. A leader whose log hangs would never apply the membership change, and would
+            # keep counting the old voters.
             if status.persisted < probe.last_index:
                 return None
             if member != status.id and self._peers.connected_since(member) is None:
@@ -71,7 +72,8 @@ class QuorumCheck:
                 report = json.loads(await self._peers.call(member, REPORT, b"", self._timeout))
                 responses[member] = report["log_wait"] < self._local.config.election_timeout
             except RpcError as error:
-                # Members of releases up to 0.2 lack the call; that they respond at all must do.
+                # Members of releases up to 0.2 do not implement the health report. Their
+                # UNIMPLEMENTED error shows that they run, so count them as able to write.
                 responses[member] = error.code == Code.UNIMPLEMENTED
 
         calls = [asyncio.create_task(ask(each)) for each in self._local.membership.members]

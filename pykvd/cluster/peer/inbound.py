@@ -65,8 +65,9 @@ class PeerValidator:
             raise RpcError(Code.FAILED_PRECONDITION, "etcdserver: cluster ID mismatch")
         own = self._handler.announcement(handshake.sender)
         theirs = handshake.announcement
-        # Do not tell a sender with another cluster identity that it was removed. Whether this
-        # cluster has replaced the sender's cluster is for the sender's `startup_policy` to decide.
+        # Skip the check for removed members if the sender has another cluster identity, as after
+        # --force-new-cluster. The sender decides for itself, in `startup_policy`, whether this
+        # cluster has replaced its own.
         if not is_foreign(own, theirs):
             self.check_member(handshake.sender)
         self.check_announcement(handshake.sender, theirs)
@@ -167,8 +168,8 @@ class PeerInbox:
             try:
                 self._validator.check_announcement(receiver.sender, receiver.announcement)
             except RpcError as error:
-                # End the stream with UNAVAILABLE, not with a refusal: the sender's level may have
-                # changed too, and it should reconnect soon.
+                # End the stream with UNAVAILABLE, which makes the peer reconnect soon, instead of
+                # refusing it: the peer's feature level may have changed too, and fit again.
                 receiver.finish(Code.UNAVAILABLE, error.message)
 
     def expel(self, member_id: int) -> None:

@@ -34,12 +34,15 @@ COMPACTED_S = 900.0
 #: If history takes less than this fraction of all space or memory, live data cause the shortage,
 #: and no warning about history is logged.
 LEAST_SHARE = 0.1
-#: History is measured again when this fraction of the space or memory that was left is used up.
+#: The size of the uncompacted history is measured again once this fraction of the space or memory
+#: that was free at the last measurement is used up.
 RECHECK_SHARE = 0.2
-#: After a warning, history is measured again when this fraction of what was left is used up. The
-#: warnings thus come with about a half, an eighth and a thirtieth of the whole left.
+#: After a warning about uncompacted history, its size is measured again once this fraction of the
+#: then free space is used up. Warnings thus come when about a half, an eighth and a thirtieth of
+#: all space is free.
 REMINDER_SHARE = 0.75
-#: Between two measurements of history, at least this fraction of all space or memory must be used.
+#: The size of the uncompacted history is not measured again until usage has grown by at least this
+#: fraction of all space or memory.
 LEAST_STEP = 0.02
 #: Bytes that each record takes in the store's file beside its data: its id, and LMDB's node.
 RECORD_FILE_BYTES = 22
@@ -56,7 +59,7 @@ _log = get_logger("quota")
 
 
 class _Resource:
-    """Decides for disk space or memory when to measure its history, and when to warn of it."""
+    """Decides when to measure the disk or memory that uncompacted history takes, and to warn."""
 
     def __init__(self, measure: Callable[[], Awaitable[int]]) -> None:
         self._measure = measure
@@ -67,7 +70,7 @@ class _Resource:
         self._due_at = self._share = 0.0
 
     async def excess(self, used: int, left: int) -> int:
-        """Return the bytes of history if they call for a warning now, else 0."""
+        """Return the bytes that uncompacted history takes if a warning is due now, else 0."""
         whole = used + left
         # Other programs may have taken some of the remaining space or memory, so the next
         # measurement may be due earlier than planned.

@@ -22,7 +22,8 @@ from pykvd.store.mvcc.backend.backend import PAGE_FACTOR, Backend
 from pykvd.store.mvcc.backend.spool import make_room
 from pykvd.store.wal import Wal
 
-#: Bytes that stay preallocated and unused behind the log and behind the store.
+#: Bytes of disk that stay preallocated and unused past the end of the log file and of the store's
+#: file.
 SPARE_BYTES = 4 << 20
 #: A compaction copies pages before it frees any. So a quarter of the store's size is reserved for
 #: that, up to this many bytes.
@@ -35,7 +36,7 @@ _log = get_logger("quota")
 
 
 class Reserve:
-    """Keeps disk blocks preallocated behind the log and the store, for the accepted writes."""
+    """Preallocates disk blocks for the log and the store, so that accepted writes find room."""
 
     def __init__(self, wal: Wal, backend: Backend) -> None:
         self._wal = wal
@@ -86,8 +87,9 @@ class Reserve:
         async with self._lock:
             self._promised = 0
             self._credit = min(self._credit, CREDIT_BYTES)
-            # Deletions, other members' writes and a defragmentation use up the reserved space
-            # without asking. So reserve again whenever the revision or the file's size has changed.
+            # Deletions, writes through other members and a defragmentation use preallocated disk
+            # space without reserving it first. So preallocate again whenever the revision or the
+            # store's size has changed.
             if self._reserved_at != (state := (revision, self._backend.size)):
                 self._reserved_at = state if await self._reserve(0) else (0, 0)
 

@@ -79,8 +79,9 @@ class LeaderParts:
             return
         try:
             async with asyncio.timeout(None if local.alone else RESIGN_S):
-                # A lone member first proposes its queued commands. The lease checkpoint would
-                # overtake them, and no other member could take them over.
+                # The only member of a cluster lets its queued commands reach Raft before it stops.
+                # Otherwise the final lease checkpoint would overtake them, and no other member is
+                # there to finish them.
                 while local.alone and self._proposals.queued:  # noqa: ASYNC110 - seldom, and short
                     await asyncio.sleep(self._pause)
                 # Once the lease checkpoint is applied, so is every command that was proposed before

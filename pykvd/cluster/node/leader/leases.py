@@ -96,8 +96,9 @@ class LeaseKeeper:
         """Take the leases over as the new leader, and add `grace` seconds to each."""
         now = self._lessor.awake_at = self._now()
         self._lessor.promote(now, grace)
-        # Checkpoint the inherited leases a second after the grace period. The log has whole
-        # seconds, so an earlier checkpoint would show no progress.
+        # A new leader checkpoints the remaining TTL of all leases, a second after the extra time
+        # (`grace`) that it gave them. Checkpoints have whole seconds, so an earlier one would show
+        # no time used.
         self._inherited = list(self._lessor.leases.values())
         self._record_at = now + grace + 1
 

@@ -273,8 +273,8 @@ class RequestTimings:
         self, call: Sender, prefix: str, request: Request, seconds: float, size: int, waited: float
     ) -> None:
         user = self.user_of(call)
-        # Add the time to the client's usage only for a read that waited. The time of any other read
-        # is already counted with that of its gRPC handler, or in `counted`.
+        # Charge the read's time to its client only if the read had to wait for ReadIndex. Any other
+        # read is already charged, as part of its gRPC handler's time or by the method `counted`.
         if waited:
             self.usage.add(call.peer, user, first_key(request), seconds=seconds)
         if seconds > self._apply_limit:
@@ -283,7 +283,7 @@ class RequestTimings:
     def counted(
         self, call: Sender, request: Request, steps: Generator[T, None, R]
     ) -> Generator[T, None, R]:
-        """Wrap the steps of a long read so that samples of the load count the time of each."""
+        """Wrap a long read's generator, so that the time of each step is charged to its client."""
         while True:
             started = perf_counter()
             try:

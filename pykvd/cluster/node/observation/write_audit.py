@@ -164,8 +164,9 @@ class WriteAudit:
 
     def _continue(self) -> None:
         self._continuing = False
-        # Schedule the next step before writing lines, so that an unreadable record, which raises,
-        # does not keep the client waiting.
+        # Schedule the next call of this method before writing audit lines. Otherwise an exception
+        # from an unreadable record would end the writing, and the client would never get its
+        # response.
         self._continue_soon()
         if self._long:
             self._write_some()

@@ -22,8 +22,9 @@ from pykvd.common.etcd.errors import RpcError
 from pykvd.raft import RawNode, Role
 from pykvd.store.apply.applier import Applier
 
-#: The peer call that asks the leader for its visible revision, and for the term in which it makes
-#: large writes visible before any other member.
+#: The peer call by which a follower learns whether the leader has made a large write visible to
+#: clients yet. It returns the leader's revision, and the term in which the leader guarantees to do
+#: so before any other member.
 REVISION = "revision"
 _RESPONSE = Struct(">Qq")
 #: Seconds between two calls in which a follower asks the leader for its revision.
@@ -31,7 +32,7 @@ POLL_S = 0.01
 
 
 class LargeWrites:
-    """Keeps a large write invisible until the leader has shown it, and serves reads meanwhile."""
+    """Hides a large write on a follower until the leader exposes it, and serves reads meanwhile."""
 
     def __init__(
         self,
@@ -67,20 +68,20 @@ class LargeWrites:
     @property
     def _is_free(self) -> bool:
         raft = self._raft
-        # A leader never waits for an earlier leader: after an election, the earlier leader cannot
-        # confirm reads any more.
+        # A leader makes a large write visible without waiting for any other member: after the
+        # election, the previous leader can no longer serve linearizable reads.
         if raft.role is Role.LEADER or self._shown > self._store.revision:
             return True
         return raft.has_unapplied_conf_change()
 
     def may_show(self) -> bool:
-        """Return whether a large write may become visible now; if not, pause applying."""
+        """Return whether clients may see a large write's result yet; if not, pause applying."""
         if not self._is_free:
             self._applying.block()
         return self._is_free
 
     def unblock_reads(self) -> None:
-        """While a large write is paused, serve the reads that may pass it, or poll the leader.
+        """While a large write waits to become visible, serve reads from before it if that is safe.
 
         Call it after each loop iteration that paused a write.
         """
@@ -107,8 +108,8 @@ class LargeWrites:
         local = self._local
         if not local.leader or local.is_leader:
             return
-        # Note the waiting reads before the call: the leader's response holds only for reads that
-        # began before the leader sent it.
+        # Note which reads are waiting before asking the leader for its revision: the response is
+        # recent enough only for reads that began before the leader sent it.
         reads = self._reads.confirmed
         before = self._store.revision
         term = self._applying.term

@@ -135,7 +135,7 @@ class ReadQueue:
         return {state.context for state in self._confirmed}
 
     def run_early(self, contexts: set[bytes]) -> None:
-        """Run these confirmed reads before their index is applied, past a paused large write.
+        """Run linearizable reads on the state before a large write that is still being applied.
 
         The caller must know that no member has made a newer state visible.
         """

@@ -19,8 +19,8 @@ if TYPE_CHECKING:
     from pykvd.cluster.node.write.proposal import Proposal
     from pykvd.net.transport.scheduler import Scheduler
 
-#: A client whose commands took long to apply must let at most this many bytes of other clients'
-#: commands go first.
+#: A client whose commands were slow to apply is penalized: other clients' commands go first. This
+#: is the most bytes of such commands that it has to let pass.
 DEBT_MAX: Final = 2 << 20
 #: The bytes of queued commands that all connections share. A connection above its share gets no
 #: further requests started.
@@ -35,8 +35,8 @@ URGENT: Final = frozenset(
 
 
 def _is_urgent(proposal: Proposal) -> bool:
-    # A large command is never urgent. An ordinary command follows the urgent ones in an entry, and
-    # two large commands may not fit into one message to a peer.
+    # Only small commands may go first in a Raft entry. An ordinary command follows them, and two
+    # large commands together may not fit into one message to a peer.
     return proposal.command in URGENT and proposal.cost <= ENTRY_COST_MIN
 
 
@@ -66,8 +66,8 @@ class Backlog:
         self._tenants: dict[str, int] = {}
         self._connections: dict[str, int] = {}
         self._held: set[str] = set()
-        #: By client and kind of command, the bytes that such a command counts for in an entry,
-        #: because the client's last one took long to apply.
+        #: By client and kind of command, an inflated size in bytes, set when such a command was
+        #: slow to apply. Further ones count with that size, so fewer of them fit into a Raft entry.
         self.estimates: dict[tuple[Client, Command], int] = {}
 
     def __len__(self) -> int:
@@ -88,7 +88,7 @@ class Backlog:
         return max(self._least_share, HOLD_ABOVE // max(1, len(self._connections)))
 
     def _is_too_far_ahead(self, client: Client) -> bool:
-        """Return whether to refuse a client: the backlog overflows, and the client is a cause.
+        """Return whether to refuse a client because it helps to overflow the queue of commands.
 
         The backlog can overflow even though connections above their share start no new requests.
 
@@ -147,7 +147,7 @@ class Backlog:
         self.estimates[client, proposal.command] = cost // count
 
     def age(self) -> None:
-        """Halve the cost estimates of slow commands, so that they fade; call it regularly."""
+        """Halve the extra size charged to commands that were slow to apply; call it regularly."""
         self.estimates = {
             kind: cost // 2 for kind, cost in self.estimates.items() if cost > RANGES_COST
         }

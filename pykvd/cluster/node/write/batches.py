@@ -75,8 +75,8 @@ class Batches:
         #: When the time slice for applying ends, by the stopwatch; 0 until this loop iteration has
         #: started a slice.
         self._until = 0.0
-        #: The command that was started last, as a `Proposal` if this member proposed it. A long
-        #: time slice is attributed to that command.
+        #: The command whose application began last, as a `Proposal` if this member proposed it. If
+        #: applying blocks the event loop for long, this command is named as the cause.
         self._running: tuple[Command, Request] | Proposal | None = None
         #: Whether the callers of the batch that is being applied wait at this member.
         self._has_callers = True
@@ -122,7 +122,8 @@ class Batches:
         """Return whether a caller waits here for a response of `size` bytes that can be sent."""
         if not self._has_callers:
             return False
-        # Check for free memory too: joining the response's pieces takes another `size` bytes.
+        # Also check that `size` more bytes of memory are free, because the response is built in
+        # pieces that are then copied into one buffer.
         return size <= RESPONSE_BYTES_MAX and memory.can_map(size + memory.STACK_BYTES)
 
     def apply(self, index: int, data: bytes) -> Work[None]:

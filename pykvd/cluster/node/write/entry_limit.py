@@ -16,15 +16,18 @@ from typing import Final
 from pykvd.common.fairqueue import SECOND_COST
 from pykvd.config.sizes import GRPC_OVERHEAD_BYTES, MAX_REQUEST_BYTES
 
-#: The lowest limit on the size of a Raft entry, in bytes of cost.
+#: The lowest value of the adaptive size limit for Raft entries. Sizes are "costs": a command's
+#: bytes plus an allowance for the work of applying it.
 ENTRY_COST_MIN: Final = 256 << 10
-#: The highest limit on the size of a Raft entry, in bytes of cost; its last command may exceed it.
+#: The highest value of the adaptive size limit for Raft entries, in bytes. An entry's last command
+#: may exceed the limit.
 ENTRY_COST_MAX: Final = 8 << 20
-#: Up to this many bytes of cost, the size of an entry adds nothing to its commit latency.
+#: A Raft entry of up to this many bytes commits as fast as an empty one.
 SMALL_COST: Final = 16 << 10
 #: Shortest time, in seconds, between two measurements of the commit latency of an empty entry.
 PROBE_S: Final = 1.0
-#: On slow disks or links, two such measurements are this many times that latency apart.
+#: On slow disks or links, the commit latency of an empty entry is measured less often: the pause
+#: between measurements is this many times that latency.
 PROBE_LATENCIES: Final = 20
 #: The estimated latency of an empty entry rises only if this many samples in a row are slower.
 SAMPLES: Final = 3
@@ -40,16 +43,16 @@ RECENT: Final = 8
 ERRATIC_S: Final = 0.1
 #: A disk counts as erratic if one entry commits this many times faster than most recent entries.
 ERRATIC_FACTOR: Final = 4
-#: On a slow disk or link, this many small entries are proposed, evenly spaced, in one commit
-#: latency.
+#: On a slow disk or link, small Raft entries are proposed at even intervals ("paced") without
+#: waiting for earlier ones to commit: this many within one commit latency.
 PACES: Final = 8
 #: Shortest time, in seconds, between two of those evenly spaced entries.
 PACE_MIN_S: Final = 0.002
-#: Below this commit latency, in seconds, entries are not paced: the CPU time of more entries would
-#: take back what they gain.
+#: Below this commit latency, in seconds, no extra entries are proposed while earlier ones are in
+#: flight: their CPU time would outweigh the latency that they save.
 PACED_BASE_S: Final = 0.005
-#: The bytes of paced entries that may be in flight for each second of commit latency. This leaves
-#: the CPU mostly idle.
+#: Limits the small entries that are proposed without waiting for earlier ones: this many bytes may
+#: be in flight per second of commit latency. That leaves the CPU mostly idle.
 PACED_COST: Final = SECOND_COST // 8
 
 
@@ -68,17 +71,19 @@ class EntryLimit:
         self.cost = ENTRY_COST_MIN
         #: When the commit latency of an empty entry has to be measured again, on the loop's clock.
         self.probe_at = -inf
-        #: Further small entries are proposed at a steady pace while at most this many bytes are in
-        #: flight.
+        #: On a slow disk or link, further small entries are proposed at even intervals while at
+        #: most this many bytes are in flight; 0 turns that off.
         self.paced_cost = 0
-        #: The seconds between two paced entries.
+        #: The seconds between two small entries that are proposed while earlier ones are in flight.
         self.pace = PACE_MIN_S
         self._base = inf
         self._samples: deque[float] = deque(maxlen=SAMPLES)
         self._recent: deque[float] = deque([0.0] * RECENT, RECENT)
-        #: The usual commit latency of an erratic disk, in seconds, which replaces the base latency.
+        #: If the disk's speed is erratic: its usual commit latency in seconds, against which
+        #: entries are then judged instead of against the lowest latency seen.
         self._erratic = 0.0
-        #: For how many more entries the erratic disk's usual latency replaces the base latency.
+        #: For how many more entries the disk counts as erratic, so that commit latencies are judged
+        #: against its usual latency instead of its lowest.
         self._erratic_for = 0
 
     def observe(self, seconds: float, cost: int, *, full: bool) -> None:
@@ -86,18 +91,18 @@ class EntryLimit:
         self._base = min(self._base, seconds)
         self._set_pace(seconds)
         base = max(self._base, self._erratic_base(seconds)) if full else self._base
-        # An entry may wait for the sync of the previous entry, so twice the base latency does not
-        # show a queue yet.
+        # Halve the entry size limit only well above twice the latency of an empty entry. Twice is
+        # normal, since an entry may wait for the previous entry's sync before its own.
         if seconds > 3.5 * base + 0.02:
             self.cost = max(ENTRY_COST_MIN, self.cost // 2)
         elif full and seconds < 2.5 * base + 0.01:
-            # Grow from the size of the measured entry, not from the current limit: the next entry
-            # is on its way already.
+            # Raise the size limit relative to the entry that was measured, not to the current
+            # limit: the next entry is already in flight, and the current limit is still untested.
             grown = cost * 2 if seconds < 2.5 * base else cost * 5 // 4
             self.cost = min(self._most, 2 * self.cost, max(self.cost, grown))
 
     def _set_pace(self, seconds: float) -> None:
-        """Turn pacing on while entries wait for a slow disk or link, and not for each other."""
+        """Allow extra small entries in flight if a slow disk or link, not a queue, delays them."""
         base = self._base
         if base < PACED_BASE_S or seconds > 2.5 * base:
             self.paced_cost = 0
@@ -119,7 +124,7 @@ class EntryLimit:
         return self._erratic if self._erratic_for else 0.0
 
     def sample(self, now: float, seconds: float, others: int) -> None:
-        """Update the base latency from a small entry that was this member's only one in flight.
+        """Update the estimated latency of an empty entry from a small one that travelled alone.
 
         `others` is the bytes of other members' entries that were applied meanwhile.
         """
@@ -130,7 +135,7 @@ class EntryLimit:
         least = min(self._samples)
         self._base = least if least >= NOISE_S else min(self._base, least)
         self._set_pace(taken)
-        # A slow latency sample may be an outlier. So measure again at once, and raise the base
-        # latency only if the next samples agree.
+        # A slow commit may be an outlier. So measure again at once, and raise the estimated latency
+        # of an empty entry only if the next samples are slow too.
         agreed = seconds < max(NOISE_S, 1.5 * least)
         self.probe_at = now + max(PROBE_S, PROBE_LATENCIES * seconds) if agreed else now

@@ -73,8 +73,8 @@ class Proposal:
     ) -> None:
         self.command = command
         self.payload = payload
-        #: The envelope that identifies a write for safe retries, if any; `payload` is then the
-        #: whole envelope.
+        #: The `WriteRequest` that wraps the command with an id, so that a client can retry it
+        #: safely; None without one. `payload` is then the whole encoded wrapper.
         self.write = write
         self.request = request
         self.responder = responder
@@ -87,8 +87,8 @@ class Proposal:
         self.cost = len(payload) + (COMMAND_COST if command is _PUT else cost_of(request))
         if caller is not None:
             self.cost += len(caller.user.encode())
-        #: The bytes of stored values that the command copies. They count towards the size of an
-        #: entry, but not towards that of a queue.
+        #: The bytes of stored values that the command copies. They count towards the size limit of
+        #: a Raft entry, but not towards the limits on queued commands.
         self.copied = 0
 
 

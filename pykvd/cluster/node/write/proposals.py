@@ -62,8 +62,8 @@ class Proposals:
         self._timeout = timeout
         self._time_ns = time_ns
         self._loop = asyncio.get_running_loop()
-        # The number of the last batch. It starts far from the numbers of earlier runs, whose
-        # batches may still be in the log.
+        # The sequence number of the last proposed batch of commands. It starts far from the numbers
+        # used before a restart, because those batches may still be in the log.
         self._sequence = sequence
         self._now = self._loop.time
         #: The commands that have arrived since the last entry was proposed.
@@ -87,7 +87,8 @@ class Proposals:
         self._others = 0
         self._sent_at = 0.0
         self._flush_armed = False
-        #: Whether a timer is running that will propose the next paced entry.
+        #: Whether a timer is running that will propose the next small entry, while earlier entries
+        #: still wait for a slow disk or link.
         self._pausing = False
         #: Batches with a sequence number up to this one no longer count as in flight.
         self._settled = self._sequence
@@ -175,8 +176,9 @@ class Proposals:
         backlog = self.backlog
         if (
             backlog.cost
-            # Use the backlog only for a batch that is clearly above the entry limit: splitting a
-            # batch that is a little too large costs more than it saves.
+            # Split the new commands over several Raft entries, by way of the backlog, only if they
+            # clearly exceed the entry size limit: for a small excess, splitting costs more than it
+            # saves.
             or self._batch_cost > self._limit.cost + ENTRY_COST_MIN
             or (backlog.estimates and len(self._batch) > 1)
             or self._throttled
@@ -212,16 +214,17 @@ class Proposals:
             if self._limit.paced_cost and in_flight < MAX_PACED:
                 self._propose_paced()
             return
-        # Compare the load with the minimum entry size, not with the current limit. Otherwise a
-        # limit that has outgrown the load would never be measured again.
+        # Under load, an empty entry is proposed now and then to measure the commit latency. Judge
+        # the load by the lowest entry size limit, not the current one. Otherwise the measurements
+        # would end once the limit had grown above the load.
         loaded = self.backlog.cost + self._batch_cost > ENTRY_COST_MIN
         probing = loaded and self._now() >= self._limit.probe_at
         if probing and not self._throttled:
             if not in_flight:
                 self._send([], self._now(), 0)
                 return
-            # The empty batch that measures the base latency must travel alone, so wait for the
-            # batch in flight. Wait only for a while, because that batch may be lost.
+            # The empty entry that measures the commit latency must be the only one in flight, so
+            # wait for the previous entry. Wait only for a while, because that entry may be lost.
             if self._now() < self._sent_at + self._timeout / 4:
                 return
         self._send_next(limit)
@@ -238,7 +241,7 @@ class Proposals:
             self._send(batch, self._batch_begun, cost)
 
     def _propose_paced(self) -> None:
-        """Propose a further small entry at the paced interval, unless a backlog has formed."""
+        """Propose another small entry while earlier ones are in flight, at even intervals."""
         if self._pausing or not self._batch or self.backlog.cost or self._again:
             return
         cost = self._batch_cost + sum(each.cost for each in self._waiting.values())
@@ -282,7 +285,8 @@ class Proposals:
 
         `size` is the batch's length in bytes.
         """
-        # A batch of this member with a number that this run has not reached is from an earlier run.
+        # The batch has no callers here if another member proposed it, or if this process has not
+        # reached its sequence number: then it is from before a restart.
         if batch.origin != self._member_id or batch.sequence > self._sequence:
             self._others += size
             return None
@@ -328,7 +332,7 @@ class Proposals:
         return removed
 
     def _give_up(self, before: float) -> None:
-        """Fail the commands queued since `before` if no batch was committed in that time.
+        """Time out commands that were queued before `before`, if nothing was committed since then.
 
         These commands never take effect. While entries are committed every client is served in the
         end, so only the client's own deadline counts.
