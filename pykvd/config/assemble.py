@@ -37,8 +37,9 @@ def assemble(settings: Settings, *, from_file: bool) -> dict[str, Any]:
         gates: FeatureGates = arguments.get("feature_gates", FeatureGates())
         arguments["feature_gates"] = gates.with_gates(switched)
     if from_file and not arguments.get("discovery"):
-        # etcd's sample file sets discovery-fallback to "proxy". That has no effect without a
-        # discovery service, so it must not count as a chosen value.
+        # etcd's sample configuration file sets discovery-fallback to "proxy", which has no effect
+        # without a discovery service. Drop the option, so that such a file does not count as asking
+        # for a proxy.
         arguments.pop("discovery_fallback", None)
     if not from_file and "listen_client_urls" in arguments:
         # The default advertised URL would differ from the given listening address and mislead

@@ -66,8 +66,8 @@ class AllOptions(
     @property
     def discovers(self) -> bool:
         """Whether the other members are discovered, instead of listed in `initial_cluster`."""
-        # --discovery-srv-name alone finds no member. But it shows that a cluster is wanted, so the
-        # member must not start alone.
+        # --discovery-srv-name without --discovery-srv finds no member. Count it as discovery
+        # anyway: the user wants a cluster, so the member must not start alone.
         named = self.discovery_srv_name and not self.initial_cluster_is_chosen
         return bool(self.discovery or self.discovery_endpoints or self.discovery_srv or named)
 

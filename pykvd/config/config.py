@@ -85,7 +85,10 @@ class Config(AllOptions):
 
 
 class Source(NamedTuple):
-    """The options that were set, by flag name, and the file that has them; "" without a file."""
+    """The options that the user has set, by flag name, and the file that they were read from.
+
+    `path` is empty without a configuration file.
+    """
 
     settings: Settings
     path: str = ""

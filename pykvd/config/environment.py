@@ -16,8 +16,8 @@ if TYPE_CHECKING:
 _log = get_logger("config")
 
 _PREFIX = "ETCD_"
-#: The variable of --version is never obeyed: an exported ETCD_VERSION must not turn a start into
-#: `--version`.
+#: The environment variable of the flag --version. It is ignored, so that an exported ETCD_VERSION
+#: does not make the server print its version instead of starting.
 _VERSION = variable_of("version")
 _SECRETS = frozenset({variable_of("discovery-password")})
 _VARIABLES = {variable_of(name): flag for name, flag in FLAGS.items()}

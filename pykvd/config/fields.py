@@ -13,7 +13,7 @@ if TYPE_CHECKING:
     Also = TypeVar("Also")
 
     class Converted(Generic[Held, Also]):
-        """Tells type checkers that a field holds `Held`, but its argument may also be `Also`."""
+        """Tells type checkers that a field has the type `Held`, but also accepts an `Also`."""
 
         def __get__(self, instance: object, owner: object) -> Held: ...
         def __set__(self, instance: object, value: Held | Also) -> None: ...

@@ -205,8 +205,9 @@ def _report_unknown(path: str, entry: _FileEntry) -> None:
             return
         raise entry.error(path, "expected indented lines of the form `key: value` below it")
     similar = _similar(entry.lowered)
-    # A mistyped section hides its keys, so those are searched for TLS and auth too. A section that
-    # is only a template for `<<` is exempt.
+    # The keys below a mistyped section name would be ignored with it, so also check whether any of
+    # them is about TLS or auth. A section that only serves as a template for YAML's merge key `<<`
+    # is exempt.
     inner = entry.value.value if isinstance(entry.value, yaml.MappingNode) else ()
     names = (entry.name, similar, *(str(key.value) for key, _ in inner))
     # The type is ignored because the stubs allow a YAML position without a text buffer. That only
@@ -226,7 +227,7 @@ def _report_unknown(path: str, entry: _FileEntry) -> None:
 
 
 def _similar(keys: Keys) -> str:
-    """The known key that is most like a mistyped one: in the same section, or else at the top."""
+    """Return the known key most like a mistyped one, from its section or else the top level."""
     for above in dict.fromkeys((keys[:-1], ())):
         known = sorted(each[-1] for each in (*_KEYS, *_SECTIONS) if each[:-1] == above)
         if found := difflib.get_close_matches(keys[-1], known, n=1, cutoff=0.75):

@@ -154,9 +154,11 @@ DURATION: Kind[float] = Kind(
 MILLISECONDS = _counted(durations.MILLISECOND)
 SECONDS = _counted(durations.SECOND)
 YEARS = _counted(durations.YEAR)
-#: A retention stays a text that is, or begins with, a duration. `validate` parses it.
+#: The type of an option that says how long data is kept. Its value stays a text, which is or begins
+#: with a duration, until `validate` parses it.
 RETENTION = TEXT._replace(timedelta_as_text=True)
-#: A retention that may also be a bare number, of hours or revisions.
+#: The type of an option that says how long history is kept, and also accepts a bare number of hours
+#: or revisions.
 COUNTED_RETENTION = RETENTION._replace(int_as_text=True)
 URLS: Kind[tuple[URL, ...]] = Kind("urls", parse_urls, format_urls)
 #: A list that keeps its order: comma-separated as a flag, and a YAML list in a file.
@@ -212,8 +214,8 @@ class _Arguments:
         )
 
 
-# The class is not declared as frozen here, because mypy would then give inherited fields the types
-# of their arguments.
+# `Options` is frozen, but is not declared so to type checkers. Otherwise mypy would give an
+# inherited field the wider type that its constructor argument accepts.
 @dataclass_transform(kw_only_default=True, eq_default=False)
 class Options:
     """The base of each group of options: a frozen dataclass with keyword arguments only.
@@ -301,7 +303,7 @@ def options_of(group: type[Any]) -> Iterator[Option]:
 
 
 class Unset:
-    """Marks a default value, so that `pykvd.open` can tell it from an equal chosen value.
+    """Marks an option's default, so that `pykvd.open` can tell it from an equal value that was set.
 
     `pykvd.open` replaces some defaults by its own, but never a value that the program asked for.
     """

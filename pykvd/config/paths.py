@@ -58,7 +58,10 @@ def _changed(config: Config, values: dict[str, Any]) -> Config:
 
 
 def check_data_dir(config: Config) -> None:
-    """Raise NotADirectoryError for a file, and ConfigError for a part of a data directory."""
+    """Check that --data-dir can be a data directory.
+
+    Raises NotADirectoryError for a file, and ConfigError for a part of a data directory.
+    """
     named = f"data-dir {quote(config.data_dir)}"
     if os.path.isfile(config.data_dir):
         raise NotADirectoryError(f"{named}: not a directory")

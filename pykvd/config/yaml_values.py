@@ -21,8 +21,8 @@ from pykvd.config.values import quote
 if TYPE_CHECKING:
     from pykvd.config.catalog import Flag
 
-#: A bare number in a file counts nanoseconds. A duration below this one was probably meant in
-#: seconds, and gets a warning. As seconds, this number would be 115 days.
+#: In a configuration file, a duration without a unit counts nanoseconds. One below this limit was
+#: probably meant in seconds, and gets a warning. Read as seconds, the limit would be 115 days.
 _SHORTEST_MEANT = 10 * MILLISECOND
 _TAG = "tag:yaml.org,2002:"
 _WORDS = {
@@ -34,7 +34,7 @@ _FLOAT = re.compile(r"[-+]?(\.[0-9]+|[0-9]+(\.[0-9]*)?)([eE][-+]?[0-9]+)?", re.A
 _BOOLS = dict.fromkeys(("y", "yes", "true", "on"), True) | dict.fromkeys(
     ("n", "no", "false", "off"), False
 )
-#: Options that are comma-separated lists although their kind is not a list.
+#: Options whose value is a comma-separated list, although they are not declared with a list type.
 _LISTS = frozenset({"initial-cluster", "feature-gates"})
 #: Options for which an empty string in the file means the default value, as in etcd.
 _EMPTY_IS_DEFAULT = frozenset(
@@ -49,7 +49,7 @@ _EMPTY_IS_DEFAULT = frozenset(
 
 
 def _number(text: str) -> int | float | None:
-    """Parse a plain value as a number; returns None for other text."""
+    """Parse an unquoted YAML value as a number; returns None if it is not a number."""
     if not text[:1].isdecimal() and text[:1] not in {"+", "-", "."}:
         return None
     digits = text.replace("_", "")
@@ -91,7 +91,7 @@ class GoLoader(yaml.SafeLoader):
         return super().compose_node(parent, index)
 
     def resolve(self, kind: type[yaml.Node], value: str | None, implicit: tuple[bool, bool]) -> str:
-        """Decide by Go's rules whether a plain YAML value is a boolean, null, number or text."""
+        """Decide by Go's rules if an unquoted YAML value is a boolean, null, number or text."""
         if kind is not yaml.ScalarNode or value is None or not implicit[0]:
             return str(super().resolve(kind, value, implicit))  # type: ignore[no-untyped-call]
         if value in {value.lower(), value.upper(), value.capitalize()}:

@@ -14,12 +14,15 @@ from os.path import basename
 from pykvd.daemon.handover import Seat
 from pykvd.daemon.protocol import Failed, Files, Hello, Launched, send
 
-#: The file that gets the output of crashes is emptied at a start once it has this size.
+#: When the daemon starts, it empties the file that gets its stderr if that has this many bytes.
 STDERR_BYTES = 1 << 20
 
 
 def main(files: Files) -> int:
-    """Lock the directory, fork the daemon, and return each of the two processes' exit code."""
+    """Lock the data directory, fork the daemon, and return an exit code.
+
+    Both the launching process and the forked daemon return from this function.
+    """
     _close_inherited()
     caller = socket.socket(fileno=os.dup(0))
     caller.setblocking(True)

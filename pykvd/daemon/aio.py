@@ -67,8 +67,8 @@ class _Transport(AsyncioTransport):
         """Keep the connection instead of reconnecting: a new one would reach the same server."""
 
     async def _connect(self) -> ClientDriver:
-        # Wait only briefly, so that a call's error can say what the start waits for. The call dials
-        # again until its own deadline.
+        # Wait only briefly for the daemon to start, so that a call that times out can report what
+        # the start is waiting for. The call keeps retrying the connection until its own deadline.
         await in_thread(lambda: self._attachment.ensure(clocks.monotonic() + LINGER_S))
         return await super()._connect()
 

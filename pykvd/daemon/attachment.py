@@ -97,8 +97,8 @@ class Attachment:
         self._hello = hello._replace(step="return", directory=self.files.directory)
         self._connections: list[socket.socket] = []
         self._closed = self._was_alone = False
-        #: The thread that attaches to a new daemon after the old one has ended, whether or not a
-        #: call still waits for it.
+        #: The background thread that connects to a new daemon after the old daemon has ended. It
+        #: goes on even if the client call that started it has timed out.
         self._start: threading.Thread | None = None
         self._waiting_for = _SILENT
         #: The time until which no restart of the daemon is tried, and why the last restart failed.
@@ -120,7 +120,7 @@ class Attachment:
 
     @classmethod
     def of(cls, path: str | os.PathLike[str], config: Config | None) -> Attachment:
-        """Create an application's attachment from the arguments of `pykvd.open`.
+        """Create a client's link to a directory's daemon from the arguments of `pykvd.open`.
 
         Raises TypeError or ValueError for an invalid argument.
         """
@@ -174,8 +174,9 @@ class Attachment:
         if self._store.loss():
             settings = stored_settings(self.files)
             if settings.get("join") or (self._was_alone and in_cluster(settings)):
-                # A cluster member's store may be replaced, since the new one gets the keys from the
-                # cluster. So stop tracking the old one instead of failing.
+                # A cluster member's store may be replaced harmlessly, because the new store gets
+                # the keys from the cluster. So stop checking that the old store is in place,
+                # instead of failing the client.
                 self._store.close()
         if loss := self._pins.loss() or self._store.loss():
             raise _StoreLostError(f"{loss}: open the directory again")
@@ -200,23 +201,29 @@ class Attachment:
             self._start = start
         self._wait_for_start(deadline)
         if reason := self._backoff[1]:
-            # Give up for good only if the store was found missing twice. A daemon that joins a
-            # cluster first drops its store and only then records why, so one miss may be harmless.
+            # Fail the client for good only if two attempts in a row found the store missing. One
+            # miss may be harmless: a daemon that joins a cluster removes its store before it
+            # records that it is joining.
             if self._losses > 1:
-                # Imported here, where the transport has already loaded it; at the top of the file
-                # it would delay the daemon's launch.
+                # Import this client module late: at the top of the file it would delay the daemon's
+                # launch, and by now it is loaded anyway.
                 from pykvd.client.wire.reasons import PermanentDialError  # noqa: PLC0415
 
                 raise PermanentDialError(reason)
             raise OpenError(reason)
 
     def _keep_attaching(self) -> None:
-        # Wait in rounds: if the launcher dies, a fork may keep its connection open for ever.
+        # Retry with a timeout instead of waiting without one. If the process that launches the
+        # daemon dies, a fork of this process may keep the connection to it open, and the wait would
+        # never end.
         while not self._attach_again(clocks.monotonic() + START_TIMEOUT_S):
             pass
 
     def _attach_again(self, deadline: float) -> bool:
-        """Try to attach, and record the outcome for `ensure`; False if the deadline came first."""
+        """Try to attach to a daemon and record the outcome; returns False after a timeout.
+
+        `ensure` reads the outcome.
+        """
         try:
             self._attach(self._hello, deadline)
         except OSError as error:
@@ -273,14 +280,15 @@ class Attachment:
                 ) from None
 
     def warn_of_unarchived(self) -> None:
-        """Warn if the daemon that has ended may have left changes unarchived."""
+        """Warn if the backup archive may lack the last changes of the daemon that has ended."""
         with suppress(OSError):
             reason = Path(self.files.unarchived).read_bytes().decode(errors="replace")
             warn_of_unarchived(self.files.directory, reason)
 
     def _attach(self, hello: Hello, deadline: float) -> None:
-        # Retry a refusal for a while: an application server's reload starts the new workers just
-        # before the old ones end.
+        # If the daemon refuses this client because other clients prevent a restart, retry for a
+        # while. They may be an application server's old workers, which end just after a reload has
+        # started the new ones.
         retry_s = 0 if hello.step == "return" else LINGER_S
         refused_from = min(clocks.monotonic() + retry_s, deadline - CHECK_S)
         deaths = 0
@@ -309,13 +317,13 @@ class Attachment:
         raise OpenError(f"the server died {STARTS} times at its start: see {self.files.home}")
 
     def _use_legacy(self, hello: Hello, deadline: float) -> Outcome:
-        """Attach to a daemon of 0.5 in the role "tool", the only one open to other releases.
+        """Attach to a pykvd 0.5 daemon as a "tool", since it refuses other releases' applications.
 
         Such a daemon cannot hand over to a successor.
         """
         if hello.step == "return":
             return self._connect(hello._replace(role="tool", settings=None), deadline) or Retry()
-        # Imported late, because daemons of 0.5 are rare.
+        # Imported late, because it is only needed for a daemon of pykvd 0.5, which is rare.
         from pykvd.daemon.legacy import callers_at  # noqa: PLC0415
 
         callers = ", ".join(callers_at(self.files.control)) or "other processes"
@@ -339,7 +347,10 @@ class Attachment:
         return self._connect(hello, deadline) or self._launch(hello, deadline)
 
     def _connect(self, hello: Hello, deadline: float) -> Outcome | None:
-        """Ask the running daemon, and keep the connection if it is ready; None if none runs."""
+        """Connect to the running daemon and return its response; None if no daemon is running.
+
+        The connection is kept if the daemon is ready.
+        """
         try:
             connection = connect_unix(self.files.control, CHECK_S)
         except (FileNotFoundError, ConnectionError, BlockingIOError):
@@ -357,8 +368,8 @@ class Attachment:
                             stack.pop_all()
                         return response
                     case Failed() if not _concerns(hello, response):
-                        # The daemon that failed was of another release, so retry: this caller can
-                        # launch its own once that one has ended.
+                        # The daemon that failed to start was of another release, so retry: once it
+                        # has ended, this client can launch a daemon of its own release.
                         pass
                     case Refused() | Failed():
                         return response
@@ -396,8 +407,9 @@ class Attachment:
                     case Ready(table=table):
                         if table:
                             table.close()
-                        # Connect anew: a fork during the spawn may have both ends of this
-                        # connection, so that it would not close when the daemon dies.
+                        # Open a new connection to the daemon instead of keeping the one from its
+                        # launch. If this process forked during the launch, the fork has both ends
+                        # of that connection, so it would not close when the daemon dies.
                         return self._connect(self._hello, deadline) or Retry()
                     case Refused() | Failed():
                         return response
@@ -436,7 +448,7 @@ class Attachment:
         raise OpenError(_CLOSED)
 
     def _supervise(self) -> None:
-        """Have a thread of this process restart the daemon without waiting for a call."""
+        """Start a thread that restarts the daemon when it ends, even while the client is idle."""
         if self._supervisor_pid == os.getpid():
             return
         self._supervisor_pid = os.getpid()
@@ -453,11 +465,12 @@ class Attachment:
 
 
 def _concerns(hello: Hello, failure: Failed) -> bool:
-    """Whether a daemon's failed start is final for this caller, or its own launch may work."""
+    """Whether a client must give up after a daemon's failed start, instead of launching its own."""
     if failure.release == VERSION:
         return True
-    # After another release's daemon has failed, a tool such as pykvctl launches its own only if
-    # that release was too old to read the data.
+    # A daemon of another release has failed to start. An application then launches a daemon of its
+    # own release, but a tool such as pykvctl does so only if the failed release was too old to read
+    # the data.
     return hello.role == "tool" and WRITTEN_BY_NEWER not in failure.reason
 
 

@@ -11,16 +11,18 @@ T = TypeVar("T", bound=Hashable)
 
 
 class Arrival(Enum):
-    """What a daemon decides to do with a new caller that it does not refuse."""
+    """What a daemon does with a newly connected process, unless it refuses that process."""
 
     ADMITTED = auto()
-    #: The caller is not admitted, and learns of the daemon's end when its connection closes.
+    #: The connecting process only waits for this daemon to end, which it notices when its
+    #: connection closes.
     AWAITS_END = auto()
     #: The caller needs other settings or code, and must launch a successor of this daemon.
     RESTARTER = auto()
     #: The caller is the successor daemon, and gets this daemon's callers.
     SUCCESSOR = auto()
-    #: The caller needs a restart, but another restart comes first, so it must ask again.
+    #: The connecting process needs the daemon restarted, but another restart is already under way.
+    #: So it must connect again afterwards.
     ASKS_AGAIN = auto()
 
 
@@ -38,8 +40,8 @@ class Callers(Generic[T]):
         #: The `Hello` message of each admitted caller, and of each that waits for the daemon's end.
         self.hellos: dict[T, Hello] = {}
         self.admitted: set[T] = set()
-        #: The callers that asked for the new settings or release with which this daemon is
-        #: starting. The value is None once the server is ready, or if nothing is new.
+        #: The client processes that asked for the new settings or release with which this daemon is
+        #: starting. None once the server is ready, or if neither has changed.
         self.proposers: set[T] | None = None
         #: The one caller that may start a successor of this daemon, if any.
         self.restarter: T | None = None
@@ -49,7 +51,10 @@ class Callers(Generic[T]):
 
     @property
     def has_older(self) -> bool:
-        """Whether an application of an older release is attached; it may start the next server."""
+        """Whether an application of an older pykvd release is connected to this daemon.
+
+        Such an application may start the next server.
+        """
         admitted = (self.hellos[each] for each in self.admitted)
         return any(
             each.role == "application" and is_older(each.release, self._release)
@@ -101,7 +106,10 @@ class Callers(Generic[T]):
         return [] if hello.settings is None else differences(self._settings, hello.settings)
 
     def suits(self, hello: Hello) -> bool:
-        """Whether a caller that cannot start a successor may use this daemon."""
+        """Whether a client's release and settings let it use this daemon without a restart.
+
+        This matters for a client that cannot start a successor.
+        """
         return compatible(hello.release, self._release) and not self._differences(hello)
 
     def _needs_restart(self, hello: Hello) -> bool:
@@ -151,8 +159,8 @@ class Callers(Generic[T]):
             if self.hellos or now >= self._idle_since + LINGER_S:
                 self.ending = True
         elif self.proposers is not None and self.proposers.isdisjoint(self.admitted):
-            # All callers that asked for the new settings have left before the server was ready.
-            # End, so that the others start a daemon with the old settings.
+            # All clients that asked for the new settings have left before the server was ready. End
+            # this daemon, so that the remaining clients start one with the old settings.
             self.ending = True
 
 

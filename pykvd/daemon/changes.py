@@ -29,7 +29,7 @@ def in_cluster(settings: Settings) -> bool:
 
 
 def loss(old: Settings, new: Settings) -> str:
-    """Describe what a change of settings gives up, such as "leave the cluster"; else empty.
+    """Describe what changing the settings would give up, such as "leave the cluster"; else empty.
 
     The text is worded to follow "would".
     """
@@ -55,5 +55,5 @@ def numbers(release: str) -> list[int]:
 
 
 def is_older(one: str, other: str) -> bool:
-    """Whether a release comes before another in its first two numbers."""
+    """Whether release `one` is older than `other`, comparing only major and minor versions."""
     return numbers(one)[:2] < numbers(other)[:2]

@@ -48,7 +48,10 @@ class Control:
         settings: Settings,
         proposer: socket.socket | None,
     ) -> None:
-        """Start serving; `proposer` is the caller whose settings or release are new here."""
+        """Start serving the daemon's control socket, by which client processes attach to it.
+
+        `proposer` is the caller whose settings or release are new here.
+        """
         self._directory = files.directory
         self._pins = pins
         self._path = pins.pin(files.control)
@@ -79,7 +82,10 @@ class Control:
             return self._callers.has_older
 
     def announce(self, state: Waiting | Ready | Failed) -> None:
-        """Tell present and later callers how the server's start goes, unless it is over."""
+        """Tell the daemon's clients that its server is still starting, is ready or has failed.
+
+        Later clients are told too. Once the start is over, this does nothing.
+        """
         with self._lock:
             callers = self._callers
             is_repeated = isinstance(state, Waiting) and state == self._state
@@ -127,8 +133,9 @@ class Control:
             self._selector.unregister(self._seat.listener)
             for caller in callers.admitted:
                 send(caller, Waiting("it is restarting"))
-            # Callers that arrived while this daemon was ending are not handed to its successor:
-            # they connect again by themselves.
+            # Pass the admitted clients' connections to the daemon that replaces this one. Clients
+            # that connected while this daemon was ending are left out: they reconnect by
+            # themselves.
             kept = {
                 caller: hello
                 for caller, hello in callers.hellos.items()
@@ -161,8 +168,8 @@ class Control:
 
     def _greet(self, caller: socket.socket, hello: Hello) -> None:
         if isinstance(self._state, Failed) or self._pins.loss():
-            # Do not respond, since the cause of the failure may be gone: the caller sees this
-            # daemon end, and starts another.
+            # This daemon has failed or lost its directory. Do not send the new client an error
+            # whose cause may be gone by now: the client sees this daemon end, and starts another.
             return
         callers, hello = self._callers, self._completed(caller, hello)
         callers.has_lost_code = bool(self._code.loss())
@@ -178,8 +185,9 @@ class Control:
             case Arrival.ASKS_AGAIN:
                 caller.shutdown(socket.SHUT_RDWR)
             case Arrival.SUCCESSOR | Arrival.AWAITS_END:
-                # Nothing to do now: `_end` hands over to the successor, and the process's exit
-                # closes the connections of those who wait for it.
+                # These two kinds of caller get no response now. A replacing daemon gets this
+                # daemon's sockets in `_end`, and a caller that waits for this daemon's end sees its
+                # connection close at the exit.
                 pass
 
     def _completed(self, caller: socket.socket, hello: Hello) -> Hello:

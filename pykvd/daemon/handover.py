@@ -36,7 +36,7 @@ class Seat(NamedTuple):
 
 
 def give(successor: socket.socket, seat: Seat) -> None:
-    """Send the daemon's lock, control socket and callers to its successor.
+    """Pass this daemon's file lock, control socket and client connections to its replacement.
 
     If the successor has died, the callers start a new daemon after this one.
     """

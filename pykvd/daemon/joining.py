@@ -30,7 +30,7 @@ _log = get_logger("daemon")
 
 
 def drop_unwritten(config: Config, pins: Pins) -> None:
-    """Remove a lone store that never had a write, so that the member starts as a new one."""
+    """Remove a never-written single-member store, so that the member can enter a cluster anew."""
     directory = directory_of(config).pinned_by(pins)
     has_others = config.join or config.discovers or len(config.initial_members) > 1
     if not has_others or directory.examine().state is not State.WHOLE:
@@ -83,7 +83,7 @@ def _was_written(storage: Storage) -> bool:
 
 
 def separation(member: RunningMember, directory: str) -> OpenError | None:
-    """Return an error if a single-member store finds a separate cluster at its peers' URLs."""
+    """Return an error if a single-member store finds another cluster at its peers' URLs."""
     node = member.node
     if not node or not node.event_log.joinable:
         return None

@@ -9,7 +9,8 @@ import re
 from pykvd.common.gotext.durations import format_as_typed, parse_duration
 from pykvd.daemon.protocol import Settings
 
-#: The options that hold a duration as text; the group is the part that must have Go's units.
+#: The options whose text contains a duration, each with a regular expression. Its group matches the
+#: part in which releases before 0.9.0 accept only Go's units, and so no days or weeks.
 _PARTS = {
     "auto_compaction_retention": r"(.*)",
     "backup_keep": r"(?:[0-9]{1,6}[dw])*([^,]*)",

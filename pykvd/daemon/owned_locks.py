@@ -30,8 +30,8 @@ PREFIX = f"holdings-{DAEMON_HOLDINGS}-"
 #: One record of the file of held locks: a lease id, and the revision that created one of its keys,
 #: or 0 for the whole lease.
 RECORD = struct.Struct("<qq")
-#: A record is reused only once there are this many, because the client counts a lock as ended a
-#: moment before the server has freed it.
+#: The record of a released lock is overwritten only once the file has this many records. The delay
+#: is needed because the client counts a lock as released a moment before the server has freed it.
 RECORDS = 64
 
 #: The open files of held locks, which may outlive their clients.
@@ -55,7 +55,11 @@ class OwnedLocks(PerProcess):
         self._has_warned = False
 
     def add(self, lease_id: int, revision: int, has_ended: Callable[[], bool]) -> None:
-        """List a lease, or its key created at `revision`, as held (`Engine.on_owned`)."""
+        """Record a held lock in the file, so that the daemon frees it if this process dies.
+
+        The lock is a lease, or that lease's key created at `revision`. Implements
+        `Engine.on_owned`.
+        """
         self._check_process()
         try:
             with self._lock:
@@ -72,7 +76,10 @@ class OwnedLocks(PerProcess):
                 logger().warning("if this process dies, its locks last for their ttl: %s", error)
 
     def close(self) -> None:
-        """Remove the file, unless a lock is still held: its holder may work on after the close."""
+        """Remove the file that lists this client's locks, unless a lock is still held.
+
+        The lock's holder may work on after the close.
+        """
         self._check_process()
         with self._lock:
             file, self._file = self._file, None

@@ -44,15 +44,15 @@ if TYPE_CHECKING:
 REPORT_S = 0.2
 #: Seconds between the daemon's checks of its running server.
 CHECK_S = 1.0
-#: A single-member store fails if it finds a separate cluster at its peers' addresses in more than
-#: this many checks in a row.
+#: A daemon with a single-member store fails if it finds a different cluster at its configured peer
+#: addresses in more than this many checks in a row.
 SEPARATE_CHECKS = 2
 
 _log = get_logger("daemon")
 
 
 def run(files: Files, seat: handover.Seat | None, starter: socket.socket, hello: Hello) -> int:
-    """Serve until there is no caller; returns the exit code. Raises what prevents a start.
+    """Run the daemon until no client is left, and return its exit code; raises if it cannot start.
 
     Without a `seat` it takes that of the running daemon.
     """
@@ -90,15 +90,15 @@ def run(files: Files, seat: handover.Seat | None, starter: socket.socket, hello:
 
 
 def _last_and_next(files: Files, hello: Hello) -> tuple[Settings | None, Settings]:
-    """Return the settings of the last start, if they can be used, and those for this start."""
+    """Return the daemon's settings at its previous start, if usable, and those for this start."""
     try:
         last = remembered(files, hello)
     except (OSError, NewerFormatError):
         if hello.settings is None:
             raise
         return None, hello.settings
-    # A caller that reconnects uses the stored settings instead of its own, because another caller
-    # may have changed them since.
+    # A client that reconnects after its daemon has ended starts the new daemon with the settings
+    # saved in the directory, not with its own: another client may have changed them since.
     keeps = hello.step == "return" and os.path.exists(files.settings)
     return last, last if keeps or hello.settings is None else hello.settings
 
@@ -125,7 +125,7 @@ def _pin(files: Files) -> Pins:
 
 
 def _make_table(config: Config) -> TableWriter | None:
-    """Create the change table for clients' caches; None if every read must reach the server."""
+    """Create the shared table that tells clients which cached keys changed; None if unavailable."""
     if sys.platform == "linux" and not config.require_auth:
         try:
             return TableWriter()
@@ -197,7 +197,7 @@ class _Daemon:
         return code
 
     def _record_unarchived(self, reason: str) -> None:
-        """Write to a file why the archive may lack the last changes, or remove that file.
+        """Write to a file why the backup archive may lack the last changes, or remove that file.
 
         `wait_stopped` may be called after this process has ended.
         """
@@ -224,8 +224,9 @@ class _Daemon:
             await sleep_on_beat(CHECK_S)
             if node := server._node:
                 node.feature_level.hold(holds=self._holds_level)
-                # If two single-member stores find each other, the one that is just starting should
-                # fail. So this running one waits for a few checks before it does.
+                # If two single-member stores find each other at their peer addresses, one must
+                # fail, preferably the one that is just starting. So a running store fails only
+                # after several checks in a row.
                 separate = separate + 1 if node.event_log.joinable else 0
                 if separate > SEPARATE_CHECKS:
                     self._fails_if_separate(server)
@@ -262,8 +263,9 @@ class _Daemon:
             home = self._pins.path(self._files.home)
             await reaper.reap(server, home)
             self._served = server
-            # Record now that the backup archive may lack changes, in case of a crash. An orderly
-            # stop replaces or removes that record.
+            # Write a file now that says that the backup archive may lack the last changes, because
+            # a crash would leave no chance to write it. An orderly stop replaces or removes the
+            # file.
             self._record_unarchived("its server has failed or was killed")
             self._finish_start(running.warning)
             await reaper.keep_reaping(server, home)

@@ -21,10 +21,11 @@ if TYPE_CHECKING:
 #: The fields of a `Config` that were set, as JSON values.
 Settings: TypeAlias = dict[str, Any]
 
-#: Seconds that a daemon stays after its last caller, so that a reload finds it running.
+#: Seconds that a daemon keeps running after its last client has left, so that an application that
+#: is reloading finds it still running.
 LINGER_S = 3.0
-#: The release assumed for a daemon whose refusal names none. Such a daemon cannot hand over to a
-#: successor.
+#: The pykvd release assumed for a daemon that refuses a client without naming its own release. A
+#: daemon that old cannot hand its clients over to a new daemon.
 LEGACY_RELEASE = "0.5"
 
 
@@ -45,15 +46,15 @@ class Files:
         self.settings = os.path.join(self.home, "settings.json")
         self.leases = os.path.join(self.home, "leases")
         self.stopped = os.path.join(self.home, "stopped")
-        #: The file that says why the archive may lack the last changes; a stop that archives them
-        #: removes it.
+        #: The file that says why the backup archive may lack the last changes. It is removed when
+        #: the server stops and has archived them all.
         self.unarchived = os.path.join(self.home, "unarchived")
         self.log = os.path.join(self.home, "server.log")
         self.stderr = os.path.join(self.home, "stderr")
 
 
 class Hello(NamedTuple):
-    """A caller's first message to the daemon; without `settings`, the stored ones are used.
+    """A client's first message to the daemon; without `settings`, the stored ones are used.
 
     A `tool` uses a daemon of any release. An `observer` only waits for the daemon's end.
     """
@@ -84,7 +85,7 @@ class Hello(NamedTuple):
 
 
 class Launched(NamedTuple):
-    """The launcher's response to the caller that spawned it, with the daemon's process ID.
+    """The message with a new daemon's process ID, sent to the client that asked for its launch.
 
     `pid` is 0 if another daemon has the directory's lock.
     """
@@ -119,7 +120,7 @@ class Restart(NamedTuple):
 
 
 class Refused(NamedTuple):
-    """The daemon's refusal of a caller that needs a restart which other callers prevent.
+    """The daemon's refusal of a client that needs it restarted while other clients prevent that.
 
     `release` is the daemon's.
     """
@@ -193,16 +194,17 @@ def stored_settings(files: Files) -> Settings:
 
 
 def compatible(one: str, other: str) -> bool:
-    """Whether two releases differ at most in their third number."""
+    """Whether two releases have the same major and minor version."""
     return one.split(".")[:2] == other.split(".")[:2]
 
 
 def send(connection: socket.socket, message: Hello | Response) -> None:
-    """Send a message; the next read notices a closed connection."""
+    """Send a message on the control socket, ignoring a closed connection: the next read sees it."""
     line = encode(message)
     if isinstance(message, Ready) and message.table:
-        # If too many descriptors are in transit, send the line alone: the caller then works without
-        # the change table.
+        # Pass the descriptor of the shared table that tells the client which cached keys have
+        # changed. If the kernel refuses because too many descriptors are in transit, send the
+        # message alone; the client then works without the table.
         with suppress(OSError):
             line = line[socket.send_fds(connection, [line], [message.table.descriptor]) :]
     with suppress(OSError):

@@ -29,8 +29,8 @@ if TYPE_CHECKING:
 
 #: Seconds between two polls of the files in which processes list their locks.
 POLL_S = 0.25
-#: While there are no leases, no lock is held. Then the files are only polled every nth time, to
-#: remove those of ended processes.
+#: While the store has no leases, no lock can be held. The files in which processes list their locks
+#: are then checked only at every nth poll, to remove the files of ended processes.
 IDLE_POLLS = 20
 
 _log = get_logger("daemon")
@@ -66,18 +66,19 @@ def _of_the_dead(home: Path) -> dict[Path, bytes]:
         with suppress(OSError), path.open("rb", buffering=0) as file:
             fcntl.flock(file, fcntl.LOCK_SH | fcntl.LOCK_NB)
             if not (records := file.read()):
-                # Remove an empty file while still holding its lock, so that a process that has just
-                # created it notices the removal and makes another.
+                # An empty file of held locks may belong to a process that has just created it and
+                # not locked it yet. Remove it while holding its `flock`, so that this process
+                # notices the removal and creates another file.
                 path.unlink()
-            # Skip a file that was removed after we opened it: its client has closed in an orderly
-            # way.
+            # Skip a file of held locks that was removed after we opened it: its client has closed
+            # in an orderly way, so there are no locks to free.
             elif path.exists():
                 found[path] = records[: len(records) - len(records) % RECORD.size]
     return found
 
 
 def _ends(applier: Applier, records: bytes) -> Iterator[tuple[Command, Message]]:
-    """Yield the commands that remove the listed leases and keys, if they still exist."""
+    """Yield the commands that free a dead process's locks, by removing their leases or keys."""
     for lease_id, revision in RECORD.iter_unpack(records):
         lease = applier.lessor.leases.get(lease_id)
         if lease and not revision:

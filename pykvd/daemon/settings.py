@@ -170,8 +170,9 @@ def _peer_defaults(config: Config, settings: Settings) -> Settings:
     scheme = "https" if config.peer_cert_file or config.peer_auto_tls else "http"
     like = URL.parse(f"{scheme}://localhost:2380")
     listed = {parse_address(each, like) for each in config.join if not each.startswith("_")}
-    # Take the `join` addresses for the list of members only if there are several. A single name may
-    # stand for many hosts, which must not each start a cluster.
+    # Treat the `join` addresses as the complete list of members only if there are several. A single
+    # address may be a DNS name for many hosts, and each of them would then start a one-member
+    # cluster.
     members = listed if len(listed) > 1 else set()
     own = _own_url(config, settings, members)
     # Behind NAT the member's own address is not local, so listen on all addresses.

@@ -19,7 +19,10 @@ REAP_INTERVAL_S = 0.5
 
 
 def spawn(directory: str) -> tuple[int, socket.socket]:
-    """Start a launcher; returns its ID and the other end of its standard streams."""
+    """Start the process that launches a directory's daemon; returns its process ID and a socket.
+
+    The socket is connected to that process's standard streams.
+    """
     command = [_python(), "-P", "-m", "pykvd.daemon", directory]
     environment = {**os.environ, "PYTHONPATH": os.pathsep.join(_import_path())}
     # Keep the daemon from notifying systemd, which would take its state for that of the program

@@ -62,7 +62,7 @@ class Database(Client):
         return repr(self._attachment.files.directory)
 
     def close(self) -> None:
-        """Close the client. The server stops a few seconds after its last user has."""
+        """Close the client. The server stops a few seconds after its last client has closed."""
         super().close()
 
     def _close_now(self) -> None:
@@ -72,7 +72,7 @@ class Database(Client):
             self._attachment.close()
 
     def wait_stopped(self, timeout: Duration = START_TIMEOUT_S) -> None:
-        """Close the client and wait for the server, which then stops as soon as it has no user.
+        """Close the client, and wait until the server has stopped, which it does once unused.
 
         Raises TimeoutError after `timeout` seconds. Gives a RuntimeWarning if the archive at
         `backup_to` may lack the last changes.

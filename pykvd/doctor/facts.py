@@ -55,8 +55,9 @@ class MemberFacts:
     def has_leader(self) -> bool:
         """Whether the member knows a leader."""
         if self.status is not None:
-            # The metrics can overrule the status, because they are newer: the doctor asks /health
-            # between the two, and that may wait for seconds.
+            # Believe the member's metrics if they say that it has no leader, even if its Status
+            # response names one. The metrics are fetched later, after a /health request that may
+            # take seconds.
             return bool(self.status.leader) and self.metrics.value("etcd_server_has_leader") != 0
         if self.metrics:
             return bool(self.metrics.value("etcd_server_has_leader"))
@@ -131,20 +132,26 @@ class MemberFacts:
 
     @property
     def clock_offset(self) -> float | None:
-        """The least seconds by which the member's clock is ahead of ours; None if unknown."""
+        """Seconds by which the member's clock is ahead of the doctor's; None if unknown.
+
+        The request for its metrics took some time, so this is the smallest offset that is certain.
+        """
         clock = self.metrics.value("pykvd_clock_seconds")
         if clock is None or self.scraped is None:
             return None
         return clock - min(max(clock, self.scraped[0]), self.scraped[1])
 
     def recent(self, seconds: float) -> list[Window]:
-        """The member's windows of metrics up to the first that covers `seconds`, longest first."""
+        """The metrics' increases over recent periods of up to about `seconds`, longest first.
+
+        The longest period is the first that covers `seconds`.
+        """
         shorter = sum(each.seconds < seconds for each in self.windows)
         return list(reversed(self.windows[: shorter + 1]))
 
     @property
     def moment(self) -> Window:
-        """The member's shortest window of metrics, which shows what goes on now; may be empty."""
+        """The increase of the member's metrics over the shortest recent period; may be empty."""
         return self.windows[0] if self.windows else Window(NOW_S, Samples())
 
     def _count(self, metric: str) -> int:
@@ -205,7 +212,7 @@ class Facts:
 
 
 def with_peers(asked: Sequence[MemberFacts]) -> list[MemberFacts]:
-    """A substitute for the member list: the asked members, and the peers in their metrics."""
+    """Infer the member list from the members that were asked and the peers in their metrics."""
     asked = [each for each in asked if not each.is_stranger_to(asked[0])]
     found = {each.id: each for each in asked}
     for each in asked:

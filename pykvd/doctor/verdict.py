@@ -85,7 +85,7 @@ def _proxy_findings(facts: Facts, severity: Severity) -> list[tuple[str, Finding
 
 
 def _own_members(facts: Facts) -> list[MemberFacts]:
-    """The members, except those at whose address another cluster answers, such as a forced one."""
+    """The listed members, except those at whose address a member of another cluster responds."""
     first = next(iter((*facts.asked, *facts.answering)), None)
     return [each for each in facts.members if not (first and each.is_stranger_to(first))]
 
@@ -126,8 +126,8 @@ def _tolerates(facts: Facts, ours: list[MemberFacts]) -> int | None:
         return None
     voters = [each for each in facts.members if not each.member.isLearner]
     if any(facts.is_up(each) and not each.answers for each in voters):
-        # A voter that only its peers see may be hung, because a hung member stays connected for a
-        # while.
+        # The number of working voters is unknown if one is connected to its peers but does not
+        # respond to the doctor. It may be hung, because a hung member stays connected for a while.
         return None
     working = [each for each in ours if each.has_leader and not each.member.isLearner]
     return max(0, len(working) - (len(voters) // 2 + 1))

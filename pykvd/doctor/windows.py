@@ -5,11 +5,13 @@ from typing import NamedTuple
 
 from pykvd.doctor.samples import Samples
 
-#: The doctor judges this many past seconds by default, as most alert rules do.
+#: By default the doctor judges the metrics of the last this many seconds, as most alert rules do.
 WINDOW_S = 300.0
-#: Elections are rare, so they are counted over this many windows.
+#: Elections are rare, so the doctor counts them over a period this many times as long as for other
+#: metrics.
 ELECTION_WINDOWS = 3
-#: The seconds of the shortest window of metrics, which shows what goes on now.
+#: The shortest period, in seconds, over which the doctor measures metrics; it shows what goes on
+#: now.
 NOW_S = 3.0
 #: The counters and histograms of which members keep snapshots, so that the doctor can see their
 #: increase.
@@ -51,7 +53,7 @@ class Window(NamedTuple):
 
 
 def lengths(window_s: float) -> list[float]:
-    """The lengths in seconds of the windows that the checks need, ascending.
+    """The periods, in seconds and ascending, over which the checks measure the metrics' increase.
 
     Trouble that has just begun is lost in the average of a long window, so there are shorter ones.
     """
@@ -60,6 +62,6 @@ def lengths(window_s: float) -> list[float]:
 
 
 def windows_of(snapshots: Snapshots) -> list[Window]:
-    """The windows from each snapshot to the newest one, the shortest first."""
+    """The metrics' increase from each earlier snapshot to the newest, shortest period first."""
     parsed = [(age, Samples(text)) for age, text in sorted(snapshots)]
     return [Window(age, parsed[0][1].since(earlier)) for age, earlier in parsed[1:]]

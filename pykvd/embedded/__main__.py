@@ -76,7 +76,7 @@ def main(data_dir: str, ports: tuple[int, ...], log_level: str) -> None:
 
 
 def _interrupt_once(*_: object) -> None:
-    """Raise KeyboardInterrupt for the first signal only; make passes each one on a second time."""
+    """Raise KeyboardInterrupt for the first signal only, because `make` forwards each one again."""
     for number in SIGNALS:
         signal.signal(number, lambda *_: None)
     raise KeyboardInterrupt

@@ -137,7 +137,10 @@ class BackgroundServer:
         return life.failure if life else None
 
     def client(self) -> Client:
-        """A client in this process: no socket, the same checks. It outlives restarts."""
+        """A client that calls this server directly, without a socket; it survives restarts.
+
+        Its calls pass the same checks as those over a socket.
+        """
         transport = self.transport()
         from pykvd.client import Client  # noqa: PLC0415 - servers run without it
         from pykvd.client.inputs import arguments  # noqa: PLC0415 - servers run without it
@@ -169,7 +172,7 @@ class BackgroundServer:
             raise life.failure or RuntimeError(STOPPED)
 
     def begin(self) -> None:
-        """Start without waiting; call `start` later to wait, which also raises errors."""
+        """Start the server without waiting; a later `start` waits for it and raises its errors."""
         self._begin()
 
     def _begin(self) -> _Life:
@@ -248,7 +251,7 @@ class _Life:
             self._loop.call_soon_threadsafe(step)
 
     def end(self, ending: Ending) -> None:
-        """End the server with `ending`, even while it starts, and wait for its thread."""
+        """Stop or kill the server, even while it starts, and wait for its thread to end."""
         if not self.ended.is_set():
             # gevent cannot join a thread that was started before its patches, so fail with a clear
             # error instead of hanging.
@@ -318,7 +321,7 @@ def serve(
 
 
 def _holds_only_a_cluster(directory: str) -> bool:
-    """Whether a directory has the first member of a `serve_cluster`, and no store of its own."""
+    """Whether a directory holds the data of a `serve_cluster`, and no single server's store."""
     has_own_store = os.path.isdir(os.path.join(directory, "member"))
     names = ("ports.json", "n1/member")
     return not has_own_store and all(os.path.exists(os.path.join(directory, x)) for x in names)

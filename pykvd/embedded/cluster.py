@@ -60,7 +60,7 @@ Ports: TypeAlias = list[tuple[ReservedPort, ReservedPort]]
 
 
 class _CuttableNetwork(PeerNetwork):
-    """Drops messages to the members in `cut`; a cut is made on both sides.
+    """A peer network that simulates a partition by dropping messages to the members in `cut`.
 
     Connections stay open, as in a network that loses packets, so a restored link works at once.
     """
@@ -248,8 +248,9 @@ class BackgroundCluster:
         deadline = clocks.monotonic() + LEADER_TIMEOUT
         for member in self.members:
             member.begin()
-        # Check every member in each round, so that any member's error is raised at once. The others
-        # may need that member for a majority, and would wait until the deadline.
+        # Build the whole list instead of stopping at the first member that is not ready, so that
+        # any member's error is raised at once. Otherwise members that need the failed one for a
+        # majority would wait until the deadline.
         while False in [_has_started(member) for member in self.members]:
             if clocks.monotonic() > deadline:
                 raise TimeoutError(f"the members elected no leader in {LEADER_TIMEOUT:g} s")
@@ -289,7 +290,10 @@ class BackgroundCluster:
             time.sleep(POLL_INTERVAL)
 
     def partition(self, *groups: Iterable[ClusterMember]) -> None:
-        """Cut the links between groups; a member in no group is isolated. Clients reach all."""
+        """Cut the links between groups of members; a member in no group is isolated.
+
+        Clients still reach all members.
+        """
         sides = [{member.id for member in group} for group in groups]
         for member in self.members:
             side = next((side for side in sides if member.id in side), {member.id})
@@ -314,7 +318,7 @@ def _has_started(member: ClusterMember) -> bool:
 
 
 def _reserve(home: Path, size: int) -> Ports:
-    """Each member's ports for clients and for peers.
+    """Reserve a client port and a peer port for each member.
 
     Members remember each other's addresses, so a directory that is used again keeps its ports.
     """

@@ -228,7 +228,7 @@ class ThreadStream(_Waiting):
         raise CallError(item.code, item.message, sent=item is not _NEVER_RAN)
 
     def _note_read(self, size: int) -> None:
-        """Tell the server how much the client has read, in batches: each report wakes its loop."""
+        """Report the bytes read to the server in batches, as each report wakes its event loop."""
         self._read += size
         if self._read >= LOW_WATER:
             self.post(partial(self._consumed, self._read))

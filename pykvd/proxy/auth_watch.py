@@ -18,7 +18,10 @@ _WITHOUT_EVENTS = rpc.WatchRequest(
 
 
 class AuthWatch:
-    """Detects by a watch that auth gets enabled; calls `ended` then, or if the watch is lost."""
+    """Notices that auth gets enabled, by keeping a watch without credentials open at a member.
+
+    It calls `ended` when the member cancels that watch, or the watch is lost.
+    """
 
     def __init__(self, upstream: Upstream, ended: Callable[[], None]) -> None:
         self._upstream = upstream

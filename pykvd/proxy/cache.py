@@ -129,7 +129,7 @@ def _overlap(entry: _CacheEntry, key: bytes, end: bytes) -> bool:
 
 
 def _is_before(key: bytes, start: bytes, end: bytes) -> bool:
-    """Whether `key` is before the end of a range, or its only key."""
+    """Whether `key` is not beyond the end of a key range; an empty `end` means the key `start`."""
     if not end:
         return key <= start
     return end == FROM_KEY or key < end

@@ -45,7 +45,8 @@ RESUME_AFTER: Final = 0.02
 #: Seconds between two further attempts to resume a watch.
 RETRY_AFTER: Final = 0.5
 #: Seconds for a member to confirm a watch, which is less than clients wait for the proxy. Each
-#: timeout doubles this time for that feed, so that a member that is merely slow gets enough time.
+#: timeout doubles the limit for that watch's next attempt, so that a member that is merely slow
+#: gets enough time.
 CONFIRM_TIMEOUT: Final = 2.0
 LONGEST_CONFIRM_TIMEOUT: Final = 16.0
 #: Seconds to connect, and to get one of the streams that a server allows on a connection.
@@ -60,10 +61,10 @@ _LOST: Final = frozenset({Code.UNAVAILABLE, Code.CANCELLED, Code.INTERNAL, Code.
 
 
 class Subscriber(Protocol):
-    """One watch of one client, as a feed at a member sees it."""
+    """A client's watch, as seen by the proxy's own watch at a member that supplies its events."""
 
-    #: The watch's create request without its ID and start revision. Watches with equal selectors
-    #: can share a feed.
+    #: The watch's create request without its ID and start revision. Client watches for which this
+    #: is equal can share one watch at a member (a feed).
     selector: bytes
     metadata: Metadata
     #: Whether a member has confirmed another watch of the same client stream, and so has accepted
@@ -71,8 +72,8 @@ class Subscriber(Protocol):
     was_token_accepted: bool
     #: The start revision that the client asked for; 0 means from now on.
     start: int
-    #: The client needs no event before this revision. While the watch has a feed, the feed's
-    #: position may be further ahead.
+    #: The client needs no event before this revision. The value may be outdated while a watch at a
+    #: member (`feed`) serves this client, because that keeps its own, later position.
     next: int
     #: The newest store revision that a member has reported for this watch; 0 until the watch is
     #: confirmed.
@@ -108,7 +109,7 @@ class EventBatch:
         self.last = responses[-1].events[-1].kv.mod_revision if self.events else self.revision
 
     def since(self, revision: int) -> EventBatch:
-        """The part of the batch from a revision on, which must not be beyond `last`."""
+        """Return this batch's events from `revision` on; the batch must reach that revision."""
         if revision <= self.first:
             return self
         parts = (
@@ -133,18 +134,19 @@ class EventBatch:
 
 
 class Feeds:
-    """The state shared by the proxy's watches at the members (feeds), so that they can merge."""
+    """The registry of the proxy's own watches at the members, by which equal ones are merged."""
 
     def __init__(self, upstream: Upstream, namespace: Namespace) -> None:
         self.upstream = upstream
         self.namespace = namespace
         #: The newest revision of the store that the proxy has seen.
         self.revision = 0
-        #: Counts the events that were sent to further subscribers of a shared feed, for the
-        #: metrics.
+        #: For the metrics: the events that the proxy did not have to fetch separately, because
+        #: several clients share one watch at a member.
         self.coalesced = 0
         self.running: set[Feed] = set()
-        #: Feeds that have caught up and can be shared, by request, credentials and member.
+        #: The proxy's watches at members that have caught up, and so can serve further clients; by
+        #: request, credentials and member.
         self.shared: dict[object, Feed] = {}
         self.tasks = Tasks()
         #: The members' version: empty if they refuse to tell it, and None until a member has
@@ -153,7 +155,7 @@ class Feeds:
         self._fetching_version: asyncio.Task[None] | None = None
 
     def fetch_version(self, metadata: Metadata) -> None:
-        """Ask a member for `version`, and then send the progress requests that wait for it."""
+        """Ask a member for its version, and then send the progress requests that depend on it."""
         if self._fetching_version is None or self._fetching_version.done():
             self._fetching_version = self.tasks.start(self._fetch_version(metadata))
 
@@ -166,8 +168,8 @@ class Feeds:
             if error.code not in _REFUSED:
                 # The version stays unknown, so the next progress request asks for it again.
                 return
-            # The old etcd releases whose progress reports need checking never refuse this call. So
-            # a refusal means that no check is needed.
+            # The member has refused to tell its version. The old etcd releases whose watch progress
+            # reports are unreliable never refuse that, so this member's reports need no check.
             self.version = ""
         for feed in self.running:
             feed.send_progress_request()
@@ -205,7 +207,7 @@ class Feed:
         self._stream: AsyncStream | None = None
         self._endpoint = ""
         self._confirm_timeout = CONFIRM_TIMEOUT
-        #: The endpoint of each attempt at which the subscriber's token was refused.
+        #: The endpoints that have refused the client's auth token for this watch, one per attempt.
         self._refused_at: list[str] = []
         #: The watch's ID on the stream to the member, once the member has confirmed the watch.
         self._watch_id: int | None = None
@@ -224,7 +226,7 @@ class Feed:
             subscriber.feed = self
 
     def leave(self, subscriber: Subscriber) -> None:
-        """Remove a subscriber and record its position; the last one ends the feed."""
+        """Stop serving a client's watch and save its position; end this watch if none is left."""
         del self._subscribers[subscriber]
         subscriber.feed = None
         subscriber.next = max(subscriber.next, self.next)
@@ -235,7 +237,7 @@ class Feed:
             self._task.cancel()
 
     def ask_progress(self) -> asyncio.Future[rpc.ResponseHeader | None]:
-        """Ask the member for progress; the future gets the response's header, or else None.
+        """Request this watch's progress; the future gets the response's header, or else None.
 
         A member ignores the request while the watch is catching up or waits for its start.
         """
@@ -250,9 +252,10 @@ class Feed:
             return
         subscriber = next(iter(self._subscribers))
         if self._watch_id != FIRST_WATCH_ID:
-            # The endpoint is etcd's grpc-proxy, which numbers watches itself and drops progress
-            # requests, so report no progress. A probe watch is no way out: that proxy would merge
-            # it with other clients' watches of these keys, and so cancel them.
+            # The endpoint is etcd's grpc-proxy, which assigns its own watch IDs and drops progress
+            # requests, so report no progress. Nor try to learn it from an extra watch that etcd
+            # cancels as compacted: etcd's proxy would merge that with other clients' watches of
+            # these keys, which would be cancelled too.
             self._answer_progress(None)
         elif self._feeds.version is None:
             self._feeds.fetch_version(subscriber.metadata)
@@ -269,7 +272,8 @@ class Feed:
         if not (subscriber and self._stream):
             return
         if rpc.WatchCreateRequest.FromString(subscriber.selector).progress_notify:
-            # Copy the subscribers now: the member's response may merge this feed into another.
+            # Copy the list of client watches before waiting: the member's response may move them to
+            # another watch at the member, with which this one is merged.
             subscribers = list(self._subscribers)
             if header := await shield(self.ask_progress()):
                 batch = EventBatch([rpc.WatchResponse(header=header)])
@@ -316,7 +320,7 @@ class Feed:
         self._confirm_timeout = min(2 * self._confirm_timeout, LONGEST_CONFIRM_TIMEOUT)
 
     def _may_offer_token_again(self, subscriber: Subscriber, reason: str) -> bool:
-        """Whether a member has refused a new watch's token, which another member may accept.
+        """Whether to retry a new watch at another member, after one has refused its auth token.
 
         In a rolling change of `--auth-token`, a token is valid on only some members. The client
         cannot mend that by itself: on a new stream its watches would go to different members again.
@@ -366,19 +370,21 @@ class Feed:
         return upstream.pick(metadata)
 
     async def _follow(self, subscriber: Subscriber) -> None:
-        """Watch with the credentials of one subscriber until the stream ends.
+        """Run this watch at a member with one client's credentials, until the stream ends.
 
         Raises RpcError, and TimeoutError if the member does not confirm the watch in time.
         """
         stream = self._stream = await self._open(subscriber)
-        # Split a shared feed only now that a member can be reached, so that during an outage one
-        # feed retries for all its subscribers.
+        # When a shared watch reconnects, each of its other clients gets a separate watch at a
+        # member. Do that only now that a member is reachable, so that during an outage one watch
+        # retries for all of them.
         for other in [each for each in self._subscribers if each is not subscriber]:
             self.leave(other)
             Feed(self._feeds, other)
         self.next = max(self.next, subscriber.next)
         create = rpc.WatchCreateRequest.FromString(subscriber.selector)
-        # Resume one revision early: a member reports no progress before the start revision exists.
+        # Resume the watch one revision early. The next revision may not exist yet, and a member
+        # sends no progress reports for a watch whose start revision is in the future.
         early = self._overlap if subscriber.revision and self.next > subscriber.start else 0
         create.start_revision = self._start = self.next - early
         create.watch_id = FIRST_WATCH_ID
@@ -408,22 +414,24 @@ class Feed:
                 self._take(response)
                 is_etcds_proxy = self._watch_id != FIRST_WATCH_ID
                 if is_etcds_proxy and self.next > before and may_have_more(response):
-                    # After one batch of past events, etcd's grpc-proxy treats the watch as caught
-                    # up and may merge it with another, losing further batches. So end it and open a
-                    # new one.
+                    # The endpoint is etcd's grpc-proxy. After one batch of past events, it treats a
+                    # watch as caught up and may merge it with another, which would lose the
+                    # remaining past events. So end this watch, and open a new one from the next
+                    # revision.
                     return
             if self._subscribers:
                 self._merge()
 
     def _without_markers(self, response: rpc.WatchResponse) -> rpc.WatchResponse | None:
-        """Filter out the responses about our probe watches; return the one to act on, if any."""
+        """Filter out responses about the extra watches that only verify etcd's progress reports."""
         if self._markers is None:
             return response
         try:
             return self._markers.receive(response)
         except MarkerRefusedError:
-            # The login token has expired, so etcd refuses the probe watches that check its progress
-            # report, while this watch still works. Report only the revision that was delivered.
+            # With old etcd releases, the proxy verifies a progress report by opening a short-lived
+            # second watch. etcd has refused that watch because the auth token has expired, so
+            # report only the revision up to which events were delivered.
             response.header.revision = min(self.next - 1, self._revision)
             self._answer_progress(response.header)
             return None
@@ -431,7 +439,7 @@ class Feed:
     async def _check_revision(
         self, subscriber: Subscriber, header: rpc.ResponseHeader, key: bytes, known: int
     ) -> None:
-        """Handle a member that is behind the client's revision, or the proxy's (`known`).
+        """Handle a member whose revision is below one that the client or the proxy has seen.
 
         A linearizable read distinguishes a lagging member from a cluster that was restored.
         """
@@ -493,19 +501,19 @@ class Feed:
         for subscriber in list(self._subscribers):
             self.leave(subscriber)
             if 0 < response.compact_revision <= subscriber.next:
-                # This subscriber is already past the compacted revisions, so it goes on with a feed
-                # of its own.
+                # The member has cancelled the shared watch because of a compaction, but this client
+                # needs none of the compacted revisions. So give it a new watch at a member.
                 Feed(self._feeds, subscriber)
             else:
                 subscriber.canceled(response)
 
     def _merge(self) -> None:
-        """Once caught up, move the subscribers to an equal feed, or offer this feed to others."""
+        """Once caught up, move this watch's clients to an equal shared watch, or share this one."""
         if not self._created.revision < self.next <= self._revision + 1 or self._fragments:
             return
         shared = self._feeds.shared.setdefault(self._key, self)
-        # A shared feed that still waits for its start revision gets no progress reports, so it
-        # cannot take subscribers that need them.
+        # Do not move clients to a shared watch whose start revision is still in the future: the
+        # member sends that watch no progress reports, which these clients may need.
         has_started = shared._start <= max(self._revision, self._start)
         if shared is not self and shared.next <= self.next and has_started:
             subscribers = list(self._subscribers)

@@ -82,8 +82,8 @@ class GrpcProxy:
         self._advertised = advertised
         self._registry = registry
         self._in_order = in_order
-        #: The newest revision in any response to a client. With `in_order`, no later read may be
-        #: older.
+        #: The newest revision in any response to a client. If the proxy keeps reads in order
+        #: (`in_order`), it returns no older revision afterwards.
         self._newest = 0
         self._tasks = CallTasks()
         unary, streams = self._handlers()
@@ -263,7 +263,10 @@ class GrpcProxy:
             self._expiry_timer = loop.call_later(EXPIRY_INTERVAL_S, self._expire_cache)
 
     def _note_order(self, answer: bytes) -> bool:
-        """Record a response's revision; with `in_order`, False if an earlier response was newer."""
+        """Return False if reads must be in order and this response is older than an earlier one.
+
+        With `in_order` it also records the response's revision.
+        """
         if not self._in_order:
             return True
         # Decoding with a message type that has only the header skips the keys, which is faster.

@@ -39,8 +39,9 @@ if TYPE_CHECKING:
 
 #: When leases are listed inside a namespace, the keys of this many leases are looked up at a time.
 LOOKUPS_AT_ONCE: Final = 64
-#: Seconds that a renewal waits for a silent member before another member is asked too. A lease of 2
-#: s has that much time to spare, and pykvd's client waits longer before it gives up its stream.
+#: Seconds that a lease renewal waits for one member before another member is asked too. That is
+#: short enough to keep a 2 s lease alive, and to respond before pykvd's client gives up its
+#: keep-alive stream.
 SILENCE_S: Final = 0.5
 
 
@@ -212,7 +213,7 @@ class _Renewer:
         return outcome
 
     def retire_if_silent(self) -> None:
-        """Take no further renewals if the member has left the present ones without a response."""
+        """Stop using this stream for new lease renewals if its member has stopped responding."""
         is_silent = self._loop.time() >= self._silent_since + SILENCE_S - TIMER_SLACK_S
         if self.is_usable and self._waiting and is_silent:
             self._upstream.avoid(self._endpoint)

@@ -36,7 +36,10 @@ class ProxyPages:
     def __init__(
         self, members: Sequence[str], tls: UpstreamTls | None, serving: TlsServer | None = None
     ) -> None:
-        """Set up the pages for the `members` URLs; `tls` is towards them, `serving` to clients."""
+        """Set up the proxy's health and metrics pages, for the cluster at the URLs `members`.
+
+        `tls` is for connections to the members, and `serving` for those from clients.
+        """
         self.proxy: GrpcProxy | None = None
         self._members = members
         self._tls = tls or UpstreamTls()

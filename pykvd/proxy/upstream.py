@@ -180,7 +180,8 @@ class Upstream:
                 self._report_failure(endpoint, error)
             return _copy(error)
         self._pool.responded(endpoint, recovered=False)
-        # A lone endpoint is never probed, so only a successful call can show that it is back.
+        # With a single endpoint the proxy sends no health probes, so report the endpoint's recovery
+        # here, after a successful call.
         if len(self._pool) == 1:
             self._report_return(endpoint)
         return reply
@@ -219,7 +220,7 @@ class Upstream:
             self._transports[endpoint].reconnect()
 
     def pick(self, metadata: Metadata) -> str:
-        """The next member; one that has failed gets calls again when a probe has succeeded."""
+        """Choose the next call's member, skipping failed ones until a health probe succeeds."""
         return self._pick(metadata, ())
 
     def _pick(self, metadata: Metadata, tried: Collection[str]) -> str:
@@ -237,7 +238,8 @@ class Upstream:
             except CallError as error:
                 if retry.blames_member(error) or _finds_no_member(error):
                     self._report_failure(endpoint, error)
-                # The member has responded, if only to refuse the token, so it is back.
+                # An error such as a refused auth token is still a response, so report the member as
+                # reachable again.
                 else:
                     self._report_return(endpoint)
                 plan.throw(error)
@@ -275,7 +277,7 @@ def _has_only_ranges(txn: rpc.TxnRequest) -> bool:
 
 
 def _finds_no_member(error: CallError) -> bool:
-    """Whether an error shows by itself that no member is at the endpoint, and so is logged.
+    """Whether an error proves that no member listens at the endpoint, which is worth logging.
 
     A timeout does not show that, and a client with short deadlines would fill the log.
     """

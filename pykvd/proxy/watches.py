@@ -22,11 +22,13 @@ if TYPE_CHECKING:
 #: The proxy stops reading a client's watch stream while this many requests wait behind a create
 #: request.
 WAITING_REQUESTS: Final = 100
-#: How many times the proxy asks the members to answer one progress request of a client. It asks
-#: again if newer events have reached the client before the answer.
+#: The most times that the proxy asks the members for progress to answer one progress request of a
+#: client. It must ask again if it has meanwhile sent the client events newer than the members'
+#: answer.
 PROGRESS_ROUNDS: Final = 10
-#: Seconds after which the proxy stops waiting for a member's progress report, and asks again for a
-#: client's newer request.
+#: A member's progress report may never come. While the proxy waits for one, it checks at this
+#: interval in seconds whether the client has sent a new progress request, and then asks the member
+#: again.
 PROGRESS_TIMEOUT: Final = 1.0
 _NO_WATCH: Final = -1
 
@@ -87,7 +89,7 @@ class _Watch:
             self.fail(not_resumed(response.cancel_reason))
 
     def deliver(self, batch: EventBatch) -> None:
-        """Send the client the part of a batch that it lacks, or pause if it reads too slowly."""
+        """Send the client the events that it lacks, or pause its watch if it reads too slowly."""
         owner = self._owner
         position = self.position
         if owner.stream.congested:
@@ -202,8 +204,8 @@ class _WatchStream:
         self._header.CopyFrom(response.header)
         self.send(response)
         self._creating = None
-        # Handle the next request only in a later loop iteration, because the feed is still handling
-        # this confirmation.
+        # Handle the client's next watch request only in a later iteration of the event loop,
+        # because our caller is still processing the member's confirmation of this watch.
         asyncio.get_running_loop().call_soon(self._handle_requests)
 
     def _free_id(self) -> int:
@@ -253,7 +255,7 @@ class _WatchStream:
                 return
 
     def _send_progress(self, headers: list[rpc.ResponseHeader]) -> bool:
-        """Send the client a progress report, if one is due; False if events have overtaken it."""
+        """Send the client a progress report, if due; False if it already got newer events."""
         response = rpc.WatchResponse(watch_id=_NO_WATCH, header=headers[0])
         newest = max(header.revision for header in headers)
         watches = self._watches.values()

@@ -62,24 +62,25 @@ class FastElection:
     def __init__(self, raft: Raft) -> None:
         self._raft = raft
         self._connected: set[int] = set()
-        #: Ticks for which the election of this term may still be in progress, and must not be
-        #: disturbed.
+        #: Ticks during which this term's election may still be in progress. Until they have passed,
+        #: this member does not start a fast election merely because it knows no leader.
         self._electing = raft.config.election_ticks if _has_missed_two_terms(raft) else 0
         #: This member's priority in a fast election; None while the member is unfit to lead.
         self.priority: int | None = None
-        #: Whether the leader's heartbeats allow replacing it before the random timeout.
+        #: Whether the leader's heartbeats have allowed fast elections, in which followers replace a
+        #: lost leader without waiting for Raft's random election timeout.
         self.may_replace = False
         self.poll: Poll | None = None
 
     # Evidence
 
     def term_changed(self) -> None:
-        """Leave the new term's election undisturbed for an election timeout."""
+        """After a change of term, cancel any fast election, so as not to disturb the new term's."""
         self.poll = None
         self._electing = self._raft.config.election_ticks
 
     def link_changed(self, peer: int, link: Link) -> None:
-        """Start, resend or end the pre-vote poll when a connection is made, lost or refused."""
+        """Start or end a fast election when a peer connection is made, lost or refused."""
         raft = self._raft
         if link is Link.UP:
             self._connected.add(peer)
@@ -97,7 +98,8 @@ class FastElection:
     def start_if_leaderless(self) -> None:
         """Ask for pre-votes if a majority is connected, and no leader or election is known."""
         raft = self._raft
-        # Never poll in term 1: the driver starts the first election of a new cluster.
+        # Never start a fast election in term 1: the code that drives this Raft core starts a new
+        # cluster's first election itself.
         if raft.leader != NONE or self._electing or raft.term <= 1:
             return
         if raft.config.fast_elections and self._is_majority(self._connected):
@@ -112,7 +114,7 @@ class FastElection:
             self._ask_all(self.poll)
 
     def tick(self) -> None:
-        """Resend pre-vote requests that may be lost, and give up on a leader that is silent."""
+        """Resend pre-vote requests that may be lost, and try to replace a silent leader."""
         raft = self._raft
         poll = self.poll
         self._electing = max(0, self._electing - 1)
@@ -164,8 +166,9 @@ class FastElection:
             self._respond(poll, message)
             return True
         if is_request and raft.log.is_up_to_date(message.index, message.log_term):
-            # Yield to an ordinary pre-candidate: it gets this member's pre-vote, and would never
-            # withdraw in favour of this member.
+            # The sender is in Raft's ordinary pre-vote phase, and its log is up to date. Give up
+            # this member's fast election: the sender gets this member's pre-vote, and would never
+            # withdraw its own candidacy.
             poll.has_yielded = True
         if message.kind is MessageKind.PRE_VOTE_RESPONSE and not message.reject:
             poll.granted.add(message.sender)
@@ -184,8 +187,9 @@ class FastElection:
             poll.has_yielded = True
             raft.respond_to_vote(request, grant=True)
         elif not own.reject and request.sender not in poll.granted:
-            # Send the lower-ranked member our request again: it has ignored the first request if it
-            # had no evidence of a lost leader yet.
+            # The sender ranks below this member as a candidate, so send it our pre-vote request
+            # again. It has ignored the first request if it did not yet know that the leader was
+            # lost.
             raft.send(own)
 
     def _ask_all(self, poll: Poll) -> None:

@@ -143,8 +143,9 @@ class Follower(RoleState):
 
     def _handle_timeout_now(self, message: Message) -> None:
         self.raft.logger.info("%x is asked by %x to campaign", self.raft.id, message.sender)
-        # Campaign only once a pending membership change is applied. A removed leader names its
-        # successor just when its removal is committed, before the successor has applied it.
+        # Delay the campaign of a leadership transfer until a committed membership change is applied
+        # here. A removed leader hands over as soon as its removal is committed, which is before
+        # this member has applied it.
         self._campaign_when_applied = self.raft.has_unapplied_conf_change()
         if not self._campaign_when_applied:
             self.raft.campaign(transfer=True)

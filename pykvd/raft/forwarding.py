@@ -35,8 +35,8 @@ class ProposalOutbox:
         self._kept: list[tuple[Entry, int]] = []
         self._first = 1
         self._ticks = 0
-        #: Numbers each resend of lost proposals, so that several rejections of one gap cause one
-        #: resend.
+        #: Counts how often the forwarded proposals were resent. The leader's rejections carry this
+        #: number, so that several rejections caused by one lost proposal trigger only one resend.
         self._attempt = 0
 
     def forward(self, entry: Entry) -> None:
@@ -45,7 +45,7 @@ class ProposalOutbox:
         self._kept.append((entry, self._ticks))
 
     def appended(self, entries: Sequence[Entry]) -> None:
-        """Forget the forwarded proposals up to the last one that is among the leader's entries."""
+        """Forget a forwarded proposal, and all before it, once the leader's entries include it."""
         for entry in entries:
             for position, (kept, _) in enumerate(self._kept):
                 if kept.data == entry.data:
@@ -66,7 +66,7 @@ class ProposalOutbox:
             self._send(len(self._kept), ())
 
     def handle_response(self, message: Message) -> None:
-        """Forget the proposals that the leader has, and resend the rest if it reports a gap."""
+        """Forget the proposals that the leader has received; resend the rest if it missed one."""
         if message.context != self._run:
             return
         self._forget(max(0, message.index - self._first))

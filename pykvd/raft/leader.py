@@ -164,15 +164,16 @@ class Leader(RoleState):
 
     @property
     def _changing(self) -> bool:
-        """Whether a membership change, or the start of the term, is not applied here yet."""
+        """Whether a membership change, or this term's first entry, is still to be applied here."""
         return self.pending_conf_index > self.raft.log.applied
 
     def _check_conf_change(self, data: bytes) -> None:
         if self._changing:
             raise ProposalDropped("another membership change is not applied yet")
         if self._retire_at:
-            # A leader that has lost its vote takes no further membership change. A member that the
-            # new change removes could be stopped before the others know of its removal.
+            # A leader that is no longer a voter, and is about to step down, accepts no further
+            # membership change. Otherwise a member removed by that change could be stopped before
+            # the others know of its removal.
             raise ProposalDropped("this leader has lost its vote: wait for the next leader")
         confchange.apply_change(self.raft.conf, ConfChange.decode(data))
 
@@ -188,8 +189,9 @@ class Leader(RoleState):
         for entry in message.entries:
             early = entry.kind is EntryKind.CONF_CHANGE and self._changing
             if early and len(self._early_changes) < MAX_EARLY_CHANGES:
-                # Queue the membership change instead of dropping it. The follower has applied the
-                # previous change, and cannot know that the leader has not.
+                # Queue a forwarded membership change until this leader has applied the previous
+                # one, instead of dropping it. The follower may have applied that one already, and
+                # cannot know that the leader has not.
                 self._early_changes.append((message.sender, entry))
             else:
                 self._propose_for(message.sender, entry)

@@ -164,7 +164,7 @@ class Progress:
         return True
 
     def maybe_decrement(self, rejected: int, hint: int) -> bool:
-        """Go back to `hint` after a rejected append; returns False if the rejection is outdated.
+        """Lower the follower's next index after a rejected append; False if that is outdated.
 
         In REPLICATE a rejection means that an append was lost: all after `match` is sent again. In
         PROBE only the last append sent counts. A rejection of an acknowledged entry is outdated, or

@@ -13,8 +13,9 @@ import struct
 from collections import deque
 from typing import Final, NamedTuple
 
-#: The most ReadIndex rounds in flight. Without a bound a slow member falls ever further behind;
-#: with a low bound, reads on distant links wait for a round before their own.
+#: The most ReadIndex heartbeat rounds that may be unconfirmed at once. Without a limit, a slow
+#: member would fall ever further behind. With a low limit, reads over high-latency links would wait
+#: for an earlier round to end before theirs can start.
 MAX_ROUNDS: Final = 32
 
 _CONTEXT = struct.Struct(">QQ")
@@ -46,7 +47,7 @@ class ReadOnly:
         self._node = node
         self.nonce = nonce
         self._last_round = 0
-        #: The number of the last ReadIndex round before the present leader or term.
+        #: The number of the last ReadIndex round that began before the leader or term last changed.
         self._base = 0
         self.waiting: list[ReadRequest] = []
         self._rounds: deque[ReadRound] = deque()
@@ -77,16 +78,16 @@ class ReadOnly:
         return _CONTEXT.pack(self.nonce, self._last_round) if self._rounds else b""
 
     def context_for(self, peer: int) -> bytes:
-        """Return the latest round's context for a heartbeat; empty if `peer` has confirmed it."""
+        """Encode the latest ReadIndex round for a heartbeat; empty if `peer` has confirmed it."""
         is_open = self.acknowledged(peer) < self._last_round
         return _CONTEXT.pack(self.nonce, self._last_round) if is_open else b""
 
     def lags(self, peer: int) -> bool:
-        """Return whether `peer` has left more read rounds unconfirmed than can be in flight."""
+        """Return whether `peer` has left more than MAX_ROUNDS ReadIndex rounds unconfirmed."""
         return self._last_round - self.acknowledged(peer) > MAX_ROUNDS
 
     def round_of(self, context: bytes) -> int:
-        """Return the read round that a message context names; 0 if it is from another process."""
+        """Return the ReadIndex round that a message's context names; 0 if from another process."""
         if len(context) != _CONTEXT.size:
             return 0
         nonce, number = _CONTEXT.unpack(context)

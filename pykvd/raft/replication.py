@@ -84,7 +84,7 @@ class Replication:
         return self.progress[node].match
 
     def needed_after(self, index: int) -> int:
-        """Return the index, at most `index`, after which peers with a new snapshot need the log.
+        """Return how far, up to `index`, the log can be compacted while peers catch up by snapshot.
 
         Without these entries they would need another snapshot. Peers that need compacted entries
         are ignored, because they need one anyway.
@@ -105,7 +105,7 @@ class Replication:
                 self.send_all(peer)
 
     def broadcast_news(self) -> None:
-        """Send every peer its missing entries, or a COMMIT message if it has been sent all."""
+        """Send every peer the entries not yet sent to it, or else just the commit index."""
         for peer, progress in self.progress.items():
             if peer == self.raft.id:
                 continue
@@ -225,9 +225,9 @@ class Replication:
             if index == progress.match and index >= self.raft.log.offset:
                 progress.become_replicate()
         elif progress.state is ProgressState.SNAPSHOT:
-            # The follower may acknowledge another snapshot than the pending one, since the driver
-            # may send a newer state. Any snapshot will do if the leader's log has all entries after
-            # it.
+            # The follower may acknowledge a different snapshot than the one that Raft asked to
+            # send, because the transport may send a newer state. Resume replication after any
+            # snapshot from which the leader's log can continue.
             if progress.match >= min(progress.pending_snapshot, self.raft.log.offset):
                 progress.become_replicate()
         else:

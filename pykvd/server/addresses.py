@@ -102,7 +102,9 @@ class Addresses(PeriodicTask):
                 Action.UPDATE, Member(self._local.member_id, "", self._urls)
             )
             return
-        # Members that have swapped addresses would wait for each other: release the old URLs.
+        # Another member is still recorded at this member's new peer URLs. If the two have swapped
+        # addresses, each would wait for the other to move. So record a placeholder URL for this
+        # member, which frees its old URLs.
         nowhere = (f"http://moved-{self._local.member_id:x}.invalid:2380",)
         if self._recorded != nowhere:
             await self._reconfigurer.change(

@@ -118,8 +118,9 @@ def _after_stop(config: Config, error: ForgottenError) -> str:
         purpose = f"it has been added again as {own.id:x}" if own else "to add it again"
         return f"{purpose}: {_entering(config, members, own)}"
     if error.cause is StopCause.DUPLICATE:
-        # Advise updating the other member's peer URLs if they differ from where it was reached: a
-        # restore without cluster flags records localhost, where no new member would find it.
+        # If the other member was reached at URLs that differ from its recorded peer URLs, advise
+        # updating them first. A restore without cluster flags records localhost, where a joining
+        # member would not find it.
         urls = dict(error.witness.addresses).get(other.id, other.peer_urls)
         update = _update(other, ",".join(urls)) if urls and urls != other.peer_urls else ""
         own = _listed(config, [each for each in members if each != other])
@@ -192,7 +193,7 @@ def beside_cluster(config: Config, other: MemberState, *, has_keys: bool) -> dic
 
 
 def beside_other_data(config: Config, own: MemberState, others: Sequence[MemberState]) -> str:
-    """Return the advice for an initial member whose store differs from those of `others`.
+    """Return advice for a founding member whose initial data differs from the other founders'.
 
     No way gives up a member's data for a store that has never held any.
     """
@@ -221,7 +222,7 @@ def _began_empty(member: MemberState) -> bool:
 
 
 def _spreading_own_data(config: Config) -> str:
-    """Return the steps that give the other initial members this member's data."""
+    """Return the operator's steps that give the other founding members this member's data."""
     force = _typed("touch", str(Path(config.data_dir) / FORCE_ONCE))
     return (
         "stop the other members, restore the same backup on each with the same flags and "
@@ -232,7 +233,7 @@ def _spreading_own_data(config: Config) -> str:
 
 
 def beside_successor(config: Config, other: MemberState) -> str:
-    """Explain that `other` forced a new cluster without this member, and how to keep either."""
+    """Explain that `other` used --force-new-cluster, and how to keep the new or the old cluster."""
     joining = f"stop this member, {_entering(config, other.members, None)}"
     back = ""
     if config.join:
@@ -377,8 +378,8 @@ def _newest_backup(config: Config) -> tuple[str, list[str]]:
     if config.backup_key_file:
         words.append(f"--key-file={config.backup_key_file}")
     found = [f"which was not listed within {LISTING_S:g} s"]
-    # List in a daemon thread: an object store that does not respond must not keep the process from
-    # exiting.
+    # List the backups in a daemon thread, so that an object store that does not respond cannot keep
+    # the process from exiting.
     listing = Thread(target=lambda: found.append(_describe_newest(config)), daemon=True)
     listing.start()
     listing.join(LISTING_S)

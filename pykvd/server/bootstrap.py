@@ -83,15 +83,15 @@ class MismatchError(BootstrapError):
 
 
 def refusal_of(stop: startup_policy.Stop, memory: KnownCluster) -> BootstrapError:
-    """Build the error of a member that must stop, and record the stop in `memory` if possible."""
+    """Build the error for a member that may not start, and try to record the reason on disk."""
     if stop.cause is startup_policy.StopCause.REMEMBERED:
         return BootstrapError(memory.refusal())
     names = ", ".join(each.name for each in stop.witness.members if each.started)
     with suppress(OSError):
         memory.note(f"the cluster has gone on with {names or 'other members'}")
         if stop.cause is startup_policy.StopCause.CLONE:
-            # Record that this copy of another member has left. Otherwise it would rejoin the
-            # cluster once its original is removed.
+            # This server runs on a copy of another member's data. Mark its directory as having left
+            # the cluster; otherwise it would rejoin once the original member is removed.
             record_leaving(memory.path.parent)
     return ForgottenError(stop)
 
@@ -113,7 +113,7 @@ async def bootstrap_member(
     on_wait: Callable[[str], None] = lambda _: None,
     member: Path | None = None,
 ) -> Bootstrap | None:
-    """Decide what a member without data starts from; returns None if there is data.
+    """Decide which cluster a member without data founds or joins; returns None if it has data.
 
     `answering` is a context that serves calls on the peer port, which --join needs; `on_wait` is
     called with what the join is waiting for; `member` is the held path of that directory. Raises
@@ -181,8 +181,9 @@ async def _join_or_bootstrap(
             each.name: [URL.parse(url) for url in each.urls] for each in outcome.initial_members
         }
         bootstrap = new_cluster(config.name, named, config.initial_cluster_token)
-        # Forget the cluster that this member has seen at its peers since it voted to bootstrap:
-        # that is the same cluster which it now founds with them.
+        # Since voting to found a cluster, this member may have recorded that its peers already run
+        # one, which would forbid founding another. Drop that record: it is about the very cluster
+        # that they are founding together.
         acceptor.known_cluster.forget()
         identity = bootstrap.identity._replace(cluster_id=outcome.cluster_id)
         return bootstrap._replace(identity=identity)
@@ -344,8 +345,8 @@ async def _join(
         Identity(members[config.name].id, identity), list(members.values()), joining=True
     )
     decision = await ask_others(bootstrap, tls)
-    # Stop only if a peer has seen this member run. A peer that does not list this member may not
-    # have applied its addition yet.
+    # Refuse to join without data only if a peer has seen this member run before. A peer that does
+    # not list this member at all is no reason: it may not have applied the member's addition yet.
     if (
         isinstance(decision, startup_policy.Stop)
         and decision.cause is startup_policy.StopCause.FORGOTTEN

@@ -43,7 +43,7 @@ def _data_dir_advice(config: Config) -> str:
 
 
 def _wal_dir_advice(config: Config) -> str:
-    """Return advice for a --wal-dir that the conversion from etcd did not write to.
+    """Return advice if --wal-dir is not where the conversion of etcd's data has put the log.
 
     Without this check the member would look damaged.
     """

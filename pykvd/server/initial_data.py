@@ -31,7 +31,7 @@ FILE_NAME = "initial-data"
 
 
 def initial_data_of(local: LocalMember, raft: RawNode, applier: Applier) -> InitialData | None:
-    """Describe the data that a member began with; call before its start. Raises OSError.
+    """Describe the store that a founding member began with; call before its start. Raises OSError.
 
     The result is None if the member has joined, began alone and empty, or began with a release
     before 0.12.0.

@@ -53,7 +53,9 @@ _log = get_logger()
 
 
 class Lifecycle:
-    """Starts a member on the running loop, and replaces it if it may rejoin. `end` closes it.
+    """Runs a member on the current event loop, and lets it rejoin after removal or corruption.
+
+    `end` closes it.
 
     `on_failure` gets the error that ends the member, unless its first start raised that. The member
     fails when something that `pins` has is lost; by default that is only its own directory.
@@ -175,8 +177,8 @@ class Lifecycle:
         member = self.member.directory.member
         pinned_paths.verify(member.parent)
         self._record_forcing()
-        # The member has started in its cluster, so an earlier request to leave has failed. Remove
-        # the files that say that it has left.
+        # The member has started in its cluster, so any earlier attempt to leave the cluster has
+        # failed. Delete the files that mark it as having left or been removed.
         (member / LEFT).unlink(missing_ok=True)
         for removal_file in removal_files(member.parent):
             removal_file.unlink()
@@ -272,7 +274,7 @@ def _record_removal(member: Path) -> None:
 
 
 def _forces_new_cluster(config: Config) -> bool:
-    """Return whether this start forces a new cluster without asking if the others run."""
+    """Whether this start forces a new cluster at once, without checking if other members run."""
     directory = Path(config.data_dir)
     is_new_flag = config.force_new_cluster and not os.path.exists(directory / FLAG_USED)
     return is_new_flag or os.path.exists(directory / FORCE_ONCE)

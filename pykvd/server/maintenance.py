@@ -160,7 +160,8 @@ class MaintenanceTasks:
             file = node.store.backend.environment.contents.file
             members = node.local.membership.in_order()
             error = StoreDamagedError(file, -1, node.local.corruption)
-            # Report from a thread, because the advice lists the archive for the newest backup.
+            # Log the corruption from a thread: the message names the newest backup to restore, and
+            # listing the backup archive to find it blocks.
             self._reporting = asyncio.create_task(asyncio.to_thread(report))
 
     async def start(self) -> None:
@@ -179,18 +180,18 @@ class MaintenanceTasks:
         self._addresses.record_own()
         if self.archiver:
             self.archiver.start()
-        # Even without backups, members exchange how far the cluster's changes were archived: a new
-        # member needs that if backups are turned on again.
+        # Even with backups turned off, members tell each other up to which point the cluster's
+        # changes were archived. A new member needs to know that if backups are turned on again.
         else:
             self._exchange = asyncio.create_task(self._positions.exchange())
         self.metrics.start()
 
     async def resume(self) -> None:
-        """Compact the history that fell due before the member was stopped."""
+        """At a start, compact the history that had exceeded its retention at the last write."""
         await self._compactor.resume()
 
     async def catch_up(self) -> None:
-        """Compact the history that fell due while the member was stopped."""
+        """At a start, compact all history that has exceeded its retention by now."""
         await self._compactor.catch_up()
 
     def stop(self) -> None:
@@ -211,7 +212,10 @@ class MaintenanceTasks:
         self.metrics.stop()
 
     async def finish(self) -> str:
-        """Archive the last changes, once there are no new ones; returns why that failed, if so."""
+        """At a stop, write the last changes to the backup archive; returns why that failed.
+
+        Call it once there are no new changes. The result is empty after a success.
+        """
         if not self.archiver:
             return ""
         return await self.archiver.finish()

@@ -208,7 +208,10 @@ class Server:
         return AsyncClient(transport=LoopTransport(self), max_request_bytes=limit)
 
     async def start(self, *, as_learner: bool = False) -> None:
-        """Open the data directory, catch up, listen, and unless `as_learner` also `wait_ready`.
+        """Start the server, and wait until it serves calls, or with `as_learner` until it listens.
+
+        The server opens its data directory, catches up, and listens. Unless `as_learner` is set,
+        this then calls `wait_ready`.
 
         Raises ConfigError, DataDirLockedError, DamagedError (the log, the store or both cannot be
         trusted), NewerFormatError, BootstrapError, RemovedError, RpcError (no member to join
@@ -227,8 +230,8 @@ class Server:
             async with limit:
                 await asyncio.wait((life.up, life.task), return_when=asyncio.FIRST_COMPLETED)
                 if self._awaits_promotion and (deadline := limit.when()):
-                    # The leader deliberately waits before it promotes a learner, so extend the
-                    # start's timeout by that wait.
+                    # The leader may delay a learner's promotion to promote it together with a
+                    # second learner, so extend this start's timeout by the longest such delay.
                     delay = (PAIRING_WAIT_PERIODS + 1) * self.config.stabilization_time
                     limit.reschedule(deadline + delay)
                     allowed += delay
@@ -294,7 +297,7 @@ class Server:
             await self._life.leave()
 
     async def stop(self, grace: Duration | None = None) -> None:
-        """Hand leadership over, drain the listeners, finish what was proposed, close.
+        """Stop gracefully: transfer leadership, let calls and proposals finish, and close.
 
         `grace` is how many seconds the calls of clients may take to end, by default as long as a
         request may take. `start` may follow. Gives a RuntimeWarning if the archive at `backup_to`

@@ -33,8 +33,9 @@ from pykvd.store.wal import WalError, WalFailed
 
 Beside = Callable[[Server], Coroutine[None, None, None]]
 
-#: The switch interval: threads that return from the disk should not wait 5 ms for a busy loop
-#: (docs/adr/0002-wal-format.md says why).
+#: Python's thread switch interval. With the default of 5 ms, a thread that returns from a disk
+#: write would wait that long for a busy event loop to release the GIL (see
+#: docs/adr/0002-wal-format.md).
 SWITCH_INTERVAL_S = 0.0002
 
 #: Bytes of freed memory that the C library should keep for reuse.
@@ -131,7 +132,7 @@ def run(
 
 
 def _exit_at_alarm() -> None:
-    """Have SIGALRM end the first process of a container, which gets only signals that it handles.
+    """Make SIGALRM end the process even as a container's PID 1, which ignores unhandled signals.
 
     The handler is C's `_exit`, since one in Python needs memory, and a main thread that runs.
     """

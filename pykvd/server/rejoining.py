@@ -29,7 +29,8 @@ _log = get_logger("server")
 def may_rejoin(config: Config, reason: BaseException) -> bool:
     """Whether the options allow rejoining as a new member after this error."""
     if config.force_new_cluster:
-        # Rejoining sets the data aside, and a member that forces a new cluster has their last copy.
+        # Never rejoin with --force-new-cluster: rejoining moves this member's data away, and that
+        # may be the cluster's last copy.
         return False
     if isinstance(reason, DamagedError):
         return config.on_damage == "rejoin" and not reason.is_alone
@@ -37,7 +38,10 @@ def may_rejoin(config: Config, reason: BaseException) -> bool:
 
 
 async def stay_out(directory: Directory) -> None:
-    """Wait until the operator deletes the file that keeps this member out. Raises LostError."""
+    """If the member has left its cluster, wait until the operator deletes the file that says so.
+
+    Raises LostError.
+    """
     path = directory.member / LEFT
     if path.exists():
         _log.warn(

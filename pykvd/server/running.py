@@ -75,14 +75,14 @@ class RemovedError(Exception):
 
 
 class RemovedWhileConnectedError(RemovedError):
-    """The member was removed on purpose, not for being dead.
+    """The member was removed from its cluster while connected, so not for being unreachable.
 
     It had a leader at that time, or applied the removal itself.
     """
 
 
 class OthersLostError(Exception):
-    """Raised if no peer responds, to restart with a leftover --force-new-cluster in effect."""
+    """Makes the member restart and obey a leftover --force-new-cluster, as no peer responds."""
 
 
 class RunningMember:
@@ -103,8 +103,8 @@ class RunningMember:
         unattended: Unattended | None = None,
     ) -> None:
         self._config = config
-        #: The member's paths, tied to the open data directory even if that is moved. The member
-        #: reaches its files only through these.
+        #: The paths of the member's files. They lead through the open data directory, so they stay
+        #: valid if it is moved. The member reaches its files only through them.
         self.directory = directory
         self._on_failure = on_failure
         #: A function that takes an error, stops serving at once (also during a stop), and reports
@@ -165,8 +165,9 @@ class RunningMember:
         )
         self._refusing.callback(guard.stop)
         await self._listen_to_peers()
-        # With a --force-new-cluster left over from an earlier start, ask whether the peers still
-        # run. This member listens already, because they may be asking it for the same reason.
+        # If --force-new-cluster was merely left in the settings after an earlier start, obey it
+        # only if no peer responds. The peer port is open by now, because peers with the same
+        # leftover flag may be asking this member too.
         if has_leftover_force:
             if not storage.fresh and await guard.has_lost_others(logged_urls):
                 raise OthersLostError
@@ -178,8 +179,9 @@ class RunningMember:
         await self._join(node, maintenance, guard)
         if unattended:
             await unattended.start()
-        # Compact the history that fell due during the stop. A daemon of `pykvd.open` skips this,
-        # and calls `catch_up` itself if no watches need that history to resume.
+        # Compact the history that has exceeded its retention. The daemon of `pykvd.open` skips
+        # this, and compacts by itself unless open clients need that history to resume their
+        # watches.
         else:
             await maintenance.resume()
         await self._listen_to_clients(node, maintenance)
@@ -251,7 +253,7 @@ class RunningMember:
         return storage, bootstrap.names if bootstrap else {}
 
     def _make_node(self, storage: Storage, tokens: Tokens, names: Mapping[str, str]) -> Node:
-        """Make the node, which reads the store's small tables. Raises DamagedError."""
+        """Create the member's `Node` from the opened storage. Raises DamagedError."""
         alone = storage.conf_state.members() == (storage.identity.member_id,)
         has_peers = bool(self._config.listen_peer_urls) or not alone
         try:
@@ -310,8 +312,8 @@ class RunningMember:
             budget=self._budget,
         )
         self._closing.push_async_callback(listener.close)
-        # Register the network's close again, so that it closes before its listener: peers then get
-        # the reason, not a cut connection.
+        # Register the peer network's close a second time, so that it runs before the peer
+        # listener's close. Peers are then told why the connection ends, instead of seeing it cut.
         self._closing.push_async_callback(network.close)
         for url in self._config.listen_peer_urls:
             await listen(self._config, listener, [url], self._tls and self._tls.peers)
@@ -327,8 +329,8 @@ class RunningMember:
         await maintenance.prepare()
         guard.start()
         await node.start()
-        # Update the log's format before serving: after that, the embedding program's tests may fake
-        # the file system.
+        # Switch the write-ahead log to a newer format, if one is due, before serving. Later, the
+        # tests of a program that embeds the server may have replaced the file system with a fake.
         await node.update_log_format()
         if self._network:
             await self._network.caught_up()
@@ -438,7 +440,8 @@ class RunningMember:
     async def _listen_for_clients(
         self, listener: Listener, urls: list[URL]
     ) -> list[tuple[str, int]]:
-        # Check that the data directory is still in place: a unix socket in it is bound by name.
+        # Check that the data directory has not been moved: a unix socket inside it is bound by its
+        # path, which would then lead elsewhere.
         pinned_paths.verify(self.directory.member.parent)
         return await listen(self._config, listener, urls, self._tls and self._tls.clients)
 

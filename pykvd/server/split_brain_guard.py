@@ -41,8 +41,9 @@ if TYPE_CHECKING:
     from pykvd.raft import RawNode
     from pykvd.store.datadir.committer import Committer
 
-#: Seconds between two rounds of polling the peers. Together with a round's timeout it must stay
-#: below `startup_policy.LISTEN`.
+#: Seconds between two rounds of polling the peers. With a round's timeout, this must stay below
+#: `startup_policy.LISTEN`, the time for which a starting member waits to be polled by a running
+#: cluster.
 INTERVAL = 1.0
 #: Seconds between rounds of polling while all addresses of --join are connected members.
 CALM_INTERVAL = 10.0
@@ -52,9 +53,9 @@ BLANK_INTERVAL = 0.05
 ABSTAINING_INTERVAL = 0.05
 #: Longest time, in seconds, between two log lines about members that do not respond.
 SILENCE_MAX = 600.0
-#: Seconds for which a member started with --force-new-cluster, although a majority of the old
-#: cluster still runs, tells that majority to stop. The majority polls every `INTERVAL`. If it
-#: learns of this only later, it has served meanwhile, and goes on.
+#: A member started with --force-new-cluster may find a majority of its old cluster still running.
+#: For this many seconds it then tells those members to stop; they poll it every `INTERVAL`. If they
+#: notice the new cluster only later, they have served clients meanwhile, and keep running.
 EXPELLING_SECONDS = 15.0
 
 ANOTHER_CLUSTER = "the other members belong to another cluster"
@@ -147,8 +148,8 @@ class SplitBrainGuard:
         own = self._own_state()
         while True:
             await self._ask(logged_urls)
-            # This poll must not count as the first one of `start`, which has to wait for fresh
-            # responses.
+            # Do not count this as the first poll of the peers, so that `start` still waits for
+            # fresh responses before it allows a campaign.
             self._has_asked = False
             reports = self._contacts.reports().states
             if any(relations.would_expel(own, each) for _, each in reports):
@@ -188,9 +189,9 @@ class SplitBrainGuard:
         # Imported late, so that a lone member starts without it.
         from pykvd.cluster.discovery.survey import Survey  # noqa: PLC0415
 
-        # Ask without sending this member's identity. A server that runs on a copy of a member's
-        # data would pass for that member at a new address; the others would connect to it, and then
-        # be told that it has removed them.
+        # Poll the peers anonymously. If this server runs on a copy of a member's data, its identity
+        # would make them take it for that member at a new address. They would connect to it, and
+        # then be told that its forced new cluster has removed them.
         survey = Survey(None, self._tls, timeout=ASKING_TIMEOUT)
         reports = PeerReports(await survey.ask_all(None, self._recorded_urls()))
         if relations.has_majority_responded(self._own_state(), reports):
@@ -212,7 +213,7 @@ class SplitBrainGuard:
         return is_restored and self._local.alone and bool(self._config.join or self._initial_urls())
 
     def _note_lone_restore(self) -> None:
-        """Record on disk that this member was restored alone, though it is given peers.
+        """Record on disk if this member was restored as a one-member cluster, though given peers.
 
         Its old cluster may only be down, and its first log entry ends all signs of the restore.
         """
@@ -221,7 +222,7 @@ class SplitBrainGuard:
             self._was_restored_alone = True
 
     def start(self) -> None:
-        """Start polling the peers, and allow no campaign until `startup_policy` does.
+        """Start polling the peers, and forbid campaigns until their responses show that it is safe.
 
         Call it before the node starts.
         """
@@ -258,7 +259,7 @@ class SplitBrainGuard:
         await asyncio.sleep(max(0.0, until - self._now()))
 
     def _is_due(self, asked: float) -> bool:
-        """Return whether the peers need polling again after the round at the time `asked`."""
+        """Return whether to poll the peers again, given that the last poll was at time `asked`."""
         has_neighbour = self._contacts.has_others or self._event_log.calling_clusters
         if has_neighbour or self._unmet_urls() or self._missing_urls():
             return True
@@ -330,8 +331,9 @@ class SplitBrainGuard:
         reports = PeerReports(self._contacts.responses)
         for other in reports.responding:
             self._note(own, other)
-        # Look for members that run on copied data only in fresh responses. In older ones, a member
-        # that has since forced a new cluster would appear twice, and pass for its own copy.
+        # To detect two servers that run on copies of one member's data, use only fresh responses.
+        # With older ones, a member that has since forced a new cluster would appear twice, and be
+        # taken for a copy of itself.
         with suppress(OSError):
             self._copies.note(relations.copies(own, self._contacts.reports()))
         self._report(self._survey)
@@ -350,7 +352,7 @@ class SplitBrainGuard:
         log.unanswered = dict(survey.reasons)
 
     def _advise(self, other: MemberState | None) -> None:
-        """Say how to join the cluster that was found in place of this member's own."""
+        """Log how to join another cluster that was found at this member's peer addresses."""
         if other and self._repeats.wants(cluster := f"{other.cluster_id:x}"):
             from pykvd.server.advice import beside_cluster  # noqa: PLC0415
 
@@ -373,8 +375,9 @@ class SplitBrainGuard:
         try:
             hello = json.loads(request)
             if "standing" not in hello:
-                # The caller is of an older release, which assumes that any member that answers this
-                # call has no data. This member has data, so refuse the call.
+                # The polling peer is of an older release, which assumes that every member that
+                # answers this call has an empty data directory. This member has data, so refuse the
+                # call.
                 raise RpcError(Code.UNIMPLEMENTED, "this member has data")
             caller = caller_of(hello)
         except (ValueError, TypeError, KeyError, AttributeError) as error:
@@ -391,8 +394,9 @@ class SplitBrainGuard:
         return json.dumps(as_json(self._own_state())).encode()
 
     def _own_state(self) -> MemberState:
-        # While the log is replayed, report the state at the start: a half-applied
-        # --force-new-cluster would pass for a change that the old cluster has committed.
+        # While the log is replayed, tell peers this member's state from before the replay.
+        # Otherwise they would take the half-applied removals of --force-new-cluster for changes
+        # that the old cluster has committed.
         is_replaying = self._committer.index < self._first_commit
         return self._at_start if is_replaying else self._present()
 
@@ -483,7 +487,7 @@ class SplitBrainGuard:
         self._raft.allow_campaigns(allowed=not reason)
 
     def _end(self, stop: startup_policy.Stop) -> Exception | None:
-        """Leave if the member was removed; otherwise record the stop and return its error."""
+        """Make a removed member leave; record any other cause to stop, and return its error."""
         if stop.cause is not startup_policy.StopCause.REMOVED:
             return refusal_of(stop, self._memory)
         if relations.descends_from(stop.witness, self._own_state()):

@@ -49,7 +49,7 @@ def show_ready() -> None:
 def _rows(config: Config, urls: Sequence[URL], *, has_auth: bool) -> list[tuple[str, str]]:
     rows = [("" if index else "Address", _described(url)) for index, url in enumerate(urls)]
     rows.append(("Data", os.path.abspath(config.data_dir)))
-    # Plain URLs come first, because they need no certificates.
+    # URLs without TLS come first, because a client needs no certificates for them.
     grpc_urls = sorted(_dialable(config, urls), key=lambda url: url.is_secure)
     http_urls = _dialable(config, config.listen_client_http_urls) or grpc_urls
     http_urls = [url for url in http_urls if not url.is_unix and url.port]

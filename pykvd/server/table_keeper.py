@@ -13,7 +13,7 @@ if TYPE_CHECKING:
 
 
 class TableKeeper:
-    """Turns the table that validates clients' caches on or off as auth and membership change.
+    """Allows or forbids reads from local clients' caches as auth and the membership change.
 
     It serves one run of the member, and acts before the response to the call that caused a change.
     """
@@ -26,13 +26,13 @@ class TableKeeper:
         self._is_open = False
 
     def start(self) -> None:
-        """Begin to follow the member's state; call it once the member serves."""
+        """Begin to track whether clients may use their caches; call it once the member serves."""
         self._auth.listeners.append(self._follow)
         self._local.changed = self._follow
         self._follow()
 
     def stop(self) -> None:
-        """Stop validating clients' caches for good: the store may be replaced from now on."""
+        """Forbid reads from clients' caches for good, because the store may now be replaced."""
         self._table.is_retired = True
         self._close()
 

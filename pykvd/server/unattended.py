@@ -49,7 +49,10 @@ class UnattendedTasks(PeriodicTask):
         space.reserve_disk(wal, drops_history=options.drops_history)
 
     async def start(self) -> None:
-        """Resume the leases; call it after the node's start, before clients can see a lease."""
+        """Restore the leases' saved expiry times; call it after the node's start, before serving.
+
+        No client may see a lease before that.
+        """
         if self._table:
             self._table.start()
         node = self._node
@@ -75,7 +78,10 @@ class UnattendedTasks(PeriodicTask):
             self._leases.check()
 
     def stop(self) -> None:
-        """Cancel the work, and sync the ends of the leases; later renewals are still recorded."""
+        """Stop the tasks, and sync the leases' expiry times to disk.
+
+        Later renewals are still recorded.
+        """
         super().stop()
         if self._table:
             self._table.stop()

@@ -109,7 +109,7 @@ def make_split_brain_guard(
 
 
 def source_of(node: Node) -> Source:
-    """Collect the parts of a node that the archiver reads."""
+    """Collect the components of a node from which the backup archiver reads."""
     return Source(
         node.local,
         node.applier,

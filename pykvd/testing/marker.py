@@ -16,7 +16,8 @@ if TYPE_CHECKING:
 
     import pytest
 
-#: Options that differ between the members of a cluster, which therefore sets them itself.
+#: Options that differ between the members of a test cluster, so that the cluster sets them itself
+#: for each member.
 _SET_BY_CLUSTER = (
     "name",
     "listen_client_urls",
@@ -45,7 +46,10 @@ class Marker:
         self.data_dir: str | Path | None = self._options.pop("data_dir", None)
 
     def server_config(self, home: Path, ports: ExitStack) -> Config:
-        """The configuration of a lone server in `home`. `ports` releases its free ports."""
+        """Build the configuration of a test's single server, with its data in `home`.
+
+        `ports` releases the ports that are reserved for the server.
+        """
         # Warn of a useless `members=` only in the test's own pytest marker. One on a class or a
         # module may be meant for other tests, which use a cluster.
         own = [each for each in self._test.own_markers if each.name == self._name]

@@ -23,7 +23,8 @@ if TYPE_CHECKING:
 MARKER = "pykvd"
 _FAILED = "_pykvd_failed"
 _UNSAFE = re.compile(r"[^A-Za-z0-9._-]+")
-#: Characters of a test's ID in the name of its kept data; some file systems allow only 143.
+#: The most characters of a test's ID that go into the name of the directory which keeps its data;
+#: some file systems allow only 143 in a name.
 _MAX_NAME = 130
 
 

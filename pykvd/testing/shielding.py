@@ -18,12 +18,13 @@ from pykvd.common.files.pinned_paths import PinnedPath
 from pykvd.daemon import preloading
 
 _COPIED = ("asyncio", "fcntl", "io", "os", "pathlib", "shutil", "tempfile", "time")
-#: Further modules of which the server gets copies that mocks cannot reach, because they define
-#: functions of those in `_COPIED`.
+#: To keep a test's mocks from the server, it gets private copies of the standard modules in
+#: `_COPIED`. These modules define some of their functions, and so are copied too.
 _COPIED_TOO = ("genericpath", "posixpath", "pathlib._abc", "pathlib._local")
 _SHIELDED = (*preloading.PACKAGES, "config.paths", "embedded", "testing.plugin")
-#: Modules that are not shielded from a test's mocks: clients read certificates with `pem`, and
-#: PyJWT checks the tokens of `options` by the test's time.
+#: Modules that are deliberately left open to a test's mocks: `pem`, because clients read their
+#: certificates with it too, and the auth `options`, because PyJWT checks their tokens by the test's
+#: possibly mocked time.
 _EXPOSED = ("pykvd.common.certificates.pem", "pykvd.store.auth.options")
 #: The server's modules get their own `open`. It is wrapped, because pyfakefs would recognise and
 #: replace the built-in function.
@@ -32,7 +33,7 @@ _OPEN = {"open": partial(io.open)}
 
 @cache
 def shield_servers() -> None:
-    """Shield all servers of this process from later patches."""
+    """Keep tests' later mocks, as of `os` or `time`, from affecting this process's servers."""
     for name in ("pykvd.testing.marker", "pykvd.embedded.thread_transport", "pykvd.client.sync"):
         import_module(name)
     preloading.load()
@@ -49,7 +50,7 @@ def _fill(target: dict[str, Any], source: dict[str, Any]) -> None:
 
 
 def _copy(value: Any) -> Any:
-    """The replacement for one global of a server's module: a copy that no mock will find."""
+    """Return a private copy of a global in a server's module, so that tests' mocks miss it."""
     if ismodule(value) and value.__name__ in _COPIED + _COPIED_TOO:
         return _namespace(value.__name__)
     if isfunction(value) and (home := value.__globals__["__name__"]) in _COPIED + _COPIED_TOO:
@@ -63,8 +64,8 @@ def _copy(value: Any) -> Any:
     if value is Path or value is TemporaryDirectory:
         return _subclass(PosixPath if value is Path else value)
     if type(value) is PosixPath:
-        # Change the path's class in place, because the same object may be the default of an
-        # argument.
+        # Change this path object's class to one that mocks cannot reach, instead of replacing the
+        # object: a function may also hold it as an argument's default.
         value.__class__ = _subclass(PosixPath)
     return value
 
@@ -74,7 +75,8 @@ _namespaces: dict[str, SimpleNamespace] = {}
 
 def _namespace(name: str) -> SimpleNamespace:
     if name not in _namespaces:
-        # Register the namespace before it is filled, because the copied modules import each other.
+        # Register the module's copy before filling it: the copied modules import each other, which
+        # would otherwise recurse for ever.
         _namespaces[name] = SimpleNamespace()
         _fill(vars(_namespaces[name]), vars(sys.modules[name]))
     return _namespaces[name]

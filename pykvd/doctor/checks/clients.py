@@ -46,8 +46,9 @@ def is_busy(member: MemberFacts, share: float = BUSY) -> bool:
     ran = member.moment.rate("pykvd_loop_cpu_seconds_total")
     waited = member.moment.rate("pykvd_loop_cpu_wait_seconds_total")
     return (
-        # A member that is idle but starved of CPU waits much and hardly runs. Its clients are not
-        # to blame, so some time must have been spent running.
+        # Count the wait for a CPU as load only if the event loop also ran for some time. An idle
+        # member on an overloaded machine waits much but hardly runs, and its clients are not to
+        # blame.
         (ran + waited >= share and ran >= share / 10)
         or (member.metrics.value("pykvd_proposals_waiting_bytes") or 0) >= WAITING
     )
@@ -72,7 +73,7 @@ def load(facts: Facts) -> Iterator[Finding]:
 
 
 def _greedy(kind: str, rows: Sequence[pb.Usage]) -> str:
-    """Describe the connection, else the host, or the user that causes most of the load."""
+    """Describe the connection, host or user that causes most of a member's load; empty if none."""
     groups: dict[str, list[pb.Usage]] = {}
     for row in rows:
         # Rows in parentheses, such as "(no user)", stand for no single client.

@@ -8,7 +8,8 @@ from pykvd.doctor.facts import Facts, MemberFacts
 from pykvd.doctor.findings import CHECK_DNS, Finding, Severity, lately, names, span
 from pykvd.doctor.windows import ELECTION_WINDOWS
 
-#: This many changes of the leader within the window are reported. Planned handovers do not count.
+#: The doctor reports frequent elections from this many changes of the leader in the examined
+#: period. Planned leadership transfers do not count.
 ELECTIONS = 4
 #: A member is reported as lagging if it is this many log entries behind.
 LAG = 1000
@@ -102,15 +103,15 @@ def members(facts: Facts) -> Iterator[Finding]:
 
 
 def _gaps(facts: Facts) -> Iterator[Finding]:
-    """Say which members or checks were left out, so that an "ok" does not promise too much."""
+    """Report the members or checks that the doctor skipped, so that an "ok" is not misleading."""
     if not facts.listed and facts.answering:
         text = f"only {names(facts.answering)} could be examined: {facts.obstacle}"
         yield Finding(Severity.NOTE, text)
     if unread := [each for each in facts.answering if each.scraped and not each.metrics]:
         text = f"no /metrics at the client URL of {names(unread)}: most checks were left out there"
         yield Finding(Severity.NOTE, text)
-    # The metric pykvd_clock_seconds came in the same release as the history of metrics, so a member
-    # without it keeps no history.
+    # Add a note for members too old to keep past values of their metrics. They are recognized by
+    # lacking the metric pykvd_clock_seconds, which came in the same release.
     if old := [m for m in facts.members if m.windows and not m.metrics.each("pykvd_clock_seconds")]:
         text = f"no history of metrics on {names(old)}: latencies and elections are of one second"
         yield Finding(Severity.NOTE, text)

@@ -16,8 +16,9 @@ FILLING = 0.8
 #: A history of this many revisions is reported if no compaction ran for `UNCOMPACTED_S` seconds.
 HISTORY = 100_000
 UNCOMPACTED_S = 7 * DAY_S
-#: The scrub and the comparison of members each read all records. Such a pass is overdue after this
-#: many seconds, plus one second for each `PASS_BYTES` of the store.
+#: Two background checks read all records: a member's check of its own store, and the leader's
+#: comparison of the members. Each is overdue after this many seconds, plus one second for each
+#: `PASS_BYTES` of the store.
 PASS_S = 3600
 PASS_BYTES = 25_000
 #: A member that the leader could not compare with itself for this many seconds gets a note.
@@ -45,8 +46,8 @@ LIVE_KEYS = (
     "with a higher `--quota-backend-bytes`"
 )
 RETENTION = "`--auto-compaction-retention` keeps history from filling the store"
-#: A store's file has this many bytes of free pages again a few commits after a defragmentation, so
-#: defragmenting cannot win them.
+#: A few commits after a defragmentation, a store's file has this many bytes of free pages again. So
+#: the doctor does not count them as space that defragmenting would free.
 ALWAYS_FREE = 64 << 10
 REPLACE = "replace the member that `pykvctl alarm list` names (its log has the commands)"
 CHOOSE = (
@@ -62,8 +63,9 @@ def alarms(facts: Facts) -> Iterator[Finding]:
         if name == "NOSPACE":
             worst = _fullest(facts) or facts.answering[0]
             left = worst.quota - worst.size
-            # No member reports the size of the write that was refused. But no stored write is
-            # larger than the file, so that much room is enough for the writes seen so far.
+            # Decide whether the write that raised NOSPACE would fit now. No member reports its
+            # size, but no earlier write can be larger than the store's whole file, so that much
+            # free quota counts as enough.
             if left > min(ROOM, worst.size):
                 way = f"there is room now for writes below {human_bytes(left)}"
             else:
@@ -130,8 +132,9 @@ def _fullest(facts: Facts) -> MemberFacts | None:
 def _way_to_room(member: MemberFacts) -> str:
     """The advice for what fills a member's file: free pages, history or live keys."""
     defragment = "`pykvctl defrag --cluster`"
-    # A large write can raise NOSPACE while the file is still well below the quota. Compare the use
-    # with the file's size then.
+    # A large write can raise NOSPACE while the store's file is still well below the quota. In that
+    # case, judge whether defragmenting helps by comparing the bytes in use with the file's size,
+    # not with the quota.
     limit = member.size if member.size < FILLING * member.quota else member.quota
     if member.size_in_use < FILLING * limit:
         return f"free the unused space with {defragment}"
@@ -144,8 +147,8 @@ def _way_to_room(member: MemberFacts) -> str:
     revision = revision or (member.status.header.revision if member.status else 0)
     compacted = member.metrics.value("etcd_debugging_mvcc_compact_revision")
     if compacted == revision or member.metrics.value("pykvd_store_keys_with_history") == 0:
-        # Advise a defragmentation first after a compaction, which leaves holes in pages that still
-        # count as in use.
+        # If the store was compacted, advise defragmenting before deleting keys: a compaction leaves
+        # partly empty pages, which the metrics still count as in use.
         first = "defragment first, unless you have since the last compaction; only then "
         advice = first + LIVE_KEYS if (compacted or 0) > 0 else LIVE_KEYS
         return f"live keys fill the store, so a compaction frees nothing: {advice}"
@@ -158,7 +161,8 @@ def _way_to_room(member: MemberFacts) -> str:
 
 def prefixes(facts: Facts) -> Iterator[Finding]:
     """Report prefixes that are nearly at their enforced quota, or whose quota refused writes."""
-    # All members count the same usage, but one may lag, so take the highest value of each.
+    # All members count the same usage per key prefix, but a member may lag. So take the highest
+    # value that any member reports for each prefix and metric.
     quotas: dict[str, dict[str, float]] = defaultdict(lambda: defaultdict(float))
     for member, metric in product(facts.members, PREFIX_METRICS):
         name = metric.removeprefix("pykvd_prefix_quota_")
@@ -211,7 +215,7 @@ def compaction(facts: Facts) -> Iterator[Finding]:
 
 
 def integrity(facts: Facts) -> Iterator[Finding]:
-    """Report corrupt members, members that cannot be compared, and overdue full checks."""
+    """Report corrupt members, members whose data the leader cannot compare, and overdue checks."""
     for each in facts.members:
         if each.metrics.value("pykvd_store_corrupt"):
             advice = "check its disk; its log has the commands that replace or restore it"
@@ -252,7 +256,7 @@ def _overdue(facts: Facts, members: list[MemberFacts], metric: str) -> float:
 
 
 def backups(facts: Facts) -> Iterator[Finding]:
-    """Report whether backups are recent, and whether they would go on under any other leader."""
+    """Report whether backups are recent, and whether every member could make them as the leader."""
     scraped = [each for each in facts.members if each.metrics.value("etcd_server_id")]
     ours = [each for each in scraped if each.release.startswith("pykvd")]
     able = [each for each in ours if each.metrics.value("pykvd_backup_failures_total") is not None]
@@ -266,8 +270,8 @@ def backups(facts: Facts) -> Iterator[Finding]:
         text = f"there are no backups while {names(unable).replace(', ', ' or ')} leads"
         yield Finding(Severity.WARNING, text, shared)
     ages = [(age, each) for each in able if (age := _backup_age(each)) is not None]
-    # If the leader has written no backup yet, followers find none either. Their errors would only
-    # repeat that fault.
+    # Report members that could not continue the backups only if a backup exists. Before the leader
+    # has written one, the followers' errors would only repeat that it is missing.
     for each in able if all(age < NEVER_S for age, _ in ages) else ():
         if _backup_age(each) is None and (error := _backup_error(each)):
             text = f"{each.name} could not continue the backups: {error}"

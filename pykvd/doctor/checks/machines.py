@@ -15,8 +15,8 @@ FEW = 3
 CPU_WAIT = 0.25
 #: An event loop is reported as late if the p99 of its timers' lag reaches this many seconds.
 LATE_S = 0.1
-#: A disk sync or a round trip waits for the event loop up to about this many times. A late loop
-#: thus explains that multiple of its lag, and the disk or network is not blamed for it.
+#: A measured disk sync or network round trip includes up to about this many waits for the event
+#: loop. So latency up to this multiple of the loop's lag is not blamed on the disk or the network.
 WAITS = 5
 #: A write that is outstanding for this many seconds counts as hung.
 HUNG_S = 5.0

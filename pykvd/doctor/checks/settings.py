@@ -74,7 +74,7 @@ def _failed_reloads(member: MemberFacts) -> Iterator[Finding]:
 
 
 def _ends(member: MemberFacts) -> Iterator[_End]:
-    """For each TLS flag of a member, the first expiry that will make its connections fail."""
+    """Yield for each TLS flag of a member the first certificate expiry that breaks connections."""
     files = defaultdict(list)
     for labels, expires in member.metrics.each("pykvd_certificate_expiry_timestamp_seconds"):
         files[labels.get("flag", "").removeprefix("--")].append(expires)
@@ -87,8 +87,9 @@ def _ends(member: MemberFacts) -> Iterator[_End]:
             for labels, expires in needed_cas
             if labels.get("flag") == flag
         ]
-        # A rotation may have left an old CA in the file. Unless the member names the CAs that it
-        # needs, which releases before 0.12.0 do not, only the last CA to expire counts.
+        # A file of trusted CAs may still hold an old, unused CA after a rotation. So warn only of
+        # the CA that expires last, unless the member reports which CAs are in use, as it does from
+        # release 0.12.0.
         decisive = max(dates) if "trusted-ca" in flag else min(dates)
         yield min(needed, default=_End(decisive, which, advice))
 
@@ -153,7 +154,7 @@ def _differing_keys(facts: Facts) -> Iterator[Finding]:
 
 
 def setup(facts: Facts) -> Iterator[Finding]:
-    """Report a cluster of `pykvctl init` on which nobody has run `auth init` yet."""
+    """Report a cluster set up with `pykvctl init` whose auth was never enabled by `auth init`."""
     if any(each.metrics.value("pykvd_setup_unfinished") for each in facts.members):
         text = "the set-up is not finished: auth is off, so applications get no access or root's"
         advice = "restore the backup if these hosts replace others; otherwise `pykvctl auth init`"
@@ -173,7 +174,10 @@ def releases(facts: Facts) -> Iterator[Finding]:
 
 
 def level(facts: Facts) -> Iterator[Finding]:
-    """Report members with --hold-level, which is usual only for a while after an upgrade."""
+    """Report members whose --hold-level keeps new features off to allow a downgrade.
+
+    That is usual only for a while after an upgrade.
+    """
     if held := [each for each in facts.members if each.metrics.value("pykvd_feature_level_held")]:
         now = max(each.metrics.value("pykvd_feature_level") or 1 for each in held)
         text = f"the feature level is held at {now:.0f} by {names(held)}"

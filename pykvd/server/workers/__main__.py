@@ -55,8 +55,9 @@ class Worker:
             lambda: os._exit(0),
         )
         self._channel = self._front.channel
-        # When the channel is congested, let requests wait at their connections, where clients are
-        # scheduled fairly.
+        # While the socket to the main process is congested, stop taking requests from client
+        # connections. They then wait there, where the scheduler serves clients fairly, instead of
+        # in the socket's queue.
         self._channel.on_congestion = self._scheduler.pause
 
     async def run(self, descriptor: int) -> None:
@@ -93,8 +94,8 @@ class Worker:
         server.budget.reason = server.budget.reason.replace("--", "a worker's share of --")
         server.counters.copy_from(setup.counters)
         self._dropped_before = setup.counters.log_lines_dropped
-        # Clear the connection counts inherited from the previous worker: its connections ended with
-        # it.
+        # This worker continues the metrics of the worker that it replaces. Clear the counts of open
+        # connections, because those ended with that worker.
         server.counters.certificates.connections.clear()
         return server
 
@@ -117,7 +118,7 @@ class Worker:
 
 
 def _load_tls(setup: Setup) -> TlsServer | None:
-    """Read the TLS files. If that fails, exit: the main process serves with what it has loaded."""
+    """Load the worker's TLS files, or exit on failure, so that the main process serves instead."""
     if not setup.tls:
         return None
     # Imported late, because most servers have no TLS.

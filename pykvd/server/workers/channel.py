@@ -27,16 +27,20 @@ if TYPE_CHECKING:
 # Defines request headers that later calls refer to by number; the payload is a pickled `link.Head`.
 HEAD: Final = 1
 FORGET_HEADS: Final = 2
-# Starts a unary call; `extra` is the number of its headers, and the payload is the request.
+# This kind of record starts a unary call. `extra` identifies request headers that were sent
+# earlier, and the payload is the request.
 CALL: Final = 3
-# Starts a streaming call; `extra` is the number of its headers.
+# This kind of record starts a streaming call; `extra` identifies request headers that were sent
+# earlier.
 STREAM: Final = 4
 # Carries one message that the client has sent on a stream.
 REQUEST: Final = 5
-LAST: Final = 6  # the client has half-closed the stream
+# Tells the main process that the client has half-closed the stream.
+LAST: Final = 6
 # Reports in `extra` how many bytes of a stream or a large reply the client has consumed.
 CONSUMED: Final = 7
-GONE: Final = 8  # the client's call or stream is over
+# Tells the main process that the client's call or stream is over.
+GONE: Final = 8
 # Asks the main process for a key, given in the payload, that the worker wants to cache.
 COPY: Final = 9
 # Asks whether the worker's cache is up to date; `extra` is the number of reads that wait for that.
@@ -45,7 +49,8 @@ ASK: Final = 10
 DROP_COPIES: Final = 11
 # Reports the worker's metrics, as a pickled `Counters`.
 COUNTERS: Final = 12
-READY: Final = 13  # the worker is serving
+# Tells the main process that the worker is serving.
+READY: Final = 13
 # Reports the TLS files that the worker has loaded, as a pickled list of `LoadedFile`.
 TLS_FILES: Final = 33
 
@@ -57,19 +62,21 @@ SETUP: Final = 14
 REPLY: Final = 15
 # Fails a unary call; `extra` is the gRPC status code, and the payload is the error's text.
 FAILURE: Final = 16
-HEADERS: Final = 17  # send a stream's response headers
+# Tells the worker to send a stream's response headers.
+HEADERS: Final = 17
 # Sends a stream's client the payload, which already has its gRPC framing.
 MESSAGE: Final = 18
 # Sends a stream's client a message that no other stream shares; the worker adds the gRPC framing.
 OWN_MESSAGE: Final = 19
-AGAIN: Final = 20  # repeat the last MESSAGE on another stream
+# Tells the worker to send the payload of the last MESSAGE record on another stream too.
+AGAIN: Final = 20
 # Ends a stream; `extra` is the gRPC status code, and the payload is the error's text.
 FINISH: Final = 21
 # Tells the worker to stop reading a stream's messages from the client, until RESUME.
 PAUSE: Final = 22
 RESUME: Final = 23
-# Answers ASK: `extra` is 1 if the worker may read its cache, and the payload is the response
-# header.
+# Answers a worker's question (ASK) whether its cache is up to date: `extra` is 1 if the worker may
+# read its cache, and the payload is the header for its responses.
 ANSWER: Final = 24
 # Fills the worker's cache: the payload is a key and its response, the number is the key's length,
 # and `extra` is the cache's generation (epoch).
@@ -78,8 +85,8 @@ COPIED: Final = 25
 TOO_LARGE: Final = 26
 # Tells the worker to stop; `extra` is the time that calls get to finish, in milliseconds.
 DRAIN: Final = 27
-# Answers ASK by failing all reads that wait for the cache, with a status code and text as in
-# FAILURE.
+# Answers a worker's question (ASK) whether its cache is up to date by failing all reads that wait
+# for the answer. It carries a gRPC status code and an error text.
 REFUSAL: Final = 28
 # Tells the worker to hold back (`extra` is 1) or admit (0) the requests of the connection whose
 # address is the payload.
@@ -186,7 +193,7 @@ class Channel(asyncio.Protocol):
             self._rest += memoryview(data)[position:]
 
     def _continue_later(self) -> None:
-        """Yield to the loop; data already received waits in `_rest`."""
+        """Pause processing the socket's data until the event loop's next iteration."""
         assert self._transport
         self._transport.pause_reading()
         self._loop.call_soon(self._continue)

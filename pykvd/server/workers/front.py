@@ -28,10 +28,12 @@ if TYPE_CHECKING:
 
 #: The most sets of request headers that the main process remembers for one worker.
 MAX_HEADS = 4096
-#: A worker reports the bytes that a client has consumed once there are this many. The main process
-#: stops sending at a far larger number of unread bytes.
+#: For flow control, a worker tells the main process how many response bytes a client has consumed,
+#: once there are this many to report. The main process pauses sending only at a far larger number
+#: of unconsumed bytes.
 CONSUMED_BYTES = 32 << 10
-#: Seconds for which reads bypass the cache after the main process has denied reading it.
+#: Seconds for which a worker forwards all reads to the main process, after that has forbidden it to
+#: use its read cache.
 REFUSED_S = 1.0
 
 
@@ -57,8 +59,9 @@ class Front:
         self._streams: dict[int, _Receiver] = {}
         self._message = b""
         self._cache = ReadCache()
-        #: Reads that wait for the main process to confirm that the cache is up to date: those for
-        #: the next ASK record, and those of the ASK in flight.
+        #: Reads that wait for the main process to confirm that the worker's cache is up to date.
+        #: `_reads` wait for the next request for that confirmation, and `_asked` for the one
+        #: already sent.
         self._reads: list[_Read] = []
         self._asked: list[_Read] = []
         self._armed = False

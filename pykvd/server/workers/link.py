@@ -152,7 +152,7 @@ class WorkerLink:
             receiver.consumed(extra)
 
     def message(self, number: int, framed: bytes, count: int) -> None:
-        """Send messages; those that go to many streams in a row cross the channel once."""
+        """Send the worker a stream's messages, without resending a payload that it has just got."""
         if framed is self._message:
             self.channel.send(kind.AGAIN, number, count)
         else:
@@ -162,8 +162,9 @@ class WorkerLink:
     def _pop_stream(self, number: int) -> RelayedStream | None:
         stream = self._streams.pop(number, None)
         if self._message and not self._streams:
-            # Both processes keep the last stream message, to repeat it cheaply. No stream is left,
-            # so replace it with an empty one to free its memory.
+            # The main process and the worker both keep the last streamed message, so that it can go
+            # to further streams without being sent again. No stream is left now, so replace it with
+            # an empty message to free its memory.
             self.message(0, b"", 0)
         return stream
 
@@ -182,12 +183,13 @@ class WorkerLink:
 
     def _copy(self, _number: int, _extra: int, key: bytes) -> None:
         if not self._checks_callers:
-            # Skip the key if the store is corrupt: the worker may then not read its cache anyway.
+            # If the store is corrupt, do not send the worker the key to cache: it is then forbidden
+            # to use its cache anyway.
             with suppress(CorruptStoreError):
                 self._send_copy(key, self._copied.add(key, self._applier.store.get(key)))
 
     def changed(self, events: Events) -> None:
-        """Send the changes of cached keys; a long write invalidates the whole cache."""
+        """Send the worker new values of its cached keys; a long write invalidates them all."""
         if not isinstance(events, list):
             self._copied.clear(0)
             self._index = None
@@ -215,7 +217,7 @@ class WorkerLink:
             self._refuse(number, error.code, error.message)
 
     def _allow(self, number: int, reads: int) -> None:
-        """After the read barrier: let the worker read its cache, unless that is invalid."""
+        """Once a linearizable read may proceed, let the worker use its cache, if that is valid."""
         store = self._applier.store
         if self._checks_callers or self._index is not store.index or self._local.corruption:
             self._deny(number)
@@ -224,7 +226,7 @@ class WorkerLink:
         self.channel.send(kind.ANSWER, number, 1, self._applier.header.at(store.revision))
 
     def _deny(self, number: int) -> None:
-        """Have the worker drop its cache and send its reads here."""
+        """Have the worker drop its cache, and forward its reads to the main process."""
         self._copied.clear(0)
         self._index = self._applier.store.index
         self.channel.send(kind.ANSWER, number, 0)

@@ -99,7 +99,7 @@ class Workers:
     # Starting the workers
 
     def listen(self, urls: Sequence[URL]) -> tuple[str, int]:
-        """Bind the one address of `urls` for every worker; returns it. Raises OSError."""
+        """Bind a socket per worker to the address of `urls`, and return it. Raises OSError."""
         url = urls[0]
         if not self._config.socket_reuse_port:
             # Check first that the port is free: the workers bind with SO_REUSEPORT, which would
@@ -154,7 +154,7 @@ class Workers:
         )
 
     async def _keep(self, slot: int, ready: asyncio.Future[None]) -> None:
-        """Keep a worker running in this slot until the server stops."""
+        """Keep worker number `slot` running, restarting it if it dies, until the server stops."""
         counters = Counters()
         self._parts.counters.append(counters)
         while not self._stopping:

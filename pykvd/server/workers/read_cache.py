@@ -58,7 +58,10 @@ class CachedKeys:
         return framed + RANGE_COUNT_ONE if framed else b""
 
     def changes(self, events: Iterable[KeyEvent]) -> Iterator[tuple[bytes, bytes | None]]:
-        """Yield each changed key that is cached, with its new copy; None if that is too large."""
+        """Yield each changed key that the worker caches, and its new response; None if too large.
+
+        The worker then no longer counts as caching that key.
+        """
         keys = self._keys
         for event in events:
             key = event.key
@@ -69,7 +72,7 @@ class CachedKeys:
                 yield key, copy
 
     def clear(self, epoch: int) -> None:
-        """Forget all keys, and tag later copies with `epoch`; the worker ignores epoch 0."""
+        """Forget all cached keys, and start cache generation `epoch`; workers ignore number 0."""
         self.epoch = epoch
         self._keys.clear()
 
@@ -96,7 +99,7 @@ class ReadCache:
         return self._held > self._total
 
     def put(self, key: bytes, copy: bytes | None, epoch: int) -> None:
-        """Cache a key's response, unless it was sent before the cache was last dropped."""
+        """Cache a key's response, unless it was sent before this cache was last emptied."""
         if epoch == self.epoch:
             before = self._copies.get(key)
             if before is None and key not in self._copies:
@@ -105,7 +108,7 @@ class ReadCache:
             self._copies[key] = copy
 
     def clear(self) -> int:
-        """Drop all copies; returns the new epoch."""
+        """Empty the cache, and return the number of its new generation."""
         self._copies.clear()
         self._held = 0
         self.epoch += 1

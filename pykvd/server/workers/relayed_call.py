@@ -19,7 +19,8 @@ if TYPE_CHECKING:
 
     from pykvd.server.workers.link import Head, WorkerLink
 
-#: Most bytes of one reply in the channel and the worker; a larger reply is sent in parts.
+#: The most bytes of one reply that may be on their way through a worker at a time. A larger reply
+#: is sent piece by piece, as the client consumes it.
 WINDOW_BYTES = 2 * PARTS_BYTES
 
 
@@ -101,7 +102,7 @@ class RelayedCall(LocalCall):
 
     @property
     def held(self) -> int:
-        """The bytes of the reply that wait in the main process and count against its budget."""
+        """The reply's unsent bytes, which count against the main process's memory budget."""
         return self.buffered if self._number in self._link.calls else 0
 
     @property
