@@ -339,10 +339,10 @@ def commit(engine: Engine, request: rpc.TxnRequest, timeout: Duration | None) ->
     return mapped(plan, lambda response: txn_result(request, response))
 
 
-def txn_result(request: rpc.TxnRequest, response: rpc.TxnResponse) -> TxnResult:
+def txn_result(request: rpc.TxnRequest, answer: rpc.TxnResponse) -> TxnResult:
     """Convert a Txn's response; raises DataLoss unless it has a result for each operation."""
-    asked = request.success if response.succeeded else request.failure
+    asked = request.success if answer.succeeded else request.failure
     kinds = [_RESPONSES.get(operation.WhichOneof("request")) for operation in asked[:]]
-    if [each.WhichOneof("response") for each in response.responses[:]] != kinds:
+    if [each.WhichOneof("response") for each in answer.responses[:]] != kinds:
         raise errors.DataLoss("the server's answer does not belong to the transaction")
-    return TxnResult.of(response)
+    return TxnResult.of(answer)

@@ -31,7 +31,9 @@ if TYPE_CHECKING:
 class AsyncDatabase(AsyncClient):
     """An `AsyncClient` that keeps its directory's server running; made by `pykvd.open_async`."""
 
-    def __init__(self, attachment: Attachment, cache_bytes: int, **options: Any) -> None:
+    def __init__(
+        self, attachment: Attachment, *, cache_bytes: int = arguments.CACHE_BYTES, **options: Any
+    ) -> None:
         super().__init__([attachment.endpoint], **options)
         self._attachment = attachment
         self._read_cache = attachment.cache = ReadCache(cache_bytes, is_async=True)
@@ -84,7 +86,7 @@ def open_async(
     """`pykvd.open` for asyncio: await the result, or enter it with `async with`."""
     attachment = Attachment.of(path, config)
     cache_bytes = arguments.integer("cache_bytes", cache_bytes)
-    database = AsyncDatabase(attachment, cache_bytes, **client_options(options))
+    database = AsyncDatabase(attachment, cache_bytes=cache_bytes, **client_options(options))
     timeout = arguments.seconds("start_timeout", start_timeout)
 
     async def start() -> AsyncDatabase:

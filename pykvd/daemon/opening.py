@@ -58,7 +58,7 @@ def open(  # noqa: A001 - as in shelve and dbm
         with _importing:
             from pykvd.daemon.sync import Database, client_options  # noqa: PLC0415
 
-        return Database(attachment, cache_bytes, **client_options(options))
+        return Database(attachment, cache_bytes=cache_bytes, **client_options(options))
 
     if options:
         database()  # a wrong option must not start a server

@@ -51,7 +51,9 @@ def adopt_limit(engine: Engine, attachment: Attachment, options: ClientOptions) 
 class Database(Client):
     """A `Client` that keeps its directory's server running; made by `pykvd.open`."""
 
-    def __init__(self, attachment: Attachment, cache_bytes: int, **options: Any) -> None:
+    def __init__(
+        self, attachment: Attachment, *, cache_bytes: int = arguments.CACHE_BYTES, **options: Any
+    ) -> None:
         super().__init__([attachment.endpoint], proxy="never", **options)
         self._attachment = attachment
         self._read_cache = attachment.cache = ReadCache(cache_bytes)
