@@ -32,7 +32,7 @@ def warn_caller(
 
 
 def warn_of_unarchived(directory: str, reason: str) -> None:
-    """Warn that a server has stopped before its archive was complete, if there is a `reason`."""
+    """Warn that a stopped server's backup archive may lack changes, if `reason` is set."""
     if reason:
         warn_caller(
             f"the archive may lack the last changes of {directory}: {reason}; keep the directory, "
@@ -42,7 +42,7 @@ def warn_of_unarchived(directory: str, reason: str) -> None:
 
 
 def _caller() -> tuple[str, int, dict[str, Any]]:
-    """The file, the line and the globals of the program's call."""
+    """Return the file, line and globals of the place where the user's program called pykvd."""
     frame = next(iter(waiting_caller.get(())), sys._getframe(1))
     while (outer := frame.f_back) and str(frame.f_globals.get("__name__")).startswith(_PASSING):
         frame = outer

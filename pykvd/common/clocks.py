@@ -8,13 +8,14 @@ from collections.abc import Callable
 from datetime import timedelta
 from importlib.util import module_from_spec
 
-# Load a second instance of `time`, because freezegun also replaces references to the functions of
-# the first.
+# Load a private copy of the `time` module, so that our clocks keep running when a program's tests
+# use freezegun, which replaces even saved references to the usual module's functions.
 assert time.__spec__
 _time = module_from_spec(time.__spec__)
 
-# time-machine 2 replaces the C function of `monotonic` in every instance. It spares `perf_counter`,
-# which reads the same clock on Linux and macOS.
+# Use `perf_counter` as the monotonic clock: the test library time-machine 2 fakes `monotonic` even
+# in our private copy of `time`, but not `perf_counter`. Both read the same clock on Linux and
+# macOS.
 monotonic: Callable[[], float] = _time.perf_counter
 monotonic_ns: Callable[[], int] = _time.perf_counter_ns
 perf_counter: Callable[[], float] = _time.perf_counter

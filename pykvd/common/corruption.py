@@ -34,7 +34,8 @@ class DamagedError(Exception):
         super().__init__(text)
         self.text = text
         self.way_out = ANY_WAY_OUT
-        #: Whether the member is known to be its whole cluster, so that there is none to rejoin.
+        #: Whether the damaged member is known to be the only one of its cluster, so that it cannot
+        #: recover by rejoining.
         self.is_alone = False
 
     def __str__(self) -> str:
@@ -42,4 +43,4 @@ class DamagedError(Exception):
 
 
 class StaleError(DamagedError):
-    """The member lacks what it has acknowledged to the others, as after a rollback of its disk."""
+    """The member has lost data that it acknowledged to its peers, as after a disk rollback."""

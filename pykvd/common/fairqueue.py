@@ -12,7 +12,7 @@ from typing import Final, Generic, NamedTuple, TypeVar
 
 T = TypeVar("T")
 
-#: The cost of one second of work, for queues that count cost in bytes.
+#: A fair queue that measures each client's cost in bytes charges this many for one second of work.
 SECOND_COST: Final = 32 << 20
 
 
@@ -31,26 +31,28 @@ def client_of(peer: str, user: str = "") -> Client:
 
 
 class _Shares:
-    """One level of the fair queue: orders waiting keys by the service they have received.
+    """Orders the waiting users, hosts or connections by the work done for each, least first.
 
     A key is a tenant or a connection, and its service is counted in virtual time.
     """
 
     def __init__(self) -> None:
-        #: The service (work done so far) of the tenant or connection that `first` returned last.
-        #: One that returns to the queue starts no lower, so it earns no credit while idle.
+        #: The work done so far for the tenant or connection that was chosen last. A client that
+        #: returns to the queue is counted as having had at least this much, so it earns no credit
+        #: while idle.
         self._floor = 0.0
-        #: The service (work done so far) that a new tenant or connection starts with. It rises with
-        #: every charge; otherwise a stream of newcomers would starve the old ones.
+        #: A new tenant or connection is counted as having had this much work done for it. The value
+        #: rises whenever work is charged; otherwise a stream of newcomers would starve the old
+        #: ones.
         self._start = 0.0
         self._served: dict[str, float] = {}
-        #: A heap of (service, order of arrival, key); `first` updates an entry's service after a
-        #: charge.
+        #: A heap of the waiting tenants or connections, as (work done for it, order of arrival,
+        #: name). The amount of work may be stale; `first` refreshes it.
         self._waiting: list[tuple[float, int, str]] = []
         self._arrivals = 0
 
     def enter(self, key: str) -> None:
-        """Add a key that is not waiting."""
+        """Add a tenant or connection to the queue; it must not be waiting already."""
         if len(self._served) > 2 * len(self._waiting) + 64:
             waiting = {each for _, _, each in self._waiting}
             self._served = {
@@ -63,7 +65,7 @@ class _Shares:
         heappush(self._waiting, (served, self._arrivals, key))
 
     def first(self) -> str:
-        """The waiting key with the least service. Raises IndexError if none waits."""
+        """Return the waiting tenant or connection with the least work done, or IndexError."""
         while True:
             served, _, key = self._waiting[0]
             if served == self._served[key]:
@@ -74,25 +76,28 @@ class _Shares:
             heapreplace(self._waiting, (self._served[key], self._arrivals, key))
 
     def leave(self) -> None:
-        """Remove the key that `first` has returned."""
+        """Remove the tenant or connection at the front of the queue, as chosen by `first`."""
         heappop(self._waiting)
         if not self._waiting:
             self._served.clear()
             self._floor = self._start
 
     def keep(self, wanted: Callable[[str], bool]) -> None:
-        """Remove all waiting keys but the wanted ones."""
+        """Remove the waiting tenants or connections for which `wanted` is false."""
         self._waiting = [each for each in self._waiting if wanted(each[2])]
         heapify(self._waiting)
 
     def charge(self, key: str, cost: float) -> None:
-        """Charge a key for service; nothing is charged while no key waits."""
+        """Add `cost` to the work done for a tenant or connection, unless the queue is empty."""
         if self._waiting:
             self._served[key] = self._served.get(key, self._start) + cost
             self._start += cost / (len(self._waiting) + 1)
 
     def surcharge(self, key: str, cost: float, most: float) -> None:
-        """Charge a key for extra work, but delay it by at most `most` of the others' work."""
+        """Charge a tenant or connection for extra work, with a cap on the resulting delay.
+
+        It is delayed by at most `most` of the work done for the others.
+        """
         if self._waiting:
             debt = max(0.0, self._served.get(key, self._start) - self._floor)
             self.charge(key, max(0.0, min(cost, most / len(self._waiting) - debt)))
@@ -115,7 +120,7 @@ class FairQueue(Generic[T]):
 
     def __init__(self) -> None:
         self._shares = _Shares()
-        #: The tenants that have queued items.
+        #: The tenants (users, or hosts if there is no user) that have queued items.
         self._tenants: dict[str, _Tenant[T]] = {}
         self._length = 0
 
@@ -136,7 +141,7 @@ class FairQueue(Generic[T]):
         self._length += 1
 
     def pop(self) -> tuple[Client, T]:
-        """Take the next item of the client with the least service. Raises IndexError if empty."""
+        """Take the next item of the least served client. Raises IndexError if there is none."""
         name = self._shares.first()
         tenant = self._tenants[name]
         connection = tenant.shares.first()
@@ -152,7 +157,7 @@ class FairQueue(Generic[T]):
         return Client(name, connection), item
 
     def charge(self, client: Client, cost: float) -> None:
-        """Count service that a client has had, in any unit that is the same for all."""
+        """Add `cost` to the work done for a client; all clients must use the same unit."""
         self._shares.charge(client.tenant, cost)
         tenant = self._tenants.get(client.tenant)
         if tenant is not None:

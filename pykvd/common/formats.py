@@ -33,7 +33,7 @@ INITIAL_DATA = 1
 """The format number in `member/initial-data`, which is ignored if it has another number."""
 OLD_TIMES = 1
 """The format number in `member/old-times`, which is replaced if it has another number."""
-#: Most bytes to unpack of a snapshot: twice the largest database that etcd recommends.
+#: The size limit for unpacking a snapshot: twice the largest database that etcd recommends.
 UNPACKED_BYTES = 16 << 30
 
 #: Other releases look for this text in a daemon's failure message, so it must not change.

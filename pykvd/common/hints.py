@@ -28,8 +28,9 @@ _V2_FLAGS = {
     "-r|--recursive": "--prefix",
     "--quorum": "no flag: reads always use a quorum, unless --consistency=s",
 }
-#: The text for a connection that closes after its handshake: names and revocations are checked only
-#: then, when Python can send no TLS alert.
+#: The error text for a connection that closes right after its TLS handshake. pykvd checks a
+#: certificate's names and revocation only after the handshake, when Python can no longer send a TLS
+#: alert, so a refused client sees only the close.
 AFTER_HANDSHAKE = (
     "right after the TLS handshake: the other end refuses our certificate, or is stopping"
 )
@@ -37,7 +38,8 @@ TOO_SHORT = "this file is too short to be a snapshot: check its name, and how it
 _UNITS = "a duration has a unit (ns, us, ms, s, m, h, d or w), as in 300ms, 1h30m or 7d"
 #: Matches the error text that follows an option's name when its value is not a number.
 _NO_NUMBER = r'(" flag: strconv|( is .*)?: parse error)'
-#: Matches the names that other servers give to the flags for their listening address.
+#: Matches flags such as --port or --bind, by which other servers set their listening address and
+#: which users may try with pykvd.
 _PLACE = "(p|port|host|bind|listen|addr|address|bind-addr|listen-addr)"
 _ADDRESS = r"([\w.:\[\]-]*:\d+)"
 _SCHEME = r"a URL begins with http:// or https://, as in http://\1"
@@ -192,7 +194,8 @@ HINTS = {
     "embedded server is not running$": "call its start(), or use it in a `with` block",
 }
 
-# The hints below are added by their callers, because no error text identifies these mistakes.
+# The hints (advice to the user) below are not looked up by error text, because none identifies
+# these mistakes. The code that detects a mistake adds its hint.
 WAIT_FOR_SERVER = (
     "hint: to wait for a server that is starting, give the client wait_for_server=True"
 )
@@ -209,7 +212,7 @@ USE_PREFIX = (
 
 
 def hint_for(message: str) -> str:
-    """The hint for a message; empty if there is none."""
+    """Return the advice to the user that fits an error message; empty if there is none."""
     for pattern, hint in HINTS.items():
         if found := re.search(pattern, message, re.MULTILINE):
             return found.expand(hint)
@@ -217,17 +220,17 @@ def hint_for(message: str) -> str:
 
 
 def with_hint(message: str, hint: str = "") -> str:
-    """Append `hint` to one of pykvd's own messages; by default, the hint from `HINTS`."""
+    """Append advice for the user to an error message: `hint`, or else the match in `HINTS`."""
     hint = hint or hint_for(message)
     return f"{message}; hint: {hint}" if hint and hint not in message else message
 
 
 def hint_field(message: str) -> dict[str, str]:
-    """The hint as a field of a log line, if there is one."""
+    """Return the advice for an error message as the log field `hint`; empty without advice."""
     return {"hint": hint} if (hint := hint_for(message)) else {}
 
 
 def note_hint(error: BaseException) -> None:
-    """Have the traceback of an error show the hint; its text stays."""
+    """Attach any matching advice to an exception as a note, leaving its message unchanged."""
     if hint := hint_for(str(error)):
         error.add_note(f"hint: {hint}")

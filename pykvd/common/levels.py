@@ -10,7 +10,7 @@ from enum import IntEnum
 
 
 class Level(IntEnum):
-    """A feature level; its number is also that of the formats of log, store and snapshots."""
+    """A numbered set of features, which also versions the formats of log, store and snapshots."""
 
     BASE = 1
     """The features common to 0.1.0 and 0.2.0, which publish no level."""
@@ -24,7 +24,7 @@ class Level(IntEnum):
     """The level of the features that arrived in release 0.7.0."""
 
 
-#: The highest level that this release can apply.
+#: The highest feature level (numbered set of features and data formats) that this release supports.
 HIGHEST = max(Level)
 #: The warning that --hold-level keeps a store at feature level 1. It appears for a new data
 #: directory too, because every store begins at level 1.

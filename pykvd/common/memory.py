@@ -23,14 +23,15 @@ from pykvd.common.cycles import drop_cancellation, drop_traceback
 from pykvd.common.etcd.errors import Code, Failure, RpcError
 from pykvd.common.logs import Logger, get_logger
 
-#: TEXT tells a caller of a memory shortage, and INTERNAL_TEXT of a bug. ENDED is the `failure` of a
-#: member that stops for lack of memory.
+#: The error texts that a client gets for a memory shortage (TEXT) and for a bug (INTERNAL_TEXT).
+#: ENDED is the reason that a member reports when it stops for lack of memory.
 TEXT = Failure.OUT_OF_MEMORY.text
 INTERNAL_TEXT = "internal error"
 ENDED = "out of memory: the system refuses this process more"
 #: A member that cannot allocate this many more bytes is out of memory.
 LEAST_BYTES = 4 << 20
-#: When memory is tested, it counts as free even if it is only available in pieces of this size.
+#: The test for free memory allocates blocks of this size, so that fragmented memory counts as free
+#: too.
 PIECE_BYTES = 128 << 10
 #: The size of a thread's stack. If not even that can be mapped, an error without a stated cause
 #: counts as out of memory.
@@ -42,7 +43,8 @@ SILENCE_S = 60.0
 _suspect = False
 _silent_until = 0.0
 _log = get_logger()
-#: The code whose callbacks and tasks are the member's own work, and not that of one request.
+#: The modules that do the member's essential work, as opposed to serving one request. If one of
+#: their callbacks or tasks runs out of memory, the member fails.
 _VITAL = ("pykvd.cluster.", "pykvd.store.", "pykvd.net.transport.", __name__)
 
 
@@ -152,13 +154,14 @@ def vital(task: asyncio.Task[None]) -> asyncio.Task[None]:
 
 def _raise_error(task: asyncio.Task[None]) -> None:
     error = None if task.cancelled() else task.exception()
-    # Ignore STOPPED: a member that has failed refuses its tasks' calls before it cancels the tasks.
+    # Ignore the error "server stopped", which only follows an earlier failure: a failed member
+    # refuses calls from its own tasks before it cancels them.
     if error and Failure.of(error) is not Failure.STOPPED:
         raise error
 
 
 class MemoryWatch:
-    """Calls `failed` if the member's own work runs out of memory, or a shortage lasts.
+    """Calls `failed` if an essential task runs out of memory, or if memory stays short too long.
 
     It handles the errors that reach the loop, until `stop`. `timeout` is how many seconds a
     shortage may last.

@@ -14,11 +14,13 @@ from pykvd.common.platforms import open_descriptor
 if TYPE_CHECKING:
     from asyncio import BaseTransport
 
-#: Descriptors that no connection gets: for log, store, archive and the snapshots of peers.
+#: File descriptors that connections may not use, so that some remain for the log, the store, the
+#: backup archive and snapshots from peers.
 FOR_FILES = 64
 #: Further descriptors that are reserved for the connections of peers.
 FOR_PEERS = 32
-#: The connections that each listener may keep in any case, so that probes get through.
+#: Each listener may keep this many connections even when file descriptors are short, so that health
+#: probes get through.
 FEW = 8
 #: Most snapshot downloads at a time. Each takes a descriptor and one of LMDB's readers.
 DOWNLOADS_MAX = 128
@@ -43,14 +45,14 @@ def _for_connections(*, is_peer: bool) -> int:
 
 
 def connections(*, is_peer: bool = False) -> int:
-    """Return the connection limit of a listener; peers get a small part. Raises OSError."""
+    """Return a listener's connection limit, which is lower for peers. Raises OSError."""
     if _limit() <= TOO_FEW:
         raise OSError("file descriptor limit of the process is too low; please set higher")
     return min(PEERS_MAX, _for_connections(is_peer=True) // 8) if is_peer else client_budget()
 
 
 def client_budget() -> int:
-    """Return the number of open descriptors from which a process may refuse clients."""
+    """Return how many file descriptors a process can have open before it may refuse clients."""
     return max(FEW, min(CLIENTS_MAX, _for_connections(is_peer=False)))
 
 

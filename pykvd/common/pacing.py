@@ -8,13 +8,13 @@ from pykvd.common.clocks import perf_counter
 from pykvd.common.slices import Slices
 from pykvd.common.system import start_writeback, sync_data
 
-#: The smallest and largest size of a slice of a paced write, and the seconds that its sync should
-#: take.
+#: A large file is written in slices, each synced separately. These are the smallest and largest
+#: size of a slice, and the seconds that its sync should take.
 SLICE_BYTES_MIN = 256 << 10
 SLICE_BYTES_MAX = 16 << 20
 SLICE_S = 0.01
-#: Writeback starts after this many bytes of a slice, so that the disk works while the next ones are
-#: made.
+#: After this many written bytes, ask the kernel to start writing them to disk, so that the disk
+#: works while the next bytes are produced.
 WRITEBACK_BYTES = 1 << 20
 #: Linux's list of mounts, in the format of proc_pid_mountinfo(5).
 MOUNTS = Path("/proc/self/mountinfo")
@@ -28,7 +28,8 @@ class Pacer:
     `write`. The owner syncs the last slice. Without `syncs`, writeback is only started early.
     """
 
-    #: The number of slices that all pacers of this process have synced.
+    #: The number of syncs that all `Pacer` objects of this process have made, one for each slice of
+    #: a file.
     synced = 0
 
     def __init__(
@@ -64,8 +65,8 @@ class Pacer:
         return self._write(data) if self._write else os.pwrite(self._descriptor, data, self._size)
 
     def _sync(self) -> None:
-        # The next writeback must begin after the synced pages, or it would drop them from the page
-        # cache.
+        # Make the next `start_writeback` begin after the data that is synced now: it uses
+        # POSIX_FADV_DONTNEED, which would drop the synced pages from the page cache.
         self._slice_start = self._handed_over = self._size
         begin = perf_counter()
         sync_data(self._descriptor)
@@ -74,7 +75,10 @@ class Pacer:
 
 
 def is_local(descriptor: int) -> bool:
-    """Whether Linux keeps a file on a local disk; on a mounted bucket each sync is an upload."""
+    """Whether a file is on a local disk, not on NFS or FUSE, where a sync may be an upload.
+
+    Only Linux tells; elsewhere the result is False.
+    """
     try:
         mounts = MOUNTS.read_bytes().splitlines()
     except OSError:

@@ -26,8 +26,8 @@ WINDOWS: Final = sys.platform == "win32"
 if not WINDOWS:
     import fcntl
 
-#: `os.urandom`, taken from the C module. If a program's test mocked `os.urandom`, all writes would
-#: get the same identity.
+#: `os.urandom`, taken from the C module so that a program's tests cannot mock it. With a mock, all
+#: writes would get the same random ID, by which the server recognizes retries.
 urandom: Callable[[int], bytes] = sys.modules[os.name].urandom
 
 POLLIN: Final = 1
@@ -44,8 +44,8 @@ _NEEDS_UNIX: Final = "needs Linux or macOS: on Windows, run it in WSL or in pykv
 _CONNECT_POLL_S: Final = 0.005
 #: Errors of file systems that have no F_FULLFSYNC, such as SMB.
 _NO_FULL_SYNC: Final = {errno.ENOTSUP, errno.EINVAL, errno.ENOTTY}
-#: Linux's texts for socket errors, which hints and scripts know; `strerror` has none for Windows'
-#: sockets.
+#: Linux's wording of socket errors, for use on Windows, where `strerror` has none for sockets.
+#: Users' scripts and pykvd's own error advice match on this wording.
 _SOCKET_ERRORS: Final = {
     errno.ECONNREFUSED: "Connection refused",
     errno.EHOSTUNREACH: "No route to host",

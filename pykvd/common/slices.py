@@ -2,11 +2,11 @@
 
 from collections import deque
 
-#: Slices of the smallest size probe the disk's latency: the first FIRST_PROBES, and then one in
-#: every PROBE_EVERY.
+#: Bulk disk work is done in slices, and some are given the smallest size in order to measure the
+#: disk's latency: the first FIRST_PROBES, and then one in every PROBE_EVERY.
 FIRST_PROBES = 3
 PROBE_EVERY = 16
-#: Only this many of the newest latency probes count.
+#: Only this many of the newest measurements of the disk's latency are used.
 PROBES_KEPT = 5
 #: The most seconds by which a slice of disk work is lengthened to allow for jitter in the disk's
 #: latency.
@@ -27,7 +27,7 @@ class Slices:
         self._count = 0
 
     def took(self, seconds: float) -> None:
-        """Note how long a slice of `size` has taken."""
+        """Record how long the last slice of disk work took, and choose the next one's `size`."""
         self._count += 1
         if self.size == self._least:
             self._latencies.append(seconds)

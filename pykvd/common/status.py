@@ -12,14 +12,15 @@ CANNOT_CONNECT = "cannot connect to"
 #: The end of the reason why a peer is unreachable, if connecting has timed out.
 NO_ANSWER = "no answer"
 
-#: Text of a refusal with UNAVAILABLE that has changed nothing; another member may take the call.
+#: The UNAVAILABLE text with which a member that cannot write its audit log refuses a call. Nothing
+#: was changed, so the client may try another member.
 AUDIT_STALLED = "pykvd: the audit log of this member cannot be written"
 #: The text with which a member whose disk is stalled refuses a membership change, before any
 #: effect.
 DISK_STALLED = "pykvd: the disk of this member hangs: ask another member"
 
-#: The start of the RESOURCE_EXHAUSTED text for a call that was cut off, perhaps after its write
-#: took effect.
+#: The start of the RESOURCE_EXHAUSTED text for a call that the server ended to free buffer memory.
+#: If the call was a write, it may have taken effect.
 BUFFERS_FULL = "too many unfinished requests and unread replies"
 
 # The error texts of Writes, pykvd's gRPC service for writes that are safe to retry (ADR 20).

@@ -17,11 +17,13 @@ T = TypeVar("T")
 #: A generator that yields after each step of long work, and returns its result.
 Work = Generator[None, None, T]
 
-#: The number of items, such as keys, in one step, which then takes one or two milliseconds.
+#: Long work is split into steps, between which the event loop can run. A step handles this many
+#: items, such as keys, and takes one or two milliseconds.
 STEP: Final = 1000
 #: Copying this many bytes costs about as much as handling one item.
 ITEM_BYTES: Final = 1024
-#: Sorting runs in C, so a step may sort this many times as many items as it would otherwise handle.
+#: Sorting runs in C and is fast, so one uninterrupted step of sorting takes this many times the
+#: usual number of items.
 _SORTED_STEPS: Final = 4
 
 # The seconds that each kind of work may take in one loop iteration; a step that has begun is
@@ -39,16 +41,16 @@ GATEWAY_SLICE_S: Final = 0.005
 #: Seconds per loop iteration for the messages of one --workers process.
 WORKER_SLICE_S: Final = 0.01
 
-#: The shortest time slice for a long read or for sending watch history; shorter work is not worth a
-#: `Pause`.
+#: A long read, or the sending of past watch events, runs for at least this many seconds at a time;
+#: less work would not be worth the pause that follows.
 SHORTEST_SLICE_S: Final = 0.0005
-#: The loop iterations that a pause lasts: enough to receive, apply and respond to a write, plus one
-#: for a task.
+#: A long read pauses for this many event loop iterations: enough for another client's write to be
+#: received, applied and responded to, plus one for a task.
 PAUSE_ITERATIONS: Final = 4
 
 
 class Pause:
-    """The pause between two slices of a long read or of history, which lets other requests pass.
+    """Interrupts a long read or a replay of watch history, so that other requests are served.
 
     A request takes several loop iterations, and would wait for a slice in each. So the reader
     leaves these out, or as many as take READ_SLICE_S, and then reads for half as long as they took.
@@ -60,16 +62,17 @@ class Pause:
     def __init__(self) -> None:
         self._begun = 0.0
         self._left = 0
-        #: The seconds that the next slice may take, within the limit of its kind.
+        #: The seconds for which the paused work may run next; the caller also applies its own
+        #: limit, such as WATCH_SLICE_S.
         self.slice_s = READ_SLICE_S
 
     def begin(self, now: float) -> None:
-        """Start the pause, at the end of a reader's time slice."""
+        """Start a pause for other requests, after a long read has used up its time slice."""
         self._begun = now
         self._left = PAUSE_ITERATIONS
 
     def lasts(self, now: float) -> bool:
-        """Whether the reader should skip this loop iteration; call it once in each."""
+        """Whether a paused long read must skip this loop iteration too; call it once in each."""
         if self._left:
             seconds = now - self._begun
             self._left = self._left - 1 if seconds < READ_SLICE_S else 0
@@ -78,7 +81,7 @@ class Pause:
 
 
 class Budget:
-    """Counts the items handled in one step of long work, and the size of its response.
+    """Tells long work when to yield to the event loop, and tracks the size of its response.
 
     `fits` may limit that size.
     """
@@ -101,7 +104,7 @@ class Budget:
             pieces.append(piece)
 
     def spend(self, items: int, size: int = 0) -> bool:
-        """Count items and bytes that were handled; True if that ends the step."""
+        """Count handled items and bytes; return True if it is time to yield to the loop."""
         self.left -= items + size // ITEM_BYTES
         if self.left > 0:
             return False
@@ -110,7 +113,7 @@ class Budget:
 
 
 def finish(work: Generator[object, None, T]) -> T:
-    """Run the remaining steps without a pause."""
+    """Run a generator of long work to its end without pausing, and return its result."""
     while True:
         try:
             next(work)
@@ -127,7 +130,7 @@ def fitting(items: list[bytes], size: int) -> int:
 
 
 def portions(items: list[bytes], step: int) -> Iterator[list[bytes]]:
-    """Cut a list into parts that each take a step."""
+    """Split a list into batches of at most `step` items, and fewer if the items are large."""
     start = 0
     while start < len(items):
         some = items[start : start + step]
@@ -137,11 +140,15 @@ def portions(items: list[bytes], step: int) -> Iterator[list[bytes]]:
 
 
 def joined(pieces: list[bytes], budget: Budget) -> Work[bytes]:
-    """Join pieces, none much larger than a request, in steps; consumes the list."""
+    """Concatenate byte strings, yielding now and then so that the event loop can run.
+
+    No piece may be much larger than a request. The list is consumed.
+    """
     size = sum(map(len, pieces))
     if size <= budget.step * ITEM_BYTES:
         return b"".join(pieces)
-    # The buffer's pages are mapped as they are written, and `getvalue` does not copy them.
+    # Preallocating the result does not block the event loop: its pages are mapped only as they are
+    # written, and `getvalue` does not copy them.
     buffer = io.BytesIO(bytes(size))
     waiting = deque(pieces)
     pieces.clear()
@@ -152,7 +159,7 @@ def joined(pieces: list[bytes], budget: Budget) -> Work[bytes]:
 
 
 def in_order(keys: Iterable[bytes], step: int) -> Iterator[list[bytes]]:
-    """Sort keys; yields one portion a step, an empty one while none is ready.
+    """Sort keys incrementally: yield them in sorted batches, or [] while none is ready yet.
 
     The keys are taken in the first step. They are sorted in runs, and the runs are merged a bounded
     number of keys at a time.

@@ -34,7 +34,7 @@ def styled(text: str, style: str, environ: Mapping[str, str]) -> str:
 
 
 def wrapped(text: str, whole: Iterable[str] = ()) -> str:
-    """Break a message between words for the terminal of standard error, and append `whole`.
+    """Wrap `text` to the width of stderr's terminal, and append the items of `whole` unbroken.
 
     What stands in backticks is not broken, nor is an item of `whole`, so that both can be pasted.
     """
@@ -58,7 +58,7 @@ def typed_name(program: str) -> str:
 
     It also works if no virtual environment is activated.
     """
-    # `shutil` is imported late, because few runs print a command.
+    # `shutil` is imported late to keep startup fast: few invocations need to print a command.
     import shutil  # noqa: PLC0415
 
     if shutil.which(program):

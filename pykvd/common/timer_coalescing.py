@@ -9,12 +9,13 @@ import asyncio
 #: 0.25, so that the beats drift against the period of a container's CPU limit; otherwise the event
 #: loop's lag would always be measured at the same point of that period.
 BEAT_S = 0.249
-#: A timer is shortened to no less than this fraction of the requested delay.
+#: To fire together with other periodic timers, a timer is shortened to no less than this fraction
+#: of its requested delay.
 LEAST = 0.9
 
 
 def on_beat(now: float, seconds: float) -> float:
-    """The delay for a timer that repeats every `seconds`: never longer, and up to a tenth shorter.
+    """Shorten a periodic timer's delay by up to a tenth, so that it fires together with others.
 
     `now` is the loop's time. A timer of whole quarters of a second reaches a beat within ten
     rounds, and stays on the beats.
@@ -25,5 +26,5 @@ def on_beat(now: float, seconds: float) -> float:
 
 
 async def sleep_on_beat(seconds: float) -> None:
-    """Pause between two rounds of periodic work; see `on_beat`."""
+    """Sleep for `seconds` or up to a tenth less, to wake together with other periodic timers."""
     await asyncio.sleep(on_beat(asyncio.get_running_loop().time(), seconds))

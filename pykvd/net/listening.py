@@ -67,8 +67,8 @@ async def accept(
     """Accept connections on the sockets of `bind`, adding to `listeners`; returns the address."""
     address: tuple[str, int] = sockets[0].getsockname()[:2]
     loop = asyncio.get_running_loop()
-    # With start_serving=False, create_server never suspends. So every listener reaches the caller's
-    # list, even if the caller is cancelled.
+    # Create the listeners with start_serving=False, so that this never suspends. A cancellation
+    # then cannot come before they are in `listeners`, through which the caller closes them.
     made = [
         await loop.create_server(factory, sock=each, backlog=BACKLOG, start_serving=False)
         for each in sockets
@@ -103,7 +103,7 @@ def other_wildcard(host: str, port: int, beside: Iterable[URL] = ()) -> str:
 
 @contextmanager
 def if_available(host: str, port: int) -> Iterator[None]:
-    """Suppress the error of binding `other_wildcard`: the machine may lack that family."""
+    """Ignore a failure to bind the second IP family's wildcard; the machine may lack it."""
     try:
         yield
     except OSError as error:
@@ -122,7 +122,7 @@ def check_free(urls: Iterable[URL]) -> None:
 
 
 def by_address(urls: Iterable[URL]) -> list[list[URL]]:
-    """Group URLs by socket: as in etcd, plain and TLS URLs may share one."""
+    """Group URLs by listening address: as in etcd, http and https URLs may share a socket."""
     found: dict[str, list[URL]] = {}
     for url in urls:
         found.setdefault(url.address, []).append(url)

@@ -16,7 +16,7 @@ from pykvd.common.certificates.tls_checks import add_check
 
 
 def _is_original(kind: type) -> bool:
-    """Whether a class is Python's own SSLContext, and not a replacement that adds trust.
+    """Whether a class is Python's own SSLContext, not a replacement that trusts further CAs.
 
     The subclass of gevent counts too: it adds no trust, and gevent's sockets need it.
     """
@@ -59,8 +59,8 @@ class _Context(_Original):
 class _ClientContext(_Context):
     """A client's SSLContext whose host name is checked by `check_name`, not by OpenSSL."""
 
-    #: This attribute hides OpenSSL's own host name check, which stays off; `check_name` reads it
-    #: instead.
+    #: Shadow `SSLContext.check_hostname`, so that OpenSSL's own host name check stays off. Our
+    #: `check_name` reads this attribute and does the check instead.
     check_hostname = True
 
     def wrap_bio(

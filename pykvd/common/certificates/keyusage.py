@@ -35,7 +35,10 @@ _DER: Final = 2
 
 
 def is_supported() -> bool:
-    """Whether this Python gives access to its OpenSSL; if not, OpenSSL's stricter rules hold."""
+    """Whether pykvd can call Python's OpenSSL library directly, to check key usage as Go does.
+
+    If not, OpenSSL's stricter rules apply.
+    """
     return _openssl() is not None
 
 
@@ -44,7 +47,8 @@ def accept_usage_like_go(context: ssl.SSLContext) -> None:
     openssl = _openssl()
     if openssl is None:
         return
-    # The SSL_CTX is the first field of CPython's PySSLContext.
+    # Get OpenSSL's SSL_CTX pointer from the context's memory: it is the first field of CPython's
+    # PySSLContext.
     pointer = c_void_p.from_address(id(context) + object.__basicsize__)
     if openssl.SSL_CTX_get_options(pointer) == context.options:
         add_check(context, _check_usage)
@@ -56,7 +60,8 @@ def verified_chain(connection: Connection) -> tuple[bytes, ...]:
 
     A resumed session has only the first.
     """
-    # Use the private object: the public `get_verified_chain` is new in Python 3.13.
+    # Get the certificate chain from the private `_sslobj`, because the public `get_verified_chain`
+    # is new in Python 3.13.
     chain = connection._sslobj.get_verified_chain()  # type: ignore[union-attr]
     if chain:
         return tuple(each.public_bytes(_DER) for each in chain)

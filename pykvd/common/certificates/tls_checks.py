@@ -8,7 +8,7 @@ Connection = ssl.SSLObject | ssl.SSLSocket
 
 
 def add_check(context: ssl.SSLContext, check: Callable[[Connection], None]) -> None:
-    """Run `check` after each handshake of the context; to reject, it raises a `refusal`."""
+    """Run `check` after each TLS handshake of `context`; it raises to reject the other end."""
     vars(context).setdefault("checks", []).append(check)
     context.sslobject_class = _CheckedObject
     context.sslsocket_class = _CheckedSocket
@@ -62,8 +62,8 @@ class _CheckedObject(_Checked, ssl.SSLObject):
 
 class _CheckedSocket(_Checked, ssl.SSLSocket):
     def send(self, data: Any, flags: int = 0) -> int:
-        # Unlike `recv`, `SSLSocket.send` does not go through a method that `_Checked` guards, so
-        # check here.
+        # Make sure that the other end's certificate has been checked before sending. Unlike `recv`,
+        # `SSLSocket.send` bypasses the methods in which `_Checked` does that.
         if not self._usable:
             self.do_handshake()
         return super().send(data, flags)

@@ -9,8 +9,8 @@ from pykvd.common.status import NOT_A_NUMBER, OVERFLOW, Code, RpcError
 
 __all__ = ["FINAL_REFUSALS", "MIGRATION_NOTICE", "Code", "Failure", "RpcError"]
 
-#: This notice appears among the errors of a Status response, and in the log, while `migrate-from`
-#: fills the cluster.
+#: This notice appears among the errors of a Status response, and in the log, while the command
+#: `migrate-from` copies another cluster's data into this one.
 MIGRATION_NOTICE = (
     "being filled by migrate-from: no lease expiry and no automatic compaction "
     "until a client writes or renews a lease"
@@ -118,9 +118,9 @@ class Failure(Enum):
 
 _BY_TEXT = {failure.text: failure for failure in Failure}
 
-#: The error texts that every retry of a write would get again: only applying the write causes them,
-#: and its receipt records them. Other errors, such as a missing permission, may hit one attempt and
-#: not another.
+#: The error texts that every retry of a write would get again: they arise only when the write is
+#: applied, and the cluster records that outcome for its retries. Other errors, such as a missing
+#: permission, may hit one attempt and not another.
 FINAL_REFUSALS = frozenset(
     {
         NOT_A_NUMBER,

@@ -3,8 +3,9 @@
 import re
 from typing import Final
 
-# Matches the helper keys of recipes: those that a lock contender writes beside its own key (the
-# lock's name, a zero byte and a hexadecimal number), and the keys of a double barrier.
+# Matches the keys of locks and barriers that are not named after a lease: the extra key that a
+# client writes when it competes for a lock (the lock's name, a zero byte and a hexadecimal number),
+# and the keys of a double barrier.
 _HELPER: Final = re.compile(rb"(\x00-?[0-9a-f]{1,16}|/waiters/\d+|/ready)\Z")
 _LEASE: Final = re.compile(rb"/-?[1-9a-f][0-9a-f]{0,15}\Z")
 
@@ -20,5 +21,5 @@ def is_holder(key: bytes, lease: int) -> bool:
 
 
 def may_be_holder(key: bytes) -> bool:
-    """Whether a key's name could be that of a lock's or similar recipe's key, with any lease."""
+    """Whether a key's name alone fits a lock, semaphore, election or double barrier."""
     return bool(_LEASE.search(key) or _HELPER.search(key))

@@ -18,7 +18,7 @@ def ends_within_name(prefix: bytes) -> bool:
 
 
 def is_beside(key: bytes, prefix: bytes) -> bool:
-    """Whether a key has the prefix without lying below it, as `/app-prod/db` has `/app`."""
+    """Whether a key matches `prefix` only in mid-name, as `/app-prod/db` matches `/app`."""
     if not (key.startswith(prefix) and ends_within_name(prefix)):
         return False
     return key[len(prefix) : len(prefix) + 1] not in {b"", b"/"}

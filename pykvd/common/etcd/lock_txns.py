@@ -7,7 +7,10 @@ from pykvd.pb import rpc_pb2 as rpc
 
 
 def entering(key: bytes, lease: int, value: bytes, oldest: rpc.RangeRequest) -> rpc.TxnRequest:
-    """Build the Txn that creates or reads a contender's key; `oldest` reads the holder's key."""
+    """Build the Txn by which a client queues for a lock: create `key`, or read it if it exists.
+
+    `oldest` is the request that reads the key of the lock's holder.
+    """
     put = rpc.PutRequest(key=key, value=value, lease=lease)
     holder = rpc.RequestOp(request_range=oldest)
     return rpc.TxnRequest(
@@ -18,7 +21,10 @@ def entering(key: bytes, lease: int, value: bytes, oldest: rpc.RangeRequest) -> 
 
 
 def entered(response: rpc.TxnResponse) -> tuple[int, bool]:
-    """The revision that created the contender's key, and whether the contender is the holder."""
+    """Return the create revision of a client's lock key, and whether the client has the lock.
+
+    `response` is the response to the Txn of `entering`.
+    """
     revision = response.header.revision
     if not response.succeeded:
         revision = response.responses[0].response_range.kvs[0].create_revision
@@ -27,7 +33,7 @@ def entered(response: rpc.TxnResponse) -> tuple[int, bool]:
 
 
 def leaving(key: bytes, revision: int) -> rpc.TxnRequest:
-    """Delete a contender's key, unless it was created again after `revision`."""
+    """Build the Txn that deletes a client's lock key, if it was created at `revision`."""
     delete = rpc.DeleteRangeRequest(key=key)
     return rpc.TxnRequest(
         compare=[created(key, revision)],
@@ -36,7 +42,7 @@ def leaving(key: bytes, revision: int) -> rpc.TxnRequest:
 
 
 def created(key: bytes, revision: int) -> rpc.Compare:
-    """The condition that a key was created at a revision; 0 if it does not exist."""
+    """Build the Txn condition that `key` was created at `revision`; 0 means that it is absent."""
     return rpc.Compare(
         key=key,
         target=rpc.Compare.CREATE,

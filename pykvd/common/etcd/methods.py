@@ -166,8 +166,8 @@ QUOTA_LIST = Method(
     _quotas("List"), quota_pb2.QuotaListRequest, quota_pb2.QuotaListResponse, repeatable=True
 )
 
-# The remaining services are listed by path only, because their messages are imported at their first
-# call.
+# The remaining gRPC methods are listed by path only, so that their protobuf modules need not be
+# imported before the first call.
 ELECTION_CAMPAIGN = "/v3electionpb.Election/Campaign"
 ELECTION_LEADER = "/v3electionpb.Election/Leader"
 ELECTION_OBSERVE = "/v3electionpb.Election/Observe"
@@ -194,8 +194,8 @@ TIMELINE_TIMES = "/pykvdpb.Timeline/Times"
 TREE_NAMES = "/pykvdpb.Tree/Names"
 WRITES_BEGIN = "/pykvdpb.Writes/Begin"
 
-#: IDENTIFIED maps the path of an etcd write to that of the Writes method that takes it in an
-#: envelope (ADR 20); PLAIN maps it back.
+#: IDENTIFIED maps the gRPC path of an etcd write to its counterpart in pykvd's Writes service,
+#: which adds an identity to the request so that it is safe to retry (ADR 20). PLAIN maps it back.
 IDENTIFIED = {
     each.path: f"/pykvdpb.Writes/{each.path.rpartition('/')[2]}"
     for each in (PUT, DELETE_RANGE, TXN, LEASE_GRANT, LEASE_REVOKE)

@@ -11,8 +11,8 @@ _ADDRESS = (
     r"|((localhost|[\w-]+(\.[\w-]+)+|\[[\w:.%]+\]):\d+|[\w-]*:\d?2379)(,|$)"
 )
 MEMBER_FOLDER = "it is the folder `member` of a data directory: name its parent"
-#: The names by which pykvd recognizes its own folders: each non-empty one contains at least one of
-#: them. `snap` is etcd's.
+#: The entries by which pykvd recognizes the folders `member` and `daemon` of a data directory as
+#: its own: unless empty, each contains at least one of them. `snap` is etcd's.
 _KNOWN_NAMES = {
     "member": {
         *("LOCK", "cluster-seen", "db", "founders.json", "incoming", "lost+found", "snap", "wal")
@@ -22,9 +22,10 @@ _KNOWN_NAMES = {
 
 
 def directory_meant(argument: str, name: str) -> str:
-    """Expand `~` in a program's `argument`; raises ValueError for the address of a server."""
+    """Expand `~` in a directory's name; raise ValueError if the name is a server's address."""
     if _has(name, "member", "daemon"):
-        # Keep an existing store's name as it is, because release 0.5 accepted any text.
+        # If a store already exists under this literal name, neither expand `~` nor refuse the name
+        # as a server address: release 0.5 accepted any text as a directory.
         return name
     if re.match(_ADDRESS, name, re.IGNORECASE):
         # The error does not quote the name, because a URL may contain a password.
@@ -77,7 +78,8 @@ def foreign_folder(data_dir: os.PathLike[str] | str, name: str) -> str:
 
     with suppress(OSError):
         found = {each for each in os.listdir(os.path.join(data_dir, name)) if each[0] != "."}
-        # A crash during the first write leaves only a temporary file.
+        # A folder with only our temporary files is ours too: a crash during the first write leaves
+        # it so.
         if not (found & _KNOWN_NAMES[name] or all(map(is_part, found))):
             return f"its folder `{name}` holds another program's files: name another directory"
     return ""

@@ -42,7 +42,7 @@ def sync(path: Path | str) -> None:
 
 
 def publish(part: Path | str, target: Path | str) -> None:
-    """Sync `part`, rename it to `target`, and sync the directory.
+    """Sync the temporary file `part`, rename it to `target`, and sync the parent directory.
 
     If `part` is a directory, the files and directories in it must have been synced.
     """
@@ -65,7 +65,10 @@ def _parent(path: Path | str) -> Path:
 
 @contextmanager
 def publishing(part: Path | str, target: Path | str) -> Iterator[None]:
-    """Publish the file `part` after the block, or remove it if either fails."""
+    """Durably rename the temporary file `part` to `target` when the `with` block ends.
+
+    If the block or the rename fails, `part` is removed.
+    """
     try:
         yield
         publish(part, target)
@@ -85,7 +88,7 @@ def part_for(target: Path) -> Path:
 
 
 def is_part(name: str) -> bool:
-    """Whether a name comes from `part_for`."""
+    """Whether a name is that of one of pykvd's temporary files, as made by `part_for`."""
     return _PART.search(name) is not None
 
 

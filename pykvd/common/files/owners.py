@@ -41,8 +41,8 @@ def owner_for(path: Path) -> Owner | None:
     present = nearest_present(path)
     status = present.stat()
     folder = present if present.is_dir() else present.parent
-    # In a sticky directory such as /tmp, anyone could have planted a file in order to be given its
-    # replacement.
+    # Do not take over the owner of an existing file in a sticky directory such as /tmp: anyone
+    # could have planted that file in order to become the owner of what root writes in its place.
     if folder.stat().st_mode & stat.S_ISVTX or not status.st_uid:
         return None
     return Owner(status.st_uid, status.st_gid)
@@ -66,9 +66,10 @@ def give_file(descriptor: int, owner: Owner | None) -> None:
 
 
 def keep_owner(descriptor: int, name: Path) -> None:
-    """Give a copy of a store to the owner of the file that it replaces. Raises LinkError."""
+    """Make a store's new copy belong to the owner of the file it replaces. Raises LinkError."""
     if os.path.exists(name) and (owner := owner_for(name)):
-        # A network share may already have set the owner itself; then no link needs checking.
+        # Check for unsafe symbolic links only if the file's owner will change. A network share may
+        # already have set that owner itself.
         if owner.user != os.fstat(descriptor).st_uid:
             check_links([name], name, owner)
         give_file(descriptor, owner_for(name.resolve()))
@@ -85,8 +86,8 @@ def give_directory(path: Path, owner: Owner | None) -> None:
             # itself, or this is not the directory that root has just made.
             return
         with suppress(OSError):
-            # Change owners from the bottom up: nobody else can alter a directory before it has been
-            # given away.
+            # Change owners from the bottom up, so that each directory is still root's, and the new
+            # owner cannot tamper with it, while its entries are changed.
             for _, _, files, directory in os.fwalk(topdown=False, dir_fd=top):
                 for name in files:
                     os.chown(name, *owner, dir_fd=directory, follow_symlinks=False)
@@ -96,7 +97,7 @@ def give_directory(path: Path, owner: Owner | None) -> None:
 
 
 def not_given(made: Iterable[Path], owner: Owner | None, *folders: Path) -> str:
-    """Return a warning with a chown command for `folders` if root still owns any of `made`."""
+    """Return a warning that advises `chown` on `folders`, if root still owns a path in `made`."""
     if not owner or all(each.lstat().st_uid for each in made):
         return ""
     names = shlex.join(sorted({str(each.resolve()) for each in folders}))
@@ -112,7 +113,7 @@ def not_given(made: Iterable[Path], owner: Owner | None, *folders: Path) -> str:
 
 
 def check_output(name: Path) -> None:
-    """Raise LinkError if `name` itself is a user's link to a file that this user cannot replace."""
+    """As root, raise LinkError if `name` is a user's symlink to a file they cannot replace."""
     if not is_root():
         return
     real = _resolved(name)
@@ -122,7 +123,7 @@ def check_output(name: Path) -> None:
 
 
 def check_links(paths: Iterable[Path], named: Path, owner: Owner | None) -> None:
-    """Raise LinkError if a user's link on the way to `paths` leads to what is not that user's.
+    """As root, raise LinkError if `paths` go through a user's symlink to another user's file.
 
     They are within what root has `named`, whose folder is followed if no `owner` gets the files.
     """
@@ -137,7 +138,7 @@ def check_links(paths: Iterable[Path], named: Path, owner: Owner | None) -> None
 
 
 def _check_link(link: Path, *targets: Path) -> None:
-    # Trust the links of the user who called sudo, who has root's rights anyway.
+    # Trust symbolic links that belong to the user who called sudo, who has root's rights anyway.
     trusted = {"0", os.environ.get("SUDO_UID"), *(str(user_of(each)) for each in targets)}
     if str(user := link.lstat().st_uid) not in trusted:
         raise LinkError(

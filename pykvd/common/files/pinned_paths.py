@@ -25,7 +25,8 @@ from pykvd.common.platforms import open_descriptor
 if TYPE_CHECKING:
     from collections.abc import Callable, Generator, Iterator
 
-#: Seconds between two checks of `Pins.watching`.
+#: Seconds between two checks that the files which are kept open have not been moved, removed or
+#: replaced.
 CHECK_S = 0.25
 DESCRIPTORS = "/proc/self/fd"
 #: The error numbers that show that a file is gone; others, such as a missing permission, do not.
@@ -33,7 +34,7 @@ _GONE = {errno.ENOENT, errno.ENOTDIR, errno.ELOOP, errno.ESTALE}
 
 
 class LostError(OSError):
-    """A name no longer leads to the file or directory that is pinned."""
+    """A file or directory that pykvd keeps open (pinned) was moved, removed or replaced."""
 
     def __str__(self) -> str:
         # Show only the message, even after `shutil` has set a `filename` on this error.
@@ -41,7 +42,7 @@ class LostError(OSError):
 
 
 class _Pin(NamedTuple):
-    """An open descriptor of a pinned file or directory, with its status at that time."""
+    """A descriptor that keeps a file or directory open, with its `stat` result at opening."""
 
     status: os.stat_result
     descriptor: int
@@ -100,35 +101,35 @@ class Pins:
         self.path: type[Path] = type("PinnedPath", (PinnedPath,), {"pins": self})
 
     def pin(self, path: Path | str) -> Path:
-        """Pin the file at `path`, now or once it exists; return a path that follows that file."""
+        """Keep a file open, now or once it exists; return a path that follows it if it moves."""
         self._pinned.setdefault(name := Path(path), None)
         self._locate(name)
         return self.path(name)
 
     def loss(self, top: Path | None = None) -> LostError | None:
-        """Return the error for the outermost pinned file that has lost its name, if any.
+        """Return an error for the outermost open file that was moved, removed or replaced.
 
         With `top`, only that path and those below it are checked.
         """
         for name, pinned in self._below(top):
-            # Check that the pin is still current: another thread may have released and deleted the
-            # file meanwhile.
+            # Report the file as lost only if it is still kept open: another thread may have
+            # released it and deleted it on purpose meanwhile.
             if pinned and (error := pinned.loss(name)) and self._pinned.get(name) is pinned:
                 return error
         return None
 
     @contextmanager
     def watching(self, on_loss: Callable[[LostError], object]) -> Iterator[None]:
-        """Call `on_loss` once if a pinned file loses its name while the block runs.
+        """Call `on_loss` once if a file kept open is moved, removed or replaced in the block.
 
         The checks run in a thread, because a disk may hang.
         """
-        # Wait on a plain Lock: an Event makes a new lock at each wait, and one made by gevent would
-        # crash the exit.
+        # Wait on a Lock, not an Event: an Event makes a new lock at each wait, and if gevent has
+        # patched `threading` by then, that lock would crash the interpreter's exit.
         running = Lock()
         running.acquire()
-        # Report no loss during the interpreter's exit, which removes the temporary directory of a
-        # server that was not closed.
+        # Stop reporting lost files once the interpreter exits, because the exit itself removes the
+        # temporary directory of a server that was not closed.
         exiting = Event()
         atexit.register(exiting.set)
 
@@ -211,7 +212,7 @@ class PinnedPath(PosixPath):
 
 
 def pin(*paths: Path) -> None:
-    """Pin these paths too, with the `Pins` that made them. Raises LostError."""
+    """Keep these files open too, so that their paths follow them if moved. Raises LostError."""
     for path in paths:
         if isinstance(path, PinnedPath):
             path.pins.pin(path)
@@ -224,7 +225,10 @@ def verify(top: Path) -> None:
 
 
 def release(top: Path) -> None:
-    """Check the pins from `top` down and release them; needed before a rename or deletion."""
+    """Stop keeping the files at or below `top` open, as needed before a rename or deletion.
+
+    Raises LostError if one of them was already moved, removed or replaced.
+    """
     verify(top)
     if isinstance(top, PinnedPath):
         top.pins._release(top)

@@ -18,7 +18,7 @@ _ADVICE = {
 
 
 def advice_for(error: BaseException | None, *, is_server: bool) -> str:
-    """Return advice for an error that a shortage caused, directly or as its cause; else "".
+    """Return advice for an error due to a lack of resources or permissions; else "".
 
     A server must own its files, but a tool must leave them to the server's user.
     """
@@ -46,7 +46,8 @@ def _for_rights(path: Path, *, is_server: bool) -> str:
             f"{found}: chown -R {user}:{group} the directory or volume, on Kubernetes by "
             f"fsGroup: {group}"
         )
-    # A file of root's in the user's own directory was left there by an earlier sudo.
+    # Advise `chown` for a file that root owns in the user's own directory: an earlier run with sudo
+    # has left it there.
     if owner == 0 and place.parent.stat().st_uid == user:
         return f"{found}: sudo chown -R {user}:{group} {place}"
     return f"{found}: use sudo -u '#{owner}'"

@@ -205,7 +205,7 @@ class Group(Command, click.Group):
         return self.load(found[0]) if len(found) == 1 else None
 
     def find(self, line: Line, words: list[str]) -> tuple[click.Command | None, list[str]]:
-        """The command that the first word outside the flags names, and all other words."""
+        """Return the subcommand that the first non-flag word names, and the remaining words."""
         position = 0
         while position < len(words) and (word := words[position]) != "--":
             if word and not word.startswith("-"):

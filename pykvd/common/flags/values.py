@@ -59,7 +59,8 @@ class Option(click.Option):
 
     def __init__(self, names: Sequence[str], **attributes: Any) -> None:
         super().__init__(names, multiple=True, **attributes)
-        #: The name that help shows; further long names are older ones.
+        #: The flag's name as help shows it: its first long name. Any further long names are older
+        #: aliases.
         self.long = next((name for name in self.opts if name.startswith("--")), self.opts[0])
         if self.type.switch:
             self.metavar = ""
@@ -145,7 +146,10 @@ class Sized(FlagType):
 
 
 class Counted(FlagType):
-    """A duration as a whole number of `unit` nanoseconds; a bare number counts that unit."""
+    """A duration flag whose value is a count of some unit, such as seconds: `10m` or `600`.
+
+    `unit` is given in nanoseconds. A bare number counts that unit.
+    """
 
     name = "duration"
 

@@ -25,11 +25,11 @@ if TYPE_CHECKING:
 #: The most bytes of ordinary log lines that may wait. Beyond that the oldest are dropped, because
 #: the last ones say why a process ends.
 ORDINARY_BYTES = 1 << 20
-#: The most bytes of audit lines that may wait. Lines about changes that a client requested at this
-#: member are never dropped for this limit.
+#: The most bytes of audit log lines that may wait to be written. Lines that record a change
+#: requested through this member are kept even beyond this limit.
 AUDIT_BYTES = 32 << 20
-#: In each second, callers wait at most this long for their lines to be written, so that a crash
-#: does not lose them.
+#: Code that logs waits for its line to be written, so that a crash does not lose the line. Such
+#: waits are limited to this many seconds in each second.
 WAIT_S = 0.05
 #: Closing a log gives up after CLOSE_IDLE_S without progress, or after CLOSE_S in total.
 CLOSE_IDLE_S = 2.0
@@ -47,7 +47,7 @@ def dropped_lines() -> int:
 
 
 def delay() -> float:
-    """Seconds for which the slowest output has been behind."""
+    """Return the age in seconds of the oldest line that any log output has yet to write."""
     return max((each.delay for each in _open), default=0.0)
 
 
@@ -154,8 +154,8 @@ class BackgroundHandler(logging.Handler):
                 return
             was_idle = self._since is None
             self._queue(data, is_audit=is_audit)
-            # For the audit line of a change, the client's response waits instead of this thread
-            # (`when_written`).
+            # Do not block this thread for an audit line that records a change. Instead the response
+            # to the client is delayed until the line is written (see `when_written`).
             if not is_change:
                 self._wake()
                 self._wait_briefly()

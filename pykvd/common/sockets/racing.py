@@ -23,7 +23,7 @@ _LONGEST_WAIT_S = 3600.0
 
 
 class PartlyRefusedError(ConnectionRefusedError):
-    """An address has refused, but another one or DNS is silent: the server may still be there."""
+    """One address of a host refused, but another one or DNS was silent, so it may still be up."""
 
 
 class Race:
@@ -46,7 +46,7 @@ class Race:
 
     @property
     def pause(self) -> float:
-        """Seconds until the next step is due."""
+        """Seconds to wait before calling `step` to advance the connection attempts."""
         due = self._next_at if self._untried or self._has_gone else self._deadline
         return max(0.0, min(min(due, self._deadline) - clocks.monotonic(), _LONGEST_WAIT_S))
 
@@ -125,7 +125,7 @@ class Race:
 
 
 def _interleaved(addresses: list[str]) -> list[str]:
-    """Alternate IPv6 and IPv4 addresses, so that a broken family costs one head start.
+    """Alternate IPv6 and IPv4 addresses, so that a broken IP family delays only one attempt.
 
     See RFC 8305, section 4.
     """
@@ -135,7 +135,7 @@ def _interleaved(addresses: list[str]) -> list[str]:
 
 
 def race(host: str, port: int, addresses: list[str], timeout_s: float) -> socket.socket:
-    """Block until one of a host's addresses accepts; the socket has the timeout. Raises OSError."""
+    """Connect to the first address that accepts; the socket keeps the timeout. Raises OSError."""
     with closing(Race(host, port, addresses, timeout_s)) as attempts:
         sock = None
         while sock is None:

@@ -68,7 +68,7 @@ class Application:
             exchange.respond(self._redirect_or_not_found(head))
 
     def _is_foreign(self, head: Head) -> bool:
-        """Whether this is a cross-origin write from a page that may not read the responses.
+        """Whether this is a write or WebSocket from a web origin that CORS does not allow.
 
         The server must refuse such a request itself. Browsers send some requests before they check
         the CORS headers, which is too late for a write, and for a WebSocket they never check.

@@ -49,7 +49,8 @@ class HttpConnection(asyncio.Protocol):
     def __init__(self, server: ConnectionOwner, peer: str) -> None:
         self.congested = False
         self.peer = peer
-        #: The headers of the last request, which show the connection's user.
+        #: The headers of the last request, from which the scheduler learns which user to charge for
+        #: this connection's time.
         self.metadata: Mapping[str, str] = {}
         self.common_name = ""
         self.secure = False
@@ -70,7 +71,8 @@ class HttpConnection(asyncio.Protocol):
         self._deadline: float | None = None
         self._expected: tuple[bool, bool] | None = None
         self._unsent_before = 0
-        #: While the server stops: whether this client was still owed a response of finite length.
+        #: Used during shutdown: whether the client still waits for a response that will end by
+        #: itself, unlike a watch.
         self._owes_response = False
 
     @property
@@ -263,7 +265,7 @@ class HttpConnection(asyncio.Protocol):
         self._transport.write(data if head_only else data + body)
 
     def hold(self, size: int) -> None:
-        """Count `size` bytes that the handler keeps for the response as this client's memory."""
+        """Charge `size` bytes, which the handler keeps for the response, to the memory budget."""
         self._kept = size
         self._server.budget.note(self)
 
@@ -332,14 +334,14 @@ class HttpConnection(asyncio.Protocol):
         self._on_input = on_input
 
     def read(self, size: int) -> bytes:
-        """Take up to `size` bytes of input, for `on_input`."""
+        """Take up to `size` bytes of raw input, after an upgrade to WebSocket."""
         data = self._parser.take_raw(size)
         if not data:
             self._resume_reading()
         return data
 
     def wake(self) -> None:
-        """Call `on_input` again, although no more input has come."""
+        """Let the upgraded protocol (WebSocket) process its input, though none is new."""
         self._serve()
 
     # Closing the connection.

@@ -37,7 +37,7 @@ class Channel(Protocol):
         """Send a whole response, with the `extra` headers in front of its own."""
 
     def hold(self, size: int) -> None:
-        """Count `size` bytes that the handler keeps for the response as this client's memory."""
+        """Charge `size` bytes, which the handler keeps for the response, to the memory budget."""
 
     def begin(self, status: int, headers: Headers) -> None:
         """Send the status and headers of a streamed response."""
@@ -149,7 +149,7 @@ class Exchange:
         self._channel.begin(status, self._extra + headers + framing)
 
     def hold(self, size: int) -> None:
-        """Count `size` bytes that the handler keeps for the response as this client's memory."""
+        """Charge `size` bytes, which the handler keeps for the response, to the memory budget."""
         if not self.done:
             self._channel.hold(size)
 

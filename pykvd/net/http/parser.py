@@ -74,7 +74,7 @@ class RequestParser:
 
     @property
     def buffered(self) -> int:
-        """Received bytes that are not part of a request yet."""
+        """The number of received bytes that have not been parsed yet."""
         return len(self._buffer)
 
     @property
@@ -150,7 +150,10 @@ class RequestParser:
         return self._body_bytes == 0
 
     def _known_request(self) -> tuple[Head, bytes] | None:
-        """Return the next request if its head is cached; sets `_head` until the body is whole."""
+        """Return the next request if its headers are in the parse cache and its body is whole.
+
+        While the body is incomplete, the cached head is kept in `_head`.
+        """
         buffer = self._buffer
         end = buffer.find(_END_OF_HEAD, 0, _MAX_KNOWN_BYTES) + len(_END_OF_HEAD)
         if end < len(_END_OF_HEAD):
@@ -244,7 +247,7 @@ class RequestParser:
 
 
 def _remember(start: bytes, head: Head, length: int | None) -> None:
-    """Cache a parsed head under its raw bytes, if `start` contains the whole head.
+    """Cache a parsed request line and headers by their raw bytes, if `start` has them all.
 
     This is only done if every proxy sees the same end of head and body as this parser: without bare
     line feeds, blank lines in front or a chunked body, and with one length that `_LENGTH` finds.

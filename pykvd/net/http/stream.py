@@ -21,8 +21,9 @@ if TYPE_CHECKING:
     from pykvd.net.transport.request import RequestHead
 
 _MAX_BLOCK_BYTES: Final = 16_384
-#: A body that is too large is still read, up to this multiple of the limit, before it is refused:
-#: clients treat the early end of a stream as a failed connection.
+#: An oversized request body is still read, up to this multiple of the size limit, before the error
+#: is sent. If the stream ended earlier, clients would report a failed connection instead of the
+#: error.
 _DRAIN_FACTOR: Final = 16
 _BODILESS: Final = frozenset({204, 304})
 
@@ -86,7 +87,7 @@ class HttpStream(Http2Stream):
             self.send_trailers(b"")
 
     def hold(self, size: int) -> None:
-        """Count `size` bytes that the handler keeps for the response as this client's memory."""
+        """Charge `size` bytes, which the handler keeps for the response, to the memory budget."""
         self.connection.queued_bytes += size - self._kept
         self._kept = size
 

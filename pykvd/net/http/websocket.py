@@ -78,7 +78,7 @@ class WebSocket:
         request.on_drain = self._drain
 
     def _open(self, head: Head) -> Head:
-        """Accept the handshake, and return the head of the POST that the WebSocket stands for."""
+        """Accept the WebSocket handshake; return the head of an equivalent POST for the handler."""
         proof = generate_accept_token(head.headers["sec-websocket-key"].encode()).decode()
         handshake: Headers = (
             ("Upgrade", "websocket"),
@@ -153,7 +153,7 @@ class WebSocket:
         self.end(b"")
 
     def hold(self, size: int) -> None:
-        """Count `size` bytes of the handler, and an incomplete message, as this client's memory."""
+        """Charge the handler's `size` bytes and any incomplete message to the memory budget."""
         self._held = size
         self._request.hold(size + len(self._message))
 
@@ -161,7 +161,7 @@ class WebSocket:
         """Do nothing: the WebSocket handshake has already sent the status and headers."""
 
     def send(self, data: bytes) -> None:
-        """Send a line, or a part of one that ends between two characters."""
+        """Send a response line as a text message; a partial line must not split a character."""
         self._in_line = not data.endswith(b"\n")
         text = data.removesuffix(b"\n").decode()
         self._write(events.TextMessage(text, message_finished=not self._in_line))

@@ -80,7 +80,7 @@ class Handshakes:
             self._timer = loop.call_later(self._timeout, self._expire)
 
     def queue(self, layer: TlsLayer) -> None:
-        """Queue the connection's next step."""
+        """Queue a connection whose TLS handshake has new input to process."""
         entry = self._open.get(layer)
         if entry is None or entry.queued or entry.look_up:
             return
@@ -185,11 +185,11 @@ class Acceptor:
             self._refuse(layer, error)
 
     def readable(self, layer: TlsLayer) -> None:
-        """Queue the next step, which alternates with those of other handshakes."""
+        """Queue this TLS handshake to continue, taking turns with the other handshakes."""
         self._handshakes.queue(layer)
 
     def lost(self, layer: TlsLayer, error: Exception | None) -> None:
-        """Forget a handshake whose client left or timed out, as port checks do."""
+        """Forget a TLS handshake whose client has left or timed out, as a port check does."""
         self._handshakes.lost(layer)
         if not layer.refused:
             self._journal.note(layer, reason(error) if error else EOF)

@@ -38,7 +38,7 @@ def _issuer(certificate: Certificate, cas: Sequence[Certificate]) -> Certificate
 
 
 def _current_version(anchor: Certificate, cas: Sequence[Certificate]) -> Certificate | None:
-    """Return the CA with the anchor's name and key, maybe reissued; None if it was removed."""
+    """Find the CA in `cas` with the subject and key of `anchor`, maybe reissued; else None."""
     named = (each for each in cas if each.subject == anchor.subject)
     return next((each for each in named if each.key == anchor.key), None)
 

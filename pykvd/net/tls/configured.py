@@ -39,7 +39,9 @@ class MemberTls(NamedTuple):
 
 
 def member_tls(config: Config, data_dir: Path | None = None) -> MemberTls:
-    """Set up TLS from the options; `data_dir` is the pinned path of --data-dir.
+    """Set up a member's TLS from its options; generated certificates go below `data_dir`.
+
+    `data_dir` is the pinned path of --data-dir.
 
     Raises TlsError if a file cannot be read or generated, or a URL needs one that is missing.
     """
@@ -73,8 +75,8 @@ def _client_server(config: Config, fixtures: Path) -> TlsServer | None:
     _warn_of_plain("client", settings, urls)
     _check_urls(settings, urls, config.listen_metrics_urls)
     if settings.client_cert_file:
-        # The JSON gateway opens no TLS connection. Load the client certificate anyway, so that bad
-        # files are reported as etcd reports them.
+        # Unlike etcd's, our JSON gateway opens no TLS connection and needs no client certificate.
+        # Load it anyway, so that bad files are reported as etcd reports them.
         TlsClient(settings)
     return _server(settings, "client")
 
@@ -90,8 +92,9 @@ def _peer_settings(config: Config, fixtures: Path) -> TlsSettings:
         crl_file=config.peer_crl_file,
         allowed_cns=config.peer_cert_allowed_cn,
         allowed_hostnames=config.peer_cert_allowed_hostname,
-        # Without a private CA, require the discovery domain in a peer's certificate. A public CA
-        # would sign anyone's certificate for the hosts that the DNS records name.
+        # Without a private CA, require the domain of --discovery-srv in a peer's certificate.
+        # Otherwise forged DNS records could name an attacker's host, for which a public CA would
+        # issue a valid certificate.
         server_name="" if config.peer_trusted_ca_file else config.discovery_srv.rstrip("."),
         check_client_address=not config.peer_skip_client_san_verification,
         cipher_suites=config.cipher_suites,
@@ -157,7 +160,7 @@ def _with_own_certificate(
 
 
 def _warn_of_plain(side: str, settings: TlsSettings, urls: Iterable[URL]) -> None:
-    """Log where TLS options have no effect, in etcd's words."""
+    """Warn, in etcd's words, of URLs without TLS, on which the TLS options have no effect."""
     scheme = "HTTP" if side == "peer" else "http or unix"
     flag = "--peer-client-cert-auth" if side == "peer" else "--client-cert-auth"
     for url in urls:

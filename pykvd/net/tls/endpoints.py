@@ -82,7 +82,8 @@ def _pem_lists(data: bytes) -> list[bytes]:
     lists = [_PEM_BEGIN + rest for rest in data.split(_PEM_BEGIN)[1:]]
     if len(lists) != data.count(_PEM_END):
         raise ValueError("a list lacks its BEGIN or END line")
-    # If the file has no list, pass all of it on, so that the parser's error says what it contains.
+    # If the file has no PEM revocation list, pass the whole file to the parser, whose error then
+    # says what it contains instead.
     return lists or [data]
 
 
@@ -154,7 +155,7 @@ class TlsServer(_CertificateRules):
     def names_to_look_up(
         self, certificate: PeerCertificate | None, address: str
     ) -> tuple[str, ...]:
-        """The names that `addresses.check_names` still has to check. Raises TlsError."""
+        """Return the certificate's DNS names to match with the client's IP. Raises TlsError."""
         if certificate is None or not self.settings.check_client_address:
             return ()
         return names_to_look_up(certificate, address)
@@ -202,7 +203,7 @@ def _reloaded_context(
     *,
     as_client: bool = False,
 ) -> ReloadedContext:
-    """Make a reloading context that reports its files by flag name, beginning with `prefix`."""
+    """Make a TLS context that reloads changed files; `prefix` begins their flags' names."""
     if as_client and settings.client_cert_file:
         certificate = {f"{prefix}client-cert-file": settings.client_cert_file}
         key = {f"{prefix}client-key-file": settings.client_key_file}

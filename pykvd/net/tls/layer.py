@@ -30,7 +30,7 @@ REFUSAL_LINGER_S = 1.0
 
 
 class Handshaker(Protocol):
-    """Runs the handshake of a connection: calls `wrap`, `step`, then `attach` or `refuse`."""
+    """The interface of the client or server code that drives a `TlsLayer`'s handshake."""
 
     def connected(self, layer: TlsLayer) -> None:
         """Start the handshake: the socket is connected."""
@@ -120,7 +120,7 @@ class TlsLayer(asyncio.Transport, asyncio.Protocol):
             self._read()
 
     def refuse(self) -> None:
-        """Close, after giving the other end time to read the alert."""
+        """Close a rejected connection, after giving the other end time to read the TLS alert."""
         self.refused = self._ended = True
         if self._cut is not None or self._socket.is_closing():
             return

@@ -21,8 +21,9 @@ if TYPE_CHECKING:
     from pathlib import Path
 
 _DAYS_A_YEAR = 365
-#: At startup, a generated certificate that expires within this time is replaced. The doctor warns a
-#: day later than this, so the restart that it advises renews the certificate even if clocks differ.
+#: At startup, a generated certificate that expires within this time is replaced. The `doctor`
+#: command advises a restart only a day after this period begins, so that the restart renews the
+#: certificate even if clocks differ.
 RENEW_BEFORE = timedelta(days=15)
 _ORGANIZATION = "etcd"
 _END = re.compile(rb"-----END [A-Z ]+-----")
@@ -118,8 +119,8 @@ def _renew(certificate: Path, key: Path, hosts: Sequence[str], years: int) -> No
         _log.warn("cannot renew the generated certificate", path=str(certificate), error=str(error))
         return
     _log.warn("replacing the generated certificate, which is at its end", path=str(certificate))
-    # A crash must not leave the old certificate beside the new key. Without a certificate, the
-    # next start generates another pair.
+    # Delete the old certificate first, so that a crash cannot leave it beside the new key. If the
+    # certificate is missing, the next start generates another pair.
     os.unlink(certificate)
     durable.sync(certificate.parent)
     _use_new_pair(certificate, key)

@@ -10,8 +10,9 @@ from pykvd.net.transport.cutoffs import Limit
 from pykvd.net.transport.frames import ErrorCode, Http2ConnectionError
 from pykvd.net.transport.limits import Limits
 
-#: The allowance of frames without content for each open stream. Honest clients send such bursts
-#: when they read or close all their streams at once.
+#: The flood limit allows this many frames without request content (such as WINDOW_UPDATE) for each
+#: open stream, because honest clients send bursts of them when they read or close all their streams
+#: at once.
 IDLE_FRAMES_PER_STREAM: Final = 4
 #: The count of frames without content falls by this much at each tick, so that the pings of several
 #: days do not add up to the limit.
@@ -54,7 +55,7 @@ class AbuseGuard:
         """Set when HEADERS or DATA are sent: allows the next ping, and forgets earlier ones."""
 
     def count_idle_frame(self) -> None:
-        """Count a frame without content."""
+        """Count a frame that carries no request content; too many raise LimitExceededError."""
         self.idle_frames += 1
         most = max(self._limits.max_idle_frames, IDLE_FRAMES_PER_STREAM * self.most_streams)
         if self.idle_frames > most:

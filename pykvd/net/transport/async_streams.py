@@ -86,8 +86,8 @@ class AsyncStream:
         """Queue one message; waits while the client is slow."""
         self._stream.send(message)
         if self._stream.done:
-            # The stream has ended, so nothing below suspends. Yield here, or a handler that sends
-            # in a loop could never be cancelled.
+            # Sending on an ended stream never waits, so yield to the event loop here. Otherwise a
+            # handler that sends in a loop could never be cancelled.
             await asyncio.sleep(0)
         while self.congested:
             self.drained.clear()
@@ -110,19 +110,19 @@ class AsyncStream:
             yield message
 
     def put(self, message: bytes) -> None:
-        """Queue a message from the client (called by the adapter)."""
+        """Queue a message that has arrived from the client, for `recv` to return."""
         self._messages.append(message)
         self._arrived.set()
         if len(self._messages) >= MAX_WAITING_MESSAGES:
             self._stream.pause_reading()
 
     def end_input(self) -> None:
-        """Record the client's half-close (called by the adapter)."""
+        """Record the client's half-close, so that `recv` returns None after the last message."""
         self._half_closed = True
         self._arrived.set()
 
     def resume_sending(self) -> None:
-        """Wake a waiting `send`: the queue of replies has drained (called by the adapter)."""
+        """Wake a `send` that waits for a slow client, because the queued output has drained."""
         self.drained.set()
 
 

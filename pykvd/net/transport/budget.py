@@ -61,17 +61,17 @@ class MemoryBudget:
         self.reason = f"{BUFFERS_FULL}: --connection-memory-bytes is {limit}"
         self._known: dict[Holder, int] = {}
         self._freeing = False
-        #: Counts the connections that any limit has ended. The counter is kept here because all
-        #: listeners share the budget.
+        #: Counts the connections that were closed for exceeding a limit. The counter is part of the
+        #: memory budget because all listeners share that object.
         self.cutoffs = Cutoffs()
         self._lendable = min(limit // 4, LENT_BYTES_MAX)
         self._promised = 0
-        #: The wake-up callbacks of the connections that wait for `promise` to succeed, oldest
-        #: first.
+        #: The wake-up callbacks of the connections that wait to reserve memory for a request,
+        #: oldest first.
         self._asking: dict[Callable[[], None], None] = {}
 
     def lend(self, lent: int, wanted: int) -> int:
-        """Resize the memory lent for a connection's receive window, and return the new amount.
+        """Resize a connection's share of the memory for receive windows; return the new share.
 
         A connection gets at most half of what is left. A window that the client has cannot be taken
         back, so a loan is at most halved, unless none is wanted.

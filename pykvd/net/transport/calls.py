@@ -140,9 +140,9 @@ class GrpcStream(Http2Stream):
     def deadline_passed(self) -> None:
         """End the call: the client has stopped waiting."""
         if self.done:
-            # The response is queued but the client's window is full, so it would arrive too late:
-            # reset the stream. Use CANCEL only if the call is safe to retry, because clients that
-            # retry after DEADLINE_EXCEEDED also retry cancelled calls.
+            # The deadline has passed while the response waits for the client's flow-control window,
+            # so reset the stream. Use CANCEL only if the call is safe to retry, because clients
+            # that retry after DEADLINE_EXCEEDED also retry cancelled calls.
             if not self.released:
                 known = self.head.overdue == OVERDUE
                 code = ErrorCode.CANCEL if known else ErrorCode.INTERNAL_ERROR
@@ -326,7 +326,8 @@ class UnaryCall(GrpcStream):
 
     __slots__ = ("_size", "_writable")
 
-    #: Only `begin_reply` assigns these two fields, to save calls with ordinary replies the time.
+    #: These two fields are set only for a long reply that is sent in parts (`begin_reply`), so that
+    #: ordinary calls do not spend time on them.
     _size: int
     _writable: Callable[[], None]
 
@@ -473,7 +474,7 @@ class UnaryCall(GrpcStream):
             self._forget()
 
     def output_drained(self) -> None:
-        """Release the deadline slot as soon as everything is sent, or ask for more parts."""
+        """Stop tracking the deadline once the reply is sent, or ask the handler for more of it."""
         if self.released:
             self._forget()
         elif not self.done and self.queued_bytes <= PARTS_BYTES:

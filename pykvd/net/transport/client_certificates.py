@@ -53,7 +53,7 @@ def _interned(anchor: bytes) -> bytes:
 
 
 def expiries(listeners: Sequence[ClientCertificates], now: float) -> dict[str, float]:
-    """For each client name, return the earliest expiry of its open and latest connections."""
+    """Return each client's earliest certificate expiry, among its open and latest connections."""
     found: dict[str, float] = {}
     for name, expires, _ in _in_use(listeners, now):
         found[name] = min(expires, found.get(name, expires))

@@ -153,7 +153,7 @@ class ClientConnection:
             self._resume_sending_all()
 
     def retire(self, reason: str) -> None:
-        """Accept no new calls; calls in progress continue, those not opened yet are refused."""
+        """Accept no new calls, and refuse those that wait for a stream; open calls continue."""
         self.lost = self.lost or reason
         while self._waiting:
             call, _ = self._waiting.popitem(last=False)
@@ -278,7 +278,8 @@ class ClientConnection:
         call.refused = refused
         call.queue.clear()
         call.queued_bytes = 0
-        # Drop the listener, which refers back to its call, to break the reference cycle.
+        # Drop the call's `changed` callback, which refers back to the call, to break the reference
+        # cycle.
         changed, call.changed = call.changed, no_listener
         changed()
 
@@ -297,7 +298,10 @@ class ClientConnection:
             self.terminate(ErrorCode.COMPRESSION_ERROR, str(error), f"{_FAULT}: {error}")
 
     def _drop_unwanted_tail(self) -> None:
-        """Discard a partial DATA frame of an ended call, as the socket may not be read for long."""
+        """Free the buffered start of a DATA frame that belongs to an ended call.
+
+        It could otherwise stay in memory for long, because the socket may not be read again soon.
+        """
         received = len(self._tail) - frames.HEADER_BYTES
         if received <= 0:
             return

@@ -89,7 +89,7 @@ class ClientDriver(asyncio.Protocol):
             self._flush_soon()
 
     def doubt(self, since: float) -> None:
-        """Start no more calls if nothing was received after `since`."""
+        """Stop using this connection for new calls if it has been silent since time `since`."""
         if self._last_received < since:
             self.retire(self._silent)
 
@@ -167,7 +167,10 @@ class ClientDriver(asyncio.Protocol):
         self.flush()
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """End all calls, after completing `gone`, so that their listeners see the closed socket."""
+        """Mark the socket as closed, then end all calls.
+
+        The future `gone` is completed first, so that the calls' callbacks see the closed socket.
+        """
         if self._timer is not None:
             self._timer.cancel()
         for future in (self.handshake, self.gone):

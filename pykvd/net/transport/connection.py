@@ -136,7 +136,7 @@ class ServerConnection(ControlFrames):
 
     @property
     def metadata(self) -> Mapping[str, str | bytes]:
-        """The metadata of a recent request, which shows the connection's user."""
+        """The gRPC metadata of a recent request, which identifies the connection's user."""
         head = self._requests.newest
         try:
             return head.metadata if head else {}
@@ -453,7 +453,7 @@ class ServerConnection(ControlFrames):
                 self._refuse(stream_id, ErrorCode.STREAM_CLOSED)
 
     def note_begun(self, stream: Http2Stream) -> None:
-        """While `Pacing` narrows the windows, record a stream that will need a wider window."""
+        """Record a stream whose request has begun, so that `Pacing` can widen its window."""
         if self.begun is not None:
             self.begun.append(stream)
 

@@ -123,7 +123,7 @@ class ControlFrames(FrameSender):
         self.receive_window = full
 
     def return_window(self) -> None:
-        """Give a closed connection's window back to the memory budget that lent it."""
+        """Release the memory that was set aside for a closed connection's receive window."""
         if self._lend is not None:
             self._lend(self.connection_window - frames.DEFAULT_WINDOW, 0)
             self._lend = None
@@ -175,8 +175,9 @@ class ControlFrames(FrameSender):
         if stream is None:
             self.guard.count_idle_frame()
             return
-        # Only the reset of a new stream without a response counts as abuse. Old streams are bounded
-        # by the stream limit, and a stream with a response was an ordinary call.
+        # Count a client's reset as abuse only if the stream was just opened and has no response.
+        # Resets of older streams are bounded by the limit on open streams, and a stream with a
+        # response was an ordinary call.
         if stream_id > self._old_stream_id and not stream.answered:
             self.guard.count_reset(self.now)
         self._release(stream)

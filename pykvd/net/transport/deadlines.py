@@ -29,7 +29,7 @@ class Expiring(Protocol):
     """The slot that holds it. Code that ends a call in time removes it from there."""
 
     def deadline_passed(self) -> None:
-        """Handle the expiry; the call is no longer in the wheel."""
+        """Handle the call's timeout; the timer wheel has already stopped tracking the call."""
 
 
 class DeadlineWheel:
@@ -45,8 +45,8 @@ class DeadlineWheel:
         self._slots: dict[int, Slot] = {}
         self._ticks: list[int] = []
         self._arm = arm
-        # Remember the coarse slot that was used last, and its time range, because consecutive calls
-        # often have deadlines in the same slot.
+        # Cache the timer slot (the calls that expire at one tick) that last took a distant
+        # deadline, with its time range, because consecutive calls often belong in the same slot.
         self._last: Slot = {}
         self._last_begin = self._last_end = 0.0
 
@@ -80,7 +80,8 @@ class DeadlineWheel:
     def expire(self, now: float) -> float | None:
         """Notify every call whose deadline has passed; returns when to call this next, or None."""
         late: list[Expiring] = []
-        # Forget the slot that was used last, because it may be among those that expire now.
+        # Invalidate the cached timer slot that `add` reuses, because it may be among those that
+        # expire now.
         self._last_end = 0.0
         while self._ticks and self._ticks[0] / TICKS_PER_SECOND <= now:
             for call in self._slots.pop(heapq.heappop(self._ticks)):
@@ -91,8 +92,8 @@ class DeadlineWheel:
                     self.add(call, call.deadline, now)
         for call in late:
             call.deadline_passed()
-        # Most calls end in time and leave their slots empty. Drop empty slots, so that the timer
-        # does not fire for them.
+        # Drop the timer slots whose calls have all ended in time, as most do, so that the timer
+        # does not fire for nothing.
         while self._ticks and not self._slots[self._ticks[0]]:
             del self._slots[heapq.heappop(self._ticks)]
             self._last_end = 0.0

@@ -37,7 +37,7 @@ class Dispatcher:
         timed: bool = False,
         overdue: Mapping[str, tuple[int, str]] | None = None,
     ) -> None:
-        """Route to `unary` and `streams`; `overdue` has the status after a timeout, by method.
+        """Set up routing to the handlers; `overdue` maps a method to its status on timeout.
 
         Other methods get `OVERDUE`. A client that gets DEADLINE_EXCEEDED before its own deadline
         may retry the call, as etcd's Go client does. So methods that change something need another

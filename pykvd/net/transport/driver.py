@@ -93,7 +93,7 @@ class Http2Protocol(asyncio.Protocol):
         self._client_queue = ClientQueue()
         self._cut_handle: asyncio.TimerHandle | None = None
         self.noted = False
-        #: While the server stops: whether a response has not reached the client yet.
+        #: Used during shutdown: whether a response has not reached the client yet.
         self._owes_response = False
 
     @property
@@ -150,7 +150,8 @@ class Http2Protocol(asyncio.Protocol):
     def _handle(self, data: bytes, until: float) -> None:
         connection = self._connection
         server = self._server
-        # Setting `dirty` suppresses the wake-up call, as this method flushes the output itself.
+        # Mark the connection `dirty` in advance, so that queuing output does not schedule a flush:
+        # this method flushes at its end anyway.
         connection.dirty = True
         try:
             connection.receive(data, server.time(), until)
@@ -257,7 +258,7 @@ class Http2Protocol(asyncio.Protocol):
             self._pacing = None
 
     def tick(self, now: float) -> None:
-        """Enforce timeouts, and end pacing that is no longer needed."""
+        """Enforce timeouts, and stop throttling large requests once that is not needed."""
         self._connection.tick(now)
         if self._pacing is not None:
             if not self._pacing.tick():
@@ -266,13 +267,14 @@ class Http2Protocol(asyncio.Protocol):
 
     def drain(self, now: float) -> None:
         """Send GOAWAY, because the server is stopping."""
-        # Check for undelivered output before GOAWAY is queued. A dead client would never
-        # acknowledge the GOAWAY, and would delay the stop.
+        # Note whether a response is still undelivered before GOAWAY is queued. Otherwise the GOAWAY
+        # would count as one, and a dead client, which never acknowledges it, would delay the
+        # shutdown.
         self._owes_response = undelivered(self._transport) > 0
         self._connection.drain(now)
 
     def server_stops(self) -> bool:
-        """End the streams that could be endless; returns whether a response is on its way."""
+        """At shutdown, end endless streams such as watches; return whether a response is due."""
         is_responding = [each.server_stops() for each in list(self._connection.streams.values())]
         self._owes_response = any(is_responding) or (
             self._owes_response and undelivered(self._transport) > 0
@@ -320,7 +322,8 @@ class Http2Protocol(asyncio.Protocol):
     def _detach(self) -> None:
         """End the calls and send nothing more: the socket is closed or has another protocol."""
         self._lost = True
-        # Set `dirty` for good, so that the detached connection never asks to be flushed again.
+        # A connection schedules a flush only when it is not yet `dirty`. Set that flag for good,
+        # because this one no longer has a socket.
         self._connection.dirty = True
         self._connection.close()
         self._connection.return_window()

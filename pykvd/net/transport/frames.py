@@ -119,7 +119,7 @@ def goaway_frame(last_stream_id: int, code: int, debug: bytes = b"") -> bytes:
 
 
 def refusal(reason: str) -> bytes:
-    """Build a GOAWAY that refuses a new connection before SETTINGS would make it look ready."""
+    """Build a GOAWAY that refuses a new connection; it is sent in place of SETTINGS."""
     return goaway_frame(0, ErrorCode.REFUSED_STREAM, reason.encode())
 
 

@@ -41,7 +41,7 @@ def frame_message(message: bytes) -> bytes:
 
 
 def unframed(framed: bytes, count: int) -> list[bytes]:
-    """Split the argument of `Stream.send_shared` into its `count` messages, without prefixes."""
+    """Split `count` concatenated gRPC messages, and strip their five-byte prefixes."""
     messages = []
     end = 0
     for _ in range(count):

@@ -83,7 +83,7 @@ class HpackError(ValueError):
 
 
 class HeaderListTooLargeError(ValueError):
-    """The decoded list is too large. The tables still agree, so only this request fails."""
+    """The decoded headers are too large. HPACK state is intact, so only this request fails."""
 
 
 class HpackDecoder:
@@ -154,7 +154,8 @@ class HpackDecoder:
             while position < len(part):
                 position = self._skip_field(part, position)
         except IndexError:
-            # IndexError means that the last field is incomplete, and continues in the next part.
+            # IndexError means that the last header field is incomplete, and continues in a later
+            # frame.
             pass
         except huffman.HuffmanError as error:
             raise HpackError(str(error)) from None

@@ -23,23 +23,23 @@ if TYPE_CHECKING:
     from pykvd.net.transport.connection import ServerConnection
     from pykvd.net.transport.stream import Http2Stream
 
-#: The receive window of a stream whose request must wait. It is so small that the maximum number of
-#: streams still fits the connection's request buffer.
+#: While large requests are throttled, a stream that must wait gets this receive window. It is so
+#: small that the connection's request buffer suffices even for the maximum number of streams.
 NARROW_BYTES: Final = 256
-#: At most `AT_A_TIME` requests have open windows at a time. Together they may have as many bytes as
-#: the connection's window, or `BYTES_MIN` if that is more.
+#: While large requests are throttled by flow control, at most `AT_A_TIME` may be sending at once.
+#: Their total size is limited to the connection's window, or `BYTES_MIN` if that is more.
 AT_A_TIME: Final = 512
 BYTES_MIN: Final = 512 << 10
 #: After this many timer ticks, a request is admitted even without room in the memory budget,
 #: because stalled clients could occupy that room forever.
 BUDGET_WAIT_TICKS: Final = 5
-#: If a request is still incomplete after its connection has received this many more bytes, then
-#: requests are queueing inside the client.
+#: If a request is still incomplete after its connection has received this many more bytes, the
+#: server concludes that requests wait behind each other in the client's send queue.
 QUEUE_BYTES: Final = 2 << 20
 
 
 def is_crowded(connection: ServerConnection, budget: MemoryBudget) -> bool:
-    """Whether partial requests exist, and connection or server use 1/4 of their memory limit."""
+    """Whether incomplete requests are buffered while over 1/4 of a memory limit is in use."""
     buffered = connection.buffered_request_bytes
     return buffered > connection.limits.max_buffered_request_bytes // 4 or (
         buffered > 0 and budget.used > budget.limit // 4
@@ -47,10 +47,11 @@ def is_crowded(connection: ServerConnection, budget: MemoryBudget) -> bool:
 
 
 class ClientQueue:
-    """Detects that requests queue inside a client, by sampling one recent request at a time."""
+    """Detects a backlog in a client's send queue, by watching one incomplete request at a time."""
 
     def __init__(self) -> None:
-        #: The stream ID of the request that is being sampled.
+        #: The stream ID of one recent incomplete request, which is watched to see whether it is
+        #: stuck in the client's send queue.
         self._followed = 0
         self._bytes = 0
 
@@ -68,7 +69,7 @@ class ClientQueue:
 
 
 class Pacing:
-    """Narrows a connection's stream windows until `end`, and admits a few requests at a time.
+    """Throttles large requests: shrinks all stream windows, then reopens a few at a time.
 
     `wake` asks the driver to call `update`. The `receive_window` of a stream that waits stays as it
     was: the client may have sent that much.
@@ -86,8 +87,8 @@ class Pacing:
         #: passes large requests, and none starves.
         self._waiting: list[tuple[float, int, Http2Stream]] = []
         self._time = 0.0
-        #: The requests whose windows are open, each with the bytes that it lacked when last
-        #: checked.
+        #: The requests that may send now (their flow-control windows are open), each with its
+        #: outstanding bytes at the last check.
         self._sending: dict[Http2Stream, int] = {}
         #: The bytes that the memory budget has reserved for the requests with open windows.
         self._promised = 0
@@ -101,7 +102,7 @@ class Pacing:
         ]
 
     def update(self, *, held: bool) -> None:
-        """Open the windows of the next waiting requests, unless the connection is `held` back."""
+        """Let the next waiting requests send, by widening their windows; none do if `held`."""
         self._take_begun()
         self._sending = {each: size for each, size in self._sending.items() if _is_open(each)}
         expected = sum(self._sending.values())
@@ -112,7 +113,7 @@ class Pacing:
         self._needed = self._needed or held or bool(self._waiting)
 
     def tick(self) -> bool:
-        """Stop waiting for requests that stall; returns whether pacing was needed lately."""
+        """Let other requests pass stalled ones; return whether throttling was needed lately."""
         self._sending = {
             each: each.missing for each, size in self._sending.items() if each.missing < size
         }
@@ -122,7 +123,7 @@ class Pacing:
         return needed
 
     def end(self) -> None:
-        """Restore the windows."""
+        """Stop throttling requests: give all streams their usual receive windows again."""
         self._keep_promised(0)
         self._budget.withdraw(self._wake)
         self._connection.begun = None
@@ -141,7 +142,7 @@ class Pacing:
             self._waiting = sorted(each for each in self._waiting if _is_open(each[2]))
 
     def _admit(self, expected: int) -> bool:
-        """Open the windows of waiting requests; returns whether one is blocked by the budget."""
+        """Let waiting requests send; return whether one must wait for lack of buffer memory."""
         while self._waiting and len(self._sending) < AT_A_TIME:
             stream = self._waiting[0][2]
             if _is_open(stream):

@@ -39,8 +39,8 @@ _NEWEST: Final = 0x80 | 62
 _SAME_NAME: Final = bytes([0x40 | 62])
 _OVERHEAD: Final = len(TIMEOUT) + ENTRY_OVERHEAD
 _MAX_TIMEOUT_BYTES: Final = 32
-#: A header list that is this many bytes below the size limit stays below it when any cacheable
-#: `grpc-timeout` is added.
+#: The most bytes that a cacheable `grpc-timeout` adds to a header list. A list that is this far
+#: below the size limit therefore fits with any such timeout.
 SPARE_BYTES: Final = _OVERHEAD + 2 * _MAX_TIMEOUT_BYTES
 
 
@@ -70,8 +70,9 @@ class DeadlineBlocks:
 
     def __init__(self, hpack: HpackDecoder) -> None:
         self._hpack = hpack
-        # Cached request heads, keyed by their index bytes after translation with `_ANCHORS`. Each
-        # has the insertion number of the oldest table entry that it uses.
+        # Cached request headers, keyed by their HPACK indexes in a form that does not shift as the
+        # table grows (see `_make_anchors`). Each value also identifies the oldest table entry used,
+        # to detect its eviction.
         self._known: dict[bytes, tuple[RequestHead, int]] = {}
 
     def find(self, block: bytes) -> tuple[RequestHead, str | None] | None:
@@ -106,7 +107,8 @@ class DeadlineBlocks:
             # Only a block in which each field is a one-byte index can be cached.
             return
         if not literal and timeout is not None:
-            # The timeout is among the indexed fields, so a cache hit could not recover its value.
+            # Do not cache this header block: its `grpc-timeout` is an HPACK index and not a
+            # literal, so a cache hit could not recover the timeout's value.
             return
         inserted = hpack.inserted
         if literal:

@@ -17,8 +17,8 @@ from pykvd.common.steps import REQUESTS_SLICE_S
 
 #: The seconds for which one client's input is processed while other clients wait.
 TURN_S: Final = 0.001
-#: A client whose job overran a whole time slice must wait that long afterwards, but at most this
-#: many seconds.
+#: If a client's input takes longer than a whole time slice to process, other clients get the excess
+#: time first, but at most this many seconds.
 DEBT_S: Final = 0.1
 
 Job = Callable[[float], bool]
@@ -58,8 +58,8 @@ class Scheduler:
         #: Maps a connection to the client that is charged for its time. The default uses the
         #: address; a server that knows users assigns its own function.
         self.identify: Callable[[Sender], Client] = _by_address
-        #: Listeners that `hold` notifies, so that other processes can hold back the connections
-        #: that they read.
+        #: Callbacks that are told when a connection's large requests are held back or released, so
+        #: that a worker process that reads the connection can do the same.
         self.on_hold: list[Callable[[str, bool], None]] = []
         self._spent = 0.0
         self._armed = self._paused = False
@@ -71,8 +71,9 @@ class Scheduler:
         if self._spent > REQUESTS_SLICE_S:
             self._arm()
         elif self._spent > REQUESTS_SLICE_S / 2:
-            # Scheduling `_run` resets the spent time in the next loop iteration. Below half a
-            # slice, that reset is not worth a callback.
+            # Schedule `_run`, which resets the count of time spent on input in the next loop
+            # iteration. While less than half of the allowed time is spent, that reset is not worth
+            # a callback.
             self._run_soon()
 
     def submit(self, sender: Sender, job: Job) -> None:

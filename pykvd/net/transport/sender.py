@@ -100,8 +100,9 @@ class FrameSender:
         self._goaway_sent = False
         self._draining = False
         self._drain_ping_at: float | None = None
-        #: A waiting BANDWIDTH_PING is acknowledged at the time `_ack_deadline` (0 if no ping
-        #: waits), or when the send window has fallen to `_ack_window`.
+        #: The acknowledgement of a client's bandwidth-estimating ping is delayed until the time
+        #: `_ack_deadline` (0 if no ping waits), or until the send window has fallen to
+        #: `_ack_window`.
         self._ack_deadline = 0.0
         self._ack_window = self.send_window - BANDWIDTH_BYTES
 
@@ -186,7 +187,8 @@ class FrameSender:
         if self._ready and self.writable and self.send_window > 0:
             self._serve_ready()
         if self._ack_deadline and self.send_window <= self._ack_window:
-            # Setting `dirty` suppresses the wake-up call, as the output is returned right below.
+            # Mark the connection `dirty` in advance, so that queuing the acknowledgement does not
+            # schedule a flush: the output is returned right below.
             self.dirty = True
             self._acknowledge_bandwidth()
         out = self._out
@@ -195,7 +197,7 @@ class FrameSender:
         return out
 
     def _acknowledge_bandwidth(self) -> None:
-        """Acknowledge the delayed BANDWIDTH_PING, if there is one."""
+        """Send the delayed acknowledgement of a client's bandwidth-estimating ping, if any."""
         if self._ack_deadline:
             self._ack_deadline = 0.0
             self._ack_window = self.send_window - BANDWIDTH_BYTES
@@ -205,7 +207,8 @@ class FrameSender:
         """Have streams with queued output send one frame each, in turn."""
         ready = self._ready
         budget = self.limits.socket_buffer_bytes
-        # Setting `dirty` suppresses the wake-up call, as the caller takes the output right away.
+        # Mark the connection `dirty` in advance, so that queuing frames does not schedule a flush:
+        # the caller takes the output right away.
         self.dirty = True
         while ready and budget > 0 and self.send_window > 0:
             stream_id = next(iter(ready))

@@ -211,7 +211,8 @@ class Server:
         deadline = now + timeout
         farewell = now
         while self._protocols and self.time() < min(deadline, farewell + FAREWELL_S):
-            # Ask every connection before testing the results: the call also ends endless streams.
+            # Call `server_stops` on every connection, without short-circuiting: besides reporting a
+            # pending response, it ends endless streams such as watches.
             is_responding = [each.server_stops() for each in list(self._protocols)]
             if any(is_responding):
                 farewell = self.time()

@@ -82,7 +82,7 @@ class Call(AnyCall, Protocol):
 
 
 class PartedCall(Call, Protocol):
-    """A unary call whose reply may be written in parts, as the client takes them.
+    """A unary call whose long reply may be sent piece by piece, as the client reads it.
 
     Until `end_reply` the call is not `done`; `fail` then ends it in the middle of the message.
     """

@@ -151,7 +151,7 @@ class Http2Stream:
                 self.connection.replenish_stream(self)
 
     def drop_queue(self) -> None:
-        """Drop the queue."""
+        """Discard the output that is still queued for this stream."""
         if not self.shared:
             self.connection.queued_bytes -= self.queued_bytes
         self.queued_bytes = 0

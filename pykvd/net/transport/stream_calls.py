@@ -47,7 +47,7 @@ class StreamCall(GrpcStream):
         self._receiver = None if self.done else receiver
 
     def _fail_from_handler(self, code: int, text: str) -> None:
-        """End the stream and notify the receiver, which has to release its resources."""
+        """End the stream, and tell the service's handler so that it releases its resources."""
         if not self.done:
             self._end_with(code, text, by_service=True)
             self._abandoned()
@@ -133,11 +133,12 @@ class StreamCall(GrpcStream):
     def finish(self, code: int = 0, message: str = "") -> None:
         """End the call with this status, after all queued messages."""
         self.fail(code, message)
-        # Drop the receiver, which refers back to this stream, to break the reference cycle.
+        # Drop the service's `StreamReceiver`, which refers back to this stream, to break the
+        # reference cycle.
         self._receiver = None
 
     def output_drained(self) -> None:
-        """Notify a receiver that waits until it can send again."""
+        """Tell the service's handler that it may send again, once the queue is short enough."""
         if self.released:
             self._forget()
         elif self._slow and self.queued_bytes <= self.connection.limits.stream_low_water:
