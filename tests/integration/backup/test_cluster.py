@@ -71,7 +71,7 @@ def wait_archived(place: Path, revision: int) -> None:
 
 
 @pytest.mark.parametrize("is_rolled_back", [True, False])
-def test_verify_reports_a_rollback_during_an_archive_outage_only_if_one_happened(
+def test_backup_verify_reports_disk_rollback_during_archive_outage_only_if_it_happened(
     tmp_path, is_rolled_back
 ):
     """Neither its keys nor its log reach back to the archive's end, and the last writer is down."""
@@ -105,7 +105,7 @@ def test_verify_reports_a_rollback_during_an_archive_outage_only_if_one_happened
 
 
 @pytest.mark.parametrize("is_behind", [True, False])
-def test_a_forced_cluster_is_reported_as_missing_archived_writes_only_if_it_was_behind(
+def test_backup_verify_reports_lost_writes_only_if_force_new_cluster_used_a_lagging_member(
     tmp_path, is_behind
 ):
     with clustered(flags=(*QUICK, f"--backup-to={tmp_path}", "--backup-lag=100ms")) as cluster:

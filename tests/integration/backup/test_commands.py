@@ -81,7 +81,9 @@ def test_restoring_a_prefix_into_a_running_cluster_leaves_other_keys_alone(
     assert backups(*command, "--dry-run") == ""
 
 
-def test_a_restore_warns_of_each_queue_job_that_loses_its_delay(backups: Backups) -> None:
+def test_prefix_restore_warns_that_a_restored_delayed_queue_job_is_available_at_once(
+    backups: Backups,
+) -> None:
     with pykvd.client.Client(backups.server.endpoint) as client:
         queue = client.queue("jobs")
         queue.put("waiting")
@@ -142,7 +144,7 @@ def test_a_restore_with_key_globs_brings_back_a_deleted_kubernetes_namespace(
     backups("del", "/", "--prefix")
 
 
-def test_a_prefix_restore_continues_past_large_and_concurrently_written_keys(
+def test_prefix_restore_writes_large_values_and_skips_a_key_changed_during_the_restore(
     backups: Backups, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     values = {"big/a": 500_000, "big/b": 1_200_000, "big/busy": 1, "big/c": 1, "big/d": 1}
@@ -200,7 +202,7 @@ def test_a_prefix_restore_continues_past_large_and_concurrently_written_keys(
         ("list s3://me:secret@bucket", "credentials come from variables"),
     ],
 )
-def test_an_impossible_backup_command_fails_with_an_error_and_creates_nothing(
+def test_backup_commands_with_invalid_arguments_print_an_error_and_create_no_data_dir(
     backups: Backups, tmp_path: Path, words: str, error: str
 ) -> None:
     line = words.replace("PLACE", backups.place).split()

@@ -47,7 +47,9 @@ def test_a_restore_has_the_roles_and_leases_of_the_chosen_time(site: Site) -> No
         assert (client.auth.roles(), client.get("key")) == (["early", "late"], None)
 
 
-def test_restoring_before_the_first_snapshot_needs_the_later_auth_option(site: Site) -> None:
+def test_restoring_a_revision_older_than_the_first_snapshot_requires_accepting_later_auth(
+    site: Site,
+) -> None:
     with site.serving("one", backup_to="") as client:
         revision = client.put("key", "old").revision
         client.put("key", "new")
@@ -93,7 +95,9 @@ def test_a_restored_cluster_starts_at_a_revision_above_all_archived_revisions(si
     assert late.bumped_to == begun
 
 
-def test_a_restore_works_around_a_damaged_snapshot_but_fails_on_a_missing_log(site: Site) -> None:
+def test_restore_falls_back_from_damaged_snapshots_but_fails_on_a_gap_in_the_archived_log(
+    site: Site,
+) -> None:
     with site.serving("one", backup_every=0.2) as client:
         while len(site.objects("snapshot")) < 3 or len(site.objects("log")) < 3:
             newest = site.archived(client.put("key", "value").revision)
@@ -128,7 +132,9 @@ def test_a_restored_cluster_clears_the_alarm_of_a_former_member(site: Site, sour
 
 
 @pytest.mark.parametrize("source", ["archive", "snapshot"])
-def test_a_restored_cluster_takes_writes_after_the_alarm_corrupt(site: Site, source: str) -> None:
+def test_restoring_a_backup_with_a_corrupt_alarm_warns_clears_the_alarm_and_allows_writes(
+    site: Site, source: str
+) -> None:
     file = site.home / "snapshot.db"
     with site.serving("one") as client:
         client.put("key", "old")
@@ -154,7 +160,7 @@ def test_the_manual_documents_what_a_restore_keeps_of_every_store_table() -> Non
     assert [each for each in TABLES if f"`{each}`" not in section] == []
 
 
-def test_a_restored_copy_that_shares_the_archive_does_not_supersede_the_original(
+def test_archive_read_is_ambiguous_once_both_the_original_and_its_restored_copy_write(
     site: Site,
 ) -> None:
     with site.serving("one") as client:

@@ -53,7 +53,9 @@ def server(archive):
         yield started
 
 
-def test_a_start_after_a_crash_compacts_and_archives_the_compacted_changes(server, archive):
+def test_unarchived_writes_stay_restorable_when_a_crashed_server_compacts_at_startup(
+    server, archive
+):
     revision, moment = write_and_crash(server, archive)
     server.start()
     wait_until(lambda: compacted_revision(server) > revision, "the compaction")
@@ -74,7 +76,9 @@ def test_startup_compaction_is_postponed_until_the_backup_archive_is_reachable(s
     assert_restores(archive, revision, moment)
 
 
-def test_a_daemon_after_a_crash_archives_the_changes_that_it_compacts(tmp_path, archive):
+def test_unarchived_writes_stay_restorable_when_a_killed_daemon_compacts_at_startup(
+    tmp_path, archive
+):
     path = tmp_path / "application"
     config = pykvd.Config(
         backup_to=str(archive),

@@ -55,7 +55,7 @@ def is_behind(site):
 
 
 @pytest.mark.parametrize("choice", ["restore", "retire"])
-def test_a_member_restarted_without_its_archived_data_is_reported_until_advice_is_followed(
+def test_wiped_member_is_reported_as_lacking_archived_data_until_backup_restore_or_retire(
     site, choice, caplog
 ):
     replace(site)
@@ -87,7 +87,7 @@ def test_a_member_restarted_without_its_archived_data_is_reported_until_advice_i
     assert values == [b"better"] * (choice == "restore")
 
 
-def test_after_two_data_losses_and_a_restore_verify_reports_the_writes_still_missing(site):
+def test_after_two_disk_wipes_restoring_the_first_timeline_reports_the_second_as_missing(site):
     for _ in range(2):
         shutil.rmtree(site.home / "one")
         with site.serving("one") as client:
@@ -138,7 +138,7 @@ def doctor(site):
     return ctl("doctor", "--endpoints", site.endpoint)[1]
 
 
-def test_verify_reports_no_problem_for_a_copied_store_that_ran_without_writes(site):
+def test_backup_verify_passes_after_a_copied_data_dir_used_the_archive_without_new_writes(site):
     shutil.copytree(site.home / "one", site.home / "copy")
     for name in "copy", "copy", "one":
         with site.serving(name):
@@ -197,7 +197,9 @@ def test_diverged_copies_of_a_store_with_equal_keys_and_terms_archive_to_separat
 
 @pytest.mark.parametrize("logs", [True, False])
 @pytest.mark.parametrize("change", ["put key lost", "role add lost", "quota set a/ --keys 9"])
-def test_a_rollback_is_noticed_after_a_run_without_the_archive(site, change, logs):
+def test_disk_rollback_is_detected_even_if_the_old_copy_first_ran_with_backups_off(
+    site, change, logs
+):
     shutil.copytree(site.home / "one", site.home / "image")
     with site.serving("one", backup_log=logs, backup_every=600 if logs else 0.2):
         assert ctl(*change.split(), "--endpoints", site.endpoint)[0] == 0
@@ -231,7 +233,9 @@ def test_a_member_warns_if_the_archive_lacks_its_earlier_backups(site, caplog):
 
 
 @pytest.mark.parametrize("mark", [None, b"", b"\xff", b"[]", b'{"format": 2}', b'{"format": 1}'])
-def test_a_run_without_the_archive_is_not_reported_as_a_rollback(site, mark):
+def test_writes_made_with_backups_off_continue_the_same_timeline_once_backups_are_back_on(
+    site, mark
+):
     with site.serving("one", backup_to="") as client:
         client.auth.add_role("new")
         client.compact([client.put("key", "new") for _ in range(9)][-1].revision, physical=True)
@@ -269,7 +273,9 @@ def test_switching_to_a_new_backup_timeline_during_shutdown_logs_no_archive_fail
     assert (len(timelines(site)), "could not archive" in caplog.text) == (2, False)
 
 
-def test_known_data_loss_shows_in_the_metric_before_the_first_archive_check(site, monkeypatch):
+def test_restarted_member_that_lacks_archived_data_sets_its_metric_before_the_periodic_check(
+    site, monkeypatch
+):
     with site.serving("empty"):
         pass
     monkeypatch.setattr(Archiver, "_check", AsyncMock())
@@ -277,7 +283,7 @@ def test_known_data_loss_shows_in_the_metric_before_the_first_archive_check(site
         wait_until(lambda: is_behind(site), "the metric", 10)
 
 
-def test_a_trial_restore_does_not_hide_lost_writes_from_verify(site):
+def test_backup_verify_still_reports_a_wiped_server_after_a_trial_restore_elsewhere(site):
     (lost,) = timelines(site)
     with site.serving("empty"):
         pass
@@ -291,7 +297,7 @@ def test_a_trial_restore_does_not_hide_lost_writes_from_verify(site):
     assert ctl(*shlex.split(command))[0] == ctl("backup", "verify", site.place)[0] == 0
 
 
-def test_doctor_notes_the_earlier_timeline_after_a_snapshot_file_is_restored(site):
+def test_after_snapshot_restore_doctor_suggests_retiring_the_previous_backup_timeline(site):
     (old,) = timelines(site)
     with site.serving("one") as client:
         client.maintenance.save_snapshot(file := site.home / "saved.db")
@@ -333,7 +339,7 @@ def test_verify_reports_no_loss_for_clusters_that_share_an_archive(site):
         wait_until(lambda: not pykvd.backup.verify(site.place).problems, "the answer of the first")
 
 
-def test_restore_and_verify_print_timeline_ids_and_report_no_gap_for_a_revision_bump(site):
+def test_backup_restore_and_verify_name_timelines_and_a_revision_bump_is_not_an_archive_gap(site):
     (old,) = timelines(site)
     words = ["backup", "restore", site.place, "--latest", f"--data-dir={site.home}/one"]
     shown = on_pty([*words, "--replace"], {"COLUMNS": "500"}).decode()
@@ -348,7 +354,7 @@ def test_restore_and_verify_print_timeline_ids_and_report_no_gap_for_a_revision_
     assert [each["history"] for each in value["timelines"]] == timelines(site)
 
 
-def test_verify_does_not_warn_of_what_retention_has_removed_after_a_restore(site):
+def test_backup_verify_gives_no_warning_after_a_restored_clusters_old_backups_are_pruned(site):
     replace(site)
     with site.serving("one", backup_every=0.1) as client:
         revision = client.put("key", "later").revision
@@ -383,7 +389,7 @@ def test_verify_fails_after_an_encryption_key_change_until_its_advice_is_followe
     assert ctl("backup", "verify", site.place, "--key-file", key)[0] == 0
 
 
-def test_an_application_restores_its_store_if_it_is_missing(tmp_path):
+def test_restore_if_missing_restores_a_deleted_data_directory_and_skips_an_existing_store(tmp_path):
     place, directory = tmp_path / "archive", tmp_path / "app"
 
     def start():
@@ -454,7 +460,7 @@ def test_doctor_warns_if_two_servers_shared_an_archive_and_its_advice_unblocks_r
     assert ctl(*shlex.split(command))[0] == ctl(*words)[0] == 0
 
 
-def test_a_write_to_the_old_server_after_a_restore_is_reported_missing_until_restored(site):
+def test_backup_verify_reports_a_write_to_the_old_server_that_its_restored_copy_lacks(site):
     site.restore("two")
     with site.serving("one") as client:
         client.put("key", "late")

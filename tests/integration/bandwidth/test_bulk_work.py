@@ -51,7 +51,7 @@ def test_a_bulk_job_writes_to_disk_in_small_slices(site, job):
 
 @pytest.mark.long
 @pytest.mark.parametrize("job", ["defragment", "save"])
-def test_one_fast_sync_does_not_keep_the_write_slices_of_a_bulk_job_small(site, job):
+def test_defrag_and_snapshot_save_keep_writing_large_chunks_when_fsync_latency_varies(site, job):
     work, disk = JOBS[job](site), site.disks[site.cluster.leader()]
     disk.state.varies = True
     site.throttle(200e6)

@@ -45,7 +45,7 @@ MENDED = {
     },
     Intermediary.ETCD_PROXY: {
         "test_a_watch_raises_unavailable_if_its_server_stays_down",
-        "test_after_a_rollback_earlier_watches_raise_and_new_watches_work",
+        "test_after_the_store_revision_goes_backwards_open_watches_raise_and_new_watches_work",
     },
 }
 
@@ -75,7 +75,7 @@ LEFT_OUT = {
         "test_a_compaction_while_a_watch_is_disconnected_raises_compacted": (
             "the proxy resumes the watch before the compaction"
         ),
-        "test_a_watch_created_during_an_outage_raises_and_its_revision_resumes_without_a_gap": (
+        "test_watch_opened_during_an_outage_raises_and_a_new_watch_from_its_revision_has_no_gap": (
             "without a member the proxy holds the request, so `watch` raises DeadlineExceeded"
         ),
     },

@@ -126,7 +126,9 @@ def test_lease_renewals_need_few_logins_while_members_have_different_token_keys(
     assert 1 <= logins() <= FEW_LOGINS
 
 
-def test_calls_to_a_given_member_need_few_logins_while_token_keys_differ(make, members, logins):
+def test_status_calls_need_few_logins_while_members_have_different_auth_token_keys(
+    make, members, logins
+):
     client = make(members, **LOGIN, timeout=30)
     found = {client.maintenance.status(each).member_id for each in members * 20}
     assert len(found) == 3

@@ -93,7 +93,7 @@ def test_a_failed_watch_raises_until_it_is_closed(client, name):
     assert list(watch) == []
 
 
-def test_a_watch_created_during_an_outage_raises_and_its_revision_resumes_without_a_gap(
+def test_watch_opened_during_an_outage_raises_and_a_new_watch_from_its_revision_has_no_gap(
     make, own_server, name
 ):
     client = make(own_server.endpoint)
@@ -216,7 +216,7 @@ class Array(list):
         raise ValueError("an array is neither true nor false")
 
 
-def test_a_mirror_reports_changes_of_values_that_cannot_be_compared(client, name):
+def test_prefix_mirror_calls_on_change_even_if_decoded_values_do_not_support_equality(client, name):
     client.put(name + "a", "[1]")
     changes = []
     mirror = client.mirror(name, decode=lambda v: Array(json.loads(v)), on_change=changes.extend)

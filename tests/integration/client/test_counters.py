@@ -40,7 +40,9 @@ def test_the_ttl_of_a_counter_counts_from_its_creation(client, name):
     assert client.get(name).lease == lease != 0
 
 
-def test_only_executed_puts_with_a_ttl_in_a_transaction_keep_a_lease(server, client, name):
+def test_ttl_puts_that_fail_or_are_in_an_untaken_txn_branch_leave_no_lease_behind(
+    server, client, name
+):
     before = set(client.leases())
     inner = client.txn().then(put(name + "b", "", ttl=700)).otherwise(put(name + "x", "", ttl=600))
     txn = client.txn().when(version(name + "a") == 0).otherwise(put(name + "c", "", ttl=600))

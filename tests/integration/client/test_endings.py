@@ -261,7 +261,9 @@ async def bench(request, server):
 
 @pytest.mark.parametrize("column", COLUMNS)
 @pytest.mark.parametrize("row", ROWS)
-async def test_the_client_stays_usable_however_one_of_its_server_resources_ends(bench, row, column):
+async def test_client_stays_usable_after_a_watch_lease_or_recipe_is_closed_dropped_or_fails(
+    bench, row, column
+):
     await column(bench, ROWS[row])
     await done(bench.db.put("other", "", timeout=20))
 
@@ -275,7 +277,7 @@ async def test_closing_a_stream_generator_after_its_client_was_closed_raises_not
 
 
 @pytest.mark.parametrize("row", [name for name, row in ROWS.items() if row.ending == "close"])
-async def test_entering_a_closed_resource_with_a_with_statement_warns(bench, row):
+async def test_using_a_closed_watch_or_other_client_resource_as_a_context_manager_warns(bench, row):
     held = await ROWS[row].start(bench)
     await done(held.close())
     async with contextlib.AsyncExitStack() as stack:
@@ -284,7 +286,7 @@ async def test_entering_a_closed_resource_with_a_with_statement_warns(bench, row
     assert [each.filename for each in seen] == [__file__]
 
 
-async def test_a_failed_download_raises_each_time(bench):
+async def test_snapshot_download_cut_by_a_server_kill_raises_again_when_read_again(bench):
     download = await ROWS["download"].start(bench)
     bench.server.kill()
     bench.server.start()
@@ -438,7 +440,7 @@ async def test_an_exception_in_a_with_block_is_not_replaced_by_a_failed_release(
 
 @pytest.mark.in_ci("pykvd-*")
 @pytest.mark.parametrize("column", [in_an_outage, after_the_client_has_closed])
-async def test_a_with_block_that_cannot_reach_the_server_at_exit_leaves_release_to_lease_expiry(
+async def test_with_block_exit_without_a_connection_logs_or_raises_depending_on_the_recipe(
     own_server, db, column, caplog
 ):
     stacks, lock = await entered_blocks(db, "finished"), db.lock("explicit")

@@ -172,7 +172,7 @@ def test_history_lists_the_changes_of_a_key_and_undo_reverts_the_last(db, kind):
 
 @pytest.mark.long
 @pytest.mark.etcd
-def test_history_and_undo_work_at_an_etcd_that_replays_its_history_slowly():
+def test_key_history_and_undo_find_recent_changes_on_etcd_after_a_million_other_puts():
     others = {f"other/{number}": "" for number in range(20_000)}
     with running(ETCD) as server, Client(server.endpoint, timeout=120) as db:
         for _ in range(50):
@@ -287,7 +287,7 @@ def test_ttl_works_with_a_server_that_omits_leases_from_keys_only_reads():
             assert db.ttl("k") <= 600
 
 
-def test_wrong_queue_arguments_raise_errors_that_name_the_argument(client, db):
+def test_queue_calls_with_wrong_types_or_another_namespace_raise_and_name_the_argument(client, db):
     queue = db.queue("q")
     with pytest.raises(ValueError, match=r"^then: .* another namespace"):
         client.txn().then(queue.put_operation("v"))

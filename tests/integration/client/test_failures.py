@@ -250,7 +250,7 @@ def test_an_unresolvable_host_raises_unavailable_with_its_name(make: Making) -> 
         make("does-not-exist.invalid:2379").get("k", timeout=1)
 
 
-def test_a_call_fails_fast_without_a_listener_unless_the_server_is_known_or_awaited(
+def test_connection_refused_fails_fast_unless_wait_for_server_is_set_or_it_connected_before(
     make: Making, own_server: Server, tmp_path: Path
 ) -> None:
     """Known at once, unless the caller wants to wait; one that has answered is waited for."""

@@ -104,7 +104,7 @@ def test_a_prefix_mirror_keeps_updating_in_both_parent_and_forked_child(run):
     """)
 
 
-def test_the_client_for_asyncio_connects_anew_on_the_loop_of_the_child(run):
+def test_async_client_inherited_by_a_forked_child_reconnects_on_the_childs_event_loop(run):
     run("""
         async def use(value):
             async with client.lock(name):

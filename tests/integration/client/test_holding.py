@@ -56,6 +56,8 @@ def test_a_lock_or_election_holder_notices_its_deleted_key_even_after_a_server_r
     wait_until(lambda: not HOLDS[recipe](holder), "the holder to notice")
 
 
-def test_closing_the_client_is_not_reported_as_a_loss(client, name, recipe):
+def test_closing_client_inside_lock_or_election_block_raises_client_closed_not_lease_lost(
+    client, name, recipe
+):
     with pytest.raises(ClientClosed), getattr(client, recipe)(name, on_lost="raise"):
         client.close()

@@ -129,7 +129,7 @@ def test_a_lease_lost_to_a_hung_member_behind_etcds_proxy_is_reported(cluster, c
         assert lease.id in direct.leases() or not lease.alive
 
 
-def test_with_auth_behind_etcds_proxy_a_renewal_that_renews_nothing_is_reported(caplog):
+def test_lease_renewal_that_etcds_grpc_proxy_drops_under_auth_raises_or_logs_a_warning(caplog):
     """The proxy renews without the client's token. At last it responds with the time left."""
     with (
         running_behind(Intermediary.ETCD_PROXY, PYKVD) as server,

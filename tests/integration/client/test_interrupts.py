@@ -110,7 +110,7 @@ def test_an_interrupt_at_any_line_of_a_recipe_block_leaks_no_key_or_lease(client
     assert_renews(client)
 
 
-def test_a_client_still_connects_after_an_interrupt_just_as_it_acquired_its_dial_mutex(client):
+def test_client_reconnects_after_an_async_exception_hits_while_it_holds_its_connect_mutex(client):
     def profile(frame, event, _):
         is_there = event == "c_return" and frame.f_code.co_qualname == "BlockingTransport._ready"
         if is_there and frame.f_locals["self"]._dialling.locked():

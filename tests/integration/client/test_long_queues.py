@@ -98,7 +98,9 @@ def test_taking_a_queue_item_costs_the_same_in_short_and_long_queues(
 
 
 @pytest.mark.parametrize("count", [4000, pytest.param(100_000, marks=pytest.mark.long)])
-async def test_a_write_does_not_wait_for_all_of_many_expiring_queue_delays(tmp_path, count):
+async def test_put_waits_for_at_most_1000_expiries_when_thousands_of_queue_delays_end_at_once(
+    tmp_path, count
+):
     """The writer shares the member's loop, so no thread's luck decides what passes it."""
     async with secured(tmp_path) as member:
         applier = member.node.applier
@@ -118,7 +120,7 @@ async def test_a_write_does_not_wait_for_all_of_many_expiring_queue_delays(tmp_p
         assert (await member.write("root", "Writes.Txn", look, pick="BY_KEY")).responses
 
 
-def test_a_queue_get_detects_a_lock_with_the_same_name_behind_many_items(tmp_path):
+def test_queue_get_raises_name_conflict_for_a_same_named_lock_even_in_a_long_queue(tmp_path):
     with serving(tmp_path) as server, pykvd.Client(transport=server.transport()) as client:
         lease = client.lease(600, id=0x7ABC)  # its key sorts behind the page that a worker reads
         with client.lock("locked", on_lost="raise", lease=lease):
@@ -162,7 +164,7 @@ def test_a_queue_can_be_drained_while_the_store_is_at_its_quota(tmp_path):
             queue.put("", delay=5)
 
 
-def test_the_quota_reserve_for_locks_runs_out_and_returns_after_a_compaction(tmp_path):
+def test_locks_on_a_full_store_use_a_limited_reserve_and_work_again_after_compaction(tmp_path):
     def use_up():
         for _ in range(100):
             with client.lock("x" * 20_000):

@@ -75,7 +75,9 @@ def test_a_write_retried_across_a_restart_gets_its_original_response(served, los
     assert db.leases() == [7]
 
 
-def test_a_retried_lease_grant_returns_a_live_lease_if_the_first_has_ended(lossy, db):
+def test_retried_lease_grant_returns_a_live_lease_if_the_first_attempts_lease_was_revoked(
+    lossy, db
+):
     def expire():
         request = rpc.LeaseRevokeRequest(ID=db.leases()[0]).SerializeToString()
         lossy.unary("/etcdserverpb.Lease/LeaseRevoke", request, clocks.monotonic() + 60, ())
@@ -137,7 +139,7 @@ def test_a_custom_transport_without_opt_in_receives_only_standard_etcd_rpcs(loss
     assert all(each.args[0].startswith("/etcdserverpb.") for each in lossy.unary.call_args_list)
 
 
-def test_each_ttl_write_or_increment_is_one_raft_entry_and_leases_are_reused(db):
+def test_put_or_increment_with_ttl_costs_one_raft_entry_and_keeps_one_lease_per_key(db):
     before = db.maintenance.status().raft_index
     db.put("plain", "")
     for _ in range(5):

@@ -180,7 +180,9 @@ def test_the_server_side_dequeue_rpc_refuses_malformed_and_unauthorized_requests
 
 
 @pytest.mark.parametrize(("which", "rest"), [("queue", ()), ("priority_queue", (7,))])
-def test_a_restricted_user_without_a_namespace_is_told_that_queues_need_one(app, name, which, rest):
+def test_queue_calls_denied_to_a_prefix_restricted_user_suggest_using_a_client_namespace(
+    app, name, which, rest
+):
     def calls(queue):
         key = queue.put("now", *rest)
         return [
@@ -202,7 +204,7 @@ def test_a_restricted_user_without_a_namespace_is_told_that_queues_need_one(app,
     assert results[4:] == [(0, 0, 2, 1), False, 2]
 
 
-def test_queue_get_skips_delayed_items_for_a_user_without_roles_while_auth_is_off(own_server):
+def test_queue_get_honours_item_delays_when_the_client_has_credentials_but_auth_is_off(own_server):
     with pykvd.Client(own_server.endpoint, user="app", password="secret") as client:
         client.auth.add_user("app", "secret")
         client.queue("q").put("later", delay=600)

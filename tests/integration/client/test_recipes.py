@@ -246,7 +246,9 @@ def test_timeout_errors_of_watches_queues_and_barriers_name_what_was_awaited(
         client.barrier(name).wait(timeout=0.1)
 
 
-def test_contenders_that_share_a_lease_exclude_each_other(client: Client, name: str) -> None:
+def test_two_locks_or_election_candidates_that_share_a_lease_still_exclude_each_other(
+    client: Client, name: str
+) -> None:
     with client.lease(30) as lease:
         mine, other = client.lock(name, lease=lease), client.lock(name, lease=lease)
         assert mine.acquire()

@@ -107,7 +107,7 @@ def test_revert_to_a_compacted_revision_raises_and_names_the_oldest_available_re
     assert db.revert("conf/", revision=refusal.value.compact_revision).changed == 1
 
 
-def test_revert_reports_queue_jobs_that_lose_their_delay(app):
+def test_revert_reports_restored_delayed_queue_jobs_that_become_available_at_once(app):
     queue = app.queue("jobs")
     queue.put("today")
     delayed = queue.put("tomorrow", delay=86_400)
@@ -200,7 +200,7 @@ def test_revert_with_prune_deletes_newer_keys_first_to_fit_a_prefix_quota(make):
 
 
 @pytest.mark.parametrize("doubt", ["maybe_applied", "repeated"])
-def test_a_revert_whose_first_write_may_have_been_applied_raises_with_undo_advice(
+def test_prefix_revert_failing_with_unknown_write_outcome_says_how_to_undo_the_revert(
     app, monkeypatch, doubt
 ):
     good, error = spoil(app), errors.Unavailable()
@@ -210,7 +210,7 @@ def test_a_revert_whose_first_write_may_have_been_applied_raises_with_undo_advic
         app.revert("", revision=good)
 
 
-def test_revert_with_prune_writes_shrinking_values_first_to_fit_a_byte_quota(make):
+def test_prefix_revert_near_a_byte_quota_succeeds_by_first_restoring_keys_that_get_smaller(make):
     with running(PYKVD) as server:
         db = make(server.endpoint)
         app = db.namespace("app/")

@@ -46,7 +46,9 @@ def test_a_new_watch_on_any_member_does_not_replay_the_clients_own_earlier_write
                 assert watch.get(timeout=20).value == b"done"
 
 
-def test_after_a_rollback_earlier_watches_raise_and_new_watches_work(make, own_server, roll_back):
+def test_after_the_store_revision_goes_backwards_open_watches_raise_and_new_watches_work(
+    make, own_server, roll_back
+):
     client = make(own_server.endpoint)
     old, future = client.namespace("app/").watch("k"), client.watch("k", start_revision=60)
     roll_back()

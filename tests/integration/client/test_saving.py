@@ -120,13 +120,13 @@ def execute(statement, **names):
         "entered(client.maintenance.snapshot())",
     ],
 )
-def test_an_unread_snapshot_warns_at_the_callers_line(client, statement):
+def test_snapshot_download_that_is_never_read_warns_at_the_callers_line(client, statement):
     with pytest.warns(RuntimeWarning, match=re.escape("save_snapshot(path)")) as caught:
         execute(statement, client=client)
     assert [each.filename for each in caught] == [__file__]
 
 
-async def test_an_unread_snapshot_of_asyncio_warns(server):
+async def test_async_client_warns_if_a_snapshot_download_is_never_read(server):
     async with pykvd.AsyncClient(server.endpoint) as client:
         with pytest.warns(RuntimeWarning, match="save_snapshot"):
             client.maintenance.snapshot("backup.db")
@@ -148,7 +148,9 @@ async def test_an_unread_snapshot_of_asyncio_warns(server):
         "client.maintenance.snapshot().close(); int('bad')",
     ],
 )
-def test_a_result_abandoned_because_of_an_error_gives_no_unused_warning(server, client, statement):
+def test_txn_claim_or_snapshot_left_unused_by_an_exception_emits_no_runtime_warning(
+    server, client, statement
+):
     async def main():
         async with pykvd.AsyncClient(server.endpoint) as other:
             with pytest.raises((ValueError, TypeError), match=r"bad|an operation"):
@@ -161,7 +163,7 @@ def test_a_result_abandoned_because_of_an_error_gives_no_unused_warning(server, 
     assert [str(each.message) for each in caught] == []
 
 
-def test_results_that_are_used_give_no_unused_warning(client):
+def test_committed_txn_entered_queue_claim_and_read_snapshot_emit_no_never_used_warning(client):
     with warnings.catch_warnings(record=True) as caught:
         warnings.simplefilter("always")
         client.txn()

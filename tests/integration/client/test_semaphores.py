@@ -44,7 +44,7 @@ def test_a_semaphore_caller_with_a_different_size_raises_a_mismatch(
     assert newer.acquire(blocking=blocking)
 
 
-def test_a_pending_caller_with_another_semaphore_size_fails_no_other_caller(client, name):
+def test_semaphore_acquire_waits_instead_of_failing_behind_a_waiter_with_a_wrong_size(client, name):
     with client.semaphore(name, 3), ThreadPoolExecutor(1) as pool:
         client.put(f"{name}/of-5/1", "", ttl=600)
         later = pool.submit(client.semaphore(name, 3).acquire, timeout=60)

@@ -67,7 +67,9 @@ async def test_tasks_that_share_a_lock_object_exclude_each_other(server, name, h
         assert await client.count(f"{name}/", prefix=True) == 0
 
 
-def test_a_thread_that_lost_a_shared_lock_cannot_release_the_new_holders_acquisition(client, name):
+def test_thread_whose_lock_key_was_deleted_cannot_release_the_lock_another_thread_now_holds(
+    client, name
+):
     lock = client.lock(name)
     with ThreadPoolExecutor(1) as other:
         assert lock.acquire()
@@ -93,9 +95,7 @@ def test_a_lock_acquired_in_one_thread_can_be_released_in_another(client, name):
     assert client.count(name, prefix=True) == 0
 
 
-def test_threads_sharing_a_queue_claim_and_a_barrier_each_get_their_own_item_and_entry(
-    client, name
-):
+def test_threads_sharing_one_claim_and_one_barrier_object_get_distinct_queue_items(client, name):
     queue = client.queue(f"{name}jobs")
     claim, barrier = queue.claim(timeout=20), client.double_barrier(name, 3)
 
@@ -232,7 +232,9 @@ def in_a_thread(call, *args, **kwargs):
         return pool.submit(call, *args, **kwargs).result()
 
 
-def test_after_the_holding_thread_ends_campaign_takes_over_but_lock_acquire_raises(client, name):
+def test_after_the_holder_thread_exits_election_campaign_takes_over_but_lock_acquire_raises(
+    client, name
+):
     lock, election = client.lock(f"{name}lock"), client.election(f"{name}election")
     in_a_thread(lock.acquire)
     with pytest.raises(RuntimeError, match=r"held already.*thread_local=False"):
@@ -253,7 +255,7 @@ def test_after_the_holding_thread_ends_campaign_takes_over_but_lock_acquire_rais
 
 
 @pytest.mark.parametrize("thread_local", [True, False])
-def test_a_lost_election_won_again_in_another_pool_thread_reports_leading(
+def test_election_object_reports_leading_after_losing_its_key_and_winning_in_another_thread(
     client, name, thread_local
 ):
     election = client.election(name, thread_local=thread_local)
@@ -311,7 +313,7 @@ def test_lock_release_in_an_uninvolved_thread_raises_if_two_threads_have_acquire
 
 
 @pytest.mark.parametrize("recipe", RECIPES)
-def test_another_thread_sees_the_live_holder_of_a_shared_lock_during_a_failover(
+def test_shared_lock_or_election_reports_held_after_one_thread_loses_it_and_another_wins(
     client, name, recipe
 ):
     shared = getattr(client, recipe)(name, on_lost="ignore")
@@ -381,7 +383,7 @@ def test_a_lock_pushed_onto_an_exit_stack_is_released_without_affecting_another_
     other.__exit__(None, None, None)
 
 
-def test_a_queue_claim_with_a_monkeypatched_exit_still_completes_the_callers_own_item(
+def test_shared_queue_claim_deletes_each_threads_own_item_even_with_a_wrapped_exit_method(
     client, name, monkeypatch
 ):
     claim, ends = client.queue(name).claim(timeout=20), []
@@ -396,7 +398,7 @@ def test_a_queue_claim_with_a_monkeypatched_exit_still_completes_the_callers_own
     assert (len(ends), client.count(name, prefix=True)) == (2, 0)
 
 
-async def test_tasks_sharing_a_lock_with_an_awaiting_aenter_each_release_their_own_acquisition(
+async def test_tasks_sharing_a_lock_subclass_that_awaits_in_aenter_each_hold_and_release_the_lock(
     server, name
 ):
     async def work():

@@ -29,7 +29,7 @@ def verdicts(client, guard):
 
 @pytest.mark.parametrize("prefix", ["", "shop/"])
 @pytest.mark.parametrize("what", HOLDERS)
-def test_a_lock_ownership_compare_gives_the_same_result_in_every_client_namespace(
+def test_txn_guard_from_lock_held_gives_the_same_result_under_any_client_key_prefix(
     client, name, what, prefix
 ):
     holder = HOLDERS[what](client.namespace(prefix) if prefix else client, name)
@@ -64,7 +64,7 @@ def test_a_proxy_adds_its_namespace_prefix_to_a_lock_ownership_compare():
     assert request.compare[0].key == b"tenant/x/"
 
 
-def test_a_transaction_of_another_namespace_warns_when_it_is_nested(client, name):
+def test_nesting_a_txn_built_for_another_key_namespace_emits_a_runtime_warning(client, name):
     shop = client.namespace(name)
     inner = nested(shop.txn().then(put(name, "")))
     job = nested(Draft().then(shop.queue(name + "jobs").put_operation("job")))

@@ -61,7 +61,7 @@ def everyday_work(db):
     jobs.cancel(jobs.put("d", delay=600))
 
 
-def test_undo_restores_a_mass_deletion_and_skips_routine_deletions_around_it(app, rescuer):
+def test_undo_restores_a_mass_deletion_and_ignores_lock_releases_and_lease_expiries(app, rescuer):
     everyday_work(app)
     revision = accident(app)
     everyday_work(app)
@@ -79,14 +79,18 @@ def test_undo_restores_a_mass_deletion_and_skips_routine_deletions_around_it(app
     assert (again.revision, again.changes, values(app)) == (revision, [], DATA)
 
 
-def test_undo_raises_if_there_are_only_routine_deletions(app, rescuer):
+def test_undo_raises_if_keys_were_deleted_only_by_normal_use_of_locks_and_other_recipes(
+    app, rescuer
+):
     everyday_work(app)
     with pytest.raises((NothingToUndo, LeaseNotFound)):
         rescuer.undo("", prefix=True)
     assert values(app) == {}
 
 
-def test_undo_skips_a_lease_expiry_even_with_without_lease(app, rescuer):
+def test_undo_of_a_prefix_does_not_restore_an_expired_key_even_when_told_to_drop_leases(
+    app, rescuer
+):
     accident(app)
     app.put("session", "1", ttl=2)
     wait_until(lambda: app.get("session") is None, "the expiry")
@@ -140,7 +144,7 @@ def test_undo_with_several_candidate_deletions_raises_and_lists_them(app, rescue
     assert DATA.items() <= values(app).items()
 
 
-def test_undo_refuses_an_earlier_partial_deletion_and_names_its_revision(app, rescuer):
+def test_undo_of_a_partial_deletion_followed_by_a_put_raises_and_names_its_revision(app, rescuer):
     app.put_many(DATA)
     revision = app.delete("item/1", prefix=True).revision
     app.put("cursor", "1")
@@ -148,7 +152,9 @@ def test_undo_refuses_an_earlier_partial_deletion_and_names_its_revision(app, re
         rescuer.undo("", prefix=True)
 
 
-def test_undo_raises_as_ambiguous_if_a_key_was_deleted_after_the_last_undo(app, rescuer):
+def test_second_undo_of_a_prefix_raises_ambiguous_undo_if_another_key_was_deleted_since(
+    app, rescuer
+):
     accident(app)
     rescuer.undo("", prefix=True)
     revision = app.delete("item/00").revision
@@ -182,7 +188,7 @@ def follow(db, name, text):
     db.revert("", revision=max(counts, key=counts.get))
 
 
-def test_a_refused_undo_suggests_the_revert_to_the_most_recent_revision_first(app, name):
+def test_nothing_to_undo_error_lists_suggested_revert_commands_newest_revision_first(app, name):
     app.put_many(DATA)
     first = app.put("cart", "1").revision
     app.delete("cart")
@@ -223,7 +229,7 @@ def test_undo_of_a_prefix_restores_its_latest_multi_key_deletion(
     assert (DATA.items() <= values(app).items()) == is_meant
 
 
-def test_undo_picks_the_latest_deletion_over_the_clients_own_already_undone_deletion(app):
+def test_undo_restores_a_new_deletion_rather_than_an_older_deletion_already_undone(app):
     a_repaired_accident(app)
     revision = app.delete("item/1", prefix=True).revision
     assert (app.undo("", prefix=True).revision, values(app)) == (revision, DATA)
@@ -283,7 +289,9 @@ def expired_before_a_clean_up(db):
     a_clean_up(db)
 
 
-def test_a_refused_undo_suggests_a_revert_for_keys_that_were_given_a_lease(app, name):
+def test_undo_of_keys_overwritten_with_an_expired_lease_raises_and_suggests_a_working_revert(
+    app, name
+):
     app.put_many(DATA)
     expired(app)
     with pytest.raises(LeaseNotFound) as refusal:
@@ -355,7 +363,7 @@ def test_undo_warns_of_keys_whose_lease_has_ended(app):
 @pytest.mark.parametrize(
     ("rewritten", "dry_run"), [([], False), (["cart/1"], True), (["cart/1", "item/00"], False)]
 )
-def test_a_partial_undo_suggests_a_revert_only_for_keys_without_a_lease(
+def test_undo_that_cannot_restore_all_keys_suggests_a_revert_only_for_unleased_keys(
     app, name, rewritten, dry_run
 ):
     app.put_many(DATA)
@@ -440,7 +448,7 @@ def two_keys(db):
 
 
 @pytest.mark.parametrize("write", [a_job, an_empty_key, a_long_id, a_service])
-def test_undo_restores_a_deletion_that_looks_routine_if_it_is_the_latest_change(
+def test_undo_restores_a_single_deleted_key_that_resembles_a_queue_job_or_lock_key(
     app, rescuer, write
 ):
     accident(app)
@@ -457,7 +465,7 @@ def test_undo_restores_a_deletion_that_looks_routine_if_it_is_the_latest_change(
     ("earlier", "write"),
     [(cleared_jobs, a_job), (two_keys, an_empty_key), (two_keys, a_service)],
 )
-def test_undo_lists_a_possibly_routine_deletion_and_an_earlier_deletion_as_ambiguous(
+def test_undo_raises_ambiguous_undo_if_a_recipe_like_key_was_deleted_after_other_keys(
     app, rescuer, earlier, write
 ):
     earlier(app)
@@ -470,7 +478,9 @@ def test_undo_lists_a_possibly_routine_deletion_and_an_earlier_deletion_as_ambig
     assert values(app) == had
 
 
-def test_undo_names_a_possibly_routine_deletion_that_follows_an_undone_deletion(app, rescuer):
+def test_undo_raises_and_names_the_revision_if_a_job_is_deleted_after_others_were_consumed(
+    app, rescuer
+):
     cleared_jobs(app)
     rescuer.undo("", prefix=True)
     for _ in range(3):
@@ -483,7 +493,7 @@ def test_undo_names_a_possibly_routine_deletion_that_follows_an_undone_deletion(
 
 @pytest.mark.parametrize(("earlier", "error"), [(accident, AmbiguousUndo), (id, NothingToUndo)])
 @pytest.mark.usefixtures("late")
-def test_undo_raises_and_names_a_possibly_routine_deletion_instead_of_guessing(
+def test_undo_long_after_a_single_queue_job_was_deleted_raises_and_names_the_revision(
     app, rescuer, kind, earlier, error
 ):
     earlier(app)
@@ -492,7 +502,9 @@ def test_undo_raises_and_names_a_possibly_routine_deletion_instead_of_guessing(
         rescuer.undo("", prefix=True)
 
 
-def test_undo_does_not_list_a_finished_claim_or_a_resignation_as_a_deletion(app, rescuer):
+def test_undo_finds_nothing_to_restore_after_a_completed_queue_job_and_an_election_resign(
+    app, rescuer
+):
     a_job(app)
     with app.queue("mail").claim():
         pass
@@ -517,7 +529,9 @@ def test_undo_of_the_clients_own_deletion_also_reports_a_later_deletion_by_anoth
     assert (done.revision, done.other_deletions[0].revision) == (last, own)
 
 
-def test_undo_of_a_given_revision_restores_a_registration_but_no_lock(app, rescuer):
+def test_undo_at_a_given_revision_restores_a_deleted_service_registration_but_no_lock_keys(
+    app, rescuer
+):
     a_service(app)
     service = values(app)
     with app.lease(600) as lease:
@@ -553,7 +567,7 @@ def test_an_undo_that_fails_midway_reports_how_many_keys_it_restored(make, kind)
             db.undo("", prefix=True)
 
 
-def test_undo_after_a_touch_of_a_permanent_key_removes_only_the_expiry(app):
+def test_undo_after_adding_a_ttl_to_a_key_removes_the_ttl_and_keeps_the_current_value(app):
     app.put("k", "v1")
     app.put("k", "v2")
     app.touch("k", 600)
@@ -606,7 +620,7 @@ def test_undo_of_a_key_skips_ttl_only_changes_and_restores_the_previous_value(ap
     assert 300 < app.ttl("k") <= 600 if ttl else app.get("k").lease == 0
 
 
-def test_undo_after_a_touch_of_a_keys_only_value_removes_the_expiry(app):
+def test_undo_after_adding_a_ttl_to_a_key_with_no_earlier_value_removes_the_ttl(app):
     app.put("k", "v")
     app.touch("k", 600)
     app.undo("k")
@@ -623,7 +637,9 @@ def test_undo_of_a_leased_key_with_no_earlier_value_raises_and_keeps_its_ttl(app
     assert app.ttl("k") <= 300
 
 
-def test_undo_reports_jobs_that_lose_their_delay_to_a_restricted_user(make, kind):
+def test_undo_by_a_prefix_restricted_user_reports_restored_queue_jobs_that_lose_their_delay(
+    make, kind
+):
     with running(kind, ["--bcrypt-cost=4"]) as server:
         root = make(server.endpoint)
         for user in ("root", "shop"):

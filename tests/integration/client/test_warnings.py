@@ -63,7 +63,9 @@ def test_resigning_from_another_thread_after_a_lost_leadership_gives_no_warning(
     assert (client.count(name, prefix=True), shown) == (0, [])
 
 
-def test_a_peer_socket_in_the_working_directory_gives_no_warning(tmp_path, monkeypatch, shown):
+def test_embedded_server_with_a_relative_unix_peer_url_starts_without_a_warning(
+    tmp_path, monkeypatch, shown
+):
     monkeypatch.chdir(tmp_path)
     config = pykvd.Config(listen_peer_urls="unix://peer")
     with pykvd.serve(config, data_dir="data", port=None) as server, server.client() as client:

@@ -247,7 +247,9 @@ def replace(victim: Member, said: str, helper: Member) -> None:
         assert value(client, b"k29") == b"v"
 
 
-def test_a_lone_member_names_its_newest_backup_and_what_can_be_salvaged() -> None:
+def test_corrupt_single_member_exits_naming_its_newest_backup_and_a_working_salvage_command() -> (
+    None
+):
     with single() as server:
         server.flags = (f"--backup-to={server.home / 'archive'}",)
         server.start()

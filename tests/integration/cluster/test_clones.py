@@ -47,7 +47,7 @@ def warns_of(host, other):
 @pytest.mark.parametrize(
     "old", ["", *(pytest.param(each, marks=pytest.mark.long) for each in ("cluster", "clone"))]
 )
-def test_a_new_cluster_forced_from_a_stopped_members_copy_does_not_disturb_the_original(site, old):
+def test_force_new_cluster_on_a_copied_data_directory_leaves_the_original_cluster_intact(site, old):
     release = old and released("0.10.0", site.home / "old")
     for host in site if old == "cluster" else ():
         host.kind = release
@@ -70,7 +70,7 @@ def test_a_new_cluster_forced_from_a_stopped_members_copy_does_not_disturb_the_o
 
 
 @pytest.mark.long
-def test_a_lone_server_starts_beside_its_clone_which_has_written_more(site):
+def test_single_server_and_its_running_clone_warn_of_each_other_and_keep_separate_data(site):
     site.found(1)
     original = site["n1"]
     with clone_of(site, original) as clone:
@@ -112,7 +112,7 @@ def test_a_member_dropped_by_force_new_cluster_exits_with_two_remedies_that_both
         assert get(others[0], b"key0") == b"value"
 
 
-def test_member_add_grows_a_lone_server_and_member_remove_says_how_to_keep_a_member_out(site):
+def test_removing_a_stopped_member_warns_and_names_the_file_that_prevents_its_rejoining(site):
     site.found(1)
     site.add(site["n2"])
     site.assert_works()
@@ -129,7 +129,7 @@ def test_member_add_grows_a_lone_server_and_member_remove_says_how_to_keep_a_mem
 
 
 @pytest.mark.long
-def test_the_leader_refuses_an_older_release_with_another_token(site):
+def test_joining_member_of_an_older_release_is_refused_if_its_initial_cluster_token_differs(site):
     for host in site:
         host.usual["--initial-cluster-token"] = "production"
     site.found(1)

@@ -9,7 +9,7 @@ from tests.harness import eventually
 from tests.integration.cluster.together import together
 
 
-def test_a_leaders_right_to_renew_leases_expires_while_its_event_loop_is_blocked(tmp_path):
+def test_leader_stops_renewing_leases_after_its_event_loop_stalls_for_an_election_timeout(tmp_path):
     async def story():
         now = asyncio.get_running_loop().time
         async with together(tmp_path) as cluster:

@@ -91,7 +91,7 @@ def test_wiped_members_with_join_wait_for_their_old_cluster_instead_of_bootstrap
     assert [get(each, b"key") for each in forming] == [b"value"] * 3
 
 
-def test_wiped_members_bootstrap_anew_after_the_operator_overrides_the_guard(forming):  # noqa: F811
+def test_wiped_members_bootstrap_a_new_cluster_once_their_cluster_seen_files_are_deleted(forming):  # noqa: F811
     for member in forming:
         member.expected = 2
     forming.start()
@@ -113,7 +113,7 @@ def test_wiped_members_bootstrap_anew_after_the_operator_overrides_the_guard(for
 
 
 @pytest.mark.parametrize("forced", [False, True])
-def test_wiped_initial_cluster_members_that_saw_their_old_cluster_refuse_to_bootstrap(forced):
+def test_wiped_members_that_contacted_a_survivor_refuse_to_bootstrap_even_after_it_dies(forced):
     with clustered() as cluster:
         cluster.start()
         survivor, *others = cluster

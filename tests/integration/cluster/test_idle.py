@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     import pytest
 
 
-async def test_idle_corruption_checks_commit_nothing_and_scan_equally_on_all_members(
+async def test_corruption_checks_on_an_idle_cluster_write_nothing_and_read_equally_on_all_members(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     scans, scan = [], checksums._scan

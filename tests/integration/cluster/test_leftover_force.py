@@ -11,7 +11,7 @@ FORCE = "--force-new-cluster"
 LATE_COMMITS = "--backend-batch-interval=1h"
 
 
-def test_force_new_cluster_left_set_keeps_a_reachable_peer_and_removes_a_lost_peer():
+def test_leftover_force_new_cluster_flag_is_ignored_if_a_peer_responds_and_applied_if_not():
     with clustered(["n1"], (*QUICK, FORCE, LATE_COMMITS)) as cluster:
         cluster.start()
         one, two = cluster["n1"], cluster.newcomer("n2")
@@ -40,7 +40,7 @@ def test_force_new_cluster_left_set_keeps_a_reachable_peer_and_removes_a_lost_pe
         assert get(one, b"key") == b"value"
 
 
-def test_force_new_cluster_left_set_removes_a_lost_peer_whose_addition_is_only_in_the_wal():
+def test_leftover_force_new_cluster_flag_drops_an_absent_peer_added_just_before_a_crash():
     with clustered(["n1"], (*QUICK, FORCE, LATE_COMMITS)) as cluster:
         cluster.start()
         one = cluster["n1"]

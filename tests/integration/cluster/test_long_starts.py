@@ -11,7 +11,7 @@ from tests.harness import free_port
 
 
 @pytest.mark.parametrize("is_long", [True, False])
-def test_only_a_long_start_logs_its_progress_in_reading_and_receiving_a_store(
+def test_startup_logs_store_loading_and_snapshot_transfer_progress_only_when_it_is_slow(
     tmp_path, monkeypatch, caplog, is_long
 ):
     monkeypatch.setattr(progress, "INTERVAL_S", 0 if is_long else 600)

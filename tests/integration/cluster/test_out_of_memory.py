@@ -55,7 +55,7 @@ def test_a_read_too_large_for_memory_fails_and_the_member_keeps_serving(limit):
 
 
 @linux
-def test_writes_with_oversized_answers_take_effect_and_end_no_member():
+def test_write_whose_response_exceeds_free_memory_returns_an_error_but_applies_everywhere():
     everything = {"key": b"k", "range_end": b"l"}
     mark = {"request_put": {"key": b"mark"}}
     writes = [

@@ -212,7 +212,9 @@ def test_a_survivor_without_a_majority_gives_recovery_advice_that_works(formed: 
     assert get(lost[0], b"key") == b"the right value"
 
 
-def test_a_member_without_data_refuses_to_force_a_new_cluster(forming: Cluster) -> None:  # noqa: F811
+def test_force_new_cluster_on_an_empty_member_with_join_exits_with_an_error(
+    forming: Cluster,  # noqa: F811
+) -> None:
     one, two, _ = forming
     one.start()
     two.flags = (*two.flags, "--force-new-cluster")
@@ -255,7 +257,9 @@ def test_members_that_move_with_their_data_have_their_addresses_updated(
     assert get(movers[0], b"key") == b"the right value"
 
 
-def test_without_join_a_moved_member_serves_and_logs_the_difference(three: Cluster) -> None:
+def test_member_restarted_on_a_new_peer_port_without_join_serves_and_advises_member_update(
+    three: Cluster,
+) -> None:
     member = three.followers()[0]
     port, old = member.peer_port, member.peer_url
     member.kill()

@@ -210,7 +210,7 @@ import pykvd.__main__"""
 
 
 @pytest.mark.parametrize("fits", [True, False], ids=["spilled", "no room"])
-def test_snapshot_downloads_pin_at_most_four_files_replaced_by_defrag_on_a_full_disk(
+def test_fifth_defrag_during_stalled_snapshot_downloads_fails_only_if_the_disk_is_full(
     fits: bool,
 ) -> None:
     kind = PYKVD if fits else replace(PYKVD, command=(sys.executable, "-c", WITHOUT_ROOM))

@@ -53,7 +53,9 @@ def restart_alone(cluster, *flags):
 
 
 @pytest.mark.parametrize("way", ["member", "workers", "separate HTTP"])
-def test_a_member_restarted_without_a_majority_serves_what_needs_no_leader(two, way):
+def test_member_restarted_without_quorum_serves_status_and_serializable_reads_but_no_writes(
+    two, way
+):
     http = f"127.0.0.1:{free_port()}" if way == "separate HTTP" else two["n1"].endpoint
     flags = {
         "workers": ["--workers=1"],

@@ -17,7 +17,9 @@ OLD_COPY = "has an old copy of its data"
 
 
 @pytest.mark.long
-def test_a_first_member_started_on_an_outdated_copy_exits_even_after_its_peers_stop(forming):  # noqa: F811
+def test_member_rolled_back_to_its_single_node_data_exits_once_a_peer_has_shown_it_is_stale(
+    forming,  # noqa: F811
+):
     one, two, three = forming
     one.start()
     one.stop()
@@ -82,7 +84,7 @@ def test_members_bootstrapped_separately_then_given_join_warn_of_multiple_cluste
 
 
 @pytest.mark.parametrize("known_by", ["name", "address"])
-def test_a_member_recognises_its_own_join_address_although_its_tls_would_refuse_it(
+def test_member_whose_join_url_is_its_own_peer_url_starts_without_a_tls_rejection(
     forming,  # noqa: F811
     tmp_path,
     known_by,

@@ -83,7 +83,7 @@ def test_an_idle_member_whose_files_are_removed_or_replaced_stops_and_names_the_
 @pytest.mark.parametrize(
     "part", [pytest.param(x, marks=[pytest.mark.quick] * x.endswith(("db", "/wal"))) for x in PARTS]
 )
-def test_a_member_whose_files_are_swapped_for_copies_leaves_the_copies_unchanged(part):
+def test_running_member_never_writes_to_copies_that_replace_its_data_files(part):
     written = []
     with settled(part, snapshot_format="etcd") as (server, client):
         moved = swap_for_copy(path := find(part))
@@ -108,7 +108,7 @@ def test_a_member_whose_files_are_swapped_for_copies_leaves_the_copies_unchanged
 
 
 @pytest.mark.parametrize("part", ["data/member/db/*/data.mdb", "data/member/wal/*.wal"])
-def test_a_member_tolerates_its_own_file_changes_but_notices_a_removed_new_file(part):
+def test_member_keeps_running_through_defrag_and_wal_rotation_but_stops_if_a_file_is_deleted(part):
     with settled(snapshot_count=1) as (server, client):
         for _ in range(5):
             client.put("k", bytes(5000))
@@ -132,7 +132,7 @@ def test_a_member_on_a_symlink_survives_chdir_and_stops_when_the_link_changes(tm
 
 
 @pytest.mark.usefixtures("_unnoticed")
-def test_a_moved_member_that_stops_does_not_delete_the_next_members_socket(tmp_path):
+def test_stopping_a_member_whose_data_dir_was_moved_keeps_a_new_members_unix_socket(tmp_path):
     os.mkdir("data")
     url = f"unix://{tmp_path}/data/socket"
     with member(listen_client_urls=url, advertise_client_urls=url) as old:
@@ -180,7 +180,9 @@ def test_a_member_waiting_to_join_stops_when_its_directory_is_moved():
     assert os.listdir() == ["moved"]
 
 
-def test_a_received_snapshot_goes_to_the_moved_data_directory_and_not_its_replacement(monkeypatch):
+def test_raft_snapshot_is_written_into_the_renamed_data_dir_not_a_new_dir_at_the_old_path(
+    monkeypatch,
+):
     monkeypatch.setattr("pykvd.common.files.pinned_paths.CHECK_S", 1000)
     own, other = (f"http://127.0.0.1:{free_port()}" for _ in range(2))
 
@@ -203,7 +205,7 @@ def test_a_received_snapshot_goes_to_the_moved_data_directory_and_not_its_replac
 
 
 @pytest.mark.quick
-async def test_a_server_on_the_programs_loop_refuses_writes_once_its_directory_is_removed():
+async def test_async_embedded_server_fails_and_refuses_writes_once_its_data_directory_is_removed():
     async with pykvd.Server(data_dir="data") as server, server.client() as client:
         shutil.rmtree("data")
         assert "was removed" in str(await server.wait_failed())

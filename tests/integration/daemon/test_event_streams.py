@@ -89,7 +89,7 @@ def test_the_server_sent_events_example_loses_no_event_and_leaks_no_watch(path):
         wait_until(lambda: watches(db) == 0, "the end of all watches")
 
 
-def test_a_blocking_generator_does_not_hang_the_client(path):
+def test_sync_watch_generators_dropped_by_a_web_framework_free_their_watches_and_leases(path):
     (path.parent / "blocking.py").write_text(BLOCKING)
     command = BIN / "uvicorn", "--port=PORT", "--no-access-log", "blocking:app"
     with site(path, *command) as web, pykvd.open(path) as db, ThreadPoolExecutor(9) as pool:

@@ -53,7 +53,7 @@ def test_the_job_example_runs_after_the_previous_lock_holder_was_killed(path):
     assert printed_by(*HELD_JOB, cwd=path.parent) == "run 1 begins\nrun 1 is done\n"
 
 
-def test_job_that_has_lost_its_lock_writes_nothing_and_says_so(path):
+def test_job_example_writes_nothing_and_warns_if_its_lock_key_is_deleted_while_it_runs(path):
     with (
         pykvd.open(path) as db,
         running(sys.executable, *HELD_JOB, cwd=path.parent, stderr=subprocess.PIPE) as job,

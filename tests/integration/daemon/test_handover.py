@@ -62,7 +62,7 @@ def test_open_with_a_failing_config_raises_while_existing_clients_keep_working(p
     assert "cannot restart" not in caplog.text
 
 
-def test_a_hanging_restart_with_a_new_config_is_undone_when_its_caller_leaves(path):
+def test_daemon_returns_to_its_old_config_if_a_reconfiguration_hangs_and_the_requester_exits(path):
     with socket.create_server(("127.0.0.1", 0)) as silent, pykvd.open(path, timeout=60) as db:
         db.put("k", "v")
         own, other = (f"http://127.0.0.1:{n}" for n in (free_port(), silent.getsockname()[1]))
@@ -83,7 +83,7 @@ def test_open_with_a_config_that_disables_backups_is_refused_and_names_attached_
     assert starts(path) == 1
 
 
-def test_a_newer_daemon_takes_over_and_keeps_the_feature_level_low_until_old_clients_close(path):
+def test_upgraded_daemon_stays_at_feature_level_1_until_the_client_with_hold_level_closes(path):
     newer = copy_of_release(path.with_name("new"), "99.0.0")
     held = pykvd.Config(hold_level=True)
     with pykvd.open(path, held) as db, running(*python(USER % "", path), **newer) as new:
@@ -97,7 +97,9 @@ def test_a_newer_daemon_takes_over_and_keeps_the_feature_level_low_until_old_cli
         wait_until(lambda: risen in http_get(path, "/metrics"), "the level", pause=0.2)
 
 
-def test_a_daemon_outlives_its_removed_code_and_the_next_open_replaces_it(path, monkeypatch):
+def test_daemon_keeps_serving_after_its_package_is_deleted_and_the_next_open_restarts_it(
+    path, monkeypatch
+):
     old = copy_of_release(path.with_name("old"), VERSION)
     with running(*python(USER % "log_level='debug', enable_ui=True", path), **old) as user:
         assert user.stdout.readline()

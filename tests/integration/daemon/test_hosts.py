@@ -33,7 +33,7 @@ def secured(folder):
     return dict(re.findall(r'^ +(peer_\w+)="?([^",]+)', page, re.MULTILINE))
 
 
-def test_an_empty_store_joins_a_cluster_but_a_written_store_raises(path):
+def test_reconfiguring_a_daemon_to_join_a_cluster_works_if_empty_and_raises_if_it_has_data(path):
     hosts = [path / name for name in "abc"]
     same = "unix:///srv/app.pykvd/daemon/socket"  # as on hosts that use one path
     three = configs(3, "https", advertise_client_urls=same, **secured(path.with_name("tls")))
@@ -137,7 +137,7 @@ def test_a_single_member_daemon_can_add_a_peer_listed_in_initial_cluster(path):
 
 
 @pytest.mark.long
-def test_a_standalone_store_with_data_stops_when_the_cluster_it_should_join_appears(path):
+def test_daemon_with_standalone_data_and_a_join_config_stops_when_the_other_cluster_starts(path):
     own, other = configs(2)
     with pykvd.open(path) as db:
         db.put("k", "v")

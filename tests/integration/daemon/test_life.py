@@ -92,7 +92,7 @@ def test_an_applications_module_does_not_shadow_the_daemons_imports(path):
     output(*python("pykvd.open(path).put('k', 'v')", path), cwd=path.parent)
 
 
-def test_a_caller_that_adopts_orphans_gets_no_zombie(path):
+def test_subreaper_process_that_opens_a_store_has_no_zombie_after_the_daemon_exits(path):
     """As the first process of a container does."""
     program = """
 import ctypes, psutil, time
@@ -152,7 +152,7 @@ def test_watches_mirrors_and_locks_continue_after_the_daemon_is_killed(path, num
 
 
 @pytest.mark.quick
-def test_a_client_of_a_killed_daemon_keeps_the_next_daemon_running(path):
+def test_client_that_reconnects_after_a_daemon_kill_keeps_the_new_daemon_from_exiting(path):
     with pykvd.open(path) as db:
         db.put("k", "v")
         kill(path)
@@ -215,7 +215,7 @@ def test_the_daemon_has_no_tcp_port_and_only_its_owner_reaches_its_sockets(path)
         assert {each.parent.name for each in path.rglob("*") if each.is_socket()} == {"daemon"}
 
 
-def test_a_removed_directory_is_not_recreated_and_its_replacement_is_left_alone(path):
+def test_old_daemon_and_client_neither_recreate_a_deleted_data_dir_nor_harm_its_replacement(path):
     with pykvd.open(path) as db:
         db.put("k", "old")
         old = daemon(path)

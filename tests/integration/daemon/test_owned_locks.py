@@ -57,7 +57,7 @@ def wait_for_looks(path):
         wait_until(lambda: not file.exists(), "the daemon's look", 20)
 
 
-def test_killing_a_process_frees_what_it_holds_and_nothing_else(path):
+def test_killing_a_client_process_frees_its_locks_and_claims_but_keeps_its_ttl_keys(path):
     with pykvd.open(path, pykvd.Config(bcrypt_cost=4), user="root", password="secret") as db:
         for user in ("root", "app"):
             db.auth.add_user(user, "secret")
@@ -156,7 +156,7 @@ def test_the_lock_of_a_process_in_another_pid_namespace_is_freed_only_at_its_dea
         wait_until(lambda: not held(db), "the release", 20)
 
 
-def test_the_per_process_lock_file_stays_small_and_held_locks_are_still_freed_at_death(path):
+def test_file_tracking_a_process_locks_stays_bounded_and_its_locks_are_freed_when_it_dies(path):
     code = f"{LOCK}for _ in range({RECORDS + 8}):\n    with db.lock('short'): pass"
     with pykvd.open(path) as db:
         with holder(code, path):

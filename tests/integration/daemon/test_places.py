@@ -51,7 +51,7 @@ def test_an_archive_can_be_restored_into_a_running_daemon_or_replace_its_store(p
         assert db.get("app/k")
 
 
-def test_a_copied_directory_keeps_settings_that_name_no_shared_resource(path):
+def test_opening_a_copy_of_a_daemon_directory_keeps_its_data_and_stored_max_txn_ops(path):
     with pykvd.open(path, pykvd.Config(max_txn_ops=7)) as db:
         db.put("k", "v")
     db.wait_stopped()

@@ -61,7 +61,9 @@ def test_pykvctl_starts_no_daemon_on_the_directory_of_an_ordinary_member(path):
     assert "no directory of pykvd.open" in pykvctl("--endpoints", path, "get", "k").stdout
 
 
-def test_pykvctl_neither_creates_a_directory_nor_upgrades_one_of_another_release(stopped, path):
+def test_pykvctl_refuses_a_path_that_is_no_daemon_directory_or_belongs_to_another_release(
+    stopped, path
+):
     settings = stopped / "daemon" / "settings.json"
     settings.write_text(settings.read_text().replace(f'"{VERSION}"', '"0.0.1"'))
     other_release = f"has pykvd 0.0.1, and this is {VERSION}: start the application first"

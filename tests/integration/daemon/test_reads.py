@@ -291,7 +291,7 @@ os._exit(0)
     assert output(*python(code, shared[0])) == "{True}\n"
 
 
-def test_the_shared_change_table_cannot_be_truncated(shared, db):
+def test_shared_memory_change_table_refuses_truncation_and_cached_reads_keep_working(shared, db):
     found = remember(db, "k")
     links = list(Path(f"/proc/{daemon(shared[0]).pid}/fd").iterdir())
     tables = [each for each in links if "pykvd-changes" in os.path.realpath(each)]
@@ -391,7 +391,7 @@ def test_reads_bypass_the_cache_once_there_is_a_second_member(path):
             assert (db.get_text("k"), requests_for(db, "k")) == ("v", 3)
 
 
-def test_cached_reads_stay_fresh_across_a_kill_another_server_and_a_handover(path):
+def test_cached_reads_stay_fresh_across_daemon_kills_offline_writes_and_a_config_change(path):
     with pykvd.open(path, timeout=60) as db:
         db.put("k", "1")
         remember(db, "k")

@@ -126,7 +126,7 @@ def test_this_release_takes_over_an_older_daemon_and_the_older_can_start_again(
 
 
 @pytest.mark.interop
-def test_a_client_of_release_0_5_without_a_config_follows_a_daemon_handover(path, tmp_path):
+def test_watch_of_a_release_0_5_client_survives_a_daemon_restart_with_a_new_config(path, tmp_path):
     released("0.5.0", tmp_path / "old")
     old = {"cwd": tmp_path, "env": os.environ | {"PYTHONPATH": str(tmp_path / "old")}}
     code = (
@@ -155,7 +155,9 @@ def test_a_store_of_release_0_5_upgrades_to_the_highest_feature_level_with_its_d
 
 
 @pytest.mark.parametrize(("release", "is_tool"), [(None, False), ("0.1.0", True), (VERSION, False)])
-def test_a_failed_daemon_of_another_release_does_not_prevent_starting_ours(path, release, is_tool):
+def test_open_starts_its_own_daemon_if_a_daemon_of_another_release_reports_a_failed_start(
+    path, release, is_tool
+):
     """A stand-in for a daemon that fails, as one of an older release does at a higher level."""
     answer = {"failed": "written by a newer pykvd"} | ({"release": release} if release else {})
     (path / "daemon").mkdir(parents=True)

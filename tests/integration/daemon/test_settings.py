@@ -106,7 +106,9 @@ def test_settings_that_cannot_be_stored_fail_the_start(path, monkeypatch):
         pykvd.open(path)
 
 
-def test_a_caller_that_arrives_after_a_failed_start_gets_a_new_daemon(path, monkeypatch):
+def test_open_starts_a_new_daemon_while_a_daemon_that_failed_to_start_is_still_exiting(
+    path, monkeypatch
+):
     """The daemon that has failed stays until the next caller has said hello."""
     (path.parent / "sitecustomize.py").write_text(SLOW_END)
     monkeypatch.syspath_prepend(path.parent)
@@ -255,5 +257,5 @@ def test_the_daemons_log_files_are_rotated_and_limited_in_number(path):
     )
 
 
-def test_a_star_import_leaves_the_built_in_open(path):
+def test_from_pykvd_import_star_does_not_shadow_the_built_in_open(path):
     output(*python("import io\nfrom pykvd import *\nassert open is io.open", path))

@@ -71,7 +71,7 @@ db.wait_stopped()
     on_disk(path, "32m", code)
 
 
-def test_locks_and_queue_claims_work_on_a_full_disk_until_their_reserve_runs_out(path):
+def test_locks_and_queue_claims_work_on_a_full_disk_until_reserved_space_is_used_up(path):
     code = """
 db = pykvd.open(path, timeout=60)
 queue = db.queue("q")

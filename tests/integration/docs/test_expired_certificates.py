@@ -103,7 +103,7 @@ def test_a_cluster_whose_ca_has_expired_serves_again_after_a_rotation(hosts, is_
 
 
 @pytest.mark.long
-def test_a_restore_from_a_folder_with_an_expired_ca_works_after_the_advised_steps(hosts):
+def test_hosts_restore_with_an_expired_ca_is_refused_and_works_after_the_advised_commands(hosts):
     folder = start(hosts, ["n1"])
     hosts.run("pykvctl snapshot save saved.db")
     hosts.run("sudo systemctl stop pykvd; sudo rm -r /etc/pykvd /var/lib/pykvd", "n1")

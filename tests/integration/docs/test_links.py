@@ -79,7 +79,7 @@ def test_no_documented_command_installs_pykvd_by_name_from_pypi() -> None:
     assert [file for file in files if by_name.search(file.read_text())] == []
 
 
-def test_the_maps_of_the_source_name_only_files_that_exist() -> None:
+def test_architecture_and_contributor_docs_name_only_python_files_that_exist() -> None:
     files = [
         str(each)
         for top in ("pykvd", "pykvctl", "scripts", "tests")

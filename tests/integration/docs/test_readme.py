@@ -40,7 +40,9 @@ def test_the_readmes_member_add_and_remove_commands_work_as_written(tmp_path: Pa
         assert [each.name for each in db.cluster.members()] == ["default"]
 
 
-def test_the_readmes_new_member_uses_no_port_of_make_cluster() -> None:
+def test_peer_port_in_the_readmes_member_add_example_is_not_used_by_the_make_cluster_target() -> (
+    None
+):
     (port,) = set(re.findall(r"pykvctl member .*:(\d+)", (ROOT / "README.md").read_text()))
     assert int(port) not in PORTS
 

@@ -54,7 +54,7 @@ def test_the_api_reference_includes_every_hand_written_example_and_guide_link() 
 
 
 @pytest.mark.parametrize("page", PAGES)
-def test_headings_have_anchors_of_their_own(page: str) -> None:
+def test_no_api_reference_page_has_two_headings_with_the_same_anchor(page: str) -> None:
     anchors = re.findall(r"^#+ (.*)", TEXTS[page].lower().replace(".", ""), re.MULTILINE)
     assert [each for each in anchors if anchors.count(each) > 1] == []
 

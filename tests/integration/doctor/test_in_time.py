@@ -103,7 +103,9 @@ def test_doctor_warns_of_an_expiring_client_certificate_until_it_is_out_of_use(
     doctor.is_content("certificates")
 
 
-def test_doctor_reports_a_setup_that_ended_before_auth_was_enabled(member, tmp_path, monkeypatch):
+def test_doctor_reports_auth_off_on_a_member_set_up_for_tls_until_its_advice_is_followed(
+    member, tmp_path, monkeypatch
+):
     monkeypatch.chdir(tmp_path)  # the advice writes root.password
     authority = CertificateAuthority(tmp_path, ends=YEAR)
     doctor = start_with_tls(member, authority, f"--peer-cert-allowed-cn={MEMBER}")
@@ -115,7 +117,7 @@ def test_doctor_reports_a_setup_that_ended_before_auth_was_enabled(member, tmp_p
     doctor.is_content("setup")
 
 
-def test_doctor_reports_setting_drift_and_metrics_count_leader_handovers():
+def test_doctor_reports_flags_that_differ_between_members_and_metrics_count_leader_transfers():
     with clustered() as cluster:
         odd = cluster["n3"]
         odd.flags += ("--quota-backend-bytes=1GB",)

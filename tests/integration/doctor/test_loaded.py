@@ -153,7 +153,9 @@ def test_the_advised_restart_renews_a_generated_certificate(member):
 
 
 @pytest.mark.parametrize("fault", ["expired", "unloadable list"])
-def test_a_member_that_fails_the_doctors_handshake_gets_no_ok_for_certificates(root, fault):
+def test_doctor_does_not_report_certificates_as_ok_if_its_tls_handshake_with_a_member_fails(
+    root, fault
+):
     own = root.issue("doctor", ends=YEAR)
     flags = [f"--cacert={root.file}", f"--cert={own.cert}", f"--key={own.key}"]
     with clustered() as cluster:

@@ -8,7 +8,9 @@ from tests.integration.doctor.visits import log_in, page
 
 
 @pytest.mark.quick
-def test_the_doctor_page_uses_only_facts_that_the_caller_may_see(monkeypatch):
+def test_doctor_http_page_uses_member_list_only_after_login_and_client_usage_only_for_root(
+    monkeypatch,
+):
     judged, judge = [], doctor.judge
     monkeypatch.setattr(doctor, "is_busy", lambda _: True)  # so that it samples the clients
     monkeypatch.setattr(doctor, "judge", lambda facts: judged.append(facts) or judge(facts))

@@ -202,7 +202,7 @@ def test_closing_an_embedded_server_in_a_forked_child_does_not_affect_the_parent
 
 
 @pytest.mark.filterwarnings("ignore:.*use of fork:DeprecationWarning")
-def test_a_fork_that_lives_on_does_not_keep_the_server_from_restarting() -> None:
+def test_embedded_server_can_restart_while_a_forked_child_process_is_still_alive() -> None:
     """It has copies of the lock and of the listening socket."""
     with pykvd.serve() as server:
         ours, theirs = os.pipe()

@@ -123,7 +123,9 @@ def test_history_nearing_the_quota_logs_a_warning_whose_compaction_advice_frees_
 
 
 @pytest.mark.parametrize("name", ["serve", "Server", "open"])
-def test_hold_level_warns_only_while_it_keeps_the_store_at_feature_level_1(name, path):
+def test_hold_level_option_warns_on_a_new_store_but_not_once_the_feature_level_has_risen(
+    name, path
+):
     run, held = ENTRANCES[name], {"hold_level": True}
     with pytest.warns(RuntimeWarning, match="hold_level.* feature level 1"), run(path, held):
         pass

@@ -12,7 +12,9 @@ from tests.harness import free_port
 from tests.integration.embedding.hosts import TIMEOUT, command, host
 
 
-def test_forks_exit_normally_after_listening_and_dialling_by_name(tmp_path):
+def test_forked_children_exit_cleanly_after_embedded_servers_and_clients_resolve_host_names(
+    tmp_path,
+):
     program = """
         def fork():
             print(wait_for(os.fork() or sys.exit(0)), flush=True)

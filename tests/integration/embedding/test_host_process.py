@@ -214,7 +214,7 @@ def test_timeouts_and_leases_use_real_time_under_a_frozen_clock(freeze, at_first
     ],
     ids=["another file", "no file", "pyfakefs"],
 )
-def test_a_faked_file_system_is_not_taken_for_a_lost_data_directory(patch):
+def test_embedded_server_keeps_running_while_the_application_mocks_os_stat_or_uses_pyfakefs(patch):
     program = f"""
         from unittest import mock
         from pyfakefs.fake_filesystem_unittest import Patcher
@@ -286,7 +286,9 @@ def test_an_async_server_under_freezegun_works_and_warns_unless_real_asyncio_is_
     assert host(program) == ["[True]", "[]"]
 
 
-def test_relative_paths_outlast_a_change_of_directory(tmp_path_factory):
+def test_embedded_server_configured_with_relative_paths_keeps_using_them_after_chdir(
+    tmp_path_factory,
+):
     program = """
         os.chdir(sys.argv[1])
         config = pykvd.Config(

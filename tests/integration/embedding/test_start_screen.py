@@ -47,7 +47,7 @@ def test_the_start_screen_shows_the_data_directory_console_and_a_working_command
         assert paste(row("Try", text)) == "OK\n"
 
 
-def test_a_server_that_no_keyboard_can_interrupt_says_how_to_stop_it(tmp_path):
+def test_start_screen_suggests_the_kill_command_if_ctrl_c_cannot_reach_the_server(tmp_path):
     with on_screen(server(), cwd=tmp_path) as screen:
         screen.until(f"`kill {screen.process.pid}` stops it")
 
@@ -134,7 +134,7 @@ def test_help_fits_the_screen(command):
     assert max(map(len, lines)) <= 80
 
 
-def test_the_short_help_leads_to_all_flags():
+def test_help_points_to_help_all_which_lists_every_server_flag():
     assert COMMON.keys() <= OPTIONS.keys()
     assert "`pykvd --help-all`" in shown(["pykvd", "--help"])
     text = shown(["pykvd", "--help-all"])

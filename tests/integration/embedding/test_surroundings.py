@@ -65,7 +65,7 @@ def shared(directory):
 
 
 @pytest.mark.usefixtures("umask")
-def test_shared_directories_keep_their_mode_and_those_of_pykvd_are_private(path):
+def test_preexisting_directories_keep_their_permissions_and_files_pykvd_creates_are_private(path):
     top = path.parent
     output(BIN / "pykvctl", "init", "10.0.0.1", f"--dir={top / 'cluster'}")
     folders = [shared(top / name) for name in {each.partition("/")[0] for each in MODES}]
@@ -149,7 +149,9 @@ def test_a_folder_with_a_reserved_name_and_foreign_files_is_refused_and_untouche
 
 
 @pytest.mark.parametrize("first", ["member/cluster-seen", "member/founders.json", "daemon/leases"])
-def test_a_folder_with_only_a_partial_first_file_is_still_accepted_as_pykvds(path, first):
+def test_open_accepts_a_data_directory_holding_only_a_temporary_file_of_a_crashed_start(
+    path, first
+):
     (path / first).parent.mkdir(mode=0o700, parents=True)
     durable.part_for(path / first).touch()
     with pykvd.open(path) as db:
@@ -187,7 +189,7 @@ def test_a_member_starts_under_another_user_id_if_the_group_has_access(path, nam
 @pytest.mark.parametrize(
     ("top", "home", "group"), [(0o770, 0o777, 0), (0o770, 0o770, 12345), (0o1777, 0o770, 0)]
 )
-def test_open_refuses_a_daemon_folder_of_another_user_without_proper_group_sharing(
+def test_open_refuses_another_users_daemon_folder_if_world_writable_or_of_a_foreign_group(
     path, top, home, group
 ):
     (path / "daemon").mkdir(parents=True)
@@ -219,7 +221,7 @@ def test_a_member_works_under_the_syscall_filter_of_a_hardened_systemd_unit(path
     output(*HARDENED, *denied, *python(at_entrance(name, options, WORK), path))
 
 
-def test_a_frozen_executable_under_a_syscall_filter_does_not_spawn_itself(path):
+def test_server_in_a_frozen_python_app_under_seccomp_never_runs_sys_executable(path):
     program = path.with_name("python-tool")
     program.write_text("#!/bin/sh\n: > $0.ran\n")
     program.chmod(0o755)

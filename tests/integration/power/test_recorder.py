@@ -52,7 +52,7 @@ def test_replay_fails_if_the_syscall_recorder_missed_a_file_operation(new_trial)
         replayed(trial, "os.link('file', 'other')")
 
 
-def test_replaying_the_journal_yields_the_phase_and_each_writers_acknowledged_writes(new_trial):
+def test_power_cut_harness_replay_recovers_the_test_phase_and_acknowledged_write_counts(new_trial):
     with new_trial() as trial:
         with trial.cluster.phase("first"):
             for writer, revision in ("w1", 2), ("w1", 4), ("w2", 3):

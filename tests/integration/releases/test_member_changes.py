@@ -10,7 +10,9 @@ pytestmark = pytest.mark.interop
 
 
 @pytest.mark.parametrize("leader", ["n1", "n2"], ids=["new leader", "old leader"])
-def test_member_add_beside_a_frozen_member_keeps_the_quorum_whichever_release_leads(old, leader):
+def test_mixed_release_cluster_keeps_quorum_while_a_frozen_member_is_removed_and_replaced(
+    old, leader
+):
     with clustered() as cluster:
         new, older, frozen = cluster
         older.kind = old

@@ -256,7 +256,7 @@ def check_backup(member, archive, revision, directory):
         assert list(copy.client().range("", prefix=True)) == list(expected)
 
 
-def test_an_old_member_applies_the_empty_entries_that_measure_latency(old):
+def test_old_release_member_stays_in_sync_when_the_log_has_empty_latency_probe_entries(old):
     with clustered() as cluster:
         mix(cluster, old)
 

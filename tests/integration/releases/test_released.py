@@ -38,7 +38,7 @@ def tree(tmp_path, monkeypatch):
     return tmp_path / "tree"
 
 
-def test_the_runner_of_old_releases_tests_reports_new_failures_and_stale_exemptions(tree, capfd):
+def test_running_an_old_releases_test_suite_fails_on_new_failures_and_on_stale_xfails(tree, capfd):
     assert "def  free_port" in (tree / "tests/harness/ports.py").read_text()
     assert [each for each in command.TESTS.split() if not (tree / each).exists()] == []
     (tree / "old").mkdir()
@@ -56,7 +56,9 @@ def test_the_runner_of_old_releases_tests_reports_new_failures_and_stale_exempti
     }
 
 
-def test_the_released_tests_refuse_to_run_against_another_copy_of_pykvd(tree, monkeypatch):
+def test_runner_of_old_releases_test_suites_exits_if_pythonpath_points_to_another_pykvd(
+    tree, monkeypatch
+):
     monkeypatch.setenv("PYTHONPATH", str(tree.with_name("release")))
     with pytest.raises(SystemExit, match=r"would get pykvd from .*/release/pykvd"):
         command.run(tree, ["--version"])

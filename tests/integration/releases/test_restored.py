@@ -25,7 +25,7 @@ def move_by_snapshot(server, pykvctl):
 
 @pytest.mark.long
 @pytest.mark.parametrize("old", ["0.1.0"], indirect=True)
-def test_the_advised_recovery_of_a_directory_restored_by_0_1_0_keeps_all_keys(old):
+def test_directory_restored_by_0_1_0_is_refused_with_migration_advice_that_keeps_all_keys(old):
     *python, start = old.command
     with running(PYKVD, ["--hold-level"]) as server:
         with pykvd.Client(server.endpoint, timeout=30) as client:

@@ -100,7 +100,9 @@ def test_member_remove_defrag_and_disarm_against_etcd_print_no_extra_hints():
 
 @pytest.mark.etcd
 @pytest.mark.skipif(not ETCD.installed(), reason="etcd is not installed")
-def test_time_arguments_on_a_store_restored_from_etcd_fail_and_suggest_a_revision(tmp_path):
+def test_reads_by_time_on_a_store_restored_from_an_etcd_snapshot_fail_and_suggest_a_revision(
+    tmp_path,
+):
     with running(ETCD) as etcd, pykvd.Client(etcd.endpoint) as client:
         client.put("k", "v")
         client.maintenance.save_snapshot(tmp_path / "s.db")

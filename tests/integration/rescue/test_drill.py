@@ -551,7 +551,9 @@ def scene(row, monkeypatch):
 
 
 @pytest.mark.parametrize("row", DRILL.values(), ids=DRILL)
-def test_each_recovery_command_repairs_the_accident_or_prints_advice_that_does(row, scene):
+def test_undo_restore_defrag_and_other_repair_commands_succeed_or_print_advice_that_works(
+    row, scene
+):
     for event in row.accident:
         event(scene)
     assert not row.aim(scene)

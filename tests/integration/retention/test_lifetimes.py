@@ -80,7 +80,7 @@ def left_behind(site, lifetimes):
 
 @pytest.mark.in_ci("member")
 @pytest.mark.parametrize("name", SITES)
-def test_long_lived_objects_are_freed_without_the_garbage_collector_once_they_end(name):
+def test_ended_connections_streams_and_jobs_are_freed_by_reference_counting_alone(name):
     start, lifetimes = SITES[name]
     with ExitStack() as stack:
         found = left_behind(start(stack), lifetimes)

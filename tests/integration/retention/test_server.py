@@ -40,7 +40,7 @@ WAYS = [
 ]
 
 
-def test_the_retention_tests_have_a_request_for_every_rpc_method():
+def test_sample_requests_of_the_memory_leak_tests_cover_every_rpc_method():
     assert {name for name, _ in succeeding(b"", 0, 0)} | NEVER_OK == set(METHODS)
     assert {name for name, _ in failing(b"")} >= NEVER_OK
 

@@ -84,7 +84,7 @@ def test_doctors_advice_for_a_leftover_force_flag_leads_to_one_cluster(forming):
     assert_one_cluster_after_restarts(forming)
 
 
-def test_force_new_cluster_left_set_is_ignored_until_a_start_without_it():
+def test_force_new_cluster_flag_acts_again_only_after_one_start_without_the_flag():
     with clustered() as cluster:
         one = cluster["n1"]
         plain = one.flags
@@ -96,7 +96,10 @@ def test_force_new_cluster_left_set_is_ignored_until_a_start_without_it():
 
 
 @pytest.mark.long
-def test_the_advice_for_members_restored_with_one_identity_leads_to_one_cluster(forming, backup):  # noqa: F811
+def test_members_restored_with_the_same_member_id_exit_with_advice_that_reunites_them(
+    forming,  # noqa: F811
+    backup,
+):
     url = forming["n2"].peer_url
     for member in forming:
         member.expected = 3
@@ -182,7 +185,10 @@ def test_a_member_restored_alone_exits_when_its_former_peers_return(backup):
 
 
 @pytest.mark.long
-def test_a_lone_restored_member_with_join_needs_an_override_to_start(forming, backup):  # noqa: F811
+def test_member_restored_alone_refuses_to_start_after_its_peers_are_wiped_until_overridden(
+    forming,  # noqa: F811
+    backup,
+):
     _, going_back = restore_one_of_three(forming, backup)
     for name in NAMES[:2]:
         forming[name].kill()
