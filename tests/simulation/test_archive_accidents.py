@@ -20,7 +20,7 @@ from tests.simulation.simulator.archive_accidents import (
 
 
 @pytest.mark.parametrize("accident", ACCIDENTS)
-def test_the_archive_of_a_once_restored_store_survives_each_operator_accident(accident):
+def test_backups_stay_restorable_after_each_kind_of_clone_rollback_or_redeployment(accident):
     assert run_accidents(0, ["replacement", accident])[accident]
 
 
@@ -42,7 +42,9 @@ def test_restoring_to_a_time_only_a_retired_timeline_has_fails_and_names_that_ti
 
 
 @pytest.mark.quick
-def test_a_clone_that_stops_during_its_snapshot_removes_it_from_the_originals_timeline(monkeypatch):
+def test_a_clone_stopped_mid_upload_deletes_its_snapshot_from_the_original_servers_timeline(
+    monkeypatch,
+):
     """Its last log meets the original's, while its snapshot is written and not yet confirmed."""
 
     def intruders():
@@ -73,7 +75,7 @@ def test_a_clone_that_stops_during_its_snapshot_removes_it_from_the_originals_ti
 
 
 @pytest.mark.quick
-def test_a_rollback_that_only_turns_authentication_off_is_reported_as_data_loss():
+def test_starting_from_a_disk_copy_that_lacks_only_auth_enable_is_reported_as_data_loss():
     with site_of(0) as site:
         server, no_password = site.production, {"no_password": True}
         server.add_role("root")
@@ -119,7 +121,7 @@ def test_a_server_that_only_ever_runs_briefly_still_prunes_its_archive(pause):
 
 
 @pytest.mark.parametrize("seconds", [0.0, EVERY], ids=["jobs", "servers"])
-def test_many_redeployments_keep_the_archive_bounded_and_an_old_data_loss_reported(seconds):
+def test_many_redeployments_neither_grow_the_archive_nor_clear_an_earlier_data_loss_report(seconds):
     with site_of(0) as site:
         site.production.config = replace(site.production.config, backup_keep="10s")
         new, lost = site.next_container(), site.production.timeline
@@ -173,7 +175,7 @@ def test_a_trial_restore_does_not_prune_the_backups_of_an_idle_production_server
 
 
 @pytest.mark.parametrize("late", ["nothing", "a restart", "a role", "an earlier moment"])
-def test_only_changes_made_after_restoring_the_newest_state_are_reported_as_lost(late):
+def test_a_restored_server_reports_data_loss_only_if_the_old_server_changed_data_afterwards(late):
     with site_of(0) as site:
         old = site.production
         site.staging = site.next_container(revision=2 if late == "an earlier moment" else None)

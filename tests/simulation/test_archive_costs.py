@@ -151,7 +151,9 @@ def test_a_short_server_run_lists_the_whole_bucket_only_once_even_if_it_prunes(c
     assert oldest not in customer.bucket.objects or not has_disk
 
 
-def test_undeletable_timeline_link_objects_cost_one_request_per_run_and_do_not_multiply(customer):
+def test_a_bucket_refusing_to_delete_timeline_links_gets_one_delete_per_run_and_no_new_links(
+    customer,
+):
     customer.fill(100)
     history = customer.snapshot.timeline
     for number in range(100):
@@ -190,7 +192,7 @@ def test_a_missing_decryption_key_stays_reported_without_further_downloads(custo
     assert customer.state.lacks_key
 
 
-def test_each_of_two_data_loss_reports_clears_when_its_timeline_is_deleted(customer):
+def test_a_data_loss_report_clears_when_the_lost_timeline_is_deleted_from_the_bucket(customer):
     lost = []
     for _ in range(2):
         customer.run_briefly()

@@ -121,14 +121,16 @@ def test_restoring_to_times_skipped_by_a_clock_correction_never_gives_a_wrong_st
 
 
 @pytest.mark.parametrize("block", seeds(10, short=1))
-def test_with_right_clocks_every_covered_time_restores(block: int) -> None:
+def test_with_correct_clocks_every_time_within_the_archived_range_can_be_restored(
+    block: int,
+) -> None:
     """In blocks, because a damaged archive may cover no time."""
     worlds = (run_archive(4 * block + each, right_clocks=True) for each in range(4))
     assert sum(each.counts["covered time"] for each in worlds)
 
 
 @pytest.mark.long
-def test_few_restores_by_time_escape_the_check_because_of_a_wrong_clock() -> None:
+def test_the_simulation_leaves_few_restores_by_time_unverified_because_of_wrong_clocks() -> None:
     runs = [run_archive(seed).counts for seed in range(100, 160)]
     shares = {"restores by time": 0.15, "lives of leases": 0.3, "ends of leases": 0.1}
     # About half of these runs have a wrong clock.

@@ -88,7 +88,9 @@ def test_auto_compaction_continues_at_once_after_a_restart():
 @pytest.mark.parametrize(
     ("is_full", "expected"), [(False, [(0, 240), (HOUR, 301)]), (True, [(0, 301)])]
 )
-def test_after_a_long_stop_watches_have_time_to_resume(is_full, expected):
+def test_after_long_downtime_recent_history_is_kept_one_more_period_unless_the_store_is_full(
+    is_full, expected
+):
     node = WrittenEverySecond(earlier=5 * HOUR, down=24 * HOUR)
     with node.running(HOUR, is_urgent=lambda: is_full) as run:
         run(HOUR + 1)

@@ -53,7 +53,7 @@ def cases(*every, short):
 @pytest.mark.parametrize(
     ("speed", "role"), cases(SPEEDS, ("leader", "follower"), short=(SLOW, "leader")), ids=str
 )
-def test_a_burst_delays_nothing_else_on_its_connection(speed, role):
+def test_a_write_burst_keeps_renewal_get_and_put_latency_on_its_connection_bounded(speed, role):
     with cluster(speed) as script:
         process, wire, chores = begin(script, role)
         entries = burst(script, wire, process, 400)
@@ -126,7 +126,7 @@ def test_bulk_writes_at_all_members_keep_a_quiet_clients_put_latency_bounded(ban
 
 
 @pytest.mark.long
-def test_many_connections_are_delayed_and_not_refused(monkeypatch):
+def test_bulk_writes_over_many_connections_beyond_the_memory_budget_all_succeed(monkeypatch):
     monkeypatch.setattr(backlog, "REFUSE_ABOVE", 16 << 20)
     with cluster(SLOW) as script:
         server = listen(script.leader)

@@ -14,7 +14,9 @@ from tests.simulation.simulator.world import ELECTION_SECONDS
 def test_the_simulation_detects_campaigning_without_pre_votes(monkeypatch):
     monkeypatch.setattr(FastElection, "_is_won", lambda *_: True)
     with pytest.raises(AssertionError, match="an election"):
-        cases.test_misleading_signs_of_a_dead_leader_cause_no_election(3, cases.reject_a_minority)
+        cases.test_connection_resets_and_proxy_or_follower_restarts_cause_no_election(
+            3, cases.reject_a_minority
+        )
 
 
 def test_the_simulation_detects_pre_votes_granted_without_ranking_the_candidates(monkeypatch):

@@ -227,7 +227,9 @@ def test_the_simulation_detects_an_applied_index_committed_later_than_its_change
 
 
 @pytest.mark.long
-def test_applying_a_command_twice_is_noticed(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_simulation_detects_a_duplicated_proposal_that_is_applied_twice(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     """Proposals that the network doubles become entries of their own."""
     monkeypatch.setattr(ProposalInbox, "admit", lambda _, message: bool(message.entries))
     failure = first_failure(("bad network",))
@@ -235,7 +237,7 @@ def test_applying_a_command_twice_is_noticed(monkeypatch: pytest.MonkeyPatch) ->
 
 
 @pytest.mark.long  # it takes many seeds
-def test_watches_that_skip_what_a_snapshot_brought_are_noticed(
+def test_the_simulation_detects_watches_that_miss_events_after_a_snapshot_install(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(Hub, "resync", lambda *_: None)

@@ -89,7 +89,9 @@ def test_a_member_serves_though_no_majority_of_clocks_agrees():
 
 
 @pytest.mark.parametrize(("delay", "error"), [(2.0, ""), (5.0, UNCERTAIN)], ids=["9s", "12s"])
-def test_a_delayed_write_is_mistaken_for_clock_skew_only_until_the_next_write(delay, error):
+def test_a_delayed_write_makes_revision_at_time_queries_uncertain_only_until_the_next_write(
+    delay, error
+):
     """The log cannot tell them apart; the next write outvotes the late one (seed 2700300128)."""
     with Script() as script:
         world, leader, behind = script.world, script.leader, script.followers[0]

@@ -55,7 +55,9 @@ def test_a_flipped_bit_inside_a_large_value_of_a_compacted_store_is_refused(
 
 
 @pytest.mark.parametrize("kind", KINDS)
-def test_a_damaged_member_either_refuses_to_start_or_has_lost_nothing_provable(kind: str) -> None:
+def test_a_member_with_a_damaged_data_directory_refuses_to_start_unless_no_loss_is_evident(
+    kind: str,
+) -> None:
     """`Damage` checks it; what the first stroke met is the old directory of the second."""
     with Script(snapshot_count=5, snapshot_catchup=0) as script:
         damaged = script.followers[0]
@@ -70,7 +72,7 @@ def test_a_damaged_member_either_refuses_to_start_or_has_lost_nothing_provable(k
 
 
 @pytest.mark.parametrize("release", [Release.NEW, Release.HELD])
-def test_a_flipped_bit_in_the_member_table_is_refused_from_level_3_on(
+def test_a_flipped_bit_in_the_stored_member_list_prevents_startup_from_feature_level_3_on(
     monkeypatch: pytest.MonkeyPatch, release: Release
 ) -> None:
     def flip(member: Path, *_: object) -> None:

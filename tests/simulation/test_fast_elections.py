@@ -158,7 +158,7 @@ def test_slow_disks_and_links_split_no_votes(size, sync, delay):
 @pytest.mark.parametrize(
     ("size", "previous", "is_fast"), [(3, 1, False), (3, 2, False), (5, 1, False), (5, 2, True)]
 )
-def test_beside_0_4_members_fast_elections_need_a_newer_leader_and_majority(
+def test_with_a_release_0_4_member_failover_is_fast_only_if_leader_and_majority_are_newer(
     size, previous, is_fast
 ):
     with cluster(size, previous=(previous,)) as script:
@@ -248,7 +248,7 @@ def restart_a_minority(script):
 @pytest.mark.parametrize(
     "event", [reset_all, reject_a_minority, restart_a_shared_proxy, restart_a_minority]
 )
-def test_misleading_signs_of_a_dead_leader_cause_no_election(size, event):
+def test_connection_resets_and_proxy_or_follower_restarts_cause_no_election(size, event):
     with cluster(size) as script:
         term = settled(script).node.raft.term
         event(script)

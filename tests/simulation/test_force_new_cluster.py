@@ -154,7 +154,7 @@ def test_a_survivor_serves_all_its_data_despite_crashes_during_force_new_cluster
         script.put(left, b"k1")
 
 
-def test_a_forced_cluster_elects_no_leader_if_its_commit_index_is_not_recorded(
+def test_force_new_cluster_never_serves_if_an_injected_bug_drops_its_commit_index_record(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """The rule that the tests above rest on, broken on purpose."""
@@ -179,7 +179,9 @@ def test_a_forced_cluster_elects_no_leader_if_its_commit_index_is_not_recorded(
         raise _Seen
 
 
-def test_a_member_whose_removal_may_have_been_committed_is_refused(tmp_path: Path) -> None:
+def test_force_new_cluster_is_refused_on_a_member_whose_log_holds_its_own_removal(
+    tmp_path: Path,
+) -> None:
     removal = MemberChange(Action.REMOVE, Member(1, "", ()), origin=0, sequence=0)
     entry = EntryRecord(2, 5, EntryKind.CONF_CHANGE, as_conf_change(removal).encode())
     left = Left(tmp_path, Random(0), padding=0)

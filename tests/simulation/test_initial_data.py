@@ -142,7 +142,7 @@ def test_empty_members_do_not_bootstrap_beside_a_peer_restored_as_a_single_node_
         assert all(map(waits_for_equal_data, empty))
 
 
-def test_empty_joining_members_listed_by_a_restored_member_ask_for_the_same_backup(sources):
+def test_empty_members_joining_a_restored_member_wait_and_advise_restoring_the_same_backup(sources):
     with site_of(layout=LAYOUT._replace(joins=True)) as site:
         prepare(site, sources, ("snapshot", EMPTY, EMPTY), "restored")
         for machine in site.machines:
@@ -165,7 +165,7 @@ def test_waiting_members_form_a_cluster_once_the_differing_member_is_restored_al
         assert not any(each.endings for each in site.machines)
 
 
-def test_members_with_different_data_do_not_serve_if_each_reaches_only_an_old_member(sources):
+def test_members_restored_from_different_snapshots_do_not_serve_with_an_unrestored_third(sources):
     starts = ("snapshot", "later", OLD_DIRECTORY)
     with site_of(layout=LAYOUT) as site:
         prepare(site, sources, starts, "restored")
@@ -181,7 +181,9 @@ def test_members_with_different_data_do_not_serve_if_each_reaches_only_an_old_me
 
 
 @pytest.mark.parametrize("token", TOKENS)
-def test_empty_members_with_join_do_not_outvote_a_restored_one(sources, token):
+def test_two_empty_joining_members_and_a_restored_member_all_wait_instead_of_serving(
+    sources, token
+):
     starts = ("snapshot", EMPTY, EMPTY)
     with site_of(layout=LAYOUT._replace(joins=True)) as site:
         prepare(site, sources, starts, TOKENS[token])

@@ -169,7 +169,9 @@ def _read_after_a_fast_follower(script: Script) -> None:
     assert script.get(leader, b"k9").count == 0
 
 
-def test_a_fast_follower_does_not_answer_before_the_leader_has_the_write() -> None:
+def test_a_large_delete_acknowledged_by_a_faster_follower_is_already_visible_at_the_leader() -> (
+    None
+):
     with cluster() as script:
         _read_after_a_fast_follower(script)
 
@@ -225,7 +227,7 @@ def _crash_in_the_middle(script: Script) -> None:
     assert count(script, victim) == 0
 
 
-def test_a_crash_in_the_middle_replays_the_whole_write() -> None:
+def test_a_large_write_interrupted_by_a_crash_is_replayed_completely() -> None:
     with cluster() as script:
         _crash_in_the_middle(script)
 

@@ -74,7 +74,7 @@ def test_a_leader_transfer_to_a_just_frozen_member_delays_a_write_past_the_usual
     assert calls[0].returned - calls[0].invoked > CALL_SECONDS
 
 
-def test_the_liveness_check_allows_slow_renewals_of_leases_a_slow_leader_has_not_applied(
+def test_the_liveness_check_tolerates_slow_renewals_of_new_leases_under_a_backlogged_leader(
     monkeypatch,
 ):
     """Such a renewal waits in its queue three times (seeds 9962001, 9963241 and 9963861)."""

@@ -11,7 +11,9 @@ PARTS = {1: 1, 2: 1, 3: 1, 4: 3, MACHINES: 8}
 
 @pytest.mark.in_ci("1-3", "3-2")
 @pytest.mark.parametrize(("size", "events"), [(1, 3), (2, 3), (3, 2), (MACHINES, 1)])
-def test_the_startup_rules_are_safe_in_all_short_event_sequences(size, events):
+def test_startup_decisions_are_safe_in_an_exhaustive_search_of_short_failure_sequences(
+    size, events
+):
     assert explore(size, events) > 30
 
 
@@ -33,7 +35,9 @@ def test_the_startup_rules_are_safe_in_all_sequences_of_three_events(size, part)
         ("_has_removed", lambda *_: True, 2, "has lost nothing"),
     ],
 )
-def test_the_exploration_detects_each_broken_startup_rule(name, broken, size, shown, monkeypatch):
+def test_the_exhaustive_search_of_failure_sequences_detects_each_injected_startup_bug(
+    name, broken, size, shown, monkeypatch
+):
     monkeypatch.setattr(startup_policy, name, broken)
     with pytest.raises(AssertionError, match=shown):
         explore(size, 3)

@@ -328,7 +328,7 @@ def test_the_autopilot_keeps_a_member_that_returns_during_the_check():
         scene.check_writes({1, 2, 3, 4})
 
 
-def test_adding_a_member_is_refused_at_first_when_only_the_leader_loses_a_follower():
+def test_member_add_is_refused_while_the_leader_cannot_reach_a_follower_and_later_succeeds():
     with cluster(3) as scene:
         sick, through = scene.followers
         scene.cut([scene.leader], [sick])

@@ -33,7 +33,9 @@ def add_callers(script, puts, callers):
 @pytest.mark.in_ci("(0.002, 0.001)-leader", "(0.01, 0.03)-follower")
 @pytest.mark.parametrize("role", ["leader", "follower"])
 @pytest.mark.parametrize("speed", [NEAR, FAR], ids=str)
-def test_writes_at_random_times_stay_near_the_minimum_latency(speed, role):
+def test_randomly_timed_concurrent_puts_take_little_more_than_the_disk_and_network_minimum(
+    speed, role
+):
     with cluster(speed, from_start=True) as script:
         puts = begin(script, role)
         puts.add_rate(200)
@@ -42,7 +44,7 @@ def test_writes_at_random_times_stay_near_the_minimum_latency(speed, role):
 
 @pytest.mark.in_ci("leader")
 @pytest.mark.parametrize("role", ["leader", "follower"])
-def test_many_callers_get_near_minimum_latency_and_still_share_entries(role):
+def test_many_concurrent_puts_on_a_slow_link_are_batched_yet_stay_near_the_minimum_latency(role):
     with cluster(FAR, from_start=True) as script:
         puts = begin(script, role)
         add_callers(script, puts, 200)
@@ -51,7 +53,7 @@ def test_many_callers_get_near_minimum_latency_and_still_share_entries(role):
     assert batch > 20
 
 
-def test_pacing_follows_a_link_that_slows_down():
+def test_put_latency_settles_near_the_new_minimum_after_the_network_slows_down():
     with cluster(FAST, from_start=True) as script:
         puts = begin(script, "leader")
         puts.add_rate(50)

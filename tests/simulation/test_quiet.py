@@ -14,7 +14,9 @@ from tests.simulation.simulator.world import HEARTBEAT_SECONDS
     ("size", "writes", "pause"),
     [(1, False, IDLE_TICK_S), (1, True, HEARTBEAT_SECONDS), (3, False, HEARTBEAT_SECONDS)],
 )
-def test_only_a_lone_member_without_writes_ticks_less_often(monkeypatch, size, writes, pause):
+def test_raft_ticks_slow_down_only_in_an_idle_single_member_cluster(
+    monkeypatch, size, writes, pause
+):
     with Script(size=size) as script:
         script.run(2)
         leader, ticks = script.leader, []
@@ -28,7 +30,7 @@ def test_only_a_lone_member_without_writes_ticks_less_often(monkeypatch, size, w
 
 
 @pytest.mark.parametrize("size", [3, 5])
-def test_a_follower_gets_appends_first_only_if_it_proposed_and_completes_the_quorum(
+def test_the_leader_sends_appends_first_to_the_proposing_follower_if_the_two_form_a_quorum(
     monkeypatch, size
 ):
     def record(messages, *, at_once, partner):

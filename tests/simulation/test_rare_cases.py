@@ -20,7 +20,7 @@ from tests.simulation.simulator.watch_client import PATIENCE_SECONDS
 from tests.simulation.simulator.world import REST_SECONDS
 
 
-def test_a_cluster_whose_majority_needs_an_added_voter_waits_for_its_start() -> None:
+def test_no_leader_is_elected_until_an_added_voter_needed_for_the_majority_starts() -> None:
     """The change was applied unanswered, so nobody started the voter (seed 700693)."""
     with Script(size=2) as script:
         leader = script.leader
@@ -40,7 +40,7 @@ def test_a_cluster_whose_majority_needs_an_added_voter_waits_for_its_start() -> 
 
 
 @pytest.mark.parametrize("release", [Release.OLD, Release.HELD])
-def test_an_upgraded_new_member_is_refused_after_a_crash_only_if_it_ran_the_old_release(
+def test_a_joiner_crashing_at_first_start_is_refused_after_upgrade_only_if_it_ran_old_code(
     release: Release,
 ) -> None:
     """It loses power as soon as the others know its name (ADR 13, seed 700450)."""
@@ -91,7 +91,7 @@ def test_a_founder_that_crashes_before_its_first_entry_is_not_refused(release: R
         script.put(late, b"k")
 
 
-def test_a_member_may_be_removed_while_it_starts() -> None:
+def test_a_member_removed_during_its_startup_exits_and_the_cluster_keeps_accepting_writes() -> None:
     """Its start fails before the process has ended (seed 7500828)."""
     with Script() as script:
         leader, member = script.leader, script.followers[0]
@@ -120,7 +120,7 @@ def test_a_simulated_watcher_logs_in_itself_when_its_shared_token_is_refused() -
     assert not watch.missing()
 
 
-def test_a_watcher_goes_on_when_a_corrupt_member_ends_its_stream() -> None:
+def test_a_simulated_watcher_misses_no_event_after_a_corrupt_alarm_ends_its_stream() -> None:
     """It took the end for silence, and was still waiting when the run ended (seed 20270444)."""
     with Script() as script:
         leader, member = script.leader, script.followers[0]
@@ -175,7 +175,7 @@ def test_a_lease_that_expired_under_a_corrupt_alarm_is_revoked_once_it_is_disarm
         assert checks.truth.lease_ends[1].time < checks.commands.corrupt_until + RETRY_SECONDS
 
 
-def test_a_founding_member_without_entries_waits_for_most_of_the_founding_members() -> None:
+def test_a_member_with_an_empty_log_does_not_vote_until_most_initial_members_respond() -> None:
     """One of four has left and one is lost; it cannot tell that it never voted (seed 7901172)."""
     one, two, three, four = (Member(each, "", (peer_url(each),)) for each in (1, 2, 3, 4))
     disk = startup_policy.Data(
@@ -205,7 +205,7 @@ def test_the_simulated_log_writes_nothing_after_its_stop():
         assert not done
 
 
-def test_hosts_that_each_need_a_snapshot_all_join_one_after_the_other() -> None:
+def test_several_new_hosts_that_need_slow_snapshots_all_join_through_one_learner_slot() -> None:
     """Each needs a snapshot, so the last one took longer than the quiet phase (seed 8411577)."""
     slow = {"snapshot_count": 20, "snapshot_catchup": 50, "snapshot_seconds": 2.5}
     with Script(size=2, autopilot=True, max_learners=1, **slow) as script:
@@ -216,7 +216,7 @@ def test_hosts_that_each_need_a_snapshot_all_join_one_after_the_other() -> None:
     assert [each.serving for each in script.members] == [True] * 6
 
 
-def test_a_watch_gets_its_first_history_within_a_few_steps() -> None:
+def test_a_watch_on_a_long_history_gets_its_first_events_before_the_clients_timeout() -> None:
     """Else a client that leaves silent members never catches up (seed 4221002873)."""
     with Script(size=1, page=3, step_seconds=0.05, pauses=0.5) as script:
         for _ in range(200):

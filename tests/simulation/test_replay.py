@@ -43,7 +43,7 @@ def test_a_seed_gives_the_same_run_in_another_process(hash_seed: int) -> None:
     assert shown.splitlines() == expected
 
 
-def test_other_seeds_give_other_runs() -> None:
+def test_different_seeds_give_different_simulation_plans_and_traces() -> None:
     first, second = run_seed(1), run_seed(2)
     assert first.plan != second.plan
     assert first.lines(messages=True) != second.lines(messages=True)

@@ -317,7 +317,7 @@ def test_a_stopping_leaders_checkpoint_does_not_undo_a_renewal_in_flight() -> No
         assert script.get(script.leader, b"k1").count == 1
 
 
-def test_a_renewal_is_not_undone_by_a_checkpoint_in_flight() -> None:
+def test_a_lease_renewed_during_its_checkpoint_keeps_the_new_ttl_after_a_leader_crash() -> None:
     with Script(checkpoint_seconds=8.0) as script:
         old = script.leader
         script.do(old, Method.GRANT, rpc.LeaseGrantRequest(ID=7, TTL=30))

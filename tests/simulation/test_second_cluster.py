@@ -42,7 +42,7 @@ def test_a_cluster_keeps_serving_beside_two_foreign_servers_and_through_restarts
             first.check()
 
 
-def test_members_still_reject_a_forced_clone_after_restarting_without_its_original():
+def test_restarted_members_still_reject_a_force_new_cluster_clone_of_a_stopped_member():
     with production(listed=4) as first:
         *others, original = first.members
         copy = first.forced_clone(original)
@@ -54,7 +54,7 @@ def test_members_still_reject_a_forced_clone_after_restarting_without_its_origin
         first.check()
 
 
-def test_a_refused_clone_stays_out_of_the_cluster_after_its_original_is_wiped():
+def test_a_clone_of_a_member_stays_out_of_the_cluster_even_after_that_member_is_wiped():
     with production() as first:
         first.clone(first.members[0]).options["name"] = "clone"
         first.check()
@@ -62,7 +62,7 @@ def test_a_refused_clone_stays_out_of_the_cluster_after_its_original_is_wiped():
         first.check()
 
 
-def test_a_replaced_host_that_is_cut_off_joins_no_other_cluster():
+def test_a_replaced_host_joins_no_foreign_or_cloned_cluster_while_partitioned_from_its_own():
     with production(listed=5) as first:
         for visit in (first.stranger, first.forced_clone, first.replaced_host):
             visit(first.members[0])
@@ -170,7 +170,7 @@ def test_a_majority_survives_reconnecting_to_a_forced_minority_while_its_leader_
         first.check()
 
 
-def test_a_member_partitioned_with_a_forced_member_stops_while_the_majority_goes_on():
+def test_force_new_cluster_in_a_minority_partition_stops_its_peer_there_but_not_the_majority():
     with site_of(layout=Layout(5, joins=False, by_name=True)) as site:
         serve(site, *site.machines)
         forced, neighbour, *majority = site.machines
@@ -234,7 +234,7 @@ def test_force_new_cluster_on_a_connected_member_stops_the_healthy_majority_as_r
         assert [each.endings[0] for each in others] == ["removed"] * 2
 
 
-def test_old_members_wait_while_a_forced_survivor_may_have_replaced_them():
+def test_old_members_do_not_vote_while_a_force_new_cluster_survivor_may_have_replaced_them():
     with site_of(layout=Layout(3, listed=2, grows=True)) as site:
         old, survivor = recover(site, moves=True)
         assert all("may have replaced" in each.node.event_log.abstaining for each in old)

@@ -30,7 +30,7 @@ def test_cluster_invariants_hold_under_random_faults_for_fixed_seeds(seed: int) 
 
 @pytest.mark.slow
 @pytest.mark.timeout(900)
-def test_only_a_small_share_of_simulated_runs_skips_each_check() -> None:
+def test_each_invariant_check_is_skipped_in_only_a_small_share_of_simulated_runs() -> None:
     shares = {"lives of leases": 0.2, "ends of leases": 0.1, "that wrong clocks are corrected": 0.1}
     shares["that times are known"] = 0.4  # a quarter of the runs have a wrong clock
     assert_few_skip([run_seed(seed).counts for seed in range(QUICK_SEEDS, SEEDS + 20)], shares)

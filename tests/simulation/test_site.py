@@ -79,7 +79,7 @@ def force_a_survivor_that_was_taken_for_a_copy(site):
         machine.start()
 
 
-def test_members_rejoin_a_force_new_cluster_survivor_that_one_mistook_for_a_clone():
+def test_members_rejoin_a_force_new_cluster_survivor_even_if_it_was_once_seen_as_a_clone():
     with site_of(layout=Layout(3)) as site:
         form(site)
         force_a_survivor_that_was_taken_for_a_copy(site)
@@ -87,7 +87,7 @@ def test_members_rejoin_a_force_new_cluster_survivor_that_one_mistook_for_a_clon
 
 
 @pytest.mark.parametrize("reason", ["has its name now", "hears only"])
-def test_a_removed_member_that_cannot_rejoin_reports_advice_that_lets_it_rejoin(reason):
+def test_a_removed_member_that_cannot_rejoin_does_so_once_its_reported_advice_is_followed(reason):
     """Its successor is gone (seed 2700100649), or its cluster is (seed 2700100734)."""
     with site_of(layout=Layout(3)) as site:
         form(site)

@@ -47,7 +47,7 @@ def test_two_members_with_empty_logs_and_an_outdated_member_do_not_serve_as_a_ma
         assert nobody_serves(site)
 
 
-def test_a_wiped_member_does_not_serve_with_new_members_once_an_old_member_returns():
+def test_a_wiped_member_forms_no_serving_majority_with_a_new_member_and_an_outdated_member():
     """Those that it can ask have never run either."""
     with site_of(layout=Layout(joins=False, by_name=True)) as site:
         m0, m1, m2, m3, m4 = site.machines
@@ -65,7 +65,7 @@ def test_a_wiped_member_does_not_serve_with_new_members_once_an_old_member_retur
 
 
 @pytest.mark.parametrize("moves", [False, True])
-def test_wiped_seed_members_found_no_new_cluster_and_later_join_the_unlisted_survivors(moves):
+def test_wiped_seed_members_do_not_bootstrap_but_join_a_survivor_after_force_new_cluster(moves):
     with site_of(layout=Layout()) as site:
         *listed, m3, m4 = site.machines
         serve(site, *site.machines)
@@ -81,7 +81,7 @@ def test_wiped_seed_members_found_no_new_cluster_and_later_join_the_unlisted_sur
 
 
 @pytest.mark.parametrize("heard", ["answering", "calling", "later"])
-def test_a_copy_of_the_first_member_does_not_lead_alone(heard):
+def test_a_disk_copy_from_the_single_member_stage_is_discarded_on_contact_with_the_cluster(heard):
     with site_of(layout=Layout(grows=True)) as site:
         m0, m1, m2, m3, m4 = site.machines
         serve(site, m0)
@@ -198,7 +198,9 @@ def test_a_learner_serves_again_after_the_same_leader_restarts_and_is_reelected(
 
 
 @pytest.mark.parametrize("has_store", [False, True])
-def test_a_disk_copy_from_bootstrap_is_discarded_once_its_member_id_ran_on_another_disk(has_store):
+def test_a_disk_from_bootstrap_time_is_discarded_if_its_member_has_since_run_on_another_disk(
+    has_store,
+):
     """It has only its promise, or a store without any entry."""
     with site_of(layout=Layout(3)) as site:
         for machine in site.machines:
@@ -220,7 +222,7 @@ def test_a_disk_copy_from_bootstrap_is_discarded_once_its_member_id_ran_on_anoth
         assert not early.identity
 
 
-def test_a_forced_learner_never_reports_a_half_made_new_cluster_to_peers(monkeypatch):
+def test_force_new_cluster_on_a_learner_never_reports_new_state_under_its_old_identity(monkeypatch):
     """It has made itself a voter, and still has the identity of the cluster that it leaves."""
     with site_of(layout=Layout(2, grows=True)) as site:
         voter, learner = site.machines
@@ -268,7 +270,9 @@ def restart_copies_of_all_listed_members(delay):
         assert not site.checks.forked
 
 
-def test_the_simulation_detects_a_start_that_skips_waiting_for_unlisted_members(monkeypatch):
+def test_the_simulation_detects_a_startup_that_does_not_wait_for_peers_outside_its_list(
+    monkeypatch,
+):
     def hasty(disk, heard):
         is_complete = (
             isinstance(disk, startup_policy.Data)

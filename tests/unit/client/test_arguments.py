@@ -132,7 +132,7 @@ def test_key_end_and_prefix_arguments_map_to_etcd_key_ranges() -> None:
     assert span("", None, prefix=True) == (b"\0", b"\0")
 
 
-def test_transactions_nest() -> None:
+def test_a_nested_transaction_is_encoded_as_a_request_txn_operation_of_its_parent() -> None:
     client = Client("127.0.0.1:1")
     inner = client.txn().when(version("a") > 1).then(get("a"))
     outer = client.txn().then(nested(inner), put("b", "c"))

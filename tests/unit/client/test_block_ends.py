@@ -74,7 +74,7 @@ def test_an_exception_in_a_with_block_propagates_at_once_in_an_outage_and_releas
     as_actor(world, kind, scenario)
 
 
-def test_a_failing_job_waits_for_slow_servers_to_record_its_failure(world):
+def test_an_exception_in_a_queue_claim_block_marks_the_item_failed_even_with_slow_servers(world):
     @running(world)
     async def _(client):
         await client.put("q/1", "")
@@ -86,7 +86,7 @@ def test_a_failing_job_waits_for_slow_servers_to_record_its_failure(world):
 
 
 @pytest.mark.parametrize(("failure", "waits"), [(ValueError, True), (Stop, False)])
-def test_a_failing_block_waits_for_the_others_at_a_double_barrier_unless_interrupted(
+def test_an_error_in_a_double_barrier_block_waits_for_all_to_leave_but_an_interrupt_does_not(
     world, failure, waits
 ):
     @running(world)

@@ -40,7 +40,9 @@ def test_the_model_detects_a_call_attributed_to_the_inner_task_of_wait_for(monke
     finds("second holder|is told it holds|several compete", (Violation, RuntimeError), **plan)
 
 
-def test_the_model_detects_a_resign_that_only_warns(monkeypatch):
+def test_the_model_detects_an_election_resign_that_warns_instead_of_ending_the_leadership(
+    monkeypatch,
+):
     def resign(self, **_):
         warn_caller(f"it ends the lead of another: {self.key.decode()!r}", may_raise=False)
         yield from ()
@@ -83,13 +85,13 @@ def test_the_model_detects_a_semaphore_that_waits_for_only_one_holder(monkeypatc
     finds("for a free place", **SEMAPHORE)
 
 
-def test_the_model_detects_a_block_that_ends_another_threads_acquisition(monkeypatch):
+def test_the_model_detects_a_with_block_exit_that_ends_another_threads_queue_claim(monkeypatch):
     monkeypatch.setattr(acquisitions.Acquisitions, "leaving", lambda self, _: self._holding()[0])
     plan = {"way": "with, ended elsewhere", "shared": True, "workers": 3, "clients": ("blocking",)}
     finds("finished and stays|another has ended", recipe="queue claim", **plan)
 
 
-def test_the_model_detects_an_item_lost_because_its_old_key_is_taken(monkeypatch):
+def test_the_model_detects_a_queue_item_lost_on_requeue_because_its_key_was_reused(monkeypatch):
     def restore(self, item):
         draft = Draft().when(version(item.key) == 0).then(put(item.key, item.value))
         yield from commit(self.engine, draft)
@@ -107,7 +109,9 @@ def test_the_model_detects_a_claim_that_fails_at_a_full_quota(monkeypatch, quota
     finds("space exceeded", errors.NoSpace, recipe="queue claim", level=5, faults=(quota,))
 
 
-def test_the_model_detects_an_item_hidden_by_a_claim_without_a_lease(monkeypatch):
+def test_the_model_detects_a_queue_item_blocked_for_ever_by_a_claim_key_without_a_lease(
+    monkeypatch,
+):
     def look(self, read, deadline):
         seen = yield from sound(self, read, deadline)
         return seen._replace(free=[]) if seen.has_copies else seen
@@ -118,14 +122,14 @@ def test_the_model_detects_an_item_hidden_by_a_claim_without_a_lease(monkeypatch
 
 
 @pytest.mark.parametrize("is_generated", [False, True])
-def test_the_model_detects_generated_and_named_items_treated_alike_on_rewrite(
+def test_the_model_detects_overwritten_queue_items_redelivered_by_the_wrong_key_types_rule(
     monkeypatch, is_generated
 ):
     monkeypatch.setattr(claim, "is_generated", lambda _: is_generated)
     finds("instead of|lacks", recipe="rewritten job")
 
 
-def test_the_model_detects_a_write_that_is_discarded_without_a_warning(monkeypatch):
+def test_the_model_detects_a_write_to_a_claimed_queue_item_discarded_without_a_warning(monkeypatch):
     monkeypatch.setattr(claim.Claim, "_warn_if_discarded", lambda *_: None)
     finds("lacks.*discarded", recipe="rewritten job")
 
@@ -136,7 +140,7 @@ def test_the_model_detects_a_wait_that_ends_at_its_first_failed_read(monkeypatch
     finds("the wait of .* ends with", recipe="queue claim", **plan)
 
 
-def test_the_model_detects_a_double_barrier_that_waits_for_the_next_round(monkeypatch):
+def test_the_model_detects_a_double_barrier_leave_that_hangs_on_keys_of_the_next_round(monkeypatch):
     def leave(self, deadline):
         self._opened = 2**62
         return sound(self, deadline)

@@ -3,7 +3,7 @@
 from tests.unit.client.virtual_runs import running
 
 
-def test_a_swap_keeps_the_lease_of_its_key(make_world):
+def test_compare_and_swap_keeps_the_lease_of_its_key(make_world):
     @running(make_world(1))
     async def _(client):
         await client.put("k", "old", ttl=60)

@@ -115,7 +115,7 @@ def test_a_watch_at_a_lagging_member_does_not_report_a_store_rollback(world, has
     assert world.events(watcher) == expected
 
 
-def test_a_rollback_is_noticed_once_there_is_a_quorum(world):
+def test_a_watch_raises_store_rolled_back_only_once_the_restarted_cluster_has_a_quorum(world):
     world.catch_up()
     watcher = world.watch()
     world.restart(lost=2)
@@ -126,7 +126,7 @@ def test_a_rollback_is_noticed_once_there_is_a_quorum(world):
         world.events(watcher)
 
 
-def test_a_watch_raises_a_rollback_that_an_ordinary_read_revealed(world):
+def test_a_watch_raises_store_rolled_back_if_a_range_call_saw_the_revision_go_back(world):
     world.catch_up()
     watcher = world.watch()
     world.restart(lost=2)
@@ -165,7 +165,7 @@ def test_watch_events_lost_to_an_exception_are_delivered_again(world, monkeypatc
 
 
 @given(st.lists(st.sampled_from(["put", "put", "catch_up", "restart", "watch", "resume", 1, 3])))
-def test_exactly_the_watches_from_before_a_rollback_raise(actions):
+def test_only_watches_opened_before_the_store_lost_revisions_raise_store_rolled_back(actions):
     world, expected = World(), {}
     for action in actions:
         if action in {"watch", "resume"}:

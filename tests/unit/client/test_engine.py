@@ -135,7 +135,7 @@ def test_a_retryable_read_spends_only_half_its_timeout_on_one_of_several_endpoin
     assert left == [5.0, 10.0, 10.0]
 
 
-def test_a_download_gets_its_full_timeout_once_a_server_is_reached(
+def test_a_snapshot_download_gets_its_full_timeout_once_a_server_is_reached(
     make: Callable[..., Engine], clock: Clock
 ) -> None:
     """A snapshot of a large store: its first piece takes a while."""

@@ -233,7 +233,7 @@ def test_duplicate_cancellations_from_an_old_etcd_do_not_end_a_search_early():
         (API_VERSION, 10**8, 20.0, [True]),
     ],
 )
-def test_a_history_search_disables_fragments_only_for_a_small_unresponsive_etcd(
+def test_a_history_search_retries_without_fragments_only_if_etcd_with_a_small_db_is_silent(
     version, size, silence_s, fragments
 ):
     server = Server(reading_s=silence_s)

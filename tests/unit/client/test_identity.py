@@ -55,7 +55,7 @@ def test_a_retried_write_keeps_the_same_deduplication_id(cluster, then):
     assert [each.doubted for each in cluster.writes] == [False, True, True]
 
 
-def test_a_write_retried_a_minute_later_keeps_its_original_deduplication_position(cluster):
+def test_a_write_retried_a_minute_later_cites_the_same_deduplication_table_position(cluster):
     def slowly(step):
         cluster.clock.now += 60
         return cluster(step)

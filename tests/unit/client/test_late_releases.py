@@ -166,7 +166,7 @@ def test_a_release_that_is_denied_is_retried_until_the_permission_is_back(world)
     world.run(main())
 
 
-def test_a_barrier_hold_cancelled_before_a_long_outage_is_undone_afterwards(world):
+def test_the_key_of_a_barrier_hold_call_cancelled_in_an_outage_is_deleted_after_the_outage(world):
     async def main():
         async with world.client() as db:
             await db.put("first write", "")

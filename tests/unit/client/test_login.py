@@ -95,7 +95,7 @@ def test_an_expired_token_is_replaced_at_its_first_refusal():
 
 
 @pytest.mark.parametrize("round_trip", [0.001, 0.1])
-def test_a_token_that_is_lost_again_and_again_is_replaced_within_the_timeout(round_trip):
+def test_a_call_logs_in_again_within_its_timeout_after_each_of_many_signing_key_changes(round_trip):
     members = Members("a", a="0")
     members.round_trip = round_trip
     for restarts in range(10):
@@ -104,7 +104,7 @@ def test_a_token_that_is_lost_again_and_again_is_replaced_within_the_timeout(rou
     assert members.logins == 10
 
 
-def test_a_call_logs_in_after_each_restart_that_it_waits_for():
+def test_one_call_logs_in_again_after_each_of_many_server_restarts_and_succeeds():
     class Restarting(Members):
         def serve(self, member, token):
             response = super().serve(member, token)
@@ -129,7 +129,7 @@ def test_a_call_raises_invalid_auth_token_after_a_few_logins_if_every_token_is_r
     assert not refused.value.maybe_applied
 
 
-def test_a_password_that_has_become_wrong_is_sent_once():
+def test_a_login_with_an_outdated_password_raises_auth_failed_without_trying_other_members():
     members = Members("abc", a="old", b="old", c="old")
     members.put()
     members.keys.update(a="new", b="new", c="new")

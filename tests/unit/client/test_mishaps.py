@@ -173,7 +173,7 @@ def test_a_contender_whose_key_is_deleted_before_its_first_read_does_not_win(
 
 
 @pytest.mark.parametrize("recipe", ["lock", "election"])
-def test_a_lock_waiter_raises_when_its_shared_lease_ends_though_the_key_was_overwritten(
+def test_a_lock_or_election_waiter_notices_its_revoked_lease_even_if_its_key_was_overwritten(
     world, recipe
 ):
     """That key outlives the lease, so no event tells of its end."""

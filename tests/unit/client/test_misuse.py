@@ -76,7 +76,9 @@ def test_a_waiting_worker_woken_by_a_lock_of_the_same_name_raises_name_conflict(
                 await worker
 
 
-def test_queue_get_stops_deleting_blindly_once_it_has_found_a_lock_under_its_name(monkeypatch):
+def test_queue_get_deletes_a_lock_key_under_its_prefix_only_once_and_raises_name_conflict(
+    monkeypatch,
+):
     world = at_level(5)
     # As a member of 0.8.0, or one that has not applied the lock's key yet.
     monkeypatch.setattr(
@@ -168,7 +170,7 @@ def test_queue_get_returns_its_item_even_if_warnings_are_turned_into_errors(worl
 
 
 @pytest.mark.parametrize("n", [1, 3])
-def test_a_semaphore_counts_only_its_own_contenders(world, n):
+def test_a_semaphore_does_not_count_nested_locks_or_data_under_its_prefix_as_holders(world, n):
     @running(world)
     async def _(client):
         for number in range(n):
@@ -223,7 +225,7 @@ def test_a_double_barrier_warns_when_it_overwrites_a_data_key(world):
                 pass
 
 
-def test_trying_a_lock_that_the_caller_holds_fails_without_a_warning(world):
+def test_a_nonblocking_or_timed_acquire_of_a_lock_the_caller_holds_fails_without_a_warning(world):
     @running(world)
     async def _(client):
         async def other_task():
@@ -292,7 +294,7 @@ def test_a_job_delivered_for_the_tenth_time_warns_about_attempts(world):
 
 
 @pytest.mark.parametrize("delay", [0, 5])
-def test_a_put_operation_applied_twice_stores_one_item(world, delay):
+def test_a_queue_put_operation_reused_in_several_transactions_stores_only_one_item(world, delay):
     @running(world)
     async def _(client):
         job = client.queue("q").put_operation("job", delay=delay)

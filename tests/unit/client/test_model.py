@@ -49,7 +49,7 @@ def test_recipes_pass_the_model_checks_for_fixed_seeds(seed):
 
 
 @pytest.mark.slow
-def test_the_model_counts_leadership_checks_skipped_because_of_a_late_resign():
+def test_the_model_counts_the_election_checks_it_skips_when_a_deposed_leader_resigns_late():
     plan = {"way": "pool releases", "shared": True, "faults": ("meddling",), "workers": 3}
     runs = [
         Run(seed, recipe="election", burst=0, seconds=8, **plan) for seed in (80032, 80110, 80258)
@@ -61,7 +61,7 @@ def test_the_model_counts_leadership_checks_skipped_because_of_a_late_resign():
 
 @pytest.mark.slow
 @pytest.mark.timeout(900)
-def test_only_a_small_share_of_model_runs_skips_each_check():
+def test_each_recipe_model_check_is_skipped_in_at_most_its_allowed_share_of_random_runs():
     counts = []
     for seed in range(10 * len(SCENARIOS)):
         (run := Run(seed, burst=0)).check()

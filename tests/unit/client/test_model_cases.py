@@ -50,7 +50,7 @@ def test_the_model_accepts_queue_empty_right_after_a_server_restart():
     run.world.run(restart())
 
 
-def test_at_a_full_quota_the_model_expects_possibly_cancelled_items_to_be_taken():
+def test_at_a_full_quota_the_model_still_counts_a_possibly_cancelled_queue_item_as_waiting():
     scenario = calm_run("queue claim").scenario
     scenario._attempts, scenario.run.storm.was_full = 2, True
     item = record_put(scenario, b"q/1", b"item")
@@ -61,7 +61,7 @@ def test_at_a_full_quota_the_model_expects_possibly_cancelled_items_to_be_taken(
 
 
 @pytest.mark.parametrize(("level", "may_pass"), [(Level.V0_7 - 1, True), (Level.V0_7, False)])
-def test_the_model_lets_items_overtake_an_unleased_delay_key_only_below_feature_level_5(
+def test_the_model_allows_skipping_an_item_with_a_leaseless_delay_key_only_on_old_servers(
     level, may_pass
 ):
     scenario = calm_run("queue get", level=level).scenario
@@ -95,7 +95,7 @@ def test_a_simulated_older_producer_continues_the_numbering_of_generated_keys():
     assert [run.scenario.is_named(kv.key) for kv in run.scenario.waiting()] == [False, True]
 
 
-async def test_the_model_times_a_shared_claim_by_the_timeout_it_was_created_with():
+async def test_the_model_records_a_timeout_of_a_reused_queue_claim_by_its_original_time_limit():
     def fail_after_a_second(*_, **__):
         run.world.scheduler.run(run.now + 1.0)
         raise errors.Unavailable
@@ -107,7 +107,9 @@ async def test_the_model_times_a_shared_claim_by_the_timeout_it_was_created_with
     assert run.scenario._given_up == [(0.0, 1.0), (1.0, 2.0)]
 
 
-async def test_the_model_excuses_a_lost_attempt_only_if_a_claim_timed_out(monkeypatch):
+async def test_the_model_accepts_an_unexplained_queue_attempt_count_only_if_a_claim_call_timed_out(
+    monkeypatch,
+):
     monkeypatch.setattr(Queueing, "conclude", AsyncMock())
     scenario = calm_run("queue claim").scenario
     item = record_put(scenario, b"q/1", b"item")

@@ -79,7 +79,7 @@ def test_failures_without_an_attempt_limit_do_not_count_against_a_later_limit(wo
         assert await queue.counts() == (0, 0, 0, 1)
 
 
-def test_deleting_the_give_back_counter_during_a_claim_does_not_inflate_the_attempts(world):
+def test_deleting_a_queues_counter_of_returned_items_mid_claim_does_not_inflate_attempts(world):
     @running(world)
     async def _(client):
         queue = client.queue("q")
@@ -378,7 +378,7 @@ def test_invalid_queue_calls_raise_and_write_nothing(make, call, text):
 
 
 @pytest.mark.quick
-def test_an_item_behind_the_first_page_keeps_its_attempts(world):
+def test_a_failed_item_keeps_its_attempt_count_while_a_page_of_urgent_items_precedes_it(world):
     @running(world)
     async def _(client):
         queue = client.priority_queue("q")

@@ -33,7 +33,7 @@ def jobs(request):
 
 
 @pytest.mark.parametrize("way", ["timeout", "cancellation"])
-def test_callers_that_give_up_beside_a_producer_lose_no_item(world, jobs, way):
+def test_queue_gets_that_time_out_or_are_cancelled_during_puts_lose_no_item(world, jobs, way):
     items, taken = [b"%02d" % number for number in range(25)], []
 
     async def take(queue):
@@ -153,7 +153,9 @@ def test_a_claim_that_was_never_lost_is_not_reported_as_lost(world, event):
 
 @pytest.mark.quick
 @pytest.mark.parametrize("call", ["get", "claim"])
-def test_a_delayed_item_comes_when_it_is_due_and_others_pass(world, jobs, call):
+def test_a_delayed_queue_item_is_delivered_when_due_and_does_not_block_later_items(
+    world, jobs, call
+):
     @running(world)
     async def _(client):
         queue, put = jobs(client)

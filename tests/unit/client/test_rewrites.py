@@ -203,7 +203,7 @@ async def run_jobs(world, writer, endings, kind="queue", **options):
 
 
 @pytest.mark.parametrize(("kind", "priority"), [("queue", ()), ("priority_queue", (7,))])
-def test_an_item_with_a_generated_key_overwritten_during_claims_is_redelivered_only_once(
+def test_an_auto_keyed_queue_item_overwritten_during_each_claim_is_redelivered_only_once(
     world, kind, priority
 ):
     @running(world)
@@ -228,7 +228,7 @@ def test_another_clients_writes_to_a_claimed_item_reset_its_attempts_only_once(w
         assert (failed.value, [failed.key]) == (b"5", world.store.keys(b""))
 
 
-def test_editing_an_item_before_its_claim_does_not_use_up_its_one_redelivery(world):
+def test_a_queue_item_edited_before_its_claim_is_still_redelivered_if_overwritten_during_it(world):
     @running(world)
     async def _(client):
         await client.put(key := await client.queue("q").put("edited"), "0")
@@ -330,7 +330,9 @@ def test_redeliveries_are_counted_even_at_a_full_quota():
 
 @pytest.mark.parametrize("value", ["draft", "final"])
 @pytest.mark.parametrize("is_lost", [False, True])
-def test_workers_writes_discarded_with_their_finished_items_warn_only_once(world, value, is_lost):
+def test_a_workers_writes_to_queue_items_deleted_on_completion_cause_only_one_warning(
+    world, value, is_lost
+):
     @running(world)
     async def _(client):
         with one_warning(f"'q/a'.*{DISCARDED}"):
@@ -343,7 +345,7 @@ def test_workers_writes_discarded_with_their_finished_items_warn_only_once(world
         assert not world.store.keys(b"")
 
 
-def test_a_discarded_write_warns_although_the_response_to_the_deletion_is_lost(world):
+def test_a_workers_discarded_write_to_its_queue_item_warns_even_if_responses_are_lost(world):
     async def block(worker, _, __):
         await worker.put(KEY, "2")
         lose_responses(world)

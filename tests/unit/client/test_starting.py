@@ -18,7 +18,9 @@ class Thing:
     async def __aexit__(self, *_: object) -> None: ...
 
 
-async def test_awaiting_or_entering_a_started_object_again_raises() -> None:
+async def test_awaiting_or_entering_an_awaitable_context_a_second_time_raises_runtime_error() -> (
+    None
+):
     made: list[Thing] = []
 
     async def start() -> Thing:

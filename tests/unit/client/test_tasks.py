@@ -76,7 +76,7 @@ def test_a_late_response_does_not_grant_a_lock_that_has_expired():
         assert world.store.keys(b"x/") == [lock.key]
 
 
-def test_a_cut_off_holder_counts_its_ttl_from_when_it_sent_the_request():
+def test_a_partitioned_lock_holder_counts_its_ttl_from_its_first_acquire_attempt():
     world = World(1, identifies=True)
 
     @running(world)

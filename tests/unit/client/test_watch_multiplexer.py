@@ -216,7 +216,9 @@ def test_a_refused_watch_does_not_end_the_others_on_its_stream(
     assert len(bench.server.streams) == 1
 
 
-def test_after_a_member_confirms_the_first_watch_the_rest_are_sent_at_once() -> None:
+def test_watch_creations_on_a_new_stream_wait_for_the_first_to_be_confirmed_then_go_together() -> (
+    None
+):
     bench = Bench()
     consumers = [bench.watch(b"%d" % index) for index in range(100)]
     bench.server.silent = True
@@ -240,7 +242,7 @@ def test_watches_get_their_events_after_reconnecting_from_a_member_to_etcds_prox
     assert {key: consumer.seen for key, consumer in consumers.items()} == revisions
 
 
-def test_a_request_that_etcds_proxy_ignores_does_not_block_later_watches_of_a_busy_stream() -> None:
+def test_a_watch_creation_ignored_by_etcds_grpc_proxy_does_not_block_later_watches() -> None:
     bench = Bench()
     bench.server.is_etcds_proxy = True
     busy, ignored, later = bench.watch(b"a"), bench.watch(b"ignored"), bench.watch(b"b", start=2)

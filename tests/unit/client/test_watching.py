@@ -130,7 +130,7 @@ def test_a_watch_delivers_every_revision_once_and_in_order_across_broken_streams
     assert seen == list(range(first, first + len(seen)))
 
 
-def test_history_that_is_gone_raises_compacted() -> None:
+def test_a_watch_that_reconnects_after_its_revision_was_compacted_raises_compacted() -> None:
     clock = Clock()
     server = Server(clock)
     watcher = make_watcher(clock)

@@ -73,7 +73,7 @@ def test_downtime_across_a_reboot_is_deducted_from_leases_by_the_wall_clock(host
     ("before", "after", "counted"),
     [(True, False, 7), (False, True, 7), (True, True, 900), (False, False, 900), (True, None, 900)],
 )
-def test_only_uptime_is_deducted_if_clock_synchronization_differs_across_a_reboot(
+def test_leases_lose_only_the_time_since_boot_if_clock_sync_status_changed_over_a_reboot(
     host, before, after, counted
 ):
     host.sync(before)

@@ -45,7 +45,7 @@ def test_a_lease_cannot_be_renewed_at_the_exact_moment_of_its_expiry() -> None:
     assert lessor.expired(9.75, 5) == [1]
 
 
-def test_a_renewal_that_waited_during_a_stall_is_in_time() -> None:
+def test_a_renewal_after_a_leader_stall_succeeds_if_the_lease_was_live_before_the_stall() -> None:
     lessor = leader()
     lessor.grant(1, 3, 0.0)
     lessor.grant(2, 5, 0.0)
@@ -90,7 +90,9 @@ def test_a_lease_counts_as_checkpointed_while_a_remaining_time_is_logged_or_pend
     assert not lease.recorded
 
 
-def test_a_new_leader_deducts_the_time_in_which_the_holder_could_have_renewed() -> None:
+def test_a_new_leader_deducts_from_a_lease_only_the_time_in_which_the_cluster_had_a_leader() -> (
+    None
+):
     lessor = Lessor(lambda *_: None)
     lessor.leader_changed(0.0, known=True)
     lessor.grant(1, 60, 0.0)
@@ -101,7 +103,9 @@ def test_a_new_leader_deducts_the_time_in_which_the_holder_could_have_renewed() 
     assert lessor.remaining(1, 100.0) == 30
 
 
-def test_leases_are_renewed_and_revoked_before_a_new_leader_has_started_their_clocks() -> None:
+def test_leases_can_be_renewed_and_revoked_while_a_new_leader_still_starts_the_lease_timers() -> (
+    None
+):
     lessor, started = Lessor(lambda *_: None), []
     for lease_id in range(1, STEP + 4):
         lessor.grant(lease_id, 10, 0.0)

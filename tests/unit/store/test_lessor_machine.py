@@ -178,6 +178,6 @@ class LessorMachine(RuleBasedStateMachine):
 
 
 @pytest.mark.parametrize("examples", [80, pytest.param(250, marks=pytest.mark.slow)])
-def test_the_lessor_behaves_like_its_model(examples: int) -> None:
+def test_the_lessor_matches_a_reference_model_under_random_lease_operations(examples: int) -> None:
     settings = model_settings(max_examples=examples, stateful_step_count=50)
     run_state_machine_as_test(LessorMachine, settings=settings)

@@ -79,7 +79,7 @@ def test_racing_ballots_choose_at_most_one_set_of_founding_members(data: st.Data
     assert all(len(initial_members) == expected for initial_members in chosen)
 
 
-def test_one_voter_beyond_the_electorate_limit_would_allow_two_clusters() -> None:
+def test_allowing_one_more_bootstrap_voter_than_the_limit_could_found_two_clusters() -> None:
     """Why the electorate is bounded: the check above can fail."""
     attempts: list[Attempt] = [(0, {0, 1}, {0, 1}), (2, {2, 3}, {2, 3})]
     assert len(chosen_in(2, attempts, electorate(2) + 1)) == 2

@@ -93,7 +93,7 @@ STORIES = {
 
 
 @pytest.mark.parametrize("story", STORIES.values(), ids=STORIES.keys())
-def test_the_planner_makes_the_expected_membership_changes_in_each_scripted_story(
+def test_autopilot_plans_the_expected_member_changes_for_scripted_member_health_over_time(
     story: list[str],
 ) -> None:
     planner = MembershipPlanner(POLICY)
@@ -231,14 +231,16 @@ def room(text: str, seconds: float, learners: int = 1) -> list[int]:
     return planner.plan_removals(members(text), BootstrapMember("n3", ("http://n3:1",)), seconds)
 
 
-def test_a_dead_learner_is_removed_before_the_old_voter_to_free_a_learner_slot() -> None:
+def test_replacing_a_voter_first_removes_a_dead_learner_if_no_learner_slot_is_free() -> None:
     assert room("1 2 3- 4?-", 11.0) == [4, 3]
     assert room("1 2 3- 4?-", 11.0, learners=2) == [3]
     assert room("1 2 3?-", 0.0) == [3]
 
 
 @pytest.mark.parametrize(("text", "seconds"), [("1 2 3- 4?", 99.0), ("1 2 3- 4?-", 9.0)])
-def test_nothing_is_removed_while_no_learner_can_be_added(text: str, seconds: float) -> None:
+def test_a_replacement_member_is_refused_while_a_live_or_just_lost_learner_fills_the_slot(
+    text: str, seconds: float
+) -> None:
     with pytest.raises(JoinRefused, match=r"--max-learners=1 .* 4 \(n4\)"):
         room(text, seconds)
 
@@ -275,7 +277,7 @@ def test_a_removal_plan_removes_only_dead_members_and_frees_a_learner_slot(
         ("n9", "n9", ("", True), "a learner is starting"),
     ],
 )
-def test_a_rejoining_removed_member_displaces_only_its_old_entry_or_an_unstarted_learner(
+def test_a_removed_member_that_rejoins_evicts_only_its_old_self_or_a_never_started_learner(
     name, host, learner, outcome
 ):
     seen, planner = members("1 2 3-"), MembershipPlanner(Policy())

@@ -73,7 +73,7 @@ def test_an_empty_cluster_token_equals_the_default_token(theirs, ours):
     assert relations.has_token(RESTORED._replace(token=theirs), ours)
 
 
-def test_only_other_clusters_at_the_given_urls_are_reported():
+def test_the_list_of_foreign_clusters_omits_own_peers_and_urls_that_were_not_asked_for():
     contacts = Contacts()
     contacts.responses = {"b": running("b"), "c": FORCED, "z": FORCED}
     assert contacts.other_clusters(OWN, ["b", "c"]) == {"c": FORCED}

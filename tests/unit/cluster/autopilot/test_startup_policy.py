@@ -203,12 +203,14 @@ def test_a_peer_with_another_id_or_diverged_members_counts_as_another_cluster(ot
         (running("b")._replace(identity="", members=()), False),
     ],
 )
-def test_a_leftover_force_flag_is_blocked_by_a_live_member_that_it_would_expel(other, expected):
+def test_a_leftover_force_new_cluster_flag_is_blocked_if_it_would_expel_a_running_member(
+    other, expected
+):
     own = running("a", "ab", removed="c")._replace(former=("before",))
     assert would_expel(own, other) == expected
 
 
-def test_a_restored_member_refuses_to_serve_only_beside_a_majority_that_lists_it():
+def test_a_member_restored_from_backup_does_not_serve_while_its_old_majority_still_runs():
     b, c = (running(name, cluster_id=1) for name in "bc")
     alone = no_entry("a", name="a")
     renamed = Data(alone.state._replace(addresses=((ID["a"], ("a",)),)), is_blank=True)
@@ -246,7 +248,7 @@ def test_of_two_members_restored_with_the_same_id_only_one_serves(joins):
     assert decide(disk, heard(b=at("a", blank("b", "ab")))) == Serve()
 
 
-def test_a_member_restored_alone_that_has_served_stops_only_if_its_old_cluster_is_live():
+def test_a_restored_single_member_stops_at_restart_only_if_its_old_cluster_has_a_leader():
     old = running("b", cluster_id=1, leader=ID["b"])
     alone = running("a", "a", addresses=((ID["a"], ("a",)),))
     disk = Data(alone, (10, 2), name="a", was_restored_alone=True)
@@ -358,7 +360,7 @@ SECOND_CLUSTER = {
 
 
 @pytest.mark.parametrize(("disk", "news", "expected"), SECOND_CLUSTER.values(), ids=SECOND_CLUSTER)
-def test_a_member_that_hears_a_second_cluster_serves_waits_or_stops_as_documented(
+def test_a_starting_member_that_reaches_a_second_cluster_serves_waits_or_stops_as_documented(
     disk, news, expected
 ):
     decision = decide(disk, news)
@@ -372,7 +374,7 @@ def test_a_foreign_cluster_with_the_same_member_name_does_not_stop_a_restored_me
     assert decide(alone, heard(b=other._replace(token="u"))) == Serve()
 
 
-def test_a_removed_member_that_reaches_only_a_cluster_copy_waits_and_names_that_copy():
+def test_a_removed_member_that_reaches_only_a_clone_of_its_cluster_waits_and_names_the_clone():
     wait = decide(empty(removed_from="x"), heard(b=running("b", copies=("ours",))))
     assert "hears only another cluster: b of cluster ours" in wait.reason
 

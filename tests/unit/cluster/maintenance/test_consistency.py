@@ -25,7 +25,7 @@ from pykvd.cluster.maintenance.consistency import UNKNOWN_MEMBER, divergent_memb
         ({1: UNREADABLE}, 3, [1]),
     ],
 )
-def test_divergent_members_are_judged_by_a_majority_of_all_members(
+def test_a_member_is_named_as_divergent_only_if_unreadable_or_outvoted_by_a_full_majority(
     readings: dict[int, int | None], members: int, odd: list[int]
 ) -> None:
     assert divergent_members(readings, members) == odd

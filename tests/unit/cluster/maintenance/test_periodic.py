@@ -18,7 +18,7 @@ class Counting(PeriodicTask):
             raise self._failure
 
 
-async def test_work_repeats_until_it_is_stopped():
+async def test_a_periodic_task_repeats_until_stopped_and_leaves_no_asyncio_task():
     others = asyncio.all_tasks()
     task = Counting()
     await eventually(lambda: task.rounds > 2, "three rounds")

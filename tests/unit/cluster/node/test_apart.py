@@ -93,7 +93,9 @@ def break_at(key: bytes) -> Callable[[Command, Handler], Handler]:
     return wrap
 
 
-async def test_what_cannot_be_applied_stops_the_member_at_that_entry(tmp_path: Path) -> None:
+async def test_an_exception_while_applying_an_entry_stops_the_member_before_later_entries(
+    tmp_path: Path,
+) -> None:
     def plant(node: Node) -> None:
         node.applier.wrap(break_at(b"poison"))
 

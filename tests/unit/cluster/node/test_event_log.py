@@ -83,7 +83,7 @@ def test_catch_up_progress_is_logged_at_growing_intervals(told: pytest.LogCaptur
     assert messages(told)[14:] == ["caught up: 100000 entries applied"]
 
 
-def test_lines_that_repeat_are_written_ever_more_seldom() -> None:
+def test_a_repeated_log_line_is_written_at_exponentially_growing_intervals() -> None:
     repeats = Repeats()
     assert [n for n in range(1, 1001) if repeats.wants("again")] == [2**n for n in range(10)]
     assert repeats.wants("another")

@@ -186,7 +186,9 @@ async def test_commands_that_are_slow_to_apply_use_up_their_clients_fair_share_s
     assert sum(each.done for each in deletes) <= 3
 
 
-async def test_a_lone_command_skips_the_backlog_but_a_trickle_of_long_ones_does_not(node):
+async def test_a_single_slow_command_is_proposed_at_once_but_a_series_queues_behind_other_clients(
+    node,
+):
     proposals, request = node.writes.proposals, rpc.DeleteRangeRequest(key=b"a", range_end=b"b")
     lone = send(node, GREEDY, Command.DELETE_RANGE, request)
     proposals.backlog.charge(proposals._batch[0], 1000.0, 1)
@@ -241,7 +243,7 @@ def test_latency_outliers_do_not_raise_the_entry_size_limit(samples):
     assert limit.cost == ENTRY_COST_MIN
 
 
-def test_entries_are_paced_only_while_they_wait_for_a_disk_or_link():
+def test_proposals_are_paced_only_while_commit_latency_shows_a_slow_disk_or_link():
     limit = EntryLimit(1 << 20)
     assert not limit.paced_cost
     limit.sample(0.0, 0.04, 0)

@@ -12,7 +12,9 @@ from pykvd.cluster.node.lease_comparison import LeaseComparison
 @pytest.mark.parametrize(
     ("later", "results"), [([1, 2], [[8]]), ([1, 2, 3], []), ([1, 3], []), ([1], [])]
 )
-async def test_a_lease_comparison_has_a_result_only_if_the_membership_is_unchanged(later, results):
+async def test_comparing_the_members_lease_lists_gives_no_result_if_membership_changes_meanwhile(
+    later, results
+):
     local, found = Mock(level=4, machine=Mock(rng=Random(0))), []
     local.membership.members = [1, 2]
 

@@ -127,7 +127,9 @@ async def test_a_lease_is_checkpointed_after_a_tenth_of_its_ttl_and_one_interval
 
 
 @pytest.mark.parametrize("events", MEANWHILE)
-async def test_a_later_checkpoint_step_skips_a_lease_if_it_or_leadership_has_changed(events):
+async def test_a_lease_awaiting_its_checkpoint_is_skipped_if_it_or_the_leader_changes_meanwhile(
+    events,
+):
     leader = Leader(last := STEP + 1)
     await leader.expire_at(50)
     for number in range(1, last):

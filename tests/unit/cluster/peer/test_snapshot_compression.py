@@ -22,7 +22,7 @@ def packer(*, receiver_waits: bool, seconds: float) -> Packer:
     ("receiver_waits", "seconds", "packed"),
     [(False, 1.0, 0), (True, 0.0, 0), (True, 0.05, 2), (True, 60.0, 4)],
 )
-def test_chunks_are_compressed_only_while_both_ends_have_spare_time(
+def test_snapshot_chunks_are_compressed_only_while_sender_and_receiver_wait_for_the_network(
     monkeypatch, receiver_waits, seconds, packed
 ) -> None:
     monkeypatch.setattr(snapshot_compression, "perf_counter", count(0, 0.03).__next__)

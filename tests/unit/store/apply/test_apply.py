@@ -139,7 +139,9 @@ def test_a_delete_with_prev_kv_returns_the_deleted_pairs(machine: Machine) -> No
 @pytest.mark.parametrize(
     ("keys", "migrating", "waits"), [(2, False, False), (3, False, True), (3, True, False)]
 )
-def test_only_a_large_write_waits_before_it_becomes_visible(machine, keys, migrating, waits):
+def test_a_large_delete_stays_invisible_until_allowed_unless_a_migration_is_running(
+    machine, keys, migrating, waits
+):
     machine.apply(Command.LEVEL, LevelRequest(level=2))
     for number in range(keys):
         machine.put(b"k%d" % number)

@@ -12,7 +12,7 @@ FIRST, SECOND = "1" * 32, "2" * 32
 
 
 @pytest.mark.parametrize(("started", "identity"), [([], FIRST), ([1], "")])
-def test_the_first_proposed_cluster_identity_wins_unless_a_member_has_started(
+def test_the_first_proposed_cluster_identity_is_kept_but_none_is_set_once_a_member_started(
     machine, started, identity
 ):
     for number in (1, 2):
@@ -24,14 +24,14 @@ def test_the_first_proposed_cluster_identity_wins_unless_a_member_has_started(
     assert machine.applier.cluster.identity == identity
 
 
-def test_a_feature_level_command_sets_the_cluster_identity_only_if_it_raises_the_level(machine):
+def test_a_feature_level_command_that_does_not_raise_the_level_sets_no_cluster_identity(machine):
     cluster = machine.applier.cluster
     for level, offer, identity in ((4, "", ""), (4, FIRST, ""), (5, SECOND, SECOND)):
         machine.apply(Command.LEVEL, LevelRequest(level=level, identity=offer))
         assert (cluster.identity, bool(cluster.epoch)) == (identity, bool(identity))
 
 
-def test_a_cluster_identity_split_from_another_differs_but_reveals_its_origin():
+def test_a_cluster_identity_derived_for_a_fork_is_new_but_traceable_to_the_original():
     split = split_identity(FIRST, SECOND)
     assert split != FIRST
     assert is_split_from(split, FIRST)

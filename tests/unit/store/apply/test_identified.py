@@ -70,7 +70,7 @@ def test_retrying_an_anonymous_write_after_auth_is_enabled_is_refused(machine):
     assert add(machine) == Failure.USER_EMPTY.text
 
 
-def test_a_deduplicated_write_prepared_against_another_cluster_history_is_refused(machine):
+def test_a_write_with_a_deduplication_id_is_refused_after_the_cluster_identity_changed(machine):
     assert add(machine, since=1) == FORGOTTEN
     machine.apply(Command.PUBLISH, identity_request("2" * 32, replaces=True))
     assert add(machine) == FORGOTTEN
@@ -176,13 +176,13 @@ def test_attempts_in_any_order_apply_a_write_once_within_bounded_memory(rng):
         assert sum(size for size in sizes if size > SMALL_RECEIPT_BYTES) <= 1000
 
 
-def test_more_writers_than_deduplication_slots_are_accepted_if_none_retries():
+def test_first_write_attempts_are_accepted_even_if_writers_outnumber_deduplication_slots():
     table = Table()
     for writer in range(20):
         assert table.deliver(WriteRequest(writer=bytes([writer]), sequence=1), b"") is None
 
 
-def test_a_write_citing_a_position_beyond_the_deduplication_table_is_refused():
+def test_a_write_citing_a_future_position_of_the_deduplication_table_is_refused():
     table = Table()
     for writer in (b"a", b"b"):
         table.deliver(WriteRequest(writer=writer, sequence=1), b"")

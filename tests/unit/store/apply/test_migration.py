@@ -64,7 +64,7 @@ def restart(machine: Machine) -> None:
 
 
 @pytest.mark.parametrize("by", ["the end", "a grant"])
-def test_a_key_bound_lease_granted_again_by_a_migration_still_ends_with_its_key(
+def test_a_lease_that_ends_with_its_last_key_still_does_so_after_a_migration_and_restart(
     machine: Machine, by: str
 ) -> None:
     machine.applier.grant(rpc.LeaseGrantRequest(ID=8, TTL=60), bound=True)
@@ -205,7 +205,7 @@ OPS = st.builds(put_op, KEYS, lease=st.sampled_from([0, LEASE])) | st.builds(del
 
 
 @given(st.lists(st.lists(OPS, max_size=4), max_size=8), st.integers(5, 200), st.integers(0, 4))
-def test_changes_sent_in_parts_reproduce_the_source_store(
+def test_migrating_changes_in_chunks_across_a_restart_reproduces_the_source_store(
     transactions: list[list[rpc.RequestOp]], part_bytes: int, restart_after: int
 ) -> None:
     source, copy = Machine(), at_level_2()

@@ -116,12 +116,12 @@ def test_a_claim_on_an_empty_queue_writes_nothing_and_leaves_no_lease(machine):
     assert (machine.applier.store.revision, machine.applier.lessor.leases) == (1, {})
 
 
-def test_a_transaction_with_only_a_comparison_is_not_a_claim_template():
+def test_a_transaction_with_a_compare_but_no_operations_is_not_accepted_as_a_queue_claim():
     assert picking.is_template(decoded(CLAIM))
     assert not picking.is_template(decoded(rpc.TxnRequest(compare=[FREE])))
 
 
-def test_a_queue_take_without_claims_is_not_blocked_by_a_key_named_like_the_item(machine):
+def test_a_queue_item_is_picked_although_an_unrelated_key_equals_its_name_without_prefix(machine):
     machine.put(b"q/name")
     machine.put(b"name")
     take = rpc.TxnRequest(success=[delete_op(b"q/")])
@@ -129,7 +129,7 @@ def test_a_queue_take_without_claims_is_not_blocked_by_a_key_named_like_the_item
 
 
 @pytest.mark.parametrize(("max_bytes", "is_refused"), [(0, False), (6, True), (7, False)])
-def test_a_claim_whose_completed_puts_exceed_the_size_limit_is_refused(
+def test_a_queue_claim_is_refused_if_adding_the_items_name_makes_its_puts_too_large(
     machine, max_bytes, is_refused
 ):
     """Entries of earlier levels have none."""
@@ -160,7 +160,7 @@ def test_picking_the_oldest_queue_item_sorts_only_a_bounded_number_of_keys(
 
 
 @pytest.mark.parametrize("items", [1, picking.LOOKAHEAD])
-def test_a_lock_key_under_a_queues_prefix_is_detected_behind_all_its_items(machine, items):
+def test_a_lock_key_under_a_queues_prefix_is_detected_even_if_many_items_precede_it(machine, items):
     for number in range(100, 100 + items):
         machine.put(b"q/%d" % number)
     machine.grant(7)
@@ -173,7 +173,7 @@ def test_a_lock_key_under_a_queues_prefix_is_detected_behind_all_its_items(machi
     assert not finish(sees())
 
 
-def test_a_lock_key_under_a_priority_queue_is_detected_behind_many_claimed_items(machine):
+def test_a_lock_key_under_a_priority_queues_prefix_is_detected_after_many_claimed_items(machine):
     for number in range(100, 100 + picking.LOOKAHEAD):
         machine.put(b"q/%d" % number)
         machine.put(b"c/%d" % number)

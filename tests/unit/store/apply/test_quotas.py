@@ -188,7 +188,7 @@ def test_existing_keys_under_a_full_prefix_quota_may_grow_by_a_bounded_amount(
 
 
 @pytest.mark.parametrize(("level", "count_keys"), [(2, 2), (3, 1)], ids=["level 2", "counting"])
-def test_growth_uses_no_quota_headroom_at_level_2_or_while_keys_are_being_counted(
+def test_growing_a_value_uses_no_quota_headroom_at_feature_level_2_or_during_key_counting(
     machine, level, count_keys
 ):
     machine.apply(Command.LEVEL, LevelRequest(level=level))

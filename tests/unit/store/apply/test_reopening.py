@@ -165,16 +165,16 @@ def run(seed):
 
 @pytest.mark.one_in_ci
 @pytest.mark.parametrize("seed", SEEDS)
-def test_a_reopened_member_equals_a_running_one(seed):
+def test_state_reloaded_from_disk_after_random_commands_equals_that_of_a_running_member(seed):
     assert run(seed)
 
 
-def test_the_random_logs_apply_every_kind_of_command():
+def test_the_random_command_generator_covers_every_kind_of_raft_log_command():
     assert KINDS - set().union(*map(run, SEEDS)) == set()
 
 
 @pytest.mark.long
 @pytest.mark.parametrize("block", range(5))
-def test_a_reopened_member_equals_a_running_one_for_fresh_seeds(block):
+def test_state_reloaded_from_disk_equals_that_of_a_running_member_for_fresh_seeds(block):
     for seed in new_seeds(block, 20):
         run(seed)

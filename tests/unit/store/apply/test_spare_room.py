@@ -58,7 +58,9 @@ def test_queue_claims_and_locks_may_exceed_a_full_byte_quota_by_bounded_amounts(
     assert room == [8, 32, 32]
 
 
-def test_a_lock_written_with_an_unleased_key_cannot_use_the_quota_reserve_of_locks(machine):
+def test_at_a_full_quota_a_lock_key_is_accepted_alone_but_not_together_with_an_unleased_key(
+    machine,
+):
     rise(machine, 5)
     machine.grant(7)
     limit(machine, b"c/", max_keys=1)

@@ -351,7 +351,7 @@ async def test_a_compaction_during_an_archive_outage_frees_only_archived_records
 
 
 @pytest.mark.parametrize("role", [False, True], ids=["keys", "a role"])
-async def test_after_a_crash_a_new_snapshot_is_needed_only_if_more_than_keys_changed(
+async def test_after_an_archiver_crash_a_missed_role_change_needs_a_new_snapshot_but_puts_do_not(
     tmp_path: Path, role: bool
 ) -> None:
     store = MemoryStore()

@@ -140,7 +140,7 @@ def test_two_live_clusters_in_one_archive_must_be_chosen_by_timeline() -> None:
     assert found.plan(12, cluster_id=1).snapshot.timeline == ONE
 
 
-def test_a_timeline_begun_by_an_upgrade_continues_the_format_1_timeline() -> None:
+def test_restores_span_the_old_and_new_timeline_after_an_archive_format_upgrade() -> None:
     left_by_pruning = log(5, 10, 90, 95)
     old = [left_by_pruning, snapshot(10, 100), log(10, 20, 100, 110)]
     found = catalog(*old, snapshot(20, 120, first=1, since=50, timeline=A))
@@ -152,7 +152,9 @@ def test_a_timeline_begun_by_an_upgrade_continues_the_format_1_timeline() -> Non
     assert found.timelines[0].orphans() == []
 
 
-def test_the_last_log_of_a_deposed_leader_of_format_1_makes_no_second_cluster() -> None:
+def test_a_deposed_leaders_late_log_after_a_format_upgrade_is_not_seen_as_a_second_cluster() -> (
+    None
+):
     old = [snapshot(1, 100), log(1, 3, 100, 102, writer=3)]
     upgraded = snapshot(3, 102, timeline=A)._replace(parent=ONE.number)
     late = log(3, 5, 102, 103, writer=4)
@@ -177,7 +179,7 @@ def test_restoring_the_newest_state_is_refused_if_a_log_before_it_is_missing(old
 
 
 @pytest.mark.parametrize(("old", "new"), [(ONE, TWO), (A, B)], ids=["format 1", "format 2"])
-def test_a_timeline_begun_on_an_empty_disk_makes_restore_ask_which_cluster(
+def test_restore_demands_a_timeline_choice_after_a_server_restarted_on_an_empty_disk(
     old: Timeline, new: Timeline
 ) -> None:
     found = catalog(snapshot(10, 100, timeline=old), snapshot(1, 9000, timeline=new))
@@ -218,7 +220,7 @@ def test_restoring_at_an_objects_exact_timestamp_ignores_a_slightly_slow_clock()
         plan_at(catalog(*start, *behind), 110)  # after a gap it may be far behind
 
 
-def test_restoring_by_time_is_refused_where_an_undated_object_goes_back_in_time() -> None:
+def test_restoring_by_time_is_refused_in_the_period_repeated_after_a_fast_clock_was_reset() -> None:
     """The first clock was 15 s ahead, and nothing was archived for 8 s."""
     ahead = [
         snapshot(1, 120, timeline=A),
@@ -234,7 +236,7 @@ def test_restoring_by_time_is_refused_where_an_undated_object_goes_back_in_time(
         plan_at(catalog(*ahead, *right), 122)
 
 
-def test_a_lasting_backward_clock_jump_refuses_times_on_both_sides() -> None:
+def test_restoring_by_time_is_refused_just_before_and_after_a_large_backward_clock_jump() -> None:
     """The clock was ahead from revision 3 on, or has been behind since revision 6."""
     times = [100, 110, 5000, 5010, 5020, 200, 210]
     logs = [log(at, at + 1, times[at - 1], times[at], timeline=A) for at in range(1, len(times))]
@@ -273,7 +275,7 @@ def test_a_restore_outside_the_archived_range_names_the_nearest_restorable_revis
 
 
 @pytest.mark.parametrize(("timeline", "named"), [(ONE, 20), (A, 18)], ids=["format 1", "format 2"])
-def test_format_1_suggests_only_revisions_at_the_end_of_an_object(
+def test_the_nearest_restorable_revision_in_a_format_1_archive_is_the_end_of_a_log_object(
     timeline: Timeline, named: int
 ) -> None:
     orphan = log(12, 17, 102, 107, timeline=timeline)
@@ -289,7 +291,7 @@ def test_format_1_prefers_the_newest_snapshot_to_a_deposed_leaders_late_log() ->
     assert catalog(*start, late, newest).plan() == RestorePlan(newest, [])
 
 
-def test_a_deposed_leaders_stray_format_1_log_does_not_supersede_another_timeline() -> None:
+def test_a_lone_format_1_log_with_a_later_timestamp_does_not_supersede_another_timeline() -> None:
     """The rest of its own timeline is lost, and its successor's clock is behind."""
     whole, stray = snapshot(3, 100), log(3, 3, 0, 100 + HOUR, timeline=TWO)
     assert len(catalog(whole, stray).lineages()) == 2
@@ -399,13 +401,13 @@ def test_pruning_under_a_wrong_clock_keeps_the_daily_snapshots(error: int) -> No
     assert gone == [*today[:-1], *wrong[:-3]]
 
 
-def test_a_restore_error_reports_an_unknown_time_for_a_range_with_a_wrong_clock() -> None:
+def test_a_restore_error_lists_revisions_archived_under_a_wrong_clock_as_of_unknown_time() -> None:
     found = catalog(snapshot(1, DAY, timeline=A), log(1, 5, 0, 100, timeline=A))
     with pytest.raises(ArchiveError, match=r"it has an unknown time \(revisions 1 to 5\);"):
         found.plan(9)
 
 
-def test_an_unlinked_format_1_timeline_with_later_timestamps_counts_as_another_cluster() -> None:
+def test_restore_demands_a_timeline_choice_if_an_unrelated_format_1_timeline_looks_newer() -> None:
     """Only its label speaks, and by that it may be another cluster that still runs."""
     stray = snapshot(1, DAY)
     upgraded = snapshot(12, DAY - HOUR, timeline=A)._replace(parent=TWO.number)
@@ -427,7 +429,7 @@ def test_restore_asks_to_choose_between_format_1_timelines_ending_at_one_revisio
     assert catalog(*names, late, log(22, 23, label, 600, TWO)).plan().snapshot == late
 
 
-def test_a_snapshot_soon_after_an_undated_snapshot_causes_no_pruning() -> None:
+def test_an_old_snapshot_is_not_pruned_if_a_wrong_clock_left_the_next_snapshot_undated() -> None:
     """The clock was set back before the one, and forward during a restart (seed 7830352)."""
     first, last = snapshot(1, HOUR, timeline=A), snapshot(3, 4 * HOUR, timeline=A)
     for since, gone in ((HOUR, [first]), (0, [])):
@@ -509,17 +511,17 @@ def labelled(*times: int) -> Catalog:
     return catalog(snapshot(1, times[0]), *logs)
 
 
-def test_small_skew_after_a_wrong_timestamp_leaves_earlier_times_restorable() -> None:
+def test_restoring_to_a_time_before_two_backward_clock_jumps_still_succeeds() -> None:
     assert plan_at(labelled(5000, 5010, 5020, 5030, 1440, 5060, 5055, 5070), 5010).revision == 2
 
 
-def test_restoring_to_a_time_that_a_skewed_timestamp_goes_back_over_is_refused() -> None:
+def test_restoring_to_a_time_that_a_small_backward_clock_step_repeated_is_refused() -> None:
     with pytest.raises(ArchiveError, match="a clock was wrong"):
         plan_at(labelled(100, 235, 237, 239, 232, 233, 336), 236)
 
 
 @pytest.mark.parametrize("earlier", [log(4, 5, 90, 101, A), snapshot(5, 101, timeline=A)])
-def test_a_snapshot_dated_before_the_log_that_follows_is_restorable_from_its_timestamp(earlier):
+def test_a_snapshots_time_is_restorable_even_if_the_next_log_starts_a_second_later(earlier):
     """A snapshot takes its label before it waits for the store's commit (seed 9960854)."""
     overtaken = snapshot(5, 100, timeline=A)._replace(end=6)
     found = catalog(earlier, overtaken, log(5, 9, 101, 110, A))
@@ -537,7 +539,9 @@ def test_restoring_by_time_uses_logs_if_a_snapshot_is_dated_before_changes_it_co
 
 
 @pytest.mark.parametrize(("term", "dated"), [(2, [100, 200, 500]), (1, [100, 200])])
-def test_a_far_future_timestamp_makes_the_time_of_its_object_and_the_next_unknown(term, dated):
+def test_a_log_stamped_far_in_the_future_makes_its_own_and_the_next_logs_time_untrusted(
+    term, dated
+):
     names = [snapshot(1, 100, timeline=A)._replace(term=1)]
     for first, (label, writer) in enumerate([(200, 1), (9000, term), (400, 3), (500, 3)], 1):
         names.append(log(first, first + 1, label, label, A)._replace(term=writer))

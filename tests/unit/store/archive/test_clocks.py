@@ -144,7 +144,7 @@ async def test_lease_changes_are_restored_in_order_despite_a_clock_jump(
 
 @pytest.mark.parametrize("held", [True])
 @pytest.mark.parametrize("fault", ["lost", "damaged"])
-async def test_format_1_restores_the_newest_state_despite_a_lost_log_of_lease_changes(
+async def test_a_format_1_archive_restores_the_newest_state_despite_a_lost_log_of_lease_changes(
     member: Member, tmp_path: Path, fault: str
 ) -> None:
     await archive(member, put())
@@ -205,7 +205,7 @@ async def test_a_deposed_leader_adds_no_format_1_snapshot_older_than_its_success
 
 
 @pytest.mark.parametrize("held", [True])
-async def test_format_1_needs_a_quorum_to_add_a_snapshot_to_another_leaders_objects(
+async def test_a_new_leader_adds_no_snapshot_to_a_format_1_archive_until_it_has_a_quorum(
     member, monkeypatch
 ):
     """A leader that is cut off may lack users and leases that its successor has archived."""
@@ -222,7 +222,7 @@ async def test_format_1_needs_a_quorum_to_add_a_snapshot_to_another_leaders_obje
 
 
 @pytest.mark.parametrize("held", [False])
-async def test_a_write_under_a_slow_clock_is_not_dated_early_by_a_leader_without_quorum(
+async def test_restoring_by_time_is_refused_if_a_leader_without_quorum_archived_a_backdated_write(
     member: Member, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     before = await archive(member, put())
@@ -258,7 +258,7 @@ async def test_a_write_during_the_quorum_check_is_not_dated_before_it_began(
 
 @pytest.mark.parametrize("held", [False])
 @pytest.mark.parametrize("error", [0, -HOUR])
-async def test_a_write_under_a_slow_clock_seen_as_follower_is_not_misdated_as_leader(
+async def test_restoring_by_time_is_refused_if_a_new_leader_archived_an_earlier_backdated_write(
     member: Member, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, error: int
 ) -> None:
     """After a quiet time its label still ascends (seed 7400249)."""
@@ -282,7 +282,7 @@ async def test_a_write_under_a_slow_clock_seen_as_follower_is_not_misdated_as_le
 
 
 @pytest.mark.parametrize("held", [True])
-async def test_a_timestamp_raised_to_keep_the_order_is_not_used_to_restore_by_time(
+async def test_restoring_to_a_time_is_refused_if_the_next_leaders_slow_clock_makes_it_ambiguous(
     member: Member, tmp_path: Path
 ) -> None:
     """The next leader's clock is behind by a little more than has passed (seed 7402936)."""
@@ -320,7 +320,7 @@ async def test_an_upgrade_of_the_archive_format_during_a_clock_jump_restores_as_
     assert restore(member.archive, Moment(), tmp_path).revision == 3
 
 
-def test_a_reelected_leader_refuses_to_write_format_1_after_another_leaders_term() -> None:
+def test_a_reelected_leader_stops_archiving_in_format_1_if_another_leader_came_between() -> None:
     """The leader in between has begun format 2, so it looked like two clusters (seed 7500702)."""
     local = SimpleNamespace(level=Level.V0_3, cluster_id=1, identity="12345678", is_leader=True)
     source = SimpleNamespace(local=local, raft=SimpleNamespace(term=2))
@@ -347,7 +347,9 @@ async def test_a_restore_refused_for_damage_suggests_an_undamaged_revision(
         restore(member.archive, Moment(1), tmp_path)
 
 
-def test_a_gap_in_format_1_is_filled_from_another_timeline_only_if_that_is_named() -> None:
+def test_revisions_missing_from_a_format_1_timeline_come_from_another_only_if_it_is_chosen() -> (
+    None
+):
     """Two leaders each began one, and nothing says that they are of one cluster (seed 7501281)."""
     deposed, successor, later = Timeline(1, 1, 1), Timeline(1, 2, 1), Timeline(1, 3, 1)
     objects = [
@@ -414,7 +416,7 @@ async def test_a_new_leader_with_a_long_uptime_does_not_prune_a_recent_snapshot(
     assert set(store.objects) == before
 
 
-async def test_a_snapshot_is_undated_if_a_wrong_clock_wrote_while_it_was_taken(
+async def test_a_snapshot_is_archived_undated_if_a_backdated_write_arrives_while_it_is_taken(
     tmp_path: Path,
 ) -> None:
     """Its label would be from before that write, which it has."""

@@ -95,7 +95,7 @@ def test_interrupted_pruning_of_old_timelines_resumes_to_the_same_result():
     assert {int(each.partition("/")[0][-8:], 16) for each in end} == {1, 5, 6}
 
 
-def test_common_ancestor_timelines_of_two_clusters_are_pruned_only_once_one_is_retired():
+def test_timelines_shared_by_two_forked_clusters_are_pruned_only_after_one_fork_is_retired():
     series = Series(4)
     series.begin(after=3)
     series.begin()
@@ -128,7 +128,7 @@ def test_after_a_trial_restores_timeline_is_retired_restore_chooses_production()
     assert numbers(series.archive.catalog().choose()) == [1]
 
 
-def test_a_retired_trial_restore_stays_prunable_when_its_parent_timeline_is_pruned():
+def test_the_retired_timeline_of_a_trial_restore_stays_prunable_after_its_parent_is_pruned():
     series = Series(2, [LinkKind.RESTORED, LinkKind.RETIRED])
     series.names[1] = series.names[1]._replace(end=9)  # it went on, and that object is pruned
     series.begin(after=1)

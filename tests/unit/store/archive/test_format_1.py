@@ -99,7 +99,7 @@ async def test_the_late_log_of_a_frozen_leader_is_ignored(member: Member, tmp_pa
     assert roles(member, tmp_path / "a", Moment()) == []
 
 
-async def test_a_new_leaders_complete_tables_replace_the_earlier_tables_on_restore(
+async def test_restoring_a_log_with_a_full_copy_of_the_tables_drops_roles_missing_from_that_copy(
     member: Member, tmp_path: Path
 ) -> None:
     await member.do(rpc.AuthRoleAddRequest(name="gone"))

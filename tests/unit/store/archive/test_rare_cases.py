@@ -79,7 +79,7 @@ async def test_a_time_logged_after_a_damaged_snapshot_is_restored_from_the_next_
     [(0, 0, True), (HOUR, 0, False), (0, -400 * DAY, False)],
     ids=["right clocks", "ahead in format 1", "behind in format 2"],
 )
-async def test_an_upgrade_after_an_unarchived_compaction_is_linked_only_by_timestamps(
+async def test_timelines_around_a_format_upgrade_with_a_gap_restore_as_one_only_with_right_clocks(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, old_error: int, new_error: int, is_linked: bool
 ) -> None:
     """The store can no longer prove that the older timeline is its own (seeds 700865, 711549)."""
@@ -118,7 +118,7 @@ async def test_an_upgrade_after_an_unarchived_compaction_is_linked_only_by_times
 
 
 @pytest.mark.parametrize("is_confirmed", [False, True])
-async def test_a_snapshot_installed_from_the_next_leader_is_not_archived_with_the_old_time(
+async def test_an_archive_snapshot_is_dated_after_changes_that_a_raft_snapshot_brought_meanwhile(
     tmp_path: Path, is_confirmed: bool
 ) -> None:
     """A deposed leader installs a snapshot while it takes one for the archive (seed 7600038)."""
@@ -204,7 +204,9 @@ async def test_a_change_stamped_by_a_fast_clock_is_restorable_at_the_time_it_was
     assert restore(member.archive, Moment(at=granted + SECOND), tmp_path) == (2, [1])
 
 
-async def test_a_log_of_all_tables_archived_without_quorum_has_an_unknown_start_time(tmp_path):
+async def test_a_new_leader_without_quorum_archives_its_first_format_1_log_with_no_start_time(
+    tmp_path,
+):
     """Format 1. They have a lease from before this process, of an unknown time (seed 8152821)."""
     store = MemoryStore()
     async with Member(tmp_path / "member", store, hold_level=True) as member:
@@ -222,7 +224,7 @@ async def test_a_log_of_all_tables_archived_without_quorum_has_an_unknown_start_
 
 
 @pytest.mark.parametrize("leases", [[1], [1, 2]])
-async def test_a_lost_log_rewritten_by_the_next_leader_is_replayed_before_lease_only_logs(
+async def test_a_revoked_lease_stays_revoked_on_restore_after_a_new_leader_rewrote_a_lost_log(
     tmp_path, leases
 ):
     """Format 1. Its log reaches a revision after logs that stay there (seed 8400063)."""
@@ -324,7 +326,7 @@ async def test_a_leader_archives_nothing_until_a_majority_has_its_archive_positi
 
 
 @pytest.mark.parametrize(("revision", "continued"), [(3, 3), (5, None), (7, 7)])
-async def test_a_rolled_back_store_does_not_return_to_a_timeline_that_it_has_left(
+async def test_a_rolled_back_store_resumes_an_archive_timeline_only_if_it_has_its_newest_state(
     revision, continued
 ):
     """It left the first after revision 3, and has no mark that says so (seed 11110004)."""

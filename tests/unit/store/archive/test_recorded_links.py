@@ -30,7 +30,9 @@ def test_an_archive_written_by_0_10_restores_its_current_timeline_not_the_retire
     assert [each.key for each in pykvd.backup.read(str(PLACE))[1]] == [b"first", b"restored"]
 
 
-def test_the_archive_position_of_0_10_covers_its_timeline_and_nothing_later() -> None:
+def test_the_archive_position_file_of_release_0_10_is_parsed_and_matches_its_newest_object() -> (
+    None
+):
     mark = ArchivePosition.decode((FILES / "archive-mark").read_bytes())
     assert mark._asdict() == EXPECTED["mark"]
     (own,) = Archive.open(PLACE).catalog().succession.current()

@@ -171,7 +171,7 @@ async def test_losing_the_unarchived_changes_triggers_a_new_snapshot(tmp_path, m
         assert restore(member.archive, Moment(), tmp_path).revision == 22
 
 
-async def test_a_new_backlog_is_limited_by_the_current_store_size_not_an_earlier_one():
+async def test_the_upload_backlog_limit_shrinks_when_the_store_has_become_smaller():
     backend = AsyncMock(size=1 << 40)
     waiting = backlog.Backlog(backend)
     await waiting.spill(Mock())
@@ -216,7 +216,9 @@ async def test_backup_age_metrics_count_a_backup_only_once_it_is_uploaded(tmp_pa
         assert max(state.restorable_age, state.snapshot_age, state.lag) < YEAR
 
 
-async def test_a_new_leaders_restorable_age_counts_only_restorable_objects(tmp_path, monkeypatch):
+async def test_a_new_leaders_backup_age_ignores_logs_that_a_missing_log_makes_unrestorable(
+    tmp_path, monkeypatch
+):
     async with uploading(tmp_path) as (member, store):
         await check_caught_up(member, tmp_path)
         for _ in range(2):
@@ -241,7 +243,9 @@ async def followers_error(member, store):
     return state.error
 
 
-async def test_a_follower_reports_an_unshared_archive_only_after_the_leader_has_uploaded(tmp_path):
+async def test_a_follower_reports_an_archive_as_not_shared_only_if_it_lacks_the_leaders_uploads(
+    tmp_path,
+):
     async with uploading(tmp_path) as (member, store):
         assert not await followers_error(member, store)
         store.open.set()

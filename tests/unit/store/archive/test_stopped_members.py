@@ -59,7 +59,9 @@ def is_dated(seconds, *last_objects):
         pytest.param([snapshot(12, 195), log((11, 13), (200, 200))], id="a snapshot"),
     ],
 )
-def test_a_timestamp_that_is_only_a_lower_bound_leaves_all_times_restorable(last_objects):
+def test_an_earlier_timestamp_from_a_member_stopping_without_quorum_keeps_times_restorable(
+    last_objects,
+):
     assert all(is_dated(seconds, *last_objects) for seconds in (100, 105, 150, 199, 200))
     assert not is_dated(201, *last_objects)
 
@@ -74,5 +76,7 @@ def test_a_timestamp_that_is_only_a_lower_bound_leaves_all_times_restorable(last
         pytest.param([snapshot(12, 110), log((11, 13), (200, 200))], id="a much older snapshot"),
     ],
 )
-def test_an_unexplained_backward_timestamp_makes_the_time_unrestorable(last_objects):
+def test_a_backward_timestamp_that_no_shutdown_explains_prevents_restoring_to_that_time(
+    last_objects,
+):
     assert not is_dated(199, *last_objects)

@@ -26,7 +26,7 @@ from tests.unit.store.archive.cluster import Member, MemoryStore
         (100, 0, [STOP_S, STOP_S]),
     ],
 )
-def test_shutdown_waits_continue_while_uploads_progress_and_share_one_limit(
+def test_shutdown_waits_for_archive_uploads_while_they_progress_up_to_a_total_timeout(
     progress_s, uploading, ends
 ):
     scheduler, found = Scheduler(), []

@@ -92,7 +92,9 @@ SHARED = {
 
 
 @pytest.mark.parametrize(("paths", "is_shared"), SHARED.values(), ids=SHARED)
-def test_history_is_protected_from_pruning_only_for_a_clone_that_may_still_run(paths, is_shared):
+def test_backups_shared_with_a_clone_are_kept_from_pruning_only_while_both_may_still_run(
+    paths, is_shared
+):
     found = catalog([*OLD, *paths])
     assert bool(found.succession.shared_until(found.timeline(A))) is is_shared
 
@@ -105,14 +107,14 @@ def test_history_is_protected_from_pruning_only_for_a_clone_that_may_still_run(p
         ([], False),
     ],
 )
-def test_an_unretired_timeline_is_prunable_only_if_the_same_server_was_restored_from_it(
+def test_an_unretired_old_timeline_is_pruned_only_if_its_own_server_was_restored_from_it(
     kinds, expected
 ):
     found = catalog(OLD + NEW, *kinds)
     assert found.succession.is_deployment(found.timeline(B)) is bool(pruned(found)) is expected
 
 
-def test_a_timeline_is_no_longer_reported_as_lost_data_once_its_server_archives_again():
+def test_a_data_loss_report_about_a_timeline_clears_once_that_timeline_is_continued():
     for answers, count in ([], 1), ([LinkKind.CONTINUED], 0):
         found = catalog(OLD + NEW, LinkKind.LACKS_DATA, *answers)
         assert len(found.succession.lost(found.timeline(B))) == count
@@ -154,7 +156,7 @@ def test_restore_chooses_the_child_timeline_by_its_parent_id_despite_a_wrong_clo
     assert catalog(earlier + later).plan().snapshot == later[-1]
 
 
-def test_restore_still_includes_a_retired_timeline_that_its_child_names_as_parent():
+def test_restore_uses_a_retired_timeline_if_it_is_the_parent_of_the_current_timeline():
     child = snapshot(99, 3 * HOUR, timeline=B)._replace(parent=A.number)
     assert [each.id for each in catalog([*OLD, child], LinkKind.RETIRED).choose()] == [A, B]
 

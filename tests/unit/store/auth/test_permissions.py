@@ -179,7 +179,7 @@ def test_a_lease_without_keys_needs_no_login() -> None:
     checks.check_reads(None, [])
 
 
-def test_an_older_token_of_root_may_use_any_lease() -> None:
+def test_root_may_use_any_lease_even_with_a_token_from_an_older_auth_revision() -> None:
     """As etcd, which asks `IsAdminPermitted` before it looks at the keys."""
     checks, store, _ = permissions([])
     root = Identity("root", store.revision - 1)

@@ -66,7 +66,7 @@ def test_the_latest_use_at_any_member_renews_a_token() -> None:
     assert store.uses(10 * TTL) == [], "an expired token is not passed on"
 
 
-def test_a_token_used_at_another_member_is_added_only_if_allowed() -> None:
+def test_an_unknown_token_reported_by_a_peer_is_stored_only_with_the_may_add_flag() -> None:
     store, clock = tokens()
     for may_add in (False, True):
         store.learn("prefix.7", "u", clock.now, may_add=may_add)

@@ -278,7 +278,7 @@ def test_a_defragmentation_that_fails_leaves_the_old_file(disk: Disk) -> None:
     assert sorted(disk.store.index.live) == [b"k", b"l"]
 
 
-def test_a_batch_counts_once_while_its_commit_is_being_reported(disk: Disk) -> None:
+def test_a_batch_being_committed_is_not_counted_twice_in_the_store_size(disk: Disk) -> None:
     """Counted twice, it would raise the alarm NOSPACE in a store that has room."""
     backend, size = disk.backend, 1_000_000
     put(disk, b"k", bytes(size))

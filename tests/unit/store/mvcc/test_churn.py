@@ -13,7 +13,9 @@ def test_memory_levels_off_under_key_churn_with_compactions():
     assert_memory_levels_off(CHURN_KEPT)
 
 
-def test_a_compaction_sweep_drops_key_churn_tracking_from_before_its_revision() -> None:
+def test_a_compaction_sweep_forgets_which_keys_were_created_or_deleted_before_its_revision() -> (
+    None
+):
     disk = Disk()
     try:
         for key in (b"2", b"3", b"4"):

@@ -83,7 +83,7 @@ def test_a_defragmented_copy_gets_the_next_directory_number_and_is_used_at_reope
     assert names(tmp_path) == {"2"}
 
 
-def test_a_copy_loses_free_pages_and_keeps_every_record(tmp_path: Path) -> None:
+def test_a_defragmented_lmdb_copy_is_smaller_and_keeps_every_record(tmp_path: Path) -> None:
     environment = Environment.open_latest(tmp_path)
     environment.write([(number, bytes(3000)) for number in range(1, 1001)], [], {})
     environment.write([], range(1, 991), {})

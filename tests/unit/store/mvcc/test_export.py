@@ -254,7 +254,7 @@ def writing(content: bytes, error: Exception | None) -> Pipe:
         (b"too many pages", None),
     ],
 )
-def test_a_failed_copy_raises_before_its_last_bytes_are_read(
+def test_a_failed_lmdb_copy_raises_in_the_export_reader_instead_of_ending_normally(
     content: bytes, error: Exception | None
 ) -> None:
     with writing(b"all pages", None) as pipe:

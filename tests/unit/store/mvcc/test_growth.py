@@ -128,7 +128,9 @@ def test_repeating_a_keys_only_range_after_few_changes_is_much_cheaper_than_the_
         assert steps() < whole / 5
 
 
-def test_listed_keys_take_bounded_memory(disk: Disk, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_cache_for_keys_only_ranges_stays_within_its_memory_limit(
+    disk: Disk, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(key_runs, "KEPT_BYTES", 20_000)
     store = disk.store
     store.step = 100

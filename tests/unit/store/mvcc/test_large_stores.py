@@ -79,7 +79,7 @@ def test_the_file_is_read_ahead_only_during_scans(disk, monkeypatch, work, owner
     assert not reads_ahead(disk)
 
 
-def test_a_copy_reads_the_file_once_and_little_at_a_time(disk, monkeypatch):
+def test_a_backup_reads_the_database_file_only_once_and_in_small_reads(disk, monkeypatch):
     sizes, pread = [], os.pread
     monkeypatch.setattr(os, "pread", lambda *given: sizes.append(given[1]) or pread(*given))
     disk.run(back_up(disk))

@@ -119,6 +119,6 @@ def test_too_little_address_space_gives_an_error_that_names_ulimit(tmp_path: Pat
     assert "not enough address space for the store: raise `ulimit -v`" in child.stderr
 
 
-def test_new_files_have_the_format_that_every_version_reads(tmp_path: Path) -> None:
+def test_a_new_database_file_uses_lmdb_data_format_version_1(tmp_path: Path) -> None:
     Environment(tmp_path, sync=False).close()
     assert int.from_bytes((tmp_path / "data.mdb").read_bytes()[20:24], "little") == 1

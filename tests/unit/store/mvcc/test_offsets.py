@@ -39,5 +39,5 @@ def test_offset_of_finds_bytes_only_if_they_occur_exactly_once_in_the_file(
         assert offset_of(file, stored) == -1
 
 
-def test_a_file_that_cannot_be_read_has_no_offsets(tmp_path):
+def test_searching_an_unreadable_file_for_a_records_offset_returns_minus_1(tmp_path):
     assert offset_of(tmp_path, b"a") == -1

@@ -151,7 +151,9 @@ def test_a_limit_1_range_at_an_old_revision_skips_many_newer_keys_in_few_steps(s
 
 
 @pytest.mark.parametrize(("reads", "key_bytes"), [(5000, 1), (50, 100_000)])
-def test_remembered_counts_take_bounded_memory(store, reads, key_bytes):
+def test_the_cache_of_key_counts_for_old_revision_ranges_stays_within_its_memory_limit(
+    store, reads, key_bytes
+):
     store.step = 2
     revision = create(store, b"p/", 5)
     for number in range(50):

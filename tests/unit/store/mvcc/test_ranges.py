@@ -128,7 +128,7 @@ def _measure(sizes: list[int]) -> Callable[[list[bytes]], object]:
     return lambda kvs: sizes.append(len(kvs))
 
 
-def test_large_records_are_read_fewer_at_a_time() -> None:
+def test_a_range_over_large_values_reads_fewer_records_per_step_to_stay_under_a_megabyte() -> None:
     with world() as each:
         each.write({b"%02d" % number: bytes(400_000) for number in range(40)})
         sizes: list[int] = []

@@ -293,6 +293,6 @@ def _as_change(record_id: int, framed: bytes) -> Change:
 
 
 @pytest.mark.parametrize("examples", [24, pytest.param(60, marks=pytest.mark.slow)])
-def test_the_store_behaves_like_its_model(examples: int) -> None:
+def test_the_mvcc_store_matches_a_reference_model_under_random_operations(examples: int) -> None:
     settings = model_settings(max_examples=examples, stateful_step_count=40)
     run_state_machine_as_test(StoreMachine, settings=settings)

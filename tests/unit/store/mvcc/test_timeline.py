@@ -186,7 +186,7 @@ def test_a_compaction_does_not_hide_that_clocks_disagree() -> None:
 
 @pytest.mark.parametrize("clocks", [2, 3, 5])
 @pytest.mark.parametrize(("tick", "apart"), [(1, 3600), (RESOLUTION_NS, 12)])
-def test_time_samples_are_the_same_with_or_without_a_restart_under_wrong_clocks(
+def test_a_restart_does_not_change_the_recorded_revision_times_when_member_clocks_disagree(
     clocks, tick, apart
 ) -> None:
     """Else members' tables differ (seed 7831300). Coarse clocks show the same time twice."""
@@ -207,7 +207,7 @@ def test_time_samples_are_the_same_with_or_without_a_restart_under_wrong_clocks(
                 save(table, running.forget(rng.randint(0, revision)))
 
 
-def test_two_samples_of_one_nanosecond_are_both_stored():
+def test_two_revisions_with_the_same_timestamp_both_get_a_stored_revision_time():
     """A slow clock's two batches enclose another member's (seed 8141750)."""
     timeline, table = RevisionTimes(), {}
     for revision, time_ns in enumerate((DAY, 2 * DAY, DAY), EMPTY):

@@ -28,7 +28,9 @@ def test_a_new_segment_is_postponed_until_the_disk_has_room(tmp_path):
     assert (len(segment_paths(tmp_path)), replay.hard_state.term) == (2, 100)
 
 
-def test_a_new_segment_waits_for_descriptors_until_offsets_run_out(tmp_path, monkeypatch):
+def test_without_free_file_descriptors_the_wal_segment_grows_to_its_maximum_before_rotating(
+    tmp_path, monkeypatch
+):
     monkeypatch.setattr("pykvd.store.wal.log.can_open", lambda _: False)
     monkeypatch.setattr("pykvd.store.wal.log.SEGMENT_BYTES_MAX", 2500)
     wal = Wal.create(tmp_path, b"", segment_bytes=512, sync=False)

@@ -29,7 +29,9 @@ def lock_elsewhere(data_dir: Path) -> subprocess.CompletedProcess[str]:
     return subprocess.run(command, capture_output=True, text=True, timeout=30, check=False)
 
 
-def test_a_second_process_is_refused_by_name(tmp_path: Path) -> None:
+def test_a_second_process_cannot_lock_the_data_directory_and_its_error_names_the_lock_file(
+    tmp_path: Path,
+) -> None:
     data_dir = tmp_path / "default.etcd"
     with DataDirLock(data_dir):
         refused = lock_elsewhere(data_dir)

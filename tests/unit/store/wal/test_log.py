@@ -97,7 +97,7 @@ def test_a_new_segment_repeats_the_metadata_and_hard_state() -> None:
     assert (state.snapshot, state.entries[0].index, state.last_index) == (Snapshot(50, 1), 51, 76)
 
 
-def test_the_next_record_goes_to_a_segment_of_the_required_format() -> None:
+def test_requiring_a_newer_wal_format_starts_a_new_segment_in_that_format() -> None:
     files = MemoryFileSystem()
     wal = create(files)
     wal.require_format(2)
@@ -248,7 +248,9 @@ def test_a_batch_larger_than_an_extent_and_than_iov_max_is_written_whole() -> No
     assert Wal.open(DIRECTORY, filesystem=files)[1].entries == batch
 
 
-def test_large_batches_are_written_once(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_large_wal_batches_are_written_to_disk_without_writing_any_byte_twice(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     files = MemoryFileSystem()
     wal = create(files, segment_bytes=1 << 24)
     written, pwritev = [], files.pwritev
@@ -296,7 +298,9 @@ def test_after_running_out_of_memory_in_a_write_the_wal_refuses_commits(
 
 
 @pytest.mark.parametrize("operation", ["open", "pwritev", "fdatasync", "rename", "fsync_dir"])
-def test_a_failure_while_a_segment_is_made_is_final_and_loses_nothing(operation: str) -> None:
+def test_an_io_error_during_segment_rotation_fails_the_wal_but_keeps_synced_entries(
+    operation: str,
+) -> None:
     files = MemoryFileSystem()
     wal = create(files, segment_bytes=SMALL)
     wal.append(entries(1, 20, size=60))
@@ -309,7 +313,7 @@ def test_a_failure_while_a_segment_is_made_is_final_and_loses_nothing(operation:
     assert Wal.open(DIRECTORY, filesystem=files)[1].last_index == 20
 
 
-def test_a_full_disk_is_its_own_error_and_loses_nothing() -> None:
+def test_a_full_disk_raises_wal_disk_full_and_keeps_all_committed_entries() -> None:
     files = MemoryFileSystem(capacity_bytes=EXTENT_BYTES + 5000)
     wal = create(files, segment_bytes=1 << 24)
     done = 0

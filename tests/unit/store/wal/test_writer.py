@@ -147,7 +147,9 @@ def test_commit_now_on_an_idle_writer_makes_the_batch_durable() -> None:
     assert [entry.index for entry in replay.entries] == [1, 2]
 
 
-def test_only_a_write_that_closely_follows_another_is_committed_inline(monkeypatch) -> None:
+def test_only_wal_writes_in_quick_succession_are_committed_on_the_callers_thread(
+    monkeypatch,
+) -> None:
     now = 100
     monkeypatch.setattr("pykvd.store.wal.writer.BURST_S", 1)
     monkeypatch.setattr("pykvd.store.wal.writer.perf_counter", lambda: now)
@@ -215,7 +217,7 @@ def test_a_failed_inline_commit_is_reported_by_the_writer_thread() -> None:
 
 
 @pytest.mark.slowness
-def test_a_sync_that_holds_up_its_caller_is_logged(
+def test_a_slow_wal_sync_on_the_callers_thread_logs_a_warning_while_it_still_hangs(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     class HangingFileSystem(MemoryFileSystem):

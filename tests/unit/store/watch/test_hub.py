@@ -178,7 +178,7 @@ def test_a_watcher_that_lags_behind_a_compaction_is_ended(
     assert session.responses == []
 
 
-def test_a_lagging_watcher_that_loses_its_revision_pin_is_ended_as_compacted(
+def test_a_lagging_watcher_is_ended_as_compacted_once_its_history_is_no_longer_pinned(
     server: Server, session: RecordingSession
 ) -> None:
     for _ in range(5):
@@ -236,7 +236,7 @@ def test_prev_kv_of_an_event_is_the_value_at_the_preceding_revision(
 
 
 @pytest.mark.parametrize("live", [True, False])
-def test_fragments_stay_below_the_limit(
+def test_watch_fragments_stay_below_the_size_limit_unless_they_hold_a_single_event(
     server: Server, session: RecordingSession, live: bool
 ) -> None:
     sizes = (900, 900, 100, 100, 5000, 100, 900, 900, 900)
@@ -266,7 +266,7 @@ def test_fragments_stay_below_the_limit(
         assert more >= FRAGMENT_BYTES - 50
 
 
-def test_a_response_of_exactly_the_limit_is_split() -> None:
+def test_a_watch_response_of_exactly_the_size_limit_is_split_into_fragments() -> None:
     """As by `sendFragments` in etcd."""
     event = WatchResponse(events=[Event(kv={"value": bytes(20)})]).SerializeToString()
     for limit in range(2 * len(event), 4 * len(event)):

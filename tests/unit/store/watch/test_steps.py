@@ -32,7 +32,7 @@ def test_a_later_revision_does_not_overtake_one_that_is_being_sent(sending, sess
     assert revisions(session) == [3] * len(KEYS) + [4]
 
 
-def test_events_that_are_being_sent_keep_their_previous_values(sending, session):
+def test_events_being_sent_keep_their_prev_kv_despite_a_concurrent_compaction(sending, session):
     sending.compact(3)
     sending.settle()
     assert have_previous(session) == [True] * len(KEYS)
@@ -58,14 +58,16 @@ def reading(server, session):
 
 
 @pytest.mark.usefixtures("reading")
-def test_a_compaction_at_the_start_of_a_slice_loses_no_event(server, session):
+def test_a_compaction_at_the_revision_a_catching_up_watcher_is_reading_loses_no_event(
+    server, session
+):
     server.compact(3)
     server.disk.commit()
     server.settle()
     assert revisions(session) == [3] * len(KEYS)
 
 
-def test_a_watcher_that_is_removed_during_a_slice_stays_removed(server, reading):
+def test_a_watcher_removed_while_its_history_is_being_read_is_not_added_back(server, reading):
     server.hub.remove(reading)
     server.settle()
     assert server.hub.watchers == 1
@@ -93,7 +95,7 @@ def test_watchers_of_old_and_of_recent_history_do_not_starve_each_other(with_his
 
 
 @pytest.mark.parametrize(("compacted", "held_until"), [(0, 9), (6, 6)])
-def test_a_revision_pin_lasts_until_the_compacted_history_is_sent(
+def test_a_catching_up_watcher_pins_its_history_until_the_compacted_events_are_sent(
     with_history, session, compacted, held_until
 ):
     server = with_history
@@ -121,7 +123,7 @@ def test_catch_up_responses_with_large_values_are_limited_by_size(server, sessio
     assert max(session.sizes) < 100_000
 
 
-def test_a_snapshot_without_new_revisions_repeats_no_event(server, session):
+def test_installing_a_snapshot_without_new_revisions_sends_no_watch_event_twice(server, session):
     watcher = server.watch(session)
     server.put(b"k")
     server.hub.flush()
