@@ -134,7 +134,7 @@ def _hint_after_failure(streams: Streams) -> None:
 
 
 def _advise(session: Session, error: Exception, hint: str = "") -> None:
-    """Print the command's hint, or else what helps against a lack of rights or resources."""
+    """After an error, print `hint`, or else advice on missing file permissions or resources."""
     from pykvd.common.files.shortages import advice_for  # noqa: PLC0415  # for failures only
 
     if text := hint or advice_for(error, is_server=False):
@@ -144,7 +144,7 @@ def _advise(session: Session, error: Exception, hint: str = "") -> None:
 def show_usage(
     streams: Streams, environ: Mapping[str, str], line: Line, *, complete: bool = False
 ) -> None:
-    """Write the help of a command to standard output; on a terminal it is short, or `complete`."""
+    """Write a command's help to standard output; a terminal gets a short form unless `complete`."""
     # Import late, because running a command does not need the help modules.
     from pykvctl.options.screens import help_screen  # noqa: PLC0415
     from pykvctl.options.usage import usage_text  # noqa: PLC0415

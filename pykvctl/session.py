@@ -66,12 +66,13 @@ class Session:
         self._has_told = False
         # The endpoints of the global flags; empty until the command connects to them.
         self._dialled: list[Endpoint] = []
-        # The client of a call that timed out, until `why_unanswered` has looked for the reason.
+        # The client whose call has timed out, kept so that `why_unanswered` can use it to check
+        # whether the cluster lacks a leader.
         self._unanswered: Client | None = None
 
     @cached_property
     def timeout_s(self) -> float:
-        """The timeout of a short command, in seconds, from --command-timeout alone.
+        """The request timeout in seconds from --command-timeout, ignoring the environment.
 
         etcdctl sets it before it reads variables, so ETCDCTL_COMMAND_TIMEOUT does not count here.
         """
@@ -79,7 +80,10 @@ class Session:
 
     @property
     def cluster_flags(self) -> tuple[str, ...]:
-        """The user's flags that select the cluster, for suggested commands that name a revision."""
+        """The user's --endpoints and --discovery-srv flags, to repeat in suggested commands.
+
+        A suggested command that names a revision must reach the same cluster.
+        """
         values = {
             "--endpoints": ",".join(self.given.get("endpoints") or ()),
             "--discovery-srv": self.given.get("discovery_srv"),
@@ -236,7 +240,7 @@ class Session:
     def log(
         self, level: str, message: str, *, logger: str = "", caller: str = "", **fields: object
     ) -> None:
-        """Write a log line to standard error; on a terminal only problems, in plain words."""
+        """Write a JSON log line to standard error; a terminal gets only problems, as plain text."""
         if not self._is_for_people:
             from pykvctl.terminal.logline import log_line  # noqa: PLC0415  # most runs log nothing
 
@@ -281,7 +285,7 @@ class Session:
         hint(self.streams, f"name {whom}: {self._how_to_name(example)}")
 
     def _how_to_name(self, example: str) -> str:
-        """Return what to type to choose another endpoint: the flag, or its variable if set.
+        """Return advice on how to choose another endpoint: by --endpoints or ETCDCTL_ENDPOINTS.
 
         The flag is refused while its variable is set.
         """
@@ -338,8 +342,8 @@ class Session:
     def _tell_waiting(self, reasons: dict[str, str]) -> None:
         self._has_told = True
         hints = self._no_server_hints(reasons)
-        # If there are hints, list the servers without their errors: the hints say why in plainer
-        # words.
+        # If hints on starting or finding a server follow, list the unreachable servers without
+        # their connection errors, because the hints give the reason in plainer words.
         servers = visible(", ".join(reasons)) if hints else _listed(reasons)
         self.streams.error_line(f"Still waiting for an answer from {servers}")
         for text in hints:

@@ -53,18 +53,21 @@ def describe(restored: "Restored") -> str:
 
 
 def timeline_of(restored: "Restored") -> str:
-    """The ID of the timeline that a state was restored from."""
+    """Return the short ID of the backup timeline (one cluster history) that was restored."""
     assert restored.history
     return restored.history.short
 
 
 def tell_source(session: Session, restored: "Restored") -> None:
-    """Print the timeline and time of a restored state; to stderr, since scripts read stdout."""
+    """Print which revision, time and cluster history (timeline) of a backup was restored.
+
+    The line goes to standard error, because scripts read standard output.
+    """
     session.streams.error_line(f"Read {describe(restored)}, from timeline {timeline_of(restored)}")
 
 
 def archive_argument(args: list[str], command: str) -> str:
-    """Return the archive's directory or URL, which must be the command's only argument."""
+    """Return the backup archive's directory or URL, which must be the command's only argument."""
     if len(args) != 1 or not args[0]:
         raise BadArgumentsError(f"backup {command} takes one argument: the directory or URL")
     return args[0]

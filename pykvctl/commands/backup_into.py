@@ -29,9 +29,9 @@ from pykvd.pb.kv_pb2 import KeyValue
 
 
 class _WithQueueBookkeeping(Selection):
-    """Selects the user's keys plus the bookkeeping keys of all queues, such as job delays.
+    """Selects the keys that the user wants restored, plus the keys that track queue jobs.
 
-    The bookkeeping keys lie outside the prefixes of their queues.
+    The latter, such as the jobs' delays, lie outside the prefixes of their queues.
     """
 
     def __init__(self, selection: Selection) -> None:
@@ -108,8 +108,9 @@ class WriteBack:
             try:
                 show_differences(session, self._noting_jobs(shown), heads, keys_only=keys_only)
             finally:
-                # Warn of delayed queue jobs that were restored without their delay, even after a
-                # failure: a rerun finds those jobs already restored and cannot warn.
+                # Warn of queue jobs that were delayed in the backup but were restored without their
+                # delay. Do so even if the restore has failed midway, because a rerun skips the jobs
+                # that are restored already and so would not warn of them.
                 warn_of_freed(session, self._added_jobs & self._delayed, dry_run=dry_run)
         self._sum_up(restored.revision, dry_run=dry_run)
 
@@ -158,7 +159,7 @@ class WriteBack:
             yield from (each for each in pages if each.key in self._selection)
 
     def _survey(self, archived: Iterable[KeyValue]) -> None:
-        """Note which jobs are delayed in the archive, and count the archive's selected keys."""
+        """Note which queue jobs are delayed in the backup, and count its keys to restore."""
         for pair in archived:
             if pair.lease and (item := delayed_item(pair)):
                 self._delayed.add(item)

@@ -44,8 +44,8 @@ def defrag(session: Session, args: list[str], cluster: bool, data_dir: str) -> N
         defragment_directory(session, data_dir)
         return
     endpoints = addressed_endpoints(session, cluster=cluster)
-    # Fetch the members' sizes before the defrag only on a terminal: they are needed only for the
-    # hints after a success, which scripts do not get.
+    # The members' database sizes before the defrag are needed only for the advice that is printed
+    # afterwards. That advice appears only on a terminal, so fetch the sizes only there.
     before = survey(session) if session.streams.stderr.isatty() else []
 
     failed = False

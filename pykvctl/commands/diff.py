@@ -53,8 +53,8 @@ def diff(
     bounds = key_range(key, end, prefix=prefix or not key, from_key=from_key)
     client = session.client
     timeout_s = session.timeout_s
-    # Scripts may read the last line of an error, so only a terminal gets the extra hint that names
-    # the oldest available revision.
+    # If a revision is compacted, add a hint with the oldest available revision, but only on a
+    # terminal: scripts may take the last line of standard error for the error.
     with naming_oldest(session, key) if session.streams.stderr.isatty() else nullcontext():
         first, second = (
             each

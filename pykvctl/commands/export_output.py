@@ -23,7 +23,7 @@ from pykvd.common.platforms import copy_mode
 #: Matches the paths of open descriptors. Such a path may lead to a log that the shell has opened
 #: with `>>`, which must be appended to and not replaced.
 _DESCRIPTOR = re.compile(r"/dev/stderr|(/dev|/proc/self)/fd/[0-9]+")
-#: What an export without keys writes, apart from its line end.
+#: The possible contents of an export file that has no keys, without the final line break.
 _EMPTY_EXPORTS = (b"", b"{}")
 _EMPTY_EXPORT_BYTES = len(b"{}\r\n")
 
@@ -99,7 +99,9 @@ def naming_file(name: str) -> Iterator[None]:
 
 
 def protect_from_empty_export(session: Session, path: Path) -> None:
-    """Before an export without keys replaces a file with keys, ask, or else keep that file.
+    """Protect an existing export file with keys from being overwritten by an empty export.
+
+    Asks the user if possible, and otherwise saves the old file under another name.
 
     The prefix may be mistyped, or its keys deleted by the accident that the file was made for.
     """
@@ -120,7 +122,7 @@ def _has_keys(path: Path) -> bool:
 
 
 def _keep(path: Path) -> Path:
-    """Keep a file as NAME.before-empty, numbered if that is taken; return the new path.
+    """Save an old export as NAME.before-empty, plus a number if that exists; return the path.
 
     A file that was kept earlier is never replaced.
     """
@@ -132,7 +134,8 @@ def _keep(path: Path) -> Path:
         kept = first.with_name(f"{first.name}.{next(numbers)}")
     try:
         os.link(path, kept)
-    # Another export has just taken this backup name, so look for the next free name.
+    # A concurrent export has just saved its old file under the name chosen here, so look for the
+    # next free name.
     except FileExistsError:
         return _keep(path)
     # The file system has no hard links, so move the old file to the backup name instead.

@@ -98,7 +98,8 @@ def _sorting(order: str, sort_by: str) -> tuple[str, str]:
         raise CommandError(f"bad sort target {sort_by}", ExitCode.BAD_FEATURE)
     if sort_by and not order:
         direction = "ASCEND"
-    # Keys come in ascending order by themselves; unsorted reads spare the server the work.
+    # The server returns keys in ascending order anyway, so request no sorting in that case, which
+    # spares the server the work.
     if (direction, target) == ("ASCEND", "KEY"):
         direction = "NONE"
     return direction, target

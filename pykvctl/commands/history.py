@@ -112,7 +112,10 @@ class _View:
                 console.print(Text(INDENT + line, STYLES.get(line[0], "")), soft_wrap=True)
 
     def _taken(self, show: Callable[[bytes], str]) -> str:
-        """Describe the compacted part of the history; empty if nothing is compacted."""
+        """Say up to which revision a key's history is compacted, and the key's value then.
+
+        Returns an empty text if nothing is compacted.
+        """
         if not self.found.compact_revision:
             return ""
         text = f"changes up to revision {self.found.compact_revision} are compacted"
@@ -157,7 +160,7 @@ def _time(change: KeyChange) -> str | None:
 
 
 def _changed(change: KeyChange) -> list[str]:
-    """Name what a change did: `created`, `deleted`, or which of `value` and `lease` differ."""
+    """Name what a change did to a key: `created`, `deleted`, or changed `value` or `lease`."""
     _, before, after, _ = change
     if after is None:
         return ["deleted"]

@@ -47,8 +47,9 @@ def lock(session: Session, args: list[str], ttl: int) -> None:
         held.wait_lost()
         raise CommandError(EXPIRED)
 
-    # Tell a directory's server that this process owns the lock only if no command runs under the
-    # lock, because the command may outlive this process.
+    # The server of a `pykvd.open` directory frees a lock as soon as the process that owns it has
+    # ended. Register this process as the owner only if it runs no command under the lock, because
+    # the command may outlive this process and still need the lock.
     if session.attachment and len(args) == 1:
         client.engine.on_owned = session.attachment.owned_locks.add
     hold(

@@ -79,8 +79,9 @@ def make_mirror(session: Session, /, args: list[str], **flags: object) -> None:
             raise
         if bookmark and bookmark.origin:
             raise CommandError(str(error), hint=mirror.way_out(revision)) from None
-        # Show the hint only on a terminal. Scripts expect the bare error if they were written for
-        # etcdctl, or for a --bookmark key that does not record the mirror's source.
+        # The source has compacted revisions that the mirror needs. Print the advice on how to
+        # recover only on a terminal, because scripts written for etcdctl, or for a --bookmark key
+        # that does not record the source cluster, expect the error alone.
         session.streams.error_line(f"Error: {error}")
         hint(session.streams, mirror.way_out(revision))
         raise ReportedError from None

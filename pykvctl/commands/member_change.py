@@ -56,8 +56,9 @@ def _is_etcd(session: Session) -> bool:
     from pykvd.client.errors import Unimplemented  # noqa: PLC0415 - slow to import
     from pykvd.pb import pykvd_pb2 as pb  # noqa: PLC0415
 
-    # Probe with Overview.Recent, because a member serves it alone, even if adding the new member
-    # has cost the cluster its quorum.
+    # Tell pykvd from etcd by calling Overview.Recent, a method that only pykvd has. A member serves
+    # it without its peers, so it works even if adding the new member has cost the cluster its
+    # quorum.
     method = Method(OVERVIEW_RECENT, pb.RecentRequest, pb.RecentResponse)
     try:
         session.client.unary(method, pb.RecentRequest(), session.timeout_s, may_refuse=True)

@@ -32,7 +32,7 @@ if TYPE_CHECKING:
     from pykvd.client import AsyncClient
 
 _CALLER = "pykvctl/commands/migrate_from.py"
-#: The v3 keys in which pykvd keeps its v2 data.
+#: The prefix of the v3 keys in which pykvd stores the data of etcd's v2 API.
 _V2_PREFIX = b"/_etcd/v2/"
 #: gRPC's largest message size. The destination enforces its own, lower request limit.
 _REQUEST_BYTES = (1 << 31) - 1
@@ -149,7 +149,7 @@ def _restore(session: Session, source: Client, data_dir: Path, member: dict[str,
 
 
 def _tell_of_members(session: Session, initial_cluster: str) -> None:
-    """Explain how to add members to the restored one, if --initial-cluster suggests a mistake.
+    """After restoring one member, explain how to add more if --initial-cluster looks mistaken.
 
     That is the case if the flag is missing, or names further members.
     """
@@ -175,7 +175,9 @@ def _tell_of_members(session: Session, initial_cluster: str) -> None:
 
 
 async def _check_destination(session: Session, source: Client) -> None:
-    """Before the restore, refuse a running destination that is the source cluster itself.
+    """Raise an error if the migration's destination address leads to the source cluster.
+
+    This check runs before the source's snapshot is restored.
 
     Usually no destination runs yet; the migration checks again once one does.
     """
@@ -199,7 +201,7 @@ def _anonymous(session: Session) -> Client:
 
 
 def _asynchronous(client: Client) -> "AsyncClient":
-    """Replace a blocking client with one for the event loop.
+    """Close a blocking client, and return an asyncio client of the same endpoints.
 
     Nobody reads an idle blocking connection, so it would not confirm the GOAWAY of an etcd that is
     being stopped. etcd would wait six seconds for that, refuse renewals, and let leases expire.

@@ -163,7 +163,7 @@ def _steps(session: Session, job: Revert, progress: ProgressLine) -> Iterator[Di
 
 
 def _run(session: Session, job: Revert, *, dry_run: bool, keys_only: bool) -> None:
-    """Print each difference once it is written, and then the summary."""
+    """Carry out a revert, printing each changed key once it is written, and then a summary."""
 
     def take_back() -> str | None:
         done = job.result()
@@ -199,8 +199,8 @@ def _summary(session: Session, done: RevertResult, *, dry_run: bool) -> Iterator
         f"{'would revert' if dry_run else 'reverted'} to revision {done.revision}: {done.added} "
         f"added, {done.changed} changed, {done.deleted} deleted, {done.unchanged} unchanged"
     )
-    # Use the plainer wording only on a terminal. Piped output keeps the wording of earlier
-    # releases, because scripts may parse the summary.
+    # The summary of a revert has two wordings. A terminal gets the one that is easier to read;
+    # piped output keeps that of earlier releases, because scripts may parse it.
     is_for_people = is_fancy(session.streams.stdout, session.environ)
     if kept := done.newer - done.deleted:
         yield (

@@ -76,7 +76,10 @@ PARALLEL = 16
 
 @dataclass(frozen=True)
 class RunningRelease:
-    """The pykvd that a member runs; 0.1.0 and 0.2.0 report no build, and have level 1."""
+    """The pykvd version and build that a member runs, and its feature levels.
+
+    Releases 0.1.0 and 0.2.0 report no build, and have feature level 1.
+    """
 
     version: str
     build: str

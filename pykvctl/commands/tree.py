@@ -117,7 +117,8 @@ def _draw(console: "Console", root: TreeNode, levels: int) -> None:
         style = "bold blue" if node.children else ""
         return Text.assemble((quote(name)[1:-1], style), (text, "dim"))
 
-    # The branches are drawn by hand, because the Tree class of `rich` truncates long names.
+    # Draw the lines of the tree here instead of with the Tree class of the `rich` library, which
+    # truncates long names.
     def hang(node: TreeNode, guides: str, levels: int) -> None:
         children = [*node.children.values()] if levels else []
         for child in children:

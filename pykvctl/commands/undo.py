@@ -142,7 +142,10 @@ def _explained(
 
 
 def _with_revert(error: errors.EtcdError, text: str = "", separator: str = "\n") -> str:
-    """Return the text of a refused undo, plus any advice on `revert` in the error's notes."""
+    """Return the error text of a refused `undo`, plus any advice to use `revert` instead.
+
+    That advice is taken from the exception's notes.
+    """
     advice = [note for note in getattr(error, "__notes__", ()) if note.startswith(GO_BACK)]
     return separator.join([text or str(error), *advice])
 

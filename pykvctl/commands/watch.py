@@ -63,7 +63,10 @@ class WatchOrder:
 
 
 def read_order(args: list[str], dash: int | None, environ: Mapping[str, str]) -> WatchOrder:
-    """Parse arguments and variables; `dash` is the number of arguments in front of `--`."""
+    """Read the keys to watch and the program to run from the arguments and the environment.
+
+    `dash` is the number of arguments in front of `--`.
+    """
     keys, program = (args, []) if dash is None else (args[:dash], args[dash:])
     if dash is not None and not program:
         raise BadArgumentsError("bad number of arguments (found separator --, but no commands)")

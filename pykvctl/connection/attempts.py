@@ -91,7 +91,7 @@ class Attempts:
         """The server of the last attempt."""
 
     def follow(self, plan: Plan[T]) -> Plan[T]:
-        """Run a plan (the generator behind a client call), and record how each attempt ends."""
+        """Run the generator that implements a client call, and record how each attempt ends."""
         advance: Callable[[], Step] = partial(next, plan)
         while True:
             try:
@@ -103,8 +103,8 @@ class Attempts:
                 step = step._replace(plan=self.follow(step.plan))
             try:
                 result = yield step
-            # Catch every exception and throw it into the plan, the client library's generator for
-            # this call, which decides how to handle it.
+            # The client library implements each call as a generator (`plan`) that yields I/O steps.
+            # Throw every exception of a step into that generator, which decides how to handle it.
             except BaseException as failure:  # noqa: BLE001
                 if isinstance(failure, CallError):
                     self.failure = failure
@@ -135,8 +135,8 @@ class Attempts:
         # both cases as the same timeout.
         if time.monotonic() >= self._deadline:
             return RequestError("DeadlineExceeded", DEADLINE)
-        # Report the last recorded failure only if it caused this error. That failure may belong to
-        # an earlier request of the same call, such as a refused Writes.Begin.
+        # Report the last recorded gRPC failure only if it caused this error, because it may instead
+        # stem from a preparatory request of the same client call, such as a refused Writes.Begin.
         is_cause = self.failure is not None and self.failure.message in error.message
         return request_error(self.failure if self.failure and is_cause else error)
 

@@ -22,7 +22,7 @@ CLUSTER = Option(
 
 
 def fall_back(session: Session, error: str) -> "Leaderless":
-    """After a call failed for lack of a leader, return one member's local view of the cluster.
+    """After a call failed for lack of a leader, return the member list as one member knows it.
 
     Writes the error, the reason, and that the following output is only from that member. Raises
     CommandError with the error if the reason is not a missing leader.

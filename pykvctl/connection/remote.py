@@ -27,8 +27,9 @@ def endpoints_of(
     if len(found) != 1 or not found[0].text.endswith(_SOCKET):
         return found
     if listed.header.member_id == member.ID and len(client.endpoints) == 1:
-        # For the member that sent the member list, keep the endpoint that reached it instead of its
-        # advertised socket path, because a container may see that socket at another path.
+        # This member advertises only a Unix socket, and it is the member that the client is
+        # connected to. Keep using the client's endpoint, because in a container the socket may have
+        # another path than the advertised one.
         return list(client.endpoints)
     is_unique = sum(each.clientURLs == member.clientURLs for each in listed.members) == 1
     if is_unique and os.path.exists(found[0].address):

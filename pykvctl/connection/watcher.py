@@ -86,7 +86,10 @@ class Watch(BaseWatcher[WatchUpdate]):
         return [WatchUpdate(response)]
 
     def end(self, failure: EtcdError | None) -> None:
-        """End the watch; a rollback of the store is reported like a compaction, with its reason."""
+        """End the watch; if the store went back to an older revision, report a compaction.
+
+        The reported update carries the true reason as its text.
+        """
         if isinstance(failure, StoreRolledBack):
             response = rpc.WatchResponse(canceled=True, compact_revision=failure.compact_revision)
             self._end = WatchUpdate(response, failure.message)

@@ -108,7 +108,7 @@ def given_globally(line: Line) -> dict[str, Any]:
 
 
 def from_flags(values: Mapping[str, Any]) -> GlobalFlags:
-    """The flags given on the command line, defaults for the others."""
+    """Build the global flags from the command line's values, with defaults for missing flags."""
     defaults = {option.name: option.default for option in GLOBAL_OPTIONS}
     return GlobalFlags(**{**defaults, **values})
 

@@ -89,8 +89,9 @@ def draw_lines(console: "Console", lines: Iterable[str]) -> None:
         style = STYLES.get(line.removeprefix(INDENT)[:1], "")
         bold = "" if line.startswith(INDENT) else "bold "
         if line.isprintable() and not line.endswith(" "):
-            # Print a plain line as a `Segment`: rich's `Text` layout would give the same output,
-            # and takes most of the time of a long import.
+            # Print a line of printable characters as a raw `Segment` of the `rich` library. Its
+            # `Text` class would give the same output, but is so slow that it would take most of the
+            # time of a long import.
             segment = Segment(line, console.get_style(bold + style))
             console.print(Segments([segment], new_lines=True), soft_wrap=True)
         else:

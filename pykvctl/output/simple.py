@@ -170,7 +170,7 @@ class SimplePrinter(Printer):
         self._rows(snapshot_hash_rows(result))
 
     def report(self, lines: Iterable[str], value: object) -> None:  # noqa: ARG002
-        """Print the text `lines`; `value` is for the JSON format."""
+        """Print the result of a pykvctl-only command as text `lines`, ignoring its JSON `value`."""
         for line in lines:
             self.streams.line(line)
 

@@ -246,7 +246,8 @@ def _field_lines(content: bytes, path: str, depth: int) -> Iterator[str]:
             yield from (f"{path}| {line}" for line in _text_lines(str(text)))
         case [(1, int(seconds)), *_] if path.endswith("Timestamp") and 0 < seconds < 1 << 33:
             yield f"{path}: {datetime.fromtimestamp(seconds, UTC):%Y-%m-%dT%H:%M:%SZ}"
-        # A message with a name in field 1 and bytes in field 2 is shown as the entry of a map.
+        # protobuf encodes a map entry as a message with the key in field 1 and the value in field
+        # 2, so show a message of that shape as `path[key]`.
         case [(1, bytes(key)), (2, bytes(value))] if re.fullmatch(rb"[\w./-]+", key):
             yield from _field_lines(value, f"{path}[{key.decode()}]", depth + 1)
         case fields:

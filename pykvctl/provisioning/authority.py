@@ -114,7 +114,7 @@ def is_issuer(ca: x509.Certificate, certificate: x509.Certificate) -> bool:
 
 
 def has_expired(certificate: x509.Certificate) -> bool:
-    """Whether the end of a certificate has passed, by this machine's clock."""
+    """Whether a certificate's expiry date has passed, by this machine's clock."""
     return certificate.not_valid_after_utc <= datetime.now(UTC)
 
 

@@ -20,7 +20,7 @@ _LINE = re.compile(rf"(?m)^([ \t]*(?:export[ \t]+)?ETCDCTL_(\w+)=)({_LITERAL})(?
 
 
 class HostLists(NamedTuple):
-    """The hosts of a folder: now, before the present change, and at any time."""
+    """A cluster's host names: the present ones, those before this command, and all it ever had."""
 
     present: Sequence[str]
     before: Collection[str]
@@ -41,7 +41,10 @@ class HostLists(NamedTuple):
 
 
 def new(holder: Path, hosts: Sequence[str]) -> bytes:
-    """Return a new `env` file that names the hosts and the certificate in the folder `holder`."""
+    """Return a shell script (`env`) that sets ETCDCTL_* variables for connecting to `hosts`.
+
+    The variables name the certificate files in the folder `holder`.
+    """
     values = {"ENDPOINTS": ",".join(_urls(hosts))}
     values |= {name: str(holder.resolve() / file) for name, file in _FILES.items()}
     lines = (f"export ETCDCTL_{name}={shlex.quote(each)}\n" for name, each in values.items())
@@ -49,7 +52,10 @@ def new(holder: Path, hosts: Sequence[str]) -> bytes:
 
 
 def update(folder: Path, hosts: HostLists, warn: Callable[[str], None]) -> None:
-    """Make each env of a cluster's folder name that folder and its hosts. Raises OSError."""
+    """Update the certificate paths and endpoints in the `env` shell scripts of a cluster's folder.
+
+    Raises OSError.
+    """
     listed = other_endpoints(folder, hosts.present)
     for file in _files(folder):
         text = _changed(_relocated(folder, file), ["ENDPOINTS"], hosts.update)
@@ -67,7 +73,7 @@ def update(folder: Path, hosts: HostLists, warn: Callable[[str], None]) -> None:
 
 
 def other_endpoints(folder: Path, hosts: Sequence[str]) -> set[str]:
-    """The endpoints in the files of a cluster's folder, except those of `hosts`."""
+    """Return the endpoints in a cluster folder's `env` shell scripts that are not among `hosts`."""
     lists = (each for file in _files(folder) for each in _values(file, ["ENDPOINTS"]))
     return set(",".join(lists).split(",")) - {"", *_urls(hosts)}
 

@@ -34,13 +34,14 @@ def expired(folder: ClusterFolder, hosts: Iterable[str]) -> str:
 
 
 def refuse_invalid(folder: ClusterFolder, hosts: list[str], *, is_restore: bool = False) -> None:
-    """Raise CommandError, with the next steps, if members would refuse the certificates by date.
+    """Raise CommandError, with advice, if a certificate has expired or is not yet valid.
 
     Deploying such certificates would only end in a long wait for members that cannot be healthy.
     """
     if fault := expired(folder, hosts):
-        # During a restore, advise `init --renew`: `hosts apply --renew` would start an empty
-        # cluster on new hosts, and is refused while a restore is unfinished.
+        # If the user is restoring a backup, advise renewing the certificates with `init --renew`.
+        # The usual `hosts apply --renew` would start an empty cluster on new hosts, and is refused
+        # while a restore is unfinished.
         steps = [("init", "--renew") if is_restore else ("hosts", "apply", "--renew")]
         if has_expired(read_certificates(folder.admin / "ca.crt")[-1]):
             steps.insert(0, ("init", "--rotate-ca"))

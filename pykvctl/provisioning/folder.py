@@ -112,7 +112,7 @@ class ClusterFolder:
 
     @property
     def history(self) -> list[history.FolderState]:
-        """The folder's recorded states, oldest first."""
+        """The recorded versions of this cluster folder's host files, oldest first."""
         return history.parse(disk.content(self.admin / "history"), self.admin / "history")
 
     def command(self, *words: str) -> str:
@@ -183,7 +183,8 @@ class ClusterFolder:
         self.update_environments(known)
         for host in set(known) - homes.keys():
             self.remove_host(host)
-        # Write the history last, so that the hosts refuse a folder that is only half rebuilt.
+        # Write the folder's `history` file last. `pykvctl hosts` refuses a folder whose history
+        # lacks the hosts' latest change, so a half rebuilt folder cannot be deployed.
         disk.write(self.admin / "history", admin["history"])
         self.refresh()
         return has_new_ca
@@ -215,7 +216,8 @@ class ClusterFolder:
         # Ignore a damaged history file, which must not stop `auth app` from adding a user.
         with suppress(CommandError):
             ever |= {host for state in self.history for host in state.hosts.split(",")}
-        # Up to 0.5.0 a folder had no history, so also take former hosts from each ETCD_JOIN.
+        # Up to release 0.5.0 a cluster's folder had no `history` file, so also look for former
+        # hosts in the ETCD_JOIN setting of each host, which lists its peers.
         for home in self._folders("hosts"):
             ever |= settings.joined_hosts(settings.decode(disk.content(home / "pykvd.conf")))
         environment.update(self.path, environment.HostLists(self.hosts, before, ever), self._warn)
@@ -276,7 +278,10 @@ class ClusterFolder:
         return settings.of_files(self.files(host) | found, self._old / host)
 
     def hold_level(self, *, is_held: bool) -> None:
-        """Set or remove ETCD_HOLD_LEVEL in shared.conf."""
+        """Set or remove ETCD_HOLD_LEVEL, which keeps the cluster's feature level from rising.
+
+        The setting is in shared.conf.
+        """
         text = settings.decode(self.shared.read_bytes())
         text = re.sub(r"(?m)^[ \t]*ETCD_HOLD_LEVEL[ \t]*=.*\n?", "", text).removesuffix("\n")
         if is_held:
@@ -302,7 +307,7 @@ class ClusterFolder:
         self._replace({file: data for file, data in new.items() if disk.content(file) != data})
 
     def _record(self) -> None:
-        """Add the present state to the history, if it is new."""
+        """Append a digest of the hosts' files to the `history` files, if those have changed."""
         homes = self._folders("hosts")
         content = b"".join(disk.content(home / name) for home in homes for name in HOST_FILES)
         data = history.encode(history.extended(self.history, content, self.hosts))
@@ -321,9 +326,9 @@ class ClusterFolder:
             if not (self._old / home.name).exists():
                 settings.parse(disk.read(home / "pykvd.conf"), home / "pykvd.conf")
                 kept = {name: (home / name).read_bytes() for name in _SETTINGS}
-                # Save the administrator's copy of backup.key with the 0.4.0 settings, against which
-                # the hosts are compared later. A different key on a host then counts as an edit
-                # made there.
+                # Save each host's settings from release 0.4.0, so that edits made on the host can
+                # be detected later by comparison. Include the administrator's backup.key, so that a
+                # different key on a host counts as such an edit.
                 disk.write_folder(self._old / home.name, kept | self._copies("backup.key"))
         shared, own = settings.split_old(
             {x: disk.read(self._old / x / "pykvd.conf") for x in self.hosts}
@@ -441,7 +446,11 @@ class ClusterFolder:
         durable.make_directory(path.absolute(), 0o700, 0o700, owner=owner)
 
     def _replace(self, new: Mapping[Path, bytes]) -> None:
-        """Copy the old files to `replaced`, write the new ones in order, and record the state."""
+        """Overwrite files of the cluster's folder, keeping their old versions in `replaced/`.
+
+        The files are written in the given order, and the change is recorded in the folder's
+        history.
+        """
         places = (self.path / "replaced" / str(number) for number in count(1))
         kept = next(each for each in places if not each.exists())
         for path in filter(Path.exists, new):

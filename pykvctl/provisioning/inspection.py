@@ -39,7 +39,7 @@ class Inspection:
     _has_compared_users: bool = False
 
     def inspect(self, hosts: Sequence[str], *, needs_pykvd: bool = True) -> dict[str, HostState]:
-        """Read the hosts, and return all that were read; raises if the folder missed a change."""
+        """Read and return the hosts' states; raise if the local cluster folder is outdated."""
         for host in hosts:
             with self._skipping(host):
                 self.states[host] = self.remote.inspect(host, "version", *_CERTIFICATES)
@@ -89,8 +89,8 @@ class Inspection:
         for host, state in self.states.items():
             wanted = self.folder.settings(host)
             changes = sorted(self._changes(host))
-            # Refuse ETCD_FORCE_NEW_CLUSTER even if the host has it already, because the member's
-            # next start would obey it.
+            # Refuse ETCD_FORCE_NEW_CLUSTER even if it is deployed on the host already, because at
+            # its next start the member would expel all other members.
             if FORCE in wanted:
                 raise CommandError(
                     f"{FORCE} on {host} would expel the other members: delete that line in "
@@ -153,7 +153,10 @@ class Inspection:
         return sorted(self._edited(host) & self._changes(host))
 
     def step(self, host: str, *words: str, extra: Files | None = None) -> str:
-        """Run a step of steps.sh on a host, with the host's files and its variables in `env`."""
+        """Run a subcommand of the script steps.sh on a host, and return its output.
+
+        The host's files are sent along, and so are its settings, as the file `env`.
+        """
         pairs = self.folder.settings(host).items()
         lines = (f"export {k}={shlex.quote(v)}\n" for k, v in pairs if k not in settings.FILES)
         files = {**self.folder.files(host), "env": os.fsencode("".join(lines)), **(extra or {})}

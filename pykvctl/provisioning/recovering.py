@@ -90,7 +90,10 @@ def _hosts_of(state: HostState) -> list[str]:
 
 
 def _given(state: HostState) -> Mapping[str, bytes]:
-    """A host's files as they were installed; `hosts apply` later reports edits made on the host."""
+    """Return a host's configuration files as they were deployed, without later edits there.
+
+    `hosts apply` later reports the edits that were made on the host.
+    """
     return {name: state.files.get(f"installed/{name}", state.files[name]) for name in HOST_FILES}
 
 

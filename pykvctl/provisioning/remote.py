@@ -22,23 +22,24 @@ from pykvctl.provisioning.settings import Settings
 Files = Mapping[str, bytes | Path]
 
 _SSH = ("ssh", "-T", "-oConnectTimeout=10", "-oServerAliveInterval=10")
-#: Options that share one ssh connection among the steps. It closes by itself after five idle
-#: minutes, in case this command is killed.
+#: ssh options that let all commands for a host share one connection. The connection closes by
+#: itself after five idle minutes, so that it does not stay open if pykvctl is killed.
 _SHARING = ("-oControlMaster=auto", "-oControlPersist=300")
 _SSH_FAILED = 255
-#: The shell command that unpacks a step's files on the host and runs the step. If the connection
-#: breaks, a step that has all its files still runs to its end.
+#: The shell command that unpacks the files sent to a host, and runs the script steps.sh among them.
+#: Once all files have arrived, the script runs to its end even if the ssh connection breaks.
 _UNPACK = (
     'work=$(mktemp -d -p /var/tmp) && cd "$work" || exit; trap "" HUP PIPE; '
     'tar -xmof - && flock -o /run/pykvd-steps.lock sh steps.sh "$@"; '
     'status=$?; rm -rf "$work"; exit $status'
 )
-#: The line that precedes a step's output and separates it from what login scripts print.
+#: The line that precedes the output of steps.sh on a host, so that this output can be told from
+#: what the host's login scripts print.
 _OUTPUT_BEGINS = "== pykvd\n"
 
 
 class HostError(CommandError):
-    """A host cannot be reached, or a step has failed there."""
+    """A host cannot be reached over ssh, or a command has failed there."""
 
 
 class HostState(NamedTuple):
@@ -69,7 +70,7 @@ class HostState(NamedTuple):
 
 
 class Remote:
-    """Runs steps on the hosts, as root, through ssh and sudo.
+    """Runs the subcommands of the script steps.sh on the hosts, as root, through ssh and sudo.
 
     `ask` prompts for sudo's password; `warn` gets each warning of a step once.
     """
@@ -108,11 +109,14 @@ class Remote:
         )
 
     def run(self, host: str, files: Files, *step: str) -> str:
-        """Run a step in a directory with `files`; returns its output. Raises HostError."""
+        """Send `files` to a host, run a subcommand of steps.sh there, and return its output.
+
+        Raises HostError.
+        """
         if host not in self._passwords:
             self._passwords[host] = self._find_password(host)
-        # Pack steps.sh last, so that a transfer that breaks off cannot run it with half of the
-        # files.
+        # Put the script steps.sh last in the tar archive for the host, so that after a broken
+        # transfer the script is missing and cannot run with only half of its files.
         scripts = {name: packaged(name) for name in ("install.sh", "steps.sh")}
         words = ["sh", "-c", _UNPACK, "-", *step]
         status, output, errors = self._sudo(
@@ -161,7 +165,10 @@ class Remote:
         return ssh.returncode, output, errors
 
     def _ssh(self, host: str) -> list[str]:
-        """A host's ssh command. Steps share one login, as logins may prompt or be rate-limited."""
+        """Return a host's ssh command line, which reuses one connection for all commands.
+
+        Separate logins might prompt the user each time, or be rate-limited.
+        """
         if host not in self._commands:
             socket = f"-oControlPath={self._sockets.name}/{len(self._commands)}"
             own = _ask_ssh("-G", host)

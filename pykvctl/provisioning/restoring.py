@@ -87,7 +87,10 @@ class Unfinished(NamedTuple):
 
 
 def restore(rollout: Rollout, backup: Backup, confirm: Callable[[str], None]) -> None:
-    """Restore a backup, unless `confirm` raises CommandError at its question."""
+    """Restore a backup on the cluster's hosts; `confirm` asks the user, and raises to refuse.
+
+    The refusal is a CommandError.
+    """
     _inspect(rollout)
     health = rollout.members.health()
     earlier = Unfinished.read(rollout.folder)
@@ -137,8 +140,9 @@ def _continues(rollout: Rollout, earlier: Unfinished, backup: Backup, health: He
     revision = health.revision if health.healthy else _revision(rollout, first)
     if earlier.is_recent and (is_joining or revision == earlier.revision):
         return True
-    # Stop with an error: an earlier restore took effect, and this run could be either its retry,
-    # which must keep the writes since then, or a new restore, which must drop them.
+    # An earlier restore is still recorded as unfinished, but has taken effect. The user may now
+    # want either to finish it, which must keep the writes made since, or to restore anew, which
+    # must drop them. Stop with an error instead of guessing.
     _delete(folder.restoring)
     raise CommandError(
         f"nothing was restored now: the restore {earlier.label} took effect earlier, and the "
@@ -174,7 +178,10 @@ def _begin(
 
 
 def _is_over(rollout: Rollout, earlier: Unfinished, health: Health) -> bool:
-    """Whether an earlier restore is in effect, so that aborting a later one must not undo it."""
+    """Whether a restore that is recorded as unfinished has in fact taken effect.
+
+    If so, aborting a later restore must not undo it.
+    """
     if earlier.is_recent:
         return health.healthy >= rollout.states.keys()
     if health.healthy or earlier.first not in rollout.states:
@@ -183,7 +190,10 @@ def _is_over(rollout: Rollout, earlier: Unfinished, health: Health) -> bool:
 
 
 def _switch(rollout: Rollout, job: Unfinished) -> None:
-    """Set the old data aside, start the first host on the restored data, and let the rest join."""
+    """Start one host on the restored data, and then let the other hosts join its cluster.
+
+    The hosts' old data are set aside first.
+    """
     hosts = rollout.states
     for host in hosts:
         if (note := rollout.folder.missed_restore(host)).exists():
@@ -263,7 +273,7 @@ def _delete(file: Path) -> None:
 
 
 def _revision(rollout: Rollout, host: str, label: str = "") -> int:
-    """Return the revision of a stopped member, or of the data prepared under `label`.
+    """Return the revision of a host's stopped member, or of the restored copy named `label`.
 
     Returns 0 if the data are unreadable.
     """
@@ -271,7 +281,9 @@ def _revision(rollout: Rollout, host: str, label: str = "") -> int:
 
 
 def _raise_revision(rollout: Rollout, backup: Backup, host: str, label: str, served: int) -> int:
-    """Redo a restore with a larger --bump-revision unless it is far above the old revision.
+    """Make sure that the restored data's revision is far above that of the old cluster.
+
+    If it is not, the restore is redone with a larger --bump-revision.
 
     `served` is the old cluster's revision; if it is 0, the hosts' files are read instead. Returns
     the new revision.

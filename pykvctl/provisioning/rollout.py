@@ -58,7 +58,7 @@ class Trials:
             self._remote.run(host, {}, "end_trial")
 
     def new_alarms(self, health: Health, due: Collection[str]) -> set[tuple[str, int]]:
-        """Return the alarms whose kind has become active since a restarted host was changed."""
+        """Return the alarms of a type that was not active before this rollout restarted a host."""
         before = [kinds for host, kinds in self._alarms_before.items() if host not in due]
         return {each for each in health.alarms if any(each[0] not in kinds for kinds in before)}
 
@@ -142,8 +142,8 @@ class Rollout(Inspection):
             self.say(f"{host}: has pykvd {version}")
         # Inspect the hosts again, because the builds take minutes and their state may have changed.
         self.inspect(list(self.states), needs_pykvd=False)
-        # On a new host, activate the installed release but start no member, because the user may
-        # want to restore a backup there next.
+        # On a host without a deployed member, activate the installed release but do not start the
+        # service, because the user may want to restore a backup there next.
         for host in [host for host, state in self.states.items() if not state.present]:
             self.remote.run(host, {}, "switch", release.name)
             del self.states[host]
@@ -222,8 +222,9 @@ class Rollout(Inspection):
         except CommandError as error:
             raise CommandError("\n".join([str(error), *trials.put_back(due)])) from None
         trials.end()
-        # Check again for users whose certificates are not renewed: the members may be reachable
-        # only now that they have new certificates.
+        # Repeat the warning about cluster users whose certificates this renewal leaves out: listing
+        # the users needs a reachable member, which may exist only now that the members have new
+        # certificates.
         self._compare_users_if_renewing()
 
     def _restart(self, due: set[str], release: str, health: Health, trials: Trials) -> None:
@@ -282,7 +283,7 @@ class Rollout(Inspection):
                 )
 
     def _follow_restore(self, host: str, health: Health) -> None:
-        """Set aside the data of a host that was down during a restore."""
+        """Move away the outdated data of a host that was down while a backup was restored."""
         if health.healthy and (note := self.folder.missed_restore(host)).exists():
             if health.faults.get(host) == OTHER_CLUSTER:
                 raise CommandError(

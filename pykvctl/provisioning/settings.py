@@ -149,7 +149,7 @@ def shared_of(text: str) -> str:
 
 
 def joined_hosts(text: str) -> set[str]:
-    """The hosts in the first ETCD_JOIN of a host's file, which is generated."""
+    """Return the host names in the first, generated ETCD_JOIN line of a host's pykvd.conf."""
     line = re.search("(?m)^ETCD_JOIN=.*", text)
     return set(re.findall(r"https://\[?([^,\]]+)\]?:2380", line[0] if line else ""))
 
@@ -172,8 +172,9 @@ def split_old(texts: Mapping[str, str]) -> tuple[str, dict[str, str]]:
         host: _OLD_LINES.sub("", text).partition("# The same on all members.\n")
         for host, text in texts.items()
     }
-    # A variable that overrides one of a host's own lines must stay behind that line, so it cannot
-    # move to shared.conf.
+    # Keep a variable out of shared.conf if the host-specific part of some pykvd.conf sets it too:
+    # the later line overrides the earlier one, and moving it to shared.conf would change their
+    # order.
     uneven |= {name for head, _, _ in parts.values() for name in parse(head, "")}
     lines = next(iter(parts.values()))[2].splitlines()
     shared = [line for line in lines if uneven.isdisjoint(parse(line, ""))]

@@ -61,8 +61,9 @@ async def _share_a_cluster(source: AsyncClient, copy: AsyncClient) -> bool:
         return True
     if not await _logs_are_level(source, copy):
         return False
-    # The logs of two idle clusters may be equally long by chance. Listing the alarms adds an entry
-    # to one log and changes no data, so compare again after that.
+    # Equal Raft indexes suggest that both clients reach the same cluster, but two idle clusters may
+    # match by chance. So list the alarms through one client, which adds a Raft entry without
+    # changing data, and see whether the indexes still match.
     await copy.maintenance.alarms()
     return await _logs_are_level(source, copy)
 

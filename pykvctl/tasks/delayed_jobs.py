@@ -18,7 +18,7 @@ _DELETED = Method(TIMELINE_DELETED, pb.DeletedRequest, pb.DeletedResponse, repea
 
 
 def warn_of_freed(session: Session, keys: Iterable[bytes], *, dry_run: bool) -> None:
-    """Warn of each delayed queue job that the command makes available to workers at once."""
+    """Warn of each queue job that is written back without its delay, and so can run at once."""
     verb = "would be" if dry_run else "is"
     for key in sorted(keys):
         session.streams.error_line(f"Warning: the delayed job {quote(key)} {verb} free at once")
@@ -32,7 +32,7 @@ def delayed_at(
 
 
 def deleted_while_delayed(client: Client, items: Collection[bytes], timeout_s: float) -> set[bytes]:
-    """Return the given queue items that were deleted together with their delay.
+    """Return the queue items that were deleted in one revision with the key that delayed them.
 
     Only pykvd can tell; with another server the result is empty.
     """

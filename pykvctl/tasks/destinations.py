@@ -43,7 +43,7 @@ class ChangeBatch:
 
 
 class FilledDestination:
-    """Writes a migration to a pykvd through its Fill call.
+    """Copies a source cluster's changes to a pykvd through Fill, its gRPC method for migrations.
 
     Such a destination freezes its leases, and takes revisions of any size.
     """
@@ -54,7 +54,7 @@ class FilledDestination:
         self._part_bytes = PART_BYTES
 
     async def begin(self, revision: int) -> None:
-        """Start a new session, so that late requests of earlier ones are refused."""
+        """Begin the migration under a new session ID, so that late requests of old runs fail."""
         self._session = secrets.randbits(64)
         response = await self._fill(FillRequest(action=FillRequest.BEGIN, revision=revision))
         self._part_bytes = min(PART_BYTES, response.max_data_bytes)
@@ -75,7 +75,7 @@ class FilledDestination:
             await self._fill(request)
 
     async def restart_leases(self) -> None:
-        """Do nothing, because each frozen lease gets its whole TTL when the migration ends."""
+        """Do nothing: this destination itself resets all lease TTLs when the migration ends."""
 
     async def finish(self, revision: int) -> None:
         """End the migration, so that the destination's leases can expire again."""
@@ -83,8 +83,9 @@ class FilledDestination:
 
     async def _fill(self, request: FillRequest) -> FillResponse:
         request.session = self._session
-        # Use the long timeout only if a batch of changes is split over several Fill requests; a
-        # batch in one request is applied within the default timeout.
+        # A large batch of changes is split over several Fill requests, and may take long to apply,
+        # so the requests after its first get the long timeout. A batch that fits in one request is
+        # applied within the default timeout.
         return await call(self._client, FILL, request, LONG_S if request.offset else None)
 
 
@@ -175,8 +176,9 @@ class PlainDestination:
         try:
             done = await self._client.txn().when(*conditions).then(*operations).commit()
         except errors.LeaseNotFound:
-            # Raise a retryable error: the next attempt grants the lease again, unless its expiry
-            # has used up a revision of the destination.
+            # A lease has expired at the destination. Raise a retryable error, because the next
+            # attempt grants the lease again. That fails only if the expiry has deleted keys, which
+            # puts the destination's revisions out of step with the source's.
             raise errors.Unavailable("a lease has expired at the destination") from None
         except (errors.NoSpace, errors.TooManyRequests):
             raise
@@ -188,7 +190,10 @@ class PlainDestination:
         return done.revision if done.succeeded else 0
 
     async def _revoke_for(self, events: list[Event]) -> int:
-        """Revoke the lease whose end caused these events; returns the revision, 0 for none."""
+        """If the events delete exactly the keys of one lease, replay them by revoking it.
+
+        Returns the revision of the revocation, or 0 if the events are of another kind.
+        """
         first = await self._client.range(events[0].key)
         if not (first.kvs and first[0].lease and all(event.deleted for event in events)):
             return 0
@@ -197,8 +202,8 @@ class PlainDestination:
         if sorted(lease.keys) != [event.key for event in events]:
             return 0
         ended = await call(self._client, LEASE_REVOKE, rpc.LeaseRevokeRequest(ID=lease.ID), LONG_S)
-        # Grant the revoked lease again: the source may have deleted only its keys, and may use the
-        # lease later.
+        # The lease was revoked only to delete its keys in one revision. Grant it again, because at
+        # the source it may still exist and get new keys later.
         await self._grant(lease.ID, lease.grantedTTL)
         return ended.header.revision
 

@@ -169,7 +169,7 @@ class Examination:
         return facts if facts.answers else replace(facts, error=error)
 
     def _windows(self, endpoint: Endpoint, scrape: str) -> list[Window]:
-        """Return the recent changes of an endpoint's metrics, from the server's metrics history.
+        """Return how an endpoint's metrics have changed recently, from its metrics history.
 
         For a server without that history, scrape again after a pause and compare with `scrape`.
         """

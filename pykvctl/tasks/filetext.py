@@ -123,7 +123,9 @@ class Tokens:
         return found[0]
 
     def strings_between(self, *separators: str, end: str = "") -> list[bytes]:
-        """Read JSON strings in one go if the line has just these separators, then `end`.
+        """Fast path: read several JSON strings at once if exactly `separators` precede them.
+
+        `end` must follow the last string.
 
         Each string follows one separator. If the line goes on differently, this takes nothing and
         returns no strings: reading by tokens then finds out why.

@@ -57,7 +57,7 @@ def is_too_large(error: RequestError) -> bool:
 
 
 def how_to_finish(error: RequestError | CommandError) -> str:
-    """Return advice on writing the remaining keys after an error; empty if a rerun may do."""
+    """Return what the user must fix before rerunning a failed bulk write; empty if nothing."""
     if isinstance(error, RequestError):
         if error.is_a(PermissionDenied, UserEmpty):
             return "run the command again as a user who may read and write all these keys (--user)"

@@ -122,7 +122,10 @@ class Import:
             progress(done := done + len(batch))
 
     def added_jobs(self) -> tuple[set[bytes], set[bytes]]:
-        """Return the file's queue items that the store lacks, as (known to be delayed, others)."""
+        """Return the queue jobs that the import would add, as two sets: delayed ones and others.
+
+        The first set has only the jobs that are known to be delayed.
+        """
         client = self._client
         timeout_s = self._timeout_s
         items = list[Difference]()

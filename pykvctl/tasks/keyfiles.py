@@ -222,8 +222,8 @@ def _read_yaml(source: _YamlSource, dump: Dump) -> Iterator[Pair]:
             raise KeyFileError(line, "# begins a comment; put the value into quotes")
         if event.anchor and not (event.value or event.style or event.tag):
             raise KeyFileError(line, "& begins an anchor; put the value into quotes")
-        # Aliases are refused, so an anchor has no use. Warn, because `&word` may be meant as the
-        # start of the value.
+        # YAML reads a leading `&word` as an anchor and drops it from the value. The import refuses
+        # aliases, so an anchor is useless and the user may have meant it as text: warn.
         if event.anchor:
             dump.note("& begins an anchor, which is not stored", line)
         if event.style in {"|", ">"} and not event.value:

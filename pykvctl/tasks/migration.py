@@ -106,7 +106,7 @@ class Migration:
         return stop.is_set()
 
     async def _conclude_ended(self, refusal: str) -> None:
-        """Raise because the migration has already ended, unless nothing is left to copy."""
+        """Handle a destination whose migration has already ended: raise unless it is complete."""
         follower = Replicator(self.source, self.copy, FilledDestination(self.copy), self.tell)
         if not (self.until_level and await follower.is_identical()):
             raise CommandError(
@@ -172,8 +172,9 @@ class Migration:
     async def _destination(self) -> Destination:
         """Find out how the destination can be written to."""
         try:
-            # Test whether the destination has pykvd's Fill call for migrations. The request names
-            # revision 0, at which no store is, so it changes nothing.
+            # Test whether the destination has Fill, pykvd's gRPC method for migrations. The test
+            # request changes nothing, because it requires the store to be at revision 0, which no
+            # store ever is.
             await call(self.copy, FILL, FillRequest(action=FillRequest.BEGIN))
         except errors.Unimplemented:
             return PlainDestination(self.copy, self.ops_max, compares=True)

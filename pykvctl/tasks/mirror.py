@@ -48,7 +48,7 @@ class Mirror:
             self.ops_max = max(1, self.ops_max - 1)
 
     def run(self, revision: int) -> None:
-        """Continue from the bookmark or from `revision`; copy all keys first if both are 0."""
+        """Mirror changes from the saved position or `revision`; without either, copy all first."""
         self.route.check_outside_source(self.route.new_prefix)
         if self.bookmark:
             self.route.check_outside_source(self.bookmark.origin_key)
@@ -57,7 +57,7 @@ class Mirror:
             self._follow(MirrorPosition(revision) if revision else self._copy(self._pages()))
 
     def way_out(self, revision: int) -> str:
-        """What the user can do if `run(revision)` has met a compaction of the source."""
+        """Return advice for the user after the source compacted revisions that the mirror needs."""
         bookmark = self.bookmark
         advice = "run the command again" + (" without --rev" if revision else "")
         if bookmark and bookmark.position.revision:
@@ -115,14 +115,15 @@ class Mirror:
         return position
 
     def _pages_after(self, bookmark: Bookmark, earlier: Origin) -> Pages:
-        """Return the source's pairs to copy over the keys of an earlier run of this mirror.
+        """Return the source's pairs for a full copy over the keys of an earlier mirror run.
 
         Unless that run's unfinished copy can be resumed, first delete the keys that the source has
         lost.
         """
         if earlier.copy_revision:
-            # Resume the unfinished copy at its own revision: following the changes from there
-            # deletes the keys that the source has lost since.
+            # An earlier run was interrupted while it copied all keys. Copy at the same source
+            # revision as that run did: replaying the changes from that revision on then removes any
+            # copied keys that the source has deleted since.
             try:
                 return self._pages(earlier.copy_revision)
             except RequestError as error:
@@ -131,8 +132,9 @@ class Mirror:
             self.warn("the source has compacted the revision of the unfinished copy; copying anew")
         pages = self._pages()
         ops = deletions(self.route, bookmark, pages.revision, self.warn)
-        # Make the batches one operation smaller: each deletion is a nested transaction, whose own
-        # operation counts against the server's limit too.
+        # Keep each batch of deletions one below the server's limit of operations per transaction,
+        # because each deletion is a nested transaction, whose inner operation counts against that
+        # limit too.
         for batch in _batches(ops, max(1, self.ops_max - 1)):
             bookmark.write(batch, MirrorPosition())
         return pages
@@ -183,7 +185,10 @@ class Mirror:
                 )
 
     def _write(self, ops: list[rpc.RequestOp], position: MirrorPosition) -> None:
-        """Apply operations in one transaction, which advances the bookmark to `position`."""
+        """Apply operations at the destination, and save the mirror's `position` atomically.
+
+        The position is saved only if the mirror has a --bookmark key.
+        """
         if self.bookmark:
             self.bookmark.write(ops, position)
         elif ops:

@@ -35,7 +35,7 @@ class MirrorPosition:
     made: int = 0
 
     def encode(self) -> bytes:
-        """Return this position as the value to store in the bookmark's key."""
+        """Encode this position in the source's history as the value of the --bookmark key."""
         return f"{self.revision} {self.made}".encode()
 
     @classmethod
@@ -46,7 +46,7 @@ class MirrorPosition:
 
 @dataclass(frozen=True)
 class Origin:
-    """The source and the prefixes of the mirror that uses a bookmark."""
+    """The source cluster and key prefixes of a mirror, as it records them in the destination."""
 
     cluster_id: str
     prefix: str
@@ -113,8 +113,9 @@ class Bookmark:
         return CommandError(f"{quote(self.key)} is not a bookmark of make-mirror")
 
     def _read_origin(self) -> None:
-        # The put in the failure branch never runs; it makes the server check the permission to
-        # write.
+        # Read the `.origin` key, and test the permission to write it in the same transaction: the
+        # put in the failure branch never runs, but the server checks the permissions of both
+        # branches.
         request = rpc.TxnRequest(
             success=[_get(self.origin_key)], failure=[_set(self.origin_key, b"")]
         )
@@ -153,8 +154,9 @@ class Bookmark:
         if position != self.position:
             values[self.key] = position.encode()
         elif self.origin and ops:
-            # The position is unchanged, so rewrite the `.origin` key instead. `source_revision_at`
-            # recognises the mirror's transactions by a write to one of these two keys.
+            # Each transaction of the mirror must write its position key or its `.origin` key,
+            # because `source_revision_at` recognises the mirror's writes by that. The position is
+            # unchanged here, so rewrite the `.origin` key.
             values[self.origin_key] = self.origin.encode()
         self._commit(ops, values)
         self.position = position
@@ -192,8 +194,9 @@ class Bookmark:
             pair for each in response.responses for pair in each.response_range.kvs
         ]
         for pair in pairs:
-            # Ignore the write that created the mirror's position or origin key (version 1): an
-            # import or an undo may have made it, in one revision with other programs' keys.
+            # A revision counts as the mirror's if it updated the mirror's position key or `.origin`
+            # key. The creation of those keys (version 1) does not count, because an import or an
+            # undo may have created them together with unrelated keys.
             if pair.mod_revision == revision and pair.version > 1:
                 with suppress(TypeError, ValueError):
                     if pair.key == self.origin_key:

@@ -41,7 +41,10 @@ class Route:
         return self.source.unary(RANGE, self._first(SAMPLE_KEYS), None)
 
     def lacks(self, sample: rpc.RangeResponse, revision: int) -> bool:
-        """Whether the destination seems to lack a copy of the source's keys before `revision`."""
+        """Whether the destination seems to lack the source keys written before `revision`.
+
+        The judgement rests on the `sample` of the source's keys.
+        """
         if all(pair.mod_revision >= revision for pair in sample.kvs):
             return False
         for pair in sample.kvs:

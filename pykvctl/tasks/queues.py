@@ -58,7 +58,10 @@ class NamedQueue:
         return self._put_back(inspection.retry(self._queue, item), item.key)
 
     def retry_key(self, key: bytes) -> bool:
-        """Requeue a failed item by its key, with or without the namespace; False if it is gone."""
+        """Requeue the failed queue item with this key; return False if the item is gone.
+
+        The key may be given with or without the queue's namespace prefix.
+        """
         if key.startswith(self.namespace + self._queue.aside):
             key = key.removeprefix(self.namespace)
         return self._put_back(inspection.retry_key(self._queue, key), key)

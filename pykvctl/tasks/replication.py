@@ -40,8 +40,9 @@ AT_ONCE = 1e-6
 LEVEL_S = 1.0
 #: A batch ends with the revision in which it reaches this many events, or `PART_BYTES`.
 BATCH_EVENTS = 1000
-#: The TTL to grant at the destination for a lease that has already ended at the source. The
-#: replicated deletion of its keys follows soon.
+#: A replayed put may name a lease that has since ended at the source, so that its TTL is unknown.
+#: The destination grants such a lease with this TTL; the deletion of its keys is replayed soon
+#: afterwards.
 SHORT_TTL = 60
 
 Destination = FilledDestination | PlainDestination
@@ -121,7 +122,10 @@ class Replicator:
         raise CommandError(f"{problem}: {cause}")
 
     async def _cause(self, revision: int) -> str:
-        """Return an explanation if a lease expiry used up this destination revision; else ""."""
+        """Explain an unexpected revision at the destination, if a lease expiry there caused it.
+
+        Returns an empty text for any other cause.
+        """
         with suppress(Compacted, TimeoutError):
             async with self._copy.watch(
                 "", prefix=True, start_revision=revision, prev_kv=True
@@ -160,8 +164,8 @@ class Replicator:
         self._listed = set(await self._source.leases())
         missing = self._leases - self._listed
         self._ended = missing - (await granted_ttls(self._source, missing)).keys()
-        # Read the source's revision after its leases, so that the revision includes the deletion of
-        # the ended leases' keys.
+        # Read the source's revision only after listing its leases. Replaying up to that revision
+        # then deletes the keys of every lease that was found to have ended.
         newest = await revision_of(self._source)
         deadline = time.monotonic() + seconds
         while self.applied < newest and (left := deadline - time.monotonic()) > 0:
@@ -197,8 +201,8 @@ class Replicator:
             return
         revisions = {event.revision for event in events}
         if revisions != set(range(self.applied + 1, self.applied + 1 + len(revisions))):
-            # A missing revision means a compaction: older etcds omit the deletions of the revision
-            # that they are compacted at, without an error.
+            # The watch has skipped a revision, so treat that as a compaction: older etcd releases
+            # silently omit the deletions of the revision at which they were compacted.
             raise Compacted
         new = {event.kv.lease for event in events} - self._leases - {0}
         ttls = dict.fromkeys(new, SHORT_TTL) | await granted_ttls(self._source, new)

@@ -142,8 +142,9 @@ def progress_of_search(session: Session) -> Iterator[Callable[[int, int], None]]
             if show is None and time.monotonic() - began >= QUIET_S:
                 show = stack.enter_context(progress_of_keys(session, "searching", unit="revisions"))
             if show:
-                # Show no total while `done` is 0: until it has found a change, a server does not
-                # tell how far its search has come.
+                # Show the progress bar without a total while no revision is reported as searched: a
+                # server reports how far its search of the history has come only once it has found a
+                # change.
                 show(done, total if done else 0)
 
         yield update

@@ -34,7 +34,9 @@ def write_within_quotas(
     prefixes: Sequence[bytes],
     timeout_s: float,
 ) -> Iterator[Difference]:
-    """Write the differences, all of which are below `prefixes`, and yield each once it is written.
+    """Write key changes in an order that fits the prefix quotas; yield each once it is written.
+
+    All changed keys are below `prefixes`.
 
     Raises DoesNotFitError and RequestError.
     """
@@ -51,7 +53,8 @@ def write_within_quotas(
         if not all(each.fits for each in _forecasts(client, writer, compare, prefixes)):
             raise
         writer.pending.clear()
-        # Forget the refused request, so that a later error is not blamed on a full prefix.
+        # Clear the client's record of the write that the quota refused, so that the message of a
+        # later, unrelated error does not blame that quota.
         client.out_of_space.clear()
         yield from writer.write(each for each in compare() if each.frees_space)
         yield from writer.write(compare())
@@ -69,7 +72,9 @@ def _is_prefix_full(client: Client, timeout_s: float) -> bool:
 
 
 class _Forecast:
-    """Predicts whether transactions fit one prefix quota; `quota` has the usage after them.
+    """Predicts whether a series of transactions fits the quota of one key prefix.
+
+    `quota` has the usage after those transactions.
 
     Usage that the user may not see counts as 0, so that the forecast errs towards fitting.
     """
@@ -82,7 +87,7 @@ class _Forecast:
         self._adds_bytes = False
 
     def add(self, transaction: list[Difference]) -> None:
-        """Count the next transaction, by the server's rules."""
+        """Add a transaction to the predicted usage, and note if the quota would refuse it."""
         changes = [each for each in transaction if each.key.startswith(self.quota.prefix)]
         if any(each.added_keys > 0 for each in changes):
             self._adds_keys = True
@@ -98,7 +103,7 @@ class _Forecast:
 
     @property
     def fits(self) -> bool:
-        """Whether all changes succeed if those that free space go first.
+        """Whether the quota would accept all changes if those that free space were written first.
 
         A prefix may stay above a limit if nothing is added to it.
         """

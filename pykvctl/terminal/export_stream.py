@@ -11,9 +11,9 @@ from typing import BinaryIO
 
 from pykvctl.terminal.platforms import enlarge_pipe
 
-#: The last line of a failed export, which no parser accepts: no token of YAML or JSON begins with
-#: `@`. If the export broke off within an unquoted key, YAML continues that key here, and then
-#: rejects the `: `.
+#: The line that is appended to a failed export so that no parser accepts the file. Its `@` cannot
+#: begin a token in YAML or JSON. If the export broke off within an unquoted YAML key, the `@` would
+#: continue that key, but the `: ` is then a syntax error.
 FAILURE_LINE = "@ incomplete: pykvctl export has failed\n"
 #: Linux writes up to this many bytes to a pipe atomically: completely or not at all.
 ATOMIC_BYTES = 4096
@@ -60,9 +60,10 @@ class ExportStream:
             self._file.write(b"\n" + FAILURE_LINE.encode())
             self._file.flush()
         except OSError:
-            # A full disk may have cut the export between two records, so that it would parse as
-            # complete. Truncate the file to the last complete write, which always ends within a
-            # record and so is a syntax error.
+            # The failure line could not be appended, and a full disk may have cut the export
+            # exactly between two records, so that it would look complete. Truncate the file to the
+            # end of the last successful write: writes deliberately end inside a record, so parsers
+            # reject the file.
             if self._offset:
                 with suppress(OSError):
                     os.ftruncate(self._file.fileno(), self._offset)

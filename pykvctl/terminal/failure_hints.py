@@ -7,7 +7,8 @@ from pykvctl.terminal.streams import Streams
 from pykvd.common.etcd.errors import Failure
 from pykvd.common.hints import FROM_BACKUP, hint_for
 
-#: Hints by pattern of the error, like `HINTS`, but shown only on a terminal.
+#: Maps patterns of error texts to advice for the user. Unlike the shared `HINTS` table, this advice
+#: is shown only on a terminal.
 _TERMINAL_HINTS = {
     Failure.BAD_TRANSFEREE.text: "name a voting member; `pykvctl member list` has the IDs",
     Failure.USER_EMPTY.text: "auth is on: log in with --user NAME, or set ETCDCTL_USER",

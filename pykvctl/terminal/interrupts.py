@@ -18,7 +18,8 @@ _SIGNALS = (signal.SIGINT, signal.SIGTERM)
 _Handler = Callable[[int, FrameType | None], object]
 
 
-# The signal that came in an `uninterrupted` block; a nested `interruptible` then raises at once.
+# The signal that was deferred by an `uninterrupted()` block, or 0. An `interruptible()` block
+# inside it raises KeyboardInterrupt for that signal as soon as it is entered.
 _early = 0
 # The last signal that was handled, and whether `end_after_signals` was called.
 _taken = 0
@@ -128,7 +129,9 @@ def ending_by_hangup() -> Iterator[None]:
 
 @contextmanager
 def uninterrupted() -> Iterator[None]:
-    """Defer SIGINT and SIGTERM inside the block to a nested `interruptible`, or drop them.
+    """Keep SIGINT and SIGTERM from interrupting the block.
+
+    A signal is deferred to a nested `interruptible` block, or dropped if none follows.
 
     Child programs still get the signals.
     """

@@ -75,7 +75,7 @@ def wait_for_line(terminal: BinaryIO) -> None:
 
 
 def available(stream: BinaryIO) -> bytes:
-    """What a file or a pipe has now, without waiting for its writer to end."""
+    """Read the bytes that a file or pipe has now, without waiting for the end of the input."""
     if sys.platform == "win32":
         # On Windows before Python 3.12 a pipe cannot be read without blocking, so a thread reads
         # it.

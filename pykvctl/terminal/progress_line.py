@@ -60,13 +60,16 @@ class ProgressLine:
         self.done = done
 
     def hide(self) -> None:
-        """Erase the progress line until the next step begins."""
+        """Erase the progress line, and keep it hidden until the command's next phase begins."""
         with self._lock:
             self._is_hidden = True
             self._session.streams.status("")
 
     def between(self, items: Iterable[T]) -> Iterator[T]:
-        """Yield items that the caller prints as lines; show the progress only in long pauses."""
+        """Yield items for the caller to print, hiding the progress line while it prints them.
+
+        The progress line returns only in long pauses between items.
+        """
         for item in items:
             self.hide()
             yield item

@@ -81,8 +81,9 @@ class Streams:
 
     def _replace_status(self, text: str, columns: int = 0) -> None:
         if text or self._has_status:
-            # Before the first status line, write a row of blanks. If another program has left an
-            # unfinished line, the blanks wrap to a new line, so that its text is not erased.
+            # Drawing the status line erases the cursor's row, where another program may have left
+            # an unfinished line. So first write a terminal's width of blanks, which wraps to a
+            # fresh row in that case.
             blanks = b"" if self._has_status else b" " * columns
             self._has_status = bool(text)
             # If the terminal is gone, the command goes on without its status line.

@@ -78,7 +78,7 @@ def console_routes(*, local: bool) -> dict[str, Handler]:
 
 
 def disabled_routes(flag: str) -> dict[str, Handler]:
-    """A 404 in place of the console, which names the `flag` that turns it on."""
+    """Return a route for the disabled web console: a 404 that names the `flag` to enable it."""
     response = text_response(404, _DISABLED.format(flag=flag))
     return {ROOT: lambda exchange: exchange.respond(response)}
 

@@ -33,7 +33,8 @@ class CallContext:
     #: The gateway ignores client certificates, because browsers send them for requests from any
     #: page. etcd's gateway also authenticates by token only.
     common_name = ""
-    #: The deadline stays None here; `follow` sets it on the call from the Grpc-Timeout header.
+    #: This context has no deadline of its own; its method `follow` sets the deadline from the
+    #: Grpc-Timeout header on the call object instead.
     deadline = None
 
     def __init__(self, exchange: Exchange, counts: MethodCounters, *, timed: bool) -> None:

@@ -138,7 +138,8 @@ class Gateway:
             return
 
         def parsed(reading: asyncio.Future[_Parsed]) -> None:
-            # `close` cancels the parsing of bodies that still wait for the thread.
+            # Do nothing if the parsing was cancelled, which happens when the gateway is closed
+            # while this request body still waits for the parser thread.
             if not reading.cancelled():
                 is_short = memory.note(reading.exception(), "a large request was not read")
                 then(RpcError(Code.UNKNOWN, memory.TEXT) if is_short else reading.result())
@@ -147,7 +148,7 @@ class Gateway:
         loop.run_in_executor(self._reader, read, text).add_done_callback(parsed)
 
     def _read(self, requests: Codec, many: bool, body: bytes) -> _Parsed:
-        """The serialized requests in a body: one, or any number if there may be `many`."""
+        """Convert a JSON body to serialized protobuf requests: one, or with `many` all of them."""
         messages = []
         try:
             for value in load(body):
@@ -214,7 +215,7 @@ _METHOD_NOT_ALLOWED = error_response(
 
 
 class SocketCall:
-    """Connects a WebSocket to a gateway call.
+    """Carries one gRPC call of the JSON gateway over a WebSocket.
 
     Its messages go to `stream`; without a stream, the first message begins a call through `start`.
     """

@@ -103,7 +103,11 @@ class Pieces:
         yield (self._close() + ("}" if separator == "," else "{}")).encode()
 
     def _piece(self, member: str, separator: str) -> str:
-        """Convert one JSON member; its list is left open for elements in the next part."""
+        """Return the output text for one `"name":value` field of the JSON response.
+
+        A list is left without its closing bracket, because the next part of the message may have
+        more of its elements.
+        """
         name, _, text = member.partition(":")
         if not text.startswith("["):
             return f"{self._close()}{separator}{member}"
@@ -122,7 +126,10 @@ class Pieces:
 
 
 def _runs(data: bytes, size: int) -> Iterator[tuple[int, int]]:
-    """Yield the offsets that cut a message between fields, into parts of `size` bytes or more."""
+    """Yield (start, end) offsets that split a serialized protobuf message at field boundaries.
+
+    Each part but the last has at least `size` bytes.
+    """
     start = at = 0
     while at < len(data):
         at = skip_field(data, at)

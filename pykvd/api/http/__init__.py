@@ -141,8 +141,8 @@ class Endpoints:
             # which a cut connection would not.
             stack.push_async_callback(listener.drain, node.local.config.heartbeat_interval)
             for group in by_address(urls):
-                # Ignore a port that cannot be opened: the member's start reports that when it needs
-                # the port.
+                # Skip a port that this temporary listener cannot open. The member reports the error
+                # later in its start, when it opens the port for good.
                 with suppress(OSError):
                     await listen(listener, group)
             yield
@@ -154,7 +154,7 @@ class Endpoints:
             await asyncio.wait([task])
 
     async def start(self) -> None:
-        """Close the temporary listeners of the start, and begin work that needs a running node."""
+        """Close the listeners that served probes during start-up, and start any v2 API."""
         await self._stop_standing_in()
         self._serving = True
         if self._v2:

@@ -104,7 +104,10 @@ class HealthChecks:
         return "" if self.has_leader else self._event_log.leaderless(self._peers.network)
 
     def backups(self) -> dict[str, object] | None:
-        """The state of the archive, if this member writes it; None without backups."""
+        """Return whether this member writes the backups, and if so their age and lag, as JSON.
+
+        Returns None if backups are off.
+        """
         state = self._backups
         if state is None:
             return None

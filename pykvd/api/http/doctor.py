@@ -39,7 +39,8 @@ if TYPE_CHECKING:
     from pykvd.store.apply.applier import Applier
     from pykvd.store.membership import Member
 
-#: Seconds for which collected facts are reused, so that open pages do not multiply the work.
+#: Seconds for which `/doctor` reuses the data that it collected from all members, so that many
+#: clients polling it do not multiply the work.
 REUSE_S = 2.0
 
 
@@ -98,7 +99,10 @@ class Doctor:
         return _json(self._metrics.history.snapshots(window_s))
 
     async def answer(self, exchange: Exchange) -> Response:
-        """Serve `/doctor`; without a login the verdict rests only on `/health` and `/metrics`."""
+        """Serve `/doctor`, the cluster's diagnosis; anonymous callers get one from public data.
+
+        That data is what `/health` and `/metrics` show.
+        """
         if exchange.head.method != "GET":
             return method_not_allowed("GET")
         if self._passes(exchange, self._access.require_user):
@@ -124,7 +128,10 @@ class Doctor:
         return Facts(with_peers([own]), time.time(), listed=False, obstacle=obstacle)
 
     async def _all(self, *, is_root: bool) -> Facts:
-        """The facts of all members; as with `Overview.Top`, only root sees the clients."""
+        """Collect all members' status and metrics; only root also gets the load per client.
+
+        `Overview.Top` has the same restriction.
+        """
         async with self._collecting:
             if clocks.monotonic() >= self._fresh_until:
                 members = sorted(self._local.membership.in_order(), key=lambda each: each.name)
@@ -168,8 +175,8 @@ class Doctor:
 
     async def _without_status(self, member: Member, error: RpcError) -> MemberFacts:
         if error.code == Code.UNIMPLEMENTED:
-            # Release 0.1.0 lacks this call. The peer is connected to this member, so assume that it
-            # has the same leader.
+            # The peer runs release 0.1.0, which cannot report its status to other members. It has
+            # responded, so assume that it follows the same leader as this member.
             status = rpc.StatusResponse(leader=self._local.leader)
             return MemberFacts(message_of(member), status, _release("0.1.0"))
         reason = self._peers.failure(member.id) or error.message

@@ -183,7 +183,10 @@ class Metrics:
 
 
 class MetricsHistory:
-    """Keeps snapshots of `families` for the doctor's longest window."""
+    """Keeps periodic snapshots of metrics, so that `doctor` can see how they changed recently.
+
+    The snapshots reach back as far as the longest time span that the doctor examines.
+    """
 
     def __init__(self, families: Callable[[], Iterable[Family]]) -> None:
         self._families = families
@@ -218,9 +221,9 @@ class MetricsHistory:
         )
 
     def snapshots(self, window_s: float) -> Snapshots:
-        """Return a current snapshot of the counters, and an earlier one for each window length.
+        """Return the counters now, and at the start of each time span that `doctor` checks.
 
-        The earlier one is the newest snapshot that is at least that old, or else the oldest.
+        Each span gets the newest snapshot that is at least that old, or else the oldest.
         """
         now = self._loop.time()
         chosen = dict(

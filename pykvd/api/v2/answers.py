@@ -63,7 +63,9 @@ def _encode_listing(
     *,
     ordered: bool,
 ) -> Work[bytes]:
-    """Encode a node and the copied `directories` below it as JSON, in bounded steps.
+    """Encode a v2 node and its descendants as JSON, pausing regularly for the event loop.
+
+    `directories` has a copy of the children of each directory to list.
 
     Directories are opened and closed here, because the `json` module would recurse into them.
     """
@@ -87,8 +89,8 @@ def _encode_listing(
             waiting += reversed(listed)
         else:
             parts.append(_dump(fields))
-        # Weigh each byte 16 times in the step's budget: escaping it costs many times as much as
-        # copying it.
+        # The encoding pauses for the event loop after a budget of work. Count each byte 16 times
+        # against that budget, because escaping a byte costs many times as much as copying it.
         if budget.spend(4, 16 * len(parts[-1])):
             pieces.append(_escape("".join(parts)))
             parts.clear()

@@ -157,7 +157,7 @@ class Planner:
     def _written(
         self, request: KeyRequest, path: str, directories: list[Node], old: Node | None
     ) -> Change:
-        """Plan the write of a node that is new or replaces an existing one."""
+        """Return the `Change` that creates or replaces a v2 node, without applying it."""
         value = old.value if old and request.refresh else "" if request.is_dir else request.value
         node = Node(path, value, self._next, self._next, {} if request.is_dir else None)
         return self._event(request, node, old, [*directories, node])

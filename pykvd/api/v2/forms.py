@@ -24,8 +24,9 @@ if TYPE_CHECKING:
     from pykvd.net.http import Exchange, Head
 
 KEYS: Final = "/v2/keys"
-#: Limits for a new key: the number of its levels, and that number times its length. They bound the
-#: storage, because each directory above a key is stored with its whole path.
+#: Limits for a new v2 key: the depth of its path, and that depth times the path's length. They
+#: bound the storage that one key needs, because each of its parent directories is stored with its
+#: whole path.
 MAX_DEPTH: Final = 256
 MAX_DEPTH_TIMES_LENGTH: Final = 1 << 20
 
@@ -38,7 +39,10 @@ _BOOLEANS: Final = dict.fromkeys(("1", "t", "T", "TRUE", "true", "True"), True) 
 
 
 class Form:
-    """Parameters by name; the first value counts, and the body takes precedence over the query."""
+    """The parameters of an HTTP request, from its form body and its query string.
+
+    The first value of a name counts, and the body takes precedence over the query.
+    """
 
     def __init__(self, exchange: Exchange) -> None:
         head = exchange.head

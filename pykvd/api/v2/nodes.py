@@ -87,7 +87,7 @@ class Tree:
         return self._nodes.get(path)
 
     def find(self, path: str) -> Node:
-        """Return the node of a clean path. Raises V2Error: missing, or below a file."""
+        """Return the node at a normalised path; raise V2Error if it is missing or below a file."""
         node = self.root
         for name in filter(None, path.split("/")):
             if node.children is None:

@@ -51,7 +51,7 @@ def event_key(index: int) -> bytes:
 
 
 def lease_key(lease: int) -> bytes:
-    """The v3 key that lives as long as a lease."""
+    """Return the v3 key attached to a v2 node's lease; its deletion signals the node's expiry."""
     return LEASES + b"%x" % lease
 
 

@@ -19,7 +19,8 @@ if TYPE_CHECKING:
 #: The v2 index of an empty store: a new etcd has already used three for its own data.
 FIRST_INDEX = 3
 
-#: The cost of applying one record, in the units of a step's `Budget`.
+#: The work that applying one changed v3 key counts for in a `Budget`, which decides when to pause
+#: for the event loop.
 _RECORD = 4
 _UNREADABLE = (ValueError, KeyError, TypeError, AttributeError)
 
@@ -44,7 +45,7 @@ class State:
         self._stamp = stamp
         self.tree = Tree()
         self.watches = V2Watches()
-        #: The v3 revision of each key with an event, a user or a role.
+        #: The mod revision of each v3 key that stores a v2 event, user or role.
         self.revisions: dict[bytes, int] = {}
         #: The v2 users, roles and the `enabled` switch, by their key without the `auth/` prefix.
         self.auth: dict[str, Any] = {}
@@ -107,12 +108,12 @@ class State:
         return [lease for lease in ended if lease in self.tree.leased]
 
     def _complete(self, event: V2Event | None, changed: list[Record], budget: Budget) -> Work[None]:
-        """Apply the nodes of one change, and deliver its event to the watchers."""
+        """Apply one v2 change to the in-memory tree, and deliver its event to the watchers."""
         if event and event.previous:
             self._localise(event.previous, event.key)
         if all(record.value is None for record in changed):
-            # Delete the children first: deleting their directory would remove them all in one long
-            # step.
+            # Delete a directory's children before the directory itself. Deleting the directory
+            # first would remove them all at once, without a pause for the event loop.
             changed.reverse()
         removed = []
         for record in changed:
@@ -129,7 +130,7 @@ class State:
             self.watches.notify(event, sorted(removed, reverse=True))
 
     def _localise(self, fields: Fields, path: str) -> None:
-        """Set the expiry in an event by this member's clock."""
+        """Rewrite the expiry time and TTL in a v2 event's node by this member's own clock."""
         node = self.tree.get(path)
         if "expiration" in fields and node and node.expiry:
             fields |= {

@@ -44,8 +44,8 @@ if TYPE_CHECKING:
     from pykvd.store.apply.applier import Applier
     from pykvd.store.watch.hub import Hub
 
-#: Seconds that followers wait for the leader to write that a node has expired, and that all members
-#: wait after a failure.
+#: Seconds that a follower leaves the leader to record a v2 node's expiry before it does so itself.
+#: Also the pause before a failed attempt to record an expiry is retried.
 EXPIRY_WAIT: Final = 1.0
 
 OPEN: Final = (
@@ -213,7 +213,7 @@ class V2Store:
         self._waiting = [each for each in self._waiting if each[0] > revision]
 
     async def _follow(self, revision: int) -> None:
-        """Wait until `state` includes a revision that changed v2 keys."""
+        """Wait until the in-memory v2 data includes this v3 revision, which changed v2 keys."""
         if revision > self._seen:
             future = self._loop.create_future()
             self._waiting.append((revision, future))
@@ -222,8 +222,12 @@ class V2Store:
     # Reads and writes
 
     async def whole(self) -> None:
-        """Wait until no change is half applied to `state`; this holds until the next await."""
-        # This is no busy wait: each loop iteration applies one more step of the change.
+        """Wait until the in-memory v2 data has no half-applied change.
+
+        That stays true until the caller's next await.
+        """
+        # Looping on `sleep(0)` wastes no time here, because each event loop iteration applies a
+        # further part of the pending change.
         while self._applying is not None:  # noqa: ASYNC110
             await asyncio.sleep(0)
 
@@ -260,7 +264,10 @@ class V2Store:
         return event
 
     async def commit(self, guard: bytes, success: list[rpc.RequestOp], caller: Identity) -> bool:
-        """Run the operations unless key `guard` is newer than `state`; return whether they ran."""
+        """Run v3 operations unless the key `guard` has a change that this member has not seen.
+
+        Returns whether the operations ran.
+        """
         request = rpc.TxnRequest(
             compare=[
                 rpc.Compare(
@@ -298,7 +305,7 @@ class V2Store:
             self.tasks.start(self._expire(lease))
 
     async def _expire(self, lease: int) -> None:
-        """Write that the node of an ended lease has expired, unless another member does."""
+        """Delete the v2 node whose lease has ended, unless another member does so first."""
         if not self.local.is_leader:
             await asyncio.sleep(EXPIRY_WAIT)
         while lease in self.state.tree.leased:
@@ -331,7 +338,10 @@ class V2Store:
 
 
 class _Session:
-    """Adapts the store to `pykvd.store.watch.watcher.WatchSession`."""
+    """Receives the events of a v3 watch on the keys with v2 data, and passes them to `V2Store`.
+
+    It implements `pykvd.store.watch.watcher.WatchSession`.
+    """
 
     congested = False
 

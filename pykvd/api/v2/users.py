@@ -144,8 +144,9 @@ class Users:
         user = self._user(name)
         stored = user["password"].encode() if user else None
         revision = self._store.state.revisions.get(AUTH + f"users/{name}".encode(), 0)
-        # Pass a negative revision, so that the cached password of a v3 user with the same name
-        # cannot match.
+        # v2 and v3 logins share a cache of verified passwords, whose entries carry a revision. Pass
+        # a negative one for v2, so that the cached password of a v3 user with the same name cannot
+        # match.
         right = await self._passwords.check(name, password, stored, -1 - revision)
         return V2Login(name, user["password"]) if user and right else V2Login()
 

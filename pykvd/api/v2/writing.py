@@ -49,13 +49,16 @@ class WritableStore(Protocol):
     tasks: Tasks
 
     async def whole(self) -> None:
-        """Wait until no change is half applied to `state`."""
+        """Wait until the in-memory v2 data has no half-applied change."""
 
     async def settle(self) -> None:
-        """Wait until `state` has caught up with the cluster. Raises V2Error."""
+        """Wait until the in-memory v2 data has caught up with the cluster. Raises V2Error."""
 
     async def commit(self, guard: bytes, success: list[rpc.RequestOp], caller: Identity) -> bool:
-        """Run the operations unless key `guard` is newer than `state`; return whether they ran."""
+        """Run v3 operations unless the key `guard` has a change that this member has not seen.
+
+        Returns whether the operations ran.
+        """
 
 
 @dataclass(slots=True, eq=False)
@@ -66,7 +69,8 @@ class _PendingChange:
     lease: int
     result: asyncio.Future[V2Event]
     granted: bool = False
-    #: Whether `state` has everything that was committed when the change was requested.
+    #: Whether this member's in-memory v2 data has caught up with all that the cluster had committed
+    #: when this change was requested.
     settled: bool = False
     #: Whether a quota has refused this change in a batch, so that it must be retried alone.
     alone: bool = False
@@ -85,7 +89,8 @@ class ChangeWriter:
         self._state = store.state
         self._loop = asyncio.get_running_loop()
         self._waiting: FairQueue[_PendingChange] = FairQueue()
-        #: Changes that were admitted from the clients' fair queue and are not written yet.
+        #: The v2 changes that are next to be written. They were taken from `_waiting`, where the
+        #: clients take turns.
         self._queue: list[_PendingChange] = []
         self._is_writing = False
 
@@ -112,7 +117,8 @@ class ChangeWriter:
                     await self._settle()
                 self._queue = [each for each in self._queue if not each.result.done()]
                 if was_alone:
-                    # Changes that a quota has refused are retried one by one, so they go last.
+                    # When a quota refuses a batch, its changes are retried in a transaction each.
+                    # That is slow, so move them behind the changes that can still be batched.
                     self._queue.sort(key=lambda each: each.alone)
         finally:
             self._is_writing = False
@@ -122,7 +128,10 @@ class ChangeWriter:
             self._queue.clear()
 
     def _admit(self) -> None:
-        """Move about two transactions' worth of changes from the clients' fair queue to ours."""
+        """Move about two transactions' worth of waiting changes to the queue for writing.
+
+        The clients take turns, so that none can crowd out the others.
+        """
         size = sum(len(each.request.value) for each in self._queue)
         while self._waiting and len(self._queue) < CONSIDERED_MAX and size < 2 * BYTES_AT_ONCE:
             client, pending = self._waiting.pop()
@@ -179,7 +188,10 @@ class ChangeWriter:
         return not (first.alone or pending.alone) and self._account(its) == self._account(change)
 
     def _account(self, change: Change) -> tuple[bool, object]:
-        """Return whether a change is exempt from quotas, and else its innermost prefix quota."""
+        """Return whether a v2 change is exempt from quotas, and which prefix quota covers it.
+
+        Of nested prefix quotas this is the innermost; it is None for an exempt change.
+        """
         if self._is_unmetered(change):
             return True, None
         covering = self._applier.quotas.covering(records.node_key(change.event.key))
@@ -253,7 +265,9 @@ class ChangeWriter:
         return [*found, put(records.event_key(change.event.index), event)]
 
     def _delete_leased(self, change: Change) -> Iterator[rpc.RequestOp]:
-        """Delete nodes with a TTL before their directory, as far as they fit in the transaction.
+        """Yield separate deletions for the nodes with a TTL in a directory that is being deleted.
+
+        They precede the directory's deletion, and are limited to what fits in the transaction.
 
         A member of release 0.2.0 otherwise keeps them, and writes their expiry endlessly.
         """
@@ -270,7 +284,8 @@ class ChangeWriter:
         ttl = pending.request.ttl
         index = change.event.index
         if ttl is not None and ttl < self._local.config.min_lease_ttl:
-            # A lease lasts at least an election timeout, so revoke it early for a shorter v2 TTL.
+            # A v2 TTL is implemented by a lease, but leases have a minimum TTL of at least an
+            # election timeout. For a shorter v2 TTL, set a timer that revokes the lease on time.
             self._loop.call_later(ttl, self._release, [pending.lease])
         self._release(change.released)
         # Search the history from its end: the event is among the newest, and there may be a
@@ -314,8 +329,9 @@ def _must_wait(request: KeyRequest, touched: list[str]) -> bool:
 
     Such a request need not be planned yet.
     """
-    # Assume no conflict for a key with a generated (in-order) name or for an expiry, because their
-    # paths are known only once the change is planned.
+    # A request that creates a key with a generated name, or that expires a node by its lease, has
+    # no final path yet. It cannot be compared with the batch's paths, so assume no conflict for
+    # now.
     if request.in_order or not request.path:
         return False
     return any(_is_related(request.path, other) for other in touched)

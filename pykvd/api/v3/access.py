@@ -38,7 +38,7 @@ class CallerLogin(NamedTuple):
 
 
 class Asking(Protocol):
-    """What a Call, a Stream and an AsyncStream have in common to identify their caller."""
+    """The attributes of any gRPC call, unary or streaming, that identify its caller."""
 
     @property
     def metadata(self) -> Mapping[str, str | bytes]:
@@ -92,7 +92,10 @@ class Access:
         return caller
 
     def login(self, call: Asking) -> CallerLogin | None:
-        """Return the caller's login for `permit_watch`; None without auth or valid credentials."""
+        """Record who makes a long-running call, so that its permissions can be checked again.
+
+        The result is for `permit_watch`. It is None without auth or valid credentials.
+        """
         with suppress(RpcError):
             caller = self._identify(call) if self._auth.enabled else None
             if caller is not None and caller.revision >= self._auth.revision:
@@ -200,7 +203,7 @@ class Access:
             raise Failure.PERMISSION_DENIED.error()
 
     def recheck(self, caller: Caller) -> None:
-        """Raise if auth has changed since the caller was permitted; long reads call this."""
+        """Raise if auth settings have changed since a long read's permissions were checked."""
         changed = self._auth.enabled if caller is None else caller.revision != self._auth.revision
         if changed:
             raise Failure.AUTH_OLD_REVISION.error()

@@ -24,35 +24,37 @@ if TYPE_CHECKING:
 
 #: A response up to this size reserves no memory, so everyday reads never wait behind large lists.
 UNRESERVED_ANSWER_BYTES = 256 << 10
-#: The bytes that all Range requests together may read before they reserve memory. A Range that fits
-#: into this allowance need not measure its length first.
+#: A Range normally measures its response and reserves that much memory before it reads. To spare
+#: most Ranges the measuring, all of them together may read this many bytes without a reservation.
 AHEAD_BYTES = 32 << 20
 #: The bytes of unread responses that stay in memory after a compaction; the rest goes to temporary
 #: files, if those have room.
 KEPT_BYTES = 32 << 20
-#: The most memory for a list that is sent while it is being read, unless its records are very
-#: large.
+#: The most memory that a Range needs if its response is sent to the client while the keys are still
+#: being read. Only very large key-value pairs make it need more.
 LIST_BYTES = 1 << 20
-#: A client that has read nothing for this many seconds is stalled. Other clients wait that long for
-#: its memory; a shorter time would mistake a pause for a stall.
+#: A client that has read nothing for this many seconds counts as stalled, and other responses stop
+#: waiting for the memory that its unread data takes. With a shorter time, a client that merely
+#: pauses would count as stalled.
 STALL_S = 5.0
 #: Seconds between two polls of the memory in use while responses wait: connections do not report
 #: freed memory. So a response waits at most this long after its memory is free.
 POLL_S = 0.01
 
-# One connection's share of `--connection-memory-bytes`. Two connections that use up their shares
-# leave half of the memory for the requests of all others.
+# The fraction of `--connection-memory-bytes` that one connection may use for responses (its share).
+# Even two connections at this limit leave half of the memory to all others.
 SHARE = 1 / 4
-#: The fraction of `--connection-memory-bytes` that responses may use for reading ahead; the same
-#: fraction is allowed for bytes that slow clients have not read. Both together equal one
-#: connection's share.
+#: The fraction of `--connection-memory-bytes` that is allowed for each of two uses: data that
+#: Ranges read before they reserve memory, and data kept for slow clients. Both together equal what
+#: one connection may use (`SHARE`).
 AHEAD_OR_KEPT_PART = 1 / 8
-#: A response up to this fraction of the connection memory (a quarter of a share) is "modest": it
-#: may overtake a large waiting response, which it delays only a little.
+#: A response of at most this fraction of `--connection-memory-bytes` counts as "modest": it may
+#: begin ahead of a larger response that is waiting for memory, because it delays that response only
+#: a little.
 MODEST_PART = 1 / 16
-#: Small ("modest") responses and bytes kept for slow clients may fill this fraction of
-#: `--connection-memory-bytes`. It must be below nine tenths, because an overflow of that limit ends
-#: calls until only nine tenths are in use.
+#: Small responses that skip the queue for memory, and data kept for slow clients, are admitted
+#: until this fraction of `--connection-memory-bytes` is in use. It must be below 0.9, because after
+#: an overflow of that limit the server ends calls until the use is down to 0.9.
 FULL_PART = 7 / 8
 
 
@@ -109,7 +111,7 @@ class AnswerMemory:
 
     @property
     def is_crowded(self) -> bool:
-        """Whether memory is so scarce that even a response read in one step must `reserve`."""
+        """Whether memory is so scarce that even a short read must reserve it for its response."""
         return self._used > SHARE * self._budget.limit
 
     def reservation(self, peer: str) -> Reservation:
@@ -119,7 +121,7 @@ class AnswerMemory:
     def count(
         self, reservation: Reservation, *, size: int = 0, ahead: int = 0, kept: int = 0
     ) -> None:
-        """Add bytes to a reservation, or subtract them, without checking any limit."""
+        """Adjust the bytes of memory that are reserved for a response, without checking limits."""
         reservation.size += size
         reservation.ahead += ahead
         reservation.kept += kept
@@ -138,7 +140,7 @@ class AnswerMemory:
         )
 
     def try_keep(self, reservation: Reservation, size: int, *, is_last_resort: bool) -> bool:
-        """Reserve memory for bytes that a slow client has not taken, if there is room."""
+        """Reserve memory for response bytes that a slow client has not read, if there is room."""
         limit = self._budget.limit
         most = SHARE * limit if is_last_resort else min(KEPT_BYTES, AHEAD_OR_KEPT_PART * limit)
         if self._kept + size > most or self._used + size > FULL_PART * limit:
@@ -234,7 +236,7 @@ class AnswerMemory:
         return has_admitted
 
     def _may_exceed(self, peer: str, use: _ConnectionUsage, now: float) -> bool:
-        """Whether a connection may begin one more response although it has used up its share.
+        """Whether a connection that is over its memory allowance may begin one more response.
 
         A stalled client may be waiting for this response before it reads its other streams.
         """
@@ -247,8 +249,9 @@ class AnswerMemory:
         if not is_behind_another and use.total <= self._most_beside(size):
             return True
         limit = self._budget.limit
-        # Only one response per connection may overtake at a time; otherwise a large response might
-        # never begin.
+        # A small response may begin ahead of a large one that waits for memory, but only one per
+        # connection at a time. Otherwise a steady flow of small responses could starve the large
+        # one.
         may_pass = not is_behind_another or use.by_peer[peer] <= UNRESERVED_ANSWER_BYTES
         if size > MODEST_PART * limit or not may_pass or use.total + size > FULL_PART * limit:
             return False

@@ -234,8 +234,8 @@ class LocalStream(BaseStream):
         """Pass the client's queued requests to the service again."""
         if self._paused:
             self._paused = False
-            # Deliver the queued requests in a later loop iteration: the service may be in the
-            # middle of handling a message.
+            # Deliver the queued requests in a later event loop iteration, because the service may
+            # have called this method while it is still handling the previous request.
             asyncio.get_running_loop().call_soon(self._hand_over)
 
     def request(self, message: bytes, *, last: bool) -> None:

@@ -139,7 +139,7 @@ class Guard:
             raise RpcError(Code.UNAVAILABLE, CORRUPT_TEXT) if is_read else Failure.CORRUPT.error()
 
     async def _handle_later(self, handler: UnaryHandler, call: Call, payload: bytes) -> None:
-        """Handle a call after all earlier logins are applied."""
+        """Handle a call once this member has caught up, so that it knows the caller's login."""
         await self._reads.read_barrier()
         reply = handler(call, payload)
         if reply is not None:
@@ -184,7 +184,8 @@ class Guard:
             streams, self._streams = self._streams, {}
             for stream, receiver in streams.items():
                 stream.finish(Failure.NO_LEADER.code, Failure.NO_LEADER.text)
-                # The receiver did not end the stream itself: notify it to release its watchers.
+                # The stream was ended here and not by its handler, so tell the handler that it is
+                # closed; a watch stream then releases its watchers.
                 receiver.closed()
         if self._streams:
             self._schedule()

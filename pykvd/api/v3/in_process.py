@@ -82,7 +82,10 @@ class InProcessServices:
         self._posting = threading.Lock()
 
     def post(self, step: Callable[[], None]) -> bool:
-        """Run a step on the loop, from another thread; returns False if the server has ended."""
+        """Schedule a function on the server's event loop from another thread.
+
+        Returns False if the server has ended.
+        """
         with self._posting:
             if not self._refuses_posts:
                 self.loop.call_soon_threadsafe(step)
@@ -162,7 +165,10 @@ class InProcessServices:
             stream.refuse(Failure.STOPPED.error())
 
     def refuse_posts(self) -> None:
-        """End all remaining calls. Steps posted before still run in the next loop iteration."""
+        """Fail all remaining calls, and accept no more functions from other threads (`post`).
+
+        Functions that were posted before still run in the next loop iteration.
+        """
         self.close()
         for call in list(self._calls):
             call.abandon()

@@ -130,8 +130,9 @@ class KeepAliveStream:
         seconds = self._peers.time_left(deadline)
         auth = self._applier.auth
         if auth.enabled and not auth.is_admin(self._user()):
-            # The plain peer call does not tell the leader who the caller is. So this member catches
-            # up on the lease's keys and checks the permission itself.
+            # A renewal that is forwarded on its own, outside a batch, does not tell the leader who
+            # the caller is. So this member checks the permission itself, after catching up so that
+            # it knows all keys of the lease.
             await self._reads.read_barrier()
             self._permit(lease_id)
         request = rpc.LeaseKeepAliveRequest(ID=lease_id).SerializeToString()

@@ -189,8 +189,8 @@ class KVService:
             try:
                 self._permissions.check_delete(caller, request)
             except RpcError:
-                # The delete will be refused when it is applied, so reserve no memory for its
-                # response.
+                # The caller lacks the permission, so the delete will be refused when it is applied.
+                # Its response will have no previous key-value pairs, so reserve no memory for them.
                 lists = []
         propose = partial(
             self._proposals.propose,
@@ -292,8 +292,9 @@ class KVService:
         if write is not None and write.refuse_holders:
             write.refuse_holders = False
             check = self._refuse_holders(request, write)
-            # If the check for lock keys among a queue's items takes more than one step, as at the
-            # first read of a long queue, finish it in a task.
+            # Before an item is taken from a queue, the queue is checked for keys that belong to a
+            # lock. If that check does not end at once, as at the first read of a long queue, finish
+            # it in a background task and propose the transaction from there.
             for _ in check:
                 rest = partial(self._run_txn, call, request, payload, write, caller, valid=valid)
                 self._tasks.run(call, self._propose_after(call, check, rest))
@@ -336,7 +337,7 @@ class KVService:
         return None
 
     def _copied(self, request: TxnOp) -> int:
-        """Return the bytes that a transaction may copy with `ignore_value`.
+        """Return the size of the existing values that a transaction's `ignore_value` puts rewrite.
 
         Counting stops at the largest cost of a log entry.
         """
@@ -372,8 +373,9 @@ class KVService:
 
     def _refuse_holders(self, template: TxnOp, write: WriteRequest) -> Work[None]:
         sees_holder = yield from self._applier.picker.sees_holder(template, write.pick)
-        # Refuse to take an item from a queue that contains a lock's key, unless this is a retry: a
-        # retry must get the item that its first attempt has taken.
+        # Refuse to take an item from a queue whose prefix also contains a lock's key, which could
+        # be taken by mistake. A retry of a write that was already applied is exempt, because it
+        # must get the item that its first attempt took.
         if sees_holder and not self._applier.receipts.has(write):
             raise RpcError(Code.FAILED_PRECONDITION, HOLDER_IN_QUEUE)
 

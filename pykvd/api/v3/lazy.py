@@ -50,7 +50,10 @@ def lazy_handlers(
 def add_concurrency_services(
     unary: dict[str, UnaryHandler], streams: dict[str, StreamHandler]
 ) -> None:
-    """Add the Lock and Election services, which call other handlers in the same tables."""
+    """Add the handlers of the Lock and Election services to the server's tables of handlers.
+
+    These services call other handlers in the same tables.
+    """
 
     @cache
     def election() -> ElectionService:

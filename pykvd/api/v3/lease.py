@@ -195,7 +195,9 @@ class LeaseService:
         """
         ttl = self._lessor.renew(lease_id, self._now())
         while ttl and (covers := self._local.covers_renewal) and not await covers(lease_id):
-            # The lease's holder is waiting for a stalled disk, so keep its lease alive meanwhile.
+            # The response must wait until the renewal would survive a restart, and the disk is
+            # stalled. Renew the lease again meanwhile, so that it does not expire while its client
+            # waits.
             ttl = self._lessor.renew(lease_id, self._now())
         lease = self._lessor.leases.get(lease_id)
         if not ttl or lease is None or not (lease.recorded or self._lessor.frozen):

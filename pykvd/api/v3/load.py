@@ -157,7 +157,7 @@ class LoadService:
         reply: type[R],
         silent: MutableSequence[str],
     ) -> list[tuple[str, R]]:
-        """Call every member and return their names and responses, which take `seconds`.
+        """Call every member, allowing `seconds` for its work; return the names and responses.
 
         The names of members whose call failed are added to `silent`.
         """
@@ -184,7 +184,10 @@ class LoadService:
 
 
 def _weight(row: pb.Usage) -> tuple[float, int, int]:
-    """Return a row's cost for sorting; bytes are weighted as in the clients' fair queue."""
+    """Return the sort key of a load report's row: its time plus its bytes converted to time.
+
+    The conversion is the one that the fair queue of clients uses.
+    """
     return row.time_us / 1e6 + row.bytes / SECOND_COST, row.watches, row.requests
 
 

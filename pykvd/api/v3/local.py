@@ -24,8 +24,9 @@ R = TypeVar("R", bound=Message)
 
 
 WATCH_ENDED = "the watch has ended"
-#: The status codes that describe the end of the client's own call, and so are passed on unchanged.
-#: All other codes come from an inner call.
+#: When a service calls another service in-process, errors with these codes reach the client
+#: unchanged, because they describe the end of the client's own call. All other errors are reported
+#: as UNKNOWN.
 CONTEXT_CODES = frozenset({Code.CANCELLED, Code.DEADLINE_EXCEEDED})
 
 

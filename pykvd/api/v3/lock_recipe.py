@@ -104,8 +104,8 @@ class LockRecipe:
         try:
             await self.leave(contender.key, contender.revision)
         except RpcError:
-            # The key will vanish with its lease. Let the caller see the earlier failure instead of
-            # this one.
+            # Ignore a failure to delete the contender's lock key: the key vanishes with its lease,
+            # and the caller should see the error that made it give up the lock.
             return
 
     async def _confirm(self, contender: Contender) -> rpc.ResponseHeader | None:

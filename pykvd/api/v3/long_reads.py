@@ -47,7 +47,8 @@ from pykvd.store.mvcc.reads import (
 from pykvd.store.mvcc.slow_readers import RevisionPin
 from pykvd.store.mvcc.store import SMALL_STEPS
 
-#: The most bytes, besides one record, that are queued for a Range that is sent while it is read.
+#: A large Range response is sent while the keys are still being read. At most this many bytes of
+#: it, plus one key-value pair, wait in memory for the client.
 WINDOW_BYTES = SLICE_BYTES + STEP_BYTES
 
 
@@ -75,11 +76,13 @@ class LongReads:
         self._scheduler = answers.scheduler
 
     async def range(self, call: Call, request: rpc.RangeRequest) -> None:
-        """Serve a long Range from local state, which must be recent enough."""
+        """Serve a large Range from this member's store; the caller ensures it is up to date."""
         await self._run(call.peer, partial(self._range, call, request))
 
     async def _run(self, peer: str, read: Callable[[Reservation], Awaitable[None]]) -> None:
-        """Run a read, and restart it whenever a compaction or snapshot releases its revision.
+        """Run a long read, and restart it if it must give up its revision before it responds.
+
+        A compaction or a snapshot can require that.
 
         If the request names a revision that is gone by then, the read itself refuses it.
         """
@@ -141,7 +144,10 @@ class LongReads:
         await asyncio.sleep(0)
 
     def _read_ahead(self, steps: Pieces[None], reservation: Reservation) -> Pieces[bool]:
-        """Yield a read's first steps while little memory is in use; return whether it finished."""
+        """Read the start of a Range without a memory reservation, while memory is plentiful.
+
+        Yields the encoded data, and returns whether the whole Range was read.
+        """
         while self.memory.may_read_ahead():
             if (pieces := next(steps, None)) is None:
                 return True
@@ -206,7 +212,7 @@ class LongReads:
     async def write(
         self, call: Call, ranges: list[rpc.RangeRequest], propose: Callable[[], None]
     ) -> None:
-        """Reserve memory for the ranges in a write's response, then propose the write."""
+        """Propose a write after reserving memory for the key ranges that its response returns."""
         size = 0
         store = self._store
         with store.pinning(store.revision), suppress(CompactedError):
@@ -245,7 +251,8 @@ class LongReads:
         recheck = partial(self._check_stream, stream, self._access.login(stream), request)
         revision = self._revision_of(request)
         header = self._applier.present_header()
-        # A stream's records are not measured, so assume the largest that a request can write.
+        # A RangeStream does not measure its key-value pairs in advance, so reserve memory as if one
+        # were as large as the request size limit allows.
         largest = self._local.config.max_request_bytes
         with self._store.slow_readers.pin(revision) as pin:
             await self._reserve(reservation, HIGH_WATER + largest, pin)
@@ -255,7 +262,7 @@ class LongReads:
 
 
 class _OvertakenError(Exception):
-    """A read has given up its revision before its response began, and must start over."""
+    """A long read must start over: it lost its revision before its response began."""
 
 
 def _ignore(*_: object) -> None:
@@ -263,7 +270,7 @@ def _ignore(*_: object) -> None:
 
 
 class _StreamOutlet:
-    """An `Outlet` that sends the pieces of each step as one message."""
+    """Writes a RangeStream response to its gRPC stream, one message per batch of encoded data."""
 
     def __init__(self, stream: AsyncStream) -> None:
         self._stream = stream

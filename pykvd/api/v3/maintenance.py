@@ -42,8 +42,8 @@ from pykvd.store.mvcc.errors import CORRUPT_TEXT
 SNAPSHOT_CHUNK = 32 * 1024
 #: Bytes of a snapshot read from the store in one step.
 SNAPSHOT_READ = 1 << 20
-#: Seconds after which a snapshot client that reads nothing is cut off, but only while all download
-#: slots are taken.
+#: A snapshot download whose client has read nothing for this many seconds is aborted, but only
+#: while the limit of concurrent downloads is reached.
 SNAPSHOT_IDLE_TIMEOUT_S = 60.0
 _SNAPSHOT_VERSION = rpc.SnapshotResponse(version=STORAGE_VERSION).SerializeToString()
 #: A defragmentation waits for a running compaction for this many seconds, or for half of its

@@ -24,7 +24,7 @@ _log = get_logger("migration")
 
 
 class MigrationService:
-    """The Fill method, which writes migrated data."""
+    """Serves the gRPC method Fill, by which `migrate-from` writes another cluster's data here."""
 
     def __init__(
         self,
@@ -85,8 +85,9 @@ class MigrationService:
         endings = self._endings
         header = await self._proposals.execute(Command.FILL, request, caller, call)
         if self._endings != endings or (had_ended and self._applier.lessor.leases):
-            # A client's request ended the migration just before this BEGIN was applied. BEGIN has
-            # restarted the migration, so end it again with a FINISH.
+            # A migration ends when an ordinary client writes or uses a lease. That happened just
+            # before this BEGIN request was applied and restarted the migration, so end it again
+            # with a FINISH request.
             request.action = FillRequest.FINISH
             # The FINISH fails if the client's next request has already ended the migration again.
             with suppress(RpcError):
@@ -104,9 +105,9 @@ class MigrationService:
 
 
 def _ended() -> RpcError:
-    # Use ALREADY_EXISTS, because every release of `pykvctl migrate-from` stops at that code. It
-    # would go on after ABORTED, and after FAILED_PRECONDITION, which it takes to mean feature level
-    # 1.
+    # Report an ended migration as ALREADY_EXISTS, because every release of `pykvctl migrate-from`
+    # stops at that code. It would keep copying after ABORTED, and also after FAILED_PRECONDITION,
+    # which it takes to mean that the cluster's feature level is too low for Fill.
     return RpcError(
         Code.ALREADY_EXISTS,
         "pykvd: the migration to this cluster has ended, by --finish or because a client has "

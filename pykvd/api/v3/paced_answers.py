@@ -27,18 +27,21 @@ _log = get_logger("api")
 
 
 class Outlet(Outgoing, Protocol):
-    """The destination of a response that is sent in parts. One `add` may join its pieces."""
+    """The destination of a long response that is sent bit by bit as the client reads it.
+
+    The byte strings of one `add` may be joined.
+    """
 
     @property
     def drained(self) -> asyncio.Event:
-        """An event that is set when the client has read enough that the outlet may have room."""
+        """An event that is set when the client has read enough that more data may be sent."""
 
     @property
     def is_full(self) -> bool:
-        """Whether further pieces should wait for the client to read."""
+        """Whether sending more of the response should wait until the client has read some."""
 
     def add(self, pieces: list[bytes]) -> bool:
-        """Write pieces; returns whether to end the time slice."""
+        """Send more bytes of the response; return whether the producer should pause."""
 
 
 class PacedAnswers:
@@ -64,7 +67,7 @@ class PacedAnswers:
         reservation: Reservation,
         check: Callable[[], None],
     ) -> None:
-        """Send all steps of a response to the outlet, and release its revision pin.
+        """Send a long response as fast as the client reads, and unpin its store revision.
 
         `check` may raise before each part. Raises RpcError with UNAVAILABLE if the rest cannot be
         kept.
@@ -100,7 +103,10 @@ def report_cut(peer: str, error: SpoolError) -> None:
 
 
 def _until_wanted(steps: Pieces[None], pin: RevisionPin) -> Pieces[bool]:
-    """Yield a response's parts until maintenance wants its revision; return whether it ended."""
+    """Yield a response's data until a compaction or the like needs its revision unpinned.
+
+    Returns whether the response is complete.
+    """
     while not pin.is_wanted:
         if (pieces := next(steps, None)) is None:
             return True
@@ -123,7 +129,8 @@ class Rest:
         self._threads = answers.threads
         self._reservation = reservation
         self._chunks: deque[Chunk] = deque()
-        #: Parts that were added, but are neither counted as memory nor written to a file yet.
+        #: Newly added response data, for which no memory is reserved and no temporary file is
+        #: written yet; `settle` does one or the other.
         self._new: list[Chunk] = []
         self._new_bytes = 0
         self._has_written = False
@@ -133,23 +140,26 @@ class Rest:
 
     @property
     def has_new(self) -> bool:
-        """Whether any added parts still wait for `settle` to store them."""
+        """Whether some added response data has neither reserved memory nor a file yet."""
         return bool(self._new)
 
     @property
     def must_settle(self) -> bool:
-        """Whether so many bytes wait for `settle` that no more should be added."""
+        """Whether so much added response data is unstored that `settle` must store it first."""
         return self._new_bytes >= PIPE_BYTES
 
     def add(self, pieces: list[bytes]) -> bool:
-        """Append pieces as one part; return whether `settle` should run before more are added."""
+        """Queue response bytes; return whether `settle` must store them before more are added."""
         if data := b"".join(pieces):
             self._new.append(Chunk(data))
             self._new_bytes += len(data)
         return self.must_settle
 
     async def settle(self) -> None:
-        """Store the new parts in memory or files, so that they can be taken. Raises SpoolError."""
+        """Reserve memory for the newly added response data, or else write it to temporary files.
+
+        Only then can the data be taken. Raises SpoolError.
+        """
         new, self._new = self._new, []
         size, self._new_bytes = self._new_bytes, 0
         if new and not self._memory.try_keep(self._reservation, size, is_last_resort=False):
@@ -167,7 +177,7 @@ class Rest:
             self._has_written = True
 
     async def take(self) -> bytes:
-        """Remove the first part, and return it. Raises SpoolError."""
+        """Remove and return the oldest chunk of queued response data. Raises SpoolError."""
         chunk = self._chunks.popleft()
         if not chunk.in_memory:
             return await asyncio.wrap_future(self._threads.submit(chunk.read))

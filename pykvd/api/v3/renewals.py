@@ -16,8 +16,8 @@ from pykvd.common.tasks import Tasks
 from pykvd.store.apply.applier import Applier
 from pykvd.store.auth.identity import Identity
 
-#: The peer call that renews a batch of leases. The request has lease ids, each followed by its
-#: caller; the response has a TTL for each.
+#: The call by which a follower asks the leader to renew a batch of leases. The request has each
+#: lease's id and the user who renews it; the response has a TTL for each lease.
 RENEW_BATCH: Final = "lease-renew-batch"
 _INT64: Final = Struct(">q")
 #: _NOBODY stands for the caller while auth is off. _DECLINED replaces the TTL of a renewal that the
@@ -32,7 +32,7 @@ class _Queued(NamedTuple):
 
 
 class Renewals:
-    """Renews leases from the leader's memory, and batches the renewals of a follower.
+    """The fast path of lease renewals: in memory on the leader, in batches from a follower.
 
     A result is the new TTL, or None for a renewal that needs a request of its own. That request may
     wait for the log or for a leader, and it reports errors. A batch never waits at the leader, so
@@ -54,7 +54,7 @@ class Renewals:
         peers.serve(RENEW_BATCH, self._serve_batch)
 
     def renew_here(self, lease_id: int) -> int | None:
-        """Renew a lease, if this member leads and nothing has to be confirmed or written first."""
+        """Renew a lease in memory, if this member leads and needs no quorum check or disk write."""
         lessor = self._applier.lessor
         now = self._loop.time()
         lease = lessor.leases.get(lease_id) if self._local.renews_leases(now) else None

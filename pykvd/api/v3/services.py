@@ -63,7 +63,10 @@ class Services:
 
     @property
     def overdue(self) -> dict[str, tuple[int, str]]:
-        """Errors for calls that time out but may still take effect, by method (as in etcd)."""
+        """Map each method that can change data to etcd's error for a call that timed out.
+
+        Such a call may still take effect.
+        """
         response = Failure.TIMEOUT.code, Failure.TIMEOUT.text
         return dict.fromkeys(self.unary.keys() - REPEATABLE, response)
 
@@ -129,7 +132,7 @@ def make_services(
 
 
 def make_answers(node: Node, scratch: Path, budget: MemoryBudget) -> PacedAnswers:
-    """Build the memory accounting and the temporary files that long responses share."""
+    """Build the sender of long responses, with its memory accounting and temporary files."""
     spool = client_spool(scratch, node.applier.store.backend, node.local.config.quota_bytes)
     return PacedAnswers(AnswerMemory(budget), spool, node.local.machine.stopwatch)
 

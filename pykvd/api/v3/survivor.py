@@ -18,7 +18,10 @@ GO_RETRY_TEXT = "there is no connection available"
 
 
 def is_survivor(local: LocalMember) -> bool:
-    """Whether a starting member has served before, has checked its data, and knows no leader."""
+    """Whether a restarting member may serve local reads while it waits for a majority.
+
+    That is so if it has served before, has checked its data, and knows no leader.
+    """
     own = local.membership.members.get(local.member_id)
     return own is not None and own.started and local.started and not local.leader
 
@@ -47,7 +50,8 @@ def survivor_streams(services: Services) -> dict[str, StreamHandler]:
     def refuse(stream: Stream) -> NoReturn:
         assert isinstance(stream, StreamCall)
         stream.refuse()
-        # The stream is already refused; raise only because there is no receiver to return.
+        # The client has its refusal already. A stream handler must either return an object that
+        # receives the client's messages or raise, so raise.
         raise Failure.NO_LEADER.error()
 
     return dict.fromkeys(services.streams, refuse)

@@ -162,7 +162,7 @@ class TimelineService:
         return self._applier.present_header() + response.SerializeToString()
 
     def _read(self, call: Call, read: Read) -> bytes | None:
-        """Run a linearizable read between two log entries.
+        """Run a linearizable read at a moment when no Raft entry is half applied.
 
         The revisions of an entry have their time only once the entry is fully applied.
         """

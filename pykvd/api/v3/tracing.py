@@ -106,8 +106,9 @@ class CallTracer:
                 return handler(call, payload)
             call.on_end = ours = self._start(path, call)
             reply = handler(call, payload)
-            # If the `Guard`, which wraps every handler, has replaced tracing's `on_end` callback
-            # with its own, call both.
+            # A call has only one `on_end` callback, which tracing uses to end the span. If the
+            # wrapped handler (its `Guard`) has replaced that callback with its own, arrange for
+            # both to be called.
             if call.on_end is not ours:
                 call.on_end = partial(_tell_both, ours, call.on_end)
             return reply

@@ -43,9 +43,10 @@ class WatchBacklog:
         #: compaction, is waiting for.
         self._wanted = 0
         self._changed = asyncio.Event()
-        #: This event is set while all queued responses are stored in memory or files. Maintenance
-        #: waits for it before it makes the next slow watch release its old revisions; otherwise the
-        #: unstored responses of all watches would pile up.
+        #: This event is set while every queued watch response has reserved memory or is in a
+        #: temporary file. A compaction makes slow watches queue their pending events one watch at a
+        #: time, and waits for this event in between, so that their responses do not all pile up in
+        #: memory.
         self._settled = asyncio.Event()
         #: The number of bytes that this backlog has written to the stream.
         self.size = 0
@@ -58,11 +59,17 @@ class WatchBacklog:
 
     @property
     def congested(self) -> bool:
-        """Whether to send no more events; they are accepted only to free a pinned revision."""
+        """Whether the store should hold back further events for this slow client.
+
+        Events are accepted only so that a watch can release its pinned revision.
+        """
         return not self._wanted or self._rest.must_settle
 
     def take_history(self, pin: RevisionPin) -> None:
-        """Accept a slow watch's events at any pace, until its pinned revision is released."""
+        """Queue a slow watch's pending events now, so that its old revisions can be compacted.
+
+        Events are accepted regardless of the client's pace until `pin` is released.
+        """
         self._wanted += 1
         pin.when_released(self._released)
         pin.put_away = self._settled
