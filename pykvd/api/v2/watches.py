@@ -21,7 +21,7 @@ CAPACITY = 1000
 
 
 class WatchListener(Protocol):
-    """The client's side of a v2 watch; `keys.Watch` implements it."""
+    """The client's side of a v2 watch; `keys.V2Watch` implements it."""
 
     def deliver(self, event: V2Event) -> None:
         """Send a matching event to the client."""
