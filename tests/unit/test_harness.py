@@ -97,7 +97,7 @@ def test_the_quick_pytest_mark_is_applied_only_in_test_files():
     assert [path for path in marking if not path.match("test_*")] == [ROOT / "tests/conftest.py"]
 
 
-def test_a_model_test_fails_if_too_many_of_its_runs_skip_an_invariant_check():
+def test_a_randomized_test_fails_if_too_large_a_share_of_its_runs_skip_an_invariant_check():
     runs = [Counter() for _ in range(4)]
     for counts, excused in zip(runs, [True, False, False], strict=False):
         assert excuses.skips(counts, "losses", excused=excused) == excused
@@ -117,7 +117,9 @@ CHOICES = {
 
 @pytest.mark.slow
 @pytest.mark.parametrize("mark", CHOICES)
-def test_ci_runs_only_the_first_seed_or_the_cases_marked_for_ci(tmp_path, mark):
+def test_pytest_marks_for_ci_select_which_cases_of_a_parametrized_test_run_by_default(
+    tmp_path, mark
+):
     cases, chosen = CHOICES[mark]
     settings = "[pytest]\naddopts = -m 'not long'\nmarkers =\n long\n in_ci\n one_in_ci"
     (tmp_path / "pytest.ini").write_text(settings)

@@ -58,7 +58,7 @@ def test_the_shards_of_the_long_suite_together_run_each_test_exactly_once(tmp_pa
 
 
 @pytest.mark.slow
-def test_a_failed_run_resumes_at_the_failure_and_a_green_run_starts_over(tmp_path):
+def test_rerunning_a_failed_long_suite_runs_only_the_tests_that_have_not_passed(tmp_path):
     (tmp_path / "break-2").touch()
     assert run(tmp_path, "1/1") == (1, ALL)
     (tmp_path / "break-2").unlink()

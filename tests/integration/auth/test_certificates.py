@@ -108,7 +108,9 @@ def test_a_token_takes_precedence_over_the_client_certificate(certified: Certifi
         assert put(client, OWN, ("token", "none")) == invalid
 
 
-def test_the_certificate_of_a_gateway_request_identifies_no_user(certified: Certified) -> None:
+def test_a_request_with_grpc_gateway_metadata_is_not_authenticated_by_its_client_certificate(
+    certified: Certified,
+) -> None:
     with certified.client("root") as client:
         assert put(client, OWN, ("grpcgateway-accept", "*/*")) == USER_EMPTY
 

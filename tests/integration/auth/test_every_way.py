@@ -86,7 +86,9 @@ def way_in(request: pytest.FixtureRequest) -> Iterator[Entrance]:
         yield way_in
 
 
-def test_every_rpc_enforces_permissions_on_every_access_path(way_in: Entrance) -> None:
+def test_every_rpc_enforces_permissions_directly_and_through_gateways_and_proxies(
+    way_in: Entrance,
+) -> None:
     with (
         way_in.connect() as client,
         Client(way_in.server.endpoint) as member,

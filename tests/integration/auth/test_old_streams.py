@@ -56,7 +56,7 @@ CHANGES = {
 }
 
 
-def test_an_open_stream_with_an_expired_token_creates_watches_until_its_user_is_modified(site):
+def test_an_open_watch_stream_accepts_new_watches_after_token_expiry_until_its_user_changes(site):
     streams = {}
     try:
         for name in (*CHANGES, "untouched"):

@@ -83,7 +83,7 @@ def test_the_steady_benchmark_reports_nonzero_figures_for_the_chosen_rows():
     assert "0" not in figures
 
 
-def test_the_only_flag_runs_the_chosen_commands_and_their_prerequisites():
+def test_benchmarking_only_defrag_also_runs_the_compaction_that_it_depends_on():
     result = run("commands", "--servers=pykvd", "--rounds=1", "--keys=300", "--only=defrag")
     rows = re.findall(r"\| `(.*)` \|", result.stdout)
     assert (result.exit_code, rows) == (0, ["compaction --physical", "defrag"] * 2), result.output

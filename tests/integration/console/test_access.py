@@ -25,7 +25,9 @@ REQUESTS = """async () => {
 
 
 @pytest.mark.parametrize("workers", [0, 1])
-def test_a_page_under_an_unlisted_host_name_cannot_reach_the_api(browser, workers):
+def test_a_browser_page_on_a_host_name_outside_the_host_whitelist_gets_421_from_the_api(
+    browser, workers
+):
     metrics = free_port()
     flags = ["--enable-v2", "--enable-ui", "--host-whitelist=*,listed.test", f"--workers={workers}"]
     with (

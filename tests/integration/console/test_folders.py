@@ -149,7 +149,7 @@ def test_a_folder_rename_stopped_by_a_concurrent_write_can_be_finished_without_l
 
 @long
 @pytest.mark.parametrize(("folder", "query"), [("/app/db/", ""), ("app:db:", "?sep=:")])
-def test_renaming_a_folder_without_its_trailing_separator_keeps_the_separator(
+def test_renaming_a_folder_to_a_name_without_a_trailing_separator_appends_the_separator(
     tab: Console, client: Client, folder: str, query: str
 ) -> None:
     client.put(f"{folder}host", "h")
@@ -159,7 +159,7 @@ def test_renaming_a_folder_without_its_trailing_separator_keeps_the_separator(
 
 
 @long
-def test_keys_of_sibling_prefixes_are_deleted_only_after_explicit_confirmation(
+def test_changing_a_prefix_without_a_trailing_slash_needs_confirmation_for_sibling_prefixes(
     tab: Console, client: Client
 ) -> None:
     client.put("/shop-prod/db", "1")
@@ -182,7 +182,9 @@ def test_keys_of_sibling_prefixes_are_deleted_only_after_explicit_confirmation(
 
 
 @long
-def test_a_rename_onto_its_own_keys_is_refused(tab: Console, client: Client) -> None:
+def test_a_folder_rename_is_refused_if_a_key_would_be_both_source_and_destination(
+    tab: Console, client: Client
+) -> None:
     client.put("/self/a", "1")
     client.put("/self/in/a", "2")
     dialog = review(tab, "#/keys//self/", "Rename", "/self/in/")

@@ -63,7 +63,9 @@ def test_semaphores_with_nested_names_get_separate_cards(tab, client):
         assert card(page, "net/log") == {"Held by": 1}
 
 
-def test_a_lock_is_shown_as_blocked_by_older_leased_keys_but_not_by_unleased_keys(tab, client):
+def test_the_leases_page_shows_a_lock_as_blocked_by_an_older_lock_nested_under_its_name(
+    tab, client
+):
     client.put("outer/data", "")
     with client.lock("outer"), client.lock("outer/later"), client.lock("blocked/inner"):
         contend(client, "blocked")
@@ -86,7 +88,7 @@ def test_semaphore_holders_are_shown_despite_10000_other_keys_under_its_prefix(t
         assert card(opened(tab), "big") == {"Held by 2 of 2": 2}
 
 
-def test_leases_of_claimed_and_delayed_queue_jobs_name_the_job_and_warn_before_revoke(
+def test_the_leases_page_names_the_queue_job_of_each_lease_and_warns_before_revoking_it(
     browser, server, client
 ):
     queue = client.namespace("/shop/").queue("mail")
@@ -134,7 +136,7 @@ def tenant(browser, kind):
             yield root.namespace("/shop/"), tab
 
 
-def test_a_prefix_limited_user_sees_its_lock_and_claimed_job_among_10000_queued_jobs(browser):
+def test_the_leases_page_shows_a_non_root_users_lock_and_claim_despite_10000_queued_jobs(browser):
     with tenant(browser, PYKVD) as (shop, tab):
         queue = shop.queue("jobs")
         for number in range(101):

@@ -119,7 +119,7 @@ def test_editing_a_large_value_preserves_its_mixed_line_endings(tab, client):
     assert client.get(key).value == b"#" + value + b"#"
 
 
-def test_the_review_and_the_text_view_show_carriage_returns(tab, client):
+def test_the_save_preview_and_the_value_view_show_carriage_returns_as_escapes(tab, client):
     _, area = edit(tab, client, b"a\r\nb\rc\n")
     area.fill("ax\nbx\ncx\n")
     review(tab.page)
@@ -129,7 +129,7 @@ def test_the_review_and_the_text_view_show_carriage_returns(tab, client):
     tab.page.locator("pre.value", has_text=r"ax\x0d\x0a bx\x0d cx").wait_for()
 
 
-def test_formatting_json_keeps_its_line_ends_and_the_review_shows_it(tab, client):
+def test_formatting_a_json_value_keeps_crlf_and_the_save_preview_shows_the_change(tab, client):
     key, _ = edit(tab, client, b'{"a":1}\r\n')
     tab.page.get_by_role("button", name="Format").click()
     review(tab.page)

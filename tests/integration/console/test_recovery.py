@@ -200,7 +200,9 @@ def test_an_overdue_health_report_changes_the_banner_to_health_unknown(browser, 
 
 
 @pytest.mark.long
-def test_a_window_without_websockets_or_free_connections_shows_out_of_date(browser, server, client):
+def test_a_window_out_of_http_connections_without_websockets_shows_an_out_of_date_banner(
+    browser, server, client
+):
     client.put("/crowded/key", "first")
     with console(browser, server.url) as tab:
         refuse_websockets(tab.context)
@@ -232,7 +234,7 @@ def expect_in_panes(pages: list[Page], text: str) -> None:
         page.locator(".pane").get_by_text(text).wait_for()
 
 
-def test_past_revision_pages_recover_once_a_restored_store_reaches_their_revision(
+def test_a_page_of_a_revision_lost_in_a_restore_reloads_once_that_revision_exists_again(
     browser, own_server
 ):
     copy_directory(own_server)
@@ -252,7 +254,7 @@ def test_past_revision_pages_recover_once_a_restored_store_reaches_their_revisio
 
 
 @pytest.mark.long
-def test_past_revision_pages_refresh_after_a_restore_while_their_tabs_were_hidden(
+def test_hidden_tabs_showing_a_past_revision_display_the_restored_data_when_shown_again(
     browser, own_server
 ):
     copy_directory(own_server)

@@ -97,7 +97,7 @@ def test_a_gateway_transaction_runs_its_success_or_failure_branch(server: Server
         ("kv/lease/timetolive", {"ID": 424242}, {"header", "ID", "TTL"}),
     ],
 )
-def test_gateway_calls_of_the_other_services_return_their_expected_fields(
+def test_gateway_maintenance_cluster_and_lease_calls_return_their_expected_json_fields(
     server: Server, path: str, body: object, keys: set[str]
 ) -> None:
     answer = call(server.endpoint, f"/v3/{path}", body)

@@ -90,7 +90,9 @@ def test_a_large_unary_call_over_a_websocket_gets_its_response_and_a_normal_clos
 
 
 @pytest.mark.parametrize("ending", ["close", "bad JSON", "too large", "reset"])
-def test_a_websockets_watchers_are_freed_however_it_ends(server, ending):
+def test_a_websockets_watcher_is_freed_after_a_close_reset_bad_json_or_oversized_message(
+    server, ending
+):
     with open_socket(server.endpoint, "/v3/watch") as watch:
         watch.send(CREATE)
         assert result(watch)["created"]

@@ -85,7 +85,7 @@ def test_the_slow_request_list_names_each_client_and_is_readable_only_by_root():
             assert "permission denied" in err
 
 
-def test_top_shows_users_prefixes_and_watches():
+def test_pykvctl_top_reports_request_load_grouped_by_user_and_by_key_prefix():
     with running(PYKVD, [QUICK_LOGINS]) as server:
         turn_auth_on(server)
         with (
@@ -164,7 +164,7 @@ def test_gateway_and_v2_requests_appear_in_the_audit_and_slow_request_logs():
         assert [slow[each["peer"]] for each in changes] == ["Put", "v2 PUT"]
 
 
-def test_expiries_are_audited_under_a_reserved_server_user_name():
+def test_v2_ttl_expiries_are_audit_logged_under_a_reserved_user_name_for_the_server():
     with running(PYKVD, ["--audit-log=writes", "--enable-v2"]) as server:
         v2 = urllib.request.Request(f"{server.url}/v2/keys/a", b"value=1&ttl=1", method="PUT")
         urllib.request.urlopen(v2).close()

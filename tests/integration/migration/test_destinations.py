@@ -54,7 +54,7 @@ def test_migrating_a_server_to_itself_under_another_name_is_refused_before_any_w
 @pytest.mark.etcd
 @pytest.mark.in_ci("grpc_proxy")
 @pytest.mark.parametrize("intermediary", Intermediary, ids=str)
-def test_another_member_of_the_source_is_refused_also_behind_a_proxy(
+def test_migrating_to_another_member_of_the_source_cluster_is_refused_even_through_a_proxy(
     intermediary: Intermediary,
 ) -> None:
     with clustered() as cluster:
@@ -66,7 +66,7 @@ def test_another_member_of_the_source_is_refused_also_behind_a_proxy(
             assert_refused_as_same(front.endpoint, first)
 
 
-def test_a_list_of_endpoints_that_includes_the_source_is_refused() -> None:
+def test_migration_is_refused_if_the_destination_endpoints_include_the_source() -> None:
     with running(PYKVD) as source, running(PYKVD) as other:
         assert_refused_as_same(source.endpoint, f"{other.endpoint},{source.endpoint}")
 
@@ -83,7 +83,9 @@ def twins(kind: Kind) -> Iterator[tuple[Server, Server]]:
 @pytest.mark.etcd
 @pytest.mark.parametrize("kind", [PYKVD, newest_etcd()[1]], ids=lambda kind: kind.name)
 @pytest.mark.parametrize("lead", [0, 1], ids=["equal logs", "the source one entry ahead"])
-def test_another_cluster_with_the_same_id_is_accepted_as_destination(kind: Kind, lead: int) -> None:
+def test_migration_accepts_a_distinct_destination_cluster_that_has_the_sources_cluster_id(
+    kind: Kind, lead: int
+) -> None:
     with twins(kind) as (source, destination), ExitStack() as stack:
         old = stack.enter_context(Client(source.endpoint, timeout=60))
         new = stack.enter_context(Client(destination.endpoint, timeout=60))
@@ -139,7 +141,7 @@ def test_rerunning_migrate_from_after_clients_used_the_destination_fails_without
             assert not is_filled(move.new)
 
 
-def test_a_second_finish_succeeds_while_both_sides_are_identical() -> None:
+def test_repeating_migrate_from_finish_succeeds_only_while_both_clusters_are_identical() -> None:
     with moving(PYKVD, PYKVD) as move:
         hold_and_move(move)
         assert move.run("--finish") == 0, move.printed
@@ -169,7 +171,9 @@ def test_a_finished_migration_can_be_rerun_until_a_client_writes_to_the_destinat
         assert not is_filled(move.new)
 
 
-def test_rerunning_an_ended_migration_is_still_refused_after_a_destination_leader_change() -> None:
+def test_migrating_to_a_cluster_that_clients_already_use_stays_refused_after_its_leader_dies() -> (
+    None
+):
     with running(PYKVD) as source, clustered() as cluster, ExitStack() as stack:
         cluster.start()
         endpoints = ",".join(member.endpoint for member in cluster)
@@ -214,7 +218,9 @@ def test_a_restored_snapshot_of_a_migrated_cluster_is_accepted_as_destination(
 
 
 @pytest.mark.etcd
-def test_rerunning_a_migration_to_etcd_does_not_delete_a_lock_that_the_source_lost() -> None:
+def test_finishing_a_migration_to_etcd_fails_rather_than_revoke_a_lease_gone_from_the_source() -> (
+    None
+):
     with moving(PYKVD, ETCD) as move:
         lease = hold_and_move(move)
         move.old.existing_lease(lease).revoke()

@@ -148,7 +148,7 @@ def test_members_converted_separately_from_one_etcd_directory_form_a_cluster(
                 assert client.auth.users() == ["ann"]
 
 
-def test_starting_with_a_wal_dir_that_the_conversion_did_not_write_fails_with_advice(
+def test_starting_pykvd_with_etcds_old_wal_dir_or_an_empty_wal_dir_fails_with_advice(
     tmp_path: Path,
 ) -> None:
     server = Server(ETCD, tmp_path)

@@ -35,7 +35,7 @@ def test_the_wal_continues_from_the_index_of_a_received_snapshot(tmp_path: Path)
 
 
 @pytest.mark.parametrize("database", [4, 5, 6])
-def test_overwritten_wal_entries_are_dropped_even_if_their_replacements_are_applied(
+def test_reading_etcds_wal_omits_an_old_terms_tail_even_if_the_newer_entries_are_applied(
     tmp_path: Path, database: int
 ) -> None:
     write_log(tmp_path, [(0, [*entries(1, 40), *entries(4, 6, term=2)])])

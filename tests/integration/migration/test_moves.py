@@ -24,7 +24,7 @@ def outlast_a_lease(client: Client) -> None:
     wait_until(lambda: lease.id not in client.leases(), "a lease to expire", pause=0.1)
 
 
-def test_a_destination_expires_no_leases_until_a_client_renews_a_lease_there() -> None:
+def test_a_migration_destination_expires_no_leases_until_a_client_sends_it_a_keep_alive() -> None:
     with moving(PYKVD, PYKVD) as move:
         move.destination.flags += ("--auto-compaction-retention=1s",)
         kept, abandoned = move.old.lease(600), move.old.lease(TTL)
@@ -109,7 +109,9 @@ def scattered_lease(client: Client) -> object:
 
 
 @pytest.mark.etcd
-def test_a_source_compacted_at_its_head_is_refused_only_if_the_destination_lags() -> None:
+def test_migration_accepts_a_fully_compacted_source_unless_uncopied_revisions_were_compacted() -> (
+    None
+):
     with moving(ETCD, PYKVD) as move:
         move.old.put("key", "1")
         move.old.compact(move.old.put("key", "2").revision, physical=True)
@@ -132,7 +134,7 @@ def test_migrating_a_source_with_v2_keys_is_refused_without_skip_v2() -> None:
         move.begin("--skip-v2")
 
 
-def test_a_destination_leaves_the_expiry_of_v2_keys_to_the_source() -> None:
+def test_v2_keys_with_a_ttl_expire_during_a_migration_without_the_destination_diverging() -> None:
     with moving(PYKVD, PYKVD, "--enable-v2") as move:
         move.destination.flags += ("--enable-v2",)
         call(move.source, "PUT", "keys/kept?value=v")
@@ -145,7 +147,7 @@ def test_a_destination_leaves_the_expiry_of_v2_keys_to_the_source() -> None:
 
 
 @pytest.mark.long
-def test_members_that_join_a_migration_destination_keep_its_leases_frozen() -> None:
+def test_lease_expiry_stays_suspended_when_a_new_member_leads_the_migration_destination() -> None:
     with moving(PYKVD, PYKVD) as move, ExitStack() as stack:
         lease = move.old.lease(TTL)
         lease.keep_alive()
@@ -189,7 +191,7 @@ def test_migration_to_a_feature_level_1_destination_works_but_warns_of_unfrozen_
 
 @pytest.mark.etcd
 @pytest.mark.long
-def test_a_paused_migration_back_to_etcd_keeps_leases_only_while_etcd_is_stopped() -> None:
+def test_pausing_a_migration_to_etcd_loses_leases_unless_etcd_is_stopped_meanwhile() -> None:
     with moving(PYKVD, ETCD) as move:
         lease, scattered = move.old.lease(TTL), scattered_lease(move.old)
         lease.keep_alive()

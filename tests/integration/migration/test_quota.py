@@ -43,7 +43,9 @@ def ours(tmp_path):
     server.kill()
 
 
-def test_each_conversion_recommends_a_quota_that_leaves_room_for_writes(etcd, ours, tmp_path):
+def test_restoring_or_converting_an_etcd_snapshot_prints_a_quota_flag_with_room_for_writes(
+    etcd, ours, tmp_path
+):
     quota = quota_in(ctl(etcd, f"snapshot restore {tmp_path}/etcd.db --data-dir={ours.data}"))
     assert quota in ctl(etcd, f"snapshot convert {tmp_path}/etcd.db {tmp_path}/converted.db")
     assert quota in ctl(etcd, f"snapshot save {tmp_path}/saved.db --format=pykvd")

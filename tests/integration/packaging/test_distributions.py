@@ -125,7 +125,9 @@ def test_a_script_can_put_and_get_with_the_installed_package_without_warnings(
     assert printed == "b'v'\nb'v'\n"
 
 
-def test_the_client_alone_needs_protobuf_only(tmp_path: Path, tmp_path_factory) -> None:
+def test_the_client_only_wheel_can_put_and_get_with_protobuf_as_its_sole_dependency(
+    tmp_path: Path, tmp_path_factory
+) -> None:
     """The wheel from the sdist of packaging/client, beside nothing but `google.protobuf`."""
     for name in ("pykvd", "pykvctl"):
         shutil.copytree(ROOT / name, tmp_path / name, ignore=shutil.ignore_patterns("__pycache__"))

@@ -52,7 +52,7 @@ async def test_a_stopped_peers_link_is_reported_as_down_and_then_as_refused(buil
     assert one.handler.links[:2] == [Link.UP, Link.DOWN]
 
 
-async def test_a_refused_dial_is_not_reported_while_the_peer_still_sends_messages(
+async def test_a_peer_refusing_dials_but_still_connected_inbound_is_reported_down_not_refused(
     build: Builder,
 ) -> None:
     one, two = await build(1), await build(2)
@@ -101,7 +101,7 @@ async def test_a_commit_index_message_is_piggybacked_on_the_next_append_or_sent_
 
 
 @pytest.mark.quick
-async def test_appends_to_the_follower_not_needed_for_quorum_wait_for_its_next_message(
+async def test_an_append_to_a_follower_not_needed_for_quorum_is_delayed_and_batched_with_the_next(
     stations: list[Station], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     one, two, three = stations
@@ -118,7 +118,7 @@ async def test_appends_to_the_follower_not_needed_for_quorum_wait_for_its_next_m
     assert three.handler.batches == [[append(3, 1, 1), append(3, 1, 2)]]
 
 
-async def test_an_append_delayed_for_a_second_follower_is_batched_with_its_commit_index(
+async def test_an_append_to_a_follower_not_needed_for_quorum_is_batched_with_the_commit_message(
     stations: list[Station], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     one, _, three = stations
@@ -322,7 +322,9 @@ async def test_a_removed_member_learns_of_its_removal_from_a_new_member_at_a_kno
     await eventually(lambda: removed.handler.removed == 1, "the news")
 
 
-async def test_a_removal_notice_is_believed_only_from_a_recorded_peer_url(build: Builder) -> None:
+async def test_a_member_accepts_that_it_was_removed_only_from_a_peer_url_in_its_member_list(
+    build: Builder,
+) -> None:
     one, original, clone = await build(1), await build(3), await build(2)
     one.network.set_peer(1, [one.url])
     one.network.set_peer(2, [original.url])

@@ -211,7 +211,7 @@ async def _leave_partial(one: Station, two: Station, path: Path) -> Path:
     return partial
 
 
-async def test_a_newer_snapshot_replaces_what_is_left_of_an_older_one(
+async def test_receiving_a_newer_snapshot_deletes_the_partial_file_of_an_older_transfer(
     pair: tuple[Station, Station], tmp_path: Path
 ) -> None:
     one, two = pair
@@ -344,7 +344,9 @@ async def test_a_snapshot_on_a_slow_link_is_zstd_compressed_if_the_receiver_supp
     assert [received == data for _, received in two.handler.snapshots] == [True]
 
 
-async def test_an_older_sender_gets_only_response_types_that_it_knows(build: Builder) -> None:
+async def test_a_snapshot_receiver_sends_an_older_release_only_the_message_types_it_understands(
+    build: Builder,
+) -> None:
     one, two = await build(1), await build(2, limits=replace(QUICK, progress_bytes=1))
     introduce(one, two)
     channel = await PeerChannel.connect(two.url, QUICK)
@@ -458,7 +460,7 @@ async def test_both_ends_log_why_a_transfer_failed(
     assert "Traceback" not in caplog.text
 
 
-async def test_an_incoming_snapshot_evicts_spooled_data_when_the_disk_is_full(
+async def test_receiving_a_snapshot_on_a_full_disk_evicts_responses_buffered_on_disk(
     pair, tmp_path, monkeypatch
 ) -> None:
     spool.Spool(tmp_path, None, quota=0).take(chunk := spool.Chunk(bytes(100)))

@@ -32,7 +32,7 @@ def test_each_test_gets_a_server_of_its_own(pytester: pytest.Pytester) -> None:
     result.assert_outcomes(passed=3)
 
 
-def test_the_cluster_fixture_follows_its_marker_and_can_inject_faults(
+def test_the_cluster_fixture_takes_its_size_from_the_pytest_mark_and_supports_faults(
     pytester: pytest.Pytester,
 ) -> None:
     result = run(
@@ -103,7 +103,9 @@ FAILING = """
 """
 
 
-def test_the_data_of_failed_tests_is_kept_where_asked(pytester: pytest.Pytester) -> None:
+def test_the_keep_data_option_saves_data_directories_of_failed_tests_in_the_given_folder(
+    pytester: pytest.Pytester,
+) -> None:
     kept = pytester.path / "kept"
     for expected in (1, 2):
         result = run(pytester, FAILING, f"--pykvd-keep-data={kept}")
@@ -212,7 +214,7 @@ def test_the_marker_sets_a_fixed_port(pytester):
     result.assert_outcomes(passed=1)
 
 
-def test_only_marker_options_that_cannot_apply_get_a_warning(pytester):
+def test_only_marker_options_unusable_by_the_requested_fixture_cause_a_runtime_warning(pytester):
     pytester.makepyfile(
         """
         import pytest
@@ -323,14 +325,14 @@ def test_pytest_loads_the_package_from_its_bytecode_instead_of_rewriting_it(pyte
     result.assert_outcomes(passed=1)
 
 
-def test_a_file_as_the_place_for_kept_data_is_refused_before_any_test(pytester):
+def test_a_keep_data_path_that_is_a_regular_file_is_a_pytest_usage_error(pytester):
     pytester.makefile("", kept="")
     result = run(pytester, FAILING, "--pykvd-keep-data=kept")
     assert result.ret == pytest.ExitCode.USAGE_ERROR
     result.stderr.fnmatch_lines(["ERROR: --pykvd-keep-data: *kept is not a directory"])
 
 
-def test_a_failed_test_with_its_own_data_dir_names_that_directory(pytester):
+def test_a_failed_tests_report_prints_the_custom_data_dir_set_in_its_pytest_mark(pytester):
     source = """
         import pytest
 

@@ -65,7 +65,9 @@ def test_interactive_watch_says_why_progress_is_not_reported(proxy):
         assert b"etcd's grpc-proxy drops requests for progress" in process.stderr.readline()
 
 
-def test_a_progress_request_at_our_proxy_in_front_of_etcds_leaves_the_watch_working(both_proxies):
+def test_a_watch_through_pykvds_and_etcds_proxies_still_gets_events_after_a_progress_request(
+    both_proxies,
+):
     with (
         Client(both_proxies) as client,
         WatchStream(client) as stream,
@@ -83,7 +85,7 @@ def summary(history):
 
 
 @pytest.mark.parametrize("route", ["proxy", "both_proxies"])
-def test_history_and_undo_do_not_hang_when_the_last_revision_changed_only_other_keys(
+def test_prefix_history_and_undo_work_via_etcds_proxy_if_the_latest_write_is_to_another_key(
     request, member, route
 ):
     with (
@@ -171,7 +173,7 @@ def test_prefix_history_explains_its_failure_to_a_user_who_may_not_watch_all_key
                 client.history("app/", prefix=True)
 
 
-def test_prefix_history_explains_its_failure_if_a_namespace_hides_the_last_revision(member):
+def test_prefix_history_via_etcds_namespaced_proxy_raises_if_the_latest_write_is_outside(member):
     with (
         in_front_of([member], Intermediary.ETCD_PROXY, "--namespace=tenant/") as front,
         pykvd.Client(member, timeout=TIMEOUT) as direct,

@@ -101,7 +101,9 @@ async def test_a_grpc_proxy_registers_itself_and_serves_health_and_metrics() -> 
         assert not await registered()
 
 
-async def test_a_grpc_proxy_asks_a_member_for_few_metrics_at_a_time(monkeypatch) -> None:
+async def test_a_grpc_proxy_forwards_at_most_eight_concurrent_metrics_requests_to_a_member(
+    monkeypatch,
+) -> None:
     asking, most = 0, 0
 
     async def counted(*arguments, **options):
@@ -123,7 +125,9 @@ async def test_a_grpc_proxy_asks_a_member_for_few_metrics_at_a_time(monkeypatch)
     assert 0 < most <= 8
 
 
-async def test_failed_certificate_renewals_are_reported_and_metrics_work_with_a_new_ca(tmp_path):
+async def test_proxy_metrics_report_a_failed_certificate_reload_until_cert_key_and_ca_are_renewed(
+    tmp_path,
+):
     old = CertificateAuthority(tmp_path, "old", ends=5 * DAY)
     new = CertificateAuthority(tmp_path, "new", ends=500 * DAY)
     of_member = old.issue("member")

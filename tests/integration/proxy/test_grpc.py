@@ -76,7 +76,7 @@ async def _is(value: bool) -> bool:
     return value
 
 
-async def test_watches_from_now_and_from_a_past_revision_get_their_events_and_merge(
+async def test_the_proxy_merges_a_historical_watch_with_a_current_watch_once_it_has_caught_up(
     client: AsyncClient, server: Server
 ) -> None:
     first = (await client.put("a", "1")).revision
@@ -207,7 +207,7 @@ class Behind(Upstream):
 
 
 @pytest.mark.parametrize("in_order", [False, True])
-async def test_with_ordering_enabled_the_proxy_hides_stale_serializable_reads(
+async def test_the_proxys_ordering_option_stops_cached_reads_older_than_a_revision_already_seen(
     in_order: bool, server: Server
 ) -> None:
     async with GrpcProxy(Behind([server.endpoint]), in_order=in_order) as proxy:

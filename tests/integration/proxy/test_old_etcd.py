@@ -28,7 +28,9 @@ def test_a_progress_request_on_a_watch_that_is_catching_up_loses_no_events(tmp_p
                 assert stream.responses[-1].header.revision == last
 
 
-def test_a_watch_whose_token_is_no_longer_valid_survives_requests_for_progress(tmp_path):
+def test_a_proxied_watch_on_old_etcd_still_reports_progress_after_its_token_is_invalidated(
+    tmp_path,
+):
     with (
         running(ETCD, ["--bcrypt-cost=4"]) as server,
         grpc_proxy(tmp_path, f"--endpoints={server.endpoint}") as proxy,

@@ -76,7 +76,9 @@ def ending(stream: WatchStream) -> str:
     return stream.failure.text
 
 
-def test_each_watch_is_authorised_although_an_equal_one_is_open(scene: Scene) -> None:
+def test_the_proxy_checks_permissions_for_a_new_watch_even_if_an_identical_watch_is_open(
+    scene: Scene,
+) -> None:
     def refusal(who) -> str:
         return scene.watch(who).responses[0].cancel_reason.rpartition("etcdserver: ")[2]
 
@@ -108,7 +110,9 @@ def test_progress_requests_still_work_after_another_watch_on_the_stream_loses_pe
     stream.wait(stream.progress, "the answer")
 
 
-def test_progress_goes_on_when_the_token_has_expired(scene: Scene) -> None:
+def test_a_proxied_watch_still_gets_progress_responses_after_its_auth_token_expires(
+    scene: Scene,
+) -> None:
     """The member then refuses to tell the proxy its version."""
     scene.server.stop()
     scene.server.flags += ("--auth-token-ttl=3",)
@@ -208,7 +212,9 @@ def test_a_slow_watcher_is_split_from_the_shared_watch_and_merged_back_without_l
     scene.wait_for_watchers(1)
 
 
-def test_cached_reads_and_shared_renewals_are_authorised_per_request(scene: Scene) -> None:
+def test_the_proxy_checks_each_callers_permissions_for_cached_reads_and_lease_keep_alives(
+    scene: Scene,
+) -> None:
     """Neither the cache nor a shared stream of renewals carries a verdict to another request."""
     enable_auth(scene.member)
     root, ann = as_root(scene.member), as_ann(scene.member)

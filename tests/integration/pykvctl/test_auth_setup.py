@@ -83,7 +83,7 @@ def test_auth_app_with_certificates_confines_an_application_to_its_prefix() -> N
         assert not (home / "users/other").exists()
 
 
-def test_an_application_can_use_queues_without_denials_in_the_log(
+def test_a_user_created_by_auth_app_can_use_queues_without_permission_denied_log_lines(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     _, config, here, root = initialised()

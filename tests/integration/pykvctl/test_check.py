@@ -188,7 +188,9 @@ def test_ctrl_c_ends_check_perf_with_a_verdict_and_deletes_its_keys(server: Serv
     assert keys(server, PERF_PREFIX) == b""
 
 
-def test_ctrl_c_while_the_bar_starts_leaves_the_cursor_visible(monkeypatch):
+def test_ctrl_c_just_as_the_progress_bar_hides_the_cursor_makes_the_cursor_visible_again(
+    monkeypatch,
+):
     hide, show = b"\x1b[?25l", b"\x1b[?25h"
 
     class Terminal(BytesIO):

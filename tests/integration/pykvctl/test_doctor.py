@@ -146,7 +146,7 @@ def test_doctor_identifies_a_grpc_proxy_endpoint_instead_of_reporting_a_dead_mem
 
 
 @pytest.mark.etcd
-def test_doctor_without_login_via_etcds_proxy_warns_and_is_critical_once_the_member_dies():
+def test_unauthenticated_doctor_via_etcds_proxy_warns_and_turns_critical_if_the_member_dies():
     with (
         running(PYKVD) as server,
         in_front_of([server.endpoint], Intermediary.ETCD_PROXY) as proxy,

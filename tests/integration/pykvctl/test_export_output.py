@@ -128,7 +128,7 @@ def test_an_export_failing_before_its_first_key_writes_a_failure_line_to_its_fif
         assert reader.read() == FAILED
 
 
-def test_the_previous_release_refuses_failed_export_output_and_exports_identical_bytes(
+def test_the_previous_release_exports_the_same_bytes_and_refuses_to_import_a_failed_export(
     server, cli, tmp_path
 ):
     released(LAST, tmp_path)
@@ -158,7 +158,9 @@ def test_export_to_a_descriptor_opened_for_append_keeps_the_files_earlier_conten
 
 
 @pytest.mark.parametrize("prefix", ["/ap/", "/leased/"])
-def test_an_empty_export_reports_an_importable_backup_of_the_file_it_replaces(cli, good, prefix):
+def test_exporting_zero_keys_over_a_file_keeps_an_importable_backup_and_prints_its_path(
+    cli, good, prefix
+):
     good.chmod(0o640)
     out, err, status = cli("export", prefix, good)
     assert (status, out.startswith(b"Exported 0 keys")) == (0, True)

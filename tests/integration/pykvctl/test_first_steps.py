@@ -28,7 +28,7 @@ def test_with_no_server_listening_a_single_hint_lists_the_addresses_and_remedies
     assert b"hint: " not in run_cli([*GET[1:], *flags], {})[1]
 
 
-def test_a_watch_without_a_server_gets_the_hint_while_it_waits():
+def test_watch_without_a_server_suggests_setting_etcdctl_endpoints_while_it_keeps_waiting():
     environ = {"ETCDCTL_ENDPOINTS": f"127.0.0.1:{free_port()}"}
     with on_screen(["pykvctl", "watch", "k", "--dial-timeout=10ms"], environ) as screen:
         screen.until("put ETCDCTL_ENDPOINTS=HOST:PORT before the command")
@@ -83,7 +83,7 @@ def test_the_command_that_member_add_prints_starts_the_member(is_learner, tmp_pa
 
 
 @pytest.mark.skipif(not ETCD.installed(), reason="etcd is not installed")
-def test_member_add_at_etcd_prints_the_variables_and_no_pykvd_command():
+def test_member_add_against_etcd_prints_etcd_variables_but_no_pykvd_start_command():
     with running(ETCD) as server:
         words = ["pykvctl", "member", "add", "new", "--learner", f"--endpoints={server.endpoint}"]
         text = shown([*words, f"--peer-urls=http://127.0.0.1:{free_port()}"])

@@ -180,7 +180,7 @@ def test_the_certificate_of_a_discovered_server_names_the_domain(
         assert run_cli([*words, "put", "k", "v"], bare(server))[2] == 1
 
 
-def test_endpoints_have_a_short_flag_before_the_command(server: Server) -> None:
+def test_the_short_flag_c_before_the_subcommand_sets_the_endpoints(server: Server) -> None:
     assert run_cli(["-C", server.endpoint, "put", "k", "v"], {})[0] == b"OK\n"
     assert run_cli(["-C", server.endpoint, "get", "k"], {})[0] == b"k\nv\n"
 

@@ -220,7 +220,7 @@ def test_a_mistyped_directory_as_endpoint_gets_a_no_such_directory_hint(ctl, end
     assert "there is no such directory" in lines[-1]
 
 
-def test_undo_of_a_deleted_prefix_without_the_flag_suggests_a_working_command(ctl, member):
+def test_undo_of_a_prefix_deletion_without_the_prefix_flag_suggests_a_working_command(ctl, member):
     assert ctl("put /gone/a 1") == ctl("put /gone/b 2") == ctl("del /gone/ --prefix") == (0, [])
     status, lines = ctl("undo /gone/")
     assert status == 1
@@ -273,7 +273,7 @@ def test_reading_a_compacted_revision_hints_at_the_oldest_revision_or_a_backup(c
 
 
 @pytest.mark.parametrize("line", ["revert a/ --rev=2", "undo a/1", "undo a/ --prefix"])
-def test_a_prefix_quota_error_suggests_prune_instead_of_compaction(ctl, line):
+def test_undo_or_revert_over_a_prefix_quota_suggests_the_prune_flag_not_compaction(ctl, line):
     with pykvd.serve() as server, server.client() as db:
         db.quotas.set("a/", max_keys=2)
         db.put_many({"a/1": "v", "a/2": "v"})

@@ -76,7 +76,7 @@ def pykvctl(endpoint, line, **options):
     return run_cli(line.split(), environ, **options)
 
 
-def test_calls_streams_and_pages_go_through_the_proxy(proxy, far):
+def test_pykvctl_put_watch_and_top_work_through_the_http_proxy(proxy, far):
     assert pykvctl(far, "put behind v") == (b"OK\n", b"", 0)
     assert proxy.targets == [far]
     watched = pykvctl(far, "watch behind --rev=1", enough=lambda out: out.count(b"\n") == 3)
@@ -114,7 +114,9 @@ def test_no_proxy_and_the_endpoint_decide_whether_the_proxy_is_bypassed(endpoint
         ("always", "localhost", [""]),
     ],
 )
-def test_the_proxy_mode_and_host_decide_the_order_of_direct_and_proxied_routes(mode, host, routes):
+def test_proxy_mode_auto_tries_the_http_proxy_then_direct_and_localhost_is_never_proxied(
+    mode, host, routes
+):
     assert Router(mode, {"HTTPS_PROXY": "p:3"}).routes(Endpoint.parse(host)) == routes
 
 

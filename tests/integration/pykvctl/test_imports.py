@@ -73,7 +73,7 @@ def test_get_loads_only_the_listed_modules():
     assert loaded & set(SLOW.split()) == set()
 
 
-def test_importing_the_client_eagerly_loads_modules_that_pykvctl_loads_lazily():
+def test_importing_client_loads_its_watch_and_error_modules_at_once_for_fork_safety():
     """A program's threads must not be the first to import these: a fork could inherit the lock."""
     loaded = loaded_by("import sys; from pykvd import Client; print(*sys.modules)")
     assert {"pykvd.client.core.watch_multiplexer", "pykvd.common.etcd.errors"} <= loaded

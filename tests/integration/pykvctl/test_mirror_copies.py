@@ -152,7 +152,7 @@ def test_resuming_a_mirror_with_a_mistyped_empty_prefix_fails_and_changes_nothin
     assert destination.pairs() == before
 
 
-def test_a_mirror_finding_another_sources_bookmark_copies_anew_and_deletes_nothing(
+def test_make_mirror_finding_a_bookmark_of_another_source_recopies_and_deletes_no_keys(
     source, destination
 ):
     source.put("/app/first")
@@ -166,7 +166,9 @@ def test_a_mirror_finding_another_sources_bookmark_copies_anew_and_deletes_nothi
     assert destination.pairs("/app/").keys() == {"/app/first", "/app/second", "/app/last"}
 
 
-def test_a_wiped_source_with_its_old_cluster_id_does_not_empty_the_mirror_destination(destination):
+def test_make_mirror_keeps_destination_keys_if_the_source_was_wiped_but_kept_its_cluster_id(
+    destination,
+):
     with side(GOLDEN_IDS) as source:
         for number in range(3):
             source.put(f"/app/{number}")
@@ -201,7 +203,7 @@ def test_recopying_from_a_source_that_lost_its_data_deletes_no_destination_keys(
     assert destination.pairs("/app/").keys() == {*copied, "/app/new"}
 
 
-def test_a_mirror_with_format_1_metadata_resumes_from_its_bookmark_without_recopying(
+def test_make_mirror_resumes_from_its_bookmark_with_metadata_in_the_older_format_1(
     source, destination
 ):
     source.put("/app/1", "/app/2")
@@ -218,7 +220,7 @@ def test_a_mirror_with_format_1_metadata_resumes_from_its_bookmark_without_recop
 
 
 @pytest.mark.parametrize("is_its_own", [True, False])
-def test_a_mirror_resumes_from_a_0_11_bookmark_and_warns_if_older_keys_are_missing(
+def test_make_mirror_resumes_from_a_release_0_11_bookmark_and_warns_of_missing_older_keys(
     source, destination, is_its_own
 ):
     source.put("/app/1", "/app/2")
@@ -273,7 +275,7 @@ def test_make_mirror_works_with_permissions_for_only_its_prefix_and_bookmark_key
 
 
 @pytest.mark.parametrize("compacted", ["neither", "source", "destination"])
-def test_a_resumed_initial_copy_deletes_keys_gone_from_the_source_but_no_foreign_keys(
+def test_resuming_a_mirrors_first_copy_drops_keys_the_source_deleted_but_keeps_foreign_keys(
     source, destination, compacted
 ):
     destination.put("/app/before")
@@ -287,7 +289,7 @@ def test_a_resumed_initial_copy_deletes_keys_gone_from_the_source_but_no_foreign
     assert destination.pairs("/app/") == source.pairs("/app/") | others
 
 
-def test_make_mirror_keeps_extra_keys_and_warns_if_compaction_hides_who_wrote_them(
+def test_make_mirror_warns_and_keeps_stale_keys_if_both_clusters_compacted_their_history(
     source, destination
 ):
     destination.put("/app/before")
@@ -300,7 +302,7 @@ def test_make_mirror_keeps_extra_keys_and_warns_if_compaction_hides_who_wrote_th
     assert {"/app/a", "/app/before"} <= destination.pairs().keys()
 
 
-def test_make_mirror_keeps_foreign_keys_restored_in_one_txn_with_its_metadata_key(
+def test_make_mirror_keeps_another_writers_key_put_in_the_same_txn_as_the_mirrors_metadata(
     source, destination
 ):
     catch_up(source, destination)
@@ -311,7 +313,9 @@ def test_make_mirror_keeps_foreign_keys_restored_in_one_txn_with_its_metadata_ke
     assert "/app/theirs" in destination.pairs()
 
 
-def test_following_the_hint_after_a_compaction_error_gives_an_exact_copy(source, destination):
+def test_deleting_the_bookmark_as_hinted_after_a_compaction_error_resyncs_the_mirror(
+    source, destination
+):
     many = [f"/app/many/{number}" for number in range(300)]
     source.put("/app/kept", "/app/edited", *many)
     catch_up(source, destination)
@@ -340,7 +344,7 @@ class Terminal(io.BytesIO):
     ("word", "advice"),
     [("--rev=2", "again without --rev; keys that"), (APP[1], f'delete the key "{BOOKMARK}"')],
 )
-def test_make_mirror_with_a_compacted_bookmark_and_no_metadata_hints_on_a_terminal(
+def test_make_mirror_from_a_compacted_revision_hints_to_drop_rev_or_delete_the_bookmark(
     source, destination, word, advice
 ):
     source.compact()
@@ -370,7 +374,7 @@ def fail_before(monkeypatch, module, name, fail):
 
 
 @pytest.mark.parametrize("moment", ["start", "middle", "end"])
-def test_a_source_failure_keeps_mirrored_keys_and_bookmarks_only_a_complete_copy(
+def test_a_source_error_during_a_recopy_loses_no_keys_and_bookmarks_only_a_finished_copy(
     destination, monkeypatch, moment
 ):
     keys = [f"/app/{number:04}" for number in range(FIRST_PAGE + 300)]
@@ -447,7 +451,7 @@ def test_a_mirror_into_its_own_source_is_refused_and_changes_nothing(source, wor
     assert not source.client.leases()
 
 
-def test_mirroring_within_a_cluster_fails_at_a_key_that_would_overwrite_the_source_range(source):
+def test_make_mirror_within_one_cluster_fails_rather_than_write_into_its_source_prefix(source):
     words = ["--prefix=app/", "--no-dest-prefix"]
     source.put("app/1", value="precious")
     mirror_until(lambda: "1" in source.pairs(), source, source.endpoint, words)

@@ -50,7 +50,7 @@ print([number for number in range(256) if os.path.exists(f"/dev/fd/{number}")])
 
 
 @pytest.mark.in_ci("pykvd")
-def test_the_command_of_a_lock_gets_the_shell_s_descriptors_and_no_others(server):
+def test_a_command_run_under_pykvctl_lock_inherits_only_the_shells_file_descriptors(server):
     script = """
         "$0" -m pykvctl lock shell -- "$0" -c "$1" 7>/dev/null
         "$0" -m pykvctl lock shell -- cat <(echo settings)

@@ -298,7 +298,9 @@ def test_verify_accepts_the_data_directory_of_a_killed_member(tmp_path: Path) ->
 
 
 @pytest.mark.long
-def test_every_flipped_byte_of_a_record_of_the_log_is_found(data: Path) -> None:
+def test_verify_reports_the_offset_of_a_wal_record_whichever_of_its_bytes_is_corrupted(
+    data: Path,
+) -> None:
     """Whichever byte of a record in the middle is damaged, its place is named."""
     segment = segment_of(data)
     content = segment.read_bytes()

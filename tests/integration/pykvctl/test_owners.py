@@ -75,7 +75,7 @@ def test_offline_commands_run_by_root_preserve_file_ownership(home, command):
     assert (status, owners(home)) == (0, {USER}), err
 
 
-def test_a_restore_into_a_root_owned_volume_takes_the_owner_of_the_earlier_member(home):
+def test_restore_by_root_into_a_root_owned_directory_gives_files_to_the_old_members_owner(home):
     os.chown("data", 0, 0)
     os.rename("data/member", "data/member.set-aside-1")
     assert run("snapshot restore ../backup.db --data-dir=data")[0] == 0
@@ -110,7 +110,7 @@ def test_a_new_snapshot_copy_made_by_root_stays_owned_by_root(home, command):
 
 
 @pytest.mark.parametrize("command", ["snapshot save", "export k"])
-def test_files_saved_by_root_are_root_owned_unless_replacing_a_file_in_a_private_directory(
+def test_root_overwriting_a_users_file_keeps_its_owner_except_in_a_world_writable_directory(
     home, command
 ):
     with pykvd.serve() as server:
@@ -217,7 +217,7 @@ def test_restoring_as_root_refuses_a_users_symlink_to_a_third_users_directory(di
     assert (status, "root does not follow it" in err, os.listdir(disk)) == (1, True, [])
 
 
-def test_restoring_as_root_refuses_a_users_symlink_even_beside_a_root_owned_member_dir(disk):
+def test_restore_as_root_refuses_a_wal_dir_behind_a_users_symlink_even_if_root_owns_the_data(disk):
     os.rename("linked", "data/logs")
     os.chown("data/member", 0, 0)
     _, err = run("snapshot restore ../backup.db --data-dir=data --wal-dir=data/logs/wal --replace")
@@ -236,7 +236,7 @@ def test_root_follows_a_symlinked_parent_of_its_own_data_directory(disk):
         assert (status, owners(disk)) == (0, {(0, 0)}), err
 
 
-def test_defrag_by_root_returns_a_root_owned_store_to_the_owner_of_its_linked_directory(home):
+def test_defrag_as_root_via_a_symlink_chowns_a_root_owned_store_to_the_data_directorys_owner(home):
     Path("linked").symlink_to("data")
     give(home)
     os.chown("data/member/db/1/data.mdb", 0, 0)

@@ -185,7 +185,9 @@ def test_undo_fails_if_the_previous_value_was_compacted(cli: Cli) -> None:
     assert cli("get", "k") == "k\n4\n"
 
 
-def test_undo_reattaches_a_live_lease_and_needs_a_flag_for_an_ended_lease(cli: Cli) -> None:
+def test_undo_restores_a_keys_lease_and_requires_without_lease_if_that_lease_was_revoked(
+    cli: Cli,
+) -> None:
     lease = cli("lease", "grant", "1000").split()[1]
     cli("put", "k", "leased", "--lease", lease)
     cli("put", "k", "free")
@@ -240,7 +242,9 @@ skipped "/app/b": it has changed since
     assert cli.fails("undo", "/app/", "--rev", "4")[1] == 128
 
 
-def test_undo_of_a_prefix_with_several_deletions_lists_them_and_restores_nothing(cli: Cli) -> None:
+def test_undo_prefix_with_several_candidate_deletions_lists_them_and_restores_nothing(
+    cli: Cli,
+) -> None:
     for key in "abc":
         cli("put", f"/app/{key}", "1")
     for words in ("del /app/ --prefix", "put /app/cursor 1", "del /app/cursor"):
@@ -305,7 +309,9 @@ def test_the_revert_command_suggested_by_undo_includes_the_endpoints_flag(
     assert {given in each for each in re.findall("`pykvctl revert .*?`", err)} == {True}
 
 
-def test_undo_prints_a_command_to_restore_a_skipped_key_named_after_its_lease(cli: Cli) -> None:
+def test_undo_prefix_skips_a_key_named_after_its_lease_id_and_prints_how_to_restore_it(
+    cli: Cli,
+) -> None:
     lease = cli("lease", "grant", "1000").split()[1].lstrip("0")
     for words in (f"put /s/{lease} here --lease {lease}", "put /s/k 1", "del /s/ --prefix"):
         cli(*words.split())
@@ -322,7 +328,9 @@ def test_undo_of_a_compacted_deletion_fails_and_suggests_backup_restore(cli: Cli
         assert (status, "backup restore" in hint, "--rev" in hint) == (1, True, False)
 
 
-def test_undo_reports_when_it_reverts_or_skips_a_change_of_only_the_ttl(cli: Cli) -> None:
+def test_undo_says_so_when_the_last_put_changed_only_the_keys_ttl_and_not_its_value(
+    cli: Cli,
+) -> None:
     for words in ("put t v1", "put t v2", "put t v2 --ttl 600"):
         cli(*words.split())
     out, err, _ = warned(cli, "undo", "t")

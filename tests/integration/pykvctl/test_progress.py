@@ -215,7 +215,9 @@ def stalling(filled, tmp_path):
 
 
 @in_tmux
-def test_ctrl_c_ends_an_import_with_a_warning_and_stops_its_script(stalling, monkeypatch):
+def test_ctrl_c_during_import_prints_a_warning_and_also_stops_the_calling_shell_script(
+    stalling, monkeypatch
+):
     script = '"$@"; echo the script goes on'
     monkeypatch.setattr(tmux, "PROGRAM", ["bash", "-c", script, "bash", *tmux.PROGRAM])
     with Tmux(stalling.words, {}) as terminal:

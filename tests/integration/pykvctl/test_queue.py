@@ -108,7 +108,9 @@ def test_queue_failed_truncates_long_values_only_on_a_terminal(cli, client, name
     assert b"(5.0 kB)" in shown
 
 
-def test_queue_retry_warns_when_hand_named_items_are_requeued_under_new_keys(cli, client, name):
+def test_queue_retry_warns_when_items_put_under_custom_keys_are_requeued_under_new_keys(
+    cli, client, name
+):
     queue = with_failed(client.queue(name), "unnamed")
     client.put_many({f"{name}/{each}": "" for each in ("7", "doc-8", "doc-9")})
     fail(queue, 3)
@@ -155,7 +157,7 @@ def test_queue_retry_preserves_the_priority_of_failed_items(cli, client, name):
 
 
 @pytest.mark.parametrize("inner", ["high", "12345", "1" * 19])
-def test_queue_retry_on_a_parent_prefix_requeues_an_item_into_its_original_queue(
+def test_queue_retry_on_a_parent_prefix_returns_a_failed_item_to_its_own_nested_queue(
     cli, client, name, inner
 ):
     queue = with_failed(client.queue(f"{name}/{inner}"), "job")
@@ -210,7 +212,9 @@ def test_a_queue_name_that_includes_its_namespace_prefix_suggests_the_namespace_
     assert run_cli(["queue", *words, name, "--namespace=/shop/"], cli.environ)[1] == b""
 
 
-def test_queue_status_warns_once_if_a_queue_is_used_with_and_without_a_namespace(cli, client, name):
+def test_queue_status_warns_once_if_both_namespaced_and_plain_clients_use_the_same_queue(
+    cli, client, name
+):
     client.namespace("/shop/").queue(name).put("a", delay=600)
     client.put(f"__failed//shop/{name}/b/1", "b")
     shown = on_pty(["queue", "status", f"/shop/{name}"], cli.environ).decode()
@@ -276,7 +280,7 @@ def test_queue_status_against_an_unresponsive_server_fails_with_deadline_exceede
     assert (status, b"deadline exceeded" in told) == (1, True)
 
 
-def test_queue_subcommands_complete_and_the_abbreviations_q_and_qu_still_mean_quota():
+def test_queue_subcommands_tab_complete_and_abbreviations_q_and_qu_still_resolve_to_quota():
     offered = run_cli(["__complete", "queue", ""], {})[0].decode()
     assert [line.split("\t")[0] for line in offered.splitlines()] == ["status", "failed", "retry"]
     for word in ("q", "qu"):

@@ -121,7 +121,7 @@ FITTING = {
 
 
 @pytest.mark.parametrize("case", FITTING)
-def test_replacing_keys_within_the_prefix_quota_succeeds_and_prints_each_change_once(shop, case):
+def test_a_pruning_import_or_restore_whose_result_fits_the_prefix_quota_succeeds(shop, case):
     copied, present, limit, below = FITTING[case]
     shop.prepare(copied=copied, present=present)
     shop.limit(limit, below)
@@ -132,13 +132,13 @@ def test_replacing_keys_within_the_prefix_quota_succeeds_and_prints_each_change_
     assert "space" not in err
 
 
-def test_with_enough_room_the_new_keys_are_written_before_the_old_ones_are_deleted(shop):
+def test_a_pruning_import_or_restore_with_spare_quota_adds_new_keys_before_deleting_old_keys(shop):
     shop.prepare(copied=keys("new"), present=keys("old"))
     shop.limit("--keys=600")
     assert [line[0] for line in shop.replace()[0].splitlines()[:-1]] == ["+"] * 300 + ["-"] * 300
 
 
-def test_replacing_keys_at_a_full_quota_keeps_a_leased_key_and_reports_it_once(shop):
+def test_a_pruning_import_or_restore_at_a_full_quota_keeps_a_leased_key_and_reports_it(shop):
     shop.prepare(copied=keys("new"), present=keys("old"))
     shop.keys.put("lock", "1", lease=shop.client.lease(600))
     shop.limit("--keys=301")
@@ -204,7 +204,9 @@ def test_an_import_or_restore_under_a_nospace_alarm_fails_without_deleting_keys(
     assert "database space exceeded" in err
 
 
-def test_replacing_keys_at_a_full_quota_works_for_a_user_who_cannot_see_its_usage(lone_shop):
+def test_a_pruning_import_or_restore_at_a_full_quota_works_if_the_user_cannot_see_its_usage(
+    lone_shop,
+):
     lone_shop.prepare(copied=keys("new"), present=keys("old"))
     for line in (
         "quota set / --keys=300",

@@ -105,7 +105,9 @@ def test_an_interrupted_revert_prints_working_commands_to_finish_or_undo_it(
     assert values(app) == dict.fromkeys(MANY, b"bad")
 
 
-def test_a_concurrent_write_is_kept_and_makes_revert_fail(client, cli, monkeypatch):
+def test_revert_fails_rather_than_overwrite_a_key_that_another_client_writes_meanwhile(
+    client, cli, monkeypatch
+):
     good = spoil(app := client.namespace("/a/"))
     before_second_write(monkeypatch, lambda: app.put("200", "theirs"))
     _, err, status = warned(cli, "revert", "/a/", f"--rev={good}")
@@ -136,7 +138,7 @@ def test_revert_on_a_terminal_asks_before_it_touches_sibling_prefixes(client, cl
 
 
 @pytest.mark.parametrize("words", ["/t/1 --any-prefix", "/t/1 --dry-run", "/t/1/", "/t/10"])
-def test_revert_does_not_prompt_with_dry_run_or_any_prefix_flags_or_unaffected_siblings(
+def test_revert_skips_its_prompt_given_dry_run_or_any_prefix_flags_or_no_affected_siblings(
     client, cli, words
 ):
     client.put("/t/100/intact", "good")
@@ -146,7 +148,9 @@ def test_revert_does_not_prompt_with_dry_run_or_any_prefix_flags_or_unaffected_s
 
 
 @pytest.mark.parametrize("lost", [b"/t/1/plan", b"/t/1", b"/t/10/a"])
-def test_undoing_a_revert_touches_sibling_prefixes_only_if_the_revert_did(client, cli, lost):
+def test_the_undo_command_printed_by_revert_covers_sibling_prefixes_only_if_the_revert_did(
+    client, cli, lost
+):
     client.put_many(TENANTS)
     good = client.delete(lost).revision - 1
     out, _, _ = warned(cli, "revert", "/t/1", f"--rev={good}")
@@ -156,7 +160,7 @@ def test_undoing_a_revert_touches_sibling_prefixes_only_if_the_revert_did(client
 
 
 @pytest.mark.parametrize("prefix", ["carts/", "-it's/"])
-def test_the_commands_that_revert_suggests_repair_leased_keys(
+def test_revert_skips_leased_keys_and_prints_working_commands_to_restore_them(
     client, cli, monkeypatch, tmp_path, prefix
 ):
     monkeypatch.chdir(tmp_path)

@@ -80,7 +80,9 @@ def test_history_on_a_narrow_terminal_does_not_truncate_values(filled: Server) -
     assert b'"bsd"' in shown
 
 
-def test_script_output_is_the_same_on_a_terminal(filled: Server) -> None:
+def test_get_hashkv_and_version_print_the_same_bytes_on_a_terminal_as_into_a_pipe(
+    filled: Server,
+) -> None:
     environ = {k: v for k, v in environment(filled).items() if k not in {"NO_COLOR", "TERM"}}
     for line in ("get os/name", "get --prefix os -w json", "endpoint hashkv -w table", "version"):
         shown = on_pty(line.split(), environ).replace(b"\r\n", b"\n")
@@ -209,7 +211,9 @@ def test_a_slow_prefix_history_shows_a_progress_line_on_a_terminal(filled: Serve
 @pytest.mark.parametrize(
     "line", ["get k --at {}", "export k --at {}", "revert k/ --at {}", "diff {} 0"]
 )
-def test_the_parsed_time_is_echoed_only_on_a_terminal(filled: Server, line: str) -> None:
+def test_commands_given_a_point_in_time_echo_how_they_parsed_it_only_on_a_terminal(
+    filled: Server, line: str
+) -> None:
     words = line.format("2025-01-02_14.20").split()
     shown = b'"2025-01-02_14.20" is 2025-01-02 14:20:00 '
     assert shown in on_pty(words, environment(filled), None)

@@ -197,7 +197,7 @@ def test_the_pykvd_command_expands_a_tilde_in_its_data_and_log_paths(home):
     assert (set(os.listdir(home)), os.listdir()) == ({"data", "log"}, [])
 
 
-def test_restore_with_replace_expands_a_tilde_and_warns_if_it_replaced_nothing(home):
+def test_restore_with_replace_expands_a_tilde_and_warns_if_no_store_existed_at_the_path(home):
     def restore(data_dir):
         words = f"snapshot restore b.db --data-dir={data_dir} --replace"
         _, err, status = run_cli(words.split(), {})

@@ -53,7 +53,9 @@ def test_importing_an_export_restores_the_keys_of_its_revision(client, cli, tmp_
     assert cli("import", file)[0] == "0 added, 0 changed, 0 deleted, 1101 unchanged\n"
 
 
-def test_dry_run_only_lists_changes_and_prune_deletes_unleased_extra_keys(client, cli):
+def test_import_prune_deletes_unleased_keys_absent_from_the_file_and_dry_run_only_lists_them(
+    client, cli
+):
     for key in ("/a/changed", "/a/old", "/a/same", "/b"):
         client.put(key, "1")
     client.put("/a/lock", "1", lease=client.lease(600))
@@ -266,7 +268,9 @@ def test_importing_an_empty_file_warns_that_it_has_no_keys(cli):
 
 
 @pytest.mark.parametrize("deleted", ["/shop/jobs/", "/shop/"])
-def test_import_warns_of_queue_jobs_that_lose_their_delay(client, cli, server, deleted):
+def test_export_and_import_warn_that_delayed_queue_jobs_will_become_available_at_once(
+    client, cli, server, deleted
+):
     queue = client.namespace("/shop/").queue("jobs")
     queue.put("waiting")
     job = f'"/shop/{queue.put("tomorrow", delay=86_400).decode()}"'

@@ -231,7 +231,7 @@ async def test_a_member_with_new_random_corruption_refuses_to_start_or_serves_co
 
 
 @pytest.mark.parametrize("is_intact", [True, False])
-async def test_salvage_reports_a_loss_when_a_page_pointer_leads_to_a_stale_record(
+async def test_salvage_reports_lost_data_if_a_corrupt_btree_pointer_leads_to_a_stale_record_copy(
     tmp_path, is_intact
 ):
     """A page's free space keeps old nodes, so the count stays right (seed 3558996549)."""

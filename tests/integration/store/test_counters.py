@@ -63,7 +63,9 @@ async def test_worker_streams_still_get_their_messages_when_call_ids_pass_their_
 
 
 @pytest.mark.parametrize("limit", LIMITS)
-async def test_a_workers_cache_epoch_can_pass_integer_width_limits(worker, limit):
+async def test_a_workers_cache_invalidation_counter_does_not_overflow_at_fixed_integer_widths(
+    worker, limit
+):
     front, main, heard = worker
     front._cache.epoch = limit - 1
     main.send(channel.ANSWER, 0, False)
@@ -107,7 +109,7 @@ def test_writes_watches_and_compaction_work_across_integer_limits_of_the_revisio
 
 
 @pytest.mark.parametrize("limit", LIMITS)
-def test_write_dedup_auth_revision_and_wal_segment_counters_can_pass_integer_limits(
+def test_dedup_auth_revision_and_wal_segment_counters_do_not_overflow_at_integer_widths(
     tmp_path, monkeypatch, limit
 ):
     def age(kind, counter):

@@ -130,7 +130,7 @@ def test_a_snapshot_can_be_downloaded_from_a_member_with_a_nearly_full_disk(smal
 
 @pytest.mark.long
 @pytest.mark.parametrize("small", ["400m"], indirect=True)
-async def test_spooled_range_responses_are_dropped_when_the_store_needs_their_disk_space(
+async def test_unread_responses_buffered_on_disk_are_dropped_when_the_store_needs_the_space(
     small: Started,
 ) -> None:
     def put_megabytes(count: int, prefix: bytes) -> int:

@@ -303,7 +303,7 @@ async def as_a_watch(port):
         (as_a_watch, 0),
     ],
 )
-async def test_a_read_that_fits_neither_memory_nor_disk_is_reset_and_clients_retry_it(
+async def test_clients_retry_a_slow_read_reset_by_compaction_on_a_member_short_of_memory_and_disk(
     member, read, workers
 ):
     async with (
@@ -318,7 +318,9 @@ async def test_a_read_that_fits_neither_memory_nor_disk_is_reset_and_clients_ret
 
 
 @pytest.mark.usefixtures("_full_disk")
-async def test_a_snapshot_download_pinning_a_replaced_file_on_a_full_disk_is_aborted(member):
+async def test_defrag_on_a_full_disk_aborts_a_snapshot_download_that_keeps_the_old_file_open(
+    member,
+):
     path = "/etcdserverpb.Maintenance/Snapshot"
     async with (
         member() as (server, client),
@@ -330,7 +332,9 @@ async def test_a_snapshot_download_pinning_a_replaced_file_on_a_full_disk_is_abo
         assert (code, "the disk needs the space" in text) == (Code.UNAVAILABLE, True)
 
 
-async def test_a_write_txn_failing_mid_response_gets_an_error_status_not_a_retryable_reset(member):
+async def test_a_write_txn_that_fails_mid_response_gets_a_grpc_status_not_a_retryable_stream_reset(
+    member,
+):
     request = rpc.TxnRequest(success=[PUT_OP, RANGE_OP])
     async with (
         member(1) as (server, _),

@@ -139,7 +139,9 @@ async def test_a_cancelled_snapshot_download_leaves_no_temporary_file(tmp_path: 
         assert len(await client.snapshot()) > 1
 
 
-async def test_a_start_removes_what_was_left_of_a_received_snapshot(tmp_path: Path) -> None:
+async def test_startup_deletes_the_partial_file_of_an_interrupted_snapshot_transfer(
+    tmp_path: Path,
+) -> None:
     incoming = tmp_path / "member" / "incoming"
     incoming.mkdir(parents=True)
     (incoming / f"{'0a' * 16}.snapshot.part").write_bytes(b"the beginning")

@@ -140,7 +140,7 @@ def v2(server, method, path, form=""):
         return json.load(answer)
 
 
-def test_v2_keys_shrink_expire_and_are_deleted_at_a_full_quota():
+def test_an_exceeded_prefix_quota_still_lets_v2_keys_shrink_expire_and_be_deleted():
     with running(PYKVD, ["--enable-v2"]) as server:
         for name in ("junk", "leader"):
             v2(server, "PUT", name, "value=long")
@@ -186,7 +186,7 @@ def test_a_non_root_user_sees_only_the_quotas_that_apply_to_its_keys(server, cli
 
 
 @pytest.mark.long
-def test_a_namespace_lists_its_own_quotas():
+def test_quota_list_through_a_namespaced_proxy_shows_only_quotas_inside_the_namespace():
     with (
         entrance(PYKVD, Way.NAMESPACE, ()) as way_in,
         pykvd.Client(way_in.server.endpoint) as member,

@@ -62,7 +62,7 @@ def disarm(cluster):
     "event",
     [restart, *(pytest.param(it, marks=pytest.mark.long) for it in (move_the_lead, disarm))],
 )
-def test_only_compaction_renews_the_over_quota_write_allowance_of_a_full_store(event):
+def test_a_used_up_over_quota_write_allowance_is_reset_by_compaction_but_not_by_a_restart(event):
     with pykvd.serve_cluster(3, pykvd.Config(quota_backend_bytes=QUOTA)) as cluster:
         first = cluster.leader()
         fill(first)
@@ -77,7 +77,7 @@ def test_only_compaction_renews_the_over_quota_write_allowance_of_a_full_store(e
         assert use_up(cluster.leader())[0] > 10
 
 
-def test_uncommitted_writes_at_the_nospace_alarm_add_no_over_quota_allowance_on_followers(
+def test_followers_with_unflushed_writes_at_nospace_allow_no_extra_writes_over_the_quota(
     monkeypatch,
 ):
     monkeypatch.setattr("pykvd.cluster.space.owner.INTERVAL", 3600)
@@ -97,7 +97,7 @@ def test_uncommitted_writes_at_the_nospace_alarm_add_no_over_quota_allowance_on_
     [({"backend_batch_limit": 1}, 50_000), ({"backend_batch_interval": "1h"}, 800_000)],
     ids=["committed", "uncommitted"],
 )
-def test_a_follower_that_did_not_poll_during_nospace_grants_no_extra_over_quota_allowance(
+def test_a_follower_that_missed_a_brief_nospace_alarm_allows_no_extra_writes_over_the_quota(
     monkeypatch, commits, value_bytes
 ):
     monkeypatch.setattr("pykvd.cluster.space.owner.INTERVAL", 3600)
@@ -109,7 +109,7 @@ def test_a_follower_that_did_not_poll_during_nospace_grants_no_extra_over_quota_
         assert max(use_up(member)[1] for member in cluster) < size + SLACK
 
 
-def test_installing_a_snapshot_does_not_renew_a_full_stores_over_quota_allowance(caplog):
+def test_a_follower_restored_by_raft_snapshot_allows_no_extra_writes_over_a_full_quota(caplog):
     caplog.set_level("INFO")
     config = pykvd.Config(quota_backend_bytes=QUOTA, snapshot_count=5, snapshot_catchup_entries=1)
     with pykvd.serve_cluster(3, config) as cluster:
@@ -124,7 +124,7 @@ def test_installing_a_snapshot_does_not_renew_a_full_stores_over_quota_allowance
         assert use_up(behind)[1] < size + SLACK
 
 
-async def test_writes_in_flight_at_the_nospace_alarm_do_not_use_up_the_over_quota_allowance(
+async def test_a_write_burst_that_triggers_nospace_does_not_use_up_the_over_quota_write_allowance(
     tmp_path,
 ):
     with pykvd.serve(pykvd.Config(quota_backend_bytes=QUOTA), data_dir=tmp_path, port=0) as server:

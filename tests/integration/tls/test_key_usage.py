@@ -63,7 +63,7 @@ def test_certificates_with_unusual_key_usage_that_etcd_accepts_are_accepted(
     assert (done.returncode, done.stdout) == (0, "a\nb\n")
 
 
-def test_certificates_with_unusual_key_usage_still_get_all_other_checks(
+def test_certs_with_unusual_key_usage_are_still_refused_if_expired_revoked_or_untrusted(
     server: SecureServer, ca: CertificateAuthority, odd: dict, tmp_path: Path
 ) -> None:
     def refused(pair: Pair, trusted: CertificateAuthority = ca, name: str = "127.0.0.1") -> bool:

@@ -56,7 +56,9 @@ def test_a_member_far_behind_gets_a_snapshot_over_tls(tmp_path: Path) -> None:
         assert "installed a snapshot" in cluster["n3"].messages()
 
 
-def test_a_member_of_another_authority_is_refused(tmp_path: Path) -> None:
+def test_a_member_whose_peer_certificate_is_signed_by_an_untrusted_ca_is_refused(
+    tmp_path: Path,
+) -> None:
     ca, other = CertificateAuthority(tmp_path), CertificateAuthority(tmp_path, "other")
 
     def flags(name: str) -> list[str]:

@@ -83,7 +83,7 @@ def test_with_a_patched_ssl_module_a_member_trusts_only_peers_signed_by_its_ca(
         wait_until(lambda: unreachable(cluster, "n1", "unknown authority"), "n3 to be distrusted")
 
 
-def test_pykvctl_trusts_the_system_only_without_cacert(python, public, papers):
+def test_pykvctl_trusts_system_cas_by_default_but_not_when_cacert_is_given(python, public, papers):
     put = *python, "-m", "pykvctl", f"--endpoints={public.url}", "put", "k", "v"
     assert run(*put).stdout == "OK\n"
     refused = run(*put, f"--cacert={papers.ca.file}", check=False)
@@ -147,7 +147,9 @@ def run_after(steps, program, system_ca, *arguments):
     "steps",
     ["truststore", "pykvd truststore", "truststore pykvd extract", "truststore gevent"],
 )
-def test_clients_trust_only_the_named_ca_in_any_order_of_imports(steps, public, papers, system_ca):
+def test_clients_trust_only_the_given_ca_file_even_if_truststore_or_gevent_patches_ssl(
+    steps, public, papers, system_ca
+):
     run_after(steps, CLIENTS, system_ca, public.url, papers.ca.file)
 
 

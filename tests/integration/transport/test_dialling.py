@@ -137,7 +137,7 @@ def test_dialling_moves_on_from_a_silent_first_address(dns, port, way):
 
 
 @pytest.mark.parametrize("way", WAYS)
-def test_the_last_good_addresses_serve_while_dns_fails_or_hangs(dns, port, way):
+def test_dialling_uses_the_last_resolved_addresses_while_dns_fails_or_hangs(dns, port, way):
     way(dns.name, port)
     dns.answer = socket.EAI_AGAIN
     way(dns.name, port)
@@ -162,9 +162,7 @@ def test_a_call_times_out_while_its_single_dns_lookup_hangs(dns, port, way, dial
 
 
 @pytest.mark.parametrize("way", [blocking, asynchronous])
-def test_a_dns_retry_that_times_out_still_reports_the_earlier_no_such_host_error(
-    dns, way, monkeypatch
-):
+def test_a_call_reports_no_such_host_even_if_its_second_dns_lookup_times_out(dns, way, monkeypatch):
     def deny_once(*arguments, **options):
         if dns.asked:
             dns.answering.clear()

@@ -84,7 +84,7 @@ async def test_an_http_long_poll_has_tcp_keepalive():
 
 
 @pytest.mark.long
-def test_grpcio_goes_on_pinging_a_quiet_stream_and_notices_silence():
+def test_grpcio_keeps_pinging_an_idle_stream_and_fails_it_when_pings_go_unacknowledged():
     pings = 0
 
     def lose_from_the_fourth_ping(data):

@@ -104,7 +104,7 @@ async def test_interleaved_requests_exceeding_the_request_buffer_limit_all_succe
 
 
 @pytest.mark.parametrize(("count", "calls", "size"), [(6, 50, 100_000), (20, 1, 1_500_000)])
-async def test_connections_beyond_the_memory_budget_are_all_answered(
+async def test_concurrent_requests_that_together_exceed_the_memory_budget_all_get_responses(
     count, calls, size, monkeypatch
 ):
     # On a busy machine a tick would take these clients for stalled ones.

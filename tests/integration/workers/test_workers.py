@@ -163,7 +163,7 @@ def test_a_killed_worker_is_replaced_and_its_clients_reconnect_without_missing_e
     assert told == [f"process {before[0]} ended with -9"]
 
 
-def test_the_main_process_serves_while_no_worker_can_start(
+def test_the_main_process_serves_clients_itself_while_workers_keep_crashing_at_startup(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("PYTHONPATH", str(tmp_path), prepend=os.pathsep)

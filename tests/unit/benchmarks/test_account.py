@@ -4,7 +4,7 @@ from benchmarks import account
 from benchmarks.servers import REPOSITORY
 
 
-def test_each_profile_category_names_existing_modules():
+def test_every_module_prefix_in_the_cpu_profile_breakdown_matches_a_source_file():
     source = REPOSITORY / "pykvd"
     frames = [".".join(p.relative_to(source).with_suffix("").parts) for p in source.rglob("*.py")]
     for beginnings in account._PARTS.values():

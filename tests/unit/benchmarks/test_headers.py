@@ -13,7 +13,9 @@ def decode(decoder: Decoder, block: bytes) -> list[tuple[bytes, bytes]]:
     return [(bytes(name), bytes(value)) for name, value in decoder.decode(block, raw=True)]
 
 
-def test_header_blocks_without_a_deadline_become_fully_indexed_after_the_first() -> None:
+def test_repeated_request_headers_without_a_timeout_are_hpack_encoded_as_table_indexes_only() -> (
+    None
+):
     encoder, method = HeaderEncoder(), Method("/etcdserverpb.KV/Put", AUTHORITY)
     first, second, third = (encoder.encode(method) for _ in range(3))
 

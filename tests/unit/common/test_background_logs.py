@@ -20,7 +20,7 @@ def pipe(tmp_path, monkeypatch):
         yield made
 
 
-def test_a_stalled_log_output_drops_and_counts_lines_but_keeps_their_order_and_the_last(pipe):
+def test_a_blocked_log_pipe_drops_and_counts_lines_but_still_gets_the_final_fatal_line(pipe):
     with open_log(outputs=[pipe.path], background=True):
         for number in range(100):
             _log.info("ordinary", n=number)

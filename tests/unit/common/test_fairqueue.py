@@ -83,7 +83,7 @@ def test_a_quiet_client_is_served_ahead_of_another_clients_backlog(quiet):
         assert quiet in [serve(queue)[0] for _ in range(2)]
 
 
-def test_a_client_opening_a_connection_per_request_does_not_starve_an_old_connection():
+def test_a_stream_of_new_connections_does_not_starve_the_same_tenants_older_connection():
     queue, old = FairQueue(), Client("a", "a:0")
     for _ in range(1000):
         queue.push(old, 10)

@@ -50,7 +50,9 @@ def test_a_missing_proc_file_system_is_warned_of_once(monkeypatch, caplog, mount
 
 
 @pytest.mark.parametrize("name", [b"/a b", "/größe".encode(), b"/gr\xf6\xdfe", b"/a\rb"])
-def test_the_file_system_type_is_found_for_mounts_with_unusual_names(replace_file, name):
+def test_file_system_type_is_detected_for_mount_points_with_spaces_or_non_ascii_bytes(
+    replace_file, name
+):
     line = b"1 1 0:1 / %b rw - %b none rw\n"
     mounts = line % (b"/", b"ext4") + line % (name.replace(b" ", rb"\040"), b"9p")
     replace_file("/proc/self/mountinfo", mounts)

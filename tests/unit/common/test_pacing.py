@@ -29,7 +29,7 @@ def copy(slices, size, rate, latency):
     ("latency", "rate", "longest"),
     [(0.0001, 3e9, 0.01), (0.001, 50e6, 0.013), (0.02, 150e6, 0.05), (0.001, 10e6, 0.06)],
 )
-def test_bytes_per_fsync_adapt_to_keep_syncs_short_at_over_half_the_disks_throughput(
+def test_paced_writes_keep_each_fsync_short_yet_reach_half_of_the_disks_throughput(
     latency, rate, longest
 ):
     slices = new_slices()
@@ -57,9 +57,7 @@ def test_random_fsync_latency_at_most_doubles_the_duration_of_a_paced_copy(size)
 
 
 @pytest.mark.parametrize(("before", "after"), [(0.001, 0.03), (0.03, 0.001)])
-def test_bytes_per_fsync_adapt_to_a_new_disk_latency_regardless_of_the_earlier_latency(
-    before, after
-):
+def test_paced_fsyncs_adapt_to_a_changed_disk_latency_whether_it_rose_or_fell(before, after):
     times = []
     for first in (before, after):
         slices = new_slices()

@@ -48,7 +48,7 @@ def test_writes_through_a_pinned_path_follow_a_renamed_directory(pins, change):
 
 
 @pytest.mark.parametrize("change", CHANGES)
-def test_without_procfs_writes_to_a_directory_swapped_after_opening_are_refused(
+def test_without_procfs_a_write_raises_if_the_open_data_directory_was_replaced_by_a_copy(
     pins, change, monkeypatch
 ):
     monkeypatch.setattr(pinned_paths, "DESCRIPTORS", "/nowhere")
@@ -96,7 +96,7 @@ def test_closing_pinned_paths_frees_their_descriptors_and_makes_later_use_raise(
         file.unlink()
 
 
-def test_a_log_keeps_writing_to_its_open_file_after_its_directory_is_replaced(pins):
+def test_logging_continues_to_the_open_file_after_its_directory_is_deleted_and_recreated(pins):
     with open_log(outputs=[pins.pin("data") / "log"]), open("data/log") as file:
         shutil.rmtree("data")
         os.mkdir("data")

@@ -9,7 +9,7 @@ def advice(path):
     return advice_for(OSError(errno.EACCES, "Permission denied", path), is_server=False)
 
 
-def test_no_chmod_is_advised_if_the_permissions_allow_access(tmp_path):
+def test_error_advice_suggests_no_chmod_for_an_accessible_or_missing_file(tmp_path):
     (tmp_path / "file").touch()
     assert advice(tmp_path / "missing") == advice(tmp_path / "file") == ""
 

@@ -31,7 +31,7 @@ def test_a_constructor_argument_is_converted_to_the_type_of_its_field(name, give
     assert (found, type(found)) == (value, type(value))
 
 
-def test_every_field_takes_the_text_of_its_default_and_refuses_other_types():
+def test_every_config_field_accepts_its_default_as_a_string_and_rejects_unrelated_types():
     default = Config()
     for name in vars(default):
         option = OPTIONS[name.replace("_", "-")]

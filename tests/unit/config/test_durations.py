@@ -125,7 +125,7 @@ def test_a_duration_that_is_no_whole_number_of_the_options_unit_is_refused(name,
 
 
 @pytest.mark.parametrize(("text", "days"), [("999999d", 999_999), ("1d0", 1), ("2d-12h", 1.5)])
-def test_unusual_age_formats_of_earlier_releases_keep_their_meaning(text, days):
+def test_durations_like_1d0_and_2d_minus_12h_still_parse_as_in_earlier_releases(text, days):
     assert Keep.parse(text).seconds == days * DAY
     assert parse_time(text, 0) == -days * DAY * 10**9
 

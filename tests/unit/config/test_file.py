@@ -214,7 +214,7 @@ def test_broken_yaml_gives_a_one_line_error_with_file_and_line(tmp_path: Path, t
     assert "\n" not in str(caught.value)
 
 
-def test_the_discovery_fallback_of_etcds_sample_file_is_accepted_without_discovery(
+def test_a_config_file_with_discovery_fallback_proxy_but_no_discovery_url_is_accepted(
     tmp_path: Path,
 ) -> None:
     assert load(tmp_path, "discovery:\ndiscovery-fallback: 'proxy'\nproxy: 'off'").name == "default"

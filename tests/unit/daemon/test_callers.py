@@ -80,7 +80,7 @@ TLS = {"listen_client_urls": ["https://a:1"]}
         (TLS, "1.2.0", {"listen_client_urls": ["http://a:1"]}, "open", "protection"),
     ],
 )
-def test_a_second_clients_release_and_settings_decide_admission_refusal_or_daemon_restart(
+def test_daemon_admits_refuses_or_restarts_for_a_second_client_by_its_version_and_config(
     runs, release, wants, step, outcome
 ):
     callers = Callers("1.2.0", runs, 0)
@@ -143,7 +143,7 @@ def test_new_settings_are_refused_while_a_client_of_release_0_5_is_attached():
     assert_refused({}, user, caller, "pykvd 0.5 would bring its own back")
 
 
-def test_a_daemon_with_new_settings_exits_if_the_client_that_requested_them_disconnects():
+def test_a_reconfigured_daemon_exits_if_the_client_that_asked_for_the_new_config_leaves():
     callers = Callers("1.2.0", {"a": 1}, 0)
     callers.adopt(1, Hello("application", "1.2.0", {}, "open"))
     callers.adopt(2, Hello("application", "1.2.0", {"a": 1}, "take over"))
@@ -170,6 +170,6 @@ def test_a_handshake_message_of_release_0_5_is_parsed_as_legacy_and_round_trips(
     assert Hello.parse(encode(hello)) == hello
 
 
-def test_options_guarded_against_daemon_reconfiguration_are_real_config_fields_and_tested():
+def test_every_safety_option_that_the_daemon_protects_is_a_config_field_with_a_test_case():
     tried = {name for safer, other, _ in LOSSES for name in safer | other}
     assert {*CLUSTER, *PROTECTIONS} <= tried <= vars(Config()).keys()

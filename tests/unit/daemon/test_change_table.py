@@ -24,7 +24,9 @@ def passed(table):
 
 
 @pytest.mark.parametrize("has_memfd", [True, False])
-def test_the_shared_table_keeps_the_byte_layout_of_format_1(monkeypatch, has_memfd):
+def test_the_shared_memory_table_for_client_cache_invalidation_keeps_its_byte_layout(
+    monkeypatch, has_memfd
+):
     if not has_memfd:
         monkeypatch.delattr(os, "memfd_create", raising=False)
     line, table = passed(writer := TableWriter())
@@ -53,7 +55,7 @@ def test_the_ready_message_is_sent_even_if_passing_the_shared_memory_descriptor_
     assert passed(TableWriter()) == (b'{"ready": false}\n', None)
 
 
-def test_server_start_waits_until_client_caches_of_a_previous_server_have_expired(
+def test_a_starting_server_waits_for_client_read_caches_of_its_predecessor_to_expire(
     tmp_path, monkeypatch
 ):
     """A lower bound, which a busy machine cannot break."""

@@ -21,7 +21,9 @@ CALLS = {
 
 
 @pytest.mark.parametrize("name", CALLS)
-def test_joining_a_cluster_deletes_the_local_store_only_if_it_never_had_a_write(tmp_path, name):
+def test_the_join_option_deletes_an_existing_standalone_store_only_if_it_was_never_written(
+    tmp_path, name
+):
     config = pykvd.Config(backend_batch_interval="1h", listen_peer_urls=())
     with pykvd.serve(config, data_dir=tmp_path / "stopped", port=None) as server:
         CALLS[name](server.client())

@@ -13,7 +13,7 @@ ADDRESSES = ["http://h:1", Path("https://h"), "unix:///s", "10.0.0.1:7,b:7", "[:
 
 
 @pytest.mark.parametrize("path", [*ADDRESSES, "~/x"])
-def test_open_refuses_a_url_and_expands_a_tilde_unless_a_store_has_that_literal_path(
+def test_open_refuses_urls_and_expands_a_tilde_unless_a_store_exists_at_the_literal_path(
     path, tmp_path, monkeypatch
 ):
     monkeypatch.chdir(tmp_path)

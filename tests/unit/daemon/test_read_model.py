@@ -340,7 +340,7 @@ def test_a_read_at_a_revision_goes_to_the_server_although_the_key_is_in_memory()
         assert not client.cache.find(client.engine, b"k", old, False, None)
 
 
-def test_a_cache_miss_that_detects_a_stopped_server_heartbeat_disables_cached_reads():
+def test_a_client_stops_using_its_read_cache_once_a_miss_shows_that_the_daemon_has_stopped():
     world = World(0, code_with())
     with closing(world.machine):
         client = world.clients[0]

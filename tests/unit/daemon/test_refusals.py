@@ -101,7 +101,7 @@ def with_settings(path, **settings):
 @pytest.mark.parametrize(
     "name", ["wal_dir", "backup_to", "log_outputs", "join", "discovery", "listen_client_urls"]
 )
-def test_a_copied_store_is_refused_if_its_saved_settings_point_into_the_original(path, name):
+def test_opening_a_copied_store_fails_if_its_saved_settings_name_external_paths_or_urls(path, name):
     with_settings(path, **{name: str(path.parent)})
     copy = shutil.copytree(path, path.with_name("copy"))
     with pytest.raises(OpenError, match=rf"its settings were made for {path} \({name}\)"):
@@ -131,7 +131,9 @@ def test_open_fails_if_the_settings_file_cannot_be_written(path):
         pykvd.open(path, Config(), timeout=60)
 
 
-def test_a_refused_takeover_raises_with_the_daemons_reason(tmp_path, monkeypatch):
+def test_taking_over_from_a_running_daemon_raises_open_error_with_its_reason_for_refusing(
+    tmp_path, monkeypatch
+):
     monkeypatch.chdir(tmp_path)
     with (
         socket.create_server("control", family=socket.AF_UNIX) as running,
@@ -153,7 +155,7 @@ def test_open_refuses_a_config_that_would_turn_off_the_running_servers_audit_log
         assert daemon(path) == running
 
 
-def test_a_caller_newer_than_the_installed_release_is_told_to_restart(path):
+def test_open_tells_a_process_running_newer_pykvd_code_than_is_installed_to_restart(path):
     attachment = Attachment(str(path), Hello("application", "999.0.0"))
     with closing(attachment), pytest.raises(OpenError, match=r"has 999\.0\.0: restart it"):
         attachment.open(20)
@@ -223,7 +225,7 @@ def test_daemon_start_fails_if_its_directory_was_replaced_after_being_locked(pat
             process._pin(files)
 
 
-def test_the_file_of_held_locks_is_recreated_if_it_is_deleted_before_its_flock(
+def test_the_file_listing_a_clients_locks_is_recreated_if_deleted_between_open_and_flock(
     tmp_path, monkeypatch
 ):
     flock, removed = fcntl.flock, []

@@ -56,7 +56,9 @@ def test_a_caller_can_ask_for_a_tcp_url_and_no_compaction():
         ("auto_compaction_retention", "1day", "1day"),
     ],
 )
-def test_durations_are_stored_as_earlier_releases_read_them(name, given, stored):
+def test_durations_in_saved_daemon_settings_use_units_that_earlier_releases_can_parse(
+    name, given, stored
+):
     assert settings_of(Config(**{name: given})) == {name: stored}
 
 
@@ -116,7 +118,9 @@ def test_a_join_list_without_the_local_host_requires_an_explicit_peer_url(join):
         ('{"format": 2}', NewerFormatError),
     ],
 )
-def test_unusable_remembered_settings_are_not_replaced_by_defaults(tmp_path, text, error):
+def test_a_corrupt_or_newer_daemon_settings_file_raises_instead_of_giving_defaults(
+    tmp_path, text, error
+):
     files = Files(str(tmp_path))
     Path(files.home).mkdir()
     Path(files.settings).write_text(text)

@@ -63,7 +63,7 @@ def test_the_headline_reflects_how_many_voters_are_down(voters, down, headline):
     assert verdict(*members)["headline"] == headline
 
 
-def test_a_member_unreachable_for_doctor_but_connected_to_its_peers_counts_as_up():
+def test_a_member_that_doctor_cannot_reach_counts_as_up_if_a_peer_is_connected_to_it():
     found = verdict(member(1, 'etcd_network_active_peers{Remote="2"} 1'), member(2, down=True))
     assert (found["summary"], found["complete"]) == ("n1 leads; 2 of 2 members are up", False)
 
@@ -77,7 +77,7 @@ def test_an_unreachable_member_with_only_a_unix_socket_gives_a_note_not_a_warnin
     ]
 
 
-def test_a_feature_level_pinned_during_an_upgrade_gives_a_note_not_a_warning():
+def test_doctor_reports_a_pinned_cluster_feature_level_as_a_note_and_keeps_status_ok():
     found = verdict(member(1, "pykvd_feature_level 4\npykvd_feature_level_held 1"))
     (note,) = (each for each in found["findings"] if each["check"] == "level")
     assert (found["status"], note["text"]) == ("ok", "the feature level is held at 4 by n1")
@@ -125,7 +125,7 @@ def said(*members, **facts):
     ],
     ids=["pykvd", "etcd", "unknown"],
 )
-def test_alarm_disarm_is_advised_outright_for_etcd_but_only_conditionally_for_pykvd(
+def test_doctor_advises_alarm_disarm_always_on_etcd_but_on_pykvd_only_if_the_alarm_stays(
     alarm, size, metrics, condition
 ):
     alarmed = member(1, metrics, errors=[f"alarm:{alarm}"], dbSize=size, dbSizeQuota=1000)
@@ -133,7 +133,7 @@ def test_alarm_disarm_is_advised_outright_for_etcd_but_only_conditionally_for_py
     assert line.endswith(f"; {condition}run `pykvctl alarm disarm`")
 
 
-def test_metric_windows_are_counter_differences_and_survive_a_reset():
+def test_doctor_computes_counter_increases_between_samples_even_across_a_counter_reset():
     short, long = windows_of([(60, "a 1\nb 9"), (0, "a 5\nb 2\nc 7"), (3, "a 4\nb 1\nc 7")])
     assert [short.total(name) for name in "abc"] == [1, 1, 0]
     assert ([long.total(name) for name in "abc"], long.seconds) == ([4, 2, 7], 60)
@@ -154,7 +154,7 @@ def test_slow_fsyncs_are_reported_if_recent_but_not_if_only_in_older_metrics():
 
 
 @pytest.mark.parametrize(("trip", "checks"), [(0.2048, ["cpu"]), (0.8192, ["cpu", "links"])])
-def test_slow_fsync_and_network_are_blamed_on_cpu_starvation_only_if_it_explains_the_delay(
+def test_doctor_reports_cpu_starvation_instead_of_the_slow_fsyncs_and_links_it_explains(
     trip, checks
 ):
     starved = lately(2, f"{histogram(SYNC, 60, 0.064)}{late(20, 5)}{WAITED} 200")
@@ -184,7 +184,7 @@ def test_the_majority_of_members_decides_which_clock_is_reported_as_wrong(offset
     assert text in line
 
 
-def test_a_member_with_another_identity_is_reported_as_a_separate_cluster():
+def test_members_sharing_a_cluster_id_but_not_a_cluster_identity_are_reported_as_split():
     def of(number, identity):
         return member(number, f'pykvd_cluster_info{{cluster_id="c",identity="{identity}"}} 1')
 
@@ -193,7 +193,7 @@ def test_a_member_with_another_identity_is_reported_as_a_separate_cluster():
     assert said(of(1, "aa"), of(2, ""), member(3)) == []
 
 
-def test_with_an_even_voter_count_the_advice_is_to_promote_a_learner_or_remove_a_dead_member():
+def test_for_an_even_voter_count_doctor_advises_promoting_a_learner_or_removing_a_dead_voter():
     assert "member promote 3`" in said(member(1), member(2), member(3, learner=True))[0]
     assert "member remove 3`" in said(member(1), member(2), member(3, down=True), member(4))[1]
     assert "2 voters" in said(member(1, "pykvd_cluster_voters 2"), listed=False)[0]
@@ -208,7 +208,9 @@ def test_with_an_even_voter_count_the_advice_is_to_promote_a_learner_or_remove_a
         ({"a:1": 0.05}, "by no single client"),
     ],
 )
-def test_heavy_load_is_blamed_on_a_connection_or_host_not_on_the_anonymous_user(seconds, text):
+def test_doctor_attributes_high_cpu_load_to_a_client_address_not_to_the_anonymous_user(
+    seconds, text
+):
     rows = [pb.Usage(name=name, time_us=int(each * 1e6)) for name, each in seconds.items()]
     usage = {"client": rows, "user": [pb.Usage(name="(no user)", time_us=800_000)]}
     (line,) = said(lately(1, "pykvd_loop_cpu_seconds_total 290"), usage=usage)
@@ -239,7 +241,7 @@ def test_a_corrupt_alarm_advises_replacing_a_member_only_if_the_alarm_identifies
     assert advice in said(member(1, alarm), member(2), member(3))[0]
 
 
-def test_a_member_bootstrapped_with_different_data_is_reported_as_not_voting_for_that_cause():
+def test_doctor_explains_that_a_member_does_not_vote_because_its_initial_data_differed():
     detail = "the initial members began with different data: this member with no data"
     waiting = member(3, leader=0, health={"detail": detail})
     leader = member(1, 'pykvd_consistency_uncompared_seconds{To="3"} 60')
@@ -288,7 +290,7 @@ def test_an_unreadable_metrics_endpoint_gives_a_note():
         (2048, 2047, 0, "live keys fill"),
     ],
 )
-def test_deleting_keys_is_advised_only_if_nothing_else_ends_nospace(
+def test_on_nospace_doctor_advises_deleting_keys_only_if_live_keys_fill_the_quota(
     size, in_use, is_compacting, advice
 ):
     metrics = f"pykvd_store_keys_with_history 0\npykvd_store_compacting {is_compacting}\n"

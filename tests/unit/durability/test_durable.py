@@ -105,7 +105,7 @@ def test_sync_data_uses_f_fullfsync_on_macos(monkeypatch):
     assert calls == [(7, 51)]
 
 
-def test_the_lint_rule_finds_bare_renames(tmp_path):
+def test_lint_flags_file_renames_that_bypass_the_fsyncing_rename_helper(tmp_path):
     bad = [
         "os.rename(a, b)",
         "os.replace(a, b)",

@@ -27,7 +27,7 @@ def test_a_paxos_promise_during_cluster_bootstrap_is_fsynced_before_the_response
     assert disk.unsynced() == []
 
 
-def test_the_file_recording_that_a_cluster_already_exists_is_fsynced(disk):
+def test_writing_the_cluster_seen_file_in_the_member_directory_leaves_nothing_unsynced(disk):
     KnownCluster(Path("data/member")).note("it has called")
     assert disk.names(Path("data/member")) == {"cluster-seen"}
     assert disk.unsynced() == []

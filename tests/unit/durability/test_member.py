@@ -134,7 +134,7 @@ def test_moving_damaged_member_data_to_a_quarantine_directory_is_fsynced(disk, w
         assert synced[0] == wal_dir  # the new directory, before a segment moves into it
 
 
-def test_the_removal_of_the_force_new_cluster_file_is_synced(tmp_path):
+def test_startup_fsyncs_the_data_directory_after_deleting_the_force_new_cluster_file(tmp_path):
     data = tmp_path / "data"
     opened(data).close()
     (data / "force-new-cluster").touch()

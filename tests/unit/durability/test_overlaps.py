@@ -88,7 +88,7 @@ def test_two_concurrent_commands_with_one_output_path_leave_a_valid_result(
     [durable.write_file, lambda path, data: DirectoryStore(Path()).write(str(path), [data])],
     ids=["small files", "archives"],
 )
-def test_overlapping_writes_of_a_server_file_each_leave_whole_content(
+def test_two_overlapping_atomic_writes_to_one_path_never_mix_their_contents(
     tmp_path, monkeypatch, meanwhile, write
 ):
     monkeypatch.chdir(tmp_path)

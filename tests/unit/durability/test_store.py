@@ -45,7 +45,7 @@ def test_a_failed_fsync_while_switching_store_files_is_durably_rolled_back(disk,
     assert os.listdir() == ["1"]
 
 
-def test_releasing_the_wal_syncs_the_snapshot_record_and_segment_removals(disk):
+def test_purging_old_wal_segments_fsyncs_the_snapshot_record_and_the_deletions(disk):
     with closing(Wal.create(disk.root, b"", segment_bytes=4096)) as wal:
         (oldest,) = disk.names(disk.root)
         for index in (1, 2, 3):

@@ -77,7 +77,7 @@ def test_renewed_certificates_and_the_copies_of_the_old_ones_are_synced(disk):
     assert disk.unsynced() == []
 
 
-def test_auth_app_fsyncs_the_password_file_before_creating_the_user(disk):
+def test_pykvctl_auth_app_fsyncs_the_generated_password_file_before_creating_the_user(disk):
     users = []
     with pykvd.serve(pykvd.Config(bcrypt_cost=4), data_dir="../data", port=0) as server:
         disk.before_sync = lambda _: users.extend(server.client().auth.users())

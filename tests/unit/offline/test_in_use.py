@@ -50,7 +50,7 @@ def test_restore_into_another_users_directory_is_refused(files, refused, monkeyp
 
 
 @pytest.mark.parametrize(("settings", "text"), [("{", "is damaged"), ('{"format": 99}', "99")])
-def test_restore_is_refused_if_the_settings_do_not_show_where_the_wal_is(
+def test_restore_is_refused_if_the_daemon_settings_file_is_corrupt_or_of_a_newer_format(
     files, refused, settings, text
 ):
     with open(files.settings, "w") as file:

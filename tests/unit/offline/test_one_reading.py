@@ -98,7 +98,7 @@ def test_a_record_without_a_key_is_refused(tmp_path: Path) -> None:
         snapshot_status(make_snapshot(tmp_path, [(2 << 32, b"\xff")]).file)
 
 
-def test_building_a_member_from_a_supplied_store_file_refuses_records_with_bad_checksums(
+def test_creating_a_data_directory_from_a_store_file_fails_on_a_bad_record_checksum(
     old: Old, tmp_path: Path
 ) -> None:
     def fill(store: Path) -> int:

@@ -70,7 +70,9 @@ def test_a_hidden_etcd_v2_command_fails_and_suggests_its_replacement(name: str) 
     assert re.match(f"Error: {name} is a command of etcd v2: .*`pykvctl ", err)
 
 
-def test_abbreviations_resolve_to_etcdctls_commands_before_pykvctls_own() -> None:
+def test_an_ambiguous_command_abbreviation_prefers_etcdctl_commands_to_pykvctl_only_commands() -> (
+    None
+):
     """A beginning of a name is completed among etcdctl's commands first."""
     own = [name for name in ROOT.names() if name not in ROOT.extra]
     for name in own:

@@ -34,7 +34,7 @@ def test_the_first_signal_interrupts_and_a_second_does_not_disturb_the_cleanup(
 
 
 @pytest.mark.parametrize("number", SIGNALS)
-def test_a_signal_in_an_uninterrupted_section_interrupts_the_next_interruptible_section(
+def test_a_signal_received_while_interrupts_are_blocked_is_raised_once_they_are_allowed(
     number: signal.Signals,
 ) -> None:
     """Otherwise it would be lost, and with it the only Ctrl-C that the user presses."""
@@ -47,7 +47,7 @@ def test_a_signal_in_an_uninterrupted_section_interrupts_the_next_interruptible_
             pass
 
 
-def test_a_signal_during_a_child_program_does_not_interrupt_what_follows() -> None:
+def test_sigint_received_while_a_child_process_runs_is_not_raised_again_afterwards() -> None:
     """The program got it too, and has ended by it or on purpose not."""
     with uninterrupted(), interruptible():
         with uninterrupted():

@@ -88,7 +88,7 @@ def test_a_malformed_import_file_raises_an_error_with_the_line_number(data, erro
 
 
 @pytest.mark.parametrize("rest", ["", "word", "5", "word more", "word # note"])
-def test_an_unquoted_yaml_value_is_imported_whole_or_reported(rest):
+def test_importing_an_unquoted_yaml_value_with_punctuation_never_alters_it_silently(rest):
     for value in (sign + rest for sign in [*string.punctuation, "null", "<<", "|-", "---"]):
         dump = Dump()
         try:
@@ -160,7 +160,7 @@ def outcome(data, form):
 
 
 @pytest.mark.parametrize("form", ["json", "jsonl"])
-def test_the_fast_path_reads_a_damaged_file_as_the_tokenizer_does(form, monkeypatch):
+def test_the_fast_json_import_parser_and_the_tokenizer_agree_on_corrupted_files(form, monkeypatch):
     whole = written({b"a": b'1"\n', b"b": b""}, form)
     files = [
         whole[:at] + damage + rest

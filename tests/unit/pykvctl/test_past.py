@@ -200,7 +200,9 @@ def test_the_top_command_drops_columns_to_fit_a_narrow_terminal(
     assert shown == [title for title in TITLES if title not in left_out]
 
 
-def test_a_narrow_terminal_keeps_the_release_and_level_columns_during_an_upgrade() -> None:
+def test_top_at_80_columns_still_shows_release_and_feature_level_when_members_differ_in_them() -> (
+    None
+):
     cells = ["http://10.0.0.1:2379", "5b87eb416de7fc4f", "false", "2", "8035"]
     cells += ["0", "412", "74 MB", "37 MB", "-"]
     rows = [[*cells, "0.3.0 pure", "1 of 2", "n1", "1ms"], [*cells, "0.2.0", "1", "n2", "1ms"]]

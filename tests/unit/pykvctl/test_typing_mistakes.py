@@ -93,7 +93,7 @@ def test_the_error_for_a_typographic_dash_does_not_echo_a_password():
     assert "secret" not in err
 
 
-def test_a_mistyped_dash_deletes_no_other_keys_however_the_command_is_entered():
+def test_an_en_dash_flag_is_refused_in_del_txn_and_interactive_watch_and_deletes_nothing():
     with pykvd.serve() as server, server.client() as client:
         client.put("/later", "stays")
         for flag in ("prefix", "hex"):

@@ -38,7 +38,7 @@ def test_a_watch_does_not_request_fragmented_responses() -> None:
     assert not watch().create().fragment
 
 
-def test_a_stream_wide_progress_response_does_not_skip_undelivered_history() -> None:
+def test_a_stream_wide_progress_response_does_not_advance_a_watchs_resume_revision() -> None:
     """Old servers answer progress requests before they have sent what happened earlier."""
     watched = watch(3)
     progress = response(header=9)
@@ -48,7 +48,7 @@ def test_a_stream_wide_progress_response_does_not_skip_undelivered_history() -> 
     assert revisions(watched.read(response(4))) == [[4]]
 
 
-def test_unrequested_progress_advances_the_start_revision_and_is_not_printed() -> None:
+def test_a_periodic_progress_notification_silently_advances_a_watchs_resume_revision() -> None:
     watched = watch(3)
     assert watched.create().progress_notify
     assert watched.read(response(header=9)) == []

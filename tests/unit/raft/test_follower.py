@@ -28,7 +28,7 @@ def test_a_follower_commits_up_to_the_lower_of_matched_index_and_leader_commit()
         assert follower.node.commit == 3
 
 
-def test_with_two_snapshots_being_persisted_only_the_later_ones_membership_takes_effect():
+def test_a_follower_persisting_two_snapshots_adopts_only_the_newer_snapshots_membership():
     follower, writes = following(), []
     node = follower.node
     for index, voters in (7, (1, 2)), (9, (1, 2, 4)):
@@ -72,7 +72,7 @@ def test_a_follower_sends_an_unresponsive_leader_a_limited_number_of_reads():
     assert sum(len(follower.reads()) for _ in range(2 * MAX_ROUNDS)) == MAX_ROUNDS
 
 
-def test_a_follower_probes_the_leader_on_reconnect_until_its_forwarded_proposal_is_appended():
+def test_on_reconnect_a_follower_asks_the_leader_about_a_proposal_not_yet_seen_in_its_log():
     follower = following()
     follower.proposes(1)
     assert follower.link(2, Link.DOWN) == follower.link(3, Link.UP) == []

@@ -36,7 +36,7 @@ def test_proposals_over_the_uncommitted_size_limit_are_dropped_except_a_single_l
         leader.proposes(400)
 
 
-def test_the_leader_acknowledges_a_followers_probe_if_no_forwarded_proposal_was_lost():
+def test_a_leader_confirms_to_an_asking_follower_that_all_its_forwarded_proposals_arrived():
     leader = leading()
     leader.hears(Kind.PROPOSE, 2, index=1, log_term=1, entries=[normal()])
     (answer,) = leader.hears(Kind.PROPOSE, 2, index=2, log_term=1)
@@ -90,7 +90,7 @@ def test_a_leadership_transfer_continues_across_a_conf_change_for_another_member
 # Reads
 
 
-def test_a_followers_read_index_response_is_for_its_latest_request():
+def test_a_leader_given_reordered_read_index_requests_responds_to_the_followers_newest():
     leader = leading()
     leader.step(Kind.READ_INDEX, 3, context=b"2")
     heartbeat, _ = leader.hears(Kind.READ_INDEX, 3, context=b"1")

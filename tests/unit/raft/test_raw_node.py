@@ -116,7 +116,7 @@ def test_restart_raises_a_stale_commit_index_to_the_applied_index() -> None:
     assert node.status().commit == 2
 
 
-def test_restart_treats_a_conf_change_as_committed_if_a_later_one_is_in_the_log() -> None:
+def test_on_restart_a_conf_change_followed_by_another_in_the_log_counts_as_committed() -> None:
     """At most one is in flight, so the one before was applied by a leader."""
     entries = (change(1, 1, 2), normal(1, 2), change(1, 3, 3))
     assert make(*entries, hard_state=HardState(1, 0, 0)).status().commit == 1
@@ -183,7 +183,7 @@ def test_a_node_can_campaign_after_applying_a_first_conf_change_that_adds_all_vo
     assert node.status().role is Role.PRE_CANDIDATE
 
 
-def test_applying_an_empty_conf_change_instead_of_the_committed_one_keeps_the_membership() -> None:
+def test_the_application_can_veto_a_committed_conf_change_by_applying_an_empty_change() -> None:
     node = make(voters=(1,))
     node.campaign()
     run(node)
@@ -413,7 +413,7 @@ def test_a_late_acknowledgement_from_before_a_snapshot_causes_no_second_snapshot
     ],
     ids=str,
 )
-def test_the_leader_identifies_followers_whose_ack_alone_completes_a_quorum(
+def test_commits_with_is_true_only_for_followers_that_form_a_quorum_with_the_leader_alone(
     conf: ConfState, partners: set[int]
 ) -> None:
     node = RawNode(

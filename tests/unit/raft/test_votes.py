@@ -95,9 +95,7 @@ def test_learning_of_a_higher_term_restarts_the_full_election_timeout(is_candida
 @pytest.mark.parametrize(
     ("entry", "role"), [(normal(2, 3), Role.PRE_CANDIDATE), (change(2, 3, 4), Role.FOLLOWER)]
 )
-def test_a_commit_learned_from_a_vote_rejection_stops_the_campaign_only_for_a_conf_change(
-    entry, role
-):
+def test_a_pre_candidate_steps_down_if_a_rejection_reveals_a_committed_conf_change(entry, role):
     candidate, follower = Subject(entry), following(entry)
     candidate.node.campaign()
     for each in candidate, follower:

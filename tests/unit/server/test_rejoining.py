@@ -44,7 +44,7 @@ def test_quarantining_member_data_moves_all_files_but_keeps_the_top_directories_
     assert was_set_aside(config)
 
 
-async def test_removal_or_quarantine_raises_and_writes_nothing_if_the_data_directory_was_swapped(
+async def test_a_removed_or_damaged_member_does_not_modify_a_data_directory_replaced_under_it(
     tmp_path: Path,
 ) -> None:
     named = directory_of(Config(data_dir=str(tmp_path)))
@@ -62,7 +62,7 @@ async def test_removal_or_quarantine_raises_and_writes_nothing_if_the_data_direc
 
 
 @pytest.mark.parametrize("part", ["member", "wal"])
-def test_quarantine_with_a_separate_wal_raises_and_moves_nothing_if_a_directory_was_swapped(
+def test_moving_damaged_data_aside_raises_if_the_member_or_wal_directory_was_replaced(
     tmp_path: Path, part: str
 ) -> None:
     named = directory_of(Config(data_dir=str(tmp_path / "data"), wal_dir=str(tmp_path / "log")))

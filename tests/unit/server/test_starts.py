@@ -25,7 +25,7 @@ def urls():
     return {name: f"http://127.0.0.1:{free_port()}" for name in "ab"}
 
 
-async def test_restarting_with_force_new_cluster_still_set_removes_a_peer_only_if_it_is_down(
+async def test_a_second_start_with_force_new_cluster_keeps_a_running_peer_but_drops_a_dead_peer(
     tmp_path, urls, monkeypatch
 ):
     def forced():

@@ -72,7 +72,7 @@ def test_json_with_lower_camel_case_field_names_is_parsed(message: Message) -> N
 @example(("etcdserverpb.AlarmRequest", {"action": -1.5e-20}))
 @example(("etcdserverpb.RangeRequest", {"sortTarget": True}))
 @pytest.mark.filterwarnings("ignore:Bool value:FutureWarning")  # of json_format itself
-def test_parsed_json_equals_protobufs_result_unless_go_also_refuses_it(
+def test_gateway_parses_json_like_protobufs_json_format_except_input_that_go_rejects(
     case: tuple[str, Any],
 ) -> None:
     """What it accepts we accept, and alike, but for what Go refuses too."""

@@ -87,7 +87,9 @@ def test_a_corrupted_tls_file_is_reported_and_the_loaded_certificates_stay(root,
     assert member.days(LOADED) == [("cert-file", 1), ("trusted-ca-file", 3000)]
 
 
-def test_a_symlink_switched_back_to_the_loaded_file_clears_the_reload_failure(root, tmp_path):
+def test_repointing_a_cert_symlink_at_the_loaded_cert_clears_the_reload_failed_metric(
+    root, tmp_path
+):
     pair = root.issue("server")
     link = tmp_path / "link"
     link.symlink_to(pair.cert)
@@ -114,7 +116,9 @@ def test_expiry_metric_covers_both_the_members_intermediate_ca_and_its_root(root
     assert member.days(NEEDED) == [("trusted-ca-file", 3), ("trusted-ca-file", 3000)]
 
 
-def test_expiry_metric_covers_the_ca_of_the_peer_certificate_despite_a_newer_ca(root, tmp_path):
+def test_expiry_metric_reports_the_ca_that_signed_the_peer_cert_not_a_newer_bundled_ca(
+    root, tmp_path
+):
     old = CertificateAuthority(tmp_path, "old", ends=3 * DAY)
     pair = old.issue("peer")
     files = {"peer_cert_file": pair.cert, "peer_key_file": pair.key}

@@ -32,7 +32,7 @@ def written(path: str, index: int, revision: int, **more: object) -> list[Record
     ]
 
 
-def test_a_ttl_counts_down_from_when_the_member_learns_of_the_key() -> None:
+def test_a_v2_ttl_counts_from_local_apply_time_even_if_the_stored_expiration_has_passed() -> None:
     clock = Clock()
     state = State(clock, clock.stamp)
     state.load([])

@@ -58,7 +58,7 @@ async def looked_at(connection, times=3):
     await eventually(lambda: connection.looks >= before + times)
 
 
-async def test_a_response_waits_for_memory_used_by_a_slow_client_but_not_by_a_stalled_client(
+async def test_a_response_waits_for_memory_held_by_a_slow_reader_only_until_that_reader_stalls(
     member, monkeypatch
 ):
     monkeypatch.setattr(answer_memory, "STALL_S", 0)

@@ -48,7 +48,7 @@ WRONG = [
 ]
 
 
-async def test_invalid_extended_write_options_are_refused_and_values_at_the_limits_are_accepted(
+async def test_invalid_requests_to_the_writes_service_are_refused_before_reaching_the_raft_log(
     tmp_path,
 ):
     async with secured(tmp_path) as member:
@@ -72,7 +72,7 @@ async def test_extended_write_rpcs_return_unimplemented_below_cluster_feature_le
         assert (answer.code, await log_index(member)) == (Code.UNIMPLEMENTED, before)
 
 
-async def test_a_queue_peek_needs_permission_on_item_and_claim_prefixes_and_skips_the_raft_log(
+async def test_queue_peek_needs_read_permission_on_all_items_and_claims_and_adds_no_raft_entry(
     tmp_path,
 ):
     async with secured(tmp_path) as member:

@@ -48,7 +48,7 @@ class Member:
         return b"%d" % lease
 
 
-async def test_reading_renewals_pauses_until_the_backlog_has_gone_to_the_leader(node):
+async def test_a_keep_alive_stream_stops_reading_until_the_leader_responds_to_its_backlog(node):
     member = Member(node)
     member.receiver.half_closed()
     await turn()

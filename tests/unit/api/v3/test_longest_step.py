@@ -222,7 +222,9 @@ async def test_a_long_read_gets_at_least_a_fifth_of_the_time_of_a_busy_event_loo
     "options",
     [{"limit": 1, "sort_target": "CREATE", "sort_order": "DESCEND"}, {"keys_only": True}],
 )
-async def test_the_fast_path_declines_a_large_range_without_scanning_it(member, options):
+async def test_the_small_range_fast_path_gives_up_on_a_range_of_many_keys_without_scanning_them(
+    member, options
+):
     fill(member, 10 * STEP, 1)
     with counting() as steps:
         assert member.node.store.small_range(rpc.RangeRequest(**ALL, **options)) is None
@@ -412,7 +414,7 @@ async def test_a_short_lease_expires_without_waiting_for_a_mass_expiry(member):
     assert max(order.index(later), order.index(together)) < len(crowd) * 2 // 3
 
 
-async def test_a_revision_timestamp_lookup_needs_read_permission_and_at_most_10000_revisions(
+async def test_the_revision_times_rpc_refuses_over_10000_revisions_and_users_who_can_read_no_key(
     member,
 ):
     async def times(count):
@@ -458,7 +460,7 @@ async def test_a_request_that_blocks_the_event_loop_is_logged_without_its_value(
 
 
 @pytest.mark.slowness
-def test_a_loop_stall_without_cpu_use_is_not_logged_and_leaves_the_metric_after_a_minute(caplog):
+def test_a_loop_stall_using_no_cpu_is_not_logged_and_its_metric_resets_after_a_minute(caplog):
     steps = LoopSteps(0.1, cpu_time=lambda: 0.0)
     steps.tick(1.0, 0.0)
     steps.note(0.5, "Range")

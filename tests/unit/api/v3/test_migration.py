@@ -24,7 +24,7 @@ async def node(tmp_path):
     node.close()
 
 
-async def test_starting_a_migration_is_refused_if_a_client_lease_grant_commits_first(
+async def test_resuming_a_migration_is_refused_if_a_client_lease_grant_reaches_the_target_first(
     node, tmp_path
 ):
     fill = make_services(node, Config(), tmp_path, make_space(node, 0)).unary[MIGRATION_FILL]

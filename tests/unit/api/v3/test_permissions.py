@@ -218,7 +218,7 @@ IS_FREE = CLAIM | {"target": "CREATE", "create_revision": 0}
         ([], [{"request_put": ITEM}, {"request_range": CLAIM}], [write(**PREFIX), read(**CLAIMS)]),
     ],
 )
-async def test_a_queue_dequeue_txn_needs_permission_for_whole_prefixes_not_just_the_chosen_item(
+async def test_a_dequeue_txn_needs_permission_on_the_whole_queue_prefix_not_only_the_chosen_item(
     member, compare, success, needs
 ):
     template = rpc.TxnRequest(compare=compare, success=success)
@@ -254,7 +254,7 @@ async def test_administrative_calls_are_refused_for_everyone_but_root(
         assert verdict(answer) not in refusals.values(), method
 
 
-async def test_the_times_rpc_needs_read_permission_on_at_least_one_key(empty):
+async def test_looking_up_revision_timestamps_needs_read_permission_on_at_least_one_key(empty):
     for granted, expected in [(write(**FROM), DENIED), (read(b"\0"), OK), (read(b"\xff"), OK)]:
         await empty.grant([granted])
         await expect(empty, "user", calls("Timeline", "Times", revisions=[1]), expected)
@@ -335,7 +335,7 @@ async def test_a_long_read_ends_when_permissions_change(member, method):
 
 @pytest.mark.parametrize("leads", [True, False])
 @pytest.mark.parametrize(("granted", "expected"), [([], DENIED), ([write(**KEY)], OK)])
-async def test_a_renewal_of_an_unapplied_lease_checks_permissions_after_catching_up(
+async def test_keep_alive_checks_key_permissions_after_a_lagging_member_applies_the_lease_grant(
     empty, monkeypatch, leads, granted, expected
 ):
     async def catch_up():

@@ -103,7 +103,9 @@ async def test_a_write_beyond_the_quota_raises_the_alarm(tmp_path, drops_history
 
 
 @pytest.mark.parametrize("drops_history", [False, True])
-async def test_a_full_store_compacts_history_only_if_configured_to(tmp_path, drops_history):
+async def test_writes_to_a_full_store_get_nospace_unless_it_is_configured_to_compact_its_history(
+    tmp_path, drops_history
+):
     async with serving(tmp_path, drops_history, quota_backend_bytes=1 << 20) as member:
         for _ in range(15):
             answer = await member.start("", "KV.Put", key=b"k", value=bytes(100_000))
@@ -164,7 +166,7 @@ async def test_writes_to_keys_are_refused_during_a_corrupt_alarm(tmp_path):
         assert member.node.raft.status().last_index == before
 
 
-async def test_a_store_over_quota_accepts_small_but_not_large_writes_flagged_to_use_its_reserve(
+async def test_an_over_quota_store_accepts_a_small_spare_room_write_but_refuses_a_large_write(
     tmp_path,
 ):
     async with serving(tmp_path, quota_backend_bytes=1) as member:
@@ -174,7 +176,9 @@ async def test_a_store_over_quota_accepts_small_but_not_large_writes_flagged_to_
             assert verdict(answer) == expected
 
 
-async def test_repeated_writes_to_the_reserve_above_the_quota_end_in_no_space(tmp_path):
+async def test_an_over_quota_store_accepts_spare_room_writes_only_until_the_allowance_is_used_up(
+    tmp_path,
+):
     put = {"key": b"k", "value": bytes(owner.SPARE_MIN * 2 // 5)}
     request = rpc.TxnRequest(success=[{"request_put": put}])
     async with serving(tmp_path, quota_backend_bytes=1) as member:

@@ -84,7 +84,9 @@ async def test_a_leader_with_unapplied_commits_renews_no_lease_of_a_batch(follow
     assert renewed == [None]
 
 
-async def test_a_lease_with_a_ttl_checkpoint_is_not_renewed_in_a_batch(follower):
+async def test_the_leader_skips_a_lease_with_a_checkpointed_ttl_in_a_forwarded_keep_alive_batch(
+    follower,
+):
     follower.leader.node.applier.lessor.checkpoint(OWN, 5, asyncio.get_running_loop().time())
     assert await follower.renew(OWN) == [None]
 

@@ -47,7 +47,7 @@ async def test_revoking_a_go_clients_last_watch_ends_its_stream_with_unavailable
 
 
 @pytest.mark.parametrize("state", ["synced", "behind", "future"])
-async def test_a_watch_gets_no_event_for_a_put_in_the_raft_entry_that_revokes_its_permission(
+async def test_a_watch_gets_no_event_for_a_put_batched_right_after_its_permission_is_revoked(
     member, state
 ):
     stream = Stream(member)
@@ -172,7 +172,7 @@ async def test_a_running_download_ends_when_its_user_loses_permission(
     assert verdict(last) == (OLD if method == "KV.RangeStream" and reason != OK else reason)
 
 
-async def test_the_top_rpc_is_denied_if_the_caller_loses_the_root_role_during_the_call(member):
+async def test_a_running_load_statistics_rpc_is_denied_if_its_caller_loses_the_root_role(member):
     await member.root("Auth.UserGrantRole", user="user", role="root")
     answer = member.start("user", "Overview.Top", milliseconds=1)
     member.node.applier.auth.revoke_role("user", "root")

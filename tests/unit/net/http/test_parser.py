@@ -109,9 +109,7 @@ def test_a_conflicting_second_content_length_in_upper_case_is_refused() -> None:
         parse(head % 2)
 
 
-def test_cached_headers_of_one_request_never_leak_into_a_request_that_matches_their_suffix() -> (
-    None
-):
+def test_the_header_cache_does_not_leak_an_authorization_header_into_a_later_request() -> None:
     """What stands in a header of one client must not decide how another's request is read."""
     victim = b"GET /victim HTTP/1.1\r\nHost: h\r\n\r\n"
     assert len(parse(b"GET /victim HTTP/1.1\r\nAuthorization: x", victim)) == 1

@@ -33,7 +33,7 @@ def dns(monkeypatch):
 
 
 @pytest.mark.parametrize("then", ["127.0.0.78", socket.EAI_NONAME])
-async def test_a_peer_name_stays_valid_during_a_dns_outage_but_not_after_a_move_or_deletion(
+async def test_peer_cert_dns_name_check_passes_in_a_dns_outage_but_fails_once_the_record_changes(
     dns, then
 ):
     for dns.answer in (ADDRESS, socket.EAI_AGAIN):

@@ -136,7 +136,7 @@ def test_a_client_without_tls_files_still_verifies_certificate_and_host_name() -
     assert client.context().check_hostname
 
 
-def test_a_reloaded_file_without_fallback_raises_while_missing_and_recovers_when_restored(
+def test_without_keep_last_good_a_deleted_tls_file_raises_until_it_is_recreated(
     tmp_path: Path,
 ) -> None:
     path = tmp_path / "file"

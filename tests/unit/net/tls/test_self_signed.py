@@ -49,7 +49,9 @@ def test_a_generated_pair_has_the_expected_fields_and_private_file_modes(tmp_pat
     assert pair.key.endswith("/data/client/key.pem")
 
 
-def test_an_existing_pair_is_reused_unless_its_key_is_missing(tmp_path: Path) -> None:
+def test_an_existing_self_signed_certificate_is_reused_unless_its_key_file_is_missing(
+    tmp_path: Path,
+) -> None:
     pair = self_signed(tmp_path, ["localhost"], 1)
     before = (tmp_path / "cert.pem").read_bytes()
     assert self_signed(tmp_path, ["other"], 2) == pair
@@ -185,7 +187,7 @@ def assert_is_a_fresh_pair(directory: Path) -> None:
 
 @pytest.mark.parametrize("side", ["client", "peer"])
 @pytest.mark.parametrize("left", [-DAY, timedelta(seconds=CERTIFICATE_WARNING_S + 3600)])
-def test_a_start_replaces_a_generated_pair_that_is_expired_or_about_to_expire(
+def test_startup_regenerates_an_auto_tls_certificate_that_is_expired_or_about_to_expire(
     tmp_path, side, left
 ) -> None:
     directory = tmp_path / "fixtures" / side

@@ -10,7 +10,7 @@ def acks(peer: Peer) -> list[bytes]:
     return [each.payload for each in peer.frames if each.kind == frames.PING]
 
 
-def test_after_little_data_the_ping_ack_is_delayed_for_thirty_seconds() -> None:
+def test_the_ack_of_grpc_gos_bandwidth_ping_is_delayed_30_seconds_if_little_data_was_sent() -> None:
     peer = Peer()
     peer.call(message=b"small")
     peer.send(frames.window_update_frame(0, 10), frames.ping_frame(GO))

@@ -5,7 +5,7 @@ import time
 from pykvd.net.transport.client_certificates import NAMES_MAX, ClientCertificates, expiries
 
 
-def test_a_connected_certificate_always_counts_but_a_disconnected_one_only_for_a_day():
+def test_a_client_certificates_expiry_is_tracked_until_a_day_after_it_disconnects():
     seen = ClientCertificates()
     seen.connected("service", 1)
     seen.connected("job", 2)()

@@ -141,7 +141,9 @@ def test_the_receive_window_is_replenished_only_as_the_client_reads_messages() -
     assert pair.server.local_flow_control_window(call.stream_id) >= len(piece)
 
 
-def test_calls_above_the_last_stream_id_of_a_goaway_count_as_refused() -> None:
+def test_goaway_fails_calls_above_its_last_stream_id_as_refused_and_lets_earlier_calls_end() -> (
+    None
+):
     pair = Pair()
     first, second = pair.start(), pair.start()
     pair.client.receive(frames.goaway_frame(first.stream_id, 0, b"bye"))
@@ -355,7 +357,7 @@ def test_a_message_above_the_limit_ends_the_call() -> None:
     assert call.text == "unacceptable message of 101 bytes"
 
 
-def test_a_listener_may_cancel_other_calls_while_the_connection_closes() -> None:
+def test_a_call_callback_can_cancel_another_call_while_the_connection_is_closing() -> None:
     pair = Pair()
     first, second, third = pair.start(), pair.start(), pair.start()
     first.changed = lambda: pair.client.cancel(second)

@@ -75,7 +75,7 @@ def test_cancelling_many_established_streams_does_not_trigger_the_reset_flood_li
 
 
 @pytest.mark.parametrize("limit", ["max_queued_reply_bytes", "max_streams_hard"])
-def test_calls_refused_by_an_internal_limit_are_reset_without_closing_the_connection(
+def test_calls_over_the_stream_or_reply_buffer_limit_are_reset_but_the_connection_stays_open(
     limit: str,
 ) -> None:
     peer = Peer(Limits(reset_burst=10, resets_per_second=0)._replace(**{limit: 1}))
@@ -141,7 +141,7 @@ def test_a_flood_of_frames_without_content_ends_the_connection(frame: bytes) -> 
     assert_ended(peer, CALM)
 
 
-def test_real_calls_reset_the_count_of_frames_without_content() -> None:
+def test_window_updates_interleaved_with_calls_do_not_trigger_the_frame_flood_limit() -> None:
     peer = Peer(Limits(max_idle_frames=100))
     for _ in range(50):
         peer.send(frames.window_update_frame(0, 1) * 90)

@@ -153,7 +153,7 @@ def test_a_malformed_block_raises_even_when_it_is_skipped(block: bytes) -> None:
         decoder.decode(block[decoder.skip(block) :])
 
 
-def test_the_change_counter_grows_only_for_blocks_that_modify_the_table() -> None:
+def test_the_hpack_decoder_counts_a_table_change_only_when_a_header_block_adds_an_entry() -> None:
     encoder = Encoder()
     decoder = HpackDecoder(8192)
     decoder.decode(encoder.encode([("a", "b")]))

@@ -45,7 +45,7 @@ def edit(file: Path, name: str, text: str) -> None:
 
 
 @pytest.mark.parametrize("job", ["--refresh", "--renew", "--rotate-ca", "--user-cert=other"])
-def test_env_files_of_a_copied_folder_point_only_to_the_copy_after_adding_hosts(shop, job):
+def test_init_in_a_copied_cluster_folder_updates_env_files_to_its_own_paths_and_hosts(shop, job):
     copy = shutil.copytree(HOME, Path("Bob's copy").resolve())
     init("--add", "::1", f"--dir={copy}")
     for host in "ab":
@@ -98,7 +98,7 @@ def test_init_refresh_keeps_hand_edited_paths_and_extra_lines_in_env_files(shop)
     assert Path("moved/users/shop/env").read_text() == before
 
 
-def test_user_env_files_are_refreshed_in_a_copy_whose_admin_env_was_edited(shop):
+def test_init_refresh_fixes_user_env_paths_in_a_copied_folder_despite_an_edited_admin_env(shop):
     copy = shutil.copytree(HOME, Path("copy").resolve())
     (copy / "admin/env").write_text((HOME / "admin/env").read_text().replace(HOME.name, "copy"))
     init("--refresh", "--dir=copy")

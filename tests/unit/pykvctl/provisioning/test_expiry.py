@@ -81,7 +81,7 @@ def expire_ca_in_a_rotation(path):
     end_ca(path, YESTERDAY)
 
 
-def test_a_renewal_prints_the_new_end_of_each_certificate(three, path, init, run_hosts):
+def test_init_renew_prints_the_new_expiry_date_of_each_certificate(three, path, init, run_hosts):
     three.folder.add_user("shop")
     out, err = init("--renew", "--days=730")
     assert err == ""
@@ -193,7 +193,7 @@ def test_resuming_an_interrupted_restore_deploys_renewed_certificates_to_running
     assert has_valid_certificates(three)
 
 
-def test_rebuilding_an_outdated_config_folder_replaces_its_expired_ca(three, path):
+def test_rebuilding_a_cluster_folder_whose_ca_has_expired_creates_a_new_ca(three, path):
     homes = {host: three.folder.files(host) for host in three.hosts}
     admin = {name: (path / "admin" / name).read_bytes() for name in ("ca.crt", "backup.key")}
     expire_ca(path)

@@ -47,7 +47,7 @@ def test_no_other_command_runs_during_a_restore(three, hosts, words):
     assert three.steps == []
 
 
-def test_resuming_a_restore_is_refused_if_the_host_with_the_restored_data_is_lost(three):
+def test_resuming_a_restore_is_refused_if_the_only_host_with_the_restored_data_is_lost(three):
     almost_restore(three, "latest")
     three.lose("a")
     three.steps = []
@@ -95,7 +95,7 @@ def with_only_a_removed_host(model):
         (of_other_hosts, "is the folder of other hosts"),
     ],
 )
-def test_hosts_recover_is_refused_if_no_host_supplies_its_files_or_the_cluster_differs(
+def test_hosts_recover_fails_if_no_host_returns_config_files_or_they_are_of_another_cluster(
     three, home, prepare, text
 ):
     folder = prepare(three) or three.folder
@@ -162,7 +162,7 @@ def run_script(*command):
 
 @pytest.mark.parametrize("mode", ["check", "record"])
 @pytest.mark.parametrize("name", ["history", "ca.crt"])
-def test_install_sh_refuses_a_stale_folder_or_a_folder_of_another_cluster(
+def test_install_sh_changes_nothing_if_the_hosts_deploy_history_or_ca_differs_from_its_own(
     three, home, program, name, mode
 ):
     program("id", "echo 0")

@@ -57,7 +57,7 @@ def wait_a_day(monkeypatch):
 
 
 @pytest.mark.parametrize("service", ["running", "dead"])
-def test_resuming_a_restore_on_a_cluster_used_since_reports_that_nothing_was_restored(
+def test_resuming_an_interrupted_restore_fails_if_clients_have_since_written_to_the_cluster(
     three, service
 ):
     almost_restore(three, "latest")
@@ -144,7 +144,7 @@ def test_resuming_a_restore_a_day_later_needs_confirmation_again(three, wait_a_d
     assert_as_before(three)
 
 
-def test_a_new_restore_succeeds_without_the_seed_host_of_an_older_unfinished_restore(
+def test_a_new_restore_succeeds_after_the_first_host_of_an_old_unfinished_restore_is_lost(
     three, wait_a_day
 ):
     almost_restore(three, "latest")
@@ -157,7 +157,7 @@ def test_a_new_restore_succeeds_without_the_seed_host_of_an_older_unfinished_res
 
 @pytest.mark.parametrize("is_down", [False, True])
 @pytest.mark.parametrize("step", ["set_aside", "restart"])
-def test_aborting_a_second_restore_reverts_to_the_live_data_not_to_older_data(
+def test_aborting_a_restore_brings_back_data_written_since_an_earlier_interrupted_restore(
     three, wait_a_day, step, is_down
 ):
     interrupt(three, step)
@@ -169,7 +169,7 @@ def test_aborting_a_second_restore_reverts_to_the_live_data_not_to_older_data(
     assert data(three) == {"live"}
 
 
-def test_a_running_host_that_missed_a_restore_is_not_stopped_without_confirmation(three):
+def test_a_host_that_missed_a_restore_and_still_serves_is_not_stopped_without_confirmation(three):
     three.lose("c")
     interrupt(three, "restart")
     three.voters.remove("c")

@@ -87,7 +87,7 @@ def test_with_one_of_three_hosts_dead_the_others_get_certificates_but_no_restart
         assert three.hosts[name].certificate == three.folder.files(name)["tls.crt"]
 
 
-def test_hosts_apply_counts_a_member_that_started_meanwhile_and_refuses_to_lose_quorum(three):
+def test_hosts_apply_does_not_restart_a_just_started_member_that_quorum_now_depends_on(three):
     three.lose("c")
     three.hosts["b"].service = "start"
     three.meanwhile["certify"] = lambda: setattr(three.hosts["b"], "service", "running")

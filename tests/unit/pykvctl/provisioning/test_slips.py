@@ -63,7 +63,7 @@ def test_hosts_commands_refuse_an_outdated_copy_of_the_cluster_config_folder(thr
     assert three.steps == []
 
 
-def test_an_outdated_config_folder_cannot_start_a_host_that_was_removed_while_down(three):
+def test_hosts_apply_from_a_stale_config_folder_refuses_to_start_a_removed_member(three):
     copy = copy_of(three)
     three.lose("a")
     remove_first(three)
@@ -151,7 +151,9 @@ def test_hosts_recover_keeps_an_unreachable_host_in_the_rebuilt_config_folder(th
 
 
 @pytest.mark.parametrize("is_lost", [False, True])
-def test_a_folder_and_hosts_of_release_0_5_0_keep_working_without_a_restart(three, home, is_lost):
+def test_hosts_apply_on_a_cluster_deployed_by_release_0_5_0_restarts_no_member(
+    three, home, is_lost
+):
     released("0.5.0", home)
     old = three.folder = ClusterFolder(home / "pykvd-cluster", input, 1)
     for words in ("abc", ["--refresh"]):
@@ -188,7 +190,7 @@ def test_a_restore_killed_at_any_step_can_be_aborted_back_to_the_old_data(home):
         assert_as_before(model)
 
 
-def test_two_unfinished_restores_can_be_aborted_and_a_dead_host_is_reverted_later(three):
+def test_restore_abort_undoes_two_unfinished_restores_even_if_a_host_is_down_at_the_time(three):
     almost_restore(three)
     almost_restore(three, "wrong too")
     three.lose("a")
@@ -222,7 +224,7 @@ def test_a_host_broken_by_a_setting_is_rolled_back_even_after_a_kill(home, fault
         assert (len(model.health().healthy), model.fewest_healthy, model.alarms) == (3, 2, set())
 
 
-def test_a_host_is_not_rolled_back_if_its_restart_would_lose_quorum(three):
+def test_a_bad_setting_is_not_rolled_back_on_a_host_whose_restart_would_lose_quorum(three):
     three.meanwhile["restart"] = lambda: three.lose("c")
     with pytest.raises(CommandError, match="b keeps the change: its restart would lose quorum"):
         three.apply("NOSPACE=1")

@@ -53,7 +53,7 @@ def test_an_archive_is_restored_at_a_given_revision_as_a_new_cluster(site):
             client.get("color", revision=7)  # the archive's last
 
 
-def test_restore_prints_the_old_clusters_backup_history_id_and_makes_that_history_prunable(
+def test_hosts_restore_prints_the_source_backup_timeline_and_leaves_that_timeline_prunable(
     site, capfd
 ):
     place = site.root / "archive"

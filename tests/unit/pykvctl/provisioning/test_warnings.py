@@ -76,7 +76,7 @@ def test_ca_rotation_warns_of_users_without_local_certificates_before_changing_a
     assert "billing" in three.warned[0]
 
 
-def test_users_without_local_certificates_are_reported_after_renewal_if_user_list_failed(three):
+def test_hosts_apply_warns_of_users_lacking_certificates_even_if_its_first_user_list_failed(three):
     def users(_):
         if not three.did("certify"):
             raise RequestError("Unavailable", "bad certificate")
