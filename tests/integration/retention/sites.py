@@ -6,11 +6,13 @@ import subprocess
 import sys
 from dataclasses import replace
 from functools import partial
+from urllib.request import urlopen
 
 import pykvd
 from benchmarks.servers import Cluster
 from pykvd.client import Client
 from pykvd.daemon import preloading
+from pykvd.doctor.samples import Samples
 from pykvd.pb import rpc_pb2 as rpc
 from tests.harness import free_port, methods, wait_until
 from tests.harness.listener import forward, listening
@@ -43,6 +45,9 @@ class Site:
         """Change where the archive's path leads, in one step."""
         (self.home / "link").symlink_to(target)
         (self.home / "link").replace(self.home / "archive")
+
+    def wait_for_reports(self):
+        """Wait until the examined processes know of all calls so far; most do at once."""
 
     def archived_snapshots(self):
         """Their names."""
@@ -119,6 +124,18 @@ class Workers(Served):
         wait_until(lambda: "workers take" in self.member.log_text(), "the worker")
         (self.worker,) = {*self.probes.pids} - {self.member.pid}
         self.pids = [self.member.pid, *[self.worker] * examined]
+        self._is_examined = examined
+
+    def wait_for_reports(self):
+        """The main process copies the worker's counters once a second, and the snapshot is last."""
+
+        def has_counted_a_snapshot():
+            with urlopen(f"{self.member.url}/metrics", timeout=PATIENCE_S) as page:
+                started = Samples(page.read().decode()).each("grpc_server_started_total")
+            return any(count for labels, count in started if labels["grpc_method"] == "Snapshot")
+
+        if self._is_examined:
+            wait_until(has_counted_a_snapshot, "the worker's counters")
 
 
 class Proxied(Served):

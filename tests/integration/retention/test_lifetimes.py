@@ -64,6 +64,7 @@ def left_behind(site, lifetimes):
     call, before = site.probes.call, {}
     for live in lifetimes:
         live(site)  # the first time imports modules, and starts what then stays
+    site.wait_for_reports()
     for pid in site.pids:
         call(pid, cycles)
         before[pid] = call(pid, instances)
