@@ -50,7 +50,8 @@ class ClusterState:
         #: that is safe to retry carries this number, so that a cluster with another identity
         #: refuses the retry (ADR 20).
         self.epoch = 0
-        #: Called after every change of the level or the identity. `Node` assigns this callback.
+        #: Called after every change of the cluster's feature level or identity. `Node` assigns this
+        #: callback.
         self.changed: Callable[[], None] = lambda: None
 
     def load(self, meta: Mapping[bytes, bytes]) -> None:
