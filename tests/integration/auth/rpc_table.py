@@ -14,10 +14,8 @@ from pykvd.pb import migration_pb2, pykvd_pb2, quota_pb2, v3election_pb2, v3lock
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.pb.writes_pb2 import BeginRequest, Ticket, WriteRequest
 from tests.harness import Client, Failure, WatchStream, free_port, methods, wait_until
-from tests.harness.json_channel import PATHS
 from tests.harness.methods import Method
 from tests.harness.rpc import Metadata
-from tests.harness.ways import Way
 from tests.integration.auth.accounts import ANN
 
 DENIED = Failure("PERMISSION_DENIED", "etcdserver: permission denied")
@@ -247,23 +245,3 @@ OPEN = {
     "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo",
     "/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo",
 }
-
-
-#: Services and methods that a namespace serves; it refuses all others, whoever calls them.
-IN_A_NAMESPACE = (
-    *("KV/", "Watch/", "Lease/", "Lock/", "Election/", "Tree/", "Timeline/"),
-    *("/MemberList", "Maintenance/Status", "/AuthStatus", "/Authenticate"),
-    *("Overview/Members", "Overview/Log", "Overview/Recent", "Quotas/List"),
-)
-
-
-def has_route(way: Way, row: Row) -> bool:
-    if way in {Way.JSON, Way.WEBSOCKET}:
-        return row.path in PATHS
-    return way not in {Way.PROXY, Way.NAMESPACE} or not row.path.startswith("/pykvdpb.Writes/")
-
-
-def is_outside(way: Way, row: Row) -> bool:
-    lists_alarms = row.path == methods.ALARM.path and row.expected is None
-    inside = lists_alarms or any(name in row.path for name in IN_A_NAMESPACE)
-    return way is Way.NAMESPACE and not inside

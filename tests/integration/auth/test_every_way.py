@@ -30,6 +30,7 @@ from tests.integration.auth.accounts import (
     grant_role,
     log_in,
 )
+from tests.integration.auth.routes import has_route, is_outside
 from tests.integration.auth.rpc_table import (
     DENIED,
     INVALID_TOKEN,
@@ -37,8 +38,6 @@ from tests.integration.auth.rpc_table import (
     ROWS,
     USER_EMPTY,
     VOTE,
-    has_route,
-    is_outside,
 )
 from tests.integration.v2.exchanges import JSON, ask
 

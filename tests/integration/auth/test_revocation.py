@@ -22,7 +22,8 @@ from tests.harness.rpc import TIMEOUT
 from tests.harness.ways import Entrance, Way, entrance
 from tests.integration.auth import accounts
 from tests.integration.auth.certified import Certified
-from tests.integration.auth.rpc_table import OPEN, ROWS, has_route, is_outside
+from tests.integration.auth.routes import has_route, is_outside
+from tests.integration.auth.rpc_table import OPEN, ROWS
 from tests.integration.auth.served import served_paths
 from tests.integration.tls.processes import key_flags, secure
 from tests.unit.api.v3.open_streams import DOWNLOADS
