@@ -84,7 +84,7 @@ def test_operations_after_a_put_in_a_transaction_report_the_new_revision(client:
     assert op_revisions(inner) == [new]
 
 
-def test_operations_report_the_old_revision_before_a_delete_and_the_new_one_after(
+def test_txn_operations_report_the_old_revision_before_a_delete_and_the_new_revision_after(
     client: Client,
 ) -> None:
     x = b"4/x"
@@ -94,7 +94,9 @@ def test_operations_report_the_old_revision_before_a_delete_and_the_new_one_afte
     assert [answer.response_range.count for answer in reply.responses[::2]] == [1, 0]
 
 
-def test_a_limit_is_applied_before_sorting_if_no_sort_order_is_given(client: Client) -> None:
+def test_a_range_with_a_sort_target_but_no_sort_order_applies_its_limit_before_sorting(
+    client: Client,
+) -> None:
     for key, times in ((b"5/a", 3), (b"5/b", 2), (b"5/c", 1)):
         write(client, key, times)
     request = RANGE(key=b"5/", range_end=b"50", sort_target=RANGE.VERSION, limit=1)
@@ -173,7 +175,7 @@ def test_progress_requests_get_no_response_until_the_streams_compacted_watch_is_
         assert answer.header.revision == revision + 1
 
 
-def test_a_stream_without_watches_gets_no_progress(client: Client) -> None:
+def test_a_progress_request_on_a_stream_without_watches_gets_no_response(client: Client) -> None:
     with WatchStream(client) as stream:
         stream.ask_progress()
         stream.create(CREATE(key=b"10/b"))
@@ -315,7 +317,9 @@ def record(kv: kv_pb2.KeyValue, main: int, sub: int = 0, tombstone: bool = False
     return key + (b"t" if tombstone else b"") + kv.SerializeToString()
 
 
-def test_hash_kv_is_the_crc32c_of_the_known_records(fresh: Client) -> None:
+def test_hash_kv_equals_the_crc32c_of_the_stored_revision_records_in_etcds_encoding(
+    fresh: Client,
+) -> None:
     empty = fresh.call(methods.HASH_KV)
     assert (empty.hash, empty.compact_revision) == (google_crc32c.value(b"key"), -1)
     ops = rpc_pb2.TxnRequest(success=[put(b"a", b"1"), put(b"b", b"")])
@@ -410,7 +414,9 @@ def test_canceling_a_watch_already_canceled_by_compaction_gets_another_canceled_
         assert last.header.revision == revision
 
 
-def test_compacting_keeps_the_last_change_of_a_key_at_its_revision(client: Client) -> None:
+def test_compacting_at_a_txn_that_put_and_deleted_a_key_leaves_watches_only_the_delete(
+    client: Client,
+) -> None:
     key = b"\xfe21"
     reply = client.call(
         methods.TXN, rpc_pb2.TxnRequest(success=[put(key), delete(key, EVERYTHING)])
@@ -467,7 +473,7 @@ def test_sigterm_sends_goaway_at_once(subject_kind: Kind) -> None:
 
 
 @pytest.mark.long
-def test_streams_end_seven_seconds_after_sigterm(subject_kind: Kind) -> None:
+def test_sigterm_ends_open_watch_streams_with_unavailable(subject_kind: Kind) -> None:
     with running(subject_kind) as server, Client(server.endpoint) as client:
         with WatchStream(client) as stream:
             stream.create(CREATE(key=b"a"))

@@ -222,7 +222,7 @@ def resign(client: Client, leader: v3election_pb2.LeaderKey) -> None:
     client.call(methods.RESIGN, v3election_pb2.ResignRequest(leader=leader))
 
 
-def test_a_leader_can_proclaim_until_it_resigns(client: Client) -> None:
+def test_an_election_leader_can_proclaim_new_values_until_it_resigns(client: Client) -> None:
     won = campaign(client, b"life", b"one")
     assert won.leader.key == f"life/{won.leader.lease:x}".encode()
     assert won.leader.rev == won.header.revision
@@ -285,7 +285,7 @@ def seen(answers: Iterator[v3election_pb2.LeaderResponse]) -> tuple[bytes, bytes
     return pair.key, pair.value
 
 
-def test_observers_see_leaders_and_what_they_proclaim(client: Client) -> None:
+def test_election_observe_streams_each_new_leader_and_each_proclaimed_value(client: Client) -> None:
     first = campaign(client, b"watched", b"one")
     with observing(client, b"watched") as answers:
         assert seen(answers) == (first.leader.key, b"one")
@@ -301,7 +301,9 @@ def test_observers_see_leaders_and_what_they_proclaim(client: Client) -> None:
         assert seen(answers) == (last.leader.key, b"four")
 
 
-def test_observers_wait_for_the_first_leader(client: Client) -> None:
+def test_election_observe_without_a_leader_waits_and_then_reports_the_first_leader(
+    client: Client,
+) -> None:
     with observing(client, b"empty") as answers:
         won = campaign(client, b"empty", b"one")
         assert seen(answers) == (won.leader.key, b"one")

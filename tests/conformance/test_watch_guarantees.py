@@ -184,7 +184,9 @@ def test_watch_progress_notifications_never_report_a_revision_ahead_of_undeliver
         check(watching, writer)
 
 
-def test_requests_sent_together_are_answered_in_order(way_in: Entrance, client: Client) -> None:
+def test_pipelined_watch_create_and_cancel_requests_are_confirmed_in_request_order(
+    way_in: Entrance, client: Client
+) -> None:
     """Clients match confirmations by their order, also where an equal watch is open already."""
     writer = Writer(client, KEYS, random.Random(SEED))
     for _ in range(20):

@@ -145,7 +145,9 @@ def test_watch_fragments_share_a_header_revision_and_never_include_the_next_revi
         assert flags == [True, True, False, False]
 
 
-def test_a_malformed_watch_ends_with_internal_and_a_keep_alive_stream_with_ok(way_in, client):
+def test_a_malformed_watch_request_gets_internal_and_a_finished_keep_alive_stream_gets_ok(
+    way_in, client
+):
     if way_in.way in {Way.JSON, Way.WEBSOCKET}:
         pytest.skip("JSON has no trailers")
     watch = client.channel.stream_stream(WATCH)(iter([b"\xff"]), timeout=60)

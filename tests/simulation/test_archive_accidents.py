@@ -24,7 +24,7 @@ def test_backups_stay_restorable_after_each_kind_of_clone_rollback_or_redeployme
     assert run_accidents(0, ["replacement", accident])[accident]
 
 
-def test_restoring_to_a_time_only_a_retired_timeline_has_fails_and_names_that_timeline():
+def test_reading_a_backup_at_a_time_only_in_a_retired_timeline_fails_and_names_that_timeline():
     with site_of(0) as site:
         old, new = site.production, site.staging
         site.copy(new.directory)
@@ -42,7 +42,7 @@ def test_restoring_to_a_time_only_a_retired_timeline_has_fails_and_names_that_ti
 
 
 @pytest.mark.quick
-def test_a_clone_stopped_mid_upload_deletes_its_snapshot_from_the_original_servers_timeline(
+def test_a_cloned_server_stopped_mid_backup_removes_its_snapshot_from_the_originals_timeline(
     monkeypatch,
 ):
     """Its last log meets the original's, while its snapshot is written and not yet confirmed."""
@@ -75,7 +75,7 @@ def test_a_clone_stopped_mid_upload_deletes_its_snapshot_from_the_original_serve
 
 
 @pytest.mark.quick
-def test_starting_from_a_disk_copy_that_lacks_only_auth_enable_is_reported_as_data_loss():
+def test_backup_reports_data_loss_when_a_server_starts_from_a_disk_copy_missing_auth_enable():
     with site_of(0) as site:
         server, no_password = site.production, {"no_password": True}
         server.add_role("root")
@@ -89,7 +89,9 @@ def test_starting_from_a_disk_copy_that_lacks_only_auth_enable_is_reported_as_da
 
 
 @pytest.mark.parametrize(("was_larger", "meetings"), [(False, 1), (True, 1), (False, 2)])
-def test_a_clone_with_a_new_identity_does_not_replace_its_original(was_larger, meetings):
+def test_a_cloned_server_with_a_new_identity_forks_and_keeps_the_originals_backups(
+    was_larger, meetings
+):
     with site_of(0) as site:
         if was_larger:
             site.production.shrink()
@@ -121,7 +123,7 @@ def test_a_server_that_only_ever_runs_briefly_still_prunes_its_archive(pause):
 
 
 @pytest.mark.parametrize("seconds", [0.0, EVERY], ids=["jobs", "servers"])
-def test_many_redeployments_neither_grow_the_archive_nor_clear_an_earlier_data_loss_report(seconds):
+def test_many_redeployments_neither_grow_the_backup_archive_nor_clear_a_data_loss_report(seconds):
     with site_of(0) as site:
         site.production.config = replace(site.production.config, backup_keep="10s")
         new, lost = site.next_container(), site.production.timeline
@@ -152,7 +154,7 @@ def test_a_server_restored_from_the_archive_prunes_old_backups_only_after_a_grac
         assert written - site.writers.keys()
 
 
-def test_a_restored_server_detects_a_late_write_of_its_predecessor_before_pruning():
+def test_a_restored_server_keeps_old_backups_if_its_predecessor_wrote_after_the_restore():
     with site_of(0) as site:
         site.production.config = replace(site.production.config, backup_lag=20, backup_every=3600)
         site.deploy()

@@ -138,7 +138,9 @@ def test_requests_and_bytes_to_a_bucket_with_a_week_of_backups_stay_within_bound
 
 
 @pytest.mark.parametrize("has_disk", [True, False])
-def test_a_short_server_run_lists_the_whole_bucket_only_once_even_if_it_prunes(customer, has_disk):
+def test_a_briefly_running_server_lists_its_backup_bucket_only_once_even_if_it_prunes(
+    customer, has_disk
+):
     customer.fill(100)
     customer.add_week(WEEK_HOURS)
     oldest = customer.paths("snapshot")[0]
@@ -151,7 +153,7 @@ def test_a_short_server_run_lists_the_whole_bucket_only_once_even_if_it_prunes(c
     assert oldest not in customer.bucket.objects or not has_disk
 
 
-def test_a_bucket_refusing_to_delete_timeline_links_gets_one_delete_per_run_and_no_new_links(
+def test_backup_pruning_tries_only_one_delete_per_run_if_the_bucket_refuses_deletions(
     customer,
 ):
     customer.fill(100)
@@ -171,7 +173,9 @@ def test_a_bucket_refusing_to_delete_timeline_links_gets_one_delete_per_run_and_
 
 @pytest.mark.parametrize("kind", ["snapshot", "log"])
 @pytest.mark.parametrize("is_resized", [False, True], ids=["missing", "resized"])
-def test_losing_an_already_verified_object_triggers_a_new_snapshot(customer, kind, is_resized):
+def test_a_backup_object_lost_or_truncated_in_the_bucket_triggers_a_new_snapshot(
+    customer, kind, is_resized
+):
     customer.server.start()
     customer.write_for(2 * CHECK_S)
     path, before = customer.paths(kind)[0], customer.snapshot
@@ -182,7 +186,9 @@ def test_losing_an_already_verified_object_triggers_a_new_snapshot(customer, kin
     assert customer.snapshot.last > before.last
 
 
-def test_a_missing_decryption_key_stays_reported_without_further_downloads(customer, tmp_path):
+def test_a_missing_backup_decryption_key_stays_reported_without_repeated_bucket_downloads(
+    customer, tmp_path
+):
     customer.fill(50_000)
     (key := tmp_path / "key").touch(0o600)
     key.write_text("ab" * 32)
@@ -192,7 +198,9 @@ def test_a_missing_decryption_key_stays_reported_without_further_downloads(custo
     assert customer.state.lacks_key
 
 
-def test_a_data_loss_report_clears_when_the_lost_timeline_is_deleted_from_the_bucket(customer):
+def test_a_data_loss_report_clears_when_the_lost_datas_backups_are_deleted_from_the_bucket(
+    customer,
+):
     lost = []
     for _ in range(2):
         customer.run_briefly()
@@ -207,7 +215,7 @@ def test_a_data_loss_report_clears_when_the_lost_timeline_is_deleted_from_the_bu
     assert not customer.state.behind
 
 
-def test_each_page_of_a_bucket_listing_counts_as_progress_for_the_shutdown_timeout(customer):
+def test_listing_a_backup_bucket_advances_the_progress_counter_with_each_page(customer):
     archive, seen = Archive.open(PLACE), []
     customer.bucket.objects = {f"{PREFIX}{number}": b"" for number in range(3 * PAGE)}
     customer.bucket.bill.update = lambda _: seen.append(archive.progress)

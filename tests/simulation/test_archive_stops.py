@@ -26,7 +26,7 @@ def run_stop(stop: Stop) -> ArchiveWorld:
 @pytest.mark.parametrize("idle_seconds", [12.0, 3.0])
 @pytest.mark.parametrize("write", [Method.PUT, Method.GRANT], ids=["key", "lease"])
 @pytest.mark.parametrize("order", [*permutations(SIGNALS)], ids="-".join)
-def test_times_just_before_shutdown_are_restorable_whatever_order_members_stop_in(
+def test_backups_can_restore_to_just_before_a_cluster_shutdown_whatever_the_stop_order(
     order, write, idle_seconds
 ):
     signals = tuple(SIGNALS[each] for each in order)

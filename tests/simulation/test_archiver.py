@@ -46,23 +46,27 @@ if TYPE_CHECKING:
 
 @pytest.mark.one_in_ci
 @pytest.mark.parametrize("seed", seeds(160, short=3))
-def test_every_restore_equals_the_model_or_is_refused(seed: int) -> None:
+def test_backup_restores_under_random_faults_give_the_true_past_state_or_are_refused(
+    seed: int,
+) -> None:
     assert run_archive(seed).counts["restored"]
 
 
 @pytest.mark.long
 @pytest.mark.parametrize("block", range(8))
-def test_every_restore_equals_the_model_or_is_refused_for_fresh_seeds(block: int) -> None:
+def test_backup_restores_give_the_true_past_state_or_are_refused_for_fresh_seeds(
+    block: int,
+) -> None:
     """A failure names its seed."""
     assert sum(run_archive(seed).counts["restored"] for seed in new_seeds(block, 25))
 
 
 @pytest.mark.parametrize("seed", seeds(40, short=1))
-def test_every_restore_equals_the_model_or_is_refused_in_format_1(seed: int) -> None:
+def test_restores_from_format_1_backups_give_the_true_past_state_or_are_refused(seed: int) -> None:
     assert run_archive(seed, old_format=True).counts["restored"]
 
 
-def test_restores_stay_right_when_a_deposed_leader_archives_at_its_successors_revision() -> None:
+def test_backups_restore_correctly_if_old_and_new_leader_upload_at_the_same_revision() -> None:
     """Format 1. Its first snapshot arrives late, while only leases change (seed 9951727)."""
 
     async def upload(name):
@@ -87,7 +91,7 @@ def test_restores_stay_right_when_a_deposed_leader_archives_at_its_successors_re
     assert world.counts["covered time"]
 
 
-def test_restores_stay_right_when_a_compaction_drops_times_before_they_are_archived():
+def test_restore_by_time_stays_correct_if_compaction_drops_timestamps_not_yet_backed_up():
     def compact():
         store = member.node.applier.store
         reader.enter_context(store.pinning(1))  # the records outlive their times
@@ -116,7 +120,7 @@ def run_with_a_corrected_clock() -> ArchiveWorld:
     return world
 
 
-def test_restoring_to_times_skipped_by_a_clock_correction_never_gives_a_wrong_state() -> None:
+def test_restoring_a_backup_to_a_time_skipped_by_a_clock_jump_never_gives_a_wrong_state() -> None:
     assert run_with_a_corrected_clock().counts["restored"]
 
 
@@ -130,7 +134,7 @@ def test_with_correct_clocks_every_time_within_the_archived_range_can_be_restore
 
 
 @pytest.mark.long
-def test_the_simulation_leaves_few_restores_by_time_unverified_because_of_wrong_clocks() -> None:
+def test_the_backup_simulation_skips_few_of_its_restore_checks_because_of_clock_skew() -> None:
     runs = [run_archive(seed).counts for seed in range(100, 160)]
     shares = {"restores by time": 0.15, "lives of leases": 0.3, "ends of leases": 0.1}
     # About half of these runs have a wrong clock.

@@ -39,7 +39,7 @@ def turn_on(world):
         process.config = process.config._replace(audit_writes=True)
 
 
-def test_a_change_is_logged_although_the_member_that_was_asked_dies(logged):
+def test_the_leader_audit_logs_a_delete_although_the_follower_that_received_it_crashes(logged):
     lines, gaps = logged
     script = Script(snapshot_count=5)
     turn_on(script.world)

@@ -88,7 +88,7 @@ def test_auto_compaction_continues_at_once_after_a_restart():
 @pytest.mark.parametrize(
     ("is_full", "expected"), [(False, [(0, 240), (HOUR, 301)]), (True, [(0, 301)])]
 )
-def test_after_long_downtime_recent_history_is_kept_one_more_period_unless_the_store_is_full(
+def test_auto_compaction_after_long_downtime_keeps_recent_history_a_period_unless_store_full(
     is_full, expected
 ):
     node = WrittenEverySecond(earlier=5 * HOUR, down=24 * HOUR)
@@ -119,7 +119,7 @@ def test_a_clock_jump_does_not_compact_revisions_within_the_retention(at_start, 
 
 
 @pytest.mark.parametrize("minutes", [1, 7, 600])
-def test_a_retention_longer_than_the_in_memory_time_samples_is_honored_across_restarts(
+def test_auto_compaction_honors_a_long_retention_across_restarts_with_few_stored_timestamps(
     minutes, tmp_path, monkeypatch
 ):
     async def at_once(work):

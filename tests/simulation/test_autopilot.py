@@ -6,7 +6,9 @@ from tests.simulation.simulator.fleet import is_changing
 from tests.simulation.simulator.script import Script
 
 
-def test_a_dead_members_pending_removal_is_dropped_if_it_returns_after_a_leader_change() -> None:
+def test_autopilot_drops_a_dead_members_pending_removal_if_it_returns_after_a_leader_change() -> (
+    None
+):
     """The dead member is back by then, and its vote is needed: others have gone."""
     with Script(
         size=5, autopilot=True, remove_dead_after=1.5, min_members=3, quiet_seconds=30.0

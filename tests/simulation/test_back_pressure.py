@@ -87,7 +87,7 @@ def test_a_read_overtakes_bulk_writes_queued_in_the_client():
 
 @pytest.mark.long
 @pytest.mark.parametrize("later", [(0.2, 0.001), (0.002, 0.03), SLOW], ids=str)
-def test_entry_size_adapts_to_a_disk_or_link_that_slows_down_and_recovers(later):
+def test_the_write_batch_size_limit_grows_on_a_slow_disk_or_link_and_shrinks_on_recovery(later):
     with cluster(FAST) as script:
         process, wire, chores = begin(script, "follower")
 

@@ -19,7 +19,7 @@ def test_the_simulation_detects_campaigning_without_pre_votes(monkeypatch):
         )
 
 
-def test_the_simulation_detects_pre_votes_granted_without_ranking_the_candidates(monkeypatch):
+def test_the_split_vote_test_fails_if_pre_votes_are_granted_to_every_candidate(monkeypatch):
     monkeypatch.setattr(
         FastElection,
         "_respond",
@@ -57,7 +57,9 @@ DEPOSED = [
 
 
 @pytest.mark.parametrize(("event", "previous", "plant"), DEPOSED)
-def test_the_simulation_detects_a_lease_that_ends_early(event, previous, plant, monkeypatch):
+def test_the_simulation_detects_injected_election_bugs_that_expire_a_renewed_lease_early(
+    event, previous, plant, monkeypatch
+):
     plant(monkeypatch)
     with pytest.raises(Violation, match="lease 1 of 8s, renewed at"):
         cases.test_a_fast_election_never_expires_a_renewed_lease_early(event, previous)

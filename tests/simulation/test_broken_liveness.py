@@ -56,7 +56,7 @@ def test_the_liveness_check_detects_one_heartbeat_round_per_read(monkeypatch):
         run_world(LivenessWorld(0, "slow leader"))
 
 
-def test_the_check_detects_a_new_leader_that_deducts_too_much_lease_time(monkeypatch):
+def test_the_simulation_detects_a_new_leader_that_shortens_lease_ttls_too_much(monkeypatch):
     right = Lessor._time_with_leader
     monkeypatch.setattr(Lessor, "_time_with_leader", lambda *values: 3 * right(*values))
     with pytest.raises(Violation, match="ended at"):

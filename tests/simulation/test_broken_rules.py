@@ -74,7 +74,7 @@ def lose_power_after_a_write() -> None:
             process.start()
 
 
-def test_cluster_checks_alone_detect_writes_lost_by_acknowledging_before_the_sync(
+def test_acknowledging_before_fsync_is_detected_even_with_the_per_disk_log_check_disabled(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """The same without the check of each disk: those of the cluster tell."""

@@ -225,7 +225,7 @@ TIMES = [0, 0, 10 * SECOND, 11 * SECOND, 12 * SECOND]
     ("seconds", "revision", "fine"),
     [(10.5, 2, True), (10.5, 1, True), (10.5, 3, False), (11.5, 1, False), (13.5, 3, False)],
 )
-def test_the_time_check_accepts_only_the_right_revision_for_a_time(
+def test_the_checker_of_revision_at_time_queries_rejects_wrong_revisions_only(
     seconds: float, revision: int, fine: bool
 ) -> None:
     request = pb.RevisionAtRequest(time_ns=round(seconds * SECOND))

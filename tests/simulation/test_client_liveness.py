@@ -117,7 +117,7 @@ def test_a_cancelled_call_also_makes_the_client_avoid_a_frozen_member():
         assert len(app.calls) == 11
 
 
-def test_a_stall_of_the_majority_sends_no_call_to_a_member_that_is_cut_off():
+def test_client_calls_do_not_fail_over_to_a_partitioned_member_while_the_majority_pauses():
     with cluster() as script, application(script, script.members) as app:
         alone, *majority = *script.followers, script.leader
         script.isolate(alone)

@@ -13,7 +13,7 @@ from tests.simulation.simulator.script import Script
 
 @pytest.mark.parametrize("error", [-86400.0, 86400.0])
 @pytest.mark.parametrize("unreachable", [1, 2])
-def test_a_wrong_clock_is_corrected_promptly_although_the_first_probes_are_lost(
+def test_a_member_with_a_wrong_clock_adopts_its_peers_time_although_first_probes_are_lost(
     error, unreachable, monkeypatch
 ):
     with Script() as script:
@@ -50,7 +50,9 @@ def error_of_a_write(script, member):
 
 
 @pytest.mark.parametrize("alone_seconds", [0.0, 10.0])
-def test_the_first_write_after_a_start_waits_for_the_clock_comparison(alone_seconds):
+def test_the_first_write_of_a_member_restarted_with_a_slow_clock_gets_a_correct_timestamp(
+    alone_seconds,
+):
     with Script() as script:
         member, late = script.followers
         script.isolate(member)
@@ -63,7 +65,7 @@ def test_the_first_write_after_a_start_waits_for_the_clock_comparison(alone_seco
         assert abs(error_of_a_write(script, member)) < 1
 
 
-def test_clock_responses_from_different_rounds_add_up_to_a_majority():
+def test_a_member_corrects_its_wrong_clock_even_if_it_reaches_only_one_peer_at_a_time():
     """Seed 8003993."""
     with Script() as script:
         leader, (member, late) = script.leader, script.followers
@@ -78,7 +80,7 @@ def test_clock_responses_from_different_rounds_add_up_to_a_majority():
         assert abs(error_of_a_write(script, member)) < 1
 
 
-def test_a_member_serves_though_no_majority_of_clocks_agrees():
+def test_a_member_timestamps_writes_by_its_own_wrong_clock_if_no_majority_of_clocks_agrees():
     """It dates by its own clock, as the manual says (seed 8131997)."""
     with Script() as script:
         member, dead = script.followers

@@ -123,7 +123,7 @@ def test_an_idle_cluster_with_divergent_data_raises_the_alarm_again_after_a_disa
 
 
 @pytest.mark.parametrize("leader", [0, 2])
-def test_members_that_differ_only_in_their_compaction_are_compared_without_an_alarm(
+def test_members_that_differ_only_in_compacted_revision_raise_no_corruption_alarm(
     sources, monkeypatch, every_round, leader
 ):
     with site_of(layout=LAYOUT) as site:

@@ -28,7 +28,7 @@ def test_a_member_that_lost_its_wal_or_its_store_refuses_to_start(kind: str) -> 
         script.put(script.leader, b"k1")
 
 
-def test_a_flipped_bit_inside_a_large_value_of_a_compacted_store_is_refused(
+def test_a_member_refuses_to_start_with_a_flipped_bit_in_a_large_value_of_a_compacted_store(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """Where the head of a page would be, if a value did not go on there."""

@@ -102,7 +102,7 @@ def test_a_frozen_leader_is_replaced_within_the_election_timeout_and_a_heartbeat
 
 
 @sizes
-def test_after_a_restart_of_all_a_majority_elects_at_once(size):
+def test_after_all_members_are_killed_a_restarted_majority_elects_a_leader_at_once(size):
     with cluster(size) as script:
         settled(script)
         for process in script.members:
@@ -305,7 +305,7 @@ def test_a_fast_election_never_expires_a_renewed_lease_early(event, previous):
 
 @pytest.mark.quick
 @pytest.mark.parametrize("phase", range(4))
-def test_heartbeat_responses_older_than_the_election_timeout_allow_no_lease_renewal(phase):
+def test_a_leader_whose_quorum_heartbeat_acks_are_stale_does_not_confirm_a_lease_renewal(phase):
     with cluster(delay=HEARTBEAT_SECONDS) as script:
         leader = settled(script)
         script.do(leader, Method.GRANT, rpc.LeaseGrantRequest(ID=1, TTL=60))
@@ -320,7 +320,7 @@ def test_heartbeat_responses_older_than_the_election_timeout_allow_no_lease_rene
         assert renewal.outcome is not Outcome.ANSWERED
 
 
-def test_a_confirmed_leader_renews_without_a_round_trip():
+def test_a_leader_with_recent_heartbeat_acks_renews_a_lease_without_contacting_followers():
     with cluster() as script:
         leader = settled(script)
         script.do(leader, Method.GRANT, rpc.LeaseGrantRequest(ID=1, TTL=60))

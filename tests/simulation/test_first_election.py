@@ -20,7 +20,9 @@ def elections(script: Script) -> list[tuple[int, int]]:
 
 
 @pytest.mark.parametrize("pre_vote", [True, False])
-def test_the_first_election_needs_no_timeout(pre_vote: bool) -> None:
+def test_a_new_cluster_elects_its_first_leader_before_one_election_timeout_has_passed(
+    pre_vote: bool,
+) -> None:
     with Script(pre_vote=pre_vote) as script:
         assert script.world.scheduler.now < ELECTION_SECONDS
         assert elections(script) == [(2, 1)]

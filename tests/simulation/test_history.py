@@ -49,7 +49,9 @@ def pick(
     ][-1]
 
 
-def test_the_checker_accepts_an_unaltered_history(world: World, history: list[Operation]) -> None:
+def test_the_linearizability_checker_accepts_a_correct_client_history(
+    world: World, history: list[Operation]
+) -> None:
     check_history(history, world.checks.truth)
 
 
@@ -73,7 +75,7 @@ def test_the_checker_rejects_a_stale_linearizable_read(
     check_history(history, truth)
 
 
-def test_the_checker_rejects_a_read_of_a_value_that_nobody_wrote(
+def test_the_linearizability_checker_rejects_a_read_of_a_value_that_nobody_wrote(
     world: World, history: list[Operation]
 ) -> None:
     read = pick(history, Method.RANGE, lambda each: each.response.kvs)
@@ -82,7 +84,7 @@ def test_the_checker_rejects_a_read_of_a_value_that_nobody_wrote(
         check_history(history, world.checks.truth)
 
 
-def test_the_checker_rejects_an_acknowledged_write_that_was_lost(
+def test_the_linearizability_checker_rejects_an_acknowledged_write_that_was_lost(
     world: World, history: list[Operation]
 ) -> None:
     write = pick(history, Method.PUT, lambda _: True)
@@ -93,7 +95,7 @@ def test_the_checker_rejects_an_acknowledged_write_that_was_lost(
         check_history([*history, lost], world.checks.truth)
 
 
-def test_the_checker_rejects_a_refused_write_that_took_effect(
+def test_the_linearizability_checker_rejects_a_refused_write_that_took_effect(
     world: World, history: list[Operation]
 ) -> None:
     write = pick(history, Method.PUT, lambda _: True)
@@ -102,7 +104,7 @@ def test_the_checker_rejects_a_refused_write_that_took_effect(
         check_history(history, world.checks.truth)
 
 
-def test_the_checker_accepts_an_applied_write_of_unknown_outcome(
+def test_the_linearizability_checker_accepts_an_applied_write_of_unknown_outcome(
     world: World, history: list[Operation]
 ) -> None:
     for method in (Method.PUT, Method.DELETE_RANGE, Method.TXN):
@@ -110,7 +112,7 @@ def test_the_checker_accepts_an_applied_write_of_unknown_outcome(
     check_history(history, world.checks.truth)
 
 
-def test_the_checker_rejects_a_write_ordered_before_an_earlier_response(
+def test_the_linearizability_checker_rejects_a_write_ordered_before_an_earlier_response(
     world: World, history: list[Operation]
 ) -> None:
     first = next(
@@ -121,7 +123,7 @@ def test_the_checker_rejects_a_write_ordered_before_an_earlier_response(
         check_history(history, world.checks.truth)
 
 
-def test_the_checker_rejects_a_change_that_nobody_requested(
+def test_the_linearizability_checker_rejects_a_deletion_that_no_client_requested(
     world: World, history: list[Operation]
 ) -> None:
     truth = world.checks.truth
@@ -139,14 +141,16 @@ def test_the_checker_rejects_a_change_that_nobody_requested(
         check_history(history, truth)
 
 
-def test_the_checker_rejects_a_wrong_previous_value(world: World, history: list[Operation]) -> None:
+def test_the_linearizability_checker_rejects_a_put_response_with_a_wrong_prev_kv(
+    world: World, history: list[Operation]
+) -> None:
     write = pick(history, Method.PUT, lambda each: each.response.HasField("prev_kv"))
     write.response.prev_kv.CopyFrom(KeyValue(key=b"k0"))
     with pytest.raises(Violation, match="instead of"):
         check_history(history, world.checks.truth)
 
 
-def test_the_checker_rejects_a_lease_that_ends_early(
+def test_the_lease_history_checker_rejects_a_lease_that_expires_before_its_ttl(
     world: World, history: list[Operation]
 ) -> None:
     truth = deepcopy(world.checks.truth)
@@ -156,7 +160,9 @@ def test_the_checker_rejects_a_lease_that_ends_early(
         check_leases(history, truth, world.plan, world.scheduler.now)
 
 
-def test_the_checker_counts_a_leases_ttl_from_the_attempt_that_granted_it(world, history):
+def test_the_lease_history_checker_counts_a_retried_grants_ttl_from_its_last_attempt(
+    world, history
+):
     """The first attempt may hang until its deadline (seed 8164537)."""
     truth, now = deepcopy(world.checks.truth), world.scheduler.now + 100
     grant = pick(history, Method.GRANT, lambda _: True)

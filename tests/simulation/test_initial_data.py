@@ -54,7 +54,7 @@ def waits_for_equal_data(machine):
     ("pair", "third", "token"),
     [(*starts, token) for starts, token in product(permutations(ALL_STARTS, 2), TOKENS)],
 )
-def test_a_member_whose_initial_data_differs_from_two_others_never_serves_in_any_order(
+def test_a_member_bootstrapped_from_other_data_than_its_two_peers_never_serves_clients(
     sources, pair, third, token
 ):
     starts = (pair, pair, third)
@@ -90,7 +90,9 @@ def test_three_members_with_different_initial_data_never_serve_in_any_start_orde
 @pytest.mark.in_ci("later etcd-old token", "backup-new token")
 @pytest.mark.parametrize("token", TOKENS)
 @pytest.mark.parametrize("start", ALL_STARTS)
-def test_members_with_equal_data_form_a_cluster_also_if_one_comes_late(sources, start, token):
+def test_members_bootstrapped_from_equal_data_form_a_cluster_even_if_the_third_starts_late(
+    sources, start, token
+):
     with site_of(layout=LAYOUT) as site:
         prepare(site, sources, (start,) * 3, TOKENS[token])
         start_in_order(site, (0, 1))
@@ -98,7 +100,7 @@ def test_members_with_equal_data_form_a_cluster_also_if_one_comes_late(sources, 
         site.await_one_cluster()
 
 
-def test_members_remember_their_initial_data_across_a_restart(sources):
+def test_restored_members_keep_an_empty_member_from_serving_even_after_they_restart(sources):
     starts = ("snapshot", "snapshot", EMPTY)
     with site_of(layout=LAYOUT) as site:
         prepare(site, sources, starts, "restored")
@@ -108,7 +110,9 @@ def test_members_remember_their_initial_data_across_a_restart(sources):
 
 
 @pytest.mark.parametrize("token", TOKENS)
-def test_empty_members_keep_waiting_while_the_one_with_data_is_stopped(sources, token):
+def test_empty_members_still_refuse_to_serve_after_their_snapshot_restored_peer_stops(
+    sources, token
+):
     starts = (EMPTY, EMPTY, "snapshot")
     with site_of(layout=LAYOUT) as site:
         prepare(site, sources, starts, TOKENS[token])
@@ -152,7 +156,7 @@ def test_empty_members_joining_a_restored_member_wait_and_advise_restoring_the_s
             assert "restore the same backup here" in machine.waiting_for
 
 
-def test_waiting_members_form_a_cluster_once_the_differing_member_is_restored_alike(sources):
+def test_bootstrap_blocked_by_differing_snapshots_completes_once_all_restore_the_same_file(sources):
     with site_of(layout=LAYOUT) as site:
         prepare(site, sources, ("snapshot", "snapshot", "later"), "etcd-cluster")
         start_in_order(site, (2, 0, 1), pause=2.0)

@@ -74,7 +74,7 @@ def shown_use(script: Script, process: Process) -> set[int]:
     }
 
 
-def test_quota_usage_never_shows_half_of_a_large_write() -> None:
+def test_prefix_quota_usage_never_reflects_a_half_applied_large_delete() -> None:
     with cluster() as script:
         script.do(script.leader, Method.QUOTA_SET, QuotaSetRequest(prefix=b"k", max_keys=99))
         deletion = begin_deleting(script, script.leader)
@@ -139,7 +139,7 @@ def _count_in_the_middle(script: Script) -> None:
     assert script.do(script.leader, Method.RANGE, request).count in (0, KEYS), "half a write"
 
 
-def test_a_range_sees_all_of_a_write_or_nothing() -> None:
+def test_a_range_during_a_large_delete_sees_either_all_or_none_of_the_keys() -> None:
     with cluster() as script:
         _count_in_the_middle(script)
 
@@ -176,7 +176,7 @@ def test_a_large_delete_acknowledged_by_a_faster_follower_is_already_visible_at_
         _read_after_a_fast_follower(script)
 
 
-def test_the_simulation_detects_a_follower_that_shows_a_write_before_the_leader(
+def test_the_simulation_detects_a_large_write_visible_on_a_follower_before_the_leader(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(LargeWrites, "may_show", lambda _: True)
@@ -241,7 +241,7 @@ def test_the_simulation_detects_a_commit_in_the_middle_of_a_large_write(
         _crash_in_the_middle(script)
 
 
-def test_an_isolated_follower_whose_large_write_is_not_yet_visible_can_be_stopped() -> None:
+def test_a_partitioned_follower_with_a_large_delete_still_hidden_from_reads_can_shut_down() -> None:
     with cluster() as script:
         begin_deleting(script, script.leader)
         lone = script.followers[0]

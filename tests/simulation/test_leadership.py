@@ -28,7 +28,9 @@ def elections(script: Script) -> list[int]:
     return [each.member for each in script.world.checks.raft.elections]
 
 
-def test_a_lease_is_renewed_within_three_election_timeouts_of_a_hung_log() -> None:
+def test_lease_renewal_succeeds_within_three_election_timeouts_after_the_leaders_wal_hangs() -> (
+    None
+):
     with Script(patience=(12.0,)) as script:
         sick, (follower, _) = script.leader, script.followers
         sick.disk.hung.add("log")
@@ -42,7 +44,9 @@ def test_a_lease_is_renewed_within_three_election_timeouts_of_a_hung_log() -> No
 
 
 @pytest.mark.parametrize("file", ["log", "store"])
-def test_a_hung_file_is_named_in_health_checks_and_the_leader_hands_over(file: str) -> None:
+def test_a_leader_whose_wal_or_store_hangs_transfers_leadership_and_fails_health_checks(
+    file: str,
+) -> None:
     with Script() as script:
         sick, disks = script.leader, script.leader.node.leader.leadership.disks
         sick.disk.hung.add(file)
@@ -60,7 +64,7 @@ def test_a_hung_file_is_named_in_health_checks_and_the_leader_hands_over(file: s
         assert (disks.unready(), disks.dead(), getattr(disks, file).stalls) == ("", "", 1)
 
 
-def test_a_leader_with_a_hung_log_stays_if_no_other_member_could_be_elected() -> None:
+def test_a_leader_with_a_hung_wal_keeps_leadership_if_no_other_member_could_be_elected() -> None:
     """No other member could be elected, and this one still renews leases."""
     with Script() as script:
         sick, (follower, dead) = script.leader, script.followers
@@ -76,7 +80,7 @@ def test_a_leader_with_a_hung_log_stays_if_no_other_member_could_be_elected() ->
         assert script.world.leader() is sick
 
 
-def test_a_leader_with_a_much_slower_disk_hands_over_after_a_while() -> None:
+def test_a_leader_with_a_much_slower_disk_transfers_leadership_after_a_delay() -> None:
     with Script() as script:
         slow, follower = script.leader, script.followers[0]
         slow.disk.speed = SLOW
@@ -168,7 +172,7 @@ def test_a_priority_0_leader_waits_before_handing_back_to_a_member_that_just_cra
         assert script.leader is sick
 
 
-def test_a_leader_whose_defragmentation_hangs_hands_over() -> None:
+def test_a_leader_whose_defragmentation_hangs_transfers_leadership() -> None:
     with Script() as script:
         sick = script.leader
         script.run(1.0)
@@ -179,7 +183,7 @@ def test_a_leader_whose_defragmentation_hangs_hands_over() -> None:
         assert script.leader is not sick
 
 
-def test_members_of_priority_0_recover_in_time_from_a_failed_election() -> None:
+def test_two_priority_0_members_elect_a_leader_soon_after_a_partition_between_them_heals() -> None:
     """Each round is three timeouts late (seed 8001661)."""
     with Script(priorities=(2, 0, 0)) as script:
         preferred, one, other = script.members
@@ -192,7 +196,7 @@ def test_members_of_priority_0_recover_in_time_from_a_failed_election() -> None:
         assert script.world.leader() in (one, other)
 
 
-def test_a_member_without_a_leader_gives_requests_up_after_the_request_timeout() -> None:
+def test_a_member_without_a_leader_fails_requests_only_after_the_request_timeout() -> None:
     with Script(patience=(30.0,)) as script:
         lonely = script.followers[0]
         script.do(lonely, Method.GRANT, rpc.LeaseGrantRequest(ID=7, TTL=20))

@@ -51,19 +51,21 @@ def upgrade_under_faults(seeds, upgrade, disputes):
     assert not any(disputes)
 
 
-def test_members_with_equal_leases_report_no_mismatch_during_an_upgrade(upgrade, disputes):
+def test_a_feature_level_upgrade_under_faults_reports_no_false_lease_mismatch(upgrade, disputes):
     upgrade_under_faults(range(3), upgrade, disputes)
 
 
 @pytest.mark.long
 @pytest.mark.parametrize("block", range(5))
-def test_members_with_equal_leases_report_no_mismatch_for_fresh_seeds(upgrade, disputes, block):
+def test_a_feature_level_upgrade_reports_no_false_lease_mismatch_for_fresh_seeds(
+    upgrade, disputes, block
+):
     upgrade_under_faults(new_seeds(block, 10), upgrade, disputes)
 
 
 @pytest.mark.parametrize("struck", ["leader", "odd one"])
 @pytest.mark.parametrize("fault", ["crash", "cut"])
-def test_a_lease_mismatch_is_resolved_although_one_comparison_fails(
+def test_a_feature_level_upgrade_reconciles_diverged_leases_despite_a_crash_or_partition(
     upgrade, disputes, struck, fault
 ):
     with Script(size=3, snapshot_count=5, snapshot_catchup=0) as script:

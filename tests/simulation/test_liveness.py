@@ -20,7 +20,7 @@ HEALING = 5.0
 
 @pytest.mark.quick
 @pytest.mark.parametrize("seed", range(len(TROUBLES)))
-def test_a_healed_majority_makes_progress(seed):
+def test_a_majority_makes_progress_after_faults_are_healed_for_fixed_seeds(seed):
     run_world(LivenessWorld(seed))
 
 
@@ -74,7 +74,7 @@ def test_a_leader_transfer_to_a_just_frozen_member_delays_a_write_past_the_usual
     assert calls[0].returned - calls[0].invoked > CALL_SECONDS
 
 
-def test_the_liveness_check_tolerates_slow_renewals_of_new_leases_under_a_backlogged_leader(
+def test_the_liveness_check_tolerates_slow_lease_renewals_when_the_leader_is_backlogged(
     monkeypatch,
 ):
     """Such a renewal waits in its queue three times (seeds 9962001, 9963241 and 9963861)."""

@@ -11,9 +11,7 @@ PARTS = {1: 1, 2: 1, 3: 1, 4: 3, MACHINES: 8}
 
 @pytest.mark.in_ci("1-3", "3-2")
 @pytest.mark.parametrize(("size", "events"), [(1, 3), (2, 3), (3, 2), (MACHINES, 1)])
-def test_startup_decisions_are_safe_in_an_exhaustive_search_of_short_failure_sequences(
-    size, events
-):
+def test_member_startup_and_rejoin_rules_are_safe_in_all_short_failure_sequences(size, events):
     assert explore(size, events) > 30
 
 
@@ -21,7 +19,9 @@ def test_startup_decisions_are_safe_in_an_exhaustive_search_of_short_failure_seq
 @pytest.mark.parametrize(
     ("size", "part"), [(size, n) for size in PARTS for n in range(PARTS[size])]
 )
-def test_the_startup_rules_are_safe_in_all_sequences_of_three_events(size, part):
+def test_member_startup_and_rejoin_rules_are_safe_in_all_sequences_of_three_failure_events(
+    size, part
+):
     assert explore(size, 3, part, PARTS[size]) > 300
 
 

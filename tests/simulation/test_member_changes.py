@@ -234,7 +234,7 @@ def test_a_member_change_under_a_fault_keeps_writes_going_or_is_refused_with_adv
 
 @pytest.mark.in_ci("[34]-hung disk-*-follower", "2-sound-follower-*")
 @pytest.mark.parametrize(("size", "fault", "victim", "way"), list(cases()))
-def test_a_member_may_leave_under_a_fault_only_if_the_rest_can_still_write(
+def test_member_leave_during_a_fault_is_refused_unless_the_remaining_members_can_commit(
     size, fault, victim, way
 ):
     with cluster(size, strict_reconfig=False) as scene:
@@ -317,7 +317,7 @@ def test_a_removal_is_refused_if_a_needed_voter_dies_during_the_health_check():
         assert answers[0] == UNHEALTHY
 
 
-def test_the_autopilot_keeps_a_member_that_returns_during_the_check():
+def test_the_autopilot_does_not_remove_a_dead_member_that_returns_during_its_safety_check():
     with cluster(4, remove_dead_after=1.0, min_members=3) as scene:
         leader, (dead, slow, _) = scene.leader, scene.followers
         leader.loop.run(leader.autopilot.start)
@@ -353,7 +353,9 @@ def test_a_removal_is_refused_while_a_needed_voter_waits_for_a_snapshot():
 
 
 @pytest.mark.parametrize("lost", ["request", "response"])
-def test_a_change_whose_call_to_the_leader_breaks_is_made_once(lost, monkeypatch):
+def test_a_forwarded_member_add_whose_request_or_response_is_lost_is_applied_once(
+    lost, monkeypatch
+):
     with cluster(2) as scene:
         [through] = scene.followers
         call, broken = through.peers.call, []

@@ -74,7 +74,9 @@ def test_put_latency_settles_near_the_new_minimum_after_the_network_slows_down()
         pytest.param((0.002, 0.005), (0.002, 0.0015), 20, False, id="throttled"),
     ],
 )
-def test_batches_stay_large_where_the_cpu_is_the_limit(monkeypatch, speed, cpu, callers, forgets):
+def test_proposal_pacing_does_not_shrink_write_batches_when_the_cpu_is_the_bottleneck(
+    monkeypatch, speed, cpu, callers, forgets
+):
     def batch():
         with cluster(speed, from_start=True) as script:
             puts = begin(script, "leader", cpu)

@@ -51,7 +51,9 @@ def test_the_leader_sends_appends_first_to_the_proposing_follower_if_the_two_for
             partners.clear()
 
 
-def test_renewals_at_a_follower_share_their_requests_to_the_leader(monkeypatch):
+def test_concurrent_lease_renewals_at_a_follower_are_batched_into_few_calls_to_the_leader(
+    monkeypatch,
+):
     def record(member, kind, *rest):
         kinds.append(kind)
         return call(member, kind, *rest)

@@ -40,7 +40,7 @@ def test_no_leader_is_elected_until_an_added_voter_needed_for_the_majority_start
 
 
 @pytest.mark.parametrize("release", [Release.OLD, Release.HELD])
-def test_a_joiner_crashing_at_first_start_is_refused_after_upgrade_only_if_it_ran_old_code(
+def test_a_new_member_that_crashed_at_first_start_is_refused_only_if_it_ran_an_old_release(
     release: Release,
 ) -> None:
     """It loses power as soon as the others know its name (ADR 13, seed 700450)."""
@@ -71,7 +71,9 @@ def test_a_joiner_crashing_at_first_start_is_refused_after_upgrade_only_if_it_ra
 
 
 @pytest.mark.parametrize("release", list(Release))
-def test_a_founder_that_crashes_before_its_first_entry_is_not_refused(release: Release) -> None:
+def test_an_initial_member_that_crashes_before_logging_any_entry_can_restart_and_serve(
+    release: Release,
+) -> None:
     """Its log hung, and the others knew its name (archiver's seed 7400859)."""
     script = Script(autopilot=True)
     for process in script.members:
@@ -150,7 +152,7 @@ def test_a_simulated_peer_call_to_a_never_started_member_gets_connection_refused
         script.until(lambda: refusals)
 
 
-def test_a_wiped_member_waits_if_only_a_peer_without_data_responds() -> None:
+def test_a_wiped_member_does_not_vote_while_the_only_peer_that_responds_also_has_no_data() -> None:
     """That one cannot say that it has run, and makes no majority (seed 7702045)."""
     members = tuple(Member(each, "", (peer_url(each),)) for each in (1, 2, 3))
     disk = startup_policy.Data(startup_policy.MemberState(1, members, member_id=2), is_blank=True)
@@ -205,7 +207,7 @@ def test_the_simulated_log_writes_nothing_after_its_stop():
         assert not done
 
 
-def test_several_new_hosts_that_need_slow_snapshots_all_join_through_one_learner_slot() -> None:
+def test_autopilot_joins_four_new_members_despite_slow_snapshots_and_a_one_learner_limit() -> None:
     """Each needs a snapshot, so the last one took longer than the quiet phase (seed 8411577)."""
     slow = {"snapshot_count": 20, "snapshot_catchup": 50, "snapshot_seconds": 2.5}
     with Script(size=2, autopilot=True, max_learners=1, **slow) as script:
@@ -247,14 +249,14 @@ def test_a_watch_catches_up_although_its_history_scan_outlasts_the_watchers_time
     assert not watch.missing()
 
 
-def test_the_simulation_runs_on_until_a_long_history_scan_has_finished() -> None:
+def test_a_simulation_run_is_extended_until_a_watchs_long_history_scan_has_finished() -> None:
     """Seed 1411471484."""
     with Script(size=1, page=3, step_seconds=0.05, pauses=0.5, quiet_seconds=1.0) as script:
         begin_silent_scan(script)
     assert script.world.scheduler.now > script.world.end + REST_SECONDS
 
 
-def test_the_simulation_runs_on_until_a_burst_of_writes_is_applied() -> None:
+def test_a_simulation_run_is_extended_until_a_backlog_of_puts_is_applied() -> None:
     """Seed 31000127."""
     with Script(size=1, step_seconds=0.05, pauses=1.0, quiet_seconds=1.0) as script:
         for _ in range(300):

@@ -20,7 +20,7 @@ EVENTS = {1: "member add", 17: "disaster", 14: "host added", 35: "lasting: slow 
 
 @pytest.mark.one_in_ci
 @pytest.mark.parametrize("seed", SEEDS)
-def test_a_seed_gives_the_same_run_again(seed: int) -> None:
+def test_rerunning_a_simulation_seed_gives_an_identical_trace(seed: int) -> None:
     first = run_seed(seed)
     assert first.counts[EVENTS[seed]]
     assert first.lines(messages=True) == run_seed(seed).lines(messages=True)
@@ -28,7 +28,9 @@ def test_a_seed_gives_the_same_run_again(seed: int) -> None:
 
 @pytest.mark.one_in_ci
 @pytest.mark.parametrize("hash_seed", [0, 1])
-def test_a_seed_gives_the_same_run_in_another_process(hash_seed: int) -> None:
+def test_a_simulation_seed_gives_an_identical_trace_in_a_process_with_another_hash_seed(
+    hash_seed: int,
+) -> None:
     """Whatever order sets of str and bytes have there."""
     shown = subprocess.run(
         [sys.executable, "-m", "tests.simulation", "--seed", "17", "--messages"],
@@ -49,7 +51,7 @@ def test_different_seeds_give_different_simulation_plans_and_traces() -> None:
     assert first.lines(messages=True) != second.lines(messages=True)
 
 
-def test_a_failure_names_its_seed_and_ends_with_the_last_events(
+def test_a_simulation_failure_message_names_its_seed_and_ends_with_the_last_trace_events(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     def break_a_promise(_: World) -> None:

@@ -15,7 +15,7 @@ from tests.simulation.simulator.run import SeedFailed, run_world
 from tests.simulation.simulator.script import Script
 
 
-def test_a_corrupt_leader_hands_over_instead_of_sending_its_store() -> None:
+def test_a_leader_with_a_corrupt_value_transfers_leadership_instead_of_sending_a_snapshot() -> None:
     with Script(snapshot_count=5, snapshot_catchup=0) as script:
         corrupt, (healthy, behind) = script.leader, script.followers
         behind.crash()

@@ -45,7 +45,7 @@ def test_13766_revisions_agree_after_crashes_under_load(seed: int) -> None:
 
 
 @pytest.mark.parametrize("seed", seeds(8, short=2))
-def test_14370_a_lone_member_keeps_what_it_acknowledged(seed: int) -> None:
+def test_14370_a_single_member_cluster_keeps_acknowledged_writes_across_crashes(seed: int) -> None:
     loaded(seed, ("crash",), size=1)
 
 
@@ -134,7 +134,7 @@ def test_20221_a_watch_on_a_future_revision_gets_nothing_old() -> None:
         assert script.world.counts["snapshot sent"] >= 1
 
 
-def test_20418_a_leader_that_slept_through_an_election_reads_nothing_stale() -> None:
+def test_20418_a_leader_paused_through_an_election_serves_no_stale_read_when_it_resumes() -> None:
     with Script() as script:
         old = script.leader
         script.put(old, b"k1")
@@ -152,7 +152,7 @@ def test_20418_a_leader_that_slept_through_an_election_reads_nothing_stale() -> 
             assert later.header_revision >= revision
 
 
-def test_15247_a_deposed_leader_ends_no_lease_that_its_successor_keeps() -> None:
+def test_15247_a_deposed_leader_does_not_expire_a_lease_renewed_at_the_new_leader() -> None:
     with Script() as script:
         old = script.leader
         script.do(old, Method.GRANT, rpc.LeaseGrantRequest(ID=7, TTL=3))
@@ -201,7 +201,7 @@ def test_a_new_member_catches_up_while_writes_go_on() -> None:
         assert script.get(new, b"k0").count == 1
 
 
-def test_a_leader_that_removes_itself_hands_over() -> None:
+def test_a_leader_that_removes_itself_from_the_cluster_is_replaced_within_3_seconds() -> None:
     with Script() as script:
         old = script.leader
         script.put(old, b"k1")

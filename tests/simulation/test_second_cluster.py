@@ -23,7 +23,7 @@ def production(size=3, listed=3, token=TOKENS[0], *, joins=True):
 
 @pytest.mark.long
 @pytest.mark.timeout(3600)
-def test_a_cluster_stays_intact_beside_copies_and_foreign_clusters_for_fresh_seeds():
+def test_a_cluster_stays_intact_beside_cloned_members_and_foreign_clusters_for_fresh_seeds():
     first = new_seed()
     counts = sum(map(run_second_cluster, range(first, first + 60)), Counter())
     assert all(counts[each] for each in (*VISITS, "force_minority"))
@@ -82,7 +82,7 @@ def test_a_cluster_still_warns_of_its_clone_after_a_force_new_cluster_recovery()
         first.site.await_one_cluster()
 
 
-def test_a_wiped_leader_waits_for_the_election_instead_of_joining_another_cluster():
+def test_a_wiped_ex_leader_rejoins_its_own_cluster_not_a_nearby_cloned_or_foreign_cluster():
     with production(listed=5) as first:
         first.forced_clone(first.members[0])
         first.stranger()
@@ -123,7 +123,7 @@ def test_a_single_server_keeps_its_cluster_identity_after_its_peer_url_is_update
 
 
 @pytest.mark.parametrize("token", TOKENS)
-def test_an_unrelated_server_serves_alone_at_the_address_of_a_dead_member(token):
+def test_an_unrelated_server_at_a_dead_members_address_stays_a_separate_one_member_cluster(token):
     with production(token=token) as first:
         dead = first.members[-1]
         dead.stop()

@@ -36,7 +36,7 @@ def test_each_invariant_check_is_skipped_in_only_a_small_share_of_simulated_runs
     assert_few_skip([run_seed(seed).counts for seed in range(QUICK_SEEDS, SEEDS + 20)], shares)
 
 
-def test_a_run_leaves_no_file_open() -> None:
+def test_a_simulation_run_leaks_no_file_descriptors() -> None:
     """Thousands of runs share a process."""
     directory = run_seed(0).directory
     files = [each.resolve() for each in Path("/dev/fd").iterdir()]

@@ -87,7 +87,7 @@ def test_members_rejoin_a_force_new_cluster_survivor_even_if_it_was_once_seen_as
 
 
 @pytest.mark.parametrize("reason", ["has its name now", "hears only"])
-def test_a_removed_member_that_cannot_rejoin_does_so_once_its_reported_advice_is_followed(reason):
+def test_a_removed_member_stuck_waiting_rejoins_once_the_operator_follows_its_advice(reason):
     """Its successor is gone (seed 2700100649), or its cluster is (seed 2700100734)."""
     with site_of(layout=Layout(3)) as site:
         form(site)
@@ -123,7 +123,9 @@ def test_the_lost_disk_simulation_detects_each_planted_fault(plant, monkeypatch)
 
 
 @pytest.mark.long
-def test_the_simulation_detects_members_that_forget_a_known_cluster(monkeypatch):
+def test_the_simulation_detects_wiped_members_bootstrapping_despite_a_known_live_cluster(
+    monkeypatch,
+):
     """Written out: few random lives hide a survivor for long after it was heard."""
     monkeypatch.setattr("pykvd.store.datadir.known_cluster.KnownCluster.note", lambda *_: None)
     failure = pytest.raises(SeedFailed, match="though it knows of another")
@@ -165,7 +167,7 @@ def test_the_simulation_detects_a_member_that_leads_from_an_outdated_log(monkeyp
 
 
 @pytest.mark.long
-def test_the_simulation_detects_a_missing_warning_about_another_cluster(monkeypatch):
+def test_the_simulation_detects_a_missing_split_brain_warning_after_force_new_cluster(monkeypatch):
     monkeypatch.setattr("pykvd.cluster.node.event_log.EventLog.warning", lambda _: "")
     failure = pytest.raises(SeedFailed, match="is silent about")
     with failure, site_of(layout=Layout(3)) as site:

@@ -81,7 +81,7 @@ def test_wiped_seed_members_do_not_bootstrap_but_join_a_survivor_after_force_new
 
 
 @pytest.mark.parametrize("heard", ["answering", "calling", "later"])
-def test_a_disk_copy_from_the_single_member_stage_is_discarded_on_contact_with_the_cluster(heard):
+def test_a_member_started_from_a_disk_copy_older_than_all_its_peers_discards_that_data(heard):
     with site_of(layout=Layout(grows=True)) as site:
         m0, m1, m2, m3, m4 = site.machines
         serve(site, m0)
@@ -128,7 +128,7 @@ def forbid_campaigns(machine, monkeypatch):
 
 
 @pytest.mark.parametrize("joins", [False, True])
-def test_members_on_old_disk_copies_wait_for_the_member_with_the_newest_log_to_lead(
+def test_members_rolled_back_to_old_disk_copies_do_not_serve_until_the_up_to_date_peer_leads(
     joins, monkeypatch
 ):
     with site_of(layout=Layout(3, joins, by_name=True)) as site:
@@ -222,7 +222,9 @@ def test_a_disk_from_bootstrap_time_is_discarded_if_its_member_has_since_run_on_
         assert not early.identity
 
 
-def test_force_new_cluster_on_a_learner_never_reports_new_state_under_its_old_identity(monkeypatch):
+def test_force_new_cluster_on_a_learner_never_tells_peers_new_state_under_its_old_identity(
+    monkeypatch,
+):
     """It has made itself a voter, and still has the identity of the cluster that it leaves."""
     with site_of(layout=Layout(2, grows=True)) as site:
         voter, learner = site.machines
@@ -270,7 +272,7 @@ def restart_copies_of_all_listed_members(delay):
         assert not site.checks.forked
 
 
-def test_the_simulation_detects_a_startup_that_does_not_wait_for_peers_outside_its_list(
+def test_the_simulation_detects_rolled_back_members_starting_without_awaiting_unlisted_peers(
     monkeypatch,
 ):
     def hasty(disk, heard):

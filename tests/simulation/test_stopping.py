@@ -19,7 +19,7 @@ def test_a_leader_without_a_majority_stops_within_a_second() -> None:
         leader.start()
 
 
-def test_a_leader_hands_over_before_it_stops() -> None:
+def test_a_leader_transfers_leadership_before_a_graceful_shutdown() -> None:
     with Script() as script:
         leader = script.leader
         script.put(leader, b"k")
@@ -31,7 +31,7 @@ def test_a_leader_hands_over_before_it_stops() -> None:
         leader.start()
 
 
-def test_a_stop_during_a_snapshot_install_leaves_no_waiter_spinning() -> None:
+def test_closing_a_member_during_a_raft_snapshot_install_causes_no_busy_loop() -> None:
     """Who waited for the snapshot went round in circles, taking a whole processor."""
     with Script(snapshot_count=5, snapshot_catchup=0) as script:
         behind = script.followers[0]
@@ -46,7 +46,7 @@ def test_a_stop_during_a_snapshot_install_leaves_no_waiter_spinning() -> None:
         behind.start()
 
 
-def test_a_stop_ends_although_its_last_commit_fails() -> None:
+def test_graceful_shutdown_finishes_although_the_final_store_commit_fails_with_enospc() -> None:
     with Script() as script:
         member = script.followers[0]
         script.put(member, b"k")
@@ -56,7 +56,7 @@ def test_a_stop_ends_although_its_last_commit_fails() -> None:
         assert member.disk.failed
 
 
-def test_a_stop_ends_although_the_log_cannot_be_closed() -> None:
+def test_graceful_shutdown_finishes_although_closing_the_wal_fails_with_an_io_error() -> None:
     with Script() as script:
         member = script.followers[0]
         script.put(member, b"k")

@@ -108,7 +108,7 @@ def test_pykvctl_top_reports_request_load_grouped_by_user_and_by_key_prefix():
             top(server.endpoint, "prefix", lambda rows: "/seen/" in rows, root, "--depth=1")
 
 
-def test_top_covers_all_members_and_names_those_that_do_not_answer():
+def test_top_includes_other_members_load_and_slow_command_warns_of_a_stopped_member():
     with pykvd.serve_cluster(3) as cluster:
         asked, loaded, stopped = cluster.members
         with Client(loaded.endpoint) as client, busy(lambda: client.get("k")):
@@ -128,7 +128,7 @@ def test_top_and_slow_refuse_bad_arguments_before_contacting_a_server(words):
     assert err.startswith("Error: ")
 
 
-def test_the_audit_log_has_each_change_with_its_client():
+def test_the_audit_log_records_each_key_change_with_user_and_address_but_no_value():
     with running(PYKVD, [QUICK_LOGINS, "--audit-log=writes"]) as server:
         turn_auth_on(server)
         with Client(server.endpoint, user="ann", password="pw") as ann:

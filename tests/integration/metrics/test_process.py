@@ -88,7 +88,7 @@ def test_a_log_file_over_its_size_limit_is_rotated(tmp_path: Path) -> None:
     assert "x" not in text(tmp_path)[:1]
 
 
-def test_wrong_rotation_settings_stop_the_start(tmp_path: Path) -> None:
+def test_an_invalid_log_rotation_config_fails_startup_without_a_traceback(tmp_path: Path) -> None:
     command = [
         *(sys.executable, "-m", "pykvd", f"--data-dir={tmp_path}/data"),
         *(f"--log-outputs={tmp_path}/log", "--enable-log-rotation"),

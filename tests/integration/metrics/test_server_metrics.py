@@ -74,7 +74,9 @@ async def test_calls_are_counted_by_method_and_code(tmp_path: Path) -> None:
         assert not any(name.startswith("grpc_server_handling") for name, _ in after)
 
 
-async def test_requests_are_timed_from_their_arrival(tmp_path: Path) -> None:
+async def test_the_request_duration_histogram_counts_puts_and_ranges_by_type(
+    tmp_path: Path,
+) -> None:
     server = Server(config(tmp_path))
     async with server, connected(server) as client:
         for number in range(3):
@@ -124,7 +126,9 @@ def applied(operation: str, success: str = "true") -> Labels:
     return frozenset({("version", "v3"), ("op", operation), ("success", success)})
 
 
-async def test_streams_count_their_messages(tmp_path: Path) -> None:
+async def test_a_watch_streams_messages_and_cancellation_are_counted_in_grpc_metrics(
+    tmp_path: Path,
+) -> None:
     server = Server(config(tmp_path))
     async with server, connected(server) as client:
         watch = client.channel.stream_stream(
@@ -171,7 +175,7 @@ async def test_the_client_version_label_has_a_bounded_number_of_values(tmp_path:
         assert found["unknown"] > 20
 
 
-async def test_extensive_metrics_time_the_calls(tmp_path: Path) -> None:
+async def test_extensive_metrics_mode_records_grpc_handling_time_per_method(tmp_path: Path) -> None:
     server = Server(config(tmp_path, metrics="extensive"))
     async with server, connected(server) as client:
         await client.put(b"k")

@@ -25,7 +25,7 @@ async def pair():
             yield source, copy
 
 
-async def test_the_key_comparison_derives_its_page_limit_from_the_size_of_the_values(
+async def test_migration_verification_derives_its_page_limit_from_the_size_of_the_values(
     pair, monkeypatch
 ):
     limits, range_ = [], calls.range_
@@ -40,13 +40,13 @@ async def test_the_key_comparison_derives_its_page_limit_from_the_size_of_the_va
     assert set(limits[2:]) == {10}
 
 
-async def test_the_comparison_finds_a_different_value_in_a_later_page(pair):
+async def test_migration_verification_finds_a_differing_value_beyond_the_first_page_of_keys(pair):
     for client, value in zip(pair, ("one", "another"), strict=True):
         await client.put("k250", value)
     assert await compare_keys(*pair, 5) == (False, ONE_BY_ONE)
 
 
-async def test_the_comparison_finds_a_last_key_that_only_one_cluster_has(pair):
+async def test_migration_verification_finds_a_last_key_that_only_one_cluster_has(pair):
     source, copy = pair
     await source.delete("k298", "l")
     await copy.delete("k299")

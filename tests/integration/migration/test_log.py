@@ -27,7 +27,7 @@ def test_entries_of_a_new_leader_replace_conflicting_wal_entries(tmp_path: Path)
     assert [(entry.index, entry.term) for entry in found] == [(3, 1), (4, 2), (5, 2)]
 
 
-def test_the_wal_continues_from_the_index_of_a_received_snapshot(tmp_path: Path) -> None:
+def test_reading_etcds_wal_skips_the_entries_before_a_received_snapshot(tmp_path: Path) -> None:
     records = [*entries(1, 5), Snapshot(index=3, term=1), Snapshot(index=40), *entries(41, 42)]
     write_log(tmp_path, [(0, records)])
     assert read_tail(tmp_path, 2).start == 40
@@ -43,7 +43,9 @@ def test_reading_etcds_wal_omits_an_old_terms_tail_even_if_the_newer_entries_are
 
 
 @pytest.mark.parametrize("database", [3, 20, 22])
-def test_a_received_snapshot_replaces_a_longer_log(tmp_path: Path, database: int) -> None:
+def test_reading_etcds_wal_drops_old_entries_beyond_a_later_received_snapshots_index(
+    tmp_path: Path, database: int
+) -> None:
     received = [Snapshot(index=20, term=2), HardState(term=2, commit=20)]
     write_log(tmp_path, [(0, [*entries(1, 40), HardState(term=1, commit=3), *received])])
     tail = read_tail(tmp_path, database)

@@ -70,7 +70,7 @@ def test_differences_between_the_clusters_are_reported_and_block_finish() -> Non
         assert not is_filled(move.new)
 
 
-def test_a_destination_with_other_keys_is_refused() -> None:
+def test_migrating_to_a_destination_whose_data_differs_from_the_source_is_refused() -> None:
     with moving(PYKVD, PYKVD) as move:
         move.destination.start()
         move.old.put("key", "theirs")
@@ -178,7 +178,7 @@ def test_lease_expiry_stays_suspended_when_a_new_member_leads_the_migration_dest
         )
 
 
-def test_migration_to_a_feature_level_1_destination_works_but_warns_of_unfrozen_leases() -> None:
+def test_migration_to_a_feature_level_1_cluster_warns_that_it_cannot_suspend_lease_expiry() -> None:
     with moving(PYKVD, PYKVD, "--hold-level") as move:
         move.destination.flags += ("--hold-level",)
         move.begin()

@@ -260,7 +260,7 @@ def test_verify_of_a_truncated_snapshot_advises_a_new_snapshot_not_member_remova
     assert "member remove" not in str(said)
 
 
-def test_new_snapshot_files_are_private(plain: Path) -> None:
+def test_snapshot_convert_and_salvage_write_files_readable_only_by_their_owner(plain: Path) -> None:
     ctl("snapshot", "convert", plain, "converted")
     ctl("snapshot", "salvage", "converted" if is_etcd(plain) else plain, "salvaged")
     assert {Path(each).stat().st_mode & 0o777 for each in ("converted", "salvaged")} == {0o600}

@@ -44,7 +44,9 @@ async def test_concurrent_forwarded_calls_each_get_their_own_response(
     assert answers == [b"n:%d" % n for n in range(300)]
 
 
-async def test_time_limit_ends_the_call_on_both_sides(stations: list[Station]) -> None:
+async def test_a_peer_call_past_its_deadline_fails_and_its_remote_handler_is_cancelled(
+    stations: list[Station],
+) -> None:
     one, two, _ = stations
     await one.network.call(2, "echo", b"", 60.0)
     with pytest.raises(RpcError, match="DEADLINE_EXCEEDED"):
@@ -63,7 +65,9 @@ async def test_a_cancelled_call_is_cancelled_on_the_other_side(stations: list[St
         await call
 
 
-async def test_unreachable_and_unknown_peers_fail_at_once(stations: list[Station]) -> None:
+async def test_calls_to_stopped_or_unknown_peers_fail_with_unavailable(
+    stations: list[Station],
+) -> None:
     one, two, _ = stations
     await one.network.call(2, "echo", b"", 60.0)
     call = asyncio.ensure_future(one.network.call(2, "wait", b"", 60.0))
@@ -126,7 +130,7 @@ async def test_a_failed_fetch_of_members_reports_the_error_of_each_url(
     silent.close()
 
 
-def test_a_closed_connection_is_not_written_to_before_its_loss_is_reported() -> None:
+def test_flushing_a_closed_peer_connection_before_connection_lost_raises_no_error() -> None:
     """There uvloop raises an error for a write."""
 
     async def flush_late(port: int) -> None:

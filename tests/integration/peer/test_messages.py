@@ -132,7 +132,7 @@ async def test_an_append_to_a_follower_not_needed_for_quorum_is_batched_with_the
     assert three.handler.batches == [sent]
 
 
-async def test_a_commit_index_is_delayed_only_while_appends_come_in_quick_succession(
+async def test_a_commit_index_message_is_held_for_the_next_append_only_if_appends_are_frequent(
     stations: list[Station], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     one, two, _ = stations
@@ -353,7 +353,9 @@ async def test_a_lagging_member_can_respond_to_a_leader_missing_from_its_member_
     await eventually(lambda: not behind.network.statistics().peers, "the stranger to be forgotten")
 
 
-async def test_an_unknown_member_without_urls_is_refused(build: Builder) -> None:
+async def test_a_peer_connection_from_an_unknown_member_that_advertises_no_urls_is_refused(
+    build: Builder,
+) -> None:
     one, two = await build(1), await build(2)
     one.network.set_peer(2, [two.url])
     refused = "etcdserver: unknown member 1"

@@ -166,7 +166,9 @@ async def test_stopping_the_receiver_while_it_opens_the_snapshot_file_leaks_no_d
     await sending
 
 
-async def test_a_damaged_chunk_is_sent_again(pair: tuple[Station, Station], tmp_path: Path) -> None:
+async def test_a_snapshot_with_a_chunk_corrupted_in_transit_still_arrives_intact(
+    pair: tuple[Station, Station], tmp_path: Path
+) -> None:
     one, two = pair
     path, data = make_file(tmp_path, 3 * MIB)
     async with Proxy(two.port) as proxy:
@@ -361,7 +363,7 @@ async def test_a_snapshot_receiver_sends_an_older_release_only_the_message_types
     await channel.wait_closed()
 
 
-async def test_the_receiver_is_notified_as_the_file_of_each_transfer_attempt_grows(
+async def test_a_snapshot_receiver_reports_the_growing_file_size_to_its_progress_callback(
     pair: tuple[Station, Station], tmp_path: Path
 ) -> None:
     one, two = pair
@@ -414,7 +416,7 @@ async def test_a_malformed_transfer_is_rejected_with_its_reason_and_installs_not
 
 
 @pytest.mark.parametrize("lacking", ["sender", "receiver"])
-async def test_without_zstd_at_one_end_a_slow_link_carries_plain_chunks(
+async def test_snapshots_are_sent_uncompressed_with_a_warning_if_either_peer_lacks_zstd(
     build: Builder, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog, lacking: str
 ) -> None:
     one, two = await build(1), await build(2, limits=replace(QUICK, progress_bytes=1))
@@ -460,7 +462,7 @@ async def test_both_ends_log_why_a_transfer_failed(
     assert "Traceback" not in caplog.text
 
 
-async def test_receiving_a_snapshot_on_a_full_disk_evicts_responses_buffered_on_disk(
+async def test_receiving_a_snapshot_on_a_full_disk_evicts_client_responses_buffered_on_disk(
     pair, tmp_path, monkeypatch
 ) -> None:
     spool.Spool(tmp_path, None, quota=0).take(chunk := spool.Chunk(bytes(100)))

@@ -72,7 +72,7 @@ def test_the_cluster_fixture_takes_its_size_from_the_pytest_mark_and_supports_fa
     result.assert_outcomes(passed=3)
 
 
-def test_the_marker_passes_flags_to_the_server_and_rejects_unknown_flags(
+def test_the_pytest_mark_passes_flags_to_the_server_fixture_and_rejects_unknown_flags(
     pytester: pytest.Pytester,
 ) -> None:
     result = run(
@@ -158,7 +158,7 @@ def test_the_plugin_imports_without_apis_that_pytest_6_and_pluggy_1_0_lack() -> 
     subprocess.run([sys.executable, "-c", program], check=True)
 
 
-def test_the_marker_sets_the_servers_addresses_and_directory(pytester):
+def test_the_pytest_mark_sets_the_server_fixtures_listen_urls_and_data_directory(pytester):
     result = run(
         pytester,
         """
@@ -198,7 +198,7 @@ def test_the_marker_sets_the_servers_addresses_and_directory(pytester):
     assert (pytester.path / "three/n3/member").is_dir()
 
 
-def test_the_marker_sets_a_fixed_port(pytester):
+def test_the_server_fixture_listens_on_a_fixed_port_given_in_the_pytest_mark(pytester):
     port = free_port()
     result = run(
         pytester,

@@ -8,7 +8,7 @@ from tests.integration.power.journal import Progress
 from tests.integration.power.writers import Writers
 
 
-def test_the_checks_report_lost_writes_wrong_values_and_revision_rollbacks(new_trial):
+def test_the_power_cut_checker_reports_lost_writes_wrong_values_and_revision_rollbacks(new_trial):
     with new_trial() as trial:
         cluster = trial.cluster
         cluster.start()

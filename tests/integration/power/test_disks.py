@@ -55,7 +55,7 @@ def test_a_simulated_power_cut_can_persist_a_files_size_and_content_independentl
     assert contents(write(b"ab"), *sync(A), Record(Op.RESIZE, A, 1)) == {b"a", b"a\0", b"ab"}
 
 
-def test_a_sync_does_not_cover_a_write_that_came_while_it_ran():
+def test_a_write_made_during_an_fsync_may_be_lost_in_a_simulated_power_cut():
     begin, end = sync(A)
     assert contents(write(b"1"), begin, write(b"2"), end) == {b"1", b"2"}
 
@@ -74,7 +74,7 @@ def test_a_synchronous_write_makes_only_its_own_pages_survive_a_power_cut():
         (sync(TOP), {"a b"}, {"a b"}),
     ],
 )
-def test_unsynced_directory_entries_are_lost_in_order_or_arbitrarily_by_loss_mode(
+def test_a_power_cut_loses_unsynced_directory_entries_in_order_only_in_ordered_mode(
     syncs, ordered, unordered
 ):
     assert names(CREATE_A, CREATE_B, *syncs, loss=Loss.ORDERED) == ordered

@@ -57,7 +57,7 @@ def test_watches_created_concurrently_get_their_own_events(request, route):
     asyncio.run(main())
 
 
-def test_interactive_watch_says_why_progress_is_not_reported(proxy):
+def test_interactive_watch_explains_that_etcds_proxy_drops_progress_requests(proxy):
     command = [sys.executable, "-m", "pykvctl", f"--endpoints={proxy}", "watch", "-i"]
     with subprocess.Popen(command, stdin=subprocess.PIPE, stderr=subprocess.PIPE) as process:
         process.stdin.write(b"watch a\nwatch b\nprogress\n")
@@ -126,7 +126,7 @@ def test_prefix_history_through_the_proxy_lists_only_changes_after_the_last_comp
 
 
 @pytest.mark.parametrize("also_ours", [False, True], ids=["proxy", "both_proxies"])
-def test_a_long_history_is_complete_although_another_client_watches_the_same_keys(also_ours):
+def test_a_long_prefix_history_is_complete_although_the_proxy_merges_identical_watches(also_ours):
     """etcd sends 1000 revisions in a batch; after the first, its proxy merges equal watches."""
 
     async def main(endpoint):

@@ -53,7 +53,9 @@ async def test_reads_that_differ_in_credential_headers_share_no_cached_response(
     assert proxy.cache.hits == 0
 
 
-async def test_a_full_cache_drops_its_oldest_answers(proxy, read, monkeypatch):
+async def test_the_proxys_read_cache_evicts_its_oldest_responses_at_its_byte_limit(
+    proxy, read, monkeypatch
+):
     monkeypatch.setattr(cache, "MAX_BYTES", 25_000)
     for key in (b"a", b"b", b"c", b"d"):
         await read(key)
@@ -65,7 +67,9 @@ async def test_a_full_cache_drops_its_oldest_answers(proxy, read, monkeypatch):
     assert proxy.cache.hits == 2
 
 
-async def test_expired_answers_are_freed_although_no_more_reads_come(proxy, read, monkeypatch):
+async def test_the_proxys_read_cache_frees_expired_responses_without_further_reads(
+    proxy, read, monkeypatch
+):
     monkeypatch.setattr(cache, "MAX_AGE", 0.1)
     for _ in range(2):  # the second time, the timer has to start again
         await read(b"a")

@@ -157,7 +157,7 @@ async def test_leases_with_keys_outside_the_namespace_are_hidden_and_protected(
     assert [pair.key for pair in left.kvs] == [b"app", b"app/b", b"app0"]
 
 
-async def test_key_listings_and_deleted_keys_are_limited_to_the_namespace(
+async def test_a_namespaced_proxy_limits_key_listings_and_key_history_to_its_namespace(
     both: tuple[Caller, Caller],
 ) -> None:
     member, inside = both

@@ -46,7 +46,9 @@ def test_an_unknown_load_size_is_refused_as_by_etcdctl(command: str) -> None:
     assert outcome_of(*run_cli(command.split(), {})) == expected(f"etcdctl {command}")
 
 
-def test_check_refuses_to_run_if_its_prefix_has_keys(server: Server) -> None:
+def test_check_perf_and_datascale_refuse_to_run_if_their_test_prefix_already_has_keys(
+    server: Server,
+) -> None:
     environ = environment(server)
     for prefix, command in ((PERF_PREFIX, "check perf"), (SCALE_PREFIX, "check datascale")):
         assert run_cli(["put", f"{prefix}x", "1"], environ)[2] == 0
@@ -212,7 +214,9 @@ def test_ctrl_c_just_as_the_progress_bar_hides_the_cursor_makes_the_cursor_visib
     assert terminal.getvalue().endswith(show)
 
 
-def test_a_load_without_a_rate_limit_stops_after_its_request_count(server: Server) -> None:
+def test_the_load_generator_without_a_rate_limit_stops_after_the_requested_number_of_puts(
+    server: Server,
+) -> None:
     assert len(short_load(environment(server)).times) == 100
     assert keys(server, "/count/").count(b"/count/") == 100
 
@@ -229,7 +233,9 @@ def test_the_load_generator_reports_refused_writes_with_etcdctls_error_text() ->
     assert set(results.errors) == {"etcdserver: request is too large"}
 
 
-def test_a_load_with_a_malformed_endpoint_fails_with_the_reason(server: Server) -> None:
+def test_the_load_generator_fails_with_the_reason_if_an_endpoint_has_an_invalid_port(
+    server: Server,
+) -> None:
     environ = environment(server)
     environ["ETCDCTL_ENDPOINTS"] += ",127.0.0.1:port"
     with pytest.raises(CommandError, match=r"'http://127.0.0.1:port' has no valid port"):

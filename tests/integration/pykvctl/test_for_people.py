@@ -58,7 +58,7 @@ def test_an_error_on_a_terminal_is_a_single_line_without_the_json_log_line(serve
     assert run_cli(words, environment(server))[1].startswith(b'{"level":"warn"')
 
 
-def test_a_timeout_comes_with_its_reason():
+def test_a_command_timing_out_on_a_closed_port_shows_connection_refused_on_a_terminal():
     words = [f"--endpoints=127.0.0.1:{free_port()}", "--command-timeout=500ms", "get", "k"]
     assert b"connection refused" in on_pty(words, {}, 1)
 
@@ -92,7 +92,7 @@ def test_a_client_certificate_refused_after_the_handshake_is_reported_as_such(
     assert b"TLS port" not in shown
 
 
-def test_a_table_fits_the_terminal(server):
+def test_the_endpoint_status_table_fits_the_terminal_width(server):
     shown = on_pty(["endpoint", "status", "-w", "table"], environment(server))
     assert max(map(len, shown.splitlines())) <= 100
     assert b"IS LEADER" in shown

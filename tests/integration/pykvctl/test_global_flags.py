@@ -147,7 +147,9 @@ def test_a_discovery_domain_without_srv_records_gives_a_lookup_error(
     )
 
 
-def test_plain_endpoints_from_dns_can_be_refused(one: Server, names: Records) -> None:
+def test_insecure_discovery_false_ignores_http_srv_endpoints_and_uses_the_endpoints_flag(
+    one: Server, names: Records
+) -> None:
     """Then the flag counts."""
     port = one.client_port
     names["_etcd-client._tcp.cluster.test."] = [(0, 0, port, "localhost.")]
@@ -158,7 +160,7 @@ def test_plain_endpoints_from_dns_can_be_refused(one: Server, names: Records) ->
     assert err.decode() == text
 
 
-def test_the_certificate_of_a_discovered_server_names_the_domain(
+def test_insecure_discovery_false_verifies_the_server_certificate_against_the_srv_domain(
     names: Records, tmp_path: Path
 ) -> None:
     """With `--insecure-discovery=false` it is the domain that is verified, not the target."""

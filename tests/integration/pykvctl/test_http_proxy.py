@@ -284,7 +284,7 @@ def test_the_client_returns_to_the_proxy_when_the_direct_route_fails(proxy):
 
 
 @ours
-def test_a_write_whose_answer_the_proxy_loses_is_applied_once(proxy, near):
+def test_a_retried_put_whose_response_the_http_proxy_lost_is_applied_only_once(proxy, near):
     with Client(near, timeout=30) as client:
         client.put("once", "the first value")
         proxy.fault, proxy.loses = "503", b"the first value"

@@ -47,7 +47,7 @@ def test_slow_commands_scale_their_deadline_with_store_size_unless_a_timeout_is_
 
 
 @pytest.mark.parametrize("command", ["compaction --physical 2", "defrag", "endpoint hashkv"])
-def test_the_deadline_still_scales_with_store_size_if_the_member_responds_late(
+def test_defrag_compaction_and_hashkv_keep_a_long_deadline_if_the_size_query_is_slow(
     large, command, monkeypatch
 ):
     deadlines, ask_once = [], Client.ask_once

@@ -302,7 +302,7 @@ def test_make_mirror_warns_and_keeps_stale_keys_if_both_clusters_compacted_their
     assert {"/app/a", "/app/before"} <= destination.pairs().keys()
 
 
-def test_make_mirror_keeps_another_writers_key_put_in_the_same_txn_as_the_mirrors_metadata(
+def test_make_mirror_keeps_a_foreign_destination_key_written_in_one_txn_with_its_metadata(
     source, destination
 ):
     catch_up(source, destination)
@@ -374,7 +374,7 @@ def fail_before(monkeypatch, module, name, fail):
 
 
 @pytest.mark.parametrize("moment", ["start", "middle", "end"])
-def test_a_source_error_during_a_recopy_loses_no_keys_and_bookmarks_only_a_finished_copy(
+def test_make_mirror_failing_in_a_recopy_loses_no_keys_and_bookmarks_only_a_finished_copy(
     destination, monkeypatch, moment
 ):
     keys = [f"/app/{number:04}" for number in range(FIRST_PAGE + 300)]

@@ -73,7 +73,7 @@ def test_long_running_commands_without_a_server_print_a_notice_and_keep_waiting(
         process.communicate(timeout=WAIT_S)
 
 
-def test_an_interrupted_snapshot_leaves_no_file(tmp_path: Path) -> None:
+def test_ctrl_c_during_snapshot_save_removes_its_temporary_file(tmp_path: Path) -> None:
     process = Forked(
         "pykvctl",
         [*LIMITS, "snapshot", "save", str(tmp_path / "saved")],

@@ -104,7 +104,7 @@ def test_renewing_or_adding_certificates_as_root_preserves_the_cluster_folders_o
 
 
 @pytest.mark.parametrize("command", ["salvage data/member/db/1/data.mdb", "convert ../backup.db"])
-def test_a_new_snapshot_copy_made_by_root_stays_owned_by_root(home, command):
+def test_snapshot_convert_or_salvage_run_as_root_leaves_the_new_file_owned_by_root(home, command):
     assert run(f"snapshot {command} copy.db")[0] == 0
     assert (owners(home / "copy.db"), owners(home / "data")) == ({(0, 0)}, {USER})
 
@@ -192,7 +192,7 @@ def test_root_can_repeatedly_save_snapshots_into_a_symlinked_folder(disk, save, 
 
 
 @pytest.mark.parametrize("command", ["salvage data/member/db/1/data.mdb", "convert ../backup.db"])
-def test_root_can_write_a_new_snapshot_copy_into_a_symlinked_folder(disk, command):
+def test_snapshot_convert_or_salvage_run_as_root_can_write_into_a_symlinked_folder(disk, command):
     assert (run(f"snapshot {command} linked/copy.db")[0], os.listdir(disk)) == (0, ["copy.db"])
 
 

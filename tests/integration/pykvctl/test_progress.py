@@ -255,7 +255,9 @@ def test_the_progress_line_does_not_overwrite_another_programs_prompt(monkeypatc
     ("script", "answer"),
     [('"$@"', "False"), ('stty -echo; "$@"', "True"), ('set -m; "$@" & wait', "True")],
 )
-def test_a_terminal_in_use_by_a_prompt_or_another_job_is_detected(monkeypatch, script, answer):
+def test_terminal_busy_check_detects_disabled_echo_or_running_as_a_background_job(
+    monkeypatch, script, answer
+):
     code = "from pykvctl.terminal.platforms import is_taken; print(is_taken(2))"
     monkeypatch.setattr(tmux, "PROGRAM", ["sh", "-c", script, "sh", sys.executable, "-c", code])
     with Tmux([], {}) as terminal:

@@ -167,7 +167,7 @@ def test_queue_retry_on_a_parent_prefix_returns_a_failed_item_to_its_own_nested_
     assert drained(queue) == [b"job"]
 
 
-def test_retry_all_requeues_each_item_only_once_although_it_fails_again(
+def test_queue_retry_all_requeues_each_failed_job_only_once_even_if_it_fails_again(
     cli, client, name, monkeypatch
 ):
     values = [b"%d" % number for number in range(40)]  # more than a page
@@ -252,7 +252,7 @@ def test_queue_commands_with_invalid_arguments_fail_and_write_nothing(cli, clien
     assert client.range("data").revision == revision
 
 
-def test_retry_all_stops_at_a_tenants_quota_and_reports_the_items_put_back():
+def test_queue_retry_all_stops_at_a_prefix_quota_and_reports_how_many_jobs_it_requeued():
     with running(PYKVD, ["--bcrypt-cost=4"]) as server, pykvd.Client(server.endpoint) as client:
         cli = Cli(server)
         with_failed(client.namespace("/shop/").queue("jobs"), "a", "b", "c")

@@ -60,7 +60,7 @@ def expected(count: int) -> list[str]:
     return [line for n in range(count) for line in ("PUT", f"k{n}", f"v{n}")]
 
 
-def test_watch_loses_and_repeats_nothing_over_kills(server: Server) -> None:
+def test_watch_prints_each_event_once_and_in_order_across_server_kills(server: Server) -> None:
     """Events before, between and after three kills arrive once and in order."""
     live = Live(environment(server), "watch", "k", "--prefix", "--rev=1")
     try:
@@ -79,7 +79,7 @@ def test_watch_loses_and_repeats_nothing_over_kills(server: Server) -> None:
     assert live.lines == expected(count + 1)
 
 
-def test_watch_from_now_on_delivers_what_happened_while_it_was_cut_off(server: Server) -> None:
+def test_watch_without_rev_prints_events_written_while_it_was_disconnected(server: Server) -> None:
     """A watch without a start revision goes on behind the last revision it has seen."""
     put(server, 100)
     live = Live(environment(server), "watch", "k", "--prefix")
@@ -125,7 +125,7 @@ def test_compaction_during_an_outage_ends_the_watch(server: Server) -> None:
     assert b"required revision has been compacted" in err
 
 
-def test_keep_alive_goes_on_after_a_restart(server: Server) -> None:
+def test_lease_keep_alive_resumes_renewing_after_a_server_restart(server: Server) -> None:
     """A lease is renewed again when the server is back."""
     environ = environment(server)
     out, _, _ = run_cli(["lease", "grant", "9", "-w", "simple"], environ)

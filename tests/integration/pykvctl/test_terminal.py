@@ -159,7 +159,9 @@ def test_an_interactive_watch_accepts_typed_commands_and_exits_on_ctrl_c(filled:
 
 
 @in_tmux
-def test_the_progress_bar_of_a_snapshot_leaves_no_trace(filled: Server, tmp_path: Path) -> None:
+def test_snapshot_save_erases_its_progress_bar_and_restores_the_cursor(
+    filled: Server, tmp_path: Path
+) -> None:
     file = str(tmp_path / "backup.db")
     with Tmux(["snapshot", "save", file], environment(filled)) as terminal:
         assert terminal.ended() == 0
@@ -171,7 +173,9 @@ def test_the_progress_bar_of_a_snapshot_leaves_no_trace(filled: Server, tmp_path
 
 
 @in_tmux
-def test_ctrl_c_at_the_progress_bar_gives_the_cursor_back(tmp_path: Path) -> None:
+def test_ctrl_c_during_snapshot_save_restores_the_cursor_hidden_by_the_progress_bar(
+    tmp_path: Path,
+) -> None:
     with running(PYKVD) as server:
         environ = environment(server)
         assert run_cli(["put", "big"], environ, b"x" * 1_000_000)[2] == 0

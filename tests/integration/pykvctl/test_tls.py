@@ -229,7 +229,9 @@ def test_the_load_generator_works_over_mutual_tls(folder: Path) -> None:
             assert len(short_load(environ | trust).times) == 100
 
 
-def test_a_watch_goes_on_with_renewed_certificates(folder: Path) -> None:
+def test_a_watch_reconnects_with_renewed_client_certificate_files_after_a_server_restart(
+    folder: Path,
+) -> None:
     """After a restart the server trusts an authority that did not sign the old certificate."""
     shutil.copy("ca.pem", "trusted.pem")
     identity = ["--cacert=ca.pem", "--cert=client.pem", "--key=client-key.pem"]

@@ -187,7 +187,7 @@ def test_the_json_output_of_get_can_be_imported(client, cli):
     assert stored(client) == before
 
 
-def test_consuls_export_is_imported_below_a_prefix(client, cli):
+def test_import_reads_a_consul_kv_export_and_warns_of_dropped_consul_flags(client, cli):
     text = json.dumps([{"key": "app/color", "flags": 42, "value": "Ymx1ZQ=="}], indent="\t")
     _, err, status = cli("import", "-", "", "--to", "/", stdin=text)
     assert (err, status) == ("Warning: keys whose Consul flags were dropped: 1\n", 0)

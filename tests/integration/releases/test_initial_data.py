@@ -76,7 +76,7 @@ def test_members_that_two_releases_restored_from_one_backup_form_a_cluster(backu
             assert len(client.range("key", prefix=True)) == 7
 
 
-def test_initial_data_checksum_of_empty_members_is_unchanged_and_a_late_member_can_start():
+def test_empty_members_keep_the_old_initial_data_checksum_so_a_late_member_can_join():
     """A changed checksum would keep the late member of an older cluster out for ever."""
     with clustered() as cluster:
         *early, late = cluster
@@ -89,7 +89,7 @@ def test_initial_data_checksum_of_empty_members_is_unchanged_and_a_late_member_c
 
 
 @pytest.mark.long
-def test_doctor_reports_an_old_release_member_as_uncompared_and_as_corrupt_after_its_upgrade(
+def test_doctor_reports_a_diverged_old_release_member_as_unchecked_and_corrupt_once_upgraded(
     backups, tmp_path
 ):
     with clustered() as cluster:

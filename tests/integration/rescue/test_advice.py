@@ -66,7 +66,9 @@ def test_the_client_warns_when_adding_a_member_blocks_writes_until_it_starts(cli
     assert caught[0].filename == __file__
 
 
-def test_the_alarm_of_a_corrupt_member_is_disarmed_with_a_warning(server, client):
+def test_alarm_disarm_clears_a_corrupt_alarm_but_warns_that_the_member_was_found_corrupt(
+    server, client
+):
     [only] = client.cluster.members()
     client.maintenance.arm(only.id, "CORRUPT")
     status, warning = ctl(server, "alarm disarm")

@@ -251,7 +251,9 @@ async def test_salvage_reports_lost_data_if_a_corrupt_btree_pointer_leads_to_a_s
     assert "changes between revision 1 and the last may be lost" in str(losses)
 
 
-async def test_an_unreadable_entry_without_a_checksum_is_reported_as_corruption(tmp_path):
+async def test_undecodable_store_metadata_in_a_format_without_checksums_is_reported_as_corruption(
+    tmp_path,
+):
     """Before format 3 some tables have none, so only their decoders notice (seed 8434112)."""
     config = Config(data_dir=str(data := tmp_path / "data"), unsafe_no_fsync=True, hold_level=True)
     async with Server(config, port=None) as server, server.client() as client:

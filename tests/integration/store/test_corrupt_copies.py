@@ -68,7 +68,9 @@ def test_a_read_of_a_corrupt_value_makes_the_member_stop_serving_keys(restarted,
     wait_until(lambda: "pykvctl snapshot salvage" in restarted.log_text(), "the advice")
 
 
-def test_a_member_stops_at_a_write_that_needs_a_corrupt_value(restarted: Server) -> None:
+def test_a_member_exits_when_a_put_with_prev_kv_reads_a_value_corrupted_on_disk(
+    restarted: Server,
+) -> None:
     """It may not refuse the write: other members would carry it out."""
     change_on_disk(restarted)
     with pykvd.Client(restarted.endpoint, timeout=5) as client, pytest.raises(EtcdError) as error:

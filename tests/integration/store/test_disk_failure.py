@@ -47,7 +47,9 @@ async def write_until_refused(client: Client) -> tuple[set[bytes], grpc.aio.AioR
             return acknowledged, failure
 
 
-async def test_a_log_that_cannot_be_written_stops_the_writes(tmp_path: Path) -> None:
+async def test_a_wal_write_error_fails_requests_with_unavailable_and_loses_no_acknowledged_key(
+    tmp_path: Path,
+) -> None:
     async with stopping(tmp_path) as server, connected(server) as client:
         before = {b"before-%d" % number for number in range(20)}
         for key in before:
@@ -68,7 +70,9 @@ async def test_a_log_that_cannot_be_written_stops_the_writes(tmp_path: Path) -> 
 
 
 @pytest.mark.parametrize("device", ["/dev/null", "/dev/full"])
-async def test_a_store_that_cannot_be_written_stops_the_writes(tmp_path: Path, device: str) -> None:
+async def test_a_database_write_error_fails_puts_with_unavailable_and_loses_no_acknowledged_key(
+    tmp_path: Path, device: str
+) -> None:
     """What was acknowledged meanwhile is in the log, and applied again at the next start."""
     async with stopping(tmp_path) as server, connected(server) as client:
         before = {b"before-%d" % number for number in range(20)}

@@ -82,7 +82,9 @@ KINDS = (
 
 
 @pytest.mark.parametrize("workers", [0, pytest.param(1, marks=pytest.mark.long)])
-async def test_an_incrementally_written_response_equals_a_response_built_whole(member, workers):
+async def test_a_large_range_response_streamed_in_parts_equals_the_response_built_whole(
+    member, workers
+):
     async with member(workers) as (server, client):
         await client.put(b"k0700", bytes(1_200_000))
         await client.put(b"k1400", b"")
@@ -118,7 +120,9 @@ async def test_a_put_through_a_worker_is_not_blocked_by_unread_large_ranges(memb
         assert server._running.listener.budget.used > SIZE - (1 << 20)
 
 
-async def test_a_sorted_range_above_a_workers_memory_share_is_still_served_whole(member):
+async def test_a_sorted_range_larger_than_a_worker_process_memory_limit_is_served_completely(
+    member,
+):
     async with member(2, limit=8 << 20) as (server, _), listing(server, **KINDS[-1]) as reader:
         assert await reader.take() == OK
         assert reader.message == built_whole(server, **KINDS[-1])
@@ -204,7 +208,9 @@ def temporary_files():
     [{"revision": 15}, {"sort_order": "DESCEND", "sort_target": "MOD", "limit": 1000}],
     ids=["old", "sorted"],
 )
-async def test_the_unread_rest_of_a_response_is_spooled_to_files_until_it_is_read(member, options):
+async def test_compaction_spools_a_slow_clients_unread_range_response_to_temporary_files(
+    member, options
+):
     async with member(limit=8 << 20) as (server, client), listing(server, **options) as reader:
         expected = built_whole(server, **options)
         await reader.take(1)
@@ -216,7 +222,9 @@ async def test_the_unread_rest_of_a_response_is_spooled_to_files_until_it_is_rea
 
 
 @pytest.mark.usefixtures("_full_disk")
-async def test_an_unread_response_stays_in_memory_if_the_disk_has_no_room(member):
+async def test_a_slow_clients_range_response_survives_compaction_in_memory_if_the_disk_is_full(
+    member,
+):
     """A quarter of the limit may be kept, of which only half is taken while the disk has room."""
     async with member(limit=3 * SIZE) as (server, client), listing(server) as reader:
         expected = built_whole(server)
@@ -226,7 +234,7 @@ async def test_an_unread_response_stays_in_memory_if_the_disk_has_no_room(member
         assert reader.message == expected
 
 
-async def test_an_idle_member_drops_spooled_responses_when_its_disk_fills(
+async def test_a_slow_clients_range_response_buffered_on_disk_is_reset_when_the_disk_fills(
     member, monkeypatch, caplog
 ):
     async with member(limit=8 << 20) as (server, client), listing(server) as reader:
@@ -238,7 +246,9 @@ async def test_an_idle_member_drops_spooled_responses_when_its_disk_fills(
         assert "the disk needs the space of the temporary files" in caplog.text
 
 
-async def test_the_spool_files_of_all_responses_share_one_size_limit(member, monkeypatch, caplog):
+async def test_a_slow_clients_range_is_reset_once_responses_buffered_on_disk_exceed_their_limit(
+    member, monkeypatch, caplog
+):
     monkeypatch.setattr(spool, "CLIENT_BYTES", SIZE)
     monkeypatch.setattr(spool, "CLIENT_QUOTAS", 0)
     async with member(limit=8 << 20) as (server, client), AsyncExitStack() as stack:
@@ -251,7 +261,9 @@ async def test_the_spool_files_of_all_responses_share_one_size_limit(member, mon
         assert "temporary files may take only 6.0 MB" in caplog.text
 
 
-async def test_spool_space_of_finished_readers_is_freed_although_another_reader_stalls(member):
+async def test_disk_buffers_of_fully_read_responses_are_freed_although_another_client_stalls(
+    member,
+):
     async with member(limit=8 << 20) as (server, client), AsyncExitStack() as stack:
         readers = []
         for _ in range(3):
@@ -383,7 +395,9 @@ async def test_stalled_readers_do_not_block_other_large_reads(member, options):
         assert await stalled.take() == OK
 
 
-async def test_a_damaged_record_resets_the_response_instead_of_being_sent(member, caplog):
+async def test_a_large_range_that_reaches_a_corrupt_value_resets_its_stream_without_sending_it(
+    member, caplog
+):
     async with member() as (server, _), listing(server) as reader:
         await reader.take(1)
         file = store_file(server._node.local.directory.parent)
@@ -426,7 +440,7 @@ async def test_a_permission_change_ends_only_the_responses_of_users_who_lost_acc
 
 
 @pytest.mark.usefixtures("_patient", "_full_disk")
-async def test_an_answer_that_ends_early_leaves_no_reference_cycle(member):
+async def test_a_cancelled_or_failed_large_range_response_leaves_no_reference_cycle(member):
     def answers():
         return [each for each in gc.get_objects() if type(each) in {ResponseBuilder, RelayedCall}]
 

@@ -35,7 +35,9 @@ async def start_and_stop(data_dir: Path) -> None:
         await writer.wait_closed()
 
 
-async def test_starting_and_stopping_leaks_nothing(tmp_path: Path) -> None:
+async def test_repeatedly_starting_and_stopping_a_server_in_one_process_leaks_no_resources(
+    tmp_path: Path,
+) -> None:
     await start_and_stop(tmp_path)
     before = held()
     for _ in range(ROUNDS):
@@ -43,7 +45,7 @@ async def test_starting_and_stopping_leaks_nothing(tmp_path: Path) -> None:
     assert held() == before
 
 
-async def test_starts_that_fail_leak_nothing(tmp_path: Path) -> None:
+async def test_server_starts_that_fail_on_a_damaged_wal_leak_no_resources(tmp_path: Path) -> None:
     await start_and_stop(tmp_path)
     segment = max((tmp_path / "member" / "wal").glob("*.wal"))
     damaged = bytearray(segment.read_bytes())

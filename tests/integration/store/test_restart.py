@@ -89,7 +89,9 @@ async def test_restarts_do_not_lengthen_leases(tmp_path: Path) -> None:
             assert (await client.time_to_live(7)).TTL <= 101
 
 
-async def test_an_expired_lease_takes_its_keys_along(tmp_path: Path) -> None:
+async def test_an_expired_lease_deletes_its_keys_and_stays_expired_after_a_restart(
+    tmp_path: Path,
+) -> None:
     async with serving(tmp_path) as client:
         await client.grant(7, 1)
         await client.put(b"leased", lease=7)
@@ -123,7 +125,7 @@ async def test_starting_a_directory_under_another_name_warns_and_renames_the_mem
     assert (told["level"], told["known-as"], told["name"]) == ("warn", "before", "after")
 
 
-async def test_a_second_server_on_a_directory_is_refused(tmp_path: Path) -> None:
+async def test_a_second_server_on_a_data_directory_in_use_fails_to_start(tmp_path: Path) -> None:
     async with Server(config(tmp_path)) as first, connected(first) as client:
         for _ in range(2):
             with pytest.raises(DataDirLocked):

@@ -121,7 +121,9 @@ def test_verify_reports_running_out_of_memory_as_an_error_rather_than_damage(dat
     assert (status, out, err.splitlines()[0]) == (1, b"", b"Error: out of memory")
 
 
-def test_a_restore_without_space_for_the_log_changes_nothing(data, monkeypatch):
+def test_snapshot_restore_hitting_a_full_disk_keeps_the_old_data_dir_and_hints_to_free_space(
+    data, monkeypatch
+):
     refuse(monkeypatch, OsFileSystem, "pwritev", OSError(errno.ENOSPC, "No space left on device"))
     _, err, status = run_cli(
         ["snapshot", "restore", "backup.db", "--data-dir=data", "--replace"], {}

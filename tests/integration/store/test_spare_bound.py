@@ -62,7 +62,7 @@ def disarm(cluster):
     "event",
     [restart, *(pytest.param(it, marks=pytest.mark.long) for it in (move_the_lead, disarm))],
 )
-def test_a_used_up_over_quota_write_allowance_is_reset_by_compaction_but_not_by_a_restart(event):
+def test_spare_room_for_locks_under_nospace_is_renewed_by_compaction_but_not_by_a_restart(event):
     with pykvd.serve_cluster(3, pykvd.Config(quota_backend_bytes=QUOTA)) as cluster:
         first = cluster.leader()
         fill(first)
@@ -77,7 +77,7 @@ def test_a_used_up_over_quota_write_allowance_is_reset_by_compaction_but_not_by_
         assert use_up(cluster.leader())[0] > 10
 
 
-def test_followers_with_unflushed_writes_at_nospace_allow_no_extra_writes_over_the_quota(
+def test_followers_with_unflushed_writes_limit_locks_under_nospace_to_the_same_spare_room(
     monkeypatch,
 ):
     monkeypatch.setattr("pykvd.cluster.space.owner.INTERVAL", 3600)
@@ -97,7 +97,7 @@ def test_followers_with_unflushed_writes_at_nospace_allow_no_extra_writes_over_t
     [({"backend_batch_limit": 1}, 50_000), ({"backend_batch_interval": "1h"}, 800_000)],
     ids=["committed", "uncommitted"],
 )
-def test_a_follower_that_missed_a_brief_nospace_alarm_allows_no_extra_writes_over_the_quota(
+def test_a_follower_that_missed_a_nospace_alarm_refuses_locks_once_spare_room_is_used_up(
     monkeypatch, commits, value_bytes
 ):
     monkeypatch.setattr("pykvd.cluster.space.owner.INTERVAL", 3600)
@@ -109,7 +109,9 @@ def test_a_follower_that_missed_a_brief_nospace_alarm_allows_no_extra_writes_ove
         assert max(use_up(member)[1] for member in cluster) < size + SLACK
 
 
-def test_a_follower_restored_by_raft_snapshot_allows_no_extra_writes_over_a_full_quota(caplog):
+def test_a_follower_restored_by_snapshot_refuses_locks_once_over_quota_spare_room_is_used_up(
+    caplog,
+):
     caplog.set_level("INFO")
     config = pykvd.Config(quota_backend_bytes=QUOTA, snapshot_count=5, snapshot_catchup_entries=1)
     with pykvd.serve_cluster(3, config) as cluster:
@@ -124,7 +126,7 @@ def test_a_follower_restored_by_raft_snapshot_allows_no_extra_writes_over_a_full
         assert use_up(behind)[1] < size + SLACK
 
 
-async def test_a_write_burst_that_triggers_nospace_does_not_use_up_the_over_quota_write_allowance(
+async def test_a_put_burst_that_triggers_nospace_still_leaves_bounded_spare_room_for_locks(
     tmp_path,
 ):
     with pykvd.serve(pykvd.Config(quota_backend_bytes=QUOTA), data_dir=tmp_path, port=0) as server:

@@ -17,7 +17,9 @@ from tests.integration.tls.descriptors import limited, still_open
 
 # Of 250 descriptors, 64 are kept for files, 15 for downloads, and 32 more from clients.
 @pytest.mark.parametrize(("listener", "most"), [("client_port", 139), ("peer_port", 171 // 8)])
-def test_a_flood_of_connections_leaves_the_server_working(listener: str, most: int) -> None:
+def test_excess_connections_are_refused_before_file_descriptors_run_out_and_puts_still_work(
+    listener: str, most: int
+) -> None:
     with running(replace(PYKVD, command=limited(250))) as server, contextlib.ExitStack() as stack:
         client = stack.enter_context(Client(server.endpoint))
         client.call(STATUS)

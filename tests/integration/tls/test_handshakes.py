@@ -179,7 +179,9 @@ async def test_a_trickled_handshake_does_not_extend_the_handshake_timeout(papers
         writer.close()
 
 
-async def test_a_flood_of_half_open_handshakes_is_bounded(papers: Papers) -> None:
+async def test_a_flood_of_half_open_tls_handshakes_drops_the_oldest_and_still_serves_new_clients(
+    papers: Papers,
+) -> None:
     """The oldest go, so that who finishes its handshake is served through the flood."""
     limit = 20
     limits = Limits(handshake_timeout=60.0, max_handshakes=limit)
@@ -263,7 +265,7 @@ async def test_a_client_sending_endless_tls_key_updates_is_disconnected(papers: 
         assert 5 < answers < 100
 
 
-async def test_rejections_do_not_flood_the_log(
+async def test_log_lines_about_rejected_tls_connections_are_rate_limited(
     papers: Papers, caplog: pytest.LogCaptureFixture
 ) -> None:
     count = 300

@@ -69,7 +69,7 @@ def test_one_port_serves_both_plaintext_and_tls(papers: Papers) -> None:
             server.kill()
 
 
-async def test_a_mixed_port_applies_the_checks_and_timeouts_of_both_plaintext_and_tls(
+async def test_a_port_with_both_http_and_https_still_enforces_client_certs_and_handshake_timeouts(
     papers: Papers,
 ) -> None:
     limits = Limits(preface_timeout=0.2, handshake_timeout=0.2)

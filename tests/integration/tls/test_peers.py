@@ -160,7 +160,9 @@ def test_members_form_a_cluster_with_peer_auto_tls() -> None:
         assert (cluster["n1"].data / "fixtures" / "peer" / "key.pem").exists()
 
 
-def test_renewed_certificates_and_a_new_authority_need_no_restart(tmp_path: Path) -> None:
+def test_peer_certificates_and_their_ca_can_be_rotated_without_restarting_members(
+    tmp_path: Path,
+) -> None:
     """All certificates run out of trust one by one; the members never stop."""
     old, new = CertificateAuthority(tmp_path, "old"), CertificateAuthority(tmp_path, "new")
     trusted = CertificateAuthority(tmp_path, "bundle")

@@ -59,7 +59,9 @@ def public(system_ca):
 
 
 @pytest.mark.parametrize("workers", [0, pytest.param(1, marks=pytest.mark.long)])
-def test_a_server_admits_only_clients_of_its_ca(patched, papers, system_ca, workers):
+def test_with_a_patched_ssl_module_a_server_admits_only_clients_signed_by_its_trusted_ca(
+    patched, papers, system_ca, workers
+):
     flags = f"--trusted-ca-file={papers.ca.file}", "--client-cert-auth", f"--workers={workers}"
     with secure(*key_flags(papers.server), *flags, kind=patched) as server:
         assert put_and_get(server.endpoint, papers.ca, papers.alice) == b"b"

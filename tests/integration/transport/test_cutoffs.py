@@ -39,7 +39,7 @@ import pykvd.__main__
 
 
 @pytest.mark.parametrize("workers", [0, pytest.param(1, marks=pytest.mark.long)])
-def test_a_connection_ended_by_a_limit_is_logged_and_counted(workers):
+def test_a_connection_closed_for_exceeding_a_limit_is_logged_and_counted_in_metrics(workers):
     kind = replace(PYKVD, command=(sys.executable, "-c", WITHOUT_REFILL))
     with running(kind, ["--workers", str(workers)]) as server:
         clients = {}

@@ -131,7 +131,7 @@ WAYS = [blocking, asynchronous, peer, http, gateway, doctor]
 
 
 @pytest.mark.parametrize("way", WAYS)
-def test_dialling_moves_on_from_a_silent_first_address(dns, port, way):
+def test_dialling_tries_a_hosts_second_ip_address_if_the_first_never_responds(dns, port, way):
     dns.answer = [SILENT, GOOD]
     way(dns.name, port)
 
@@ -195,7 +195,7 @@ def test_a_refused_connection_is_reported_although_other_addresses_fail_differen
         peer(dns.name, port, timeout=0.5)
 
 
-def test_a_silent_address_does_not_delay_reporting_a_crashed_peers_refusal(dns):
+def test_dialling_a_crashed_peer_fails_as_refused_without_waiting_for_its_unresponsive_ip(dns):
     dns.answer, port = [SILENT, GOOD], free_port()
     with silent(port):
         with socket.create_server((GOOD, port)):
@@ -204,7 +204,9 @@ def test_a_silent_address_does_not_delay_reporting_a_crashed_peers_refusal(dns):
             peer(dns.name, port, timeout=3600)
 
 
-def test_a_connection_that_is_reset_at_once_is_closed_only_once(monkeypatch):
+def test_dialling_a_peer_that_resets_the_connection_at_once_does_not_double_close_the_socket(
+    monkeypatch,
+):
     connected = []
 
     def stop_listening(sock):

@@ -143,7 +143,9 @@ async def test_connections_over_the_limit_are_refused_until_another_closes(
         await another.frame_of(frames.SETTINGS)
 
 
-async def test_lost_connection_ends_calls_and_streams(clients: list[Raw]) -> None:
+async def test_a_dropped_client_connection_ends_its_pending_calls_and_streams_on_the_server(
+    clients: list[Raw],
+) -> None:
     async with running() as (server, service, target):
         raw = await Raw.connect(target)
         clients.append(raw)
@@ -234,7 +236,9 @@ async def test_a_large_response_arrives_whole_as_the_client_opens_its_window(
         assert received == 3_000_005
 
 
-async def test_drain_closes_idle_connections_at_once(clients: list[Raw]) -> None:
+async def test_graceful_shutdown_sends_goaway_and_closes_idle_connections_at_once(
+    clients: list[Raw],
+) -> None:
     async with running() as (server, _, target):
         raw = await Raw.connect(target)
         silent = await Raw.connect(target, b"")

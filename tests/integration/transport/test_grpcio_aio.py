@@ -239,14 +239,14 @@ async def test_a_client_cancelling_its_stream_cancels_the_handler_task(live: Run
     await eventually(lambda: service.cancelled == 1)
 
 
-async def test_stream_deadline_cancels_the_task(live: Running) -> None:
+async def test_an_expired_stream_deadline_cancels_the_servers_handler_task(live: Running) -> None:
     _, service, channel = live
     call = stream_stream(channel, HANG)(timeout=0.2)
     assert await call.code() == grpc.StatusCode.DEADLINE_EXCEEDED
     await eventually(lambda: service.cancelled == 1)
 
 
-async def test_drain_lets_running_calls_finish() -> None:
+async def test_graceful_shutdown_waits_for_running_unary_calls_to_finish() -> None:
     async with running() as (server, service, target), channel_to(target) as channel:
         running_call = asyncio.ensure_future(unary_unary(channel, NEVER)(b""))
         await eventually(lambda: len(service.waiting) == 1)
@@ -268,7 +268,7 @@ async def test_graceful_shutdown_fails_calls_that_outlast_its_timeout_with_unava
         assert await call.code() == grpc.StatusCode.UNAVAILABLE
 
 
-async def test_drain_does_not_wait_for_streams() -> None:
+async def test_graceful_shutdown_ends_open_streams_with_unavailable_instead_of_waiting() -> None:
     async with running() as (server, service, target), channel_to(target) as channel:
         call = stream_stream(channel, HANG)()
         await call.initial_metadata()

@@ -50,7 +50,7 @@ def until_everywhere(cluster: Clocks, key: str, status: int) -> None:
         )
 
 
-def test_a_ttl_is_the_same_on_every_member(cluster: Clocks) -> None:
+def test_a_v2_keys_ttl_is_the_same_on_every_member_despite_clock_skew(cluster: Clocks) -> None:
     """Also where the clock of the member that took the request is hours off."""
     for name in CLOCKS:
         made = ask(cluster[name], "PUT", f"/v2/keys/long-{name}", "value=x&ttl=1000")
@@ -64,7 +64,9 @@ def test_a_ttl_is_the_same_on_every_member(cluster: Clocks) -> None:
             assert 900 < end - time.time() - CLOCKS[member.name] <= 1001
 
 
-def test_keys_expire_when_their_time_is_over_and_not_before(cluster: Clocks) -> None:
+def test_v2_keys_expire_on_all_members_after_their_ttl_and_not_earlier_despite_clock_skew(
+    cluster: Clocks,
+) -> None:
     with Watch(cluster["n1"], "/v2/keys/short?wait=true&recursive=true&stream=true") as watch:
         begin = time.monotonic()
         for name in CLOCKS:

@@ -64,7 +64,9 @@ def test_existing_v2_keys_deeper_than_the_depth_limit_can_be_listed_and_deleted(
         assert client.count("/_etcd/v2/keys/old", prefix=True) == 0
 
 
-def test_bytes_that_are_not_utf8_are_kept(server: Server) -> None:
+def test_non_utf8_bytes_in_v2_keys_and_values_stay_distinct_across_a_restart(
+    server: Server,
+) -> None:
     for name in ("k%ff", "k%fe", "k%ef%bf%bd"):
         assert status(server, "PUT", f"odd/{name}?value=%ff&ttl=300") == 201
     with pykvd.Client(server.endpoint) as client:

@@ -14,7 +14,7 @@ from tests.integration.cluster.cluster import QUICK, clustered
 LOG_MB = 128
 
 
-def test_reads_through_any_member_see_every_write() -> None:
+def test_reads_through_each_members_worker_process_see_the_latest_write() -> None:
     with clustered(flags=(*QUICK, "--workers=1")) as cluster:
         cluster.start()
         clients = [Client(member.endpoint) for member in cluster]

@@ -107,7 +107,9 @@ def test_a_large_snapshot_streams_completely_through_a_worker(clients: list[Clie
     assert sum(map(len, clients[0].maintenance.snapshot())) > 12_000_000
 
 
-def test_a_slow_watcher_misses_nothing(clients: list[Client]) -> None:
+def test_a_slow_watcher_on_a_server_with_worker_processes_gets_every_event_in_order(
+    clients: list[Client],
+) -> None:
     """More comes than a stream may hold on either side while it is not read."""
     with clients[0].watch("slow") as watch:
         for number in range(40):
