@@ -33,13 +33,15 @@ def keeper_of(directory, reachable, voters, learners=0):
     ("voters", "reachable", "is_enough"),
     [(1, (), True), (2, (), False), (2, (3, 4), False), (4, (2,), False), (4, (2, 3), True)],
 )
-async def test_an_archive_position_needs_confirmation_by_a_majority_of_voters(
+async def test_a_leader_may_write_to_the_backup_archive_only_after_a_majority_records_its_position(
     tmp_path, voters, reachable, is_enough
 ):
     assert await keeper_of(tmp_path, reachable, voters, learners=2).open(HISTORY) is is_enough
 
 
-async def test_an_archive_position_stored_by_only_a_minority_stays_unconfirmed_on_retry(tmp_path):
+async def test_retrying_does_not_let_a_leader_write_backups_while_only_a_minority_has_its_position(
+    tmp_path,
+):
     reachable = {2}
     keeper = keeper_of(tmp_path, reachable, voters=5)
     assert [await keeper.open(HISTORY) for _ in range(2)] == [False, False]

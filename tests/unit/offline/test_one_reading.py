@@ -93,7 +93,9 @@ def test_a_snapshot_with_both_a_wrong_digest_and_damaged_records_reports_the_dig
     assert "pykvd-digest" not in {each.name for each in threading.enumerate()}
 
 
-def test_a_record_without_a_key_is_refused(tmp_path: Path) -> None:
+def test_snapshot_status_refuses_a_snapshot_containing_a_record_without_a_key(
+    tmp_path: Path,
+) -> None:
     with pytest.raises(RestoreError, match="a record has no key"):
         snapshot_status(make_snapshot(tmp_path, [(2 << 32, b"\xff")]).file)
 
@@ -109,7 +111,7 @@ def test_creating_a_data_directory_from_a_store_file_fails_on_a_bad_record_check
         make_member(Target(data_dir=tmp_path / "new"), fill, source="elsewhere")
 
 
-def test_the_digest_is_still_checked_if_no_thread_can_be_started(
+def test_a_snapshots_sha256_is_still_verified_if_the_hashing_thread_cannot_be_started(
     old: Old, read, monkeypatch
 ) -> None:
     start = threading.Thread.start

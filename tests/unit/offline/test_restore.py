@@ -126,7 +126,7 @@ def test_restore_into_an_existing_empty_directory_succeeds(old: Old, tmp_path: P
     assert [path.name for path in (tmp_path / "m1").iterdir()] == ["member"]
 
 
-def test_missing_parent_directories_are_created(old: Old, tmp_path: Path) -> None:
+def test_restore_creates_missing_parents_of_the_data_directory(old: Old, tmp_path: Path) -> None:
     restore(old.file, target(tmp_path, data_dir=tmp_path / "a" / "b" / "c"))
     assert [path.name for path in tmp_path.iterdir()] == ["a"]
     assert (tmp_path / "a" / "b" / "c" / "member" / "db").is_dir()

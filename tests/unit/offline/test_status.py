@@ -47,19 +47,19 @@ def test_status_of_a_data_file_without_a_digest_equals_that_of_its_snapshot(
     assert snapshot_status(bare) == snapshot_status(old.file)
 
 
-def test_an_empty_store_is_at_revision_1(tmp_path: Path) -> None:
+def test_snapshot_status_of_an_empty_store_reports_revision_1_and_no_keys(tmp_path: Path) -> None:
     status = snapshot_status(make_snapshot(tmp_path, []).file)
     assert (status.revision, status.total_keys) == (1, 0)
 
 
-def test_a_deleted_and_recreated_key_counts_once(tmp_path: Path) -> None:
+def test_snapshot_status_counts_a_deleted_and_recreated_key_once(tmp_path: Path) -> None:
     again = [(record_id + (10 << 32), framed) for record_id, framed in RECORDS[:3]]
     status = snapshot_status(make_snapshot(tmp_path, RECORDS + again).file)
     assert (status.revision, status.total_keys) == (14, 3)
 
 
 @pytest.mark.parametrize("content", [b"", b"garbage", b"\0" * 8192, b"\0" * 8224])
-def test_a_file_that_is_not_a_store_is_refused(tmp_path: Path, content: bytes) -> None:
+def test_snapshot_status_refuses_an_empty_or_garbage_file(tmp_path: Path, content: bytes) -> None:
     (tmp_path / "bad.db").write_bytes(content)
     with pytest.raises(RestoreError, match=r"invalid database|integrity check failed"):
         snapshot_status(tmp_path / "bad.db")

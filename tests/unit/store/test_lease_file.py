@@ -123,7 +123,9 @@ def test_a_damaged_outdated_foreign_or_newer_format_lease_file_is_ignored(host, 
     assert host.start("other" if case == "restored" else "store") == {}
 
 
-def test_a_file_that_cannot_be_written_is_removed_and_written_later(host, monkeypatch):
+def test_a_lease_expiry_file_that_cannot_be_updated_is_removed_and_rewritten_at_next_check(
+    host, monkeypatch
+):
     with monkeypatch.context() as patch:
         patch.setattr("pykvd.common.files.durable.part_for", lambda target: target / "impossible")
         host.wait(10)
@@ -157,21 +159,21 @@ def test_the_lease_file_stays_small_over_many_grants_and_revokes(host, monkeypat
     assert host.path.stat().st_size < 2000
 
 
-def test_a_file_that_was_deleted_is_written_again(host):
+def test_a_deleted_lease_expiry_file_is_recreated_with_all_leases_at_the_next_check(host):
     host.path.unlink()
     host.lessor.grant(3, 30, 0)
     host.file.check()
     assert host.start() == {TOKEN: DAY, LOCK: 60, 3: 30}
 
 
-def test_a_grant_after_a_rewrite_is_in_the_new_file(host):
+def test_a_lease_granted_after_the_lease_expiry_file_was_rewritten_keeps_its_ttl_on_restart(host):
     host.wait(1, DAY)
     host.file.check()
     host.lessor.grant(3, 30, 0)
     assert host.start() == {TOKEN: DAY - 1, LOCK: 59, 3: 30}
 
 
-def test_the_file_is_closed_after_a_stop(host):
+def test_a_lease_granted_after_shutdown_is_recorded_without_leaving_the_lease_file_open(host):
     host.file.stop()
     host.lessor.grant(3, 30, 0)
     assert str(host.path) not in [each.path for each in psutil.Process().open_files()]

@@ -60,7 +60,7 @@ def test_a_revoked_lease_does_not_expire() -> None:
     assert lessor.expired(10.0, 5) == []
 
 
-def test_only_key_bound_leases_that_still_have_no_keys_are_ended() -> None:
+def test_a_lease_set_to_end_with_its_last_key_is_removed_only_if_it_still_has_no_keys() -> None:
     lessor = leader()
     for lease_id in (1, 2):
         lessor.grant(lease_id, 5, 0.0, bound=True)
@@ -69,7 +69,7 @@ def test_only_key_bound_leases_that_still_have_no_keys_are_ended() -> None:
     assert list(lessor.leases) == [2]
 
 
-def test_a_recorded_remaining_time_never_exceeds_the_ttl() -> None:
+def test_a_leases_checkpointed_remaining_time_never_exceeds_its_ttl_across_elections() -> None:
     lessor = Lessor(lambda *_: None)
     lessor.grant(1, 5, 0.0)
     for _ in range(3):
@@ -160,7 +160,7 @@ def test_attach_and_detach_ignore_duplicate_keys_and_unknown_leases() -> None:
     lessor.revoke(1)
 
 
-def test_revoked_leases_leave_nothing_behind() -> None:
+def test_granting_and_revoking_thousands_of_leases_leaks_no_memory() -> None:
     lessor = leader()
     lessor.grant(1, 5, 0.0)
     before = sys.getallocatedblocks()

@@ -14,7 +14,7 @@ def test_default_member_and_cluster_ids_equal_those_of_etcd() -> None:
     assert f"{cluster_id([number]):x}" == "cdf818194e3a8c32"
 
 
-def test_ids_do_not_depend_on_order() -> None:
+def test_member_and_cluster_ids_do_not_depend_on_the_order_of_urls_or_members() -> None:
     urls = ["http://b:2380", "http://a:2380"]
     assert member_id(urls, TOKEN) == member_id(sorted(urls), TOKEN)
     assert member_id(urls, TOKEN) != member_id(urls, "another")

@@ -69,7 +69,9 @@ def chosen_in(
 
 @model_settings(max_examples=300)
 @given(st.data())
-def test_racing_ballots_choose_at_most_one_set_of_founding_members(data: st.DataObject) -> None:
+def test_concurrent_cluster_bootstrap_ballots_agree_on_at_most_one_set_of_initial_members(
+    data: st.DataObject,
+) -> None:
     expected = data.draw(st.integers(1, 3))
     count = electorate(expected)
     some = st.sets(st.integers(0, count - 1))
@@ -90,13 +92,13 @@ def test_one_ballot_founds_the_cluster_if_all_members_respond() -> None:
     assert chosen_in(3, [(0, everyone, everyone)], 3) == {tuple(people(3))}
 
 
-def test_an_acceptor_refuses_to_promise_the_same_ballot_twice() -> None:
+def test_a_bootstrap_paxos_acceptor_refuses_to_promise_the_same_ballot_twice() -> None:
     """A proposer that has restarted may use it again, for other members."""
     ballot = Ballot(1, "n0")
     assert AcceptorState().promise(ballot).promise(ballot) is None
 
 
 @pytest.mark.parametrize("data", [b"", b"{}", b"[1]", b'[[1,"a"],null]'])
-def test_a_damaged_acceptor_state_is_refused(data: bytes) -> None:
+def test_decoding_a_damaged_bootstrap_paxos_acceptor_state_raises_value_error(data: bytes) -> None:
     with pytest.raises(ValueError):  # noqa: PT011 - whatever it says
         AcceptorState.decode(data)

@@ -247,7 +247,7 @@ def test_a_replacement_member_is_refused_while_a_live_or_just_lost_learner_fills
 
 @model_settings(max_examples=200)
 @given(st.lists(st.sampled_from(["", "-", "?", "?-"]), max_size=6), st.integers(0, 3))
-def test_a_removal_plan_removes_only_dead_members_and_frees_a_learner_slot(
+def test_making_room_for_a_joining_member_removes_only_dead_members_and_frees_a_learner_slot(
     marks: list[str], learners: int
 ) -> None:
     text = "0 " + " ".join(f"{i}{mark}" for i, mark in enumerate(marks, 1))

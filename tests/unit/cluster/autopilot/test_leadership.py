@@ -59,7 +59,9 @@ def test_a_leader_transfer_skips_a_candidate_whose_wal_has_begun_to_hang() -> No
     assert first_move([stalled, hanging, Report(sync=0.005)], 0).to == 2
 
 
-def test_a_leader_whose_syncs_delay_renewals_hands_over_sooner_than_a_merely_slow_leader() -> None:
+def test_a_leader_whose_disk_delays_lease_renewals_steps_down_sooner_than_a_merely_slow_one() -> (
+    None
+):
     """Renewing a new lease waits for up to two of the leader's syncs (seed 367659285)."""
 
     def moves(sync: float) -> list[int]:

@@ -49,7 +49,9 @@ def test_clones_and_members_of_other_clusters_do_not_count_as_peers(own, other, 
     ("listed", "cluster", "is_found"),
     [("ab", {"cluster_id": 1}, True), ("abc", {"cluster_id": 1}, False), ("ab", {}, False)],
 )
-def test_another_cluster_at_half_of_the_peer_addresses_is_detected(listed, cluster, is_found):
+def test_a_new_member_detects_another_cluster_running_at_half_of_its_configured_peer_urls(
+    listed, cluster, is_found
+):
     found = relations.cluster_in_place(blank("a", listed), heard(b=running("b", **cluster)))
     assert bool(found) is is_found
 

@@ -379,7 +379,7 @@ def test_a_removed_member_that_reaches_only_a_clone_of_its_cluster_waits_and_nam
     assert "hears only another cluster: b of cluster ours" in wait.reason
 
 
-def test_an_empty_member_joins_the_working_cluster_rather_than_a_forced_split_of_it():
+def test_an_empty_member_joins_the_original_cluster_rather_than_its_force_new_cluster_copy():
     """Seed 133000179: it hears both when a cut link returns, before either knows the other."""
     original = running("b", leader=ID["b"])
     assert decide(empty(), heard(c=FORCED, b=original)) == Join(["b"])

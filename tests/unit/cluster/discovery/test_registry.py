@@ -66,7 +66,7 @@ def test_registration_is_refused_if_the_cluster_is_full_or_the_id_is_taken() -> 
         registry.check_place("1", "other", "other=http://b:1")
 
 
-def test_a_duplicate_member_name_is_refused() -> None:
+def test_registering_for_discovery_under_another_members_name_is_refused() -> None:
     registry = filled(3, "a=http://a:1,a=http://a:2", "b=http://b:1")
     registry.check_place("9", "z", "z=http://z:1")
     with pytest.raises(DiscoveryError, match=r"^discovery: found duplicate name$"):

@@ -45,7 +45,7 @@ async def test_a_peers_unknown_tokens_are_adopted_only_at_the_same_auth_revision
     assert member.tokens.find(TOKEN, 2).user == "ann"
 
 
-async def test_all_tokens_are_fetched_again_after_a_snapshot_has_cleared_them():
+async def test_a_member_refetches_all_auth_tokens_from_its_peer_after_its_own_were_cleared():
     other, member = source(), Member(2)
     await member.ask(other)
     member.tokens.forget_all()

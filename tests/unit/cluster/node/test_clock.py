@@ -63,14 +63,16 @@ def test_a_wall_clock_jump_is_ignored_until_peers_confirm_it() -> None:
     assert wall.shown_error == -DAY
 
 
-def test_a_member_alone_goes_by_its_own_clock() -> None:
+def test_a_member_without_peers_follows_its_wall_clock_even_after_a_jump() -> None:
     wall = Wall()
     wall.compare([], 1)
     wall.error = DAY
     assert wall.shown_error == DAY
 
 
-def test_a_clock_jump_during_a_round_of_comparisons_is_still_corrected() -> None:
+def test_a_local_clock_jump_in_the_middle_of_comparing_clocks_with_peers_is_still_corrected() -> (
+    None
+):
     """What was heard before counts against what the clock shows now."""
     wall = Wall()
     wall.compare([0])

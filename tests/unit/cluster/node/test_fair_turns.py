@@ -144,7 +144,7 @@ async def test_above_the_backlog_limit_only_the_greedy_client_is_refused(node, m
     assert not any(each.error for each in others)
 
 
-async def test_queued_commands_time_out_only_when_entries_stop_being_committed(node):
+async def test_backlogged_writes_time_out_only_when_raft_entries_stop_being_committed(node):
     proposals, now = node.writes.proposals, asyncio.get_running_loop().time
     greedy = [put(node, GREEDY, LARGE) for _ in range(30)]
     await sync_until(node, greedy[0])
@@ -204,7 +204,9 @@ async def test_a_single_slow_command_is_proposed_at_once_but_a_series_queues_beh
     assert sum(each.done for each in deletes) <= 4
 
 
-async def test_writes_slow_down_while_the_store_lags(node, monkeypatch):
+async def test_a_greedy_clients_writes_are_throttled_while_backend_commits_lag_behind(
+    node, monkeypatch
+):
     monkeypatch.setattr(proposal, "UNCOMMITTED_BYTES_SLOW", -1)
     proposals, now = node.writes.proposals, asyncio.get_running_loop().time
     node.log.held = None
@@ -219,7 +221,7 @@ async def test_writes_slow_down_while_the_store_lags(node, monkeypatch):
 
 
 @pytest.mark.parametrize("in_turn", [1, 2], ids=["round trip", "sync"])
-def test_the_entry_size_limit_grows_with_base_latency_and_shrinks_with_queueing_delay(in_turn):
+def test_raft_batches_grow_on_a_high_latency_link_and_shrink_when_queueing_delay_rises(in_turn):
     limit = EntryLimit(1 << 20)
     limit.sample(0.0, 0.001, 0)
     for now in (1.0, 1.2, 1.4):
@@ -234,7 +236,7 @@ def test_the_entry_size_limit_grows_with_base_latency_and_shrinks_with_queueing_
 
 
 @pytest.mark.parametrize("samples", [[0.2, 0.2], [0.014] * 9], ids=["hiccup", "busy CPU"])
-def test_latency_outliers_do_not_raise_the_entry_size_limit(samples):
+def test_brief_or_small_latency_rises_do_not_raise_the_size_limit_of_raft_batches(samples):
     limit = EntryLimit(1 << 20)
     limit.sample(0.0, 0.001, 0)
     for seconds in samples:
@@ -257,7 +259,9 @@ def test_proposals_are_paced_only_while_commit_latency_shows_a_slow_disk_or_link
     assert not limit.paced_cost
 
 
-async def test_each_change_of_a_batch_is_audited_with_its_own_client(tmp_path, caplog):
+async def test_writes_batched_into_one_raft_entry_are_each_audit_logged_with_their_own_client(
+    tmp_path, caplog
+):
     node = await held_node(tmp_path, CONFIG._replace(audit_writes=True, election_timeout=600.0))
     caplog.set_level("INFO", "pykvd.audit")
     put(node, GREEDY)
@@ -268,7 +272,7 @@ async def test_each_change_of_a_batch_is_audited_with_its_own_client(tmp_path, c
     assert [(each["peer"], each["revision"]) for each in lines] == [(GREEDY, 2), (QUIET, 3)]
 
 
-async def test_confirmed_reads_are_scheduled_fairly_between_clients_when_they_take_long(node):
+async def test_a_clients_read_is_served_ahead_of_another_clients_backlog_of_slow_reads(node):
     now, order = [0.0], []
     node.log.held = None
     node.scheduler.clock = lambda: now[0]
@@ -294,7 +298,9 @@ async def test_a_stopping_leader_completes_all_queued_writes(node):
     assert all(each.done and not each.error for each in greedy)
 
 
-async def test_the_apply_time_of_a_batch_is_charged_across_all_its_commands(node, monkeypatch):
+async def test_apply_time_of_a_raft_batch_is_charged_to_its_client_together_with_its_command_count(
+    node, monkeypatch
+):
     times = chain([0.0], repeat(0.1))  # the first command takes 0.1 s
     monkeypatch.setattr(request_timings, "perf_counter", lambda: next(times))
     charged = []
@@ -305,7 +311,7 @@ async def test_the_apply_time_of_a_batch_is_charged_across_all_its_commands(node
     assert charged == [(GREEDY, 0.1, 100)]
 
 
-async def test_a_large_urgent_command_shares_no_entry_with_a_large_put(node):
+async def test_a_large_lease_revoke_and_a_large_put_go_into_separate_raft_entries(node):
     """With the highest --max-request-bytes no peer would accept the two together."""
     padding = rpc.PutRequest(value=bytes(2 * ENTRY_COST_MIN)).SerializeToString()
     revoke = send(node, GREEDY, Command.LEASE_REVOKE, rpc.LeaseRevokeRequest.FromString(padding))
@@ -316,7 +322,9 @@ async def test_a_large_urgent_command_shares_no_entry_with_a_large_put(node):
     assert node.committer.index == before + 2
 
 
-async def test_the_name_of_the_caller_counts_in_the_size_of_an_entry(node):
+async def test_writes_by_a_user_with_a_huge_name_are_not_batched_into_one_oversized_raft_entry(
+    node,
+):
     """Each command carries it; 65 MiB of them would reach no peer."""
     before = node.committer.index
     waiters = [put(node, QUIET, user="n" * ENTRY_COST_MIN) for _ in range(8)]

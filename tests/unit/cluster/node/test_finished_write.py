@@ -5,7 +5,7 @@ from pathlib import Path
 from pykvd.cluster.node.disks import WatchedFile
 
 
-def test_the_stall_timer_of_a_file_resets_when_its_write_finishes():
+def test_the_disk_stall_duration_drops_to_zero_as_soon_as_the_hung_write_finishes():
     writes = [1]
     watched = WatchedFile("log", Path, lambda: (writes[-1], 0), 9)
     watched.tick(0)

@@ -10,7 +10,9 @@ from tests.unit.store.mvcc.disk import Disk
 
 
 @pytest.mark.parametrize(("records", "seconds"), [(10, 1), (100_000, 3)])
-def test_the_stall_limit_of_a_commit_grows_with_its_records(monkeypatch, records, seconds):
+def test_a_backend_commit_with_many_records_may_take_longer_before_it_counts_as_a_disk_stall(
+    monkeypatch, records, seconds
+):
     begun, go = threading.Event(), threading.Event()
     disk = Disk()
     monkeypatch.setattr(Environment, "write", lambda *_: (begun.set(), go.wait()))

@@ -91,7 +91,9 @@ async def test_an_expired_lease_queued_behind_many_renewed_leases_is_revoked_in_
 
 
 @pytest.mark.parametrize("events", MEANWHILE)
-async def test_a_queued_expiry_is_dropped_if_the_lease_or_leadership_has_changed(events):
+async def test_a_queued_revoke_of_an_expired_lease_is_dropped_if_the_lease_or_leader_has_changed(
+    events,
+):
     leader = Leader(last := EXPIRY_BATCH + 1)
     for _ in range(2):
         assert await leader.expire_at(TTL) == list(range(1, last))

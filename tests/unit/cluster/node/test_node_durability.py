@@ -45,7 +45,9 @@ async def test_a_write_is_not_acknowledged_before_its_own_wal_sync_when_an_older
     node.close()
 
 
-async def test_an_entry_is_bounded_however_much_is_proposed_at_once(node: Node) -> None:
+async def test_many_large_puts_proposed_at_once_are_split_into_raft_entries_of_bounded_size(
+    node: Node,
+) -> None:
     log = node.log
     assert isinstance(log, HeldLog)
     log.held = []
@@ -76,7 +78,9 @@ async def test_an_entry_of_a_newer_version_stops_the_member(tmp_path: Path) -> N
     node.close()
 
 
-async def test_a_lack_of_memory_in_the_middle_of_a_ready_stops_the_member(tmp_path: Path) -> None:
+async def test_running_out_of_memory_while_submitting_raft_entries_to_the_wal_stops_the_member(
+    tmp_path: Path,
+) -> None:
     node, failures = await start_node(tmp_path, HeldLog)
     node.log.submit = Mock(side_effect=MemoryError)
     node.raft.propose(encode_batch(BatchId(0, 0), 0, []))

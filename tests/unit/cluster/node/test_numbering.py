@@ -24,7 +24,7 @@ def machine(time_ns, seed):
 
 
 @pytest.mark.parametrize("seeds", [(1, 2), (2, 1)])
-async def test_batches_replayed_after_a_crash_are_not_mistaken_for_new_ones_in_flight(
+async def test_proposals_replayed_after_a_crash_do_not_free_in_flight_slots_of_new_proposals(
     tmp_path, seeds
 ):
     config = CONFIG._replace(batch_interval=600.0)

@@ -14,7 +14,7 @@ def watching(syncs, bulk_writes, write=0):
     return DiskWatch(log, WatchedFile("store", Path, lambda: (0, 0), 1), syncs, 1, bulk_writes)
 
 
-def test_sync_latency_is_measured_only_while_no_bulk_work_runs():
+def test_the_disk_latency_estimate_ignores_syncs_made_during_the_members_own_bulk_io():
     syncs, slices = Histogram(DISK_BOUNDS), [0]
     disks = watching(syncs, lambda: slices[0])
     for seconds, is_busy, expected in (0.001, False, 0.001), (0.3, True, 0.001), (0.3, False, 0.3):

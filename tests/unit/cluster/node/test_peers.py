@@ -89,7 +89,9 @@ async def test_queued_calls_are_sent_to_a_new_leader_only_a_bounded_number_at_a_
 
 
 @pytest.mark.parametrize("before", [0, 1, 2])
-async def test_a_member_that_becomes_leader_runs_its_queued_leader_calls_all_at_once(before):
+async def test_a_member_that_becomes_leader_runs_all_calls_it_had_queued_for_forwarding_at_once(
+    before,
+):
     backlog = Backlog(before)
     await turn()
     backlog.called[1].clear()

@@ -25,7 +25,9 @@ def make() -> tuple[Reconfigurer, asyncio.Queue[object]]:
     return made, given
 
 
-async def test_a_member_that_learns_of_its_removal_from_others_answers_its_caller() -> None:
+async def test_a_members_request_to_remove_itself_succeeds_when_peers_report_it_as_removed() -> (
+    None
+):
     reconfigurer, given = make()
     removal = asyncio.ensure_future(reconfigurer.change(Action.REMOVE, OWN))
     await given.get()
@@ -34,7 +36,7 @@ async def test_a_member_that_learns_of_its_removal_from_others_answers_its_calle
     await removal
 
 
-async def test_a_change_that_a_lost_leader_dropped_is_proposed_again() -> None:
+async def test_a_pending_membership_change_is_proposed_again_when_a_new_term_begins() -> None:
     reconfigurer, given = make()
     addition = asyncio.ensure_future(reconfigurer.change(Action.ADD, OWN))
     first = await given.get()
@@ -46,7 +48,7 @@ async def test_a_change_that_a_lost_leader_dropped_is_proposed_again() -> None:
     addition.cancel()
 
 
-async def test_a_stop_while_a_change_waits_for_a_leader_logs_no_error() -> None:
+async def test_shutdown_while_a_membership_change_waits_for_a_leader_logs_no_error() -> None:
     def drop(_change):
         raise ProposalDropped("no leader")
 

@@ -6,7 +6,7 @@ from pykvd.cluster.node.observation.statistics_history import STEP_S, Statistics
 from pykvd.common.timer_coalescing import on_beat
 
 
-def test_periodic_sampling_yields_one_sample_per_step_without_drift() -> None:
+def test_member_statistics_are_sampled_once_per_interval_without_drift() -> None:
     history = StatisticsHistory(SimpleNamespace(request_seconds={}), int, int)
     now = 0.0
     while now < 100 * STEP_S:

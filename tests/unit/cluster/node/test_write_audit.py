@@ -59,7 +59,9 @@ async def test_a_stop_writes_the_remaining_audit_lines_of_a_large_delete(node, c
     assert deletes(caplog) == KEYS
 
 
-async def test_a_node_failure_during_auditing_fails_the_waiting_client(node, caplog):
+async def test_a_member_failing_while_it_audit_logs_a_large_delete_returns_server_stopped(
+    node, caplog
+):
     deletion = await begin(node, caplog)
     node.failed(OSError("broken"))
     with pytest.raises(RpcError, match=Failure.STOPPED.text):

@@ -41,7 +41,7 @@ def test_a_message_above_the_queues_byte_limit_is_kept_and_evicts_the_others() -
     assert not queue
 
 
-def test_take_returns_messages_up_to_the_batch_size_but_at_least_one() -> None:
+def test_dequeuing_for_a_peer_returns_messages_up_to_the_batch_size_but_at_least_one() -> None:
     queue = SendQueue(max_bytes=1 << 20, max_messages=10)
     messages = [make(MessageKind.APPEND, number, 400) for number in range(5)]
     for message in messages:
@@ -132,7 +132,7 @@ def test_heartbeats_overtake_queued_large_appends() -> None:
     assert queue.take(8 << 20) == beats + appends
 
 
-def test_an_acknowledgement_replaces_a_queued_one_only_if_it_covers_it() -> None:
+def test_an_append_response_replaces_a_queued_one_only_if_it_acks_more_in_the_same_term() -> None:
     answer = make(MessageKind.APPEND_RESPONSE, 5)
     refusal = replace(answer, reject=True)
     for first, second, enough in [

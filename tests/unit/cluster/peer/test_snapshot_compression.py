@@ -34,7 +34,7 @@ def test_incompressible_chunks_are_sent_uncompressed() -> None:
     assert packer(receiver_waits=True, seconds=1).pack(os.urandom(1000)) is None
 
 
-def test_unpack_rejects_oversized_truncated_repeated_or_invalid_compressed_frames() -> None:
+def test_decompressing_a_snapshot_chunk_rejects_oversized_truncated_or_invalid_frames() -> None:
     frame, size = packer(receiver_waits=True, seconds=1).pack(DATA), len(DATA)
     assert unpack(frame, size) == DATA
     for bad, limit in [(frame, size - 1), (frame[:-1], size), (frame * 2, size), (b"junk", size)]:

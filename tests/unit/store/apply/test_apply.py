@@ -139,7 +139,7 @@ def test_a_delete_with_prev_kv_returns_the_deleted_pairs(machine: Machine) -> No
 @pytest.mark.parametrize(
     ("keys", "migrating", "waits"), [(2, False, False), (3, False, True), (3, True, False)]
 )
-def test_a_large_delete_stays_invisible_until_allowed_unless_a_migration_is_running(
+def test_a_large_range_delete_stays_invisible_until_it_is_released_except_in_a_migration(
     machine, keys, migrating, waits
 ):
     machine.apply(Command.LEVEL, LevelRequest(level=2))

@@ -12,7 +12,7 @@ FIRST, SECOND = "1" * 32, "2" * 32
 
 
 @pytest.mark.parametrize(("started", "identity"), [([], FIRST), ([1], "")])
-def test_the_first_proposed_cluster_identity_is_kept_but_none_is_set_once_a_member_started(
+def test_only_the_first_proposed_cluster_identity_is_set_and_only_before_any_member_started(
     machine, started, identity
 ):
     for number in (1, 2):
@@ -31,7 +31,7 @@ def test_a_feature_level_command_that_does_not_raise_the_level_sets_no_cluster_i
         assert (cluster.identity, bool(cluster.epoch)) == (identity, bool(identity))
 
 
-def test_a_cluster_identity_derived_for_a_fork_is_new_but_traceable_to_the_original():
+def test_the_identity_of_a_cluster_split_off_another_is_new_but_traceable_to_the_original():
     split = split_identity(FIRST, SECOND)
     assert split != FIRST
     assert is_split_from(split, FIRST)

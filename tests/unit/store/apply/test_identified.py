@@ -37,7 +37,7 @@ def test_a_retried_write_gets_the_first_response_after_other_writes_and_a_restar
     assert machine.get(b"n") == [(b"n", b"7")]
 
 
-def test_a_delayed_attempt_of_a_refused_write_is_refused_again(machine):
+def test_a_late_duplicate_of_a_refused_increment_is_refused_although_it_would_now_succeed(machine):
     machine.put(b"n", b"text")
     assert add(machine, doubted=True) == NOT_A_NUMBER
     machine.delete(b"n")
@@ -57,7 +57,9 @@ def test_non_retryable_apply_errors_with_etcd_wording_match_the_api_error_texts(
 
 
 @pytest.mark.parametrize("other", ["bob", "al", None])
-def test_only_the_same_user_gets_the_stored_response_on_a_retry(machine, other):
+def test_a_retried_write_returns_its_stored_response_only_to_the_user_who_first_sent_it(
+    machine, other
+):
     first = add(machine, user="alice")
     assert add(machine, user=other) == ANSWER_DROPPED
     assert add(machine, user="alice") == first
@@ -90,7 +92,7 @@ def test_a_lease_granted_with_a_write_ends_with_its_last_key_also_after_a_restar
     assert set(machine.applier.lessor.leases) == {8}
 
 
-def test_an_increment_grants_its_lease_only_for_a_new_key(machine):
+def test_two_increments_that_each_request_a_lease_both_count_and_leave_the_key_leased(machine):
     request = rpc.PutRequest(key=b"n", value=b"1", lease=7)
     for sequence in (1, 2):
         send(machine, request, sequence, leases=[7], increment=True)
@@ -143,7 +145,7 @@ class Table:
 
 @given(st.randoms(use_true_random=True))
 @model_settings(max_examples=100, deadline=None)
-def test_attempts_in_any_order_apply_a_write_once_within_bounded_memory(rng):
+def test_write_retries_arriving_in_any_order_are_applied_at_most_once_in_bounded_memory(rng):
     steady, restarting = Table(), Table()
     latest, delayed, applied, doubted = {}, [], {}, set()
     for number in range(1, 120):
@@ -182,7 +184,7 @@ def test_first_write_attempts_are_accepted_even_if_writers_outnumber_deduplicati
         assert table.deliver(WriteRequest(writer=bytes([writer]), sequence=1), b"") is None
 
 
-def test_a_write_citing_a_future_position_of_the_deduplication_table_is_refused():
+def test_a_write_whose_deduplication_counter_is_ahead_of_the_clusters_counter_is_refused():
     table = Table()
     for writer in (b"a", b"b"):
         table.deliver(WriteRequest(writer=writer, sequence=1), b"")
@@ -209,7 +211,7 @@ def test_a_write_is_in_the_deduplication_table_only_after_it_was_applied():
         ([257, 1001], [True, False]),
     ],
 )
-def test_stored_responses_are_dropped_at_exact_size_limits(sizes, kept, restarts):
+def test_responses_stored_for_write_retries_are_evicted_at_exact_size_limits(sizes, kept, restarts):
     """Members of all releases must drop the same ones. A receipt has 30 bytes of its own."""
     table = Table()
     writes = [WriteRequest(writer=writer, sequence=1) for writer in (b"a", b"b")]

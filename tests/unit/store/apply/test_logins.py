@@ -20,7 +20,7 @@ def log_in(applier, name):
 
 
 @pytest.mark.parametrize("name", ["deleted", "without password"])
-def test_a_user_that_cannot_log_in_any_more_gets_no_token(machine, name):
+def test_a_login_fails_if_its_user_was_deleted_or_has_no_password_when_it_is_applied(machine, name):
     with pytest.raises(RpcError, match="authentication failed"):
         log_in(machine.applier, name)
 

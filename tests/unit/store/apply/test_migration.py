@@ -128,7 +128,9 @@ def test_revoking_the_migrations_lease_ends_the_migration(machine: Machine) -> N
     assert not machine.applier.migration.active
 
 
-def test_a_begin_command_after_a_finished_migration_starts_it_again(machine: Machine) -> None:
+def test_a_begin_command_after_a_finished_migration_makes_the_migration_active_again(
+    machine: Machine,
+) -> None:
     fill(machine, FillRequest.FINISH)
     fill(machine, FillRequest.BEGIN)
     assert machine.applier.migration.active
@@ -183,7 +185,7 @@ def test_a_refused_migration_request_leaves_revision_and_leases_unchanged(
     assert (machine.disk.store.revision, list(machine.applier.lessor.leases)) == (2, [LEASE])
 
 
-def test_running_out_of_memory_while_parsing_changes_raises_instead_of_refusing(
+def test_out_of_memory_while_parsing_a_migration_batch_is_fatal_instead_of_a_refusal(
     machine: Machine, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The other members carry them out, so this one must stop."""

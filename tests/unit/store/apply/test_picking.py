@@ -31,7 +31,9 @@ ORDERS = [WriteRequest.BY_KEY, WriteRequest.BY_MOD_REVISION]
     [{}, {"SHORT": 1}, {"SHORT": 1, "QUEUE_WEIGHT": -10}, {"SHORT": 4, "QUEUE_WEIGHT": 1 << 20}],
     ids=["seldom followed", "followed", "dropped when unused", "too heavy"],
 )
-def test_a_queue_claim_picks_the_same_item_as_sorting_would(machine, monkeypatch, order, limits):
+def test_claiming_from_a_job_queue_picks_the_first_unclaimed_job_whatever_is_cached(
+    machine, monkeypatch, order, limits
+):
     """From level 5 on, only a claim with a lease hides its item."""
     for name, value in limits.items():
         monkeypatch.setattr(picking, name, value)
@@ -76,7 +78,7 @@ def test_a_queue_claim_picks_the_same_item_as_sorting_would(machine, monkeypatch
 
 
 @pytest.mark.parametrize("order", ORDERS)
-def test_picking_a_queue_item_scans_the_queue_once_and_then_follows_its_changes(machine, order):
+def test_only_the_first_claim_scans_a_job_queue_and_later_claims_take_one_step(machine, order):
     for number in range(100, 600):
         machine.put(b"q/%d" % number)
         machine.put(b"c/%d" % number)
@@ -94,7 +96,9 @@ def test_picking_a_queue_item_scans_the_queue_once_and_then_follows_its_changes(
 
 
 @pytest.mark.parametrize("limit", ["weight", "sharing", "changes"])
-def test_the_queue_cache_is_dropped_when_it_exceeds_its_limits(machine, monkeypatch, limit):
+def test_a_job_queue_is_rescanned_after_other_queues_or_many_writes_evict_its_cached_order(
+    machine, monkeypatch, limit
+):
     order = WriteRequest.BY_MOD_REVISION
     for number in range(100):
         machine.put(b"q/%d" % number)
@@ -111,17 +115,17 @@ def test_the_queue_cache_is_dropped_when_it_exceeds_its_limits(machine, monkeypa
     assert picked(machine, order)[1] == 10
 
 
-def test_a_claim_on_an_empty_queue_writes_nothing_and_leaves_no_lease(machine):
+def test_a_claim_on_an_empty_job_queue_writes_nothing_and_leaves_no_lease(machine):
     send(machine, CLAIM, leases=[7], pick=WriteRequest.BY_KEY)
     assert (machine.applier.store.revision, machine.applier.lessor.leases) == (1, {})
 
 
-def test_a_transaction_with_a_compare_but_no_operations_is_not_accepted_as_a_queue_claim():
+def test_a_transaction_with_a_compare_but_no_operations_is_not_accepted_as_a_job_queue_claim():
     assert picking.is_template(decoded(CLAIM))
     assert not picking.is_template(decoded(rpc.TxnRequest(compare=[FREE])))
 
 
-def test_a_queue_item_is_picked_although_an_unrelated_key_equals_its_name_without_prefix(machine):
+def test_a_job_is_taken_from_its_queue_although_a_key_outside_the_queue_has_the_same_name(machine):
     machine.put(b"q/name")
     machine.put(b"name")
     take = rpc.TxnRequest(success=[delete_op(b"q/")])
@@ -129,7 +133,7 @@ def test_a_queue_item_is_picked_although_an_unrelated_key_equals_its_name_withou
 
 
 @pytest.mark.parametrize(("max_bytes", "is_refused"), [(0, False), (6, True), (7, False)])
-def test_a_queue_claim_is_refused_if_adding_the_items_name_makes_its_puts_too_large(
+def test_a_job_queue_claim_is_refused_as_too_large_if_the_jobs_name_exceeds_the_size_limit(
     machine, max_bytes, is_refused
 ):
     """Entries of earlier levels have none."""
@@ -141,7 +145,7 @@ def test_a_queue_claim_is_refused_if_adding_the_items_name_makes_its_puts_too_la
 
 
 @pytest.mark.parametrize("shuffled", [False, True])
-def test_picking_the_oldest_queue_item_sorts_only_a_bounded_number_of_keys(
+def test_picking_the_oldest_job_of_a_job_queue_sorts_only_a_bounded_number_of_keys(
     machine, monkeypatch, shuffled
 ):
     keys = [b"q/%d" % number for number in range(100, 400)]
@@ -160,7 +164,7 @@ def test_picking_the_oldest_queue_item_sorts_only_a_bounded_number_of_keys(
 
 
 @pytest.mark.parametrize("items", [1, picking.LOOKAHEAD])
-def test_a_lock_key_under_a_queues_prefix_is_detected_even_if_many_items_precede_it(machine, items):
+def test_a_job_queue_detects_a_lock_key_under_its_prefix_even_behind_many_jobs(machine, items):
     for number in range(100, 100 + items):
         machine.put(b"q/%d" % number)
     machine.grant(7)
@@ -173,7 +177,7 @@ def test_a_lock_key_under_a_queues_prefix_is_detected_even_if_many_items_precede
     assert not finish(sees())
 
 
-def test_a_lock_key_under_a_priority_queues_prefix_is_detected_after_many_claimed_items(machine):
+def test_a_priority_job_queue_detects_a_lock_key_under_its_prefix_behind_many_claimed_jobs(machine):
     for number in range(100, 100 + picking.LOOKAHEAD):
         machine.put(b"q/%d" % number)
         machine.put(b"c/%d" % number)

@@ -188,7 +188,7 @@ def test_existing_keys_under_a_full_prefix_quota_may_grow_by_a_bounded_amount(
 
 
 @pytest.mark.parametrize(("level", "count_keys"), [(2, 2), (3, 1)], ids=["level 2", "counting"])
-def test_growing_a_value_uses_no_quota_headroom_at_feature_level_2_or_during_key_counting(
+def test_growing_values_spend_no_prefix_quota_reserve_at_feature_level_2_or_while_counting(
     machine, level, count_keys
 ):
     machine.apply(Command.LEVEL, LevelRequest(level=level))
@@ -201,7 +201,9 @@ def test_growing_a_value_uses_no_quota_headroom_at_feature_level_2_or_during_key
 
 
 @pytest.mark.parametrize(("prefix", "used"), [(b"", (6, 3)), (b"b", (2, 1))])
-def test_existing_keys_are_counted_for_a_new_quota_and_a_restored_one(machine, prefix, used):
+def test_prefix_quota_usage_is_counted_from_existing_keys_when_it_is_new_or_was_not_stored(
+    machine, prefix, used
+):
     for key in (b"a", b"b", b"c"):
         machine.put(key)
     limit(machine, prefix, max_keys=1)
@@ -228,7 +230,7 @@ def test_invalid_quota_requests_are_refused(wrong, text):
         quotas.validate(pb.QuotaSetRequest(**valid | wrong))
 
 
-def test_a_warning_quota_reports_excess_writes_but_does_not_refuse_them(machine):
+def test_a_warn_only_prefix_quota_reports_excess_writes_but_does_not_refuse_them(machine):
     reported = []
     machine.applier.quotas.on_exceeded = lambda quota: reported.append(quota.prefix)
     limit(machine, b"a", max_keys=1, warn=True)
@@ -277,7 +279,9 @@ def test_a_batch_of_migrated_changes_counts_against_a_quota_by_its_net_effect(ma
     assert use(machine, b"a") == (2, 1)
 
 
-def test_the_number_of_quotas_is_limited(machine, monkeypatch):
+def test_a_prefix_quota_beyond_the_maximum_count_is_refused_but_existing_ones_can_be_updated(
+    machine, monkeypatch
+):
     monkeypatch.setattr(quotas, "MAX_QUOTAS", 2)
     outcomes = [limit(machine, prefix, max_keys=1) for prefix in (b"a", b"b", b"c", b"a")]
     assert [b"too many quotas" in each for each in outcomes] == [False, False, True, False]
@@ -285,7 +289,9 @@ def test_the_number_of_quotas_is_limited(machine, monkeypatch):
 
 
 @pytest.mark.skipif(build() == "compiled", reason="changes a compiled class")
-def test_no_size_is_read_for_keys_without_a_quota(machine, monkeypatch):
+def test_writes_outside_any_prefix_quota_do_not_read_old_value_sizes_from_the_backend(
+    machine, monkeypatch
+):
     limit(machine, b"a", max_keys=1)
     machine.put(b"b")
     monkeypatch.setattr(machine.applier.store.backend, "get", None)
@@ -307,7 +313,9 @@ def test_no_size_is_read_for_keys_without_a_quota(machine, monkeypatch):
     ],
 )
 @pytest.mark.skipif(build() == "compiled", reason="changes a compiled class")
-def test_the_sizes_of_large_values_are_read_in_steps(machine, monkeypatch, command, request_):
+def test_deleting_large_values_under_a_prefix_quota_reads_their_sizes_in_bounded_steps(
+    machine, monkeypatch, command, request_
+):
     store, read = machine.applier.store, [0]
     machine.grant(LEASE)
     for number in range(20):

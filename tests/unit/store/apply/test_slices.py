@@ -53,7 +53,9 @@ def apply_in_steps(machine, entry):
 
 @model_settings(max_examples=40)
 @given(st.lists(entries, max_size=8), st.sampled_from(ENDINGS), st.sampled_from((1, 2, 5)))
-def test_applying_in_steps_gives_the_same_result_and_hides_partial_writes(middle, ending, step):
+def test_applying_log_entries_in_small_steps_gives_the_same_state_and_hides_partial_writes(
+    middle, ending, step
+):
     log = [*LEASED, *middle, ending]
     machine = Machine()
     try:

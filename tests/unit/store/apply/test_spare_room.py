@@ -37,7 +37,9 @@ def passed(machine, kind, size=0, **fields):
 
 
 @pytest.mark.parametrize("used", [10, 200], ids=["full", "lowered"])
-def test_queue_claims_and_locks_may_exceed_a_full_key_quota_by_bounded_amounts(machine, used):
+def test_job_claims_and_locks_may_exceed_a_prefix_quotas_key_limit_by_a_bounded_reserve(
+    machine, used
+):
     rise(machine, 5)
     machine.grant(7)
     for number in range(used):
@@ -50,7 +52,7 @@ def test_queue_claims_and_locks_may_exceed_a_full_key_quota_by_bounded_amounts(m
     assert passed(machine, "lock", spare_room=True) == 1
 
 
-def test_queue_claims_and_locks_may_exceed_a_full_byte_quota_by_bounded_amounts(machine):
+def test_job_claims_and_locks_may_exceed_a_prefix_quotas_byte_limit_by_a_bounded_reserve(machine):
     rise(machine, 5)
     machine.grant(7)
     limit(machine, b"c/", max_bytes=1)
@@ -58,7 +60,7 @@ def test_queue_claims_and_locks_may_exceed_a_full_byte_quota_by_bounded_amounts(
     assert room == [8, 32, 32]
 
 
-def test_at_a_full_quota_a_lock_key_is_accepted_alone_but_not_together_with_an_unleased_key(
+def test_a_full_prefix_quota_accepts_a_lock_key_alone_but_not_together_with_an_unleased_key(
     machine,
 ):
     rise(machine, 5)
@@ -70,7 +72,7 @@ def test_at_a_full_quota_a_lock_key_is_accepted_alone_but_not_together_with_an_u
     assert send(machine, rpc.TxnRequest(success=[lock]), 101, spare_room=True) != NO_SPACE
 
 
-def test_a_refused_write_does_not_open_the_quota_reserve_to_the_next_write(machine):
+def test_refusing_a_write_entitled_to_the_quota_reserve_does_not_let_the_next_put_use_it(machine):
     rise(machine, 5)
     limit(machine, b"c/", max_bytes=1)
     large = rpc.TxnRequest(success=[put_op(b"c/large", bytes(100_000))])

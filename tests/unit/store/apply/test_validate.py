@@ -234,7 +234,7 @@ def test_only_flat_transactions_of_ranges_count_as_read_only_or_serializable() -
     assert is_serializable(decoded(read))
 
 
-def test_puts_of_returns_the_puts_of_nested_transactions_at_every_depth() -> None:
+def test_listing_a_transactions_puts_includes_those_nested_at_every_depth() -> None:
     ops = [put_op(b"a"), txn_op([put_op(b"b"), range_op(b"x")], [txn_op([], [put_op(b"c")])])]
     assert [put.key for put in puts_of(decoded(TxnRequest(success=ops)).success)] == [
         b"a",
@@ -251,7 +251,9 @@ def test_a_store_revision_comparison_is_detected_in_nested_transactions(target) 
         op = txn_op([range_op(b"k")], [op])
 
 
-def test_lists_of_returns_only_operations_that_may_return_several_keys() -> None:
+def test_listing_a_transactions_multi_key_results_skips_single_key_and_count_only_operations() -> (
+    None
+):
     several = [range_op(b"a", b"z"), delete_op(b"b", b"z", prev_kv=True)]
     others = [range_op(b"k"), delete_op(b"k", prev_kv=True), delete_op(*K_TO_M), put_op(b"k")]
     for option in ({"limit": 1}, {"count_only": True}):
@@ -270,7 +272,9 @@ def tree(size: int) -> RequestOp:
     [(lambda size: txn_op([range_op(b"k")] * size), 10), (tree, 1000)],
     ids=["in one branch", "in all levels together"],
 )
-def test_one_operation_too_many_is_refused_before_it_is_decoded(monkeypatch, make, most):
+def test_a_transaction_one_operation_over_the_limit_is_refused_before_it_is_decoded(
+    monkeypatch, make, most
+):
     """Etcd bounds each way down alone, which leaves room for millions."""
     finish(checked_in_steps(make(most).request_txn, 10, Budget(STEP)))
     request = make(most + 1).request_txn

@@ -234,7 +234,9 @@ async def test_the_leader_notices_and_repairs_an_unrestorable_newest_state(
         assert (plan.snapshot.last, plan.logs) == (4, [])
 
 
-async def test_a_damaged_snapshot_of_another_leader_is_noticed(tmp_path: Path) -> None:
+async def test_archive_verification_reports_a_damaged_newest_snapshot_written_by_another_leader(
+    tmp_path: Path,
+) -> None:
     """Restores would begin with it, so the leader's own is no longer read back."""
     store = MemoryStore()
     async with Member(tmp_path / "member", store) as member:

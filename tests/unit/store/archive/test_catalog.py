@@ -63,7 +63,7 @@ def test_consecutive_logs_join_snapshots_into_one_restorable_range() -> None:
     assert (stretch.since, stretch.until) == (100 * S, 120 * S)
 
 
-def test_a_missing_log_is_a_gap() -> None:
+def test_restoring_to_a_revision_or_time_inside_a_missing_archive_log_is_refused() -> None:
     found = catalog(
         snapshot(10, 100), log(10, 20, 100, 110), log(30, 40, 120, 130), snapshot(50, 150)
     )
@@ -74,7 +74,7 @@ def test_a_missing_log_is_a_gap() -> None:
         plan_at(found, 125)
 
 
-def test_revisions_in_a_gap_are_restored_keys_only_from_a_later_snapshot() -> None:
+def test_revisions_of_a_missing_log_are_restored_from_a_later_snapshots_key_history_only() -> None:
     late = snapshot(50, 150, first=15, since=105)
     found = catalog(snapshot(10, 100), log(10, 20, 100, 110), late)
     assert spans(found) == [(10, 20, False), (20, 50, True), (50, 50, False)]
@@ -197,7 +197,7 @@ def test_restore_prefers_a_restored_cluster_only_if_the_original_stopped_writing
         catalog(old, restored, log(10, 11, 100, 201, timeline=A)).plan()
 
 
-def test_objects_are_ordered_by_log_position_whatever_their_timestamps() -> None:
+def test_a_restore_replays_archived_logs_in_raft_order_even_if_their_timestamps_jump() -> None:
     times = [100, 110, 30 * DAY, 30 * DAY + 1, 120, 130, 140, 150]
     logs = [log(at, at + 1, times[at - 1], times[at], timeline=A) for at in range(1, len(times))]
     found = catalog(snapshot(1, 100, timeline=A), *logs)
@@ -251,7 +251,9 @@ def test_restoring_by_time_is_refused_just_before_and_after_a_large_backward_clo
 
 @pytest.mark.parametrize("error", [-50 * DAY, 0, 50 * DAY])
 @pytest.mark.parametrize("old", [ONE, A], ids=["format 1", "format 2"])
-def test_a_timeline_is_linked_to_its_parent_whatever_the_clocks(old: Timeline, error: int) -> None:
+def test_restore_chooses_the_child_timeline_over_its_parent_even_if_its_clock_is_50_days_off(
+    old: Timeline, error: int
+) -> None:
     now = 100 * DAY
     before = [snapshot(10, now, timeline=old), log(10, 20, now, now + 10, timeline=old, writer=77)]
     child = snapshot(10**9 + 15, now + 20 + error, timeline=B)._replace(
@@ -309,7 +311,9 @@ def test_restoring_is_refused_if_the_order_of_format_1_logs_is_ambiguous() -> No
     assert catalog(*start, one, other, mended).plan().logs[-1] == mended
 
 
-def test_a_bad_snapshot_is_replaced_by_an_older_one_and_logs() -> None:
+def test_a_restore_plan_falls_back_to_an_older_snapshot_and_logs_if_the_newest_is_unusable() -> (
+    None
+):
     old, new = snapshot(1, 100, timeline=A), snapshot(5, 110, timeline=A)
     logs = [log(1, 7, 100, 120, timeline=A)]
     found = catalog(old, new, *logs)

@@ -236,7 +236,7 @@ async def test_restoring_by_time_is_refused_if_a_leader_without_quorum_archived_
 
 
 @pytest.mark.parametrize("held", [False])
-async def test_a_write_during_the_quorum_check_is_not_dated_before_it_began(
+async def test_a_write_from_a_slow_clock_during_the_archivers_quorum_check_is_not_backdated(
     member: Member, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     began = {}

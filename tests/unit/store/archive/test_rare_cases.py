@@ -310,7 +310,7 @@ async def test_restore_does_not_replay_a_deposed_leaders_log_over_a_newer_snapsh
     assert restore(member.archive, Moment(revision=2), tmp_path) == (2, [2])
 
 
-async def test_a_leader_archives_nothing_until_a_majority_has_its_archive_position(
+async def test_a_leader_uploads_no_backup_until_a_majority_has_recorded_its_archive_position(
     tmp_path, monkeypatch
 ):
     """Else its successor would take its objects for a copy's (seed 8210348)."""

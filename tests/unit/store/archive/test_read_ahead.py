@@ -50,7 +50,7 @@ def test_read_ahead_buffers_only_the_first_blocks_of_a_few_objects():
         assert taken.total() <= 9 * (name + 1) + OBJECTS_AHEAD
 
 
-def test_a_missing_object_fails_only_its_own_read():
+def test_a_missing_archive_object_does_not_fail_the_prefetched_reads_of_its_neighbours():
     archive, names = Archive(MemoryStore()), [log(each, each + 1, 1, 2) for each in range(3)]
     for name in names[::2]:
         archive.write(name, [b"%d" % name.first])

@@ -13,7 +13,7 @@ PLACE = FILES / "archive"
 EXPECTED = json.loads((FILES / "expected.json").read_text())
 
 
-def test_links_written_by_0_10_are_parsed_with_all_their_fields() -> None:
+def test_timeline_links_written_by_release_0_10_are_parsed_with_all_their_fields() -> None:
     paths = (str(each.relative_to(PLACE)) for each in PLACE.glob("*/link-*"))
     links = {each: Link.parse(each)._asdict() for each in paths}
     assert json.loads(json.dumps(links)) == EXPECTED["links"]

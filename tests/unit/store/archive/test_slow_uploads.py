@@ -119,7 +119,9 @@ async def test_changes_beyond_the_journal_limit_during_an_upload_are_still_archi
         await check_caught_up(member, tmp_path, range(1, 40))
 
 
-async def test_no_log_is_written_after_pending_changes_were_discarded(tmp_path):
+async def test_uploading_an_archive_log_fails_after_the_archiver_discarded_its_pending_changes(
+    tmp_path,
+):
     async with Member(tmp_path, store := MemoryStore()) as member:
         await put(member, 1)
         await member.archived()

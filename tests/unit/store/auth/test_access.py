@@ -105,7 +105,9 @@ async def test_a_bad_token_is_ignored_while_auth_is_off(node: Node) -> None:
     assert access.require_admin(Call(metadata={"token": "bad"}), "test") is None
 
 
-async def test_an_auth_change_during_a_long_read_fails_the_recheck(node: Node) -> None:
+async def test_a_long_reads_caller_fails_the_recheck_with_old_revision_after_an_auth_change(
+    node: Node,
+) -> None:
     access = Access(node.applier, node.committer, node.audit, client_cert_auth=True)
     caller = access.require_user(Call(common_name="u"), "test")
     access.recheck(caller)

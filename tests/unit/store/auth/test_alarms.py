@@ -62,7 +62,7 @@ def test_an_alarm_error_takes_precedence_over_a_permission_error(
         assert told(machine, Command.TXN, TXN, caller) == failure.text.encode()
 
 
-def test_users_are_managed_under_any_alarm(machine: Machine) -> None:
+def test_root_can_add_a_role_while_nospace_and_corrupt_alarms_are_active(machine: Machine) -> None:
     for kind in (rpc.NOSPACE, rpc.CORRUPT):
         raise_alarm(machine, kind)
     add = rpc.AuthRoleAddRequest(name="r")

@@ -59,7 +59,7 @@ async def settle() -> None:
         await asyncio.sleep(0)
 
 
-async def test_messages_buffered_before_the_stream_starts_are_delivered_in_order() -> None:
+async def test_messages_sent_before_a_deferred_grpc_stream_starts_are_delivered_in_order() -> None:
     client, receiver, ready = Client(), Receiver(), asyncio.Event()
     stream = held(client, receiver, ready)
     for number in range(MAX_HELD):
@@ -78,7 +78,7 @@ async def test_messages_buffered_before_the_stream_starts_are_delivered_in_order
     assert receiver.told[-2:] == ["writable", "closed"]
 
 
-async def test_a_deferred_stream_is_not_started_if_the_client_has_left() -> None:
+async def test_a_deferred_grpc_stream_never_reaches_its_handler_if_the_client_disconnects() -> None:
     client, receiver, ready = Client(), Receiver(), asyncio.Event()
     stream = held(client, receiver, ready)
     await settle()
@@ -88,7 +88,9 @@ async def test_a_deferred_stream_is_not_started_if_the_client_has_left() -> None
     assert receiver.told == []
 
 
-async def test_a_failure_while_waiting_to_start_ends_the_stream_with_that_error() -> None:
+async def test_an_error_while_a_deferred_grpc_stream_waits_to_start_is_returned_to_the_client() -> (
+    None
+):
     client = Client()
 
     async def fail() -> None:
@@ -99,7 +101,9 @@ async def test_a_failure_while_waiting_to_start_ends_the_stream_with_that_error(
     assert client.ended == (Failure.NO_LEADER.code, Failure.NO_LEADER.text)
 
 
-async def test_a_handler_error_on_a_buffered_message_ends_the_stream_and_drops_the_rest() -> None:
+async def test_a_handler_error_ends_a_deferred_grpc_stream_and_drops_its_buffered_messages() -> (
+    None
+):
     class Choosy(Receiver):
         def message_received(self, message: bytes) -> None:
             super().message_received(message)

@@ -29,7 +29,7 @@ def selects(key: bytes, range_end: bytes, candidate: bytes) -> bool:
 
 
 @given(granted=st.lists(grants, max_size=6), key=keys)
-def test_a_key_is_covered_when_a_grant_selects_it(
+def test_a_key_is_permitted_exactly_if_some_granted_key_range_contains_it(
     granted: list[tuple[bytes, bytes]], key: bytes
 ) -> None:
     expected = any(selects(*each, key) for each in granted)
@@ -52,7 +52,7 @@ def probes(granted: list[tuple[bytes, bytes]], key: bytes, range_end: bytes) -> 
 @example(granted=[(b"a", b""), (b"a\x00", b"b")], asked=(b"a", b"b"))
 @example(granted=[(b"a", b"")], asked=(b"a", FROM_KEY))
 @example(granted=[(b"a", LAST)], asked=(b"a", FROM_KEY))
-def test_a_range_is_covered_when_every_key_of_it_is(
+def test_a_key_range_is_permitted_exactly_if_the_granted_ranges_together_contain_all_of_it(
     granted: list[tuple[bytes, bytes]], asked: tuple[bytes, bytes]
 ) -> None:
     expected = all(any(selects(*each, key) for each in granted) for key in probes(granted, *asked))
@@ -62,7 +62,7 @@ def test_a_range_is_covered_when_every_key_of_it_is(
 
 
 @given(granted=st.lists(grants, max_size=6), asked=st.sets(keys, min_size=1))
-def test_a_list_of_keys_is_covered_only_if_each_key_is(
+def test_a_list_of_keys_is_permitted_exactly_if_each_key_lies_in_a_granted_range(
     granted: list[tuple[bytes, bytes]], asked: set[bytes]
 ) -> None:
     intervals = IntervalSet(granted)
@@ -70,7 +70,7 @@ def test_a_list_of_keys_is_covered_only_if_each_key_is(
 
 
 @given(granted=st.lists(grants, max_size=6), order=st.randoms(use_true_random=False))
-def test_the_order_of_grants_does_not_matter(
+def test_the_order_of_granted_key_ranges_does_not_change_what_is_permitted(
     granted: list[tuple[bytes, bytes]], order: object
 ) -> None:
     shuffled = list(granted)

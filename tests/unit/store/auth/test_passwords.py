@@ -67,7 +67,9 @@ async def test_an_invalid_bcrypt_cost_falls_back_to_10(cost: int) -> None:
     passwords.stop()
 
 
-async def test_a_right_password_is_hashed_once(passwords: Passwords, clock: Clock) -> None:
+async def test_repeated_logins_with_the_right_password_run_bcrypt_once_until_the_cache_expires(
+    passwords: Passwords, clock: Clock
+) -> None:
     hashed = await stored(passwords, "secret")
     for _ in range(5):
         assert await passwords.check("u", "secret", hashed, 1)
@@ -77,7 +79,9 @@ async def test_a_right_password_is_hashed_once(passwords: Passwords, clock: Cloc
     assert passwords.computed == 3
 
 
-async def test_logins_at_the_same_time_share_one_hash(passwords: Passwords) -> None:
+async def test_concurrent_logins_with_the_same_password_share_their_bcrypt_computation(
+    passwords: Passwords,
+) -> None:
     hashed = await stored(passwords, "secret")
     checks = [passwords.check("u", "secret", hashed, 1) for _ in range(200)]
     assert all(await asyncio.gather(*checks))
@@ -93,7 +97,9 @@ async def test_a_cached_password_is_not_accepted_after_the_auth_revision_changes
     assert not await passwords.check("u", "secret", changed, 2)
 
 
-async def test_wrong_passwords_are_never_remembered(passwords: Passwords) -> None:
+async def test_every_login_with_a_wrong_password_runs_bcrypt_again_and_fails(
+    passwords: Passwords,
+) -> None:
     hashed = await stored(passwords, "secret")
     assert await passwords.check("u", "secret", hashed, 1)
     for _ in range(3):
@@ -179,7 +185,9 @@ async def test_no_hash_is_computed_for_a_client_that_has_disconnected(passwords:
     assert passwords.computed == 1, "to make the hash"
 
 
-async def test_hashing_after_the_stop_fails_with_server_stopped(passwords: Passwords) -> None:
+async def test_hashing_a_password_after_shutdown_fails_with_server_stopped(
+    passwords: Passwords,
+) -> None:
     passwords.stop()
     with pytest.raises(RpcError, match="server stopped"):
         await passwords.hash("p")

@@ -29,7 +29,9 @@ def refusal(store: AuthStore, caller: Identity | None, key: bytes = b"a") -> str
     return refused.value.message
 
 
-def test_a_caller_without_credentials_gets_user_name_is_empty(store: AuthStore) -> None:
+def test_a_permission_check_without_credentials_fails_with_user_name_is_empty(
+    store: AuthStore,
+) -> None:
     assert refusal(store, None) == Failure.USER_EMPTY.text
     assert refusal(store, Identity("u", 0)) == Failure.USER_EMPTY.text
 
@@ -48,7 +50,9 @@ def test_the_old_revision_error_takes_precedence_over_permission_denied(store: A
     assert refusal(store, Identity("u", 1), b"b") == Failure.AUTH_OLD_REVISION.text
 
 
-def test_an_unknown_user_gets_permission_denied_or_user_not_found(store: AuthStore) -> None:
+def test_an_unknown_user_gets_permission_denied_on_keys_and_user_not_found_on_admin_checks(
+    store: AuthStore,
+) -> None:
     caller = Identity("nobody", store.revision)
     assert refusal(store, caller) == Failure.PERMISSION_DENIED.text
     with pytest.raises(RpcError, match="user name not found"):

@@ -13,7 +13,7 @@ class LocalCall:
     on_done: Callable[[], None] | None = None
 
 
-async def test_work_cancelled_before_its_first_step_leaves_no_unawaited_coroutine() -> None:
+async def test_an_rpc_task_cancelled_before_it_starts_gives_no_never_awaited_warning() -> None:
     """There is no warning about coroutines that were never awaited."""
     call = LocalCall()
 

@@ -41,7 +41,7 @@ def test_a_simple_token_gives_its_user_at_the_current_auth_revision() -> None:
     assert store.find(token, 4) == Identity("u", 4)
 
 
-def test_use_renews_a_token() -> None:
+def test_using_a_simple_token_restarts_its_ttl_but_does_not_revive_it_once_expired() -> None:
     store, clock = tokens()
     token = store.assign("u", "prefix", 7)
     for _ in range(3):
@@ -66,7 +66,7 @@ def test_the_latest_use_at_any_member_renews_a_token() -> None:
     assert store.uses(10 * TTL) == [], "an expired token is not passed on"
 
 
-def test_an_unknown_token_reported_by_a_peer_is_stored_only_with_the_may_add_flag() -> None:
+def test_an_unknown_token_reported_by_a_peer_becomes_valid_only_if_adoption_is_allowed() -> None:
     store, clock = tokens()
     for may_add in (False, True):
         store.learn("prefix.7", "u", clock.now, may_add=may_add)
@@ -117,7 +117,9 @@ def test_expired_tokens_do_not_pile_up() -> None:
     assert len(store._entries) <= 2 * SWEEP_FROM
 
 
-def test_only_an_unknown_well_formed_token_waits_for_its_log_index() -> None:
+def test_validating_a_simple_token_waits_for_its_log_index_only_if_unknown_and_well_formed() -> (
+    None
+):
     store, _ = tokens()
     known = store.assign("u", "prefix", 900)
     assert store.awaits(known) == 0

@@ -87,7 +87,7 @@ def test_a_compactions_hash_equals_hash_kv_before_it_despite_concurrent_writes(
     on_disk(run)
 
 
-def test_no_hash_is_taken_while_the_previous_compaction_is_unfinished() -> None:
+def test_a_compaction_records_no_hash_if_the_previous_compaction_is_unfinished() -> None:
     async def run(disk: Disk) -> None:
         swept = Swept(disk)
         swept.write([(b"a", True)] * 9)
@@ -102,7 +102,7 @@ def test_no_hash_is_taken_while_the_previous_compaction_is_unfinished() -> None:
     on_disk(run)
 
 
-def test_no_hash_is_taken_while_a_compaction_from_before_a_restart_is_unfinished() -> None:
+def test_a_compaction_records_no_hash_if_a_compaction_from_before_a_restart_is_unfinished() -> None:
     async def run(disk: Disk) -> None:
         swept = Swept(disk)
         swept.write([(b"a", True)] * 9)
@@ -130,7 +130,9 @@ def test_only_the_last_ten_compaction_hashes_are_kept(compactions: int) -> None:
 
 
 @pytest.mark.parametrize("batch", [1, -5, -(2**63), 2**63 - 1])
-def test_any_batch_limit_gives_the_same_hash(batch: int) -> None:
+def test_the_compaction_hash_equals_hash_kv_even_with_an_extreme_or_negative_batch_limit(
+    batch: int,
+) -> None:
     async def run(disk: Disk) -> None:
         swept = Swept(disk)
         swept.write([(b"a", True)] * 9)

@@ -97,7 +97,9 @@ def test_a_command_of_a_newer_version_raises_newer_format_error() -> None:
         list(decode_commands(entry))
 
 
-def test_every_file_says_which_format_it_has(tmp_path: Path) -> None:
+def test_a_snapshot_of_the_store_records_its_store_and_snapshot_format_versions(
+    tmp_path: Path,
+) -> None:
     storage = opened(tmp_path)
     storage.wal.append([HardState(1, 0, 1)])
     closed(storage)

@@ -5,7 +5,9 @@ import pytest
 from pykvd.store.datadir.old_times import OldTimes
 
 
-def test_the_old_times_file_maps_times_to_revisions_and_drops_compacted_ones(tmp_path):
+def test_auto_compactions_saved_samples_map_times_to_revisions_and_drop_compacted_revisions(
+    tmp_path,
+):
     (tmp_path / "old-times").write_text("1\n100 5\n200 9\n")
     times = OldTimes(tmp_path)
     assert [times.revision_at(at) for at in (99, 100, 199, 200)] == [0, 5, 5, 9]
@@ -14,6 +16,8 @@ def test_the_old_times_file_maps_times_to_revisions_and_drops_compacted_ones(tmp
 
 
 @pytest.mark.parametrize("content", [b"", b"2\n100 5\n", b"1\n100 5\n200", b"\xff\0"])
-def test_an_unrecognized_old_times_file_maps_every_time_to_revision_0(tmp_path, content):
+def test_an_unreadable_file_of_auto_compaction_time_samples_maps_any_time_to_revision_0(
+    tmp_path, content
+):
     (tmp_path / "old-times").write_bytes(content)
     assert OldTimes(tmp_path).revision_at(1000) == 0

@@ -64,7 +64,9 @@ def test_a_failed_commit_is_reported_once_and_stops_further_commits(disk: Disk) 
     assert list(disk.store.index.live) == [b"kept"]
 
 
-def test_a_failed_read_raises_only_in_its_caller(disk: Disk) -> None:
+def test_an_exception_in_a_backend_read_reaches_its_caller_and_later_commits_still_work(
+    disk: Disk,
+) -> None:
     put(disk, b"k")
     disk.commit()
 
@@ -78,7 +80,9 @@ def test_a_failed_read_raises_only_in_its_caller(disk: Disk) -> None:
     assert not disk.failures
 
 
-def test_pending_records_are_counted_until_they_are_committed(disk: Disk) -> None:
+def test_the_backend_counts_written_bytes_as_uncommitted_until_their_commit_finishes(
+    disk: Disk,
+) -> None:
     put(disk, b"k", bytes(1000))
     assert disk.backend.pending_records == 1
     assert disk.backend.uncommitted_bytes > 1000
@@ -91,7 +95,9 @@ def test_pending_records_are_counted_until_they_are_committed(disk: Disk) -> Non
     assert 1000 < disk.backend.uncommitted_bytes < 2000
 
 
-def test_sizes_follow_commits_and_shrink_when_defragmented(disk: Disk) -> None:
+def test_compaction_shrinks_the_size_in_use_and_only_defragmentation_shrinks_the_file(
+    disk: Disk,
+) -> None:
     for number in range(300):
         put(disk, b"%d" % number, bytes(5000))
     disk.commit()
@@ -161,7 +167,7 @@ def test_a_compaction_does_not_alter_a_commit_in_progress(disk: Disk) -> None:
     assert parse(found).value == b"1"
 
 
-def test_memory_for_recent_records_is_bounded() -> None:
+def test_the_cache_of_recently_committed_records_stays_bounded_and_history_stays_readable() -> None:
     disk = Disk(recent_bytes=10_000)
     try:
         for number in range(100):

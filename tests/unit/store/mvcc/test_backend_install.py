@@ -59,7 +59,9 @@ def test_defragmentation_fails_without_touching_a_store_restored_on_disk_meanwhi
     assert not list(tmp_path.glob("2*"))
 
 
-def test_no_commit_begins_while_the_file_is_replaced(disk: Disk) -> None:
+def test_installing_a_snapshot_blocks_commits_and_discards_the_uncommitted_writes(
+    disk: Disk,
+) -> None:
     file = foreign_file(disk)
     disk.backend.add(1, b"ours")
     disk.backend.set("meta", b"applied", b"old")
@@ -76,7 +78,9 @@ def test_no_commit_begins_while_the_file_is_replaced(disk: Disk) -> None:
     assert since(disk.backend, 0, 10) == [(1 << 40, b"theirs")]
 
 
-def test_a_commit_under_way_ends_before_the_file_is_replaced(disk: Disk) -> None:
+def test_installing_a_snapshot_waits_for_a_running_commit_before_replacing_the_database_file(
+    disk: Disk,
+) -> None:
     file = foreign_file(disk)
     disk.backend.add(1, b"ours")
     disk.backend.set("meta", b"applied", b"old")
@@ -102,7 +106,9 @@ def received(disk: Disk) -> Iterator[Path]:
     other.remove()
 
 
-def test_the_old_state_is_served_while_the_new_index_is_built(disk, received, monkeypatch):
+def test_reads_return_the_old_state_while_an_incoming_snapshots_index_is_being_built(
+    disk, received, monkeypatch
+):
     store, pread, answers, told = disk.store, os.pread, [], []
 
     async def get():

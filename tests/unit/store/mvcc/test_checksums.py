@@ -81,7 +81,9 @@ def test_a_corrupted_record_id_fails_the_scan_instead_of_being_skipped(
 
 
 @pytest.mark.parametrize("table", SMALL_TABLES)
-def test_every_table_has_a_checksum(store: Environment, table: str) -> None:
+def test_a_corrupted_entry_in_any_metadata_table_fails_reads_scrubs_and_the_file_check(
+    store: Environment, table: str
+) -> None:
     store.write([], [], {(table, b"older"): b"entry"})
     raise_format(store)
     store.write([], [], {(table, b"key"): RIGHT})

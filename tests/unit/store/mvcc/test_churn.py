@@ -13,9 +13,7 @@ def test_memory_levels_off_under_key_churn_with_compactions():
     assert_memory_levels_off(CHURN_KEPT)
 
 
-def test_a_compaction_sweep_forgets_which_keys_were_created_or_deleted_before_its_revision() -> (
-    None
-):
+def test_compaction_frees_the_index_of_key_creations_and_deletions_before_its_revision() -> None:
     disk = Disk()
     try:
         for key in (b"2", b"3", b"4"):

@@ -72,7 +72,9 @@ def test_deleting_many_keys_at_once_equals_deleting_them_one_by_one(
 
 
 @pytest.mark.skipif(build() == "compiled", reason="counts lines of Python")
-def test_many_keys_are_deleted_and_committed_in_bulk(pair: tuple[Disk, Disk]) -> None:
+def test_deleting_and_committing_thousands_of_keys_runs_few_python_lines_per_key(
+    pair: tuple[Disk, Disk],
+) -> None:
     disk = pair[0]
     store, keys = disk.store, [b"new/%04d" % number for number in range(3000)]
     store.begin()

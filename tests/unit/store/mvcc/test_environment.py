@@ -36,7 +36,9 @@ def test_a_reopened_lmdb_environment_has_all_records_written_before(tmp_path: Pa
     environment.close()
 
 
-def test_an_unfinished_copy_is_removed(tmp_path: Path) -> None:
+def test_reopening_deletes_an_unfinished_defragmentation_copy_and_uses_the_original_database(
+    tmp_path: Path,
+) -> None:
     environment = Environment.open_latest(tmp_path)
     write_one(environment, 5)
     environment.copy_to(tmp_path / "2.tmp")
@@ -107,7 +109,7 @@ def test_a_scan_returns_only_records_within_its_inclusive_bounds(tmp_path: Path)
     environment.close()
 
 
-def test_a_batch_can_remove_a_record_that_it_adds(tmp_path: Path) -> None:
+def test_a_record_added_and_removed_in_the_same_lmdb_write_is_not_stored(tmp_path: Path) -> None:
     """A record may be removed by the batch that brings it."""
     environment = Environment.open_latest(tmp_path)
     write_one(environment, 5)
@@ -116,7 +118,7 @@ def test_a_batch_can_remove_a_record_that_it_adds(tmp_path: Path) -> None:
     environment.close()
 
 
-def test_a_closed_environment_refuses_to_write(tmp_path: Path) -> None:
+def test_writing_to_a_closed_lmdb_environment_raises_an_error(tmp_path: Path) -> None:
     environment = Environment.open_latest(tmp_path)
     environment.close()
     with pytest.raises(lmdb.Error):

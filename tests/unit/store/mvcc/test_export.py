@@ -98,7 +98,7 @@ def test_a_stalled_export_is_aborted_once_the_store_has_grown_too_much(
 
 @pytest.mark.parametrize("reopens", [False, True])
 @pytest.mark.parametrize("begun", [0, 100_000, (2 << 20) + 1, -1])
-def test_a_slow_export_is_finished_from_a_spool_file_so_the_store_stops_growing(
+def test_a_slowly_read_snapshot_export_moves_to_a_temporary_file_so_the_store_stops_growing(
     disk, tmp_path, begun, reopens
 ) -> None:
     """Its pages are used again, and the store stops growing."""
@@ -121,7 +121,9 @@ def test_a_slow_export_is_finished_from_a_spool_file_so_the_store_stops_growing(
 
 
 @pytest.mark.parametrize("full", [0.5, 0.85, 1.1])
-def test_nothing_is_spooled_for_a_receiver_that_keeps_up(disk, tmp_path, full) -> None:
+def test_a_snapshot_export_uses_no_temporary_file_if_its_receiver_reads_fast_enough(
+    disk, tmp_path, full
+) -> None:
     async def read() -> None:
         spool = Spool(tmp_path, disk.backend, quota=int(disk.backend.size / full))
         async with disk.backend.export(Receiver("member", spool, reopens=True)) as export:
@@ -138,7 +140,7 @@ def test_nothing_is_spooled_for_a_receiver_that_keeps_up(disk, tmp_path, full) -
 
 @pytest.mark.parametrize("iterations", range(3))
 @pytest.mark.parametrize("ended", [0, 1])
-def test_closing_one_export_while_exports_move_to_disk_leaves_the_other_intact(
+def test_closing_one_snapshot_export_while_two_move_to_temporary_files_keeps_the_other_whole(
     disk, tmp_path, ended, iterations
 ) -> None:
     async def read() -> None:
@@ -176,7 +178,9 @@ def test_defragmenting_on_a_nearly_full_disk_aborts_an_export_to_free_the_old_fi
     wait_until(lambda: directories(disk) == ["2"], "the old file to be removed")
 
 
-def test_a_damaged_spool_fails_the_receiver_and_not_the_store(disk, tmp_path, monkeypatch) -> None:
+def test_a_damaged_temporary_file_fails_the_snapshot_export_but_not_the_store(
+    disk, tmp_path, monkeypatch
+) -> None:
     async def read() -> None:
         receiver = Receiver("client", Spool(tmp_path, disk.backend, quota=0))
         async with disk.backend.export(receiver) as export:
@@ -223,7 +227,9 @@ def test_an_export_cancelled_before_it_begins_is_released(disk: Disk) -> None:
 
 
 @pytest.mark.parametrize("sizes", [[1900], [40, 900] * 30 + [9000]], ids=["equal", "mixed"])
-def test_a_copy_has_all_records_and_no_trace_of_removed_ones(tmp_path, sizes) -> None:
+def test_an_exported_snapshot_has_all_records_and_no_bytes_of_removed_records(
+    tmp_path, sizes
+) -> None:
     records = [(each, b"k" * sizes[each % len(sizes)]) for each in range(1, 1500)]
     records[1000::5] = removed = [(each, b"erased!" * 40) for each, _ in records[1000::5]]
     with closing(Environment(tmp_path, sync=False)) as store:
@@ -290,7 +296,9 @@ def test_exporting_a_store_with_a_corrupt_page_count_fails_as_corrupt(tmp_path: 
         ("version", lambda subpatch: (0, 9, 24, 0), "without py-lmdb's patches"),
     ],
 )
-def test_an_lmdb_that_cannot_export_is_refused(tmp_path, monkeypatch, name, value, fault) -> None:
+def test_startup_refuses_a_too_old_or_unpatched_lmdb_library_and_advises_pip_install(
+    tmp_path, monkeypatch, name, value, fault
+) -> None:
     monkeypatch.setattr(lmdb, name, value)
     with pytest.raises(OSError, match=f"{fault}.*pip install"):
         open_storage(tmp_path, None, bootstrap=None, sync=False, post=print, on_failure=print)

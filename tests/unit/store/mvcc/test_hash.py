@@ -80,7 +80,9 @@ def test_hash_kv_excludes_a_tombstone_kept_at_the_compaction_revision(disk: Disk
     [(["+k -k +k +l"], 2), (["+k", "+k", "-k"], 3), (["+k", "+k", "-k"], 4)],
     ids=["made again at the compaction", "no key is left after it", "nor at it"],
 )
-def test_the_hash_is_the_same_before_and_after_the_sweep(disk: Disk, history, compacted) -> None:
+def test_hash_kv_is_the_same_before_and_after_compacted_records_are_physically_removed(
+    disk: Disk, history, compacted
+) -> None:
     store, model = disk.store, Model()
     for revision in history:
         store.begin()

@@ -67,7 +67,9 @@ def reads_ahead(disk):
         (lambda disk: disk.backend.hash(), Environment, "everything"),
     ],
 )
-def test_the_file_is_read_ahead_only_during_scans(disk, monkeypatch, work, owner, name):
+def test_the_database_file_is_read_ahead_only_during_full_scans_such_as_compaction(
+    disk, monkeypatch, work, owner, name
+):
     seen, original = [], getattr(owner, name)
     monkeypatch.setattr(read_ahead, "LARGE_BYTES", 0)
     monkeypatch.setattr(owner, name, lambda *a: seen.append(reads_ahead(disk)) or original(*a))
@@ -108,7 +110,7 @@ def test_a_compaction_commits_its_removals_in_bounded_batches(disk, monkeypatch)
     assert (sum(removed), max(removed)) == (KEYS, BATCH)
 
 
-def test_a_commit_does_not_hold_all_removed_values_in_memory(disk):
+def test_committing_a_compaction_does_not_hold_all_removed_values_in_memory(disk):
     disk.store.compact(disk.store.revision)
     for _ in disk.store.sweep(BATCH):
         pass
@@ -166,7 +168,9 @@ def test_commits_do_not_wait_until_a_defragmented_file_is_freed(disk, slow_trunc
     assert [each.name for each in directory.iterdir()] == ["2"]
 
 
-def test_a_start_during_the_removal_of_an_unused_copy_picks_the_intact_store(disk, slow_truncation):
+def test_startup_picks_the_live_database_while_an_unused_defragmented_copy_is_being_deleted(
+    disk, slow_truncation
+):
     begun, ended = slow_truncation
     store = disk.backend.environment
     removing = threading.Thread(target=store.successor(store.copy_to).remove)
@@ -189,7 +193,9 @@ def test_a_defragmentation_syncs_its_copy_in_pieces(disk, monkeypatch):
     assert max(after - before for before, after in pairwise(sizes)) == export.PIPE_BYTES
 
 
-def test_a_copy_that_fails_half_way_leaves_the_old_file_and_no_thread(disk, monkeypatch):
+def test_a_defragmentation_that_fills_the_disk_keeps_the_old_file_and_leaks_no_thread(
+    disk, monkeypatch
+):
     def full(_file):
         raise OSError(errno.ENOSPC, "No space left on device")
 

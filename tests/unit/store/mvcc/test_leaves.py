@@ -84,7 +84,7 @@ def test_the_batch_leaf_page_reader_returns_the_same_records_as_lmdb(
 
 
 @pytest.mark.parametrize("sizes", [[901], [850, 901], [850, 901, 1200, 5000]])
-def test_the_batch_reader_and_the_plain_reader_agree_on_every_flipped_bit(
+def test_batch_and_plain_lmdb_page_readers_give_the_same_result_for_every_flipped_bit(
     tmp_path: Path, sizes
 ) -> None:
     file = copied(tmp_path, sizes, 24)
@@ -94,7 +94,7 @@ def test_the_batch_reader_and_the_plain_reader_agree_on_every_flipped_bit(
     assert sum(refused_flips(file, start) for start in starts) > 600
 
 
-def test_both_readers_agree_on_flipped_bits_in_a_leaf_with_reordered_entries(
+def test_batch_and_plain_lmdb_page_readers_agree_on_flipped_bits_in_a_reordered_leaf(
     tmp_path: Path,
 ) -> None:
     copied(tmp_path, [300, 401], 40)

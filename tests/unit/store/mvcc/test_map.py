@@ -32,7 +32,7 @@ def small(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.usefixtures("small")
-def test_a_full_memory_map_grows_while_records_stay_readable(tmp_path: Path) -> None:
+def test_the_lmdb_memory_map_grows_when_full_and_records_stay_readable(tmp_path: Path) -> None:
     disk = Disk(recent_bytes=1)
     try:
         (first,), (value,) = record(2, 20_000)
@@ -105,7 +105,9 @@ print(environment.get(number - 1) == bytes(1 << 20))
 """
 
 
-def test_little_address_space_is_enough_to_start(tmp_path: Path) -> None:
+def test_the_store_opens_under_a_low_address_space_limit_and_advises_raising_ulimit(
+    tmp_path: Path,
+) -> None:
     command = [sys.executable, "-c", LIMITED, str(tmp_path), "200"]
     child = subprocess.run(command, capture_output=True, text=True, check=True)
     said, sound = child.stdout.splitlines()

@@ -18,14 +18,14 @@ print(offset_of(file, b"a\\0"))
 """
 
 
-def test_searching_for_a_record_reads_nothing_beyond_the_end_of_the_file(tmp_path):
+def test_searching_the_database_file_for_a_corrupt_record_does_not_read_beyond_its_end(tmp_path):
     """`mmap.find` of early Python 3.11 does, and crashes (LONG_SEED=8600000)."""
     (file := tmp_path / "data.mdb").write_bytes(b"\0a".ljust(1 << 18, b"\0"))
     assert subprocess.check_output([sys.executable, "-c", SEARCH_BEFORE_A_GUARD, file]) == b"1\n"
 
 
 @pytest.mark.parametrize("stored", [b"a", b"abc", b"longer than a read"])
-def test_offset_of_finds_bytes_only_if_they_occur_exactly_once_in_the_file(
+def test_a_corrupt_records_file_offset_is_reported_only_if_its_bytes_occur_exactly_once(
     tmp_path, monkeypatch, stored
 ):
     monkeypatch.setattr(verify, "SEARCH_BYTES", 8)

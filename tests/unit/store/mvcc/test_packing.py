@@ -27,7 +27,7 @@ def records_of(sizes):
     return [(number << 32, draw.randbytes(size)) for number, size in enumerate(sizes, 2)]
 
 
-def test_half_empty_pages_end_as_full_as_those_of_a_new_store(tmp_path):
+def test_defragmentation_packs_half_empty_pages_as_tightly_as_a_freshly_written_store(tmp_path):
     records = records_of(Random(1).choices([30, 301, 700, PAGESIZE], [9, 9, 9, 1], k=1000))
     with filled(tmp_path / "old", records) as store, filled(tmp_path / "new", records[::2]) as new:
         store.write([], [each for each, _ in records[1::2]], {})

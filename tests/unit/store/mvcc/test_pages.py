@@ -108,7 +108,9 @@ def test_every_flipped_bit_of_a_page_type_is_detected(file: Path, tmp_path: Path
     assert found == 16
 
 
-def test_a_page_that_has_lost_its_last_entry_is_noticed(file: Path, tmp_path: Path) -> None:
+def test_the_file_check_reports_damage_if_an_lmdb_leaf_page_has_lost_its_last_entry(
+    file: Path, tmp_path: Path
+) -> None:
     """One flipped bit in the end of the pointers is enough."""
     content, shorter = file.read_bytes(), tmp_path / "shorter.mdb"
     found = 0

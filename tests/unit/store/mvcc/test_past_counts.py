@@ -69,7 +69,7 @@ def test_paged_reads_of_old_revisions_agree_with_the_model(seed, monkeypatch):
                 install(each, each)
 
 
-def test_installing_a_snapshot_of_another_history_discards_cached_counts():
+def test_a_range_at_an_old_revision_returns_no_stale_cached_count_after_a_snapshot_install():
     request = RangeRequest(key=b"\0", range_end=b"\0", count_only=True)
     with world() as ours, world() as theirs:
         for each, count in ((ours, 30), (theirs, 20)):

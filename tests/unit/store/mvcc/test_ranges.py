@@ -60,7 +60,7 @@ events = st.one_of(writes, writes, st.integers(0, 8))
     coming=st.lists(events, max_size=8),
     held=st.booleans(),
 )
-def test_a_stepped_range_returns_one_revision_or_fails_as_compacted(
+def test_a_range_read_in_steps_amid_writes_sees_a_single_revision_or_fails_as_compacted(
     history: list[dict[bytes, bytes | None] | int],
     request: RangeRequest,
     step: int,

@@ -37,7 +37,7 @@ def test_a_single_key_read_equals_a_range_over_only_that_key(machine: Machine, k
 
 
 @pytest.mark.parametrize(("revision", "succeeds"), [(6, True), (5, False), (0, False)])
-def test_a_stepped_read_transaction_can_compare_the_store_revision(
+def test_a_read_only_transaction_run_in_steps_can_compare_the_stores_current_revision(
     machine: Machine, revision: int, succeeds: bool
 ) -> None:
     compare = Compare(key=b"k", target=STORE_REVISION, mod_revision=revision)
@@ -55,7 +55,9 @@ def test_a_put_without_a_lease_detaches_the_key_from_its_lease(machine: Machine)
 
 
 @pytest.mark.parametrize("end", [b"", b"l"])
-def test_a_read_whose_revision_is_compacted_before_its_first_step_fails(machine, end):
+def test_a_queued_range_fails_as_compacted_if_its_revision_is_compacted_before_it_starts(
+    machine, end
+):
     """It may wait for its turn while a snapshot is installed, or its hold runs out."""
     store = machine.disk.store
     steps = store.steps(RangeRequest(key=b"k", range_end=end), 2)

@@ -37,7 +37,9 @@ def _reopened(digest: Digest) -> Digest:
 
 
 @given(st.integers(0, 2 * STEP - 1))
-def test_one_changed_record_changes_all_later_checksums(position: int) -> None:
+def test_changing_a_record_changes_the_stores_running_checksum_at_all_later_revisions(
+    position: int,
+) -> None:
     ids, records = stream(2 * STEP)
     right, wrong = Digest(), Digest()
     right.extend(ids, records)
@@ -48,7 +50,7 @@ def test_one_changed_record_changes_all_later_checksums(position: int) -> None:
         )
 
 
-def test_the_number_of_checksum_checkpoints_is_bounded() -> None:
+def test_the_stores_running_checksum_keeps_only_a_bounded_number_of_recent_checkpoints() -> None:
     digest = Digest()
     for block in range(REMEMBERED + 3):
         ids, records = stream(STEP, 2 + block * STEP)

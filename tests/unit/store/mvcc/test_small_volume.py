@@ -35,7 +35,9 @@ def spooled(disk, make=client_spool):
     return chunk
 
 
-def test_the_spool_uses_all_free_space_except_the_reserve(disk, volume):
+def test_temporary_files_may_use_all_free_disk_space_except_a_reserve_kept_for_commits(
+    disk, volume
+):
     volume.free = RESERVE_BYTES + len(DATA)
     chunk = spooled(disk)
     volume.free -= len(DATA)
@@ -47,7 +49,9 @@ def test_the_spool_uses_all_free_space_except_the_reserve(disk, volume):
 
 
 @pytest.mark.parametrize("job", [Disk.commit, lambda disk: disk.run(disk.backend.defragment())])
-def test_a_full_disk_drops_client_spool_files_before_those_of_the_archive(disk, volume, job):
+def test_a_nearly_full_disk_drops_temporary_files_of_clients_but_keeps_those_of_the_archive(
+    disk, volume, job
+):
     archived, listed = spooled(disk, Spool), spooled(disk)
     put_alone(disk.store, b"k", b"v")
     volume.free = RESERVE_BYTES // 2
@@ -58,7 +62,9 @@ def test_a_full_disk_drops_client_spool_files_before_those_of_the_archive(disk, 
     assert archived.read() == DATA
 
 
-def test_the_spool_works_again_after_its_files_were_dropped_for_space(disk, volume):
+def test_temporary_files_can_be_written_again_after_a_full_disk_made_the_store_drop_them(
+    disk, volume
+):
     spool = Spool(disk.directory, disk.backend, QUOTA)
     spool.take(lost := Chunk(DATA))
     volume.free = 0
@@ -68,7 +74,7 @@ def test_the_spool_works_again_after_its_files_were_dropped_for_space(disk, volu
     assert (lost.in_memory, kept.read()) == (False, DATA)
 
 
-def test_a_snapshot_that_loses_its_files_to_a_full_disk_fails_with_a_retryable_error(disk, volume):
+def test_a_snapshot_export_fails_retryably_if_a_full_disk_drops_its_temporary_files(disk, volume):
     async def read():
         spool = Spool(disk.directory, disk.backend, QUOTA)
         async with disk.backend.export(Receiver("client", spool)) as export:

@@ -17,7 +17,7 @@ def disk(tmp_path, monkeypatch):
     return Spool(tmp_path, SimpleNamespace(size=0), quota=0)
 
 
-def test_a_chunk_that_cannot_be_written_stays_in_memory(disk, monkeypatch):
+def test_upload_data_stays_in_memory_if_writing_it_to_a_temporary_file_fails(disk, monkeypatch):
     chunk = Chunk(b"data")
     with monkeypatch.context() as patch:
         patch.setattr(os, "pwrite", Mock(side_effect=OSError(errno.ENOSPC, "full")))
@@ -26,7 +26,9 @@ def test_a_chunk_that_cannot_be_written_stays_in_memory(disk, monkeypatch):
     assert (chunk.in_memory, chunk.read()) == (True, b"data")
 
 
-def test_a_failed_read_of_a_spooled_chunk_raises_and_can_be_retried(disk, monkeypatch):
+def test_a_failed_read_of_upload_data_from_its_temporary_file_raises_and_can_be_retried(
+    disk, monkeypatch
+):
     disk.take(chunk := Chunk(b"data"))
     with monkeypatch.context() as patch:
         patch.setattr(os, "pread", Mock(side_effect=OSError(errno.EIO, "")))

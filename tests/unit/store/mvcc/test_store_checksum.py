@@ -76,7 +76,7 @@ def change_on_disk(disk: Disk) -> None:
 @model_settings(max_examples=60)
 @given(st.lists(STEPS, max_size=25))
 @example(["put", "put", "put", "old"])
-def test_copy_and_reopen_are_refused_only_after_a_value_is_corrupted_on_disk(
+def test_a_value_corrupted_on_disk_makes_a_healthy_store_fail_snapshot_export_and_reopening(
     steps: list[str],
 ) -> None:
     with opened() as disk:
@@ -97,7 +97,7 @@ CHANGES = st.tuples(TABLES, st.sampled_from([b"a", b"b"]), st.sampled_from([b"",
 
 @model_settings(max_examples=40)
 @given(st.lists(st.tuples(CHANGES, st.sampled_from(["", "commit", "defragment", "old"]))), TABLES)
-def test_a_store_is_refused_only_after_a_lease_user_or_role_is_corrupted_on_disk(
+def test_a_lease_user_or_role_corrupted_on_disk_fails_snapshot_export_and_reopening(
     steps, corrupt
 ) -> None:
     with opened() as disk:

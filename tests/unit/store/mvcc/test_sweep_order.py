@@ -40,7 +40,9 @@ def test_a_compaction_removes_the_oldest_records_first(disk):
 
 @pytest.mark.parametrize("steps", [1, 4, 7, 10, 13])
 @pytest.mark.parametrize("restarts", [False, True])
-def test_an_interrupted_sweep_is_completed_by_the_next_sweep(disk, steps, restarts):
+def test_records_left_by_an_interrupted_compaction_are_removed_by_the_next_compaction_run(
+    disk, steps, restarts
+):
     list(islice(disk.store.sweep(2, records=lambda: 5), steps))
     if restarts:
         disk.commit()
@@ -52,13 +54,13 @@ def test_an_interrupted_sweep_is_completed_by_the_next_sweep(disk, steps, restar
     assert len(since(disk.backend, 0, 100)) == 1
 
 
-def test_repeatedly_restarted_compaction_sweeps_still_remove_records(disk):
+def test_a_compaction_restarted_after_every_step_still_makes_progress_removing_records(disk):
     for _ in range(3):
         next(disk.store.sweep(1))
     assert disk.store.compacted_records == 2 * 4
 
 
-def test_a_long_sweep_removes_records_before_it_has_seen_all_keys(disk):
+def test_a_large_compaction_starts_freeing_records_without_first_scanning_all_keys(disk):
     for number in 2 * [*range(2 * store_module.SORTED_STEPS)]:
         put_alone(disk.store, b"more/%d" % number, b"")
     disk.store.compact(disk.store.revision)

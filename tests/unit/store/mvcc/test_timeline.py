@@ -29,7 +29,7 @@ def written(deltas: list[int]) -> tuple[RevisionTimes, list[int]]:
 
 
 @given(steps)
-def test_times_are_right_within_the_resolution_when_the_clock_goes_forward(
+def test_a_revisions_recorded_write_time_is_accurate_to_within_the_sampling_interval(
     deltas: list[int],
 ) -> None:
     timeline, times = written([abs(delta) for delta in deltas])
@@ -41,7 +41,7 @@ def test_times_are_right_within_the_resolution_when_the_clock_goes_forward(
 
 
 @given(steps, st.integers(0, 3000))
-def test_the_revision_at_a_time_is_right_within_the_resolution(
+def test_looking_up_the_revision_at_a_given_time_is_accurate_to_within_the_sampling_interval(
     deltas: list[int], tenths: int
 ) -> None:
     timeline, times = written([abs(delta) for delta in deltas])
@@ -57,7 +57,7 @@ def test_the_revision_at_a_time_is_right_within_the_resolution(
 
 
 @given(steps, st.integers(1, 80))
-def test_compacting_keeps_the_times_of_all_readable_revisions(
+def test_compaction_keeps_the_recorded_write_times_of_all_later_revisions(
     deltas: list[int], revision: int
 ) -> None:
     timeline, times = written(deltas)
@@ -70,7 +70,9 @@ def test_compacting_keeps_the_times_of_all_readable_revisions(
 
 
 @given(steps)
-def test_stored_time_samples_give_the_same_times_after_loading(deltas: list[int]) -> None:
+def test_recorded_revision_write_times_are_the_same_after_saving_and_loading(
+    deltas: list[int],
+) -> None:
     timeline, times = written(deltas)
     kept = RevisionTimes()
     again, now = RevisionTimes(), 100 * RESOLUTION_NS
@@ -84,7 +86,7 @@ def test_stored_time_samples_give_the_same_times_after_loading(deltas: list[int]
         assert again.time_of(revision, FUTURE) == timeline.time_of(revision, FUTURE)
 
 
-def test_a_new_sample_is_due_after_one_interval_or_a_large_backward_jump() -> None:
+def test_a_revisions_time_is_recorded_after_one_interval_or_a_large_backward_clock_jump() -> None:
     timeline = RevisionTimes()
     timeline.note(20 * RESOLUTION_NS, EMPTY)
     assert not timeline.is_due(11 * RESOLUTION_NS)
@@ -104,7 +106,7 @@ DAY = 86400 * RESOLUTION_NS
     tenths=st.integers(0, 2000),
 )
 @example(gaps=[1, 1, 10, *[1] * 9], wrong=1, length=2, error=-DAY, tenths=12)
-def test_one_wrong_clock_gives_right_or_uncertain_times_but_never_wrong_ones(
+def test_time_to_revision_lookups_are_right_or_uncertain_after_writes_from_a_wrong_clock(
     gaps: list[int], wrong: int, length: int, error: int, tenths: int
 ) -> None:
     """Some changes are dated wrongly: all answers are right at any moment, or uncertain."""
@@ -156,7 +158,7 @@ def check_answers(timeline: RevisionTimes, times: list[int], asked: int, now: in
         assert dated is None or 0 <= time_ns - dated < RESOLUTION_NS
 
 
-def test_time_samples_stay_bounded_when_clocks_keep_disagreeing() -> None:
+def test_recorded_revision_times_use_bounded_memory_while_member_clocks_keep_disagreeing() -> None:
     timeline, now = RevisionTimes(), 2 * DAY
     for revision in range(EMPTY, 2000):
         now += RESOLUTION_NS // 3
@@ -168,12 +170,12 @@ def test_time_samples_stay_bounded_when_clocks_keep_disagreeing() -> None:
     assert len(timeline) < 4 * MAX_BREAKS
 
 
-def test_without_samples_only_an_empty_store_has_a_revision_for_a_time() -> None:
+def test_time_to_revision_lookup_without_recorded_times_succeeds_only_for_an_empty_store() -> None:
     assert RevisionTimes().revision_at(1, EMPTY, FUTURE) == EMPTY
     assert RevisionTimes().revision_at(1, EMPTY + 1, FUTURE) is None
 
 
-def test_a_compaction_does_not_hide_that_clocks_disagree() -> None:
+def test_a_revision_stamped_by_a_slow_clock_still_has_an_unknown_time_after_a_compaction() -> None:
     """Without the sample before the wrong one, the wrong one would look right."""
     timeline = RevisionTimes()
     right, wrong = 10**18, 10**18 - 86_400 * 10**9

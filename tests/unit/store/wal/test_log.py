@@ -134,7 +134,7 @@ def test_release_deletes_only_segments_wholly_before_the_index() -> None:
     assert names(files) == before[-1:], "the last one is in use"
 
 
-def test_release_works_on_a_log_that_was_opened() -> None:
+def test_releasing_entries_of_a_reopened_wal_deletes_its_oldest_segment() -> None:
     files = MemoryFileSystem()
     wal = filled(files)
     wal.append([Snapshot(60, 1)])
@@ -208,7 +208,7 @@ def test_an_earlier_segment_with_a_lost_end_is_damage() -> None:
     assert caught.value.file == DIRECTORY / names(files)[2]
 
 
-def test_a_flip_in_the_last_batch_of_an_earlier_segment_is_damage_there() -> None:
+def test_a_bit_flip_at_the_end_of_an_older_segment_is_reported_as_damage_with_its_offset() -> None:
     files = MemoryFileSystem()
     filled(files)
     path = DIRECTORY / names(files)[1]

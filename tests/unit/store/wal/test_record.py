@@ -63,7 +63,7 @@ def test_an_encoded_entry_has_the_documented_byte_layout() -> None:
     assert size == len(frame) == HEADER_BYTES + len(payload)
 
 
-def test_entry_data_is_not_copied() -> None:
+def test_encoding_a_wal_entry_reuses_its_data_buffer_instead_of_copying_it() -> None:
     data = bytes(1000)
     buffers: list[bytes] = []
     FrameEncoder(0, 0).encode(EntryRecord(1, 1, 0, data), 0, buffers)
@@ -100,7 +100,9 @@ def test_a_frame_from_another_segment_fails_its_checksum() -> None:
         (RecordKind.SYNCED, b"x"),
     ],
 )
-def test_unknown_records_are_refused(kind: int, payload: bytes) -> None:
+def test_a_wal_record_of_unknown_kind_or_size_is_refused_as_from_a_newer_version(
+    kind: int, payload: bytes
+) -> None:
     with pytest.raises(NewerRecordError) as caught:
         decode_record(kind, payload)
     assert (caught.value.version, caught.value.what) == (

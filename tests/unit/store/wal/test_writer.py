@@ -163,7 +163,7 @@ def test_only_wal_writes_in_quick_succession_are_committed_on_the_callers_thread
     writer.stop()
 
 
-def test_an_inline_commit_is_refused_while_the_writer_thread_is_busy() -> None:
+def test_a_wal_commit_on_the_callers_thread_is_refused_while_the_writer_thread_is_busy() -> None:
     files = GatedFileSystem()
     files.gate.release(100)
     wal = create(files)
@@ -178,7 +178,7 @@ def test_an_inline_commit_is_refused_while_the_writer_thread_is_busy() -> None:
     writer.stop()
 
 
-def test_inline_commits_stop_when_the_disk_is_slow() -> None:
+def test_wal_commits_move_from_the_callers_thread_to_the_writer_thread_on_a_slow_disk() -> None:
     class SlowFileSystem(MemoryFileSystem):
         def pwritev(
             self, fd: int, buffers: Sequence[bytes], offset: int, *, durable: bool = False
@@ -199,7 +199,7 @@ def test_inline_commits_stop_when_the_disk_is_slow() -> None:
     writer.stop()
 
 
-def test_a_failed_inline_commit_is_reported_by_the_writer_thread() -> None:
+def test_a_failed_wal_commit_on_the_callers_thread_is_reported_by_the_writer_thread() -> None:
     files = MemoryFileSystem()
     failures: list[BaseException] = []
     failed = threading.Event()

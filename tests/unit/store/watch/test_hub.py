@@ -145,7 +145,7 @@ def test_writes_while_history_is_read_arrive_once(
     assert revisions(session) == list(range(2, CATCH_UP_RECORDS + 10 + 2 + 2))
 
 
-def test_compacted_history_ends_a_watcher_and_no_other(
+def test_a_compaction_cancels_only_the_watcher_whose_start_revision_it_removed(
     server: Server, session: RecordingSession
 ) -> None:
     for _ in range(5):
@@ -331,7 +331,9 @@ def test_a_large_write_causes_delivery_work_only_for_watchers_of_its_keys(
     assert revisions(session) == [revision] * count
 
 
-def test_no_history_is_read_after_the_stop(server: Server, session: RecordingSession) -> None:
+def test_a_catching_up_watcher_gets_no_events_after_the_watch_hub_has_stopped(
+    server: Server, session: RecordingSession
+) -> None:
     """The store is closed then (seed 7900331)."""
     server.put(b"k")
     server.hub.flush()
