@@ -49,7 +49,9 @@ def put(client: Client, key: bytes, *metadata: tuple[str, str]) -> Failure | Non
 
 
 @pytest.mark.parametrize("name", [ANN, WITHOUT_PASSWORD])
-def test_a_certificate_has_the_rights_of_its_user(certified: Certified, name: str) -> None:
+def test_a_client_certificate_grants_only_the_permissions_of_the_user_it_names(
+    certified: Certified, name: str
+) -> None:
     with certified.client(name) as client:
         assert put(client, OWN) is None
         assert put(client, b"other") == DENIED

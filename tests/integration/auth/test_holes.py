@@ -86,7 +86,9 @@ TRANSACTIONS = {
 
 
 @pytest.mark.parametrize("request_name", TRANSACTIONS)
-def test_every_operation_of_a_transaction_is_checked(guarded: Guarded, request_name: str) -> None:
+def test_a_transaction_with_any_unpermitted_operation_is_denied_and_changes_nothing(
+    guarded: Guarded, request_name: str
+) -> None:
     request = TRANSACTIONS[request_name]
     before = state(guarded)
     assert guarded.client.attempt(methods.TXN, request, guarded.ann) == DENIED
@@ -101,7 +103,7 @@ def state(guarded: Guarded) -> bytes:
     return reply.SerializeToString()
 
 
-def test_prev_kv_needs_the_right_to_read(guarded: Guarded) -> None:
+def test_put_or_delete_with_prev_kv_is_denied_to_a_write_only_user(guarded: Guarded) -> None:
     """A user that may only write learned the old value from put and delete, in transactions too."""
     client, root = guarded.client, guarded.root
     add_user(client, "w", "p", root)
@@ -134,7 +136,9 @@ def test_attach_revoke_and_renew_are_denied_on_a_lease_with_keys_the_user_cannot
         assert Failure.of(ended.value) == expected  # type: ignore[arg-type]
 
 
-def test_the_keys_of_a_lease_need_the_right_to_read(guarded: Guarded) -> None:
+def test_lease_time_to_live_with_keys_is_denied_without_read_permission_on_those_keys(
+    guarded: Guarded,
+) -> None:
     client = guarded.client
     with_keys = rpc.LeaseTimeToLiveRequest(ID=7, keys=True)
     assert client.attempt(methods.TIME_TO_LIVE, with_keys, guarded.ann) == DENIED
@@ -179,7 +183,9 @@ def test_a_watch_on_a_range_wider_than_the_users_permission_is_denied(
 
 
 @pytest.mark.parametrize("range_end", [b"\x00", b"t", b"shared0"])
-def test_a_range_never_reads_more_than_was_granted(guarded: Guarded, range_end: bytes) -> None:
+def test_a_range_read_wider_than_the_users_permission_is_denied(
+    guarded: Guarded, range_end: bytes
+) -> None:
     request = rpc.RangeRequest(key=SHARED, range_end=range_end)
     for serializable in (False, True):
         request.serializable = serializable

@@ -128,7 +128,7 @@ def test_a_member_with_only_the_public_key_verifies_jwts_but_refuses_logins(keys
         assert put(client, (("token", token),)) is None
 
 
-def test_pykvctl_does_not_retry_a_token_that_it_cannot_replace(keys: Path) -> None:
+def test_pykvctl_given_an_outdated_jwt_by_flag_fails_instead_of_retrying(keys: Path) -> None:
     option = f"--auth-token=jwt,sign-method=ES256,priv-key={keys}/private"
     with running(PYKVD, (*FLAGS, option)) as server, Client(server.endpoint) as client:
         enable_auth(client)

@@ -56,7 +56,7 @@ CHANGES = {
 }
 
 
-def test_an_open_watch_stream_accepts_new_watches_after_token_expiry_until_its_user_changes(site):
+def test_watch_stream_with_an_expired_token_accepts_new_watches_until_its_user_is_modified(site):
     streams = {}
     try:
         for name in (*CHANGES, "untouched"):

@@ -218,7 +218,9 @@ def test_backup_commands_with_invalid_arguments_print_an_error_and_create_no_dat
     assert not (tmp_path / "x").exists()
 
 
-def test_prune_with_dry_run_reports_what_would_be_removed(backups: Backups) -> None:
+def test_backup_prune_dry_run_prints_the_count_and_size_of_objects_it_would_remove(
+    backups: Backups,
+) -> None:
     backups.archived()
     told = backups("backup", "prune", backups.place, "--keep=7d", "--dry-run")
     assert told == "0 objects (0 B) would be removed\n"

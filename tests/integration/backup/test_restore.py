@@ -47,7 +47,7 @@ def test_a_restore_has_the_roles_and_leases_of_the_chosen_time(site: Site) -> No
         assert (client.auth.roles(), client.get("key")) == (["early", "late"], None)
 
 
-def test_restoring_a_revision_older_than_the_first_snapshot_requires_accepting_later_auth(
+def test_restoring_a_revision_older_than_the_first_snapshot_requires_the_later_auth_flag(
     site: Site,
 ) -> None:
     with site.serving("one", backup_to="") as client:
@@ -160,7 +160,7 @@ def test_the_manual_documents_what_a_restore_keeps_of_every_store_table() -> Non
     assert [each for each in TABLES if f"`{each}`" not in section] == []
 
 
-def test_archive_read_is_ambiguous_once_both_the_original_and_its_restored_copy_write(
+def test_reading_an_archive_raises_if_the_original_and_the_restored_cluster_both_wrote_to_it(
     site: Site,
 ) -> None:
     with site.serving("one") as client:

@@ -273,7 +273,7 @@ def test_switching_to_a_new_backup_timeline_during_shutdown_logs_no_archive_fail
     assert (len(timelines(site)), "could not archive" in caplog.text) == (2, False)
 
 
-def test_restarted_member_that_lacks_archived_data_sets_its_metric_before_the_periodic_check(
+def test_member_missing_backed_up_data_reports_it_in_metrics_right_after_a_restart(
     site, monkeypatch
 ):
     with site.serving("empty"):

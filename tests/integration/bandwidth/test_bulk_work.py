@@ -45,7 +45,7 @@ def run(site, work, rate=RATE, **load):
 
 @pytest.mark.in_ci("catch-up", "compact")
 @pytest.mark.parametrize("job", JOBS)
-def test_a_bulk_job_writes_to_disk_in_small_slices(site, job):
+def test_bulk_maintenance_jobs_spread_their_disk_writes_over_small_chunks(site, job):
     run(site, JOBS[job](site))
 
 

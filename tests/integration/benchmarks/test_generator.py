@@ -51,7 +51,9 @@ def test_too_short_responses_fail_the_benchmark(generator: Generator, server: Se
         )
 
 
-def test_a_stopped_server_fails_the_benchmark(generator: Generator, server: Server) -> None:
+def test_the_load_generator_raises_a_benchmark_error_if_its_server_has_stopped(
+    generator: Generator, server: Server
+) -> None:
     server.stop()
 
     with pytest.raises(BenchmarkError, match=r"[Cc]onnect"):

@@ -27,11 +27,11 @@ FILES = {
 
 #: CI runs these through each intermediary with the blocking client. All other cases are `long`.
 IN_CI = {
-    "test_keys_live_as_long_as_their_lease",
+    "test_leaving_a_leases_with_block_revokes_the_lease_and_deletes_its_keys",
     "test_a_watch_delivers_creations_updates_and_deletions_with_previous_values",
     "test_a_watch_from_a_past_revision_replays_history_and_then_follows",
     "test_many_watches_on_one_client_each_get_their_own_event",
-    "test_a_lock_has_one_holder",
+    "test_threads_contending_for_a_lock_exclude_each_other_and_get_rising_fencing_tokens",
     "test_the_next_candidate_leads_after_the_leader_resigns",
     "test_a_barrier_blocks_waiters_until_it_is_released",
     "test_a_queue_delivers_each_item_once_in_fifo_order",
@@ -41,7 +41,7 @@ IN_CI = {
 MENDED = {
     Intermediary.GRPC_PROXY: {
         "test_a_watch_raises_unavailable_if_its_server_stays_down",
-        "test_a_mirror_and_a_registration_recover_after_a_server_restore",
+        "test_a_prefix_mirror_and_a_service_registration_recover_after_a_server_restore",
     },
     Intermediary.ETCD_PROXY: {
         "test_a_watch_raises_unavailable_if_its_server_stays_down",
@@ -66,10 +66,10 @@ LEFT_OUT = {
         "test_put_many_takes_values_as_large_as_put_and_reports_partial_writes": (
             "the proxy's own size limit raises ResourceExhausted"
         ),
-        "test_history_lists_the_changes_of_a_key_and_undo_reverts_the_last": (
+        "test_key_history_lists_puts_and_deletes_and_undo_reverts_the_latest_change": (
             "the proxy lacks pykvd's Timeline: changes have no time"
         ),
-        "test_history_and_undo_cannot_reach_before_a_compaction": (
+        "test_key_history_starts_at_the_compaction_and_undo_of_a_compacted_change_raises": (
             "without Timeline `revision_at` raises Unimplemented"
         ),
         "test_a_compaction_while_a_watch_is_disconnected_raises_compacted": (

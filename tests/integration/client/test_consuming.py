@@ -226,7 +226,7 @@ def test_prefix_mirror_calls_on_change_even_if_decoded_values_do_not_support_equ
 
 
 @pytest.mark.filterwarnings("ignore::pytest.PytestUnhandledThreadExceptionWarning")
-def test_a_mirror_whose_callback_is_cancelled_goes_stale_and_reports_the_failure(
+def test_a_prefix_mirror_goes_stale_and_reports_it_if_its_callback_raises_cancelled_error(
     make, client, name
 ):
     threads = []

@@ -33,7 +33,7 @@ def test_text_and_json_helpers_round_trip_and_refuse_invalid_values(client, name
         client.put_json(name, float("nan"))
 
 
-def test_a_namespace_shows_and_changes_only_its_own_keys(client, name):
+def test_a_namespaced_client_sees_and_changes_only_keys_under_its_prefix(client, name):
     for outside in (f"{name}app.", f"{name}app0"):
         client.put(outside, "outside")
     view = client.namespace(name).namespace("app/")

@@ -440,7 +440,7 @@ async def test_an_exception_in_a_with_block_is_not_replaced_by_a_failed_release(
 
 @pytest.mark.in_ci("pykvd-*")
 @pytest.mark.parametrize("column", [in_an_outage, after_the_client_has_closed])
-async def test_with_block_exit_without_a_connection_logs_or_raises_depending_on_the_recipe(
+async def test_leaving_a_with_block_while_disconnected_logs_or_raises_as_each_recipe_specifies(
     own_server, db, column, caplog
 ):
     stacks, lock = await entered_blocks(db, "finished"), db.lock("explicit")

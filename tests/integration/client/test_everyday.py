@@ -57,7 +57,7 @@ def test_compare_and_swap_accepts_an_expected_value_or_an_earlier_read(db):
         db.compare_and_swap("other", db.get("k"), "")
 
 
-def test_touch_changes_the_expiry_of_one_key_only(db):
+def test_touch_sets_the_ttl_of_a_key_without_affecting_keys_written_in_the_same_batch(db):
     assert (db.ttl("a"), db.touch("a", 30), db.get("a")) == (None, False, None)
     db.put_many({"a": "1", "b": "2"}, ttl=timedelta(minutes=10))
     db.put("c", "3")
@@ -152,7 +152,7 @@ def test_the_convenience_calls_work_within_a_users_prefix_and_are_denied_outside
                 call("/other")
 
 
-def test_history_lists_the_changes_of_a_key_and_undo_reverts_the_last(db, kind):
+def test_key_history_lists_puts_and_deletes_and_undo_reverts_the_latest_change(db, kind):
     began = datetime.now(UTC) - timedelta(seconds=2)
     made = [db.put("k", "1").revision, db.put("k", "2").revision, db.delete("k").revision]
     history = db.history("k")
@@ -205,7 +205,7 @@ def test_history_and_undo_work_while_a_watch_on_a_future_revision_is_open(db):
         assert db.undo("k", prefix=True, timeout=5).changes[0].before.value == b"v"
 
 
-def test_undo_of_a_prefix_overwrites_no_later_change(db):
+def test_undo_of_a_prefix_deletion_skips_keys_that_were_written_again_since(db):
     mapping = {f"p/{number:03}": str(number) for number in range(300)}
     db.put_many({**mapping, "p/deleted before": "", "outside": ""})
     db.delete("p/deleted before")
@@ -236,7 +236,9 @@ def test_undo_of_a_prefix_overwrites_no_later_change(db):
         db.undo("outside")
 
 
-def test_history_and_undo_cannot_reach_before_a_compaction(make, own_server, kind):
+def test_key_history_starts_at_the_compaction_and_undo_of_a_compacted_change_raises(
+    make, own_server, kind
+):
     db = make(own_server.endpoint)
     db.put_many({"k": "1", "p/a": ""})
     base = db.get("k")

@@ -222,7 +222,7 @@ async def test_a_failed_dial_whose_callers_were_cancelled_reports_no_asyncio_err
     assert not reports
 
 
-def test_a_connection_that_fails_says_why(make: Making) -> None:
+def test_a_dial_timeout_raises_unavailable_with_the_endpoint_and_a_reason(make: Making) -> None:
     with socket.socket() as silent:
         silent.bind(("127.0.0.1", 0))
         silent.listen()
@@ -231,7 +231,7 @@ def test_a_connection_that_fails_says_why(make: Making) -> None:
             client.get("k", timeout=0.5)
 
 
-def test_an_event_loop_timer_that_fires_early_still_counts_as_the_deadline() -> None:
+def test_async_call_raises_deadline_exceeded_even_if_the_loops_timer_fires_early() -> None:
     """The timers of uvloop do, and those of Windows' loop."""
     library = importlib.import_module("asyncio" if sys.platform == "win32" else "uvloop")
 

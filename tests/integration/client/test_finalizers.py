@@ -78,7 +78,9 @@ USES = [
 
 
 @pytest.mark.parametrize("use", USES)
-def test_no_python_finalizer_runs_when_used_client_objects_are_freed(client, name, tmp_path, use):
+def test_garbage_collecting_properly_used_client_objects_runs_no_python_finalizer(
+    client, name, tmp_path, use
+):
     names = {"pykvd": pykvd, "get": get, "nested": nested}
     names |= {"db": client, "name": name, "path": tmp_path / "db"}
     with finalizers() as found:
@@ -127,7 +129,7 @@ def test_garbage_collecting_many_open_watches_starts_only_one_cleanup_thread(
     assert [each.closed for each in sources] == [False] + [True] * 19
 
 
-def test_a_watch_that_is_open_at_the_exit_starts_no_thread(server):
+def test_a_watch_left_open_at_interpreter_exit_starts_no_cleanup_thread(server):
     program = "import _thread, sys, pykvd; db = pykvd.Client(sys.argv[1]); db.get('k'); "
     program += "_thread.start_new_thread = print; watch = db.watch('k'); sys.db = db"
     command = [sys.executable, "-c", program, server.endpoint]

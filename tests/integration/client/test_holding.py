@@ -34,7 +34,7 @@ def test_a_holder_notices_that_its_lock_or_election_key_was_deleted(client, name
     assert client.count(f"{name}/", prefix=True) == 0
 
 
-def test_a_lock_block_that_ends_right_after_its_key_is_deleted_raises_lease_lost(
+def test_a_with_block_raises_lease_lost_if_its_lock_key_was_deleted_just_before_its_end(
     client, name, recipe, lease
 ):
     holder = getattr(client, recipe)(name, lease=lease, on_lost="raise")

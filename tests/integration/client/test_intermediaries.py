@@ -79,7 +79,9 @@ def test_watches_and_writes_survive_a_proxys_limit_of_1000_requests_per_connecti
 @pytest.mark.in_ci("nginx-n1")
 @pytest.mark.parametrize("hung", NAMES)
 @pytest.mark.parametrize("clients", PASS_OVER_HUNG_MEMBERS, indirect=True)
-def test_watches_leases_and_locks_outlast_a_hung_member(cluster, clients, name, hung):
+def test_watches_leases_and_locks_through_a_proxy_survive_a_hung_member(
+    cluster, clients, name, hung
+):
     first, second = clients
     watches = [(key, client.watch(name + key)) for client in clients for key in KEYS]
     leases = [client.lease(TTL) for client in clients]

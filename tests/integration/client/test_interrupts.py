@@ -95,7 +95,9 @@ WORKS = {
 
 
 @pytest.mark.parametrize("recipe", WORKS)
-def test_an_interrupt_at_any_line_of_a_recipe_block_leaks_no_key_or_lease(client, name, recipe):
+def test_interrupting_the_with_block_of_a_lock_or_other_recipe_leaks_no_key_or_lease(
+    client, name, recipe
+):
     work = WORKS[recipe](client, name)
     leases = set(client.leases())
     client.put("jobs/1", "")
@@ -133,7 +135,7 @@ def test_an_interrupt_at_any_line_of_acquire_or_release_leaves_no_lock_key(clien
         wait_until(lambda: not client.count(name, prefix=True), f"the release after {error!r}", 10)
 
 
-def test_an_interrupt_at_any_line_of_register_leaves_no_key(client, name):
+def test_an_interrupt_at_any_line_of_a_service_registration_leaves_no_key_behind(client, name):
     made = []
     for error in everywhere(lambda: made.append(client.register(name, ttl=600))):
         wait_until(lambda: not client.get(name), f"the deletion after {error!r}", 10)
@@ -160,7 +162,7 @@ def test_an_interrupted_call_inside_a_lock_block_leaves_the_connection_usable(cl
         assert_renews(client)
 
 
-def test_an_interrupted_call_that_reads_the_shared_socket_leaves_it_usable(client, name):
+def test_the_client_stays_usable_after_an_interrupt_at_any_line_of_a_get(client, name):
     client.get(name)
     for _ in everywhere(lambda: client.get(name)):
         assert client.get(name, timeout=10) is None

@@ -15,7 +15,9 @@ if TYPE_CHECKING:
     from tests.integration.client.blocked import Making
 
 
-def test_keys_live_as_long_as_their_lease(client: Client, name: str) -> None:
+def test_leaving_a_leases_with_block_revokes_the_lease_and_deletes_its_keys(
+    client: Client, name: str
+) -> None:
     with client.lease(30) as lease:
         client.put(name, "", lease=lease)
         info = lease.info(keys=True)
@@ -80,7 +82,9 @@ def test_a_kept_alive_lease_is_reported_lost_when_the_server_stays_down(
     wait_until(lambda: not lease.alive, "the loss to be noticed")
 
 
-def test_a_lease_survives_a_restart(make: Making, own_server: Server, name: str) -> None:
+def test_a_kept_alive_lease_and_its_key_survive_a_server_kill_and_restart(
+    make: Making, own_server: Server, name: str
+) -> None:
     client = make(own_server.endpoint)
     with client.lease(10) as lease:
         client.put(name, "", lease=lease)

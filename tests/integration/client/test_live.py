@@ -44,7 +44,7 @@ def unreachable(members):
 # Mirrors
 
 
-def test_a_mirror_tracks_a_prefix_and_reports_changes_to_its_callback(client, name):
+def test_a_prefix_mirror_follows_writes_and_reports_the_changes_to_its_callback(client, name):
     client.put(f"{name}a", "1")
     reports = []
     with client.mirror(name, decode=json.loads, on_change=reports.append) as mirror:
@@ -67,7 +67,7 @@ def test_a_mirror_tracks_a_prefix_and_reports_changes_to_its_callback(client, na
 
 
 @pytest.mark.in_ci("pykvd")
-def test_readers_of_a_mirror_never_see_half_a_transaction(server, name):
+def test_readers_of_a_prefix_mirror_never_see_a_partly_applied_transaction(server, name):
     def move(client):
         for number in range(200):
             old, new = f"{name}{number}/", f"{name}{number + 1}/"
@@ -101,7 +101,9 @@ def test_a_prefix_mirror_goes_stale_above_max_bytes_and_recovers_when_the_data_s
         wait_until(lambda: not mirror.stale, "it to follow again")
 
 
-def test_mirror_callbacks_run_under_the_trace_function_that_coverage_tools_install(server, name):
+def test_prefix_mirror_callbacks_run_under_the_trace_function_that_coverage_tools_install(
+    server, name
+):
     traced, before = set(), threading.gettrace()
 
     def decode(value):
@@ -120,7 +122,9 @@ def test_mirror_callbacks_run_under_the_trace_function_that_coverage_tools_insta
         threading.settrace(before)
 
 
-def test_a_mirror_starts_over_after_a_compaction(own_server, caplog):
+def test_a_prefix_mirror_that_lags_behind_a_compaction_reloads_and_reports_the_differences(
+    own_server, caplog
+):
     """Its callback holds it up until its backlog is dropped and the history is compacted."""
     entered, go_on, seen = threading.Event(), threading.Event(), {}
 
@@ -148,7 +152,9 @@ def test_a_mirror_starts_over_after_a_compaction(own_server, caplog):
 
 
 @pytest.mark.in_ci("pykvd-*")
-def test_a_mirror_and_a_registration_recover_after_a_server_restore(make, own_server):
+def test_a_prefix_mirror_and_a_service_registration_recover_after_a_server_restore(
+    make, own_server
+):
     client, reports = make(own_server.endpoint, timeout=30), []
     client.put("m/kept", "old")
     with restored_afterwards(own_server):
@@ -170,7 +176,9 @@ def test_a_mirror_and_a_registration_recover_after_a_server_restore(make, own_se
 # Registrations
 
 
-def test_a_registration_is_rewritten_after_its_lease_or_key_is_lost(make, server, name):
+def test_a_service_registration_rewrites_its_key_after_a_deletion_or_lease_revocation(
+    make, server, name
+):
     client, other = make(server.endpoint), make(server.endpoint)
     with client.register(name, "first", ttl=2) as registration:
         registration.update("second")
@@ -241,7 +249,7 @@ class Job:
         return "finished"
 
 
-def test_a_function_given_to_client_lead_runs_on_another_client_when_leadership_is_lost(
+def test_a_leader_only_function_moves_to_another_client_when_its_election_key_is_deleted(
     make, server, name
 ):
     admin = make(server.endpoint)
@@ -262,7 +270,7 @@ def test_a_function_given_to_client_lead_runs_on_another_client_when_leadership_
     wait_until(lambda: admin.count(f"{name}/", prefix=True) == 0, "both to resign")
 
 
-def test_client_lead_resigns_if_its_function_raises_and_stops_it_if_the_client_closes(
+def test_leader_only_function_that_raises_resigns_and_closing_the_client_stops_the_function(
     make, server, name
 ):
     client = make(server.endpoint)
@@ -277,7 +285,9 @@ def test_client_lead_resigns_if_its_function_raises_and_stops_it_if_the_client_c
 
 
 @pytest.mark.in_ci("pykvd-*")
-def test_client_lead_reruns_its_function_after_a_compaction_and_a_server_restore(make, own_server):
+def test_a_leader_only_function_is_run_again_after_a_compaction_and_a_server_restore(
+    make, own_server
+):
     client = make(own_server.endpoint, timeout=30)
     with restored_afterwards(own_server):
         job = Job(make, client, "job", ttl=3)
@@ -291,7 +301,7 @@ def test_client_lead_reruns_its_function_after_a_compaction_and_a_server_restore
 
 @pytest.mark.in_ci("pykvd-*")
 @pytest.mark.interop
-def test_an_isolated_leaders_work_stops_before_another_client_leads(make, three, name):  # noqa: F811
+def test_partitioned_election_leader_stops_work_before_another_wins(make, three, name):  # noqa: F811
     """The first loses its only member, which also led the cluster."""
     leader = three.leader()
     others = [each.endpoint for each in three if each is not leader]

@@ -98,7 +98,7 @@ def test_taking_a_queue_item_costs_the_same_in_short_and_long_queues(
 
 
 @pytest.mark.parametrize("count", [4000, pytest.param(100_000, marks=pytest.mark.long)])
-async def test_put_waits_for_at_most_1000_expiries_when_thousands_of_queue_delays_end_at_once(
+async def test_a_put_is_not_starved_when_thousands_of_delayed_queue_jobs_become_due_at_once(
     tmp_path, count
 ):
     """The writer shares the member's loop, so no thread's luck decides what passes it."""
@@ -164,7 +164,7 @@ def test_a_queue_can_be_drained_while_the_store_is_at_its_quota(tmp_path):
             queue.put("", delay=5)
 
 
-def test_locks_on_a_full_store_use_a_limited_reserve_and_work_again_after_compaction(tmp_path):
+def test_locks_work_over_the_storage_quota_until_a_reserve_is_spent_and_after_compaction(tmp_path):
     def use_up():
         for _ in range(100):
             with client.lock("x" * 20_000):

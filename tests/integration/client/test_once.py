@@ -86,7 +86,9 @@ def test_retried_lease_grant_returns_a_live_lease_if_the_first_attempts_lease_wa
     assert [db.lease(600).id] == db.leases()
 
 
-def test_a_write_whose_response_was_too_large_to_keep_is_not_executed_again(served, lossy, db):
+def test_retry_of_a_write_whose_response_was_too_large_to_cache_raises_instead_of_reapplying(
+    served, lossy, db
+):
     for number in range(5):
         db.put(f"k{number}", bytes(1_000_000))
     lossy.meanwhile = lambda: db.put("k0", "later")

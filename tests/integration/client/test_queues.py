@@ -79,7 +79,7 @@ def test_queue_get_needs_permission_only_on_the_queues_own_prefix(app, name):
         app.queue("foreign").get(blocking=False)
 
 
-def test_queue_items_can_be_delayed_and_a_claim_guards_a_transaction(app, name):
+def test_queue_claim_skips_a_delayed_job_and_can_be_the_condition_of_a_transaction(app, name):
     view = app.namespace(f"app/{name}")
     queue = view.queue("q")
     queue.put("later", delay=600)
@@ -105,7 +105,7 @@ def test_a_failing_item_that_cannot_be_dead_lettered_does_not_block_the_queue(ap
         assert item == b"good"
 
 
-def test_workers_that_compete_get_each_item_once(app, name):
+def test_concurrent_queue_workers_claim_each_job_exactly_once(app, name):
     view = app.namespace(f"app/{name}")
     view.txn().then(*(put(f"q/{number}", str(number)) for number in range(24))).commit()
 
@@ -281,9 +281,7 @@ def test_a_priority_queue_keeps_its_order_with_producers_of_this_and_an_earlier_
 
 
 @pytest.mark.parametrize("way", ["queue", "priority_queue"])
-def test_a_queue_item_restored_by_undo_is_waiting_and_neither_claimed_nor_delayed(
-    client, name, way
-):
+def test_a_deleted_delayed_queue_job_restored_by_undo_is_available_at_once(client, name, way):
     queue = getattr(client, way)(name)
     key = queue.put("a", delay=600) if way == "queue" else queue.put("a", 1, delay=600)
     client.delete(key)

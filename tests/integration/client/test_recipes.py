@@ -28,7 +28,9 @@ def waiters(client: Client, name: str) -> int:
     return client.count(f"{name}/", prefix=True)
 
 
-def test_a_lock_has_one_holder(client: Client, name: str) -> None:
+def test_threads_contending_for_a_lock_exclude_each_other_and_get_rising_fencing_tokens(
+    client: Client, name: str
+) -> None:
     fences = []
     leases = set(client.leases())
 
@@ -280,7 +282,7 @@ def test_a_priority_queue_delivers_by_priority_and_then_in_fifo_order(
         queue.get(timeout=0.2)
 
 
-def test_waiting_can_be_ended_by_closing_the_client(
+def test_closing_a_client_makes_its_blocked_lock_acquire_raise_and_removes_the_waiter_key(
     make: Making, server: Server, name: str
 ) -> None:
     client = make(server.endpoint)

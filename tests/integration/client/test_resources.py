@@ -36,7 +36,9 @@ def sockets() -> int:
 
 
 @pytest.mark.in_ci("pykvd-*")
-def test_many_threads_share_a_client(client: Client, name: str) -> None:
+def test_many_threads_on_one_client_each_read_and_watch_their_own_writes(
+    client: Client, name: str
+) -> None:
     def work(number: int) -> list[bytes]:
         seen = []
         with client.watch(f"{name}{number}") as watch:

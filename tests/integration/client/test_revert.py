@@ -20,7 +20,7 @@ def app(client, name):
     return client.namespace(name)
 
 
-def test_revert_restores_any_random_history_and_can_itself_be_reverted(app):
+def test_revert_restores_the_keys_of_any_past_revision_and_can_itself_be_reverted(app):
     rng, states = Random(0), {}
     keys = [bytes([a, b]) + end for a in b"\0a\xff" for b in range(150) for end in (b"", b"\0")]
     for _ in range(12):
@@ -181,7 +181,7 @@ def test_revert_splits_batches_to_the_clients_size_limit_or_names_the_large_key(
     assert values(app) == MANY | {b"large": b"bad"}
 
 
-def test_revert_with_prune_deletes_newer_keys_first_to_fit_a_prefix_quota(make):
+def test_prefix_revert_at_a_key_quota_succeeds_if_prune_deletes_the_keys_created_since(make):
     with running(PYKVD) as server:
         db = make(server.endpoint)
         db.quotas.set("app/", max_keys=len(MANY))

@@ -148,7 +148,7 @@ async def test_async_client_warns_if_a_snapshot_download_is_never_read(server):
         "client.maintenance.snapshot().close(); int('bad')",
     ],
 )
-def test_txn_claim_or_snapshot_left_unused_by_an_exception_emits_no_runtime_warning(
+def test_a_txn_or_snapshot_left_unused_because_of_an_exception_emits_no_never_used_warning(
     server, client, statement
 ):
     async def main():
@@ -187,7 +187,7 @@ def test_passing_a_path_to_snapshot_raises_and_suggests_save_snapshot(client):
         client.maintenance.snapshot(Path("backup.db"))
 
 
-def test_restoring_a_tiny_file_fails_as_too_short(tmp_path):
+def test_restoring_a_snapshot_file_of_a_few_bytes_fails_as_too_short(tmp_path):
     (tmp_path / "tiny").write_text("oops")
     with pytest.raises(RestoreError, match=r"(?s)seek .*: invalid argument.*too short"):
         restore_snapshot(tmp_path / "tiny", Target(data_dir=tmp_path / "new"))

@@ -21,7 +21,7 @@ async def test_an_async_scan_resumes_without_skipping_keys_after_a_cancelled_ste
         assert [each.value async for each in scan] == [b"b", b"c"]
 
 
-def test_a_failed_scan_raises_each_time(client, name):
+def test_a_paged_scan_whose_revision_was_compacted_raises_on_every_further_step(client, name):
     client.put_many({name + each: each for each in "ab"})
     scan = client.scan(name, prefix=True, page_size=1)
     next(scan)

@@ -95,7 +95,7 @@ def test_a_lock_acquired_in_one_thread_can_be_released_in_another(client, name):
     assert client.count(name, prefix=True) == 0
 
 
-def test_threads_sharing_one_claim_and_one_barrier_object_get_distinct_queue_items(client, name):
+def test_threads_sharing_one_queue_claim_object_each_get_a_different_job(client, name):
     queue = client.queue(f"{name}jobs")
     claim, barrier = queue.claim(timeout=20), client.double_barrier(name, 3)
 
@@ -216,7 +216,7 @@ async def test_an_election_leader_can_campaign_again_inside_asyncio_wait_for_wit
             assert (await election.leader()).value == value
 
 
-async def test_a_holder_may_start_a_task_that_waits_for_its_lock(server, name):
+async def test_a_task_started_by_a_lock_holder_waits_for_the_lock_instead_of_raising(server, name):
     async with AsyncClient(server.endpoint) as client:
         lock = client.lock(name)
         await lock.acquire()
@@ -436,7 +436,9 @@ BLOCKS = {
 
 @pytest.mark.parametrize("fails", [False, True])
 @pytest.mark.parametrize("method", BLOCKS)
-def test_entering_a_recipe_block_calls_an_overridden_acquire_method(client, name, method, fails):
+def test_entering_a_lock_or_other_recipes_with_block_calls_an_overridden_acquire_method(
+    client, name, method, fails
+):
     manager, seen = BLOCKS[method](client, name), []
     original = getattr(manager, method)
 
@@ -457,7 +459,9 @@ ENDS = {"acquire": "release", "campaign": "resign", "enter": "leave"}
 
 
 @pytest.mark.parametrize("method", BLOCKS)
-def test_leaving_a_recipe_block_calls_an_overridden_release_method(make, server, name, method):
+def test_leaving_a_lock_or_other_recipes_with_block_calls_an_overridden_release_method(
+    make, server, name, method
+):
     client = make(server.endpoint)
     manager = BLOCKS[method](client, name)
     kind = type(getattr(manager, "_target", manager))
@@ -492,7 +496,9 @@ async def test_a_with_block_releases_its_lock_even_if_an_overridden_release_does
 
 
 @pytest.mark.parametrize("method", BLOCKS)
-async def test_an_async_method_can_be_mocked_with_its_signature(server, name, method):
+async def test_acquire_methods_of_async_recipes_can_be_mocked_with_autospec_and_awaited(
+    server, name, method
+):
     async with AsyncClient(server.endpoint) as client:
         manager = BLOCKS[method](client, name)
         kind = type(manager)

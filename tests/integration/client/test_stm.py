@@ -195,7 +195,7 @@ def test_stm_reruns_if_a_read_key_is_created_or_deleted_unless_read_committed(
 
 
 @pytest.mark.parametrize("level", LEVELS)
-def test_prefetched_keys_are_read_before_the_function_runs(
+def test_stm_reads_prefetched_keys_before_running_the_transaction_function(
     runs: Runs, other: Client, name: str, level: Isolation
 ) -> None:
     keys = [name + letter for letter in "abc"]

@@ -140,7 +140,9 @@ def test_a_wrong_tls_server_name_is_refused_and_the_right_name_accepted(
     make(secure.url, tls=right).get("k")
 
 
-def test_verification_can_be_switched_off(make: Making, secure: SecureServer, tls: TLS) -> None:
+def test_a_tls_client_with_verify_off_connects_without_a_trusted_ca(
+    make: Making, secure: SecureServer, tls: TLS
+) -> None:
     make(secure.url, tls=TLS(cert=tls.cert, key=tls.key, verify=False)).get("k")
 
 

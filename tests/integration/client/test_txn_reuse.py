@@ -29,7 +29,7 @@ def verdicts(client, guard):
 
 @pytest.mark.parametrize("prefix", ["", "shop/"])
 @pytest.mark.parametrize("what", HOLDERS)
-def test_txn_guard_from_lock_held_gives_the_same_result_under_any_client_key_prefix(
+def test_a_lock_ownership_compare_gives_the_same_result_in_clients_of_any_namespace(
     client, name, what, prefix
 ):
     holder = HOLDERS[what](client.namespace(prefix) if prefix else client, name)
@@ -79,7 +79,9 @@ def test_nesting_a_txn_built_for_another_key_namespace_emits_a_runtime_warning(c
 
 
 @pytest.mark.parametrize("method", ["when", "then", "otherwise"])
-def test_extending_a_committed_transaction_warns(client, name, method):
+def test_adding_to_a_committed_txn_warns_that_another_commit_repeats_its_writes(
+    client, name, method
+):
     txn = client.txn().then(get(name))
     assert txn.commit()
     txn.then(put(name, ""))  # it had no write to repeat

@@ -343,7 +343,7 @@ def test_an_ambiguous_undo_suggests_a_revert_that_restores_the_data(app, rescuer
     assert values(app) == DATA
 
 
-def test_a_complete_undo_gives_no_warning_even_when_repeated(app, recwarn):
+def test_undo_that_restores_all_deleted_keys_gives_no_warning_even_when_repeated(app, recwarn):
     with app.lock("lock", on_lost="ignore"):
         accident(app)
     app.put("new", "1")
@@ -465,7 +465,7 @@ def test_undo_restores_a_single_deleted_key_that_resembles_a_queue_job_or_lock_k
     ("earlier", "write"),
     [(cleared_jobs, a_job), (two_keys, an_empty_key), (two_keys, a_service)],
 )
-def test_undo_raises_ambiguous_undo_if_a_recipe_like_key_was_deleted_after_other_keys(
+def test_undo_raises_as_ambiguous_if_a_key_resembling_a_queue_job_or_lock_was_deleted_last(
     app, rescuer, earlier, write
 ):
     earlier(app)
@@ -478,7 +478,7 @@ def test_undo_raises_ambiguous_undo_if_a_recipe_like_key_was_deleted_after_other
     assert values(app) == had
 
 
-def test_undo_raises_and_names_the_revision_if_a_job_is_deleted_after_others_were_consumed(
+def test_undo_raises_and_names_the_revision_if_a_deleted_queue_job_may_have_been_consumed(
     app, rescuer
 ):
     cleared_jobs(app)
@@ -656,7 +656,7 @@ def test_undo_by_a_prefix_restricted_user_reports_restored_queue_jobs_that_lose_
         assert tenant.undo("/shop/", prefix=True).freed_early == [job]
 
 
-def test_the_history_of_a_prefix_summarises_each_revision(app, kind):
+def test_the_history_of_a_prefix_counts_created_changed_and_deleted_keys_per_revision(app, kind):
     app.put_many({"p/a": "1", "p/b": "2"})
     app.put("other", "")
     app.put("p/a", "3")

@@ -27,7 +27,9 @@ def shown():
         yield seen
 
 
-def test_acquiring_in_one_thread_and_releasing_in_a_pool_gives_no_warning(client, name, shown):
+def test_acquiring_a_semaphore_in_one_thread_and_releasing_it_in_another_gives_no_warning(
+    client, name, shown
+):
     def job(place):
         wait_until(lambda: client.count(name, prefix=True) == 3, "the dispatcher's wait")
         place.release()
@@ -41,7 +43,7 @@ def test_acquiring_in_one_thread_and_releasing_in_a_pool_gives_no_warning(client
     assert shown == []
 
 
-def test_campaigning_in_a_new_thread_each_time_gives_no_warning(client, name, shown):
+def test_repeated_election_campaigns_from_new_threads_give_no_warning(client, name, shown):
     warnings.simplefilter("always")
     election = client.election(name)
     for _ in range(2):
@@ -73,7 +75,7 @@ def test_embedded_server_with_a_relative_unix_peer_url_starts_without_a_warning(
     assert shown == []
 
 
-def test_adding_a_voter_to_a_lone_member_shows_its_warning_under_w_error(shown):
+def test_quorum_warning_on_adding_a_second_voter_does_not_raise_when_warnings_are_errors(shown):
     with pykvd.serve_cluster(1) as cluster, cluster.client() as client:
         assert client.cluster.add([f"http://127.0.0.1:{cluster[0].port}"]).id
     (warning,) = shown

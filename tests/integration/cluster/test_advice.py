@@ -148,7 +148,7 @@ def single() -> Iterator[Server]:
 @pytest.mark.parametrize(
     "damage", [damage_log, damage_page, *rarely(lose_log, lose_store, cut_store, zero_log)]
 )
-def test_following_the_advice_of_a_damaged_lone_member_restores_it(
+def test_a_single_member_with_damaged_files_recovers_by_the_advice_in_its_error(
     damage: Callable[[Path], None],
 ) -> None:
     with single() as server:

@@ -19,7 +19,9 @@ READS = 150
 
 
 @pytest.mark.quick
-def test_what_one_member_writes_the_others_read_at_once(three: Cluster) -> None:
+def test_a_put_through_any_member_is_immediately_readable_on_the_other_members(
+    three: Cluster,
+) -> None:
     for writer, reader in itertools.permutations(three, 2):
         value = f"{writer.name} to {reader.name}".encode()
         revision = put(writer, b"any", value)
@@ -28,7 +30,9 @@ def test_what_one_member_writes_the_others_read_at_once(three: Cluster) -> None:
         assert reply.kvs[0].mod_revision == reply.header.revision == revision
 
 
-def test_the_header_names_the_member_that_answers(three: Cluster) -> None:
+def test_response_headers_carry_the_responding_members_id_and_a_common_cluster_id(
+    three: Cluster,
+) -> None:
     headers = [member.call(RANGE, rpc_pb2.RangeRequest(key=b"x")).header for member in three]
     lists = [member.call(MEMBER_LIST).members for member in three]
     assert [header.member_id for header in headers] == [member.id for member in three]
@@ -97,7 +101,9 @@ def test_a_lease_granted_on_one_member_can_be_used_and_revoked_on_any_member(
     assert [remaining(member, lease) for member in three] == [-1] * 3
 
 
-def test_a_long_range_on_any_member_is_linearizable_and_of_one_revision(three: Cluster) -> None:
+def test_a_range_of_thousands_of_keys_on_any_member_sees_the_latest_write_and_all_keys(
+    three: Cluster,
+) -> None:
     """So long that it is read in several turns of the loop, after its read index."""
     keys, batch = 5200, 100
     for start in range(0, keys, batch):

@@ -35,7 +35,7 @@ async def write_until_compacted(cluster: Together, at_least: int) -> None:
     await eventually(compacted, "compactions")
 
 
-async def test_auto_compaction_runs_at_every_poll_while_space_is_short(
+async def test_auto_compaction_does_not_wait_for_its_interval_when_storage_space_is_short(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The interval alone would take an hour; the retention is kept all the same."""
@@ -58,7 +58,9 @@ async def test_auto_compaction_runs_at_every_poll_while_space_is_short(
 
 
 @pytest.mark.parametrize(("mode", "retention"), [("periodic", 0.2), ("revision", 3.0)])
-async def test_only_the_leader_compacts(tmp_path: Path, mode: str, retention: float) -> None:
+async def test_auto_compaction_runs_only_on_the_leader_and_continues_after_a_leader_change(
+    tmp_path: Path, mode: str, retention: float
+) -> None:
     async with together(tmp_path) as cluster:
         first = await cluster.leader()
         compactors = [

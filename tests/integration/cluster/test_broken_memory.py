@@ -116,7 +116,9 @@ def test_a_memory_error_during_apply_stops_the_member_and_is_reported_to_the_cal
             local.put("k", "v", lease=7)
 
 
-def test_a_request_that_fails_inside_raft_stops_the_member(monkeypatch):
+def test_a_memory_error_during_a_raft_log_append_fails_the_request_and_stops_the_member(
+    monkeypatch,
+):
     with pykvd.serve_cluster(1) as cluster, cluster[0].client() as client:
         log = type(node_of(cluster[0]).raft._raft.log)
         failing_once(monkeypatch, log, "append", MemoryError())
@@ -169,7 +171,7 @@ def test_a_memory_error_while_sending_a_refusal_is_logged_once(log):
     assert len(log()) == 1
 
 
-async def test_reads_are_served_immediately_if_scheduling_them_raises_memory_error(log):
+async def test_linearizable_reads_are_still_served_if_the_read_scheduler_raises_memory_error(log):
     scheduler = Mock(clock=itertools.count().__next__, submit=Mock(side_effect=MemoryError))
     raft, caller, asked = Mock(), Mock(done=False), asyncio.Event()
     reads = ReadQueue(raft, asked.set, scheduler)
@@ -204,7 +206,7 @@ def test_a_failed_thread_start_is_blamed_on_memory_only_if_memory_is_short(
         caplog.clear()
 
 
-def test_a_member_short_of_memory_is_not_ready_and_then_stops(monkeypatch):
+def test_a_member_that_stays_out_of_memory_fails_its_health_checks_and_then_stops(monkeypatch):
     with pykvd.serve() as server, Client(server.endpoint) as client:
         watch = node_of(server)._memory
         timeout, watch._timeout = watch._timeout, 600
@@ -235,7 +237,7 @@ async def test_an_embedded_member_stops_on_its_own_memory_error_but_not_on_the_a
     assert loop.get_exception_handler() is handler
 
 
-def test_a_start_without_memory_does_not_call_the_store_corrupt(monkeypatch):
+def test_an_allocation_failure_at_startup_is_not_reported_as_store_corruption(monkeypatch):
     with pykvd.serve() as server:
         server.stop()
         failing_once(monkeypatch, running, "Node", DecodeError("Arena alloc failed"))

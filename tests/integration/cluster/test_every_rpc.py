@@ -14,7 +14,7 @@ KEYS = 3000
 
 
 @pytest.mark.quick
-def test_every_method_is_answered_and_nothing_unexpected_is_logged():
+def test_calling_every_rpc_on_leader_and_follower_gets_responses_and_logs_nothing_unexpected():
     with clustered(flags=(*QUICK, *FLAGS, f"--max-txn-ops={KEYS}")) as cluster:
         cluster.start()
         members = cluster.followers()[0], cluster.leader()

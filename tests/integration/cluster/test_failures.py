@@ -50,17 +50,17 @@ def kill_in_turn(rounds: int, longest: float) -> None:
 
 
 @pytest.mark.quick
-def test_killing_each_member_in_turn_loses_nothing() -> None:
+def test_killing_each_member_in_turn_loses_no_acknowledged_write() -> None:
     kill_in_turn(1, 30 * ELECTION_TIMEOUT)  # the machine may be busy with other tests
 
 
 @pytest.mark.long
 @pytest.mark.parametrize("first", range(0, ROUNDS, ROUNDS_TOGETHER))
-def test_killing_each_member_in_turn_many_times_loses_nothing(first: int) -> None:
+def test_killing_each_member_in_turn_many_times_loses_no_acknowledged_write(first: int) -> None:
     kill_in_turn(min(ROUNDS_TOGETHER, ROUNDS - first), 3 * ELECTION_TIMEOUT)
 
 
-def test_a_paused_leader_answers_nothing_stale(three: Cluster) -> None:
+def test_a_paused_and_replaced_leader_serves_no_stale_read_after_it_resumes(three: Cluster) -> None:
     # etcd issue 20418: a leader that wakes up after its successor has written.
     old = three.leader()
     with Load(three, writers=3, readers=2) as load:
@@ -77,7 +77,9 @@ def test_a_paused_leader_answers_nothing_stale(three: Cluster) -> None:
     load.check()
 
 
-def test_a_leader_without_followers_acknowledges_nothing(three: Cluster) -> None:
+def test_a_leader_whose_followers_are_paused_stops_acknowledging_writes_and_steps_down(
+    three: Cluster,
+) -> None:
     leader, followers = three.leader(), three.followers()
     writers = 4
     with Load(three, writers=writers) as load:
@@ -107,7 +109,7 @@ def test_a_paused_follower_catches_up(three: Cluster) -> None:
     load.check()
 
 
-def test_all_members_killed_at_once_come_back_with_everything(three: Cluster) -> None:
+def test_killing_all_members_at_once_under_load_loses_no_acknowledged_write(three: Cluster) -> None:
     with Load(three) as load:
         load.wait_progress(200)
         for member in three:
@@ -118,7 +120,7 @@ def test_all_members_killed_at_once_come_back_with_everything(three: Cluster) ->
     load.check()
 
 
-def test_all_members_stopped_in_turn_come_back_with_everything(three: Cluster) -> None:
+def test_a_graceful_rolling_restart_under_load_loses_no_acknowledged_write(three: Cluster) -> None:
     with Load(three, watch=False) as load:
         load.wait_progress(50)
         for member in three:

@@ -45,7 +45,7 @@ def test_a_leader_paused_for_less_than_the_election_timeout_stays_leader(cluster
     assert cluster.leader() is leader
 
 
-def test_a_restarted_majority_elects_and_logs_its_connections(cluster):
+def test_two_of_three_members_restarted_elect_a_leader_and_log_their_peer_connections(cluster):
     for member in cluster:
         member.kill()
     majority = [cluster["n1"], cluster["n3"]]

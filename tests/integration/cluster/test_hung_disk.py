@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 
 
 @pytest.mark.slowness
-async def test_probes_log_and_metrics_name_the_file_whose_write_hangs(
+async def test_health_checks_logs_and_metrics_report_a_hanging_wal_write(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     async with together(tmp_path) as cluster:
@@ -59,7 +59,9 @@ async def test_probes_log_and_metrics_name_the_file_whose_write_hangs(
         assert await page("/readyz/disk?verbose") == "200 [+]disk ok\nok\n"
 
 
-async def test_membership_changes_count_only_members_whose_disks_work(tmp_path: Path) -> None:
+async def test_removing_a_healthy_member_is_refused_while_another_members_disk_hangs(
+    tmp_path: Path,
+) -> None:
     async with together(tmp_path, enable_v2=True) as cluster:
         leader = await cluster.leader()
         sick, sound = (name for name in NAMES if name != leader)

@@ -18,7 +18,7 @@ def lose(*members):
         member.wipe()
 
 
-def test_a_static_cluster_that_is_bootstrapped_again_refuses_an_old_disk():
+def test_a_rebootstrapped_cluster_with_the_same_id_refuses_a_member_with_the_old_data():
     with clustered() as cluster:
         cluster.start()
         one, two, old = cluster

@@ -57,7 +57,9 @@ def test_join_grows_one_member_to_three_and_readmits_a_wiped_member(forming: Clu
     assert sorted(by_name(forming)) == ["n1", "n2", "n3"]
 
 
-def test_a_member_at_a_wrong_address_is_not_added(forming: Cluster) -> None:
+def test_a_joining_member_with_an_unreachable_peer_url_is_not_added_and_logs_why(
+    forming: Cluster,
+) -> None:
     one, two, _ = forming
     one.start()
     two.flags = (*two.flags, "--initial-advertise-peer-urls=http://127.0.0.1:1")

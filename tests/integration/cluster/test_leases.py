@@ -33,7 +33,9 @@ def renew(member: Member, lease: int) -> int:
         return int(reply.TTL)
 
 
-def test_a_follower_renews_a_lease(three: Cluster) -> None:
+def test_a_lease_renewed_through_a_follower_outlives_its_ttl_and_expires_once_renewals_stop(
+    three: Cluster,
+) -> None:
     follower, other = three.followers()
     ttl = 2
     lease = grant(follower, ttl)
@@ -139,7 +141,9 @@ def renewals_received(member: Member) -> float:
 @pytest.mark.in_ci("renew_by_grpc-0", "renew_by_http-1")
 @pytest.mark.parametrize("workers", [0, 1])
 @pytest.mark.parametrize("renew_all", [renew_by_grpc, renew_by_http, renew_by_websocket])
-def test_a_backlog_of_renewals_is_answered_in_order(renew_all, workers):
+def test_lease_renewals_queued_at_a_follower_get_ordered_responses_after_the_leader_dies(
+    renew_all, workers
+):
     # The election timeout also sets how long the first renewals may wait for the last ones.
     flags = ("--election-timeout=30000", f"--workers={workers}")
     with ThreadPoolExecutor() as pool, clustered(flags=flags) as cluster:

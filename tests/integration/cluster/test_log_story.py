@@ -17,7 +17,7 @@ def logged(member: Member, **request: int) -> Any:
         return json.load(answer)
 
 
-def test_a_new_cluster_does_not_wait_for_an_election_timeout() -> None:
+def test_a_new_cluster_elects_its_first_leader_without_waiting_for_the_election_timeout() -> None:
     with clustered(flags=("--election-timeout=50000",)) as cluster:
         cluster.start()
         first = min(cluster, key=lambda member: member.id)
@@ -25,7 +25,7 @@ def test_a_new_cluster_does_not_wait_for_an_election_timeout() -> None:
         assert f"{first.name} ({first.id:x}) became leader at term 2" in first.messages()
 
 
-def test_the_log_tells_who_leads_and_who_is_missing() -> None:
+def test_members_log_the_elected_leader_its_loss_and_the_unreachable_peers() -> None:
     with clustered() as cluster:
         cluster.start()
         leader = cluster.leader()

@@ -134,7 +134,7 @@ def check_learner(learner: Member) -> None:
 
 
 @pytest.mark.long
-def test_a_member_is_added_and_removed_as_a_voter(three: Cluster) -> None:
+def test_an_added_voter_serves_writes_and_exits_cleanly_when_it_is_removed(three: Cluster) -> None:
     follower = three.followers()[0]
     newcomer = three.newcomer("n4")
     try:
@@ -185,7 +185,9 @@ def test_removing_promoting_or_updating_an_unknown_member_fails_as_not_found(
         assert member.ask(MEMBER_UPDATE, update) == missing
 
 
-def test_updates_change_the_peer_urls_of_one_member(three: Cluster) -> None:
+def test_member_update_changes_peer_urls_and_refuses_a_url_of_another_member(
+    three: Cluster,
+) -> None:
     leader, follower = three.leader(), three.followers()[0]
     taken = rpc_pb2.MemberUpdateRequest(ID=follower.id, peerURLs=[leader.peer_url])
     assert leader.ask(MEMBER_UPDATE, taken) == Failure(
@@ -219,7 +221,9 @@ def test_a_voter_cannot_be_promoted(three: Cluster) -> None:
 
 @pytest.mark.in_ci("n1")
 @pytest.mark.parametrize("name", NAMES)
-def test_leadership_moves_to_any_member(three: Cluster, name: str) -> None:
+def test_move_leader_under_load_transfers_leadership_to_any_member_without_losing_writes(
+    three: Cluster, name: str
+) -> None:
     leader, target = three.leader(), three[name]
     with Load(three, writers=2, watch=False) as load:
         load.wait_progress(20)

@@ -88,7 +88,9 @@ def test_write_whose_response_exceeds_free_memory_returns_an_error_but_applies_e
         for limit in LIMITS
     ],
 )
-def test_a_member_whose_memory_fills_up_says_so_and_ends(role, limit):
+def test_a_member_that_runs_out_of_memory_exits_with_a_fatal_log_line_and_a_ulimit_hint(
+    role, limit
+):
     with clustered(["n1"] if role == "alone" else ["n1", "n2", "n3"]) as cluster:
         cluster.start()
         member = cluster.followers()[0] if role == "follower" else cluster.leader()

@@ -96,7 +96,7 @@ def test_snapshot_downloads_beyond_the_limit_wait_for_a_free_slot(form: str) -> 
         assert is_whole(client.snapshot())
 
 
-def test_a_lagging_peer_and_the_archive_are_served_while_clients_exhaust_their_limits(
+def test_raft_snapshots_and_backups_continue_while_clients_flood_the_leader_with_connections(
     tmp_path: Path,
 ) -> None:
     flags = (*QUICK, "--snapshot-count=5", "--snapshot-catchup-entries=5", "--enable-pprof")
@@ -171,7 +171,7 @@ def test_a_burst_of_http_connections_is_fully_served_with_worker_processes_enabl
         assert {each.recv(12) for each in burst} == {b"HTTP/1.1 200"}
 
 
-def test_without_descriptors_requests_fail_and_the_member_goes_on() -> None:
+def test_out_of_file_descriptors_defrag_and_snapshot_fail_but_writes_continue() -> None:
     with running(PYKVD) as server, Client(server.endpoint) as client:
         fill(client, 1)
         limits = resource.prlimit(server.pid, resource.RLIMIT_NOFILE)

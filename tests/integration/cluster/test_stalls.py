@@ -25,7 +25,9 @@ def relayed():
             member.kill()
 
 
-def test_writes_that_a_broken_connection_loses_are_applied_once(relayed):
+def test_writes_forwarded_to_the_leader_over_a_breaking_connection_are_applied_exactly_once(
+    relayed,
+):
     cluster, links = relayed
     leader, follower, _ = cluster.leader_first()
     pieces = iter(range(1, 10**6))

@@ -53,7 +53,7 @@ def ctl(through: list[Member], *words: str) -> str:
     return out.decode()
 
 
-def test_a_cluster_is_started_by_hand_one_member_at_a_time() -> None:
+def test_members_started_one_at_a_time_begin_serving_once_two_of_three_are_up() -> None:
     with clustered() as cluster:
         n1, n2, n3 = cluster
         n1.spawn()
@@ -199,7 +199,9 @@ def test_streams_that_require_a_leader_end_when_the_leader_is_lost(three: Cluste
         assert patient.failure is None
 
 
-def test_a_member_is_removed_wiped_and_added_again(three: Cluster) -> None:
+def test_a_removed_member_that_is_wiped_and_added_again_gets_a_new_id_and_the_data(
+    three: Cluster,
+) -> None:
     put(three.leader(), b"kept", b"through it all")
     victim, helper = three.followers()
     old = victim.id
@@ -232,7 +234,9 @@ def test_a_member_is_removed_wiped_and_added_again(three: Cluster) -> None:
 
 
 @pytest.mark.parametrize("state", ["new", "existing"])
-def test_a_member_that_lost_its_data_is_refused(three: Cluster, state: str) -> None:
+def test_a_wiped_member_exits_at_startup_as_already_bootstrapped(
+    three: Cluster, state: str
+) -> None:
     # One that was there from the start: its id follows from the addresses.
     victim = next(member for member in three if member.state == "new")
     put(three.leader(), b"known", b"v")

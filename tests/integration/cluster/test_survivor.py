@@ -133,7 +133,7 @@ def test_a_member_without_a_majority_shows_its_raft_index_in_metrics_without_a_l
     assert committed(restart_alone(two)) >= last
 
 
-def test_a_forced_cluster_has_a_higher_term_than_the_lost_members_had():
+def test_force_new_cluster_starts_at_a_higher_raft_term_than_the_lost_members_reached():
     with clustered() as cluster:
         cluster.start()
         survivor = cluster.followers()[0]

@@ -17,7 +17,7 @@ OLD_COPY = "has an old copy of its data"
 
 
 @pytest.mark.long
-def test_member_rolled_back_to_its_single_node_data_exits_once_a_peer_has_shown_it_is_stale(
+def test_member_started_on_an_old_copy_of_its_data_exits_even_after_its_peer_stops_again(
     forming,  # noqa: F811
 ):
     one, two, three = forming

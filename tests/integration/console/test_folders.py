@@ -100,7 +100,7 @@ def test_a_folder_is_shown_as_a_paged_searchable_table(tab: Console, client: Cli
 
 
 @long
-def test_a_rename_is_previewed_and_writes_nothing_if_its_keys_changed_meanwhile(
+def test_a_folder_rename_writes_nothing_if_its_keys_changed_after_the_preview(
     tab: Console, client: Client
 ) -> None:
     fill(client, "/old/", 150)
@@ -159,7 +159,7 @@ def test_renaming_a_folder_to_a_name_without_a_trailing_separator_appends_the_se
 
 
 @long
-def test_changing_a_prefix_without_a_trailing_slash_needs_confirmation_for_sibling_prefixes(
+def test_renaming_or_deleting_a_prefix_that_also_matches_sibling_folders_needs_confirmation(
     tab: Console, client: Client
 ) -> None:
     client.put("/shop-prod/db", "1")
@@ -208,7 +208,9 @@ def test_a_folder_copy_is_split_to_fit_the_servers_txn_and_request_size_limits(
 
 
 @long
-def test_one_key_is_uploaded_renamed_and_downloaded(tab: Console, client: Client) -> None:
+def test_a_binary_file_uploaded_as_a_key_and_renamed_downloads_with_the_same_bytes(
+    tab: Console, client: Client
+) -> None:
     content = bytes(range(256))
     files = [file("a.bin", content), file("b.txt", b"b")]
     finish(review(tab, "#/keys//files/", "Upload", files), "Upload 2 keys")
@@ -305,7 +307,7 @@ GOOD = b'{"key": "/bad/a", "value": "1"}'
         ("a.yaml", b"# nothing", "a.yaml has no keys"),
     ],
 )
-def test_a_bad_file_is_refused_with_its_line(
+def test_importing_a_malformed_file_shows_the_faulty_line_number_and_writes_nothing(
     tab: Console, client: Client, name: str, content: bytes, message: str
 ) -> None:
     dialog = review(tab, "#/keys//bad/", "Import", [file(name, content)])

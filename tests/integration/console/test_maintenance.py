@@ -76,7 +76,7 @@ def test_the_console_downloads_a_snapshot_that_pykvctl_can_read(
     assert "stale" not in page.get_by_text("The snapshot's size is").inner_text()
 
 
-def test_a_snapshot_of_a_member_without_a_leader_warns_that_it_may_be_stale(
+def test_downloading_a_snapshot_from_a_leaderless_member_warns_that_it_may_be_stale(
     browser: Browser,
 ) -> None:
     with clustered() as cluster, console(browser, cluster["n1"].url) as tab:

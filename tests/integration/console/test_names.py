@@ -56,7 +56,7 @@ def paths(found: dict[str, Any]) -> list[tuple[bytes, int]]:
         (b"/a", b"", [(key, 0) for key in sorted(KEYS) if key.startswith(b"/a")]),
     ],
 )
-def test_the_names_api_lists_the_keys_and_folders_below_a_prefix(
+def test_the_key_listing_api_returns_the_keys_and_folders_directly_below_a_prefix(
     endpoint: str, prefix: bytes, separator: bytes, expected: list[tuple[bytes, int]]
 ) -> None:
     found = paths(names(endpoint, prefix, separator))
@@ -64,7 +64,7 @@ def test_the_names_api_lists_the_keys_and_folders_below_a_prefix(
     assert found[len(expected) :] == ([(b"\xff\xffz/", 1)] if not prefix else [])
 
 
-def test_the_names_api_pages_a_listing_without_gaps_or_duplicates(endpoint: str) -> None:
+def test_the_key_listing_api_pages_its_results_without_gaps_or_duplicates(endpoint: str) -> None:
     found, rest = [], {}
     while True:
         page = names(endpoint, b"", limit=2, **rest)
@@ -75,14 +75,16 @@ def test_the_names_api_pages_a_listing_without_gaps_or_duplicates(endpoint: str)
     assert found == paths(names(endpoint, b""))
 
 
-def test_a_listed_key_has_its_mod_revision_and_whether_it_is_leased(endpoint: str) -> None:
+def test_the_key_listing_api_gives_each_keys_mod_revision_and_whether_it_has_a_lease(
+    endpoint: str,
+) -> None:
     with Client(endpoint) as client, client.lease(60) as lease:
         revision = client.put("/leased", "", lease=lease).revision
         (found,) = names(endpoint, b"/lease")["names"]
         assert (found["mod_revision"], found["leased"]) == (str(revision), True)
 
 
-def test_the_names_api_lists_the_keys_of_a_past_revision(endpoint: str) -> None:
+def test_the_key_listing_api_returns_the_keys_of_a_past_revision(endpoint: str) -> None:
     with Client(endpoint) as client:
         revision = client.put("/then/a/1", "").revision + 3
         client.put("/then/a/2", "")
@@ -100,7 +102,9 @@ def test_the_names_api_lists_the_keys_of_a_past_revision(endpoint: str) -> None:
     assert late["message"] == "etcdserver: mvcc: required revision is a future revision"
 
 
-def test_a_listing_at_a_past_revision_pages_past_many_newer_keys(endpoint: str) -> None:
+def test_a_key_listing_at_a_past_revision_omits_thousands_of_keys_created_later(
+    endpoint: str,
+) -> None:
     many = {f"/queue/{number}": "" for number in range(6000)}
     with Client(endpoint) as client:
         before = client.put("/queue/z", "").revision

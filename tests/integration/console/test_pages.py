@@ -70,7 +70,9 @@ def test_no_page_has_serious_accessibility_violations(
             assert [(each["id"], each["nodes"][0]["html"]) for each in serious] == [], address
 
 
-def test_every_page_fits_a_phone(browser: Browser, server: Server) -> None:
+def test_no_console_page_is_cut_off_on_a_phone_sized_screen(
+    browser: Browser, server: Server
+) -> None:
     with console(browser, server.url, viewport={"width": 360, "height": 700}) as tab:
         for address in ADDRESSES:
             page = tab.open(address)

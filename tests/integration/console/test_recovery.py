@@ -200,7 +200,7 @@ def test_an_overdue_health_report_changes_the_banner_to_health_unknown(browser, 
 
 
 @pytest.mark.long
-def test_a_window_out_of_http_connections_without_websockets_shows_an_out_of_date_banner(
+def test_a_window_starved_by_the_browsers_connection_limit_shows_an_out_of_date_banner(
     browser, server, client
 ):
     client.put("/crowded/key", "first")

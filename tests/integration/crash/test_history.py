@@ -43,7 +43,7 @@ def check(events: list[kv_pb2.Event], writes: list[Write], last: int) -> History
     return history
 
 
-def test_the_checker_accepts_a_history_that_the_writes_explain() -> None:
+def test_the_lost_write_checker_accepts_watch_events_that_match_the_submitted_writes() -> None:
     events = [
         put(2, b"a", b"1"),
         put(3, b"a", b"2", version=2, created=2),
@@ -95,13 +95,13 @@ def test_the_checker_accepts_a_history_that_the_writes_explain() -> None:
         ([put(2, b"a", b"1")], [Write({b"a": b"1"}, refused=True)], 2, "nobody wrote"),
     ],
 )
-def test_the_checker_rejects_a_history_that_contradicts_the_writes(
+def test_the_lost_write_checker_rejects_watch_events_that_contradict_the_submitted_writes(
     events: list[kv_pb2.Event], writes: list[Write], last: int, complaint: str
 ) -> None:
     with pytest.raises(HistoryError, match=complaint):
         check(events, writes, last)
 
 
-def test_the_checker_rejects_decreasing_revisions() -> None:
+def test_the_lost_write_checker_rejects_events_with_decreasing_revisions() -> None:
     with pytest.raises(HistoryError, match="revision 2 came after 3"):
         by_revision([put(3, b"a", b"1"), put(2, b"b", b"2")])

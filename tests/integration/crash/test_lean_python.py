@@ -85,7 +85,7 @@ def test_only_commands_that_need_a_missing_python_module_fail_and_name_it(pykvct
 
 
 @pytest.mark.parametrize("module", ["_ssl", "zlib"])
-def test_a_member_names_a_module_that_it_cannot_do_without(module, tmp_path):
+def test_a_member_exits_with_a_plain_error_if_python_lacks_ssl_or_zlib(module, tmp_path):
     urls = ("--listen-client-urls", "--advertise-client-urls", "--listen-peer-urls")
     command = [
         *python("import pykvd.__main__", (module,)),

@@ -118,7 +118,7 @@ def test_member_keeps_running_through_defrag_and_wal_rotation_but_stops_if_a_fil
         assert str(server.wait_failed(10)).startswith(f"{path} was removed")
 
 
-def test_a_member_on_a_symlink_survives_chdir_and_stops_when_the_link_changes(tmp_path):
+def test_a_member_with_a_symlinked_data_dir_survives_chdir_and_stops_if_the_link_changes(tmp_path):
     for name in ("one", "two"):
         os.mkdir(name)
     os.symlink("one", "data")
@@ -213,7 +213,7 @@ async def test_async_embedded_server_fails_and_refuses_writes_once_its_data_dire
             await client.put("k", "v", timeout=0.1)
 
 
-def test_a_server_whose_directory_is_moved_exits_and_logs_why_in_the_moved_log(tmp_path):
+def test_a_server_whose_data_directory_is_moved_exits_and_logs_the_reason(tmp_path):
     server = Server(PYKVD, tmp_path, [f"--log-outputs=stderr,{tmp_path}/data/server.log"])
     server.data.mkdir()
     server.start()

@@ -106,7 +106,7 @@ def test_file_systems_that_may_ignore_rwf_dsync_get_an_explicit_sync(
 
 
 @pytest.mark.long
-def test_a_server_runs_with_little_address_space(server: Server) -> None:
+def test_a_server_stores_data_and_restarts_under_a_low_address_space_ulimit(server: Server) -> None:
     limited = ("bash", "-c", 'ulimit -v 1500000 && exec "$@"', "bash")
     server.kind = replace(PYKVD, command=(*limited, *PYKVD.command))
     server.start()

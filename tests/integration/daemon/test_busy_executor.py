@@ -90,7 +90,9 @@ def listed_by_name(path):
         pytest.param(joining_by_name, marks=pytest.mark.long),
     ],
 )
-def test_a_lock_outlasts_a_restart_while_the_default_executor_is_busy(path, way, new_loop):
+def test_an_async_lock_survives_a_server_restart_while_asyncios_default_executor_is_busy(
+    path, way, new_loop
+):
     async def story():
         loop, done = asyncio.get_running_loop(), threading.Event()
         loop.set_default_executor(ThreadPoolExecutor(1))

@@ -154,7 +154,9 @@ def failed(spans):
     ]
 
 
-def test_only_the_request_that_fails_a_call_has_a_failed_span(client, spans):
+def test_a_trace_span_is_marked_failed_only_if_its_request_makes_the_client_call_fail(
+    client, spans
+):
     client.put("session", "x", ttl=60)
     client.touch("session", 60)
     client.increment("visits")
@@ -192,7 +194,9 @@ def test_polling_an_empty_queue_creates_only_a_few_trace_spans_until_an_item_is_
     assert "Txn" in [each.name for each in spans()[while_waiting:] if not each.parent]
 
 
-def test_a_campaign_through_an_outage_creates_only_ten_spans(spans, requests, monkeypatch):
+def test_an_election_campaign_retrying_through_an_outage_creates_only_ten_trace_spans(
+    spans, requests, monkeypatch
+):
     monkeypatch.setattr(retry, "PAUSE_MAX", 0.001)
     endpoint = f"127.0.0.1:{free_port()}"
     with ThreadPoolExecutor(1) as pool, pykvd.Client(endpoint, tracing=True) as client:

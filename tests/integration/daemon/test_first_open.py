@@ -54,13 +54,13 @@ def output_of(program, directory):
     return subprocess.check_output([sys.executable, "-c", program, directory], text=True)
 
 
-def test_the_server_is_launched_before_the_client_is_imported(tmp_path):
+def test_the_first_open_launches_the_daemon_before_importing_the_client_modules(tmp_path):
     loaded = set(output_of(OVERLAP, tmp_path / "db").split())
     assert "pykvd.daemon.attachment" in loaded
     assert not loaded & {"google.protobuf", "pykvd.client.core.engine", "pykvd.daemon.sync"}
 
 
-def test_a_fork_during_the_first_open_of_another_thread_can_open_too(tmp_path):
+def test_a_child_forked_while_another_thread_is_in_pykvd_open_can_open_the_store(tmp_path):
     assert output_of(FORK, tmp_path / "db") == "from the child\n"
 
 

@@ -83,7 +83,7 @@ def test_open_with_a_config_that_disables_backups_is_refused_and_names_attached_
     assert starts(path) == 1
 
 
-def test_upgraded_daemon_stays_at_feature_level_1_until_the_client_with_hold_level_closes(path):
+def test_upgraded_daemon_keeps_its_old_feature_level_until_the_client_that_pins_it_closes(path):
     newer = copy_of_release(path.with_name("new"), "99.0.0")
     held = pykvd.Config(hold_level=True)
     with pykvd.open(path, held) as db, running(*python(USER % "", path), **newer) as new:
@@ -118,7 +118,7 @@ def test_daemon_keeps_serving_after_its_package_is_deleted_and_the_next_open_res
 
 
 @pytest.mark.long
-def test_no_write_fails_or_repeats_while_configs_compete(path):
+def test_no_write_fails_or_applies_twice_while_config_changes_keep_restarting_the_daemon(path):
     def change(first):
         for count in range(first, first + 5):
             pykvd.open(path, pykvd.Config(max_txn_ops=count)).close()

@@ -64,11 +64,11 @@ def trial(path, seed, rounds):
     assert starts(path) > rounds / 2
 
 
-def test_a_locked_counter_stays_correct_through_a_few_random_kills(path):
+def test_a_counter_guarded_by_a_lock_stays_correct_through_a_few_random_process_kills(path):
     trial(path, 1, 5)
 
 
 @pytest.mark.long
 @pytest.mark.parametrize("run", range(3))
-def test_a_locked_counter_stays_correct_through_many_random_kills(path, run):
+def test_a_counter_guarded_by_a_lock_stays_correct_through_many_random_process_kills(path, run):
     trial(path, new_seed(), 40)

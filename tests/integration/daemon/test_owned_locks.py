@@ -156,7 +156,7 @@ def test_the_lock_of_a_process_in_another_pid_namespace_is_freed_only_at_its_dea
         wait_until(lambda: not held(db), "the release", 20)
 
 
-def test_file_tracking_a_process_locks_stays_bounded_and_its_locks_are_freed_when_it_dies(path):
+def test_a_process_taking_many_locks_keeps_a_bounded_owner_file_and_frees_them_on_death(path):
     code = f"{LOCK}for _ in range({RECORDS + 8}):\n    with db.lock('short'): pass"
     with pykvd.open(path) as db:
         with holder(code, path):

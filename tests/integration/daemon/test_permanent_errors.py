@@ -78,7 +78,9 @@ def replace_store(path):
 @pytest.mark.parametrize(
     ("connect", "change"), [(with_open, move), (with_open_async, replace_store), (with_serve, move)]
 )
-def test_all_waits_and_locks_end_when_the_store_directory_is_removed(path, connect, change, caplog):
+def test_blocked_calls_raise_and_locks_are_lost_when_the_store_directory_is_moved_away(
+    path, connect, change, caplog
+):
     with ThreadPoolExecutor(20) as pool, ExitStack() as stack:
         db = connect(path, stack)
         futures = begin_waits(db, pool)
@@ -96,7 +98,7 @@ def test_all_waits_and_locks_end_when_the_store_directory_is_removed(path, conne
         assert not refused.value.maybe_applied
 
 
-def test_all_waits_end_when_the_server_in_this_process_is_closed():
+def test_blocked_client_calls_raise_when_their_embedded_server_is_closed():
     with ThreadPoolExecutor(20) as pool, ExitStack() as stack:
         with pykvd.serve() as server:
             db = stack.enter_context(Client(transport=server.transport(), timeout=LONG))
@@ -118,7 +120,7 @@ def test_a_blocked_watch_survives_a_store_directory_that_is_briefly_missing(path
         assert event.result().value == b"v"
 
 
-def test_a_removed_embedded_member_ends_its_watches():
+def test_watches_on_an_embedded_member_raise_when_it_is_removed_from_the_cluster():
     with pykvd.serve_cluster(3, pykvd.Config(strict_reconfig_check=False)) as cluster:
         leader = cluster.leader()
         removed = next(each for each in cluster if each is not leader)

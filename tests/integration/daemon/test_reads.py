@@ -176,7 +176,7 @@ def test_cached_reads_of_different_namespaces_do_not_mix(db, other):
         other.put("a/b/k", "2")
 
 
-def test_a_closed_client_raises_and_unmaps_the_shared_change_table(shared):
+def test_closing_a_client_unmaps_its_read_caches_shared_memory_and_cached_gets_raise(shared):
     def tables():
         return Path("/proc/self/maps").read_text().count("pykvd-changes")
 
@@ -291,7 +291,9 @@ os._exit(0)
     assert output(*python(code, shared[0])) == "{True}\n"
 
 
-def test_shared_memory_change_table_refuses_truncation_and_cached_reads_keep_working(shared, db):
+def test_the_read_caches_shared_memory_cannot_be_truncated_and_cached_reads_keep_working(
+    shared, db
+):
     found = remember(db, "k")
     links = list(Path(f"/proc/{daemon(shared[0]).pid}/fd").iterdir())
     tables = [each for each in links if "pykvd-changes" in os.path.realpath(each)]
@@ -302,7 +304,9 @@ def test_shared_memory_change_table_refuses_truncation_and_cached_reads_keep_wor
     assert (db.get("k"), requests_for(db, "k")) == (found, 0)
 
 
-def test_a_change_table_of_another_format_disables_the_read_cache(shared, monkeypatch):
+def test_the_read_cache_is_disabled_if_the_daemons_shared_memory_has_another_format(
+    shared, monkeypatch
+):
     monkeypatch.setattr("pykvd.common.formats.DAEMON_TABLE", 2)
     with pykvd.open(shared[0]) as db:
         assert requests_for(db, "k") == 3
@@ -345,7 +349,7 @@ def test_reads_bypass_the_cache_while_auth_is_on(path):
         assert remember(db, "k").value == remember(root, "k").value == b"under auth"
 
 
-def test_a_daemon_that_requires_auth_has_no_shared_change_table(path):
+def test_a_daemon_that_requires_auth_creates_no_shared_memory_for_client_read_caches(path):
     ca = CertificateAuthority(path.parent)
     config = pykvd.Config(require_auth=True, client_cert_auth=True, trusted_ca_file=str(ca.file))
     with pykvd.open(path, config):
@@ -452,7 +456,9 @@ def test_a_cached_read_sees_keys_imported_by_migrate_from(path):
 
 @pytest.mark.interop
 @pytest.mark.filterwarnings("ignore:hold_level")
-def test_reads_stay_fresh_when_the_client_or_the_daemon_is_release_0_6(path, tmp_path):
+def test_the_read_cache_serves_no_stale_value_when_a_client_or_the_daemon_is_release_0_6(
+    path, tmp_path
+):
     released("0.6.0", tmp_path / "old")
     old = {"cwd": tmp_path, "env": os.environ | {"PYTHONPATH": str(tmp_path / "old")}}
     settings = path / "daemon" / "settings.json"

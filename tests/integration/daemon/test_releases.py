@@ -44,7 +44,7 @@ def facts(value, *keys):
 
 
 @pytest.mark.quick
-def test_the_daemon_sends_the_messages_and_writes_the_files_of_release_0_5(tmp_path):
+def test_the_daemons_control_messages_and_state_files_stay_compatible_with_release_0_5(tmp_path):
     output(sys.executable, RECORDED / "make.py", tmp_path)
     for name in ("messages.json", "daemon/settings.json"):
         old, new = (facts(json.loads((each / name).read_text())) for each in (RECORDED, tmp_path))
@@ -104,7 +104,7 @@ def test_a_daemon_directory_keeps_data_and_settings_between_release_0_5_and_this
 
 @pytest.mark.interop
 @pytest.mark.parametrize("release", newest_in_ci(WITH_HANDOVER))
-def test_this_release_takes_over_an_older_daemon_and_the_older_can_start_again(
+def test_open_replaces_an_older_releases_daemon_and_that_release_can_still_restart_it_later(
     path, tmp_path, release
 ):
     released(release, tmp_path / "old")

@@ -91,7 +91,9 @@ def test_a_restore_over_a_damaged_store_completes_with_a_warning(crashed, path, 
     assert warning in restored(crashed, path, "snapshot restore IN/2.db", damaged)
 
 
-def test_a_python_restore_returns_the_fencing_token_warning_in_its_result(crashed, path):
+def test_python_restore_to_an_exact_older_revision_warns_that_fencing_tokens_may_repeat(
+    crashed, path
+):
     target = pykvd.backup.Target(data_dir=shutil.copytree(crashed / "old", path), replaces=True)
     done = pykvd.backup.restore(str(crashed / "archive"), target, revision=2, exact=True)
     assert "fencing tokens may repeat" in done.warnings[0]

@@ -76,7 +76,7 @@ def test_open_raises_if_the_caller_needs_a_newer_release_than_is_installed(path,
         pykvd.open(path)
 
 
-def test_every_caller_gets_the_reason_of_a_failed_start(path):
+def test_concurrent_opens_all_raise_with_the_reason_why_the_daemon_failed_to_start(path):
     with socket.create_server(("127.0.0.1", 0)) as taken, ThreadPoolExecutor(4) as pool:
         config = pykvd.Config(listen_client_urls=f"http://127.0.0.1:{taken.getsockname()[1]}")
         for call in [pool.submit(pykvd.open, path, config) for _ in range(4)]:
@@ -87,7 +87,7 @@ def test_every_caller_gets_the_reason_of_a_failed_start(path):
 
 
 @pytest.mark.parametrize("is_new", [True, False])
-def test_a_config_that_fails_to_start_is_not_remembered(path, is_new):
+def test_a_config_with_which_the_daemon_fails_to_start_is_not_stored_for_later_opens(path, is_new):
     if not is_new:
         pykvd.open(path, SMALL).close()
     with socket.create_server(("127.0.0.1", 0)) as taken:
@@ -98,7 +98,7 @@ def test_a_config_that_fails_to_start_is_not_remembered(path, is_new):
             assert stored(path) == ({} if is_new else {"max_txn_ops": 7})
 
 
-def test_settings_that_cannot_be_stored_fail_the_start(path, monkeypatch):
+def test_open_raises_if_the_daemon_cannot_write_its_settings_file(path, monkeypatch):
     failing = "lambda old, new: os.rename(old, old / 'x' if 'settings' in old.name else new)"
     (path.parent / "sitecustomize.py").write_text(f"import os\nos.replace = {failing}")
     monkeypatch.syspath_prepend(path.parent)
@@ -127,7 +127,7 @@ def test_open_raises_while_another_server_holds_the_directory(path):
         assert db.get("k")
 
 
-def test_calls_say_why_a_restart_fails_and_work_once_it_can(path):
+def test_calls_raise_with_the_reason_while_the_daemon_cannot_restart_and_work_once_it_can(path):
     with pykvd.open(path) as db:
         db.put("k", "v")
         kill(path)
@@ -208,7 +208,7 @@ def test_opening_a_frozen_daemon_raises_after_start_timeout(path):
 
 
 @pytest.mark.parametrize(("mode", "retention"), [("periodic", "1s"), ("revision", "1")])
-def test_a_daemon_with_only_short_runs_still_compacts(path, mode, retention):
+def test_a_daemon_compacts_history_older_than_the_retention_at_startup(path, mode, retention):
     with pykvd.open(path) as db:
         first = [db.put("k", "v").revision for _ in range(3)][0]  # noqa: RUF015
     written = time.time()

@@ -32,7 +32,7 @@ def test_history_is_compacted_so_that_fast_overwrites_never_hit_the_quota(path):
     assert "storing new hash" not in log_of(path)  # writers would wait for it
 
 
-def test_an_explicit_retention_is_honoured_at_the_quota_and_dropping_it_clears_nospace(path):
+def test_an_explicit_compaction_retention_can_cause_nospace_which_clears_once_it_is_unset(path):
     config = pykvd.Config(quota_backend_bytes=QUOTA, auto_compaction_retention="1h")
     with pykvd.open(path, config) as db:
         with pytest.raises(NoSpace):
@@ -110,7 +110,7 @@ def test_a_queue_that_has_filled_the_quota_can_still_be_drained(path):
         assert not db.count("q/", prefix=True)
 
 
-def test_a_store_that_has_filled_the_disk_can_be_emptied(path):
+def test_deleting_keys_on_a_full_disk_shrinks_the_database_file_and_allows_writes_again(path):
     code = """
 db = pykvd.open(path, timeout=60)
 with pytest.raises(NoSpace):

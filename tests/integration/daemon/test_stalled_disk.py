@@ -22,7 +22,7 @@ sys.addaudithook(stall)
 """
 
 
-def test_reads_and_renewals_continue_while_opening_files_blocks(path, monkeypatch):
+def test_reads_and_lease_renewals_continue_while_the_daemons_file_opens_hang(path, monkeypatch):
     gate = path.with_name("stalled")
     path.with_name("sitecustomize.py").write_text(STALLING.format(gate=str(gate)))
     monkeypatch.syspath_prepend(path.parent)
@@ -40,7 +40,7 @@ def test_reads_and_renewals_continue_while_opening_files_blocks(path, monkeypatc
 
 
 @pytest.mark.long
-def test_reads_and_renewals_continue_while_the_file_system_is_frozen(tmp_path):
+def test_reads_and_lease_renewals_continue_while_the_file_system_is_frozen(tmp_path):
     (disk := tmp_path / "disk").mkdir()
     mount = 'mkfs.ext4 -qF "$0.image" 400M && mount -o loop "$0.image" "$0" && exec "$@"'
     command = ["unshare", "-m", "sh", "-c", mount, disk]

@@ -36,7 +36,9 @@ def test_compose_files_are_valid(name: str) -> None:
 
 
 @pytest.mark.parametrize("components", [(), ("tls",)])
-def test_manifests_are_valid(components: tuple[str, ...]) -> None:
+def test_the_kubernetes_manifests_pass_strict_schema_validation(
+    components: tuple[str, ...],
+) -> None:
     resources = manifests(DEPLOY / "kubernetes", *components)
     kinds = {resource["kind"] for resource in resources}
     assert kinds == {"NetworkPolicy", "PodDisruptionBudget", "Service", "StatefulSet"}
@@ -130,7 +132,7 @@ def test_the_systemd_service_command_starts_and_notifies_readiness(tmp_path: Pat
             assert process.wait(30) == 0
 
 
-def test_the_unit_that_init_writes_equals_the_unit_in_the_deploy_folder() -> None:
+def test_the_systemd_unit_packaged_with_pykvctl_equals_the_unit_in_the_deploy_folder() -> None:
     packaged = DEPLOY.parent / "pykvctl/provisioning/files/pykvd.service"
     assert (DEPLOY / "systemd/pykvd.service").read_text() == packaged.read_text()
 

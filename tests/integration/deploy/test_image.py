@@ -39,7 +39,7 @@ def test_environment_variables_override_the_defaults_of_the_docker_command(tmp_p
         assert process.wait(30) == 0, "the signal reaches the server, not a shell"
 
 
-def test_the_health_check_needs_no_login():
+def test_the_docker_health_check_passes_without_credentials_when_auth_is_on():
     def healthy(endpoint):
         command = instruction("HEALTHCHECK .* CMD").replace("127.0.0.1:2379", endpoint)
         variables = {"PATH": PATH, "ETCDCTL_ENDPOINTS": endpoint, "ETCDCTL_COMMAND_TIMEOUT": "1s"}

@@ -74,7 +74,7 @@ def test_members_with_expired_certificates_serve_again_without_a_restart(hosts):
     assert [read(hosts, name, folder / "users/shop") for name in THREE] == ["kept"] * 3
 
 
-def test_a_user_with_an_expired_certificate_gets_in_with_its_renewed_folder(hosts):
+def test_a_user_whose_client_certificate_expired_can_read_again_after_the_documented_renewal(hosts):
     folder = start(hosts, ["n1"])
     shop = folder / "users/shop"
     end_certificates(folder, SHORT_LIFE, "users/shop")
@@ -103,7 +103,7 @@ def test_a_cluster_whose_ca_has_expired_serves_again_after_a_rotation(hosts, is_
 
 
 @pytest.mark.long
-def test_hosts_restore_with_an_expired_ca_is_refused_and_works_after_the_advised_commands(hosts):
+def test_pykvctl_hosts_restore_refuses_an_expired_ca_and_works_after_the_advised_commands(hosts):
     folder = start(hosts, ["n1"])
     hosts.run("pykvctl snapshot save saved.db")
     hosts.run("sudo systemctl stop pykvd; sudo rm -r /etc/pykvd /var/lib/pykvd", "n1")

@@ -82,7 +82,9 @@ def is_well(report: str) -> bool:
     return "3 of 3 members are up" in report and not faults
 
 
-def test_the_guide_leads_to_a_protected_cluster_with_backups(hosts: Hosts, tmp_path: Path) -> None:
+def test_following_the_production_guide_gives_a_cluster_with_tls_auth_and_backups(
+    hosts: Hosts, tmp_path: Path
+) -> None:
     assert hosts.run(f"id -u; getent hosts {NAMES[0]}", NAMES[0]).startswith("1000\n127.0.1.1 ")
     start, enable = START.split("pykvctl auth init")
     hosts.run(start)

@@ -21,7 +21,9 @@ def site(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return folder
 
 
-def test_the_site_builds(site: Path) -> None:
+def test_the_documentation_site_builds_with_its_reference_pages_links_and_anchors(
+    site: Path,
+) -> None:
     assert "serve_cluster" in (site / "reference" / "embedding.html").read_text()
     assert 'href="compatibility.html#exceptions"' in (site / "changelog.html").read_text()
     assert '<span class="flag">--endpoints</span>' in (site / "cli.html").read_text()

@@ -24,7 +24,7 @@ def test_doctor_reports_a_down_member_and_a_missing_leader_until_they_return():
 
 
 @pytest.mark.long
-def test_members_that_are_frozen_are_not_blamed_on_the_firewall():
+def test_doctor_reports_a_suspended_member_as_frozen_and_does_not_blame_the_firewall():
     with clustered() as cluster:
         cluster.start()
         asked, frozen = cluster.followers()

@@ -140,7 +140,7 @@ def test_doctor_reports_a_client_as_expiring_when_its_intermediate_ca_expires_so
     doctor.finds("certificates", 'the client "shop" expires in 2d')
 
 
-def test_the_advised_restart_renews_a_generated_certificate(member):
+def test_doctor_advises_a_restart_that_renews_an_expiring_auto_tls_certificate(member):
     member.flags += ("--peer-auto-tls",)
     member.start()
     write_generated_pair(member.data / "fixtures/peer", ends=14 * DAY)

@@ -8,7 +8,7 @@ from tests.integration.doctor.visits import log_in, page
 
 
 @pytest.mark.quick
-def test_doctor_http_page_uses_member_list_only_after_login_and_client_usage_only_for_root(
+def test_doctor_over_http_checks_members_only_after_login_and_client_load_only_for_root(
     monkeypatch,
 ):
     judged, judge = [], doctor.judge

@@ -24,7 +24,7 @@ def test_doctor_reports_unsafe_no_fsync_until_a_restart_without_it():
         doctor.is_content("durability")
 
 
-def test_doctor_reports_a_new_store_held_at_a_low_feature_level():
+def test_doctor_reports_a_feature_level_pinned_by_hold_level_until_the_flag_is_removed():
     with running(PYKVD, ["--hold-level"]) as server:
         doctor = Doctor(server)
         assert "remove `--hold-level`" in doctor.finds("level", "held at 1 by default")["advice"]

@@ -94,7 +94,7 @@ def test_an_embedded_server_with_a_data_dir_keeps_its_data_between_runs(tmp_path
             assert write(server) == expected
 
 
-def test_a_restart_keeps_data_and_endpoint() -> None:
+def test_restarting_an_embedded_server_keeps_its_data_and_endpoint() -> None:
     with pykvd.serve() as server:
         endpoint = server.endpoint
         assert write(server) == 2
@@ -107,7 +107,7 @@ def test_a_restart_keeps_data_and_endpoint() -> None:
         assert write(server) == 4
 
 
-def test_starting_and_stopping_twice_is_fine() -> None:
+def test_repeated_start_stop_and_close_of_an_embedded_server_are_idempotent() -> None:
     server = pykvd.serve()
     assert not server.running
     server.stop()

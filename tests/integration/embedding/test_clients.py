@@ -111,7 +111,7 @@ def test_invalid_arguments_raise_the_same_error_in_process_and_over_the_network(
         assert local.put("probe", "").revision == 2
 
 
-def test_a_closed_server_and_a_closed_client_say_so_at_once() -> None:
+def test_a_get_raises_if_its_client_or_the_embedded_server_is_closed() -> None:
     server = pykvd.serve()
     with server:
         client = server.client()
@@ -124,7 +124,7 @@ def test_a_closed_server_and_a_closed_client_say_so_at_once() -> None:
     client.close()
 
 
-async def test_an_async_client_of_a_closed_server_says_so_at_once() -> None:
+async def test_an_async_get_raises_after_the_embedded_server_is_closed() -> None:
     async with pykvd.Server() as server:
         client = server.client()
     with pytest.raises(EtcdError, match="the embedded server is closed"):

@@ -54,7 +54,7 @@ def test_two_embedded_clusters_in_one_process_are_independent() -> None:
         assert [write(member) for member in (*first, *second)] == [2, 3, 2, 3]
 
 
-def test_a_killed_leader_is_replaced_and_comes_back() -> None:
+def test_a_killed_embedded_leader_is_replaced_and_reads_new_writes_after_its_restart() -> None:
     with pykvd.serve_cluster(3) as cluster:
         old = cluster.leader()
         write(old, value=b"before")
@@ -95,7 +95,7 @@ def test_a_partitioned_minority_cannot_write_and_catches_up_after_healing() -> N
         assert read(old) == b"of the majority"
 
 
-def test_a_partition_without_groups_isolates_every_member() -> None:
+def test_cluster_partition_called_without_arguments_leaves_no_leader_until_healed() -> None:
     with pykvd.serve_cluster(3) as cluster:
         cluster.partition()
         wait_until(lambda: not any(member.leader_id for member in cluster), "no leader", TIMEOUT_S)
@@ -124,7 +124,7 @@ def test_an_embedded_cluster_keeps_its_data_in_a_given_directory(tmp_path: Path)
         pykvd.serve_cluster(3, data_dir=tmp_path)
 
 
-def test_a_member_that_waits_for_the_others_can_be_stopped() -> None:
+def test_closing_an_embedded_cluster_stops_a_member_that_is_still_waiting_for_its_peers() -> None:
     cluster = pykvd.serve_cluster(3)
     cluster[0].begin()
     assert not cluster[0].ready

@@ -34,7 +34,7 @@ def refusal(run, *arguments):
 
 
 @at_every_entrance(long={"command", "Server", "open"})
-def test_a_removed_member_cannot_rejoin_until_its_removal_file_is_deleted(run, path):
+def test_a_removed_member_rejoins_only_after_the_file_recording_its_removal_is_deleted(run, path):
     urls = {name: f"http://127.0.0.1:{free_port()}" for name in "ab"}
     first, second = (
         {
@@ -91,7 +91,9 @@ def test_the_clients_request_size_limit_follows_the_servers_setting(run, path):
 
 
 @at_every_entrance()
-def test_a_full_store_is_read_and_takes_writes_when_it_has_room_again(run, path):
+def test_a_store_over_its_quota_serves_reads_and_accepts_writes_again_once_space_is_freed(
+    run, path
+):
     with run(path, {"quota_backend_bytes": 1 << 20}) as (db, _):
         with pytest.raises(NoSpace):
             [db.put(f"k/{number}", bytes(50_000)) for number in range(5000)]
@@ -153,7 +155,7 @@ def test_closing_a_server_warns_if_its_last_writes_could_not_be_backed_up(name, 
     assert [each.value for each in pykvd.backup.read(place)[1]] == [b"v"]
 
 
-async def test_wait_stopped_warns_of_an_incomplete_backup_if_the_daemon_was_killed(path):
+async def test_waiting_for_a_killed_daemon_to_stop_warns_that_its_backup_may_be_incomplete(path):
     async with pykvd.open_async(path, pykvd.Config(backup_to=f"{path}-archive")) as db:
         (process := processes.daemon(path)).kill()
     wait_until(lambda: processes.has_ended(process), "its end")

@@ -192,7 +192,7 @@ def test_a_client_given_a_directory_as_endpoint_is_told_to_use_open(name, monkey
     wait_for_error(get, "use pykvd.open")
 
 
-def test_a_client_connected_to_the_peer_port_is_told_so(first):
+def test_a_client_connected_to_the_peer_port_raises_an_error_that_names_the_mistake(first):
     with (
         pykvd.Client(str(first.config.listen_peer_urls[0]), timeout=60) as client,
         pytest.raises(errors.Unimplemented, match="peer port"),

@@ -70,7 +70,9 @@ def test_a_fork_that_exits_the_servers_async_block_does_not_stop_the_parents_ser
     ],
     ids=["fork", "subprocess"],
 )
-def test_a_child_that_outlives_the_program_holds_no_lock_port_or_connection(tmp_path, child):
+def test_a_child_process_outliving_an_embedded_server_keeps_no_file_lock_port_or_connection(
+    tmp_path, child
+):
     program = f"""
         import subprocess
         pykvd.serve(pykvd.Config(

@@ -28,7 +28,7 @@ async def transport(server: pykvd.Server) -> AsyncIterator[LoopTransport]:
     await transport.close()
 
 
-async def test_concurrent_calls_on_the_loop_transport_each_get_their_own_response(
+async def test_concurrent_calls_on_the_in_process_async_transport_each_get_their_own_response(
     transport: LoopTransport,
 ) -> None:
     calls = [transport.unary(PUT, put(), soon(), ()) for _ in range(50)]
@@ -44,14 +44,14 @@ async def test_concurrent_calls_on_the_loop_transport_each_get_their_own_respons
     ],
     ids=["no key", "too large", "no method"],
 )
-async def test_failing_calls_on_the_loop_transport_raise_call_error(
+async def test_invalid_calls_on_the_in_process_async_transport_raise_with_their_grpc_status(
     transport: LoopTransport, path: str, request_: bytes, said: str
 ) -> None:
     with pytest.raises(CallError, match=said):
         await transport.unary(path, request_, soon(), ())
 
 
-async def test_a_watch_on_the_loop_transport_delivers_events_until_it_is_closed(
+async def test_a_watch_on_the_in_process_async_transport_delivers_events_until_it_is_closed(
     transport: LoopTransport,
 ) -> None:
     stream = await transport.stream(WATCH, soon(), ())
@@ -70,7 +70,7 @@ async def test_a_watch_on_the_loop_transport_delivers_events_until_it_is_closed(
         await receiving
 
 
-async def test_the_loop_transport_stays_usable_after_a_call_is_cancelled(
+async def test_the_in_process_async_transport_stays_usable_after_a_call_is_cancelled(
     server: pykvd.Server, transport: LoopTransport
 ) -> None:
     call = asyncio.ensure_future(transport.unary(PUT, put(), soon(), ()))
@@ -81,7 +81,9 @@ async def test_the_loop_transport_stays_usable_after_a_call_is_cancelled(
     assert revision(await transport.unary(PUT, put(), soon(), ())) in {2, 3}
 
 
-async def test_a_hanging_call_on_the_loop_transport_fails_at_its_deadline(tmp_path: Path) -> None:
+async def test_a_hanging_call_on_the_in_process_async_transport_fails_at_its_deadline(
+    tmp_path: Path,
+) -> None:
     """Of two members one is on this loop, and hangs when the other is gone."""
     cluster = pykvd.serve_cluster(2, data_dir=tmp_path)
     mine, other = pykvd.Server(cluster[0].config), cluster[1]
@@ -96,7 +98,9 @@ async def test_a_hanging_call_on_the_loop_transport_fails_at_its_deadline(tmp_pa
     cluster.close()
 
 
-async def test_a_closed_loop_transport_cancels_calls_and_streams(transport: LoopTransport) -> None:
+async def test_a_closed_in_process_async_transport_cancels_calls_and_streams(
+    transport: LoopTransport,
+) -> None:
     stream = await transport.stream(WATCH, soon(), ())
     await transport.close()
     await transport.close()
@@ -108,7 +112,7 @@ async def test_a_closed_loop_transport_cancels_calls_and_streams(transport: Loop
         await stream.receive()
 
 
-async def test_loop_transport_calls_fail_while_the_server_is_stopped_and_work_afterwards(
+async def test_in_process_async_calls_fail_while_the_server_is_stopped_and_work_afterwards(
     server: pykvd.Server, transport: LoopTransport
 ) -> None:
     stream = await transport.stream(WATCH, soon(), ())
@@ -122,7 +126,7 @@ async def test_loop_transport_calls_fail_while_the_server_is_stopped_and_work_af
     assert revision(await transport.unary(PUT, put(), soon(), ())) == 2
 
 
-async def test_using_the_loop_transport_from_another_event_loop_raises(
+async def test_using_the_in_process_async_transport_from_another_event_loop_raises(
     transport: LoopTransport,
 ) -> None:
     def elsewhere() -> None:

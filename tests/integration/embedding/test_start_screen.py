@@ -91,7 +91,7 @@ def test_the_start_screen_prints_plain_warnings_and_suggests_a_login_once_auth_i
         assert paste(f"{row('Try', screen.until(READY))} --password secret") == "OK\n"
 
 
-def test_a_member_without_its_cluster_says_why_it_waits_and_is_not_ready(tmp_path):
+def test_a_member_with_an_unreachable_join_address_prints_that_it_waits_for_a_cluster(tmp_path):
     words = [*server(), f"--join=127.0.0.1:{free_port()}", "--bootstrap-expect=3"]
     with on_screen(words, cwd=tmp_path) as screen:
         screen.until("waiting for a cluster to join")
@@ -121,14 +121,14 @@ def test_an_invalid_flag_on_a_terminal_prints_one_plain_error_line(tmp_path):
     assert text == "error: --max-request-bytes must be >0 (set to 0)\n"
 
 
-def test_a_proxy_logs_readable_lines():
+def test_the_tcp_gateway_prints_plain_text_log_lines_on_a_terminal():
     words = ["pykvd", "gateway", "start", f"--listen-addr=127.0.0.1:{free_port()}"]
     with on_screen([*words, f"--endpoints=127.0.0.1:{free_port()}"]) as screen:
         assert re.match(r"[\d:]+ ready to proxy", screen.until("ready to proxy client requests"))
 
 
 @pytest.mark.parametrize("command", ["", "discovery", "gateway start", "grpc-proxy start"])
-def test_help_fits_the_screen(command):
+def test_help_output_of_each_server_command_fits_22_lines_of_80_columns(command):
     lines = shown(["pykvd", *command.split(), "--help"]).splitlines()
     assert len(lines) <= 22
     assert max(map(len, lines)) <= 80
@@ -158,7 +158,9 @@ def test_make_prints_a_notice_when_it_installs_pykvd_into_the_venv(stamp, tmp_pa
 
 
 @pytest.mark.parametrize(("host", "is_exposed"), [("0.0.0.0", True), ("127.0.0.1", False)])
-def test_the_start_says_if_other_hosts_can_connect_without_tls(tmp_path, host, is_exposed):
+def test_the_start_screen_notes_an_address_that_is_open_to_other_hosts_without_tls(
+    tmp_path, host, is_exposed
+):
     with on_screen(server(f"http://{host}:0"), cwd=tmp_path) as screen:
         address = row("Address", screen.until(READY))
         assert address.endswith("(open to other hosts, without TLS)") == is_exposed

@@ -135,7 +135,7 @@ pykvd.open(path).wait_stopped()
 @pytest.mark.parametrize(
     ("name", "folder"), [*((each, "member") for each in ENTRANCES), ("open", "daemon")]
 )
-def test_a_folder_with_a_reserved_name_and_foreign_files_is_refused_and_untouched(
+def test_startup_refuses_a_data_dir_whose_member_or_daemon_subfolder_holds_foreign_files(
     path, name, folder
 ):
     theirs = shared(shared(path) / folder)

@@ -33,7 +33,7 @@ def transport(server: pykvd.BackgroundServer) -> Iterator[ThreadTransport]:
     transport.close()
 
 
-def test_a_put_over_the_thread_transport_returns_the_new_revision(
+def test_a_put_over_the_in_process_sync_transport_returns_the_new_revision(
     transport: ThreadTransport,
 ) -> None:
     assert revision(transport.unary(PUT, put(), soon(), ())) == 2
@@ -58,7 +58,7 @@ def over_the_wire(endpoint: str, path: str, request: bytes) -> tuple[int, str | 
     ],
     ids=["no key", "too large", "larger than a message", "future", "no protobuf", "no method"],
 )
-def test_thread_transport_errors_equal_those_over_the_network(
+def test_errors_of_the_in_process_sync_transport_equal_those_over_the_network(
     server: pykvd.BackgroundServer, transport: ThreadTransport, path: str, request_: bytes
 ) -> None:
     with pytest.raises(CallError) as caught:
@@ -74,7 +74,7 @@ def test_calls_from_many_threads_each_get_their_own_response(transport: ThreadTr
         assert sorted(map(revision, replies)) == list(range(2, 202))
 
 
-def test_a_hanging_call_on_the_thread_transport_fails_at_its_deadline() -> None:
+def test_a_hanging_call_on_the_in_process_sync_transport_fails_at_its_deadline() -> None:
     with pykvd.serve_cluster(1) as cluster:
         member = cluster[0]
         transport = member.transport()
@@ -96,7 +96,7 @@ def test_a_call_with_an_expired_deadline_fails_without_being_sent(
     assert revision(transport.unary(PUT, put(), soon(), ())) == 2
 
 
-def test_a_watch_on_the_thread_transport_delivers_events_until_it_is_closed(
+def test_a_watch_on_the_in_process_sync_transport_delivers_events_until_it_is_closed(
     transport: ThreadTransport,
 ) -> None:
     stream = transport.stream(WATCH, soon(), ())
@@ -132,7 +132,9 @@ def test_a_stream_of_an_unknown_method_fails_as_unimplemented(transport: ThreadT
         stream.receive(soon())
 
 
-def test_a_message_that_cannot_be_read_ends_the_stream(transport: ThreadTransport) -> None:
+def test_a_malformed_message_on_an_in_process_watch_stream_ends_only_that_stream(
+    transport: ThreadTransport,
+) -> None:
     stream = transport.stream(WATCH, soon(), ())
     stream.send(watch())
     stream.receive(soon())
@@ -164,7 +166,9 @@ def test_a_stalled_watch_reader_has_a_bounded_queue_and_later_gets_all_events(
         seen += len(rpc.WatchResponse.FromString(message).events)
 
 
-def test_a_closed_thread_transport_cancels_calls_and_streams(transport: ThreadTransport) -> None:
+def test_a_closed_in_process_sync_transport_cancels_calls_and_streams(
+    transport: ThreadTransport,
+) -> None:
     stream = transport.stream(WATCH, soon(), ())
     transport.close()
     transport.close()
@@ -177,7 +181,7 @@ def test_a_closed_thread_transport_cancels_calls_and_streams(transport: ThreadTr
         stream.receive(soon())
 
 
-def test_thread_transport_calls_fail_while_the_server_is_stopped_and_work_afterwards(
+def test_in_process_sync_calls_fail_while_the_server_is_stopped_and_work_afterwards(
     server: pykvd.BackgroundServer, transport: ThreadTransport
 ) -> None:
     stream = transport.stream(WATCH, soon(), ())
@@ -261,7 +265,7 @@ def test_a_blocking_call_from_the_servers_own_thread_raises(server: pykvd.Backgr
 
 
 @pytest.mark.filterwarnings("ignore:.*use of fork:DeprecationWarning")
-def test_using_the_thread_transport_in_a_fork_raises_forked_error(
+def test_using_the_in_process_sync_transport_in_a_forked_child_raises_forked_error(
     server: pykvd.BackgroundServer, transport: ThreadTransport
 ) -> None:
     transport.unary(PUT, put(), soon(), ())

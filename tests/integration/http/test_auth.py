@@ -79,6 +79,6 @@ def test_gateway_streams_check_permissions(server: Server) -> None:
     assert auth(server, "maintenance/snapshot", {}, login(server, "root", "pw")).status == 200
 
 
-def test_health_needs_no_token(server: Server) -> None:
+def test_health_metrics_and_version_endpoints_need_no_token_when_auth_is_on(server: Server) -> None:
     for path in ("/health", "/readyz", "/metrics", "/version"):
         assert get(server.endpoint, path).status == 200

@@ -90,7 +90,7 @@ def test_a_malformed_body_of_a_watch_stream_is_refused_with_400(
 
 
 @pytest.mark.usefixtures("bystander")
-def test_unknown_fields_are_ignored(server: Server) -> None:
+def test_unknown_json_fields_in_a_gateway_put_are_ignored(server: Server) -> None:
     body = {"key": "YQ==", "nope": [1, {"deep": None}]}
     assert call(server.endpoint, "/v3/kv/put", body).status == 200
 

@@ -312,7 +312,7 @@ def test_http_endpoints_are_served_on_unix_sockets(tmp_path: Path) -> None:
                 json.loads(response.read())
 
 
-def test_gateway_can_be_turned_off() -> None:
+def test_with_the_json_gateway_disabled_v3_paths_get_404_and_health_still_works() -> None:
     with running(PYKVD, ["--enable-grpc-gateway=false"]) as server:
         answer = call(server.endpoint, "/v3/kv/range", {"key": "YQ=="})
         assert (answer.status, answer.body) == (404, b"404 page not found\n")

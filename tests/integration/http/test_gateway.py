@@ -118,7 +118,7 @@ def test_the_gateway_serves_lease_calls_under_each_api_version_prefix(
     assert list(answer.json) == ["header"]
 
 
-def test_an_empty_body_is_an_empty_message(server: Server) -> None:
+def test_the_gateway_treats_an_empty_body_as_a_request_with_no_fields_set(server: Server) -> None:
     assert call(server.endpoint, "/v3/maintenance/status").status == 200
     answer = call(server.endpoint, "/v3/kv/put")
     assert answer.json["message"] == "etcdserver: key is not provided"
@@ -245,7 +245,9 @@ def test_the_gateway_honours_a_grpc_timeout_header_and_refuses_a_malformed_value
     assert call(server.endpoint, "/v3/kv/put", {"key": b64(b"l")}, Grpc_Timeout="5S").status == 200
 
 
-def test_a_watch_ends_at_its_deadline(server: Server) -> None:
+def test_a_gateway_watch_ends_with_deadline_exceeded_when_its_grpc_timeout_expires(
+    server: Server,
+) -> None:
     answer = call(
         server.endpoint, "/v3/watch", {"create_request": {"key": b64(b"x")}}, Grpc_Timeout="200m"
     )
@@ -260,7 +262,9 @@ def test_the_gateway_accepts_a_grpc_metadata_header(server: Server) -> None:
     assert fine.status == 200
 
 
-def test_a_large_range_is_the_same_as_over_grpc(server: Server) -> None:
+def test_a_large_gateway_range_is_streamed_in_chunks_with_all_keys_and_values(
+    server: Server,
+) -> None:
     with Client(server.endpoint) as client:
         for number in range(1000):
             client.call(PUT, rpc.PutRequest(key=b"big/%04d" % number, value=bytes(500)))
@@ -281,7 +285,7 @@ def test_a_large_range_is_the_same_as_over_grpc(server: Server) -> None:
         (4 * MAX_REQUEST, 429, 8, "request body is too large: the limit is "),
     ],
 )
-def test_the_gateway_accepts_or_refuses_a_put_according_to_its_size(
+def test_the_gateway_accepts_a_put_below_the_size_limit_and_gives_400_or_429_above_it(
     server: Server, size: int, status: int, code: int | None, text: str | None
 ) -> None:
     answer = call(server.endpoint, "/v3/kv/put", {"key": b64(b"size"), "value": b64(bytes(size))})

@@ -77,7 +77,7 @@ async def test_trickling_bytes_does_not_extend_the_request_timeout() -> None:
                     await asyncio.sleep(0.02)
 
 
-async def test_an_idle_connection_is_closed_without_a_response() -> None:
+async def test_an_idle_keep_alive_connection_is_closed_after_the_timeout() -> None:
     async with serving({"/echo": echo}, SHORT) as (address, http):
         with Connection(address) as client:
             answer = await asyncio.to_thread(client.request, "POST", "/echo", b"x")
@@ -143,7 +143,7 @@ async def test_pipelined_requests_are_answered_in_order() -> None:
         assert answers[0].body == b"first"
 
 
-async def test_requests_pipelined_far_ahead_stay_unread_until_their_turn() -> None:
+async def test_pipelined_requests_stay_unread_while_an_earlier_response_is_pending() -> None:
     held = Held()
     async with serving({"/held": held, "/echo": echo}, PATIENT) as (address, _):
         with Connection(address) as client:
@@ -160,7 +160,7 @@ async def test_requests_pipelined_far_ahead_stay_unread_until_their_turn() -> No
             sending.exception()
 
 
-async def test_a_half_closed_client_gets_its_answers() -> None:
+async def test_a_half_closed_client_gets_the_responses_to_all_its_pipelined_requests() -> None:
     async with serving({"/echo": echo}, PATIENT) as (address, http):
         with Connection(address) as client:
             client.send(GET + GET.replace(b"/echo", b"/nope"))
@@ -193,7 +193,7 @@ async def test_a_half_closed_clients_pending_request_is_cancelled_after_a_timeou
             await eventually(lambda: held.gone == 1)
 
 
-async def test_a_stream_ends_when_its_client_leaves() -> None:
+async def test_a_client_disconnect_during_a_streamed_response_notifies_the_handler() -> None:
     held = Held()
     async with serving({"/held": held}, PATIENT) as (address, http):
         with Connection(address) as client:
@@ -207,7 +207,7 @@ async def test_a_stream_ends_when_its_client_leaves() -> None:
         held.exchanges[0].end()
 
 
-async def test_the_number_of_connections_is_bounded() -> None:
+async def test_a_connection_beyond_max_connections_is_closed_without_a_response() -> None:
     async with serving({"/echo": echo}, PATIENT, max_connections=2) as (address, http):
         with Connection(address) as first, Connection(address) as second:
             for client in (first, second):
@@ -268,7 +268,7 @@ async def test_a_client_that_pipelines_without_reading_is_paused_until_it_reads(
         await eventually(lambda: http.connections == 0)
 
 
-async def test_partial_request_bodies_share_a_memory_limit_and_the_largest_is_refused() -> None:
+async def test_when_partial_uploads_exceed_the_shared_memory_limit_the_largest_gets_503() -> None:
     """The largest is refused, by name of the limit; smaller ones beside it go on."""
     budget = MemoryBudget(30_000)
     opening = b"POST /echo HTTP/1.1\r\nHost: h\r\nContent-Length: 40000\r\n\r\n"

@@ -8,7 +8,7 @@ import pykvd
 from tests.harness import PYKVD, running
 
 
-def test_a_pause_longer_than_the_timeout_of_grpc_s_pings_does_not_end_a_watch():
+def test_a_gateway_watch_survives_a_reader_pausing_longer_than_the_grpc_keepalive_timeout():
     with (
         running(PYKVD, ["--grpc-keepalive-timeout=200ms"]) as server,
         pykvd.Client(server.endpoint, timeout=60) as client,

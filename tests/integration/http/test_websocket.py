@@ -125,7 +125,7 @@ def test_the_rfc_websocket_handshake_succeeds_and_an_unmasked_frame_closes_with_
 
 
 @pytest.mark.parametrize("wrong", [(b": 13", b": 8"), (b"ZQ==", b""), (b"GET", b"PUT")])
-def test_a_wrong_handshake_is_refused(server, wrong):
+def test_a_websocket_handshake_with_a_wrong_version_key_or_method_gets_400(server, wrong):
     request = HANDSHAKE.replace(*wrong).replace(b"keep-alive", b"close")
     assert exchanged(server, request).startswith(b"HTTP/1.1 400 ")
 

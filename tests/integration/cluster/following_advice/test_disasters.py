@@ -121,7 +121,7 @@ def test_members_restored_with_the_same_member_id_exit_with_advice_that_reunites
 
 
 @pytest.mark.long
-def test_the_advice_after_losing_all_stores_leads_to_one_cluster(forming, backup):  # noqa: F811
+def test_advice_after_corrupting_all_databases_restores_one_cluster(forming, backup):  # noqa: F811
     grow(forming)
     for member in forming:
         member.kill()
