@@ -175,6 +175,6 @@ def test_a_quoted_string_reads_back(value: bytes) -> None:
 
 
 @pytest.mark.parametrize("body", [rb"\q", rb"\400", rb"\ud800"])
-def test_bad_escapes_are_refused(body: bytes) -> None:
+def test_unquoting_a_string_with_an_invalid_escape_raises_value_error(body: bytes) -> None:
     with pytest.raises(ValueError, match="invalid syntax"):
         unquote(body)

@@ -23,7 +23,7 @@ def test_committed_protobuf_code_matches_freshly_generated_code(tmp_path: Path) 
     assert not stale, f"run `make generate`: {', '.join(stale)}"
 
 
-def test_every_method_has_a_stub() -> None:
+def test_every_rpc_in_the_proto_files_has_a_generated_grpc_stub_method() -> None:
     with grpc.insecure_channel("127.0.0.1:1") as channel:  # never connected
         for path in GENERATED.glob("*_pb2.py"):
             services = import_module(f"pykvd.pb.{path.stem}").DESCRIPTOR.services_by_name

@@ -28,7 +28,7 @@ def test_compressed_message_is_refused() -> None:
         split(b"\1\0\0\0\0")
 
 
-def test_template_replaces_every_placeholder() -> None:
+def test_filling_a_request_template_replaces_every_occurrence_of_the_placeholder_key() -> None:
     key = b"txn/0000"
     put = rpc_pb2.RequestOp(request_put=rpc_pb2.PutRequest(key=key, value=b"v"))
     template = Template(rpc_pb2.TxnRequest(compare=[{"key": key}], success=[put]), key)
@@ -39,6 +39,6 @@ def test_template_replaces_every_placeholder() -> None:
     assert request.compare[0].key == request.success[0].request_put.key == b"txn/1234"
 
 
-def test_a_template_without_its_placeholder_is_refused() -> None:
+def test_a_request_template_that_lacks_its_placeholder_key_raises_value_error() -> None:
     with pytest.raises(ValueError, match="does not occur"):
         Template(rpc_pb2.PutRequest(key=b"k"), b"other")

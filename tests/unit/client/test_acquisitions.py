@@ -19,7 +19,7 @@ def run(scenario):
     world.run(main())
 
 
-def test_a_saved_exit_method_releases_its_own_lock_and_not_another():
+def test_a_locks_exit_method_called_later_releases_that_lock_and_not_one_entered_since():
     with pykvd.serve(port=0) as server, server.client() as client:
         one, other = client.lock("one"), client.lock("other")
         one.acquire()
@@ -55,7 +55,7 @@ def fail_next_plan(client):
     client._runner.settle = fail
 
 
-def test_a_failed_semaphore_release_gives_up_only_one_acquisition():
+def test_a_failed_release_of_a_semaphore_acquired_twice_frees_only_one_slot():
     async def scenario(client):
         places = client.semaphore("x", 2)
         await places.acquire()
@@ -68,7 +68,7 @@ def test_a_failed_semaphore_release_gives_up_only_one_acquisition():
     run(scenario)
 
 
-def test_a_failing_exit_of_a_lock_block_does_not_release_a_later_acquisition():
+def test_a_failing_with_block_exit_of_a_lost_lock_does_not_release_the_reacquired_lock():
     async def scenario(client):
         lock = client.lock("x")
         leave = lock.__aexit__
@@ -99,7 +99,7 @@ def test_a_task_that_did_not_acquire_cannot_release_a_semaphore_with_several_hol
     run(scenario)
 
 
-def test_two_concurrent_releases_end_two_different_acquisitions():
+def test_two_concurrent_releases_of_a_semaphore_acquired_twice_pick_different_slots():
     """Threads can both choose before either has begun to release."""
 
     async def scenario(client):

@@ -46,7 +46,7 @@ def as_actor(world, kind, scenario):
 
 @pytest.mark.parametrize("kind", KINDS)
 @pytest.mark.parametrize("failure", [Stop, ValueError], ids=["frozen", "refused"])
-def test_an_exception_in_a_with_block_propagates_at_once_in_an_outage_and_releases_later(
+def test_an_exception_leaves_a_recipes_with_block_at_once_in_an_outage_and_cleanup_follows(
     world, kind, failure
 ):
     network, raised_at = world.network, []
@@ -119,7 +119,7 @@ def test_a_timed_out_double_barrier_leave_deletes_its_key_although_the_lease_liv
         await second.leave()
 
 
-def test_an_error_while_exiting_a_with_block_does_not_replace_an_interrupt(world):
+def test_a_lock_or_queue_claim_block_reraises_an_interrupt_even_if_its_own_exit_fails(world):
     async def interrupt(block, before):
         async with block:
             await before()

@@ -34,13 +34,13 @@ def finds(text, error=Violation, **plan):
         run_all()
 
 
-def test_the_model_detects_a_call_attributed_to_the_inner_task_of_wait_for(monkeypatch):
+def test_simulation_catches_a_planted_bug_making_the_wait_for_task_an_elections_owner(monkeypatch):
     monkeypatch.setattr(acquisition.Acquisition, "caller", staticmethod(acquisition._running))
     plan = {"recipe": "election", "way": "wait_for", "shared": True, "workers": 3}
     finds("second holder|is told it holds|several compete", (Violation, RuntimeError), **plan)
 
 
-def test_the_model_detects_an_election_resign_that_warns_instead_of_ending_the_leadership(
+def test_simulation_catches_a_planted_bug_where_election_resign_only_warns(
     monkeypatch,
 ):
     def resign(self, **_):
@@ -52,12 +52,16 @@ def test_the_model_detects_an_election_resign_that_warns_instead_of_ending_the_l
 
 
 @pytest.mark.parametrize("recipe", ["lock", "election"])
-def test_the_model_detects_a_failed_release_that_is_not_retried(monkeypatch, recipe):
+def test_simulation_catches_a_planted_bug_where_a_failed_lock_release_is_not_retried(
+    monkeypatch, recipe
+):
     monkeypatch.setattr(ContenderKey, "_stays", lambda _: False)
     finds("do not return|does not finish", recipe=recipe, way="with", faults=("long outage",))
 
 
-def test_the_model_detects_an_undo_that_handles_only_whole_prefix_deletions(monkeypatch):
+def test_simulation_catches_a_planted_bug_where_undo_handles_only_whole_prefix_deletions(
+    monkeypatch,
+):
     def choose(self):
         yield from self._choice.search(self._progress)
         return (yield from self._of_whole_prefix())
@@ -66,7 +70,7 @@ def test_the_model_detects_an_undo_that_handles_only_whole_prefix_deletions(monk
     finds("refuses the last deletion needlessly", recipe="undo")
 
 
-def test_the_model_detects_a_revert_that_silently_skips_keys(monkeypatch):
+def test_simulation_catches_a_planted_bug_where_revert_silently_skips_keys(monkeypatch):
     monkeypatch.setattr(reverting.Revert, "_skip", lambda *_: None)
     finds("is not reverted", recipe="undo", workers=3)
 
@@ -74,24 +78,32 @@ def test_the_model_detects_a_revert_that_silently_skips_keys(monkeypatch):
 SEMAPHORE = {"recipe": "semaphore", "way": "with", "workers": 3, "clients": ("asyncio",) * 2}
 
 
-def test_the_model_detects_a_semaphore_that_ignores_the_limits_of_other_callers(monkeypatch):
+def test_simulation_catches_a_planted_bug_where_a_semaphore_ignores_other_callers_limits(
+    monkeypatch,
+):
     monkeypatch.setattr(line.Line, "_n_of", lambda self, _: self.n)
     finds("was never first in line", **SEMAPHORE)
 
 
-def test_the_model_detects_a_semaphore_that_waits_for_only_one_holder(monkeypatch):
+def test_simulation_catches_a_planted_bug_where_a_semaphore_waiter_watches_only_one_holder(
+    monkeypatch,
+):
     sound = line.Line.behind
     monkeypatch.setattr(line.Line, "behind", lambda it, keys, *rest: sound(it, {min(keys)}, *rest))
     finds("for a free place", **SEMAPHORE)
 
 
-def test_the_model_detects_a_with_block_exit_that_ends_another_threads_queue_claim(monkeypatch):
+def test_simulation_catches_a_planted_bug_where_a_thread_ends_another_threads_queue_claim(
+    monkeypatch,
+):
     monkeypatch.setattr(acquisitions.Acquisitions, "leaving", lambda self, _: self._holding()[0])
     plan = {"way": "with, ended elsewhere", "shared": True, "workers": 3, "clients": ("blocking",)}
     finds("finished and stays|another has ended", recipe="queue claim", **plan)
 
 
-def test_the_model_detects_a_queue_item_lost_on_requeue_because_its_key_was_reused(monkeypatch):
+def test_simulation_catches_a_planted_bug_losing_a_requeued_queue_item_whose_key_was_reused(
+    monkeypatch,
+):
     def restore(self, item):
         draft = Draft().when(version(item.key) == 0).then(put(item.key, item.value))
         yield from commit(self.engine, draft)
@@ -103,13 +115,15 @@ def test_the_model_detects_a_queue_item_lost_on_requeue_because_its_key_was_reus
 
 
 @pytest.mark.parametrize("quota", ["prefix quota", "store quota"])
-def test_the_model_detects_a_claim_that_fails_at_a_full_quota(monkeypatch, quota):
+def test_simulation_catches_a_planted_bug_where_claiming_a_queue_item_fails_at_a_full_quota(
+    monkeypatch, quota
+):
     make = claim.WriteRequest
     monkeypatch.setattr(claim, "WriteRequest", lambda pick, spare_room: make(pick=pick))
     finds("space exceeded", errors.NoSpace, recipe="queue claim", level=5, faults=(quota,))
 
 
-def test_the_model_detects_a_queue_item_blocked_for_ever_by_a_claim_key_without_a_lease(
+def test_simulation_catches_a_planted_bug_where_a_leaseless_claim_key_blocks_a_queue_item(
     monkeypatch,
 ):
     def look(self, read, deadline):
@@ -122,25 +136,31 @@ def test_the_model_detects_a_queue_item_blocked_for_ever_by_a_claim_key_without_
 
 
 @pytest.mark.parametrize("is_generated", [False, True])
-def test_the_model_detects_overwritten_queue_items_redelivered_by_the_wrong_key_types_rule(
+def test_simulation_catches_a_planted_bug_in_when_overwritten_queue_items_are_redelivered(
     monkeypatch, is_generated
 ):
     monkeypatch.setattr(claim, "is_generated", lambda _: is_generated)
     finds("instead of|lacks", recipe="rewritten job")
 
 
-def test_the_model_detects_a_write_to_a_claimed_queue_item_discarded_without_a_warning(monkeypatch):
+def test_simulation_catches_a_planted_bug_discarding_a_write_to_a_queue_item_without_warning(
+    monkeypatch,
+):
     monkeypatch.setattr(claim.Claim, "_warn_if_discarded", lambda *_: None)
     finds("lacks.*discarded", recipe="rewritten job")
 
 
-def test_the_model_detects_a_wait_that_ends_at_its_first_failed_read(monkeypatch):
+def test_simulation_catches_a_planted_bug_where_a_queue_wait_ends_at_its_first_failed_read(
+    monkeypatch,
+):
     monkeypatch.setattr(items, "through_outages", lambda _, request, *__: request())
     plan = {"faults": ("long outage",), "workers": 3}
     finds("the wait of .* ends with", recipe="queue claim", **plan)
 
 
-def test_the_model_detects_a_double_barrier_leave_that_hangs_on_keys_of_the_next_round(monkeypatch):
+def test_simulation_catches_a_planted_bug_where_double_barrier_leave_awaits_the_next_round(
+    monkeypatch,
+):
     def leave(self, deadline):
         self._opened = 2**62
         return sound(self, deadline)
@@ -150,7 +170,9 @@ def test_the_model_detects_a_double_barrier_leave_that_hangs_on_keys_of_the_next
     finds("does not finish", recipe="double barrier", clients=("asyncio",) * 2, rounds=5)
 
 
-def test_the_model_detects_a_watch_that_ignores_progress_when_it_resumes(monkeypatch):
+def test_simulation_catches_a_planted_bug_where_watch_resume_ignores_progress_responses(
+    monkeypatch,
+):
     def create(self):
         self._after_progress = 0
         return sound(self)

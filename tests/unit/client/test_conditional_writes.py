@@ -14,7 +14,7 @@ def test_compare_and_swap_keeps_the_lease_of_its_key(make_world):
         assert after.lease == before.lease != 0
 
 
-def test_undoing_a_deletion_skips_the_keys_that_have_changed_since(make_world):
+def test_undo_of_a_prefix_deletion_restores_only_the_keys_not_written_since(make_world):
     @running(make_world(1))
     async def _(client):
         await client.put_many({"p/deleted": "old", "p/untouched": "old", "p/written": "old"})

@@ -126,7 +126,7 @@ def test_a_watch_raises_store_rolled_back_only_once_the_restarted_cluster_has_a_
         world.events(watcher)
 
 
-def test_a_watch_raises_store_rolled_back_if_a_range_call_saw_the_revision_go_back(world):
+def test_a_watch_raises_store_rolled_back_after_a_read_saw_the_servers_revision_decrease(world):
     world.catch_up()
     watcher = world.watch()
     world.restart(lost=2)

@@ -11,7 +11,7 @@ class Owner:
     pass
 
 
-def test_each_garbage_collected_object_has_its_finalizer_run():
+def test_the_close_callback_of_a_client_resource_runs_when_its_owner_is_garbage_collected():
     finalizers, closed, owners = Finalizers(), SimpleQueue(), {name: Owner() for name in "abc"}
     for name in "abc":
         finalizers.add(owners[name], partial(closed.put, name))
@@ -20,7 +20,9 @@ def test_each_garbage_collected_object_has_its_finalizer_run():
         assert closed.get(timeout=30) == name
 
 
-def test_thousands_of_dropped_objects_are_closed_by_one_thread_at_a_time(monkeypatch):
+def test_thousands_of_garbage_collected_client_resources_are_closed_by_one_thread_at_a_time(
+    monkeypatch,
+):
     finalizers, starts, closed = Finalizers(), [], []
     late, owners = [Owner()], [Owner() for _ in range(2000)]
     with monkeypatch.context() as patch:

@@ -68,7 +68,7 @@ def make(clock: Clock) -> Callable[..., Engine]:
 
 @pytest.mark.parametrize(("method", "request_"), WRITES)
 @pytest.mark.parametrize("failure", [LOST, SILENT, CallError(Code.INTERNAL, "?")])
-def test_a_write_that_was_sent_is_never_sent_again(
+def test_without_deduplication_a_write_that_may_have_reached_the_server_is_not_retried(
     make: Callable[..., Engine],
     clock: Clock,
     method: Method[Message, Message],
@@ -187,7 +187,7 @@ def test_a_call_refused_by_a_learner_is_retried_at_another_endpoint(
         CallError(Code.UNKNOWN, "context deadline exceeded"),
     ],
 )
-def test_a_call_that_the_server_aborts_is_handled_like_a_lost_response(
+def test_a_call_cancelled_by_the_server_is_retried_if_a_read_and_maybe_applied_if_a_write(
     make: Callable[..., Engine], clock: Clock, given_up: CallError
 ) -> None:
     network = Network(given_up, b"")
@@ -230,7 +230,7 @@ def test_a_paged_scan_retries_at_other_members_if_one_lacks_its_revision(
     assert (asked.revision, asked.serializable) == (9, True)
 
 
-def test_a_future_revision_of_the_caller_is_refused_at_once(
+def test_a_paged_scan_at_a_user_given_future_revision_raises_without_retrying(
     make: Callable[..., Engine], clock: Clock
 ) -> None:
     network = Network(CallError(Code.OUT_OF_RANGE, errors.FutureRevision.text))
@@ -341,7 +341,7 @@ def test_endpoints_are_refreshed_periodically_from_the_member_list(
     assert engine.pool.endpoints == ["http://x:1", "http://y:1"]
 
 
-def test_lease_not_found_on_a_retried_revoke_counts_as_success(
+def test_lease_revoke_treats_not_found_as_success_only_after_an_attempt_with_a_lost_response(
     make: Callable[..., Engine], clock: Clock
 ) -> None:
     gone = CallError(Code.NOT_FOUND, errors.LeaseNotFound.text)

@@ -70,13 +70,13 @@ def test_deadline_exceeded_is_both_a_timeout_error_and_unavailable() -> None:
         (CallError(Code.INVALID_ARGUMENT, errors.DuplicateKey.text), False, False),
     ],
 )
-def test_errors_say_whether_the_call_may_have_been_applied(
+def test_client_errors_set_maybe_applied_only_if_a_write_may_have_taken_effect(
     failure: CallError, repeatable: bool, uncertain: bool
 ) -> None:
     assert translate(failure, repeatable=repeatable).maybe_applied is uncertain
 
 
-def test_a_permanent_error_keeps_maybe_applied_from_an_earlier_attempt() -> None:
+def test_an_unretryable_error_is_maybe_applied_if_an_earlier_attempt_lost_its_response() -> None:
     gone = CallError(Code.UNAVAILABLE, "gone", sent=False, permanent=True)
     transport = Mock(spec=["unary", "close"])
     transport.unary.side_effect = [CallError(Code.UNAVAILABLE, "lost"), gone]

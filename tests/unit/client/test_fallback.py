@@ -18,7 +18,7 @@ def routes():
     return direct, proxied, FallbackTransport(direct, lambda: proxied, 3, "", Mock())
 
 
-def test_a_slow_proxy_is_tried_again_after_the_direct_route_times_out(routes):
+def test_a_call_retries_a_slow_http_proxy_after_the_direct_connection_also_times_out(routes):
     direct, proxied, transport = routes
     direct.unary.side_effect = LATE
     proxied.unary.side_effect = [LATE, CallError(Code.UNIMPLEMENTED, "no health"), b"reply"]

@@ -55,7 +55,7 @@ def test_a_write_is_retried_after_no_leader_only_if_it_was_sent_with_require_lea
     assert doubts == [Clock().now]
 
 
-def test_a_failed_endpoint_is_probed_once_and_again_if_the_probe_never_ends():
+def test_a_failed_endpoint_gets_one_health_probe_and_another_only_if_the_first_never_ends():
     pool = Pool("ab")
     pool.failed("a", 0.0)
     assert [pool.to_probe(now) for now in (0.0, 1.0, 1.0 + PROBE_TIMEOUT)] == [[], ["a"], []]
@@ -69,7 +69,7 @@ def expendable(step):
     yield Detach(work(), expendable=True)
 
 
-def test_closing_does_not_wait_for_a_probe(monkeypatch):
+def test_closing_the_client_does_not_wait_for_a_running_endpoint_health_probe(monkeypatch):
     for module in (sync, aio):
         monkeypatch.setattr(module, "CLOSE_TIMEOUT", 3600)
     begun, closed = threading.Event(), threading.Event()
@@ -108,7 +108,9 @@ class Renewals(list):
 
 
 @pytest.mark.parametrize(("granted_after", "expected"), [(5, []), (99, [7, 500])])
-def test_among_many_leases_only_those_whose_renewal_is_refused_are_lost(granted_after, expected):
+def test_among_many_leases_only_those_whose_keep_alive_stays_denied_are_reported_lost(
+    granted_after, expected
+):
     clock, lost, streams = Clock(), [], []
     keeper, began = Keeper(Engine(Pool("ab"), clock=clock)), clock.now
 
@@ -130,7 +132,7 @@ def test_among_many_leases_only_those_whose_renewal_is_refused_are_lost(granted_
     assert len(streams) < 200
 
 
-def test_renewals_log_in_once_auth_is_enabled():
+def test_lease_keep_alive_logs_in_and_succeeds_after_auth_is_enabled_on_the_server():
     clock = Clock()
     keeper = Keeper(Engine(Pool("a"), clock=clock, login=("user", "password")))
     tokens = iter(["", "new"])

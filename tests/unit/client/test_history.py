@@ -162,7 +162,7 @@ class DeferringEtcd(Server):
 @pytest.mark.parametrize("pause_s", [0.01, 0.1, 3.0])
 @pytest.mark.parametrize("reading_s", [0.0, 0.5, 20.0])
 @pytest.mark.parametrize("kind", [Server, OldEtcd, DeferringEtcd])
-def test_a_history_search_finds_all_changes_however_slow_the_server_is(
+def test_reading_key_history_returns_all_changes_however_slow_the_server_is(
     kind, reading_s, pause_s, changes
 ):
     server = kind(reading_s, pause_s, changes)
@@ -171,7 +171,9 @@ def test_a_history_search_finds_all_changes_however_slow_the_server_is(
 
 @pytest.mark.parametrize("changes", [[], CHANGES])
 @pytest.mark.parametrize("kind", [OldEtcd, DeferringEtcd])
-def test_a_history_search_at_an_old_etcd_survives_a_lost_connection_at_any_moment(kind, changes):
+def test_reading_key_history_from_an_old_etcd_survives_a_lost_connection_at_any_moment(
+    kind, changes
+):
     for step in itertools.count():
         server = kind(0.3, 0.3, changes)
         server.breaks_at = server.clock.now + step * 0.02
@@ -181,7 +183,7 @@ def test_a_history_search_at_an_old_etcd_survives_a_lost_connection_at_any_momen
     assert step > 30
 
 
-def test_a_history_search_at_an_old_etcd_waits_for_events_behind_a_progress_notification():
+def test_reading_key_history_from_an_old_etcd_includes_events_sent_after_a_progress_response():
     class Lagging(OldEtcd):
         """Applies the changes just before its report."""
 
@@ -195,7 +197,7 @@ def test_a_history_search_at_an_old_etcd_waits_for_events_behind_a_progress_noti
 
 
 @pytest.mark.parametrize("denies_status", [False, True])
-def test_a_history_search_at_a_newer_server_creates_only_one_watch(denies_status):
+def test_reading_key_history_from_a_newer_server_creates_only_one_watch(denies_status):
     """It would count and log the refusal."""
     server = Server()
     if denies_status:
@@ -203,7 +205,7 @@ def test_a_history_search_at_a_newer_server_creates_only_one_watch(denies_status
     assert (server.search(), len(server.creates)) == (CHANGES, 1)
 
 
-def test_a_history_search_finds_all_changes_at_etcd_3_5_33():
+def test_reading_key_history_from_etcd_3_5_33_returns_all_changes():
     class Refusing(Server):
         version = "3.5.33"
 
@@ -215,7 +217,7 @@ def test_a_history_search_finds_all_changes_at_etcd_3_5_33():
     assert Refusing(reading_s=2.0).search() == CHANGES
 
 
-def test_duplicate_cancellations_from_an_old_etcd_do_not_end_a_search_early():
+def test_reading_key_history_is_complete_although_an_old_etcd_repeats_watch_cancellations():
     class Repeating(OldEtcd):
         def _begin_round(self):
             super()._begin_round()
@@ -233,7 +235,7 @@ def test_duplicate_cancellations_from_an_old_etcd_do_not_end_a_search_early():
         (API_VERSION, 10**8, 20.0, [True]),
     ],
 )
-def test_a_history_search_retries_without_fragments_only_if_etcd_with_a_small_db_is_silent(
+def test_key_history_watch_is_retried_unfragmented_only_if_etcd_with_a_small_db_stays_silent(
     version, size, silence_s, fragments
 ):
     server = Server(reading_s=silence_s)
@@ -243,7 +245,7 @@ def test_a_history_search_retries_without_fragments_only_if_etcd_with_a_small_db
 
 
 @pytest.mark.parametrize("permitted_watches", [0, 1, 2])
-def test_a_history_search_at_an_old_etcd_raises_if_its_permission_is_revoked_midway(
+def test_reading_key_history_from_an_old_etcd_raises_if_permission_is_revoked_midway(
     permitted_watches,
 ):
     class Revoking(OldEtcd):
@@ -257,7 +259,7 @@ def test_a_history_search_at_an_old_etcd_raises_if_its_permission_is_revoked_mid
 
 
 @pytest.mark.parametrize("kind", [Server, OldEtcd])
-def test_a_history_search_times_out_when_the_server_stops_responding(kind):
+def test_reading_key_history_times_out_when_the_server_stops_responding(kind):
     server = kind(reading_s=20.0)
     server.answers = False
     with pytest.raises(DeadlineExceeded):
@@ -265,7 +267,9 @@ def test_a_history_search_times_out_when_the_server_stops_responding(kind):
 
 
 @pytest.mark.parametrize("kind", [Server, OldEtcd])
-def test_a_history_search_raises_deadline_exceeded_after_a_long_server_silence(kind, monkeypatch):
+def test_reading_key_history_raises_deadline_exceeded_after_a_long_server_silence(
+    kind, monkeypatch
+):
     monkeypatch.setattr("pykvd.client.services.replaying.LONGEST_SILENCE_S", 10)
     with pytest.raises(DeadlineExceeded, match="does not tell"):
         kind(reading_s=20.0).search()

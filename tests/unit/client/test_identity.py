@@ -55,7 +55,9 @@ def test_a_retried_write_keeps_the_same_deduplication_id(cluster, then):
     assert [each.doubted for each in cluster.writes] == [False, True, True]
 
 
-def test_a_write_retried_a_minute_later_cites_the_same_deduplication_table_position(cluster):
+def test_a_write_retried_a_minute_later_keeps_the_start_position_of_its_deduplication_window(
+    cluster,
+):
     def slowly(step):
         cluster.clock.now += 60
         return cluster(step)
@@ -67,7 +69,9 @@ def test_a_write_retried_a_minute_later_cites_the_same_deduplication_table_posit
 
 
 @pytest.mark.parametrize("text", [FORGOTTEN, ANSWER_DROPPED])
-def test_a_write_is_not_retried_once_the_cluster_has_dropped_its_response(cluster, text):
+def test_write_retries_stop_as_maybe_applied_once_the_servers_deduplication_record_is_gone(
+    cluster, text
+):
     with pytest.raises(errors.Unavailable, match=text) as raised:
         cluster.put(LOST, CallError(Code.UNAVAILABLE, text))
     assert (len(cluster.writes), raised.value.maybe_applied) == (2, True)
@@ -79,7 +83,7 @@ def test_a_write_known_not_to_be_applied_is_retried_with_a_new_deduplication_id(
     assert (first.writer != second.writer, second.since, second.doubted) == (True, 3, False)
 
 
-def test_a_lost_deduplication_setup_request_does_not_disable_safe_write_retries():
+def test_a_write_still_gets_a_deduplication_id_after_the_request_for_that_id_fails_twice():
     cluster, losses = Cluster(), [LOST, REFUSED]
     plan = cluster.engine.call(methods.PUT, rpc.PutRequest())
     play(plan, lambda step: losses.pop() if losses else cluster(step), cluster.clock)

@@ -100,7 +100,9 @@ def test_a_lock_or_election_waiter_that_times_out_in_an_outage_deletes_its_key_l
 
 
 @pytest.mark.parametrize("recipe", ["lock", "election"])
-def test_a_key_whose_creation_got_no_response_is_deleted_after_a_long_outage(world, play, recipe):
+def test_a_lock_or_election_key_whose_put_lost_its_response_is_deleted_after_a_long_outage(
+    world, play, recipe
+):
     @play
     async def _(actor, lease):
         await actor.do(partial(actor.client.put, "first write", ""))
@@ -117,7 +119,9 @@ def test_a_key_whose_creation_got_no_response_is_deleted_after_a_long_outage(wor
 
 
 @pytest.mark.parametrize("recipe", ["lock", "election"])
-def test_a_retried_release_spares_a_later_acquisition_with_the_same_key(world, play, recipe):
+def test_a_retried_lock_release_or_resign_does_not_delete_the_key_of_a_later_holder(
+    world, play, recipe
+):
     async def take_over(lease_id):
         async with world.client(2) as other:
             await other.delete("x/", prefix=True)
@@ -142,7 +146,7 @@ def test_a_retried_release_spares_a_later_acquisition_with_the_same_key(world, p
         assert world.store.keys(b"x/") == keys
 
 
-def test_a_release_that_is_denied_is_retried_until_the_permission_is_back(world):
+def test_a_denied_lock_release_is_retried_in_the_background_until_permission_is_restored(world):
     async def main():
         async with world.client(2, user="root", password="secret") as root:
             for name in ("root", "app"):
@@ -184,7 +188,7 @@ def test_the_key_of_a_barrier_hold_call_cancelled_in_an_outage_is_deleted_after_
     world.run(main())
 
 
-def test_retries_of_a_failed_release_stop_when_the_lease_is_lost(world, play):
+def test_background_retries_of_a_failed_lock_release_stop_when_the_lease_is_lost(world, play):
     async def scenario(actor, lease):
         await end_block_in_outage(world, actor, actor.client.lock("x", lease=lease))
         await actor.sleep(OUTAGE)
@@ -196,7 +200,7 @@ def test_retries_of_a_failed_release_stop_when_the_lease_is_lost(world, play):
     play(scenario, ttl=30)
 
 
-def test_many_retried_releases_share_few_threads_and_end_with_the_client(world, play):
+def test_background_retries_of_many_failed_lock_releases_share_a_few_threads(world, play):
     @play
     async def _(actor, lease):
         locks = [actor.client.lock(f"x{number}", lease=lease) for number in range(3 * HELPERS)]

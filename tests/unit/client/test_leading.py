@@ -15,7 +15,9 @@ from tests.unit.client.plans import Clock, play
 @pytest.mark.parametrize(
     ("grace", "renewed_for", "ends_after"), [(None, 0, 9), (5, 0, 7), (None, 20, 17)]
 )
-def test_leadership_ends_a_grace_period_before_the_lease_can_expire(grace, renewed_for, ends_after):
+def test_an_elected_leader_steps_down_a_grace_period_before_its_unrenewed_lease_can_expire(
+    grace, renewed_for, ends_after
+):
     clock = Clock()
     session = Session(Engine(Pool("a"), clock=clock), 12, None, None)
     asked = session.granted_at = clock.now

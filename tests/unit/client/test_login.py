@@ -61,7 +61,7 @@ class Members:
 @pytest.mark.parametrize("stays", [False, True])
 @pytest.mark.parametrize("names", ["ab", "abc", "abcde"])
 @pytest.mark.parametrize("balanced", [False, True])
-def test_calls_succeed_with_few_logins_while_one_member_after_another_gets_a_new_key(
+def test_calls_need_few_logins_while_members_change_their_token_signing_keys_one_by_one(
     balanced, names, stays
 ):
     members = Members([BALANCER] if balanced else names, stays=stays, **dict.fromkeys(names, "old"))

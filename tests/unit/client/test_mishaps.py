@@ -115,7 +115,7 @@ def test_interrupting_a_blocking_queue_get_loses_no_item(world, timeout):
 
 
 @pytest.mark.parametrize("kind", ["queue", "priority_queue"])
-def test_a_claim_whose_response_is_lost_does_not_reorder_the_queue(world, kind):
+def test_queue_items_stay_in_order_when_the_response_to_a_claim_request_is_lost(world, kind):
     """With etcd's calls it cannot be repeated, and hides its item until it is undone."""
     taken, lost, unary = [], [], world.network.unary
 
@@ -145,7 +145,7 @@ def test_a_claim_whose_response_is_lost_does_not_reorder_the_queue(world, kind):
 
 @pytest.mark.parametrize("gives_lease", [False, True])
 @pytest.mark.parametrize("recipe", ["lock", "election"])
-def test_a_contender_whose_key_is_deleted_before_its_first_read_does_not_win(
+def test_a_lock_or_election_waiter_raises_session_expired_if_its_key_is_deleted_right_away(
     world, recipe, gives_lease
 ):
     """Both keys are deleted while the contender's first read is delayed, so it reads no rival."""
@@ -196,7 +196,7 @@ def test_a_lock_or_election_waiter_notices_its_revoked_lease_even_if_its_key_was
             await second
 
 
-def test_an_interrupted_acquire_never_counts_as_locked(world):
+def test_a_lock_never_reports_locked_after_its_acquire_call_was_interrupted(world):
     """On a slow link its last call wins after the caller has left, just before it is undone."""
     seen = []
 

@@ -42,7 +42,9 @@ def one_warning(text, *, at):
 
 @pytest.mark.parametrize("call", ["get", "claim"])
 @pytest.mark.parametrize("backlog", [3, pytest.param(300, marks=pytest.mark.slow)])
-def test_queue_workers_raise_name_conflict_at_a_lock_key_and_leave_it_intact(world, call, backlog):
+def test_queue_workers_raise_name_conflict_and_spare_the_key_of_a_lock_with_the_queues_name(
+    world, call, backlog
+):
     taken = []
 
     async def drain(queue):
@@ -66,7 +68,7 @@ def test_queue_workers_raise_name_conflict_at_a_lock_key_and_leave_it_intact(wor
 
 
 @pytest.mark.parametrize("call", ["get", "claim"])
-def test_a_waiting_worker_woken_by_a_lock_of_the_same_name_raises_name_conflict(world, call):
+def test_a_waiting_queue_worker_raises_name_conflict_when_a_lock_takes_the_queues_name(world, call):
     @running(world)
     async def _(client):
         worker = asyncio.ensure_future(take(client.queue("q"), call))
@@ -97,7 +99,7 @@ def test_queue_get_deletes_a_lock_key_under_its_prefix_only_once_and_raises_name
                     await queue.get()
 
 
-def test_queue_clear_warns_when_it_removes_failed_items_of_a_queue_under_its_prefix(world):
+def test_queue_clear_warns_when_it_removes_failed_items_of_another_queue_under_its_prefix(world):
     @running(world)
     async def _(client):
         for name in ("q", "r/high"):
@@ -108,7 +110,7 @@ def test_queue_clear_warns_when_it_removes_failed_items_of_a_queue_under_its_pre
             assert await client.queue("r").clear() == 1
 
 
-def test_queue_put_back_warns_when_the_failed_item_belongs_to_a_queue_under_its_prefix(world):
+def test_queue_put_back_warns_if_the_failed_item_is_from_another_queue_under_its_prefix(world):
     @running(world)
     async def _(client):
         await client.queue("q/high").put("a")
@@ -197,7 +199,7 @@ def test_a_blocking_lock_acquire_warns_of_data_keys_under_the_locks_prefix(monke
             assert waiting.result()
 
 
-def test_a_short_wait_behind_a_lock_with_a_nested_name_gives_no_warning(world):
+def test_a_short_wait_for_a_lock_blocked_by_a_lock_under_its_prefix_gives_no_warning(world):
     @running(world)
     async def _(client):
         async with client.lock("table/row"):
@@ -205,7 +207,7 @@ def test_a_short_wait_behind_a_lock_with_a_nested_name_gives_no_warning(world):
             assert not await client.lock("table").acquire(timeout=9)
 
 
-def test_a_waiter_behind_another_waiter_is_also_warned_of_data_under_the_lock_name(world):
+def test_a_second_lock_waiter_is_also_warned_of_data_keys_under_the_locks_prefix(world):
     @running(world)
     async def _(client):
         await client.put("x/session", "token", ttl=600)
@@ -282,7 +284,7 @@ def test_a_queue_item_retried_many_times_with_a_delay_is_delivered_without_a_war
         assert await take(client.queue("q"), "claim", retry_delay=delay) == b"patient"
 
 
-def test_a_job_delivered_for_the_tenth_time_warns_about_attempts(world):
+def test_a_queue_item_delivered_for_the_tenth_time_warns_to_set_an_attempt_limit(world):
     @running(world)
     async def _(client):
         await client.queue("q").put("poison")
@@ -294,7 +296,9 @@ def test_a_job_delivered_for_the_tenth_time_warns_about_attempts(world):
 
 
 @pytest.mark.parametrize("delay", [0, 5])
-def test_a_queue_put_operation_reused_in_several_transactions_stores_only_one_item(world, delay):
+def test_committing_one_queue_put_operation_in_several_transactions_enqueues_only_one_item(
+    world, delay
+):
     @running(world)
     async def _(client):
         job = client.queue("q").put_operation("job", delay=delay)
@@ -306,7 +310,7 @@ def test_a_queue_put_operation_reused_in_several_transactions_stores_only_one_it
 
 
 @pytest.mark.parametrize("call", ["get", "claim", "counts"])
-def test_using_a_namespaced_queue_by_its_full_key_warns_to_use_the_same_namespace(world, call):
+def test_opening_a_namespaced_queue_by_its_full_name_warns_to_use_the_same_namespace(world, call):
     @running(world)
     async def _(client):
         async with world.client(2) as tenant:
@@ -327,7 +331,9 @@ def test_one_client_can_get_from_a_queue_by_its_full_and_its_namespaced_name(wor
 
 
 @pytest.mark.parametrize("thread_local", [True, False])
-def test_resign_from_a_task_that_never_campaigned_ends_the_current_leadership(world, thread_local):
+def test_election_resign_from_a_task_that_never_campaigned_ends_the_current_leadership(
+    world, thread_local
+):
     @running(world)
     async def _(client):
         election, done = client.election("x", thread_local=thread_local), asyncio.Event()
@@ -384,7 +390,7 @@ def test_a_lost_queue_claim_warns_at_the_line_of_its_with_statement(world):
                 await queue.clear()
 
 
-def test_a_retried_queue_get_returns_its_item_although_a_lock_appeared_under_its_name():
+def test_a_retried_queue_get_returns_its_item_although_a_lock_took_the_queues_name_meanwhile():
     world = at_level(5)
 
     @running(world)

@@ -42,14 +42,14 @@ def test_every_client_recipe_has_a_scenario_in_the_simulation_model(client):
 
 
 @pytest.mark.parametrize("seed", range(len(SCENARIOS)), ids=SCENARIOS)
-def test_recipes_pass_the_model_checks_for_fixed_seeds(seed):
+def test_client_recipes_keep_their_guarantees_in_fault_simulations_with_fixed_seeds(seed):
     run = Run(seed, clients=KINDS, seconds=8, burst=0)
     run.check()
     assert run.history.changes
 
 
 @pytest.mark.slow
-def test_the_model_counts_the_election_checks_it_skips_when_a_deposed_leader_resigns_late():
+def test_recipe_simulation_counts_election_checks_skipped_when_a_deposed_leader_resigns_late():
     plan = {"way": "pool releases", "shared": True, "faults": ("meddling",), "workers": 3}
     runs = [
         Run(seed, recipe="election", burst=0, seconds=8, **plan) for seed in (80032, 80110, 80258)
@@ -61,7 +61,7 @@ def test_the_model_counts_the_election_checks_it_skips_when_a_deposed_leader_res
 
 @pytest.mark.slow
 @pytest.mark.timeout(900)
-def test_each_recipe_model_check_is_skipped_in_at_most_its_allowed_share_of_random_runs():
+def test_each_recipe_simulation_check_is_skipped_in_only_a_limited_share_of_random_runs():
     counts = []
     for seed in range(10 * len(SCENARIOS)):
         (run := Run(seed, burst=0)).check()
@@ -81,7 +81,7 @@ def test_each_recipe_model_check_is_skipped_in_at_most_its_allowed_share_of_rand
     assert_few_skip(counts, shares | dict.fromkeys(timely, 0.7))
 
 
-def test_the_model_accepts_as_lost_only_items_that_a_queue_clear_may_have_removed():
+def test_queue_simulation_excuses_a_missing_item_only_if_a_queue_clear_may_have_removed_it():
     history, world = History(), SimpleNamespace(rng=Random(0))
     run = SimpleNamespace(plan=draw_plan(0, SCENARIOS), history=history, world=world, namespace=b"")
     scenario = Getting(run)
@@ -96,12 +96,12 @@ def test_the_model_accepts_as_lost_only_items_that_a_queue_clear_may_have_remove
 
 @pytest.mark.long
 @pytest.mark.parametrize("block", range(40))
-def test_recipes_pass_the_model_checks_for_fresh_seeds(block):
+def test_client_recipes_keep_their_guarantees_in_fault_simulations_with_fresh_seeds(block):
     for seed in new_seeds(block, len(SCENARIOS)):
         Run(seed).check()
 
 
-def test_a_model_run_with_threads_is_reproducible_from_its_seed(monkeypatch):
+def test_a_recipe_simulation_with_threads_gives_the_same_trace_for_the_same_seed(monkeypatch):
     faults = ("lost messages", "crash", "interrupts")
     plan = {"recipe": "election", "clients": KINDS, "way": "pool", "faults": faults, "seconds": 4}
     plan["burst"] = 0

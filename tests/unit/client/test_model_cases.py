@@ -33,7 +33,7 @@ def record_put(scenario, key, value=b"", lease=0):
     return kv
 
 
-def test_the_model_accepts_queue_empty_right_after_a_server_restart():
+def test_queue_simulation_accepts_a_queue_empty_error_after_a_restart_but_not_in_the_outage():
     run = calm_run("queue get", latency=0.0001)
 
     async def restart():
@@ -50,7 +50,7 @@ def test_the_model_accepts_queue_empty_right_after_a_server_restart():
     run.world.run(restart())
 
 
-def test_at_a_full_quota_the_model_still_counts_a_possibly_cancelled_queue_item_as_waiting():
+def test_queue_simulation_counts_a_possibly_cancelled_item_as_waiting_if_the_quota_was_full():
     scenario = calm_run("queue claim").scenario
     scenario._attempts, scenario.run.storm.was_full = 2, True
     item = record_put(scenario, b"q/1", b"item")
@@ -61,7 +61,7 @@ def test_at_a_full_quota_the_model_still_counts_a_possibly_cancelled_queue_item_
 
 
 @pytest.mark.parametrize(("level", "may_pass"), [(Level.V0_7 - 1, True), (Level.V0_7, False)])
-def test_the_model_allows_skipping_an_item_with_a_leaseless_delay_key_only_on_old_servers(
+def test_queue_simulation_lets_only_old_servers_skip_an_item_whose_delay_key_has_no_lease(
     level, may_pass
 ):
     scenario = calm_run("queue get", level=level).scenario
@@ -72,7 +72,7 @@ def test_the_model_allows_skipping_an_item_with_a_leaseless_delay_key_only_on_ol
         scenario.check_order(Mock(), second, second.mod_revision, second.mod_revision + 1)
 
 
-def test_the_model_accepts_early_delivery_of_a_requeued_item_whose_delay_key_was_deleted():
+def test_queue_simulation_accepts_early_delivery_of_an_item_only_if_its_delay_key_was_edited():
     scenario, actor = calm_run("queue get").scenario, Mock()
     record_put(scenario, b"q/1", b"item")
     record_put(scenario, b"q/2", b"item")  # an interrupted `get` has put it back
@@ -83,7 +83,7 @@ def test_the_model_accepts_early_delivery_of_a_requeued_item_whose_delay_key_was
     assert scenario.delivered(actor, b"item").workers == [actor]
 
 
-def test_a_simulated_older_producer_continues_the_numbering_of_generated_keys():
+def test_a_priority_queue_key_from_a_simulated_old_client_is_classified_as_user_named():
     run = calm_run("priority claim")
 
     @running(run.world)
@@ -95,7 +95,7 @@ def test_a_simulated_older_producer_continues_the_numbering_of_generated_keys():
     assert [run.scenario.is_named(kv.key) for kv in run.scenario.waiting()] == [False, True]
 
 
-async def test_the_model_records_a_timeout_of_a_reused_queue_claim_by_its_original_time_limit():
+async def test_queue_simulation_records_timeouts_of_a_reused_claim_object_by_its_first_time_limit():
     def fail_after_a_second(*_, **__):
         run.world.scheduler.run(run.now + 1.0)
         raise errors.Unavailable
@@ -107,7 +107,7 @@ async def test_the_model_records_a_timeout_of_a_reused_queue_claim_by_its_origin
     assert run.scenario._given_up == [(0.0, 1.0), (1.0, 2.0)]
 
 
-async def test_the_model_accepts_an_unexplained_queue_attempt_count_only_if_a_claim_call_timed_out(
+async def test_queue_simulation_accepts_an_extra_counted_attempt_only_if_a_claim_call_timed_out(
     monkeypatch,
 ):
     monkeypatch.setattr(Queueing, "conclude", AsyncMock())
@@ -124,14 +124,16 @@ async def test_the_model_accepts_an_unexplained_queue_attempt_count_only_if_a_cl
 
 
 @pytest.mark.parametrize(("latency", "round_seconds"), [(0.002, 10), (0.2, 25)])
-def test_the_models_time_limit_grows_with_rounds_and_network_latency(latency, round_seconds):
+def test_a_lock_simulation_with_many_slow_rounds_may_run_past_the_base_time_limit(
+    latency, round_seconds
+):
     run = calm_run("lock", latency=latency, rounds=16)
     run.scenario.again = lambda actor, _: actor.sleep(round_seconds)
     run.check()
     assert run.now > PATIENCE
 
 
-def test_a_simulated_stream_carries_more_than_a_megabyte():
+def test_a_watch_on_the_simulated_network_delivers_several_megabytes_of_events():
     @running(World(0))
     async def _(client):
         async with client.watch("k") as watch:

@@ -10,7 +10,7 @@ from pykvd.pb.rpc_pb2 import RangeRequest
 @pytest.mark.parametrize(
     ("size", "most", "limit"), [(1, 1000, 32), (1, 10, 10), (1_000_000, 1000, 4), (5 << 20, 9, 1)]
 )
-def test_the_next_page_starts_after_the_last_key_with_a_limit_fitted_to_value_size(
+def test_the_next_range_page_starts_after_the_last_key_with_a_limit_fitted_to_value_size(
     size, most, limit
 ):
     request = RangeRequest(key=b"a", limit=8)

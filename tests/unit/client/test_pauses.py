@@ -14,7 +14,9 @@ def pause(client, seconds):
     client._engine.clock = lambda: clock() + seconds
 
 
-def test_a_lock_holder_whose_lease_survived_a_pause_still_notices_its_keys_deletion(make_world):
+def test_a_lock_holder_whose_lease_survived_a_process_pause_still_notices_its_keys_deletion(
+    make_world,
+):
     @running(make_world(1))
     async def _(client):
         lock = client.lock("x", ttl=9)

@@ -27,7 +27,7 @@ def test_every_generated_message_survives_pickling(module):
     assert [type(copied(each())) for each in classes] == classes
 
 
-def test_a_pickled_lock_held_condition_is_true_only_while_the_namespaced_lock_is_held():
+def test_an_unpickled_txn_condition_on_holding_a_lock_is_true_only_while_the_lock_is_held():
     with pykvd.serve(port=None) as server, server.client() as client:
         with client.namespace("shop/").lock("printer") as lock:
             guard = copied(lock.held())

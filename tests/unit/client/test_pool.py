@@ -34,7 +34,7 @@ def test_a_response_ends_an_endpoints_backoff() -> None:
     assert {pool.pick(0.0) for _ in range(4)} == {"a", "b"}
 
 
-def test_with_all_endpoints_in_backoff_the_first_to_recover_is_picked() -> None:
+def test_with_all_endpoints_in_backoff_the_endpoint_whose_backoff_ends_first_is_picked() -> None:
     pool = Pool("ab")
     pool.failed("a", 0.0)
     pool.failed("b", 1.0)

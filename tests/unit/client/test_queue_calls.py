@@ -50,7 +50,7 @@ def test_items_of_equal_priority_stay_in_fifo_order_despite_clock_jumps(world):
 
 
 @pytest.mark.parametrize("fails", [False, True])
-def test_a_workers_write_to_its_claimed_item_neither_redelivers_it_nor_resets_attempts(
+def test_a_worker_overwriting_its_claimed_item_causes_no_extra_delivery_or_attempt_reset(
     world, make, fails
 ):
     @running(world)
@@ -68,7 +68,7 @@ def test_a_workers_write_to_its_claimed_item_neither_redelivers_it_nor_resets_at
         assert [each.value for each in await client.range("", prefix=True)] == [b"3"] * fails
 
 
-def test_failures_without_an_attempt_limit_do_not_count_against_a_later_limit(world, make):
+def test_item_failures_under_no_attempt_limit_do_not_count_against_a_limit_set_later(world, make):
     @running(world)
     async def _(client):
         queue, rest = make(client)
@@ -79,7 +79,7 @@ def test_failures_without_an_attempt_limit_do_not_count_against_a_later_limit(wo
         assert await queue.counts() == (0, 0, 0, 1)
 
 
-def test_deleting_a_queues_counter_of_returned_items_mid_claim_does_not_inflate_attempts(world):
+def test_an_items_attempt_number_stays_right_if_the_queues_give_back_counter_is_deleted(world):
     @running(world)
     async def _(client):
         queue = client.queue("q")
@@ -153,7 +153,9 @@ def test_a_blocked_queue_consumer_survives_an_outage_and_gets_the_next_item(worl
 
 
 @pytest.mark.parametrize("recipe", ["lock", "election", "double_barrier"])
-def test_a_blocked_recipe_waiter_survives_an_outage_that_begins_as_it_is_woken(world, recipe):
+def test_a_lock_election_or_barrier_waiter_survives_an_outage_that_begins_as_it_wakes(
+    world, recipe
+):
     async def block(client, seconds):
         async with getattr(client, recipe)("x", *[2] * (recipe == "double_barrier"), ttl=600):
             await asyncio.sleep(seconds)
@@ -177,7 +179,7 @@ def test_a_blocked_recipe_waiter_survives_an_outage_that_begins_as_it_is_woken(w
         assert world.loop.time() > ends[0]
 
 
-def test_a_waiter_of_a_double_barrier_notices_the_loss_of_its_key(world):
+def test_double_barrier_enter_raises_lease_lost_if_its_key_is_deleted_while_it_waits(world):
     @running(world)
     async def _(client):
         waiting = asyncio.ensure_future(client.double_barrier("x", 2).enter())
@@ -189,7 +191,9 @@ def test_a_waiter_of_a_double_barrier_notices_the_loss_of_its_key(world):
 
 @pytest.mark.parametrize("call", ["get", "claim"])
 @pytest.mark.parametrize("server", ["answers", "is far away", "is silent", "is down"])
-def test_a_timed_out_take_raises_queue_empty_only_if_the_server_responded(call, server):
+def test_a_timed_out_get_or_claim_raises_queue_empty_if_the_server_is_up_else_unavailable(
+    call, server
+):
     world = at_level(5)
 
     @running(world)
@@ -227,7 +231,7 @@ def test_put_many_keeps_the_order_across_transactions_and_lost_responses(make, d
         assert [await queue.get() for _ in values] == values
 
 
-def test_a_failed_put_many_says_which_items_are_written(make):
+def test_put_many_that_fails_midway_lists_the_written_items_in_its_error(make):
     world = at_level(5)
 
     @running(world)
@@ -255,7 +259,7 @@ def test_an_enqueue_in_a_transaction_is_atomic_with_its_other_writes(world, make
 
 
 @pytest.mark.parametrize("delay", [-1, -0.001, timedelta(days=-1)], ids=str)
-def test_a_delay_in_the_past_makes_the_item_available_at_once(make, delay):
+def test_an_item_put_or_retried_with_a_negative_delay_is_available_at_once(make, delay):
     @running(at_level(5))
     async def _(client):
         queue, rest = make(client)
@@ -345,7 +349,9 @@ def test_a_callable_retry_delay_sets_the_delay_for_each_attempt_number(world):
 
 
 @pytest.mark.parametrize(("delay", "error"), [({}.pop, KeyError), (str, TypeError)])
-def test_a_broken_retry_delay_raises_and_frees_the_item(world, delay, error):
+def test_an_error_in_the_retry_delay_callback_propagates_and_the_item_is_redelivered_at_once(
+    world, delay, error
+):
     @running(world)
     async def _(client):
         await client.queue("q").put("a")
@@ -378,7 +384,7 @@ def test_invalid_queue_calls_raise_and_write_nothing(make, call, text):
 
 
 @pytest.mark.quick
-def test_a_failed_item_keeps_its_attempt_count_while_a_page_of_urgent_items_precedes_it(world):
+def test_a_failed_item_keeps_its_attempt_count_behind_many_higher_priority_items(world):
     @running(world)
     async def _(client):
         queue = client.priority_queue("q")

@@ -56,7 +56,9 @@ def test_queue_gets_that_time_out_or_are_cancelled_during_puts_lose_no_item(worl
 
 @pytest.mark.in_ci("queue-etcd-1")
 @pytest.mark.parametrize(("level", "held"), [("etcd", 1), ("etcd", 70), (4, 1), (5, 1), (5, 70)])
-def test_a_claim_key_without_a_lease_does_not_hide_its_item(jobs, level, held):
+def test_an_item_can_be_claimed_although_a_stale_claim_key_without_a_lease_exists_for_it(
+    jobs, level, held
+):
     world = at_level(level)
 
     @running(world)
@@ -113,7 +115,9 @@ def test_cancelling_a_task_inside_a_claim_block_counts_as_a_failed_attempt(world
 
 @pytest.mark.parametrize("ending", ["done", "retry", "delay", "aside", "give_back"])
 @pytest.mark.parametrize("on_lost", ["warn", "raise", "ignore"])
-def test_a_lost_claim_warns_raises_or_is_ignored_according_to_on_lost(world, ending, on_lost):
+def test_losing_the_claim_on_an_item_warns_raises_or_is_ignored_as_the_on_lost_option_says(
+    world, ending, on_lost
+):
     options = {"delay": {"retry_delay": 5}, "aside": {"attempts": 1}}.get(ending, {})
     fails = ending not in {"done", "give_back"}
     told = nullcontext() if on_lost == "ignore" else pytest.warns(LeaseLostWarning, match="of 'q'")
@@ -136,7 +140,9 @@ def test_a_lost_claim_warns_raises_or_is_ignored_according_to_on_lost(world, end
 
 
 @pytest.mark.parametrize("event", ["deletes its item", "an answer is lost"])
-def test_a_claim_that_was_never_lost_is_not_reported_as_lost(world, event):
+def test_a_worker_deleting_its_claimed_item_or_losing_a_response_gets_no_lease_lost_error(
+    world, event
+):
     @running(world)
     async def _(client):
         await client.queue("q").put("a")
@@ -186,7 +192,7 @@ def test_deleting_a_delayed_item_does_not_delay_the_next_item(world, jobs, call)
 
 
 @pytest.mark.parametrize("call", ["get", "claim"])
-def test_concurrent_nonblocking_takes_get_all_free_items(world, jobs, call):
+def test_concurrent_nonblocking_gets_or_claims_each_receive_a_different_item(world, jobs, call):
     @running(world)
     async def _(client):
         queue, put = jobs(client)

@@ -39,7 +39,7 @@ def test_a_blocking_queue_get_raises_maybe_applied_if_its_delete_response_is_los
         assert await queue.get(blocking=False) == b"second"
 
 
-def test_a_semaphore_sees_a_release_between_two_pages_of_holders(make_world):
+def test_a_semaphore_waiter_acquires_a_slot_released_while_it_pages_through_the_holders(make_world):
     world = make_world(1)
     send = world.network.unary
     held_back = []

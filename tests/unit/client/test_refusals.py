@@ -123,12 +123,12 @@ class Etcd:
         (lambda db: db.queue("q").get(timeout=1), {}, "refused a read without a condition"),
     ],
 )
-def test_an_impossible_server_response_raises_data_loss(server, call, answer, text):
+def test_a_response_that_does_not_fit_its_request_raises_data_loss(server, call, answer, text):
     with Client(transport=Etcd(server, answer)) as db, pytest.raises(errors.DataLoss, match=text):
         call(db)
 
 
-def test_the_increment_fallback_for_etcd_refuses_text_and_times_out_on_conflicts(server):
+def test_increment_at_etcd_rejects_non_numeric_values_and_times_out_on_endless_conflicts(server):
     with Client(transport=Etcd(server, {})) as db:
         db.put("text", "text")
         with pytest.raises(errors.EtcdError, match="not a decimal number"):
@@ -155,7 +155,7 @@ def test_a_queue_get_that_always_loses_the_race_for_an_item_times_out(server):
             db.queue("lost").get(timeout=0.05)
 
 
-def test_a_claim_raises_if_deleting_its_finished_item_is_denied(server):
+def test_finishing_a_queue_claim_raises_and_keeps_the_item_if_its_deletion_is_denied(server):
     denied = CallError(Code.PERMISSION_DENIED, errors.PermissionDenied.text)
     transport = Etcd(server, denied, lambda _: False)
     with Client(transport=transport) as db:

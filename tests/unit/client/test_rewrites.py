@@ -67,7 +67,9 @@ def next_job(world, block, **options):
     ],
     ids=str,
 )
-def test_a_write_to_a_claimed_item_by_another_client_becomes_a_new_job(world, ending, options):
+def test_job_queue_redelivers_an_item_that_a_producer_overwrote_while_a_worker_held_it(
+    world, ending, options
+):
     async def block(_, producer, claim):
         await producer.put(KEY, "2")
         if ending == "gives back":
@@ -79,7 +81,7 @@ def test_a_write_to_a_claimed_item_by_another_client_becomes_a_new_job(world, en
 
 
 @pytest.mark.parametrize(("writers", "value"), [("wp", b"p1"), ("pw", b"p0"), ("pwpww", b"p2")])
-def test_a_producers_update_of_a_claimed_item_is_delivered_despite_the_workers_writes(
+def test_job_queue_delivers_a_producers_update_although_the_worker_also_overwrote_the_item(
     world, writers, value
 ):
     async def block(worker, producer, _):
@@ -90,7 +92,7 @@ def test_a_producers_update_of_a_claimed_item_is_delivered_despite_the_workers_w
         assert next_job(world, block) == (value, 1)
 
 
-def test_a_claimed_item_deleted_and_put_again_is_delivered_despite_the_workers_writes(world):
+def test_job_queue_delivers_an_item_recreated_mid_job_although_the_worker_overwrote_it(world):
     async def block(worker, producer, _):
         await worker.put(KEY, "10%")
         await producer.delete(KEY)
@@ -102,7 +104,9 @@ def test_a_claimed_item_deleted_and_put_again_is_delivered_despite_the_workers_w
 
 
 @pytest.mark.parametrize("job", [None, (b"2", 1)])
-def test_another_clients_ttl_refresh_does_not_requeue_a_value_written_by_the_worker(world, job):
+def test_job_queue_does_not_redeliver_a_workers_own_write_after_a_producer_refreshes_its_ttl(
+    world, job
+):
     async def block(worker, producer, _):
         if job:
             await producer.put(KEY, "2")
@@ -114,7 +118,7 @@ def test_another_clients_ttl_refresh_does_not_requeue_a_value_written_by_the_wor
 
 
 @pytest.mark.parametrize("expiry", ["none", "lease", "ttl"])
-def test_a_producers_update_keeps_its_ttl_when_the_worker_overwrites_it_with_a_short_one(
+def test_job_queue_restores_a_producers_update_with_its_ttl_after_the_worker_overwrote_it(
     world, expiry
 ):
     async def scenario(client):
@@ -131,7 +135,7 @@ def test_a_producers_update_keeps_its_ttl_when_the_worker_overwrites_it_with_a_s
         running(world)(scenario)
 
 
-def test_a_claim_warns_if_a_producers_update_was_overwritten_and_then_compacted(world):
+def test_job_queue_warns_if_a_worker_overwrote_a_producers_update_that_was_then_compacted(world):
     async def block(worker, producer, _):
         await producer.put(KEY, "2")
         await worker.compact((await worker.put(KEY, "50%")).revision)
@@ -140,7 +144,7 @@ def test_a_claim_warns_if_a_producers_update_was_overwritten_and_then_compacted(
         assert next_job(world, block) == (b"50%", 1)
 
 
-def test_no_kind_of_write_by_a_worker_to_its_claimed_item_causes_redelivery(world):
+def test_job_queue_does_not_redeliver_an_item_after_any_kind_of_write_by_its_own_worker(world):
     async def block(worker, _, claim):
         await worker.increment(KEY)
         await worker.compare_and_swap(KEY, "2", "3")
@@ -154,7 +158,7 @@ def test_no_kind_of_write_by_a_worker_to_its_claimed_item_causes_redelivery(worl
         assert next_job(world, block) is None
 
 
-def test_a_producers_update_is_delivered_although_the_workers_compare_and_swap_failed(world):
+def test_job_queue_delivers_a_producers_update_after_the_workers_compare_and_swap_failed(world):
     async def block(worker, producer, _):
         await producer.put(KEY, "2")
         assert not await worker.compare_and_swap(KEY, "1", "2")
@@ -162,7 +166,7 @@ def test_a_producers_update_is_delivered_although_the_workers_compare_and_swap_f
     assert next_job(world, block) == (b"2", 1)
 
 
-def test_a_workers_write_to_its_item_causes_no_redelivery_even_if_its_response_is_lost(world):
+def test_job_queue_does_not_redeliver_an_item_after_its_workers_put_lost_its_response(world):
     async def block(worker, _, __):
         world.network.faults = Faults(answer_lost=1)
         with pytest.raises(Unavailable):
@@ -176,7 +180,7 @@ def test_a_workers_write_to_its_item_causes_no_redelivery_even_if_its_response_i
 
 
 @pytest.mark.parametrize(("on_rewrite", "job"), [("deliver", (b"2", 1)), ("progress", None)])
-def test_the_on_rewrite_option_decides_redelivery_whoever_overwrote_the_claimed_item(
+def test_job_queue_on_rewrite_option_decides_redelivery_whoever_overwrote_the_item_mid_job(
     world, on_rewrite, job
 ):
     async def block(worker, producer, _):
@@ -203,7 +207,7 @@ async def run_jobs(world, writer, endings, kind="queue", **options):
 
 
 @pytest.mark.parametrize(("kind", "priority"), [("queue", ()), ("priority_queue", (7,))])
-def test_an_auto_keyed_queue_item_overwritten_during_each_claim_is_redelivered_only_once(
+def test_job_queue_redelivers_an_auto_keyed_item_only_once_if_overwritten_during_every_job(
     world, kind, priority
 ):
     @running(world)
@@ -215,7 +219,7 @@ def test_an_auto_keyed_queue_item_overwritten_during_each_claim_is_redelivered_o
         assert not world.store.keys(b"")
 
 
-def test_another_clients_writes_to_a_claimed_item_reset_its_attempts_only_once(world):
+def test_job_queue_resets_an_items_attempts_only_once_if_another_client_keeps_overwriting_it(world):
     @running(world)
     async def _(client):
         await client.queue("q").put("0")
@@ -228,7 +232,7 @@ def test_another_clients_writes_to_a_claimed_item_reset_its_attempts_only_once(w
         assert (failed.value, [failed.key]) == (b"5", world.store.keys(b""))
 
 
-def test_a_queue_item_edited_before_its_claim_is_still_redelivered_if_overwritten_during_it(world):
+def test_job_queue_redelivers_an_item_overwritten_mid_job_even_if_it_was_also_edited_before(world):
     @running(world)
     async def _(client):
         await client.put(key := await client.queue("q").put("edited"), "0")
@@ -238,7 +242,7 @@ def test_a_queue_item_edited_before_its_claim_is_still_redelivered_if_overwritte
         assert (value, world.store.keys(b"")) == (b"1", [])
 
 
-def test_with_on_rewrite_deliver_an_overwritten_item_is_redelivered_without_limit(world):
+def test_job_queue_with_on_rewrite_deliver_redelivers_an_overwritten_item_without_limit(world):
     @running(world)
     async def _(client):
         key = await client.queue("q").put("0")
@@ -247,7 +251,7 @@ def test_with_on_rewrite_deliver_an_overwritten_item_is_redelivered_without_limi
 
 
 @pytest.mark.parametrize("key", [KEY, "q/1541815603606036480"])
-def test_a_rewritten_named_item_is_redelivered_and_warns_the_tenth_time(world, key):
+def test_job_queue_warns_when_a_user_keyed_item_is_overwritten_during_ten_jobs_in_a_row(world, key):
     @running(world)
     async def _(client):
         await client.put(key, "0")
@@ -258,7 +262,7 @@ def test_a_rewritten_named_item_is_redelivered_and_warns_the_tenth_time(world, k
         assert not world.store.keys(b"")
 
 
-def test_a_worker_that_keeps_requeueing_its_item_through_a_second_client_gets_a_warning(world):
+def test_job_queue_warns_if_a_worker_keeps_overwriting_its_item_through_a_second_client(world):
     @running(world)
     async def _(client):
         async def run_jobs(values):
@@ -273,7 +277,7 @@ def test_a_worker_that_keeps_requeueing_its_item_through_a_second_client_gets_a_
 
 
 @pytest.mark.parametrize("removal", ["cancel", "delete"])
-def test_the_redelivery_count_is_deleted_with_its_item(world, removal):
+def test_job_queue_deletes_the_redelivery_counter_of_a_cancelled_or_deleted_item(world, removal):
     @running(world)
     async def _(client):
         queue = client.queue("q")
@@ -291,7 +295,7 @@ def test_the_redelivery_count_is_deleted_with_its_item(world, removal):
         assert not world.store.keys(b"")
 
 
-def test_an_item_inherits_no_redelivery_count_from_an_earlier_item_with_its_key(world):
+def test_job_queue_item_inherits_no_redelivery_count_from_a_deleted_item_with_the_same_key(world):
     @running(world)
     async def _(client):
         key = await client.queue("q").put("0")
@@ -303,7 +307,7 @@ def test_an_item_inherits_no_redelivery_count_from_an_earlier_item_with_its_key(
 
 
 @pytest.mark.parametrize("request_number", [1, 2])
-def test_an_item_updated_during_its_claim_is_redelivered_despite_a_lost_response(
+def test_job_queue_redelivers_an_item_updated_mid_job_even_if_finishing_loses_a_response(
     world, monkeypatch, request_number
 ):
     async def block(worker, producer, _):
@@ -320,7 +324,7 @@ def test_an_item_updated_during_its_claim_is_redelivered_despite_a_lost_response
     assert next_job(world, block) == (b"2", 1)
 
 
-def test_redeliveries_are_counted_even_at_a_full_quota():
+def test_job_queue_limits_redelivery_of_an_overwritten_item_even_at_a_full_quota():
     @running(world := at_level(5))
     async def _(client):
         assert await fill(client, lambda _: client.queue("q").put("0"), max_keys=1) == 1
@@ -330,7 +334,7 @@ def test_redeliveries_are_counted_even_at_a_full_quota():
 
 @pytest.mark.parametrize("value", ["draft", "final"])
 @pytest.mark.parametrize("is_lost", [False, True])
-def test_a_workers_writes_to_queue_items_deleted_on_completion_cause_only_one_warning(
+def test_job_queue_warns_only_once_of_discarding_workers_writes_to_items_of_finished_jobs(
     world, value, is_lost
 ):
     @running(world)
@@ -345,7 +349,7 @@ def test_a_workers_writes_to_queue_items_deleted_on_completion_cause_only_one_wa
         assert not world.store.keys(b"")
 
 
-def test_a_workers_discarded_write_to_its_queue_item_warns_even_if_responses_are_lost(world):
+def test_job_queue_warns_of_discarding_a_workers_write_to_its_item_despite_lost_responses(world):
     async def block(worker, _, __):
         await worker.put(KEY, "2")
         lose_responses(world)
@@ -358,7 +362,7 @@ def test_a_workers_discarded_write_to_its_queue_item_warns_even_if_responses_are
     ("on_rewrite", "ending", "job"),
     [("auto", "fails", (b"2", 2)), ("auto", "deletes", None), ("progress", "succeeds", None)],
 )
-def test_a_write_to_a_claimed_item_that_is_not_discarded_gives_no_warning(
+def test_job_queue_gives_no_warning_if_a_workers_write_to_its_item_is_kept_or_meant_to_go(
     world, on_rewrite, ending, job
 ):
     async def block(worker, _, __):
@@ -371,7 +375,7 @@ def test_a_write_to_a_claimed_item_that_is_not_discarded_gives_no_warning(
     assert next_job(world, block, on_rewrite=on_rewrite) == job
 
 
-def test_finishing_a_lost_claim_does_not_delete_a_producers_new_value(world):
+def test_job_queue_worker_that_lost_its_claim_does_not_delete_a_producers_new_value(world):
     @running(world)
     async def _(client):
         await client.put(KEY, "1")
@@ -381,7 +385,7 @@ def test_finishing_a_lost_claim_does_not_delete_a_producers_new_value(world):
         assert await client.get_text(KEY) == "2"
 
 
-def test_with_on_rewrite_deliver_an_overwritten_item_starts_again_at_attempt_1(world):
+def test_job_queue_with_on_rewrite_deliver_restarts_an_overwritten_item_at_attempt_1(world):
     @running(world)
     async def _(client):
         await client.put(KEY, "1")
@@ -392,7 +396,7 @@ def test_with_on_rewrite_deliver_an_overwritten_item_starts_again_at_attempt_1(w
 
 @pytest.mark.slow
 @pytest.mark.parametrize("attempts", [None, 1])
-def test_the_last_value_of_each_queue_key_is_delivered_under_concurrent_overwrites(world, attempts):
+def test_job_queue_delivers_the_last_value_of_each_key_under_concurrent_overwrites(world, attempts):
     last, delivered = {}, set()
 
     async def run_worker(client):

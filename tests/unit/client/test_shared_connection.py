@@ -13,7 +13,7 @@ EMPTY_SETTINGS = bytes.fromhex("000000 04 00 00000000")
 
 
 @pytest.mark.parametrize("kind", ["unary", "stream"])
-def test_a_failed_write_closes_the_socket_although_no_thread_reads(kind):
+def test_a_failed_socket_send_closes_the_connection_even_if_no_thread_is_reading(kind):
     ours, theirs = socket.socketpair()
     with ours, theirs:
         deadline = monotonic() + 60

@@ -81,7 +81,7 @@ WORKS: dict[str, Callable[[AsyncClient, Any, float | None], Awaitable[None]]] = 
 
 
 @pytest.mark.parametrize("limit", ["timeout", "wait_for"])
-def test_no_item_of_a_queue_is_lost_or_doubled_when_callers_give_up(
+def test_no_queue_item_is_lost_or_duplicated_when_get_calls_time_out_or_are_cancelled(
     world: World, limit: str
 ) -> None:
     async def run() -> None:
@@ -111,7 +111,9 @@ def test_no_item_of_a_queue_is_lost_or_doubled_when_callers_give_up(
 
 @pytest.mark.in_ci("0-*")
 @pytest.mark.parametrize("ttl", [3, 5, 7])
-def test_a_short_lease_survives_one_frozen_member(world: World, ttl: int) -> None:
+def test_keep_alive_preserves_a_short_lease_while_one_cluster_member_is_frozen(
+    world: World, ttl: int
+) -> None:
     async def run() -> None:
         async with world.client() as client, client.lease(ttl) as lease:
             await asyncio.sleep(world.rng.uniform(0, ttl))
@@ -125,7 +127,9 @@ def test_a_short_lease_survives_one_frozen_member(world: World, ttl: int) -> Non
 
 @pytest.mark.in_ci("0-*")
 @pytest.mark.parametrize("work", WORKS)
-def test_late_messages_do_not_recreate_keys_of_finished_recipes(world: World, work: str) -> None:
+def test_delayed_requests_do_not_recreate_keys_of_recipes_that_have_already_finished(
+    world: World, work: str
+) -> None:
     """The lease is the caller's, so its end does not clean up."""
 
     async def run() -> None:
@@ -207,7 +211,9 @@ def test_cancelling_a_recipe_at_any_await_leaves_no_keys_or_leases(
     assert nth > 2
 
 
-def test_leases_of_calls_that_time_out_are_revoked(world: World) -> None:
+def test_timed_out_lock_acquires_and_lease_grants_leave_no_lease_on_the_server(
+    world: World,
+) -> None:
     async def run() -> None:
         async with world.client() as client:
             for _ in range(10):
@@ -299,7 +305,7 @@ def test_closing_a_client_ends_its_waiting_callers_and_removes_their_keys(work: 
     world.run(run())
 
 
-def test_the_held_condition_is_false_unless_the_lock_or_leadership_is_owned() -> None:
+def test_the_held_txn_condition_of_a_lock_or_election_is_true_only_while_it_is_owned() -> None:
     world = World(0)
 
     async def run() -> None:
@@ -324,7 +330,7 @@ def test_the_held_condition_is_false_unless_the_lock_or_leadership_is_owned() ->
     world.run(run())
 
 
-def test_work_on_claimed_items_is_done_although_workers_die(world: World) -> None:
+def test_every_queue_item_is_processed_although_workers_die_mid_job(world: World) -> None:
     done: list[bytes] = []
 
     async def work(client: AsyncClient) -> None:

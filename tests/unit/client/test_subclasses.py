@@ -10,7 +10,7 @@ from pykvd.client import Client
 @pytest.mark.parametrize(
     "given", [{}, {"ttl": 5}, {"prev_kv": True, "ignore_lease": True}, {"ignore_value": True}]
 )
-def test_put_json_passes_newer_options_to_an_overridden_put_only_if_they_are_given(given):
+def test_put_json_passes_extra_options_to_a_subclass_override_of_put_only_if_they_are_given(given):
     put = MagicMock()
     with type("Subclass", (Client,), {"put": put})(transport=MagicMock()) as client:
         client.put_json("k", None, **given)

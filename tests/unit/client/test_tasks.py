@@ -30,7 +30,7 @@ async def work(queue, *, fails=False, timeout=100, **options):  # noqa: ASYNC109
     return item
 
 
-def test_an_uncontended_lock_takes_two_writes_and_a_queue_job_three():
+def test_an_uncontended_lock_cycle_costs_two_writes_and_a_queue_job_costs_three():
     world = World(1, identifies=True)
 
     @running(world)
@@ -64,7 +64,7 @@ def test_a_delayed_lock_request_writes_nothing_after_its_caller_was_cancelled():
         assert not world.store.leases
 
 
-def test_a_late_response_does_not_grant_a_lock_that_has_expired():
+def test_a_lock_whose_key_expired_while_acquire_was_retried_is_acquired_with_a_live_key():
     world = World(1, identifies=True)
 
     @running(world)
@@ -76,7 +76,7 @@ def test_a_late_response_does_not_grant_a_lock_that_has_expired():
         assert world.store.keys(b"x/") == [lock.key]
 
 
-def test_a_partitioned_lock_holder_counts_its_ttl_from_its_first_acquire_attempt():
+def test_a_partitioned_lock_holder_reports_the_lock_lost_one_ttl_after_first_requesting_it():
     world = World(1, identifies=True)
 
     @running(world)
@@ -111,7 +111,7 @@ def test_a_lease_whose_keep_alive_starts_late_is_renewed_in_time(world, way):
         assert await lease.refresh() == 30
 
 
-def test_leases_outlast_a_slow_link(world):
+def test_short_leases_with_keep_alive_stay_alive_on_a_high_latency_network(world):
     @running(world)
     async def _(client):
         world.network.delay = lambda: 0.2
@@ -166,7 +166,7 @@ def test_a_failed_queue_item_waits_for_its_retry_delay_while_later_items_are_del
         assert not world.store.leases
 
 
-def test_a_worker_that_dies_during_a_claim_uses_up_an_attempt(world):
+def test_a_queue_item_is_marked_failed_after_its_workers_die_on_every_allowed_attempt(world):
     @running(world)
     async def _(client):
         queue = client.queue("q")
@@ -196,7 +196,7 @@ def test_a_worker_that_lost_its_queue_claim_does_not_delete_the_next_workers_cla
         assert (len(world.store.keys(b"__")), len(world.store.keys(b"q/"))) == (1, fails)
 
 
-def test_a_new_item_inherits_no_attempts_from_an_earlier_item_with_its_key(world):
+def test_a_new_queue_item_inherits_no_attempt_count_from_an_earlier_item_with_the_same_key(world):
     @running(world)
     async def _(client):
         queue = client.priority_queue("q")

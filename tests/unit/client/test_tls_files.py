@@ -72,7 +72,9 @@ def test_tls_files_are_reloaded_when_they_change_unless_they_are_invalid(
     assert tls.context not in {first, second}
 
 
-def test_an_intermediate_authority_may_be_trusted_alone(authority: CertificateAuthority) -> None:
+def test_an_intermediate_ca_can_be_trusted_without_its_root_ca(
+    authority: CertificateAuthority,
+) -> None:
     lesser = CertificateAuthority(authority.directory, "lesser", signed_by=authority)
     context = TLS(ca=lesser.file).context
     assert context.verify_flags & ssl.VERIFY_X509_PARTIAL_CHAIN

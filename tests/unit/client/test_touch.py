@@ -13,7 +13,7 @@ def world(request):
     return at_level(request.param)
 
 
-def test_repeated_touch_of_a_key_keeps_at_most_two_leases(world):
+def test_repeatedly_refreshing_a_keys_ttl_with_touch_keeps_at_most_two_leases(world):
     @running(world)
     async def _(client):
         await client.put("k", "v")
@@ -26,7 +26,7 @@ def test_repeated_touch_of_a_key_keeps_at_most_two_leases(world):
         assert not await client.leases()
 
 
-def test_touch_does_not_extend_another_key_on_the_same_lease(world):
+def test_refreshing_a_keys_ttl_does_not_extend_another_key_on_the_same_lease(world):
     @running(world)
     async def _(client):
         view = client.namespace("app/")
@@ -50,7 +50,7 @@ def test_touch_applies_each_new_ttl_and_infinity_makes_the_key_permanent(world):
         assert not await client.touch("absent", math.inf)
 
 
-def test_undo_after_a_ttl_removal_warns_that_only_the_expiry_was_undone(world):
+def test_undo_after_removing_a_keys_ttl_warns_that_it_restored_only_the_expiry(world):
     @running(world)
     async def _(client):
         await client.put("k", "good")

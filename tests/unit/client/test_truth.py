@@ -7,7 +7,7 @@ from pykvd.client import txn
 from pykvd.pb import rpc_pb2 as rpc
 
 
-def test_testing_a_condition_with_if_warns_at_the_callers_line():
+def test_using_a_txn_condition_or_uncommitted_txn_as_a_bool_warns_at_the_callers_line():
     with pykvd.serve(port=None) as server, server.client() as client:
         traps = [
             (client.lock("job").held(), "lock.locked"),
@@ -22,10 +22,10 @@ def test_testing_a_condition_with_if_warns_at_the_callers_line():
         assert client.get("k") is None
 
 
-def test_a_condition_can_be_used_as_a_protobuf_compare_message():
+def test_a_txn_condition_can_be_passed_as_a_protobuf_compare_message():
     assert rpc.TxnRequest(compare=[txn.version("k") == 1]).compare[0].version == 1
 
 
-def test_joining_conditions_with_and_warns_to_use_commas():
+def test_joining_txn_conditions_with_pythons_and_operator_warns_to_use_commas():
     with pytest.warns(RuntimeWarning, match="commas"):
         txn.Draft().when(txn.version("a") == 1 and txn.version("b") == 1)

@@ -216,9 +216,7 @@ def test_a_refused_watch_does_not_end_the_others_on_its_stream(
     assert len(bench.server.streams) == 1
 
 
-def test_watch_creations_on_a_new_stream_wait_for_the_first_to_be_confirmed_then_go_together() -> (
-    None
-):
+def test_a_new_stream_sends_one_watch_create_and_the_rest_only_after_it_is_confirmed() -> None:
     bench = Bench()
     consumers = [bench.watch(b"%d" % index) for index in range(100)]
     bench.server.silent = True
@@ -272,7 +270,9 @@ class BalancedBench(Bench):
         return super().answer(step)
 
 
-def test_a_watch_fails_over_from_a_hung_member_despite_round_robin_shared_with_calls() -> None:
+def test_a_watch_fails_over_from_a_hung_member_although_other_calls_advance_the_round_robin() -> (
+    None
+):
     bench = BalancedBench()
     consumer = bench.watch(b"a", start=2)
     revision = bench.server.put(b"a")
@@ -339,7 +339,7 @@ def test_a_slow_consumer_behind_a_compaction_gets_its_buffered_events_then_compa
     assert fast.seen == revisions
 
 
-def test_closing_the_watch_that_reads_the_shared_stream_wakes_its_consumer() -> None:
+def test_closing_a_watch_wakes_its_blocked_consumer_and_other_watches_keep_getting_events() -> None:
     bench = Bench()
     leader, other = bench.watch(b"a"), bench.watch(b"b")
     bench.settle()

@@ -37,7 +37,7 @@ def after(history):
 
 @settings(max_examples=40)
 @given(histories, st.integers(0, MOST))
-def test_each_item_is_dequeued_once_and_in_fifo_order_per_connection(history, removed_above):
+def test_each_request_is_dequeued_once_and_in_fifo_order_per_connection(history, removed_above):
     queue, waiting = after(history)
     removed = queue.remove(lambda cost: cost > removed_above)
     assert Counter(removed) == Counter(
@@ -53,7 +53,7 @@ def test_each_item_is_dequeued_once_and_in_fifo_order_per_connection(history, re
 
 @settings(max_examples=40)
 @given(histories, st.dictionaries(st.sampled_from(CLIENTS), st.integers(100, MOST), min_size=2))
-def test_tenants_get_equal_service_and_so_do_the_connections_of_each(history, greedy):
+def test_tenants_get_equal_shares_of_service_and_so_do_connections_within_a_tenant(history, greedy):
     queue, _ = after(history)
     queue.remove(lambda _: True)
     for client, cost in greedy.items():

@@ -32,7 +32,7 @@ def replace_file(monkeypatch, tmp_path):
     return replace
 
 
-def test_read_ahead_works_without_ctypes_and_warns_once(monkeypatch, caplog):
+def test_file_read_ahead_without_ctypes_does_not_fail_and_warns_once(monkeypatch, caplog):
     monkeypatch.setitem(sys.modules, "ctypes", None)
     monkeypatch.setattr(read_ahead, "LARGE_BYTES", 0)
     with read_ahead.ReadAhead(Path(__file__)):
@@ -41,7 +41,7 @@ def test_read_ahead_works_without_ctypes_and_warns_once(monkeypatch, caplog):
 
 
 @pytest.mark.parametrize("mounted", [False, True])
-def test_a_missing_proc_file_system_is_warned_of_once(monkeypatch, caplog, mounted):
+def test_a_missing_proc_file_system_logs_only_one_warning(monkeypatch, caplog, mounted):
     with monkeypatch.context() as patch:
         patch.setattr(os.path, "exists", lambda _: mounted)
         warn_of_fallbacks()

@@ -39,7 +39,7 @@ def test_paced_writes_keep_each_fsync_short_yet_reach_half_of_the_disks_throughp
     assert slices.size / seconds > rate / 2
 
 
-def test_bytes_per_fsync_grow_slowly_and_shrink_at_once():
+def test_paced_writer_grows_its_chunk_size_gradually_and_shrinks_it_after_one_slow_fsync():
     slices, sizes = Slices(10, 50, 1), []
     for seconds in (0, 0, 0, 0, 0, 2, 100):
         slices.took(seconds)

@@ -38,7 +38,9 @@ CHANGES = [
 
 
 @pytest.mark.parametrize("change", CHANGES)
-def test_writes_through_a_pinned_path_follow_a_renamed_directory(pins, change):
+def test_writes_through_a_descriptor_pinned_path_reach_the_directory_after_it_is_renamed(
+    pins, change
+):
     top = pins.pin("data")
     moved = Path("data").rename("moved")
     before = contents(moved)
@@ -69,7 +71,7 @@ def test_a_data_directory_deleted_after_first_use_is_reported_lost_and_not_recre
     assert "new was replaced" in str(pins.loss())
 
 
-def test_errors_show_the_original_path_instead_of_the_pinned_alias(pins):
+def test_file_errors_show_the_original_path_instead_of_the_file_descriptor_alias(pins):
     with pytest.raises(FileNotFoundError, match=r": 'data/none'$") as caught:
         (pins.pin("data") / "none").read_bytes()
     assert opening(caught.value) == "open data/none: no such file or directory"

@@ -38,7 +38,7 @@ def test_connect_raises_connection_refused_only_if_every_address_of_the_host_ref
     assert raised.type is kind
 
 
-def test_connect_fails_at_once_if_the_last_good_address_refuses_while_another_is_silent(port):
+def test_connect_fails_at_once_if_a_hosts_last_working_ip_refuses_while_another_ip_hangs(port):
     with socket.create_server((REFUSING, port)):
         race("crashed.test", port, [REFUSING], 60).close()
     with pytest.raises(PartlyRefusedError):

@@ -14,7 +14,9 @@ def test_error_advice_suggests_no_chmod_for_an_accessible_or_missing_file(tmp_pa
     assert advice(tmp_path / "missing") == advice(tmp_path / "file") == ""
 
 
-def test_chmod_advice_for_a_parent_folder_is_not_recursive(tmp_path):
+def test_permission_error_advice_suggests_recursive_chmod_for_the_target_but_not_its_parent(
+    tmp_path,
+):
     (tmp_path / "file").touch()
     tmp_path.chmod(0o555)
     for name in ("missing/file", "file"):

@@ -21,7 +21,7 @@ def test_incremental_sort_yields_very_large_keys_one_at_a_time():
     assert [some for some in in_order(large[::-1], 10) if some] == [[key] for key in large]
 
 
-def test_incremental_join_yields_after_each_very_large_chunk():
+def test_incremental_bytes_join_yields_control_after_each_very_large_chunk():
     pieces = [bytes([number]) * 10 * ITEM_BYTES for number in range(9)]
     assert len(list(joined(pieces.copy(), Budget(10)))) == 9
     assert finish(joined(pieces.copy(), Budget(10))) == b"".join(pieces)
@@ -36,7 +36,7 @@ spans = st.builds(
 
 @given(st.lists(st.tuples(st.booleans(), spans | st.sets(keys)), max_size=12))
 @example([(True, {b"%03d" % number for number in span}) for span in (range(21, 30), range(21))])
-def test_bulk_adds_and_removes_keep_sorted_keys_equal_to_a_model_set(changes):
+def test_sorted_key_list_matches_a_plain_set_after_random_bulk_adds_and_removes(changes):
     listed, model = SortedKeys(), set()
     listed._reset(4)
     for adds, some in changes:

@@ -98,7 +98,7 @@ def test_server_duration_options_accept_every_time_unit_and_a_timedelta(flag, tm
 
 
 @pytest.mark.parametrize("flag", SERVER)
-def test_a_unitless_duration_uses_the_options_default_unit_or_is_refused_with_a_hint(
+def test_a_duration_without_a_unit_is_accepted_only_by_flags_that_have_a_default_unit(
     flag, tmp_path
 ):
     number = 2000 if flag == "election-timeout" else 20

@@ -27,7 +27,7 @@ def test_malformed_sizes_are_refused(text):
         Config.from_args([f"--quota-backend-bytes={text}"], {})
 
 
-def test_a_request_limit_above_the_maximum_is_lowered_to_the_maximum(caplog):
+def test_max_request_bytes_above_64_mib_is_lowered_to_64_mib_with_a_log_line(caplog):
     assert Config.from_args(["--max-request-bytes=104857600"], {}).max_request_bytes == 64 << 20
     assert "using the highest limit" in caplog.text
 

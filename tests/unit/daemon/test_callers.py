@@ -143,7 +143,7 @@ def test_new_settings_are_refused_while_a_client_of_release_0_5_is_attached():
     assert_refused({}, user, caller, "pykvd 0.5 would bring its own back")
 
 
-def test_a_reconfigured_daemon_exits_if_the_client_that_asked_for_the_new_config_leaves():
+def test_a_daemon_restarted_with_a_new_config_exits_if_the_requesting_client_disconnects():
     callers = Callers("1.2.0", {"a": 1}, 0)
     callers.adopt(1, Hello("application", "1.2.0", {}, "open"))
     callers.adopt(2, Hello("application", "1.2.0", {"a": 1}, "take over"))
@@ -155,7 +155,7 @@ def test_a_reconfigured_daemon_exits_if_the_client_that_asked_for_the_new_config
     assert callers.ending
 
 
-def test_only_one_caller_at_a_time_may_restart_the_daemon():
+def test_only_one_of_several_newer_clients_at_a_time_is_told_to_restart_the_daemon():
     callers, new = Callers("1.2.0", {}, 0), Hello("application", "1.3.0", None, "open")
     callers.adopt(1, Hello("tool", "1.2.0"))
     assert [callers.arrive(each, new) for each in (2, 3)] == [Arrival.RESTARTER, Arrival.ASKS_AGAIN]

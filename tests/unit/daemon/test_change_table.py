@@ -39,7 +39,9 @@ def test_the_shared_memory_table_for_client_cache_invalidation_keeps_its_byte_la
     assert not any(map(os.get_inheritable, (writer.descriptor, table.descriptor)))
 
 
-def test_a_shared_memory_table_closed_during_the_liveness_check_reports_no_server(monkeypatch):
+def test_read_cache_invalidation_table_closed_during_a_liveness_check_reports_no_server(
+    monkeypatch,
+):
     _, table = passed(TableWriter())
     monkeypatch.setattr(fcntl, "fcntl", lambda *_: _LOCKED)
     assert table.has_writer()
@@ -47,7 +49,9 @@ def test_a_shared_memory_table_closed_during_the_liveness_check_reports_no_serve
     assert (table.has_writer(), table.slots[0]) == (False, CLOSED)
 
 
-def test_the_ready_message_is_sent_even_if_passing_the_shared_memory_descriptor_fails(monkeypatch):
+def test_daemon_sends_its_handshake_reply_even_if_passing_the_shared_memory_descriptor_fails(
+    monkeypatch,
+):
     def refuse(*_):
         raise OSError("too many references")
 

@@ -36,7 +36,9 @@ def test_the_join_option_deletes_an_existing_standalone_store_only_if_it_was_nev
 
 
 @pytest.mark.parametrize("mistake", ["listen_client_urls", "backup_key_file", "peer_cert_file"])
-def test_a_config_that_cannot_start_does_not_delete_the_existing_store(tmp_path, mistake):
+def test_the_join_option_keeps_an_empty_standalone_store_if_the_new_config_cannot_start(
+    tmp_path, mistake
+):
     with pykvd.serve(pykvd.Config(listen_peer_urls=()), data_dir=tmp_path, port=None):
         pass
     missing = str(tmp_path / "missing")

@@ -27,7 +27,7 @@ def test_open_refuses_urls_and_expands_a_tilde_unless_a_store_exists_at_the_lite
 
 
 @pytest.mark.parametrize("name", ["tenant:42", "./etcd:2379", "10.0.0.1:7/app", "a~", "http"])
-def test_ordinary_directory_names_are_used_unchanged(name):
+def test_directory_names_that_only_resemble_addresses_or_home_paths_are_used_unchanged(name):
     assert directory_named(name) == name
 
 

@@ -16,7 +16,7 @@ LINES = {
 
 
 @pytest.mark.parametrize("line", LINES)
-def test_each_response_encodes_to_and_parses_from_its_fixed_bytes(line):
+def test_each_daemon_handshake_response_keeps_its_exact_wire_format(line):
     assert protocol.encode(LINES[line]) == line + b"\n"
     for each in (line, line[:-1] + b', "later": 1}'):
         assert repr(protocol.parse_response(each)) == repr(LINES[line])

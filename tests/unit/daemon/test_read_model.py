@@ -319,7 +319,7 @@ def test_the_linearizability_check_detects_each_bug_injected_into_the_read_cache
         [World(seed, code).run() for seed in range(300)]
 
 
-def test_a_read_at_a_revision_goes_to_the_server_although_the_key_is_in_memory():
+def test_a_get_at_an_old_revision_bypasses_the_clients_read_cache():
     world = World(0, code_with())
     with closing(world.machine) as machine:
         client = world.clients[0]

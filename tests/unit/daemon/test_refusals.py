@@ -46,7 +46,9 @@ def test_open_refuses_names_that_mean_in_memory_in_other_libraries(tmp_path, mon
     ("name", "text"),
     [("file", "(is no|not a) directory"), ("member", "is the folder `member` of a data directory")],
 )
-def test_a_file_or_a_path_inside_a_data_directory_is_refused_and_unchanged(path, run, name, text):
+def test_opening_a_store_at_a_file_or_inside_a_data_directory_fails_and_changes_nothing(
+    path, run, name, text
+):
     (path / "member" / "db").mkdir(parents=True)
     (path / "file").touch()
     before = sorted(path.rglob("*"))
@@ -108,7 +110,7 @@ def test_opening_a_copied_store_fails_if_its_saved_settings_name_external_paths_
         remembered(Files(str(copy)), HELLO)
 
 
-def test_a_moved_directory_does_not_start_without_its_wal_directory(path):
+def test_opening_a_moved_store_fails_while_its_configured_wal_directory_is_missing(path):
     with_settings(path, wal_dir=str(log := path.with_name("log")))
     moved = Files(str(path.rename(path.with_name("moved"))))
     with pytest.raises(OpenError, match=r"\(wal_dir\)"):
@@ -131,7 +133,7 @@ def test_open_fails_if_the_settings_file_cannot_be_written(path):
         pykvd.open(path, Config(), timeout=60)
 
 
-def test_taking_over_from_a_running_daemon_raises_open_error_with_its_reason_for_refusing(
+def test_a_daemon_takeover_refused_by_the_running_daemon_raises_open_error_with_the_reason(
     tmp_path, monkeypatch
 ):
     monkeypatch.chdir(tmp_path)
@@ -200,7 +202,9 @@ def test_open_refuses_to_join_an_existing_store_with_keys_to_another_cluster(pat
         pykvd.open(path, joining, timeout=60)
 
 
-def test_a_client_refuses_a_store_that_is_replaced_while_its_server_starts(path, monkeypatch):
+def test_reconnecting_raises_if_the_data_directory_is_replaced_while_the_daemon_restarts(
+    path, monkeypatch
+):
     def replace_and_answer(*_):
         swap_for_copy(path / "member")
         return protocol.Ready(False)

@@ -32,7 +32,7 @@ def test_defaults_are_a_unix_socket_an_hour_of_history_and_a_rotated_log(config)
     assert (config.log_outputs, config.enable_log_rotation) == (("/app/daemon/server.log",), True)
 
 
-def test_a_caller_can_ask_for_a_tcp_url_and_no_compaction():
+def test_open_config_can_add_a_tcp_listener_and_disable_the_daemons_auto_compaction():
     url = "http://localhost:2379"
     config = served(Config(auto_compaction_retention="0", listen_client_urls=url))
     assert config.compaction_retention == 0
@@ -62,7 +62,7 @@ def test_durations_in_saved_daemon_settings_use_units_that_earlier_releases_can_
     assert settings_of(Config(**{name: given})) == {name: stored}
 
 
-def test_options_of_every_type_reach_the_server_unchanged():
+def test_config_options_of_every_type_given_to_open_reach_the_daemon_unchanged():
     options = {
         "feature_gates": "InitialCorruptCheck=true",
         "backup_lag": 0.123456789123,

@@ -162,7 +162,7 @@ def test_doctor_reports_cpu_starvation_instead_of_the_slow_fsyncs_and_links_it_e
     assert [line.partition(":")[0] for line in found] == checks
 
 
-def test_a_frozen_member_is_not_up_though_its_peers_are_still_connected():
+def test_a_hung_member_is_reported_as_frozen_and_counts_as_down_despite_connected_peers():
     frozen = replace(member(3, down=True), frozen=True)
     members = member(1, 'etcd_network_active_peers{Remote="3"} 1'), member(2), frozen
     (line,) = said(*members)
@@ -251,7 +251,7 @@ def test_doctor_explains_that_a_member_does_not_vote_because_its_initial_data_di
         assert "force-new-cluster" not in line
 
 
-def test_a_member_that_leads_another_cluster_counts_neither_as_leader_nor_as_up():
+def test_a_member_that_is_leader_of_another_cluster_counts_neither_as_leader_nor_as_up():
     def of(number, identity, **status):
         info = f'pykvd_cluster_info{{cluster_id="c",identity="{identity}"}} 1'
         return member(number, info, **status)
@@ -268,7 +268,7 @@ def test_a_follower_whose_backup_failing_metric_is_set_is_reported():
 
 
 @pytest.mark.parametrize(("fails", "text"), [(0, "no backup yet"), (1, "none is known: see its")])
-def test_a_missing_backup_is_reported_without_an_age(fails, text):
+def test_doctor_reports_that_no_backup_exists_instead_of_printing_a_backup_age(fails, text):
     leader = member(1, f"{AGE}1.8e9\npykvd_backup_failing {fails}")
     (line,) = said(leader, member(2, f"{ARCHIVES}pykvd_backup_failing 1"), member(3))
     assert text in line

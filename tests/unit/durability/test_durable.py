@@ -74,7 +74,7 @@ def test_a_directory_that_cannot_be_opened_for_fsync_falls_back_to_os_sync(tmp_p
         ("other", False, 4000, False),
     ],
 )
-def test_only_abandoned_temporary_files_are_removed_by_the_next_write(
+def test_an_atomic_write_deletes_temporary_files_of_dead_or_idle_writers_and_no_other_files(
     tmp_path, monkeypatch, is_directory, host, has_ended, idle_s, stays
 ):
     with monkeypatch.context() as patch:
@@ -144,7 +144,9 @@ def test_lint_refuses_direct_os_open_calls_in_modules_that_run_on_windows(tmp_pa
     }
 
 
-def test_lint_refuses_packed_assignments_but_not_swaps_or_unpacking(tmp_path):
+def test_lint_refuses_unrelated_assignments_in_one_statement_but_allows_swaps_and_unpacking(
+    tmp_path,
+):
     lines = ["a, b = 1, 2", "c.a, c.b = f(), c", "a, b = b, a", "old, c.a = c.a, 0", "a, b = f()"]
     (tmp_path / "code.py").write_text("\n".join(lines))
     done = subprocess.run(

@@ -14,7 +14,7 @@ from pykvd.store.wal import DataDirLock
 from tests.unit.common.log_lines import write
 
 
-def test_an_object_of_a_new_archive_is_synced_with_its_directories(disk):
+def test_writing_to_a_new_backup_archive_fsyncs_the_file_and_its_new_directories(disk):
     assert DirectoryStore(Path("new/archive")).write("history/object", [b"one", b"two"]) == 6
     assert disk.names(Path("new/archive/history")) == {"object"}
     assert disk.unsynced() == []
@@ -27,7 +27,7 @@ def test_a_paxos_promise_during_cluster_bootstrap_is_fsynced_before_the_response
     assert disk.unsynced() == []
 
 
-def test_writing_the_cluster_seen_file_in_the_member_directory_leaves_nothing_unsynced(disk):
+def test_the_file_recording_that_a_member_has_seen_its_cluster_is_fsynced(disk):
     KnownCluster(Path("data/member")).note("it has called")
     assert disk.names(Path("data/member")) == {"cluster-seen"}
     assert disk.unsynced() == []
@@ -38,7 +38,7 @@ def test_the_file_recording_that_a_member_left_its_cluster_is_fsynced(disk):
     assert disk.names(disk.root) == {"left"}
 
 
-def test_a_directory_created_for_the_data_lock_is_synced(disk):
+def test_locking_a_new_data_directory_fsyncs_the_directories_that_it_creates(disk):
     with DataDirLock(Path("data/member")):
         assert disk.unsynced() == []
 

@@ -81,7 +81,7 @@ def test_acknowledged_writes_survive_a_power_cut_before_the_store_is_synced(
         assert [server.client().get_text(key) for key in "ab"] == ["1", "2"]
 
 
-def test_a_defragmentation_replies_after_the_sync_of_its_rename(disk, tmp_path):
+def test_defragment_responds_only_after_the_rename_of_the_new_database_is_fsynced(disk, tmp_path):
     with pykvd.serve(EAGER, data_dir=disk.root, port=None) as server, ThreadPoolExecutor() as pool:
         client, first = server.client(), len(disk.images)
         with disk.stalled(disk.root / "member/db") as waiting:

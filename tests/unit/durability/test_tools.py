@@ -30,7 +30,9 @@ from tests.unit.durability.commands import DATA, endpoint, inputs, run  # noqa: 
         "init --dir out/cluster one.example",
     ],
 )
-def test_each_commands_output_file_is_synced(endpoint, inputs, disk, command):
+def test_the_output_file_of_each_pykvctl_command_is_fsynced_before_the_command_succeeds(
+    endpoint, inputs, disk, command
+):
     run("--endpoints", endpoint, *(word.format(inputs) for word in command.split()))
     assert "out" in disk.names(disk.root)
     assert disk.unsynced() == []

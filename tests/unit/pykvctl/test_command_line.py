@@ -54,7 +54,7 @@ def test_command_line_words_are_split_into_flag_values_and_arguments(
     assert (line.given, line.args) == (values, args)
 
 
-def test_the_position_of_the_double_dash_is_recorded() -> None:
+def test_flag_parsing_records_how_many_arguments_precede_the_double_dash() -> None:
     assert FLAGS.read(["a", "--", "b", "--"]).dash == 1
     assert FLAGS.read(["a"]).dash is None
 

@@ -27,7 +27,7 @@ def test_the_committed_reference_pages_match_the_generated_pages() -> None:
         assert path.read_text() == text, "run `make generate`"
 
 
-def test_the_generated_summaries_match_the_commands() -> None:
+def test_the_generated_command_summaries_match_the_current_command_definitions() -> None:
     assert SUMMARIES == COMMANDS, "run `make generate`"
 
 

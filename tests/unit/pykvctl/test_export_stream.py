@@ -58,7 +58,7 @@ def test_import_refuses_a_partial_export_that_ends_with_the_failure_notice(form,
 
 
 @pytest.mark.parametrize("form", FORMATS)
-def test_an_export_that_is_killed_after_any_write_is_refused(form):
+def test_import_refuses_the_partial_output_of_an_export_killed_after_any_write(form):
     writes = []
 
     class Recording(io.BytesIO):

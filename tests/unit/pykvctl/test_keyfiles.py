@@ -145,7 +145,7 @@ def test_a_key_named_header_is_not_mistaken_for_etcdctls_json_header():
         (b"\na: |\n", b"  " + b"x" * 80 + b"\n"),
     ],
 )
-def test_a_huge_value_is_refused_before_it_is_in_memory(start, filler):
+def test_import_refuses_an_oversized_value_without_reading_all_of_it_into_memory(start, filler):
     file = BytesIO(start + filler * (2_000_000 // len(filler)))
     with pytest.raises(KeyFileError, match="line 2: the value is too large"):
         list(read_pairs(file, max_bytes=1000))

@@ -43,7 +43,7 @@ def answers(pairs):
 
 @pytest.mark.parametrize("pairs", [[], PAIRS[:1], PAIRS], ids=len)
 @pytest.mark.parametrize("method", ["get", "delete", "txn"])
-def test_fast_json_output_equals_the_general_encoders_output(method, pairs):
+def test_fast_path_json_for_get_delete_and_txn_equals_the_general_encoders_output(method, pairs):
     answer = answers(pairs)[method]
     shown = printed("json", lambda printer: getattr(printer, method)(answer))
     assert shown.decode() == dumps(to_json(answer)) + "\n"

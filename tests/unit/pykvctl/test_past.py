@@ -45,7 +45,7 @@ def test_applying_the_computed_diff_to_the_old_keys_yields_the_new_keys(
     assert store == new
 
 
-def test_added_removed_and_changed_keys_get_plus_minus_and_tilde() -> None:
+def test_diff_marks_added_removed_and_changed_keys_with_plus_minus_and_tilde() -> None:
     pair = kvpb.KeyValue(key=b"k")
     found = [Difference(None, pair), Difference(pair, None), Difference(pair, pair)]
     assert [each.sign for each in found] == ["+", "-", "~"]
@@ -96,7 +96,9 @@ NOW = 1_767_225_600 * SECOND  # 2026-01-01T00:00:00Z
         ("2026-01-01T01:00:00+01:00", 0),
     ],
 )
-def test_time_arguments_are_parsed_relative_to_now(text: str, ago: int) -> None:
+def test_relative_and_absolute_time_arguments_are_parsed_to_the_expected_instant(
+    text: str, ago: int
+) -> None:
     assert parse_time(text, NOW) == NOW - ago
 
 
@@ -144,7 +146,7 @@ def test_text_that_is_not_a_time_is_refused(text: str) -> None:
         parse_time(text, NOW)
 
 
-def test_metrics_are_summed_over_their_labels() -> None:
+def test_parsing_prometheus_text_sums_each_metric_over_its_labels() -> None:
     text = (
         "# HELP calls Calls.\n# TYPE calls counter\n"
         'calls{method="Put",note="} 9"} 3\ncalls{method="Range"} 4.5\nup 1 1700000000\nodd x\n'

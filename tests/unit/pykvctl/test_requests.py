@@ -32,7 +32,9 @@ def test_an_empty_key_with_prefix_or_from_key_selects_all_keys() -> None:
         ("", []),
     ],
 )
-def test_input_lines_are_split_into_words(line: str, words: list[str]) -> None:
+def test_interactive_input_lines_are_split_into_words_honouring_quotes_and_escapes(
+    line: str, words: list[str]
+) -> None:
     assert split_words(line) == words
 
 
@@ -145,7 +147,7 @@ def test_an_endpoint_is_parsed_into_its_target_and_tls_setting(
     assert (endpoint.text, endpoint.target, endpoint.tls) == (text, target, tls)
 
 
-def test_request_errors_keep_the_class_of_the_clients_error():
+def test_a_pykvctl_request_error_still_matches_the_class_of_the_client_error_it_wraps():
     for kind in set(errors.BY_TEXT.values()):
         assert request_error(kind()).is_a(kind)
     for code in Code:

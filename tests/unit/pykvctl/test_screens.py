@@ -85,7 +85,7 @@ def test_help_all_lists_every_command(show):
 
 @pytest.mark.parametrize("output", [Terminal, io.BytesIO])
 @pytest.mark.parametrize("line", ["options", "help --all", "help get --all"])
-def test_the_global_flags_are_listed_on_request(show, line, output):
+def test_the_options_command_and_help_all_list_every_global_flag(show, line, output):
     text = show(line, output=output)
     assert [each.long for each in GLOBAL_OPTIONS if each.long not in text] == []
 

@@ -28,7 +28,7 @@ def pod(image):
     return envelope(metadata + field(2, field(2, field(1, b"main"), field(2, image)), b"\x20\x1e"))
 
 
-def test_a_new_kubernetes_object_is_summarized_and_decoded_on_request():
+def test_a_new_kubernetes_value_is_shown_as_a_summary_or_fully_decoded_on_request():
     assert described(None, pod(b"nginx:1")) == ("Pod shop/web, 65 B", [])
     assert described(None, pod(b"nginx:1"), whole=True)[1] == [
         '+ apiVersion: "v1"',
@@ -61,7 +61,7 @@ def test_described_values_contain_no_terminal_control_characters(data, text):
 @pytest.mark.parametrize(
     "host", ["10.20.30.40", "pykvd-0.pykvd-headless.storage.svc.cluster.local"]
 )
-def test_tables_fit_100_columns(host):
+def test_endpoint_status_and_member_list_tables_fit_a_100_column_terminal(host):
     url, big = f"https://{host}:2379", 2**64 - 1
     status = rpc.StatusResponse(header={"member_id": big}, errors=[f"memberID:{big} alarm:NOSPACE"])
     member = rpc.Member(ID=big, name="pykvd-0", peerURLs=[url], clientURLs=[url, url])

@@ -138,14 +138,14 @@ AFTER_A_START = {
 
 
 @pytest.mark.parametrize(("settings", "story"), WITH_A_LEADER.values(), ids=WITH_A_LEADER)
-def test_a_follower_with_fast_elections_sends_the_scripted_vote_messages_for_each_event(
+def test_a_follower_sends_exactly_the_expected_election_messages_in_each_scripted_scenario(
     settings, story
 ):
     play(connected(**settings), story)
 
 
 @pytest.mark.parametrize(("settings", "story"), AFTER_A_START.values(), ids=AFTER_A_START)
-def test_a_just_started_member_with_fast_elections_sends_the_scripted_vote_messages(
+def test_a_just_started_member_sends_the_expected_election_messages_in_each_scenario(
     settings, story
 ):
     member = Subject(**{"fast_elections": True} | settings)

@@ -67,7 +67,7 @@ def test_a_pending_read_index_request_is_resent_to_the_next_leader():
     assert receivers(Kind.READ_INDEX, follower.hears(Kind.HEARTBEAT, 3)) == [3]
 
 
-def test_a_follower_sends_an_unresponsive_leader_a_limited_number_of_reads():
+def test_a_follower_limits_the_read_index_requests_it_sends_to_an_unresponsive_leader():
     follower = following()
     assert sum(len(follower.reads()) for _ in range(2 * MAX_ROUNDS)) == MAX_ROUNDS
 

@@ -46,7 +46,7 @@ def test_a_leader_confirms_to_an_asking_follower_that_all_its_forwarded_proposal
 # Membership
 
 
-def test_a_pending_membership_change_queues_a_few_more_changes_and_blocks_no_write():
+def test_conf_changes_proposed_while_one_is_pending_queue_up_to_a_limit_and_block_no_write():
     leader, learners = leading(), range(4, 40)
     leader.hears(Kind.PROPOSE, 2, entries=[change(0, 0, learners[0]), normal()])
     leader.hears(Kind.PROPOSE, 2, entries=[change(0, 0, each) for each in learners[1:]])
@@ -124,7 +124,7 @@ def test_a_large_entry_is_withheld_from_a_probed_follower_until_it_acknowledges(
     assert [len(each.entries) for each in leader.acknowledged(3, by=[3])] == [1]
 
 
-def test_an_idle_follower_that_was_unreachable_is_probed_and_then_streamed_to():
+def test_a_follower_reported_unreachable_is_probed_and_returns_to_replicate_state_on_its_ack():
     leader = leading()
     leader.node.compact(3)
     leader.node.report_unreachable(3)

@@ -53,7 +53,7 @@ ROOT = Path(__file__).parents[3]
         {"max_uncommitted_bytes": -1},
     ],
 )
-def test_contradictory_settings_are_refused(settings: dict[str, int]) -> None:
+def test_invalid_raft_config_values_raise_config_error(settings: dict[str, int]) -> None:
     with pytest.raises(ConfigError):
         RaftConfig(**{"id": 1, **settings})  # type: ignore[arg-type]
 
@@ -83,7 +83,7 @@ def test_a_fresh_raw_node_has_an_empty_ready() -> None:
     assert not ready.must_sync
 
 
-def test_requests_without_a_leader_are_dropped() -> None:
+def test_proposals_reads_and_leader_transfers_raise_proposal_dropped_without_a_leader() -> None:
     node = make(voters=(1, 2))
     add = ConfChange((ConfChangeSingle(ConfChangeKind.ADD_VOTER, 3),))
     requests: list[Callable[[], None]] = [
@@ -259,7 +259,7 @@ def test_a_leader_ignores_a_proposal_addressed_to_an_earlier_term() -> None:
         assert node.status().last_index == last_index
 
 
-def test_messages_for_others_and_from_oneself_are_ignored() -> None:
+def test_messages_addressed_to_another_node_or_sent_by_the_node_itself_are_ignored() -> None:
     node = make(voters=(1, 2))
     node.step(Message(MessageKind.HEARTBEAT, to=3, sender=2, term=5))
     node.step(Message(MessageKind.HEARTBEAT, to=1, sender=1, term=5))

@@ -42,13 +42,15 @@ def test_peer_urls_are_equal_if_they_resolve_to_the_same_addresses(
     assert same_listeners(parse_urls(left), parse_urls(right), ADDRESSES) is same
 
 
-def test_two_members_with_differently_spelt_equal_urls_are_refused() -> None:
+def test_initial_cluster_with_two_spellings_of_one_peer_url_is_refused_as_duplicate() -> None:
     named = parse_members("n1=http://[::1]:1,n2=http://[0::1]:1")
     with pytest.raises(BootstrapError, match="has duplicate url"):
         check_named("n1", named, named["n1"], {})
 
 
-def test_existing_members_are_matched_by_their_peer_addresses() -> None:
+def test_joining_matches_initial_cluster_names_to_existing_members_by_resolved_peer_address() -> (
+    None
+):
     existing = [Member(1, "x", ("http://10.0.0.1:1",)), Member(2, "", ("http://b:1",))]
     named = parse_members("n1=http://a.example:1,n2=http://10.0.0.2:1")
     matched = match_members(named, existing, ADDRESSES)

@@ -58,7 +58,9 @@ def trusting(*authorities, pair):
 
 
 @pytest.mark.parametrize("prefix", ["", "peer_", "peer_client_"])
-def test_a_certificate_copied_without_its_key_is_not_reported_as_loaded(root, prefix):
+def test_a_new_cert_without_its_key_sets_reload_failed_and_keeps_the_old_expiry_metric(
+    root, prefix
+):
     pair = root.issue("old", ends=3 * DAY)
     renewed = root.issue("new", ends=365 * DAY)
     files = {f"{prefix}cert_file": pair.cert, f"{prefix}key_file": pair.key}
@@ -77,7 +79,9 @@ def test_a_certificate_copied_without_its_key_is_not_reported_as_loaded(root, pr
 
 @pytest.mark.parametrize("spoil", [Path.unlink, lambda path: path.write_text("no PEM")])
 @pytest.mark.parametrize("flag", ["cert-file", "key-file", "trusted-ca-file", "client-crl-file"])
-def test_a_corrupted_tls_file_is_reported_and_the_loaded_certificates_stay(root, flag, spoil):
+def test_a_corrupt_or_missing_tls_file_sets_reload_failed_and_keeps_the_expiry_metrics(
+    root, flag, spoil
+):
     pair = root.issue("server")
     files = {"cert_file": pair.cert, "key_file": pair.key, "trusted_ca_file": root.file}
     files["client_crl_file"] = root.revoke()

@@ -25,7 +25,7 @@ def test_a_rendered_histogram_parses_back_to_the_observed_counts_and_sum(
     assert abs(found["h_sum", None] - sum(values)) < 1e-6
 
 
-def test_observe_many_counts_the_same_as_separate_observations() -> None:
+def test_a_batched_histogram_observation_equals_the_same_number_of_single_observations() -> None:
     together, single = Histogram((1, 2, 4)), Histogram((1, 2, 4))
     together.observe_many(6.0, 3)
     for _ in range(3):

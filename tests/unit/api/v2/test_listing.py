@@ -12,7 +12,7 @@ COUNT = 3000
 
 
 @pytest.mark.parametrize("ordered", [False, True])
-def test_a_long_listing_does_not_show_changes_made_while_it_is_encoded(ordered):
+def test_a_long_directory_listing_omits_key_changes_made_while_it_is_being_encoded(ordered):
     tree, paths = Tree(), [f"/d/{number * 7 % COUNT:04}" for number in range(COUNT)]
     for path in (*paths, "/d/_hidden"):
         tree.put(Node(path, "<old>", 1, 1))

@@ -118,7 +118,7 @@ async def test_a_v2_watch_is_closed_when_its_user_loses_read_permission(member, 
         assert b"new" in await asyncio.to_thread(kept.readline)
 
 
-async def test_a_quorum_read_checks_permissions_again_after_its_read_barrier(
+async def test_a_quorum_get_is_refused_if_its_user_is_deleted_while_it_awaits_the_read_index(
     member, ask, monkeypatch
 ):
     async def catch_up():

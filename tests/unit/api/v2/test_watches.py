@@ -65,7 +65,7 @@ def test_a_ttl_refresh_notifies_no_watcher() -> None:
         ("/a/_b", "/a/_b", True),
     ],
 )
-def test_a_recursive_watcher_is_notified_only_of_keys_that_it_covers(
+def test_a_recursive_watch_gets_events_for_keys_below_its_directory_except_hidden_keys(
     path: str, key: str, told: bool
 ) -> None:
     watches = V2Watches()

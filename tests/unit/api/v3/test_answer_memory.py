@@ -58,7 +58,7 @@ async def looked_at(connection, times=3):
     await eventually(lambda: connection.looks >= before + times)
 
 
-async def test_a_response_waits_for_memory_held_by_a_slow_reader_only_until_that_reader_stalls(
+async def test_a_response_waits_for_the_memory_budget_only_until_the_slow_client_holding_it_stalls(
     member, monkeypatch
 ):
     monkeypatch.setattr(answer_memory, "STALL_S", 0)
@@ -80,7 +80,9 @@ async def test_a_connection_over_its_memory_share_delays_only_its_own_responses(
     await own
 
 
-async def test_a_small_response_is_sent_despite_several_slow_connections(member):
+async def test_a_small_response_gets_memory_although_slow_clients_make_a_larger_response_wait(
+    member,
+):
     slow = [member.unread(peer, 20 * MB) for peer in "ab"]
     larger = member.ask("c", 3 * MB)
     await asyncio.wait_for(member.ask("d", MB // 2), 60)
@@ -88,7 +90,9 @@ async def test_a_small_response_is_sent_despite_several_slow_connections(member)
     assert not larger.done()
 
 
-async def test_one_small_response_per_connection_overtakes_a_waiting_large_response(member):
+async def test_only_one_small_response_per_connection_gets_memory_before_a_waiting_large_one(
+    member,
+):
     slow = member.unread("slow", 20 * MB)
     large, first, second = member.ask("a", 40 * MB), member.ask("b", MB), member.ask("b", MB)
     await first

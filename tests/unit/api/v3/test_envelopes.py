@@ -48,7 +48,7 @@ WRONG = [
 ]
 
 
-async def test_invalid_requests_to_the_writes_service_are_refused_before_reaching_the_raft_log(
+async def test_invalid_extended_write_rpcs_are_refused_before_reaching_the_raft_log(
     tmp_path,
 ):
     async with secured(tmp_path) as member:

@@ -193,7 +193,9 @@ async def steps_of_all(directory: Path, size: int) -> dict[str, int]:
     return found
 
 
-async def test_doubling_the_input_of_any_method_at_most_doubles_its_work(tmp_path: Path) -> None:
+async def test_doubling_the_input_size_of_any_rpc_at_most_doubles_the_servers_work(
+    tmp_path: Path,
+) -> None:
     once = await steps_of_all(tmp_path / "once", SIZE)
     twice = await steps_of_all(tmp_path / "twice", 2 * SIZE)
     grown = {path: (once[path], twice[path]) for path in once}

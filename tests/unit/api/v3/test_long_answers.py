@@ -42,7 +42,7 @@ def test_a_streamed_response_that_differs_from_its_announced_size_fails(written)
 
 
 @pytest.mark.parametrize("kept", [(b"a", b"b"), (b"b", b"c")], ids=["start", "end"])
-async def test_a_running_range_is_denied_if_the_user_loses_access_to_part_of_it(
+async def test_a_range_read_in_progress_is_denied_if_the_user_loses_access_to_part_of_the_range(
     tmp_path, monkeypatch, kept
 ):
     send = PacedAnswers.send

@@ -24,7 +24,7 @@ async def node(tmp_path):
     node.close()
 
 
-async def test_resuming_a_migration_is_refused_if_a_client_lease_grant_reaches_the_target_first(
+async def test_resuming_a_data_migration_is_refused_once_a_client_grants_a_lease_on_the_target(
     node, tmp_path
 ):
     fill = make_services(node, Config(), tmp_path, make_space(node, 0)).unary[MIGRATION_FILL]

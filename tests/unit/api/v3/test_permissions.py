@@ -189,7 +189,7 @@ async def test_an_operation_needs_the_same_permissions_alone_and_inside_a_transa
 
 
 @pytest.mark.parametrize(("method", "fields", "needs"), ON_KEYS)
-async def test_each_call_on_keys_needs_exactly_its_listed_permissions(
+async def test_each_rpc_that_accesses_keys_needs_exactly_the_expected_read_and_write_permissions(
     member, method, fields, needs
 ):
     await assert_needs(member, [(method, fields)], needs)
@@ -294,7 +294,9 @@ async def test_a_write_queued_behind_the_revocation_of_its_role_is_refused(
 
 @pytest.mark.parametrize("delay", ["read index", "length"])
 @pytest.mark.parametrize("call", [("KV.Range", FROM), in_branches("KV.Range", FROM)[0]])
-async def test_a_delayed_read_is_denied_if_its_permission_is_revoked_meanwhile(member, delay, call):
+async def test_a_range_read_in_progress_is_denied_if_its_permission_is_revoked_before_it_responds(
+    member, delay, call
+):
     await member.grant(EVERYTHING)
     if delay == "length":
         member.node.applier.store.step = 1
@@ -323,7 +325,9 @@ async def test_a_watch_stream_with_an_expired_token_accepts_watches_until_a_pass
 
 
 @pytest.mark.parametrize("method", ["KV.Range", "KV.RangeStream"])
-async def test_a_long_read_ends_when_permissions_change(member, method):
+async def test_a_long_range_read_fails_with_old_auth_revision_if_its_permission_is_revoked_midway(
+    member, method
+):
     await member.grant(EVERYTHING)
     member.node.applier.store.step = 1
     with paused_reads():
@@ -335,7 +339,7 @@ async def test_a_long_read_ends_when_permissions_change(member, method):
 
 @pytest.mark.parametrize("leads", [True, False])
 @pytest.mark.parametrize(("granted", "expected"), [([], DENIED), ([write(**KEY)], OK)])
-async def test_keep_alive_checks_key_permissions_after_a_lagging_member_applies_the_lease_grant(
+async def test_keep_alive_on_a_lagging_member_catches_up_then_requires_write_access_to_leased_keys(
     empty, monkeypatch, leads, granted, expected
 ):
     async def catch_up():

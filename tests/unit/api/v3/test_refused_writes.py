@@ -94,7 +94,9 @@ async def test_writes_are_refused_if_the_disk_reports_free_space_but_allocation_
 
 
 @pytest.mark.parametrize("drops_history", [None, False, True])
-async def test_a_write_beyond_the_quota_raises_the_alarm(tmp_path, drops_history):
+async def test_a_put_beyond_the_backend_quota_is_refused_and_raises_the_nospace_alarm(
+    tmp_path, drops_history
+):
     async with serving(tmp_path, drops_history, quota_backend_bytes=1 << 20) as member:
         large = {"Put": rpc.PutRequest(key=b"k", value=bytes(1 << 20))}
         await assert_refused(member, large, Failure.NO_SPACE.text)
@@ -115,7 +117,9 @@ async def test_writes_to_a_full_store_get_nospace_unless_it_is_configured_to_com
         assert (verdict(answer), verdict(oldest)) == expected
 
 
-async def test_too_many_writes_waiting_for_free_space_get_too_many_requests(tmp_path, monkeypatch):
+async def test_a_put_gets_too_many_requests_if_too_many_writes_already_wait_for_storage_space(
+    tmp_path, monkeypatch
+):
     monkeypatch.setattr(owner, "WAITING_BYTES_MAX", 0)
     async with serving(tmp_path, drops_history=True) as member:
         answers = await asyncio.gather(*(member.start("", "KV.Put", **PUT) for _ in range(2)))
@@ -123,7 +127,7 @@ async def test_too_many_writes_waiting_for_free_space_get_too_many_requests(tmp_
         assert member.node.store.revision == 2
 
 
-async def test_a_write_cancelled_while_waiting_for_space_is_not_applied(tmp_path):
+async def test_a_put_cancelled_while_waiting_for_storage_space_is_not_applied(tmp_path):
     async with serving(tmp_path, drops_history=True) as member:
         request = rpc.PutRequest(key=b"left").SerializeToString()
         call = member.services.call(methods.PUT.path, request, {}, None, lambda _: None)
@@ -166,7 +170,7 @@ async def test_writes_to_keys_are_refused_during_a_corrupt_alarm(tmp_path):
         assert member.node.raft.status().last_index == before
 
 
-async def test_an_over_quota_store_accepts_a_small_spare_room_write_but_refuses_a_large_write(
+async def test_over_quota_a_small_txn_flagged_to_use_reserve_space_succeeds_but_a_large_txn_fails(
     tmp_path,
 ):
     async with serving(tmp_path, quota_backend_bytes=1) as member:
@@ -176,7 +180,7 @@ async def test_an_over_quota_store_accepts_a_small_spare_room_write_but_refuses_
             assert verdict(answer) == expected
 
 
-async def test_an_over_quota_store_accepts_spare_room_writes_only_until_the_allowance_is_used_up(
+async def test_over_quota_txns_flagged_to_use_reserve_space_succeed_until_the_reserve_is_used_up(
     tmp_path,
 ):
     put = {"key": b"k", "value": bytes(owner.SPARE_MIN * 2 // 5)}

@@ -72,7 +72,9 @@ async def test_a_keep_alive_forwarded_with_stale_auth_state_does_not_renew_the_l
     assert await follower.renew(UNKNOWN) == [None]
 
 
-async def test_a_leader_with_unapplied_commits_renews_no_lease_of_a_batch(follower):
+async def test_a_leader_with_unapplied_commits_renews_no_lease_in_a_forwarded_keep_alive_batch(
+    follower,
+):
     node = follower.leader.node
     node.writes.applying.block()
     put = follower.leader.start("root", "KV.Put", key=b"secret", lease=OWN)
@@ -84,7 +86,7 @@ async def test_a_leader_with_unapplied_commits_renews_no_lease_of_a_batch(follow
     assert renewed == [None]
 
 
-async def test_the_leader_skips_a_lease_with_a_checkpointed_ttl_in_a_forwarded_keep_alive_batch(
+async def test_a_batched_keep_alive_does_not_renew_a_lease_that_has_a_checkpointed_ttl(
     follower,
 ):
     follower.leader.node.applier.lessor.checkpoint(OWN, 5, asyncio.get_running_loop().time())
@@ -96,7 +98,9 @@ async def test_renewals_fall_back_to_single_requests_if_the_leader_lacks_batchin
     assert await follower.renew(OWN, OWN) == [None, None]
 
 
-async def test_stopping_the_member_ends_its_pending_renewal_requests(follower):
+async def test_stopping_a_follower_ends_its_forwarded_keep_alives_without_renewing_the_lease(
+    follower,
+):
     follower.link.clear()
     renewed = follower.renew(OWN)
     await turn()

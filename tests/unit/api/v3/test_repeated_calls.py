@@ -44,7 +44,7 @@ async def test_a_renewal_succeeds_although_the_leader_steps_down_meanwhile(membe
     assert verdict(await answer) == OK
 
 
-async def test_a_follower_catches_up_before_checking_permissions_for_a_leases_keys(
+async def test_keep_alive_at_a_lagging_follower_is_denied_if_the_lease_gained_a_forbidden_key(
     member, monkeypatch
 ):
     async def catch_up():

@@ -33,7 +33,9 @@ async def member(tmp_path):
 
 
 @pytest.mark.parametrize("keys", [[b"lost"], [b"lost", b"kept"]])
-async def test_revoking_a_go_clients_last_watch_ends_its_stream_with_unavailable(member, keys):
+async def test_revoking_permission_for_a_go_clients_last_watch_ends_its_stream_as_unavailable(
+    member, keys
+):
     member.metadata["user"]["user-agent"] = "grpc-go/1.70.0"
     stream = Stream(member)
     for key in keys:
@@ -153,7 +155,7 @@ async def test_a_permitted_watch_survives_token_invalidation_and_unrelated_auth_
         ("RoleAdd", {"name": "unrelated"}, OK),
     ],
 )
-async def test_a_running_download_ends_when_its_user_loses_permission(
+async def test_a_running_snapshot_or_range_stream_fails_when_its_user_loses_permission(
     member, method, change, fields, reason
 ):
     await member.root("Auth.UserGrantRole", user="user", role="root")

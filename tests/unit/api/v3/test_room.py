@@ -8,7 +8,7 @@ from pykvd.cluster.space.owner import Space
 from pykvd.common.etcd.errors import RpcError
 
 
-async def test_a_write_is_dropped_if_its_client_left_while_it_waited_for_space():
+async def test_a_write_is_not_applied_if_its_client_cancelled_while_it_waited_for_storage_space():
     call, write = Mock(done=False), Mock()
     space = Mock(make_room=AsyncMock(side_effect=lambda *_, **__: setattr(call, "done", True)))
     with pytest.raises(RpcError, match="canceled"):

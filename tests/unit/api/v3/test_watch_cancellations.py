@@ -60,7 +60,9 @@ async def test_each_cancelled_watch_is_counted_and_logged_with_its_reason(member
 
 
 @pytest.mark.parametrize("reason", ["stream_closed", "auth", "corrupt"])
-async def test_an_ended_stream_counts_each_of_its_watches_under_its_reason(member, reason):
+async def test_ending_a_watch_stream_counts_each_of_its_watches_as_cancelled_with_the_cause(
+    member, reason
+):
     stream = Stream(member)
     for key in (b"a", b"b"):
         await stream.watch(key=key)

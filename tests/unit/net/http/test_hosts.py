@@ -22,7 +22,7 @@ DENO = {"user-agent": "Deno/2.8.0", "accept-language": "*"}
         (DENO | {"accept-encoding": "identity", "range": "bytes=0-"}, True),
     ],
 )
-def test_a_foreign_host_name_is_refused_for_browsers_but_not_for_programs(
+def test_an_unknown_host_header_is_refused_for_browsers_but_accepted_for_other_clients(
     method, headers, is_refused
 ):
     head = SimpleNamespace(method=method, headers=headers | {"host": "other.test"})

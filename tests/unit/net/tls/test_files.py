@@ -136,7 +136,7 @@ def test_a_client_without_tls_files_still_verifies_certificate_and_host_name() -
     assert client.context().check_hostname
 
 
-def test_without_keep_last_good_a_deleted_tls_file_raises_until_it_is_recreated(
+def test_a_deleted_tls_file_raises_until_recreated_if_fallback_to_the_last_good_copy_is_off(
     tmp_path: Path,
 ) -> None:
     path = tmp_path / "file"

@@ -163,7 +163,9 @@ def test_written_data_is_encrypted_and_passed_to_the_socket_at_once(
         assert b"".join(pipe.read()) == bytes(size)
 
 
-def test_a_close_notify_reaches_the_protocol_and_is_answered(contexts: Contexts) -> None:
+def test_a_received_tls_close_notify_signals_eof_and_is_answered_with_a_close_notify(
+    contexts: Contexts,
+) -> None:
     pipe = Pipe(contexts)
     with contextlib.suppress(ssl.SSLWantReadError):
         pipe.client.unwrap()

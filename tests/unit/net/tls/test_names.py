@@ -50,12 +50,12 @@ def test_a_name_without_a_wildcard_matches_only_itself(name: str, host: str) -> 
         assert name.lower().removesuffix(".") == host.lower().removesuffix(".")
 
 
-def test_a_listed_ip_address_or_a_certificate_without_names_needs_no_dns_lookup() -> None:
+def test_peer_cert_check_needs_no_dns_lookup_if_the_cert_lists_the_ip_or_has_no_names() -> None:
     assert names_to_look_up(CERTIFICATE, "10.0.0.1") == ()
     assert names_to_look_up(PeerCertificate("name"), "10.9.9.9") == ()
 
 
-def test_an_unlisted_ip_address_requires_looking_up_the_dns_names() -> None:
+def test_peer_cert_check_looks_up_the_certs_dns_names_if_the_peers_ip_is_not_listed() -> None:
     assert names_to_look_up(CERTIFICATE, "10.9.9.9") == CERTIFICATE.dns_names
 
 

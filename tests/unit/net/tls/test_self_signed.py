@@ -61,7 +61,9 @@ def test_an_existing_self_signed_certificate_is_reused_unless_its_key_file_is_mi
     assert (tmp_path / "cert.pem").read_bytes() != before
 
 
-def test_an_invalid_validity_or_directory_raises_tls_error(tmp_path: Path) -> None:
+def test_generating_a_certificate_with_an_invalid_validity_or_directory_raises_tls_error(
+    tmp_path: Path,
+) -> None:
     with pytest.raises(TlsError, match="selfSignedCertValidity is invalid,it should be greater"):
         self_signed(tmp_path, [], 0)
     with pytest.raises(TlsError, match="cannot generate cert"):

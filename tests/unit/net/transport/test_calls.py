@@ -389,7 +389,9 @@ def test_lost_connection_ends_calls_and_streams() -> None:
     assert peer.recorders[0].events == ["closed"]
 
 
-def test_failing_on_done_callback_is_contained(caplog: pytest.LogCaptureFixture) -> None:
+def test_an_exception_in_a_calls_done_callback_is_logged_and_the_connection_keeps_working(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
     def explode() -> None:
         raise RuntimeError("callback")
 

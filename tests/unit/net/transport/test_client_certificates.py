@@ -13,7 +13,7 @@ def test_a_client_certificates_expiry_is_tracked_until_a_day_after_it_disconnect
     assert expiries([seen], time.time() + 2 * 86400) == {"service": 1}
 
 
-def test_the_number_of_remembered_client_names_is_bounded():
+def test_certificate_expiry_is_tracked_for_only_a_bounded_number_of_client_names():
     seen = ClientCertificates()
     for number in range(NAMES_MAX + 5):
         seen.connected(str(number), 1)()

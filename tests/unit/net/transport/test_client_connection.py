@@ -242,7 +242,7 @@ def test_http_status_502_ends_the_call_as_unavailable_and_resets_the_stream() ->
     assert pair.received(h2.events.StreamReset)
 
 
-def test_the_listener_is_called_for_headers_each_message_and_the_end() -> None:
+def test_a_calls_change_callback_fires_for_headers_each_message_and_the_final_status() -> None:
     pair = Pair()
     call = pair.start()
     heard: list[tuple[bool, int, int | None]] = []
@@ -252,7 +252,9 @@ def test_the_listener_is_called_for_headers_each_message_and_the_end() -> None:
     assert heard == [(True, 0, None), (True, 1, None), (True, 2, None), (True, 2, 0)]
 
 
-def test_full_windows_queue_data_and_the_listener_learns_when_congestion_ends() -> None:
+def test_data_beyond_the_flow_control_window_is_queued_and_a_callback_fires_once_it_drains() -> (
+    None
+):
     pair = Pair(limits=ClientLimits(stream_high_water=50_000, stream_low_water=10_000))
     call = pair.client.start(PATH, (), "")
     heard: list[bool] = []
@@ -314,7 +316,7 @@ def test_calls_beyond_max_concurrent_streams_are_queued_until_a_stream_ends() ->
     assert [call.code for call in (third, fourth)] == [0, 0]
 
 
-def test_a_raised_stream_limit_opens_waiting_calls() -> None:
+def test_raising_max_concurrent_streams_starts_the_queued_calls() -> None:
     pair = Pair(settings={frames.SETTINGS_MAX_CONCURRENT_STREAMS: 0})
     call = pair.start()
     assert not call.opened

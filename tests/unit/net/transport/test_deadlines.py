@@ -99,7 +99,7 @@ def test_the_timer_is_rearmed_only_for_a_deadline_in_an_earlier_wheel_slot() -> 
     assert armed == [5.01, 4.01]
 
 
-def test_calls_that_end_in_time_cause_no_further_wake_ups() -> None:
+def test_the_deadline_timer_skips_the_deadlines_of_calls_that_have_already_finished() -> None:
     armed: list[float] = []
     wheel = DeadlineWheel(armed.append)
     entries = [Entry(seconds) for seconds in (1.0, 2.0, 3.0, 4.0)]

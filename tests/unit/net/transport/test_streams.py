@@ -105,7 +105,9 @@ def test_stream_data_is_buffered_until_the_socket_is_writable_again() -> None:
     assert peer.body(stream_id) == grpc.frame_message(b"abc")
 
 
-def test_stream_deadline_closes_the_receiver() -> None:
+def test_a_stream_past_its_deadline_fails_with_deadline_exceeded_and_its_handler_is_closed() -> (
+    None
+):
     peer = Peer()
     stream_id, head = peer.start_call(CHAT, [("grpc-timeout", "1S")])
     peer.send(head)
@@ -115,7 +117,7 @@ def test_stream_deadline_closes_the_receiver() -> None:
     assert peer.recorders[0].events == ["closed"]
 
 
-def test_too_large_stream_message_closes_the_receiver() -> None:
+def test_an_oversized_stream_message_fails_with_resource_exhausted_and_closes_the_handler() -> None:
     peer = Peer(Limits(max_message_bytes=10))
     stream_id, head = peer.start_call(CHAT)
     peer.send(

@@ -26,6 +26,6 @@ def test_hosts_apply_repairs_a_deployed_setting_whose_whitespace_systemd_misread
 
 
 @pytest.mark.parametrize("line", [b"A=/b\xa0", b"A=\xef\xbf\xbf", b"# \0"])
-def test_a_line_that_is_not_utf8_is_refused_with_its_line_number(line):
+def test_a_settings_file_line_that_is_not_valid_utf8_is_refused_with_its_line_number(line):
     with pytest.raises(CommandError, match=r"file, line 2: .*UTF-8"):
         settings.typed(os.fsdecode(b"# caf\xe9\n" + line), "file")

@@ -169,7 +169,7 @@ def test_renewal_with_an_expired_ca_fails_and_succeeds_after_the_advised_ca_rota
     assert has_valid_certificates(three)
 
 
-def test_rotating_an_expired_ca_advises_the_renewal_as_the_only_next_step(path, init):
+def test_rotating_an_expired_ca_advises_hosts_apply_renew_as_the_only_next_step(path, init):
     expire_ca(path)
     out, _ = init("--rotate-ca")
     assert re.findall("pykvctl .*", out) == [f"pykvctl hosts apply --renew --dir {path}"]

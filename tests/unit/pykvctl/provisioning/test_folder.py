@@ -26,7 +26,7 @@ def folder(tmp_path, monkeypatch) -> ClusterFolder:
     return ClusterFolder(Path("pykvd-cluster"), input, 1)
 
 
-def test_values_are_read_as_systemd_reads_them():
+def test_shared_conf_values_are_parsed_like_a_systemd_environment_file():
     text = """A=1\n; note\n A = x y # z \r\nB='{"a": "\\n"}'\nC="$d"\nD=\n"""
     assert parse(text, "") == {"A": "x y # z", "B": '{"a": "\\n"}', "C": "$d", "D": ""}
     for line in ("A", "A=b\\", "A='b", "A= 'b", "a.b=c"):

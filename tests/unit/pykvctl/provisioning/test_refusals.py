@@ -40,7 +40,7 @@ def test_a_restore_and_its_abort_need_confirmation(three, hosts, answer):
 
 
 @pytest.mark.parametrize("words", [["apply"], ["remove", "a"]])
-def test_no_other_command_runs_during_a_restore(three, hosts, words):
+def test_hosts_apply_and_remove_are_refused_while_a_restore_is_unfinished(three, hosts, words):
     almost_restore(three)
     three.steps = []
     assert "a restore is unfinished" in hosts(*words)
@@ -162,7 +162,7 @@ def run_script(*command):
 
 @pytest.mark.parametrize("mode", ["check", "record"])
 @pytest.mark.parametrize("name", ["history", "ca.crt"])
-def test_install_sh_changes_nothing_if_the_hosts_deploy_history_or_ca_differs_from_its_own(
+def test_install_script_changes_nothing_on_a_host_with_a_different_deploy_history_or_ca(
     three, home, program, name, mode
 ):
     program("id", "echo 0")

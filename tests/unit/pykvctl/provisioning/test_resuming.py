@@ -78,7 +78,7 @@ def test_resuming_a_restore_on_a_started_but_unchanged_cluster_succeeds_without_
 
 @pytest.mark.parametrize("of_0_10_0", [False, True])
 @pytest.mark.parametrize("is_late", [False, True])
-def test_finishing_a_restore_keeps_writes_made_before_all_hosts_joined(
+def test_finishing_an_interrupted_restore_keeps_client_writes_made_before_all_hosts_joined(
     three, wait_a_day, is_late, of_0_10_0
 ):
     almost_restore(three, "latest")
@@ -186,7 +186,7 @@ def test_a_host_that_missed_a_restore_and_still_serves_is_not_stopped_without_co
     assert_untouched(three)
 
 
-def test_resuming_an_abort_asks_before_stopping_running_members(three):
+def test_resuming_an_interrupted_restore_abort_asks_before_stopping_running_members(three):
     almost_restore(three)
     interrupt(three, "bring_back", abort)
     use(three)

@@ -14,7 +14,7 @@ pytestmark = MARKS
 
 
 @pytest.mark.parametrize("source", ["snapshot", pytest.param("archive", marks=pytest.mark.long)])
-def test_restoring_a_stopped_cluster_restored_before_starts_above_its_old_revisions(site, source):  # noqa: F811
+def test_a_second_restore_of_a_stopped_cluster_reuses_no_old_revision(site, source):  # noqa: F811
     file = site.root / "saved.db"
     with pykvd.serve() as server:
         file.write_bytes(b"".join(server.client().maintenance.snapshot()))

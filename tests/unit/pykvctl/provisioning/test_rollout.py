@@ -15,7 +15,7 @@ from tests.unit.pykvctl.provisioning.operator import (
 pytestmark = pytest.mark.slow
 
 
-def test_only_members_with_changes_restart_and_the_leader_last(three):
+def test_hosts_apply_restarts_only_members_with_changed_settings_and_the_leader_last(three):
     three.apply("# a comment")
     three.folder.renew()
     three.apply()
@@ -65,7 +65,7 @@ def test_a_leftover_force_new_cluster_flag_on_a_host_never_takes_effect(three):
 
 
 @pytest.mark.parametrize("fault", ["CRASH", "HANG"])
-def test_a_setting_that_breaks_members_is_rolled_back_after_the_first_host_on_each_apply(
+def test_hosts_apply_rolls_back_a_setting_that_breaks_the_first_host_and_spares_the_rest(
     home, fault
 ):
     five = Model(home, "abcde")
@@ -87,7 +87,7 @@ def test_with_one_of_three_hosts_dead_the_others_get_certificates_but_no_restart
         assert three.hosts[name].certificate == three.folder.files(name)["tls.crt"]
 
 
-def test_hosts_apply_does_not_restart_a_just_started_member_that_quorum_now_depends_on(three):
+def test_hosts_apply_refuses_to_restart_a_just_started_member_needed_for_quorum(three):
     three.lose("c")
     three.hosts["b"].service = "start"
     three.meanwhile["certify"] = lambda: setattr(three.hosts["b"], "service", "running")
@@ -113,7 +113,9 @@ MOST_DEAD = {
 
 @pytest.mark.parametrize("size", range(2, 7))
 @pytest.mark.parametrize("command", MOST_DEAD)
-def test_a_rollout_command_is_refused_without_a_majority_of_members(home, command, size):
+def test_each_hosts_command_is_refused_without_restarts_if_too_few_members_are_up(
+    home, command, size
+):
     def cluster(dead):
         model = Model(home / str(dead), "abcdef"[:size])
         for name in "bcdef"[:dead]:

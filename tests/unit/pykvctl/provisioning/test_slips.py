@@ -212,7 +212,7 @@ def test_the_restore_confirmation_shows_the_data_that_will_be_replaced(three):
 
 @pytest.mark.in_ci("CRASH")
 @pytest.mark.parametrize("fault", ["CRASH", "HANG", "NOSPACE"])
-def test_a_host_broken_by_a_setting_is_rolled_back_even_after_a_kill(home, fault):
+def test_rerunning_a_killed_hosts_apply_rolls_back_the_host_that_a_bad_setting_broke(home, fault):
     def harm(model):
         with suppress(CommandError):
             model.apply(f"{fault}=1")
@@ -231,7 +231,7 @@ def test_a_bad_setting_is_not_rolled_back_on_a_host_whose_restart_would_lose_quo
     assert (three.did("put_back"), three.health().healthy) == ("", {"a", "b"})
 
 
-def test_an_alarm_raised_before_the_rollout_does_not_stop_it(three):
+def test_hosts_apply_restarts_all_members_despite_an_alarm_that_was_already_active(three):
     three.alarms.add(("NOSPACE", ord("a")))
     three.apply(f"{KEEP}=2d")
     assert three.did("restart") == "bca"

@@ -79,7 +79,7 @@ async def test_a_record_batch_split_across_socket_reads_is_reassembled(
     sender.close()
 
 
-async def test_a_flood_of_batches_lets_other_event_loop_callbacks_run(
+async def test_a_flood_of_worker_channel_messages_does_not_starve_other_event_loop_callbacks(
     pair: tuple[socket.socket, socket.socket], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """With no time at all each batch is handled in a turn of its own."""

@@ -50,7 +50,7 @@ def test_large_records_are_not_cached() -> None:
     assert list(keys.changes([large, put(b"k", b"small")])) == [(KEY, None)]
 
 
-def test_cache_entries_from_before_a_clear_are_ignored() -> None:
+def test_a_cache_fill_started_before_the_cache_was_cleared_is_ignored() -> None:
     copies = ReadCache()
     before = copies.epoch
     copies.put(KEY, b"old", before)
