@@ -194,6 +194,14 @@ def test_too_frequent_pings_without_an_open_stream_end_the_connection() -> None:
     assert_ended(peer, CALM)
 
 
+def test_pings_without_an_open_stream_are_allowed_every_two_hours() -> None:
+    peer = Peer()
+    for _ in range(10):
+        peer.send(frames.ping_frame(bytes(8)))
+        peer.now += 2 * 3600 + 1
+    assert peer.goaway() is None
+
+
 def test_frequent_pings_are_allowed_if_the_server_sends_data_between_them() -> None:
     peer = Peer()
     for _ in range(20):
@@ -326,6 +334,15 @@ def test_an_acknowledged_keepalive_ping_keeps_the_connection_open() -> None:
     (ping,) = peer.advance(101)
     peer.now += 5
     peer.send(frames.ping_frame(ping.payload, ack=True))
+    peer.advance(30)
+    assert not peer.connection.closing
+
+
+def test_a_call_instead_of_the_keepalive_acknowledgement_keeps_the_connection_open() -> None:
+    peer = Peer(Limits(keepalive_interval=100, keepalive_timeout=20))
+    peer.advance(101)
+    peer.now += 5
+    peer.call()
     peer.advance(30)
     assert not peer.connection.closing
 
