@@ -56,8 +56,8 @@ async def _share_a_cluster(source: AsyncClient, copy: AsyncClient) -> bool:
     if theirs.isdisjoint(ours):
         return False
     if theirs != ours:
-        # The cluster IDs overlap without being equal, so one list of endpoints names members of
-        # both clusters.
+        # The two lists of endpoints share a cluster ID, but not all IDs, so one list names members
+        # of both clusters.
         return True
     if not await _logs_are_level(source, copy):
         return False

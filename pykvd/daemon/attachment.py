@@ -134,10 +134,10 @@ class Attachment:
         return cls(directory, Hello("application", VERSION, settings))
 
     def open(self, timeout: float, prepare: Callable[[], object] | None = None) -> None:
-        """Create the directory if need be, and attach; raises OpenError or TimeoutError.
+        """Register with the data directory's daemon, creating both if need be.
 
-        `prepare` may set `cache`. It is called once: while a new daemon starts, or else when a
-        running one has responded.
+        Raises OpenError or TimeoutError. `prepare` may set `cache`. It is called once: while a new
+        daemon starts, or else when a running one has responded.
         """
         deadline = clocks.monotonic() + timeout
         self._prepare = prepare

@@ -176,7 +176,7 @@ def test_a_0_4_leader_restarted_with_an_upgrade_is_replaced_at_once():
         assert next_election(script)[0] < AT_ONCE
 
 
-def test_an_election_succeeds_when_a_0_4_member_campaigns_at_the_same_time():
+def test_an_election_succeeds_when_a_member_of_release_0_4_is_a_rival_candidate():
     for seed in range(4):
         with cluster(delay=0.1, seed=seed, previous=(3,)) as script:
             settled(script).kill()

@@ -47,7 +47,10 @@ def is_held(pair: KeyValue | kv_pb2.KeyValue) -> bool:
 
 
 def may_be_held(pair: KeyValue) -> bool:
-    """Whether a key is an election's candidate or a registered service, which look alike."""
+    """Whether a key is either an election's candidate or a registered service.
+
+    The two look alike, so such a key may or may not be held like a lock.
+    """
     return is_named_after(pair.key, pair.lease) and not is_held(pair)
 
 

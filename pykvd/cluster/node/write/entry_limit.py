@@ -96,8 +96,8 @@ class EntryLimit:
         if seconds > 3.5 * base + 0.02:
             self.cost = max(ENTRY_COST_MIN, self.cost // 2)
         elif full and seconds < 2.5 * base + 0.01:
-            # Raise the size limit relative to the entry that was measured, not to the current
-            # limit: the next entry is already in flight, and the current limit is still untested.
+            # The entry committed quickly, so allow larger ones. Grow from that entry's size, not
+            # from the current limit: no entry as large as the limit has shown its latency yet.
             grown = cost * 2 if seconds < 2.5 * base else cost * 5 // 4
             self.cost = min(self._most, 2 * self.cost, max(self.cost, grown))
 

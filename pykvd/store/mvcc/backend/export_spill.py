@@ -60,7 +60,10 @@ class ExportSpill:
         self._chunks: dict[int, Chunk] = {}
 
     def check(self) -> None:
-        """Spill an export that costs too much space to temporary files; end it if that fails."""
+        """Move a slowly read copy of the store to temporary files if it keeps too much disk space.
+
+        The copy is ended if that fails, or if the disk needs the store's earlier file back.
+        """
         if self.export.path == self._backend.environment.path:
             self._check_growth()
         elif not self._is_spilling and self._receiver.spool.is_disk_short():
