@@ -64,7 +64,10 @@ class Leader(RoleState):
         self.greet()
 
     def greet(self) -> None:
-        """Send a heartbeat at once, so that followers learn that fast elections are allowed."""
+        """Send a heartbeat at once if fast elections are on.
+
+        It tells new followers who leads, and that a fast election may replace this leader.
+        """
         if self.raft.config.fast_elections:
             self._heartbeat()
 

@@ -256,7 +256,10 @@ class Replication:
     # Heartbeats
 
     def broadcast_heartbeat(self, *, for_reads: bool) -> None:
-        """Send all peers a heartbeat; if it is only `for_reads`, skip the peers that lag."""
+        """Send all peers a heartbeat, whose responses confirm reads.
+
+        An extra heartbeat that is only `for_reads` skips the peers that lag.
+        """
         raft = self.raft
         for peer, progress in self.progress.items():
             if peer == raft.id or (for_reads and raft.reads.lags(peer)):

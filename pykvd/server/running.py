@@ -146,7 +146,8 @@ class RunningMember:
         config = self._config
         _warn_of_large_requests(config)
         warn_of_fallbacks()
-        # Begin with the steps that can reject the configuration before anything is written to disk.
+        # Begin with the steps that can reject the configuration, so that a mistake in it leaves no
+        # new store behind.
         archive = open_archive(config)
         self._tls = None if config.needs_no_tls else _member_tls(config, self.directory)
         tokens = _tokens(config)

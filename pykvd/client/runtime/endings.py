@@ -77,7 +77,10 @@ class Canceller(Protocol):
 
 
 class Closer:
-    """Closes a watch, mirror or download on request, or when its `owner` is garbage collected."""
+    """Closes a source on request, or when its `owner` is garbage collected.
+
+    A source is a watch, a mirror, a download or the observation of an election.
+    """
 
     def __init__(self, runner: Canceller, source: Closable, owner: object | None) -> None:
         self._runner = runner
@@ -86,7 +89,7 @@ class Closer:
             runner.finalizers.add(owner, self.close)
 
     def close(self) -> None:
-        """Mark the watch, mirror or download as closed at once; its cleanup may be deferred."""
+        """Mark the source as closed at once; its cleanup may be deferred."""
         self._source.closed = True
         self._runner.cancel(self._source.close, defer=is_reentrant())
         self._runner.finalizers.discard(self.close)

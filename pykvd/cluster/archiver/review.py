@@ -107,8 +107,9 @@ class Reviewer:
             self._watched.extend(each.newest for each in catalog.succession.lost(own))
             if listing and writer.absorbed and (old := catalog.timeline(writer.absorbed)):
                 # Watch the archived timeline from which --if-missing restored this store. If the
-                # old store still runs, it does not say so in the archive, so only new objects in
-                # its timeline reveal it.
+                # old store goes on writing, its timeline outgrows the link and it writes no
+                # response to that link. Then only the new objects in its timeline show that it
+                # still runs.
                 self._watched.append(old.newest)
             self.snapshots = [e for each in catalog.lineage(own) for e in each.snapshots]
         return catalog

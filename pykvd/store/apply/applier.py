@@ -453,7 +453,7 @@ class Applier:
                 yield
         return b""
 
-    # The methods below apply the commands that change alarms and members.
+    # The methods below apply the commands that change alarms, the feature level and members.
 
     def _alarm(self, request: rpc.AlarmRequest) -> bytes:
         alarm = (request.memberID, request.alarm)

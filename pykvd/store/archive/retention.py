@@ -117,8 +117,8 @@ def _ages(
         is_planned = usual // 2 <= interval <= 2 * usual
         is_dated = name.since and snapshots[before].since
         if interval <= 0 or not (is_dated or is_planned):
-            # The clock was changed between these two snapshots, so do not add the time between them
-            # to the age of the older snapshots.
+            # The clock may have been changed between these two snapshots, so do not add the time
+            # between them to the age of the older snapshots.
             continue
         if interval <= 2 * usual or (doubted and in_order):
             age += min(interval, usual)

@@ -296,7 +296,7 @@ class Store:
     def small_range(
         self, request: RangeRequest, revision: int = 0, alone: bool = False
     ) -> RangeResult | None:
-        """Read a Range without pausing; return None if that would block the event loop too long.
+        """Read a Range without pausing; return None if that takes more than about a step.
 
         An old revision is tried only for a Range that is `alone`: a Txn could not count that work.
         """

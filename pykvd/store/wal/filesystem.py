@@ -116,8 +116,8 @@ class OsFileSystem:
             self._kind = kind_of_file_system(path.parent)
             self._heeds_flag = self._heeds_flag and self._kind in HEEDING
         flags = os.O_RDWR | os.O_CLOEXEC | ((os.O_CREAT | os.O_TRUNC) if create else 0)
-        # Check that the path still leads to the directory that the member opened at its start,
-        # because another log may have been put at the same path.
+        # Check that the directory and the log's files in it are still those that the member opened.
+        # The files of another log may have been put into this very directory.
         pinned_paths.verify(path.parent)
         descriptor = os.open(path, flags, 0o600)
         pinned_paths.pin(path)
