@@ -179,7 +179,7 @@ async def test_linearizable_reads_are_still_served_if_the_read_scheduler_raises_
         reads.add(float("inf"), caller, lambda: b"value")
     await asked.wait()
     reads.confirm([ReadState(0, *raft.read_index.call_args.args)])
-    reads.answer(0)
+    reads.run_confirmed(0)
     assert (caller.reply.call_count, len(log())) == (2, 1)
 
 

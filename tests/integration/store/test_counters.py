@@ -30,7 +30,7 @@ async def worker():
     """A worker's front, the main process's end of its channel, and what arrives there."""
     heard = {kind: asyncio.Queue() for kind in (channel.HEAD, channel.STREAM, channel.DROP_COPIES)}
     handlers = {kind: lambda *record, to=to: to.put_nowait(record) for kind, to in heard.items()}
-    front, main = Front({}, lambda: None), channel.PeerChannel(handlers, lambda: None)
+    front, main = Front({}, lambda: None), channel.Channel(handlers, lambda: None)
     ours, theirs = socket.socketpair()
     await asyncio.get_running_loop().create_unix_connection(lambda: main, sock=ours)
     await asyncio.get_running_loop().create_unix_connection(lambda: front.channel, sock=theirs)
