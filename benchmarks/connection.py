@@ -309,7 +309,7 @@ def _tls_context(certificate: "KeyPair | None") -> ssl.SSLContext:
     context.verify_mode = ssl.CERT_NONE
     context.set_alpn_protocols(["h2"])
     # The system's OpenSSL may prefer a slower group, which would distort the handshake's cost.
-    context.set_ecdh_curve("X25519")
+    context.set_ecdh_curve("prime256v1")
     if certificate:
         context.load_cert_chain(certificate.certificate, certificate.key)
     return context

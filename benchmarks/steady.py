@@ -2,7 +2,7 @@
 
 The clients are spread over the members, log in by certificate as a user with a role, and send PINGs
 as Go's client does. Values have 1 kB. CPU time is that of all members; only the row of connections
-includes handshakes, whose key exchange uses the group X25519. An event's latency is the time from
+includes handshakes, whose key exchange uses the group P-256. An event's latency is the time from
 the start of its Put to its arrival.
 """
 
