@@ -296,7 +296,7 @@ def test_a_member_with_another_clusters_data_is_refused(three: Cluster) -> None:
             wait_until(lambda: "cluster ID mismatch" in victim.messages(), "the refusal")
             assert isinstance(victim.ask(STATUS, timeout=0.3), Failure)
             put(three.leader([member for member in three if member is not victim]), b"ours", b"w")
-            assert "cluster ID mismatch" in other.messages()
+            wait_until(lambda: "cluster ID mismatch" in other.messages(), "the follower's refusal")
             victim.kill()
     finally:
         victim.kill()
