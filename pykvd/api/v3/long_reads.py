@@ -133,11 +133,16 @@ class LongReads:
                 needed = min(size, WINDOW_BYTES + largest) if is_paced else size
                 await self._reserve(reservation, needed, pin)
                 check()
-                self.memory.count(reservation, ahead=-reservation.ahead)
                 if is_paced:
                     response.begin(size)
+                    # The connection's buffers count the data that was read ahead only in the next
+                    # loop iteration. Until then it must count here, or every Range that arrived
+                    # with this one would read as much ahead again.
+                    await asyncio.sleep(0)
+                    self.memory.count(reservation, ahead=-reservation.ahead)
                     await self._answers.send(steps, response, pin, reservation, recheck)
                 else:
+                    self.memory.count(reservation, ahead=-reservation.ahead)
                     await self._scheduler.run(steps, response.add, check)
         self._timings.ranged(call, request, perf_counter() - started, response.reply())
         # Keep the memory reservation until the connection's buffers have counted the response.

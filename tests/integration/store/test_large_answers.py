@@ -14,7 +14,7 @@ import grpc
 import pytest
 from h2.errors import ErrorCodes
 
-from pykvd.api.v3 import answer_memory, long_reads
+from pykvd.api.v3 import answer_memory, long_reads, read_scheduler
 from pykvd.api.v3.paced_answers import CUT_TEXT
 from pykvd.api.v3.read_scheduler import ResponseBuilder
 from pykvd.client import AsyncClient
@@ -475,3 +475,18 @@ async def test_the_client_retries_a_range_whose_response_breaks_off(member, monk
     ):
         assert len((await client.range("k", prefix=True)).kvs) == KEYS
         assert not errors
+
+
+@pytest.mark.usefixtures("_patient")
+async def test_ranges_that_begin_in_one_loop_iteration_share_the_allowance_for_reading_ahead(
+    member, monkeypatch
+):
+    # As on a fast machine, each Range is measured and begun within its first time slice.
+    monkeypatch.setattr(read_scheduler, "READ_SLICE_S", 600)
+    monkeypatch.setattr(read_scheduler.Pause, "slice_s", property(lambda _: 600, lambda *_: None))
+    async with member() as (server, _):
+        client = Client(server.addresses[-1][1])
+        await client.get(b"other")  # once connected, the client sends the requests together
+        lists = (client.call(methods.RANGE, rpc.RangeRequest(**ALL)) for _ in range(24))
+        assert {len(each.kvs) for each in await asyncio.gather(*lists)} == {KEYS}
+        await client.channel.close()
