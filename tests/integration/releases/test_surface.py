@@ -18,6 +18,7 @@ ADDED_NONE = {
     "0.10.0": {"route"},
     "0.11.0": {"name", "flag", "route"},
     "0.11.1": {"name", "parameter", "default", "flag", "route"},
+    "0.12.0": {"name", "route"},
 }
 
 
