@@ -92,8 +92,6 @@ class Relay:
     async def _stream(self, path: str, near: AsyncStream) -> None:
         deadline = time.monotonic() + CALL_TIMEOUT_S
         far = await self._transports[0].stream(path, deadline, _metadata(near.metadata))
-        # The gateway has received all of a stream's requests before it starts the stream, so the
-        # sender can read ahead to find the last request.
         sending = asyncio.get_running_loop().create_task(_send(near, far))
         try:
             while (message := await far.receive()) is not None:
@@ -104,12 +102,13 @@ class Relay:
 
 
 async def _send(near: AsyncStream, far: FarStream) -> None:
-    """Forward requests; half-close after the last."""
-    message = await near.recv()
-    while message is not None:
-        following = await near.recv()
-        far.send(message, last=following is None)
-        message = following
+    """Forward each request as it arrives.
+
+    The gateway half-closes a stream together with the last request of a body, and never on a
+    WebSocket that may bring more.
+    """
+    async for message in near:
+        far.send(message, last=near.exhausted)
 
 
 def _metadata(given: Mapping[str, str | bytes]) -> Metadata:

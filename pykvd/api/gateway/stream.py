@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from functools import partial
 from operator import methodcaller
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from pykvd.api.gateway.context import SUCCESS_HEADERS, CallContext
 from pykvd.api.gateway.errors import http_status, stream_error
@@ -20,6 +20,9 @@ if TYPE_CHECKING:
 
     from pykvd.api.gateway.codec import Codec
     from pykvd.net.transport import StreamReceiver
+
+#: Without this header, nginx holds a stream's messages back until they fill a buffer.
+_STREAM_HEADERS: Final = (*SUCCESS_HEADERS, ("X-Accel-Buffering", "no"))
 
 
 class GatewayStream(BaseStream):
@@ -58,7 +61,7 @@ class GatewayStream(BaseStream):
         """Send one message to the client as a line of JSON."""
         if not self.done:
             self._context.counts.sent += 1
-            self._exchange.begin(200, SUCCESS_HEADERS)
+            self._exchange.begin(200, _STREAM_HEADERS)
             self._exchange.write(b'{"result":' + self._codec.convert(message) + b"}\n")
 
     def _send_end(self, error: RpcError | None) -> None:

@@ -50,6 +50,11 @@ class AsyncStream:
         return len(self._messages)
 
     @property
+    def exhausted(self) -> bool:
+        """Whether the client has half-closed the stream, and `recv` has given all its messages."""
+        return self._half_closed and not self._messages
+
+    @property
     def buffered(self) -> int:
         """The bytes of output that wait for the client's windows or a full socket."""
         return self._stream.buffered

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import json
 from typing import TYPE_CHECKING
 from urllib.parse import urlsplit
 
 import pytest
+from websockets.sync.client import connect
 
 from pykvd import Client
 from tests.harness import ETCD, running
@@ -13,14 +15,14 @@ from tests.integration.console.browser import console
 from tests.integration.console.local_console import local_console
 from tests.integration.http.serving import Connection, call, get
 
-pytestmark = pytest.mark.long
-
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
     from playwright.sync_api import Browser
 
     from tests.harness import Server
+
+TIMEOUT = 30
 
 
 @pytest.fixture(scope="module")
@@ -31,6 +33,7 @@ def address(server: Server) -> Iterator[tuple[str, str]]:
         yield url.netloc, url.path
 
 
+@pytest.mark.long
 def test_pykvctl_ui_serves_the_page_and_forwards_calls_to_the_server(
     address: tuple[str, str], client: Client
 ) -> None:
@@ -43,6 +46,7 @@ def test_pykvctl_ui_serves_the_page_and_forwards_calls_to_the_server(
     assert (refused.status, refused.json["message"]) == (400, "etcdserver: key is not provided")
 
 
+@pytest.mark.long
 def test_pykvctl_ui_forwards_watch_streams(address: tuple[str, str], client: Client) -> None:
     endpoint, secret = address
     revision = client.put("watched", "x").revision
@@ -54,6 +58,29 @@ def test_pykvctl_ui_forwards_watch_streams(address: tuple[str, str], client: Cli
             assert line
 
 
+def test_pykvctl_ui_starts_each_watch_of_a_websocket_as_it_arrives(
+    address: tuple[str, str],
+) -> None:
+    endpoint, secret = address
+    with connect(f"ws://{endpoint}{secret}/v3/watch", proxy=None) as socket:
+        for _ in range(2):
+            socket.send('{"create_request": {"key": "aw=="}}')
+            assert json.loads(socket.recv(TIMEOUT))["result"]["created"]
+
+
+@pytest.mark.parametrize("count", [1, 500])
+def test_pykvctl_ui_ends_a_stream_after_answering_all_requests_of_its_body(
+    address: tuple[str, str], client: Client, count: int
+) -> None:
+    endpoint, secret = address
+    body = b'{"ID": %d}' % client.lease(600).id * count
+    with Connection(endpoint) as connection:
+        head = f"POST {secret}/v3/lease/keepalive HTTP/1.1\r\nHost: localhost"
+        connection.send(f"{head}\r\nContent-Length: {len(body)}\r\n\r\n".encode() + body)
+        assert connection.answer().body.count(b'"TTL":"600"') == count
+
+
+@pytest.mark.long
 def test_pykvctl_ui_refuses_requests_without_its_secret_path_or_with_a_foreign_host(
     address: tuple[str, str],
 ) -> None:
@@ -65,6 +92,7 @@ def test_pykvctl_ui_refuses_requests_without_its_secret_path_or_with_a_foreign_h
         assert connection.answer().status == 421
 
 
+@pytest.mark.long
 @pytest.mark.etcd
 def test_pykvctl_ui_shows_the_history_and_health_of_a_real_etcd(browser: Browser) -> None:
     with (

@@ -11,12 +11,36 @@ from pykvd.client import put
 from tests.integration.cluster.cluster import clustered
 from tests.integration.console.browser import console
 from tests.integration.console.outages import refuse_websockets
+from tests.integration.console.routes import Route, console_url
 
 if TYPE_CHECKING:
+    from collections.abc import Iterator
+
     from playwright.sync_api import Browser, Page
 
     from tests.harness import Server
     from tests.integration.console.browser import Console
+
+
+#: What a page says while the server is down.
+LOST = dict.fromkeys(Route, "is unavailable") | {Route.DIRECT: "not responding"}
+
+
+@pytest.fixture(scope="module", params=Route)
+def route(request: pytest.FixtureRequest) -> Route:
+    return request.param
+
+
+@pytest.fixture(scope="module")
+def one_tab(browser: Browser, server: Server, route: Route) -> Iterator[Console]:
+    with console_url(route, server) as url, console(browser, url) as tab:
+        yield tab
+
+
+@pytest.fixture(autouse=True)
+def empty_store(client: Client) -> None:
+    """A test that runs by each route must not find the keys of its last run."""
+    client.delete("/", prefix=True)
 
 
 def see_changes(page: Page, client: Client, folder: str) -> None:
@@ -34,6 +58,16 @@ def see_changes(page: Page, client: Client, folder: str) -> None:
 def test_writes_of_other_clients_appear_on_an_open_page(tab: Console, client: Client) -> None:
     client.put("/live/first", "1")
     see_changes(tab.open("#/key//live/first"), client, "/live/")
+
+
+def test_the_watch_page_shows_every_change_after_it_has_said_that_it_waits(
+    tab: Console, client: Client
+) -> None:
+    page = tab.open("#/watch//log/")
+    page.get_by_text("Waiting for changes").wait_for()
+    for key in ("/log/early", "/log/late"):
+        client.put(key, "")
+        page.get_by_role("link", name=key).wait_for()
 
 
 @pytest.mark.parametrize("count", [4, pytest.param(8, marks=pytest.mark.long)])
@@ -129,18 +163,24 @@ def test_a_folder_vanishes_with_its_last_key_and_reappears_with_a_new_key(
 
 
 @pytest.mark.long
-def test_open_pages_resume_live_updates_after_a_server_restart(browser: Browser) -> None:
+def test_open_pages_resume_live_updates_after_a_server_restart(
+    browser: Browser, route: Route
+) -> None:
     with clustered(("n1",)) as cluster:
         cluster.start()
         (server,) = cluster
         with Client(server.endpoint) as client:
             client.put("/k/old", "x")
-        with console(browser, server.url) as keys, console(browser, server.url) as watch:
+        with (
+            console_url(route, server) as url,
+            console(browser, url) as keys,
+            console(browser, url) as watch,
+        ):
             keys.open("#/keys//k/").get_by_role("treeitem", name="old", exact=True).wait_for()
             watch.open("#/watch//k/").get_by_text("Waiting for changes").wait_for()
             server.kill()
             for tab in (keys, watch):
-                tab.page.locator("#lost", has_text="not responding").wait_for()
+                tab.page.locator("#lost", has_text=LOST[route]).wait_for()
             server.start()
             with Client(server.endpoint) as client:
                 client.put("/k/new", "meanwhile")

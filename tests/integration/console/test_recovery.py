@@ -20,6 +20,7 @@ from tests.integration.console.outages import (
     restore_directory,
     restore_snapshot,
 )
+from tests.integration.console.routes import Route, console_url, plain_nginx
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -137,14 +138,22 @@ class Tabs:
             assert banner(page, "Healthy").count() == 0
 
 
-@pytest.fixture(scope="module")
-def tabs(browser: Browser) -> Iterator[Tabs]:
+@pytest.fixture(
+    scope="module",
+    params=[
+        Route.DIRECT,
+        pytest.param(Route.PYKVCTL_UI, marks=pytest.mark.long),
+        pytest.param(Route.NGINX, marks=pytest.mark.long),
+    ],
+)
+def tabs(browser: Browser, request: pytest.FixtureRequest) -> Iterator[Tabs]:
     addresses = {WATCH, LOAD} | {address for address, _ in (LIVE_VIEWS | OTHER_VIEWS).values()}
     with running(PYKVD) as server, ExitStack() as stack:
         with Client(server.endpoint) as client:
             write_state(client)
+        url = stack.enter_context(console_url(request.param, server))
         pages = {
-            address: stack.enter_context(console(browser, server.url)).open(address)
+            address: stack.enter_context(console(browser, url)).open(address)
             for address in addresses
         }
         pages[LOAD].get_by_label("By").select_option("PREFIX")
@@ -171,6 +180,22 @@ def test_the_health_banner_says_out_of_date_while_the_watch_request_fails(browse
         banner(page, "Out of date").wait_for()
         assert banner(page, "Healthy").count() == 0
         page.unroute("**/v3/watch")
+        banner(page, "Healthy").wait_for()
+
+
+@pytest.mark.parametrize("address", ["#/keys//held/", "#/watch//held/"], ids=["keys", "watch"])
+def test_the_banner_says_out_of_date_behind_a_proxy_that_holds_the_watch_back(
+    browser, server, client, address
+):
+    client.put("/held/key", "first")
+    with (
+        plain_nginx(server, "proxy_ignore_headers X-Accel-Buffering;") as url,
+        console(browser, url) as tab,
+    ):
+        page = open_healthy(tab, "#/access")
+        tab.open(address)
+        banner(page, "Out of date").wait_for()
+        tab.open("#/access")
         banner(page, "Healthy").wait_for()
 
 
@@ -433,7 +458,7 @@ def test_hidden_tabs_resume_live_updates_after_their_revision_was_compacted(tabs
     tabs.expect_to_follow()
 
 
-@pytest.mark.in_ci("same_id-higher")
+@pytest.mark.in_ci("direct-same_id-higher")
 @pytest.mark.parametrize("revision", ["higher", "lower"])
 @pytest.mark.parametrize("cluster", ["same_id", "other_id"])
 def test_open_pages_show_the_restored_data_and_resume_live_updates_after_a_restore(

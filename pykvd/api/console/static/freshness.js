@@ -4,7 +4,7 @@
 // and after a restore it may belong to another history, even with the same cluster ID. A view is out
 // of date from the break until it has been read again, and the banner says so.
 
-import { contact, isFinal, isFuture } from "./api.js";
+import { contact, isFinal, isFuture, QUICK_TIMEOUT_MS } from "./api.js";
 
 const RETRY_MS = 3000;
 /** The shortest time between two reloads of a view, so that a stream which always breaks causes little load. */
@@ -20,6 +20,20 @@ export function setOutOfDate(owner, isStale) {
   if (isStale) outdated.add(owner);
   else outdated.delete(owner);
   document.dispatchEvent(new Event("freshness"));
+}
+
+/**
+ * Say that the page is out of date while a new watch is overdue, as behind a proxy that buffers streams.
+ * The watch goes on. Returns the function to call when the server has confirmed it.
+ */
+export function expectConfirmation(signal) {
+  const timer = setTimeout(() => setOutOfDate(signal, true), QUICK_TIMEOUT_MS);
+  const stopWaiting = () => {
+    clearTimeout(timer);
+    setOutOfDate(signal, false);
+  };
+  signal.addEventListener("abort", stopWaiting);
+  return stopWaiting;
 }
 
 /**

@@ -1,7 +1,7 @@
 // Follows ranges of keys with one stream. Hidden pages hold none: without WebSockets, browsers have few connections.
 
 import { isFinal, pair, streamWatch } from "./api.js";
-import { setOutOfDate, View } from "./freshness.js";
+import { expectConfirmation, setOutOfDate, View } from "./freshness.js";
 
 const WATCHERS = 100;
 const SETTLE_MS = 150;
@@ -106,6 +106,7 @@ export class Live {
       },
     }));
     const levels = new Map();
+    const confirm = expectConfirmation(controller.signal);
     let begun = 0;
     /** All events from before this stream began are delivered by now, by it or by the old stream. */
     const settle = () => {
@@ -118,6 +119,7 @@ export class Live {
       if (message.created) {
         levels.set(message.watch_id ?? "0", ranges[levels.size].level);
         begun ||= Number(message.header.revision);
+        if (levels.size === ranges.length) confirm();
         if (levels.size === ranges.length && this.current === controller) {
           this.followed = new Set(levels.values());
           setOutOfDate(this, false);

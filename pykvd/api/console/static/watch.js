@@ -5,7 +5,7 @@ import { contact, isDenied, isOutOfRange, isSamePair, pair, range, session, stre
 import { prefixRange, show, toAddress, toBase64, typable } from "./bytes.js";
 import { button, failure, h, replace, table } from "./dom.js";
 import { count, counted, exact, time } from "./format.js";
-import { View } from "./freshness.js";
+import { expectConfirmation, View } from "./freshness.js";
 import { may, permissions, readable, readableBelow } from "./permissions.js";
 import { addressOf } from "./route.js";
 import { preview } from "./value.js";
@@ -173,7 +173,7 @@ export function mount(root, route, { go }) {
     const confirmed = new Promise((confirm) => {
       watching = watch(ranges, confirm, signal);
     });
-    await Promise.race([confirmed, watching]);
+    await Promise.race([confirmed, watching]).finally(expectConfirmation(signal));
     watching.catch(() => {}).then(() => signal.aborted || view.reload());
   }
 
