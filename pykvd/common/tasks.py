@@ -2,24 +2,24 @@
 
 import asyncio
 from collections.abc import Coroutine
-from typing import TypeVar
+from typing import Any, TypeVar
 
 from pykvd.common.cycles import drop_cancellation
 
 T = TypeVar("T")
 
 
-class Tasks(set[asyncio.Task[None]]):
+class Tasks(set[asyncio.Task[Any]]):
     """A set that keeps running tasks alive; the loop has only weak references to them."""
 
-    def start(self, work: Coroutine[object, object, None]) -> asyncio.Task[None]:
+    def start(self, work: Coroutine[object, object, T]) -> asyncio.Task[T]:
         """Run `work` as a task, which stays in the set until it ends."""
         task = asyncio.create_task(work)
         self.add(task)
         task.add_done_callback(self._ended)
         return task
 
-    def _ended(self, task: asyncio.Task[None]) -> None:
+    def _ended(self, task: asyncio.Task[Any]) -> None:
         self.discard(task)
         drop_cancellation(task)
 

@@ -13,6 +13,8 @@ lose their permission.
 from __future__ import annotations
 
 import asyncio
+from contextlib import closing
+from functools import partial
 from typing import TYPE_CHECKING, Final, Protocol
 
 from pykvd.api.v3.guard import REQUIRE_LEADER
@@ -25,12 +27,14 @@ from pykvd.client.core.markers import (
     needs_markers,
 )
 from pykvd.client.core.watch_creations import FIRST_WATCH_ID
+from pykvd.client.transport import CallError
 from pykvd.common import clocks
 from pykvd.common.etcd.errors import Code, Failure, RpcError
 from pykvd.common.etcd.methods import RANGE, STATUS, WATCH
 from pykvd.common.tasks import Tasks, shield
 from pykvd.net.transport.grpc import frame_message
 from pykvd.pb import rpc_pb2 as rpc
+from pykvd.proxy.race import Race
 from pykvd.proxy.upstream import credentials_of, unreachable
 
 if TYPE_CHECKING:
@@ -44,20 +48,19 @@ if TYPE_CHECKING:
 RESUME_AFTER: Final = 0.02
 #: Seconds between two further attempts to resume a watch.
 RETRY_AFTER: Final = 0.5
-#: Seconds for a member to confirm a watch, which is less than clients wait for the proxy. Each
-#: timeout doubles the limit for that watch's next attempt, so that a member that is merely slow
-#: gets enough time.
-CONFIRM_TIMEOUT: Final = 2.0
-LONGEST_CONFIRM_TIMEOUT: Final = 16.0
-#: Seconds to connect, and to get one of the streams that a server allows on a connection.
-OPEN_TIMEOUT: Final = 10.0
+#: Seconds that a watch waits for one member's confirmation before another member is asked too. That
+#: is less than clients wait for the proxy. Nothing else detects a hung member behind nginx, which
+#: has no timeout before a stream's first response and answers pings by itself.
+CONFIRM_PATIENCE: Final = 2.0
 #: Seconds that a stopping proxy waits for the members' last progress reports.
 LAST_PROGRESS_S: Final = 2.0
 #: Seconds for a member to tell its version, which decides how progress is requested.
 VERSION_TIMEOUT: Final = 5.0
 #: The status codes for a caller that lacks a permission, a valid token, or a user name.
 _REFUSED: Final = frozenset({Code.PERMISSION_DENIED, Code.UNAUTHENTICATED, Code.INVALID_ARGUMENT})
-_LOST: Final = frozenset({Code.UNAVAILABLE, Code.CANCELLED, Code.INTERNAL, Code.UNKNOWN})
+_LOST: Final = frozenset(
+    {Code.UNAVAILABLE, Code.CANCELLED, Code.DEADLINE_EXCEEDED, Code.INTERNAL, Code.UNKNOWN}
+)
 
 
 class Subscriber(Protocol):
@@ -205,8 +208,6 @@ class Feed:
         self._key: object = None
         self._overlap = 1
         self._stream: AsyncStream | None = None
-        self._endpoint = ""
-        self._confirm_timeout = CONFIRM_TIMEOUT
         #: The endpoints that have refused the client's auth token for this watch, one per attempt.
         self._refused_at: list[str] = []
         #: The watch's ID on the stream to the member, once the member has confirmed the watch.
@@ -298,26 +299,20 @@ class Feed:
     async def _run(self) -> None:
         while self._subscribers:
             subscriber = next(iter(self._subscribers))
+            race = Race(self._feeds.upstream, WATCH.path, subscriber.metadata)
             try:
-                await self._follow(subscriber)
-            except TimeoutError:
-                self._feeds.upstream.avoid(self._endpoint)
-                self._double_timeout()
+                await self._follow(subscriber, race)
             except RpcError as error:
                 if self._may_offer_token_again(subscriber, error.message):
-                    self._refused_at.append(self._endpoint)
+                    self._refused_at.append(race.endpoint)
                     continue
-                if error.code == Code.DEADLINE_EXCEEDED:
-                    self._double_timeout()
-                elif _is_final(error, subscriber):
+                if _is_final(error, subscriber):
                     self._fail(error)
             finally:
                 was_confirmed = self._watch_id is not None
+                race.close()
                 self._disconnect()
             await asyncio.sleep(RESUME_AFTER if was_confirmed else RETRY_AFTER)
-
-    def _double_timeout(self) -> None:
-        self._confirm_timeout = min(2 * self._confirm_timeout, LONGEST_CONFIRM_TIMEOUT)
 
     def _may_offer_token_again(self, subscriber: Subscriber, reason: str) -> bool:
         """Whether to retry a new watch at another member, after one has refused its auth token.
@@ -336,45 +331,28 @@ class Feed:
         while self._subscribers:
             next(iter(self._subscribers)).fail(error)
 
-    async def _open(self, subscriber: Subscriber) -> AsyncStream:
-        """Open a stream to any member; raises RpcError if none can be reached.
+    async def _open(self, subscriber: Subscriber, race: Race) -> bytes:
+        """Create the watch at any member, and return its first response. Raises RpcError.
 
-        Clients that require a leader are told of such an outage. They may turn to another proxy,
-        give up, or check afterwards whether the cluster was restored.
+        Clients that require a leader are told if no member can be reached. They may turn to another
+        proxy, give up, or check afterwards whether the cluster was restored.
         """
-        upstream = self._feeds.upstream
-        reason = ""
-        for _ in range(len(upstream)):
-            self._endpoint = self._pick(subscriber.metadata)
-            try:
-                async with asyncio.timeout(OPEN_TIMEOUT):
-                    return await upstream.stream_at(self._endpoint, WATCH.path, subscriber.metadata)
-            except TimeoutError:
-                reason = "no stream could be opened in time"
-            except RpcError as error:
-                reason = error.message
-            upstream.avoid(self._endpoint)
+        others = len(self._feeds.upstream) - 1
+        just_refused = self._refused_at[-others:] if others else ()
+        try:
+            return await race.run(partial(self._create, subscriber), CONFIRM_PATIENCE, just_refused)
+        except CallError as error:
+            if error.sent:
+                raise
+            reason = error.message
         if _wants_leader(subscriber):
             # Delay the error, because etcd's older clients reconnect without a pause.
             await asyncio.sleep(RETRY_AFTER)
             self._fail(unreachable(reason))
         raise unreachable(reason)
 
-    def _pick(self, metadata: Metadata) -> str:
-        """Choose the endpoint for the next attempt, skipping those that just refused the token."""
-        upstream = self._feeds.upstream
-        others = len(upstream) - 1
-        for _ in range(others):
-            if (endpoint := upstream.pick(metadata)) not in self._refused_at[-others:]:
-                return endpoint
-        return upstream.pick(metadata)
-
-    async def _follow(self, subscriber: Subscriber) -> None:
-        """Run this watch at a member with one client's credentials, until the stream ends.
-
-        Raises RpcError, and TimeoutError if the member does not confirm the watch in time.
-        """
-        stream = self._stream = await self._open(subscriber)
+    def _create(self, subscriber: Subscriber, stream: AsyncStream) -> None:
+        """Send the watch's create request on a new stream to a member."""
         # When a shared watch reconnects, each of its other clients gets a separate watch at a
         # member. Do that only now that a member is reachable, so that during an outage one watch
         # retries for all of them.
@@ -388,25 +366,31 @@ class Feed:
         early = self._overlap if subscriber.revision and self.next > subscriber.start else 0
         create.start_revision = self._start = self.next - early
         create.watch_id = FIRST_WATCH_ID
-        known = self._feeds.revision
         stream.send(rpc.WatchRequest(create_request=create).SerializeToString())
-        # Set a deadline for the watch's confirmation, to detect a hung member behind nginx, which
-        # has no timeout before a stream's first response and answers pings by itself.
-        deadline: float | None = clocks.monotonic() + self._confirm_timeout
-        while self._subscribers and (message := await stream.receive(deadline)) is not None:
+
+    async def _follow(self, subscriber: Subscriber, race: Race) -> None:
+        """Run this watch at a member with one client's credentials, until the stream ends.
+
+        Raises RpcError.
+        """
+        known = self._feeds.revision
+        first: bytes | None = await self._open(subscriber, race)
+        stream = self._stream = race.stream
+        is_early = self._start < self.next
+        while self._subscribers and (message := first or await stream.receive()) is not None:
+            first = None
             response = self._without_markers(rpc.WatchResponse.FromString(message))
             if response is None:
                 continue
             if response.created:
-                deadline = None
                 if self._may_offer_token_again(subscriber, response.cancel_reason):
                     raise Failure.INVALID_TOKEN.error()
                 if not response.canceled:
-                    await self._check_revision(subscriber, response.header, create.key, known)
+                    await self._check_revision(subscriber, response.header, known)
                     self._watch_id = response.watch_id
                 self._confirm(subscriber, response)
                 self.send_progress_request()
-            elif early and response.compact_revision == self.next:
+            elif is_early and response.compact_revision == self.next:
                 self._overlap = 0
                 return
             else:
@@ -437,7 +421,7 @@ class Feed:
             return None
 
     async def _check_revision(
-        self, subscriber: Subscriber, header: rpc.ResponseHeader, key: bytes, known: int
+        self, subscriber: Subscriber, header: rpc.ResponseHeader, known: int
     ) -> None:
         """Handle a member whose revision is below one that the client or the proxy has seen.
 
@@ -446,9 +430,10 @@ class Feed:
         seen = max(subscriber.revision, self._revision)
         if header.revision >= (seen if self.next else known):
             return
+        key = rpc.WatchCreateRequest.FromString(subscriber.selector).key
         request = rpc.RangeRequest(key=key, count_only=True).SerializeToString()
-        until = clocks.monotonic() + self._confirm_timeout
-        answer = await self._feeds.upstream.unary(RANGE.path, request, until, subscriber.metadata)
+        with closing(Race(self._feeds.upstream, RANGE.path, subscriber.metadata)) as race:
+            answer = await race.run(lambda each: each.send(request, last=True), CONFIRM_PATIENCE)
         now = rpc.RangeResponse.FromString(answer).header.revision
         if now < known:
             self._feeds.revision = now
@@ -462,7 +447,6 @@ class Feed:
     def _confirm(self, subscriber: Subscriber, response: rpc.WatchResponse) -> None:
         if subscriber.feed is not self:
             return
-        self._confirm_timeout = CONFIRM_TIMEOUT
         self._refused_at.clear()
         header = self._created = response.header
         # etcd's grpc-proxy confirms a watch with the requested revision, which the store may not

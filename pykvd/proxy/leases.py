@@ -9,13 +9,11 @@ import asyncio
 from collections import Counter
 from contextlib import closing
 from itertools import compress
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from pykvd.api.v3.decode import decode
 from pykvd.client.core import retry
-from pykvd.client.services.renewal_attempts import RETRY_LIFETIME
 from pykvd.client.transport import CallError
-from pykvd.client.wire.limits import SILENT
 from pykvd.common import clocks
 from pykvd.common.etcd.errors import Code, RpcError
 from pykvd.common.etcd.methods import (
@@ -24,10 +22,10 @@ from pykvd.common.etcd.methods import (
     LEASE_REVOKE,
     LEASE_TIME_TO_LIVE,
 )
-from pykvd.common.platforms import TIMER_SLACK_S
-from pykvd.common.tasks import Tasks
+from pykvd.common.tasks import Tasks, shield
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.proxy.namespace import outside
+from pykvd.proxy.race import STREAM_ENDED, Race
 from pykvd.proxy.upstream import metadata_of, unreachable
 
 if TYPE_CHECKING:
@@ -39,10 +37,34 @@ if TYPE_CHECKING:
 
 #: When leases are listed inside a namespace, the keys of this many leases are looked up at a time.
 LOOKUPS_AT_ONCE: Final = 64
-#: Seconds that a lease renewal waits for one member before another member is asked too. That is
-#: short enough to keep a 2 s lease alive, and to respond before pykvd's client gives up its
+#: This many renewals of one client's stream may be under way. One at a time, a client's leases
+#: would each take a round trip, and the last would expire before its turn.
+RENEWALS_AT_ONCE: Final = 256
+#: Seconds by which a renewal may take longer than the last one, before another member is asked too.
+#: That is short enough to keep a 2 s lease alive, and to respond before pykvd's client gives up its
 #: keep-alive stream.
 SILENCE_S: Final = 0.5
+#: A response that took more seconds than this counts as that many, so that one long stall does not
+#: use up a lease's time at the next.
+LONGEST_ROUND_TRIP: Final = 2.0
+
+_Outcome = bytes | RpcError
+
+
+class _RoundTrip:
+    """How long the members took for their last response about a lease."""
+
+    def __init__(self) -> None:
+        self._seconds = 0.0
+
+    def measure(self, sent_at: float) -> None:
+        """Record that the response to a request of that time has just arrived."""
+        self._seconds = min(clocks.monotonic() - sent_at, LONGEST_ROUND_TRIP)
+
+    @property
+    def patience(self) -> float:
+        """Seconds of silence after which another member is asked too."""
+        return self._seconds + SILENCE_S
 
 
 class Leases:
@@ -53,70 +75,59 @@ class Leases:
         self._prefix = namespace.prefix
         self._renewers: dict[Metadata, _Renewer] = {}
         self._streams: Counter[Metadata] = Counter()
+        self._round_trip = _RoundTrip()
         self._tasks = Tasks()
 
     async def keep_alive(self, stream: AsyncStream) -> None:
         """Serve one client's stream of lease renewals."""
         metadata = metadata_of(stream.metadata)
         checked: set[int] = set()
-        self._streams[metadata] += 1
-        try:
+        renewals: asyncio.Queue[asyncio.Task[_Outcome] | None] = asyncio.Queue(RENEWALS_AT_ONCE)
+        tasks = Tasks()
+
+        async def start_renewals() -> None:
             async for message in stream:
-                lease = decode(rpc.LeaseKeepAliveRequest, message).ID
-                if self._prefix and lease not in checked:
-                    await self._require_inside_soon(lease, metadata)
-                    checked.add(lease)
-                await stream.send(await self._renew(lease, metadata))
+                await renewals.put(tasks.start(self._serve(message, metadata, checked)))
+            await renewals.put(None)
+
+        self._streams[metadata] += 1
+        tasks.start(start_renewals())
+        try:
+            while renewal := await renewals.get():
+                await stream.send(_response(await renewal))
         finally:
+            tasks.cancel()
             self._streams[metadata] -= 1
             if not self._streams[metadata]:
                 del self._streams[metadata]
                 if renewer := self._renewers.pop(metadata, None):
                     renewer.close()
 
-    async def _renew(self, lease: int, metadata: Metadata) -> bytes:
+    async def _serve(self, message: bytes, metadata: Metadata, checked: set[int]) -> _Outcome:
+        """Serve one renewal. `checked` has the leases known to be inside the namespace."""
         try:
-            return await self._renew_with(self._renewers, lease, metadata)
+            lease = decode(rpc.LeaseKeepAliveRequest, message).ID
+            if self._prefix and lease not in checked:
+                await self._require_inside_soon(lease, metadata)
+                checked.add(lease)
         except RpcError as error:
-            if error.code != Code.PERMISSION_DENIED:
-                raise
+            return _for_client(error)
+        return await self._renew(lease, metadata)
+
+    async def _renew(self, lease: int, metadata: Metadata) -> _Outcome:
+        shared = self._renewers.get(metadata)
+        if shared is None or shared.has_ended:
+            shared = self._renewers[metadata] = self._renewer(metadata)
+        outcome = await shared.renew(lease)
+        if isinstance(outcome, bytes) or outcome.code != Code.PERMISSION_DENIED:
+            return outcome
         # A member's refusal ends the whole shared stream, and may have been about another client's
         # lease. So retry this renewal on a stream of its own.
-        alone: dict[Metadata, _Renewer] = {}
-        try:
-            return await self._renew_with(alone, lease, metadata)
-        finally:
-            for renewer in alone.values():
-                renewer.close()
+        with closing(self._renewer(metadata)) as alone:
+            return await alone.renew(lease)
 
-    async def _renew_with(
-        self, renewers: dict[Metadata, _Renewer], lease: int, metadata: Metadata
-    ) -> bytes:
-        """Renew a lease, and return the first response of any member. Raises RpcError.
-
-        A member that is silent may only be slow, so its response still counts after another member
-        was asked.
-        """
-        pending: set[asyncio.Future[bytes | RpcError]] = set()
-        failures = 0
-        while True:
-            renewer = renewers.get(metadata)
-            if renewer is None or not renewer.is_usable:
-                renewer = renewers[metadata] = _Renewer(self._upstream, metadata, self._tasks)
-            pending.add(renewer.renew(lease))
-            done, pending = await asyncio.wait(
-                pending, timeout=SILENCE_S, return_when=asyncio.FIRST_COMPLETED
-            )
-            outcomes = [each.result() for each in done]
-            for outcome in outcomes:
-                if isinstance(outcome, bytes):
-                    return outcome
-            for outcome in outcomes:
-                assert isinstance(outcome, RpcError)
-                failures += 1
-                if outcome.code != Code.UNAVAILABLE or failures >= len(self._upstream):
-                    raise RpcError(outcome.code, outcome.message)
-            renewer.retire_if_silent()
+    def _renewer(self, metadata: Metadata) -> _Renewer:
+        return _Renewer(self._upstream, metadata, self._round_trip, self._tasks)
 
     async def revoke(self, payload: bytes, deadline: float | None, metadata: Metadata) -> bytes:
         """Revoke a lease, unless it has a key outside the proxy's namespace."""
@@ -152,8 +163,13 @@ class Leases:
         return response.SerializeToString()
 
     async def _is_inside(self, lease: int, deadline: float | None, metadata: Metadata) -> bool:
-        request = rpc.LeaseTimeToLiveRequest(ID=lease, keys=True).SerializeToString()
-        answer = await self._upstream.unary(LEASE_TIME_TO_LIVE.path, request, deadline, metadata)
+        path = LEASE_TIME_TO_LIVE.path
+        return self._are_inside(
+            await self._upstream.unary(path, _lookup(lease), deadline, metadata)
+        )
+
+    def _are_inside(self, answer: bytes) -> bool:
+        """Whether all keys in a LeaseTimeToLive response are inside the namespace."""
         keys = rpc.LeaseTimeToLiveResponse.FromString(answer).keys
         return all(key.startswith(self._prefix) for key in keys)
 
@@ -164,95 +180,128 @@ class Leases:
     async def _require_inside_soon(self, lease: int, metadata: Metadata) -> None:
         """Refuse a lease with keys outside the namespace, without waiting long for one member.
 
-        The lease's time runs out meanwhile, so a silent member is soon replaced by another.
+        The lease's time runs out meanwhile, so another member is asked as soon as for a renewal.
         """
-        for seconds in (SILENCE_S, 2 * SILENCE_S, 4 * SILENCE_S):
-            try:
-                return await self._require_inside(lease, clocks.monotonic() + seconds, metadata)
-            except RpcError as error:
-                if error.code != Code.DEADLINE_EXCEEDED:
-                    raise
-        return await self._require_inside(lease, None, metadata)
+        request = _lookup(lease)
+        patience = self._round_trip.patience
+        with closing(Race(self._upstream, LEASE_TIME_TO_LIVE.path, metadata)) as race:
+            answer = await race.run(lambda stream: stream.send(request, last=True), patience)
+        self._round_trip.measure(race.opened_at)
+        if not self._are_inside(answer):
+            raise outside(f"lease {lease:x}")
 
     def close(self) -> None:
         """End all renewal streams to the members."""
         self._tasks.cancel()
 
 
-class _Renewer:
-    """One stream of renewals to a member, shared by the clients that have the same login."""
+class _Renewal(NamedTuple):
+    """A renewal that waits for a member's response."""
 
-    def __init__(self, upstream: Upstream, metadata: Metadata, tasks: Tasks) -> None:
-        self._upstream = upstream
-        self._metadata = metadata
-        self._endpoint = upstream.pick(metadata)
-        self._loop = asyncio.get_running_loop()
-        self._stream: Sending | None = None
-        self._waiting: dict[int, asyncio.Future[bytes | RpcError]] = {}
-        self._silent_since = 0.0
-        """When the member's silence began: its last response, or the next request after it."""
-        self._last_chance: asyncio.TimerHandle | None = None
-        """Once the stream is retired, this timer closes it if its pending responses do not come."""
-        self._failure = unreachable("the stream has ended")
+    asked_at: float
+    outcome: asyncio.Future[_Outcome]
+
+
+class _Renewer:
+    """A stream of renewals to a member, shared by the clients that have the same login.
+
+    While the member is silent, the renewals also go to others. The first that responds keeps them.
+    """
+
+    def __init__(
+        self, upstream: Upstream, metadata: Metadata, round_trip: _RoundTrip, tasks: Tasks
+    ) -> None:
+        self._round_trip = round_trip
+        self._race = Race(upstream, LEASE_KEEP_ALIVE.path, metadata)
+        self._waiting: dict[int, _Renewal] = {}
+        self._is_idle = False
+        """Whether the stream is being read without a deadline, because no renewal waits."""
+        self._failure = unreachable(STREAM_ENDED)
         self._task = tasks.start(self._run())
         self._task.add_done_callback(self._fail_waiting)
 
     @property
-    def is_usable(self) -> bool:
-        """Whether the stream takes further renewals, being neither ended nor retired."""
-        return not (self._task.done() or self._last_chance)
+    def has_ended(self) -> bool:
+        """Whether the stream takes no further renewals."""
+        return self._task.done()
 
-    def renew(self, lease: int) -> asyncio.Future[bytes | RpcError]:
-        """Send a renewal; the future gets the member's response, or the stream's error."""
-        outcome = self._waiting.get(lease)
-        if outcome is None:
-            if not self._waiting:
-                self._silent_since = self._loop.time()
-            outcome = self._waiting[lease] = self._loop.create_future()
-            self._send(lease)
-        return outcome
-
-    def retire_if_silent(self) -> None:
-        """Stop using this stream for new lease renewals if its member has stopped responding."""
-        is_silent = self._loop.time() >= self._silent_since + SILENCE_S - TIMER_SLACK_S
-        if self.is_usable and self._waiting and is_silent:
-            self._upstream.avoid(self._endpoint)
-            self._failure = unreachable(SILENT)
-            self._last_chance = self._loop.call_later(RETRY_LIFETIME, self.close)
+    async def renew(self, lease: int) -> _Outcome:
+        """Send a renewal, and return a member's response or the stream's error."""
+        if lease not in self._waiting:
+            outcome = asyncio.get_running_loop().create_future()
+            self._waiting[lease] = _Renewal(clocks.monotonic(), outcome)
+            self._race.send(_renewal(lease))
+            if self._is_idle:
+                self._is_idle = False
+                self._race.stream.interrupt()
+        # Other clients may wait for the same lease.
+        return await shield(self._waiting[lease].outcome)
 
     def close(self) -> None:
         """End this stream to the member, and fail the renewals that wait on it."""
         self._task.cancel()
 
-    def _send(self, lease: int) -> None:
-        if self._stream is not None:
-            self._stream.send(rpc.LeaseKeepAliveRequest(ID=lease).SerializeToString())
-
     async def _run(self) -> None:
-        path = LEASE_KEEP_ALIVE.path
         try:
-            self._stream = await self._upstream.stream_at(self._endpoint, path, self._metadata)
-            with closing(self._stream):
-                for lease in self._waiting:
-                    self._send(lease)
-                await self._receive(self._stream)
+            with closing(self._race):
+                while self._waiting:
+                    self._take(await self._race.run(self._send_all, self._round_trip.patience))
+                    await self._receive_until_silent()
         except CallError as error:
-            if self.is_usable and retry.blames_member(error):
-                self._upstream.avoid(self._endpoint)
-            refusal = RpcError(error.code, error.message)
-            self._failure = refusal if error.sent else unreachable(error.message)
+            self._failure = _for_client(error)
 
-    async def _receive(self, stream: Sending) -> None:
-        while self.is_usable or self._waiting:
-            if (message := await stream.receive()) is None:
+    def _send_all(self, stream: Sending) -> None:
+        for lease in self._waiting:
+            stream.send(_renewal(lease))
+
+    async def _receive_until_silent(self) -> None:
+        """Take responses until one is overdue or the member has failed; raises its refusal."""
+        while True:
+            self._is_idle = not self._waiting
+            was_idle = self._is_idle
+            deadline = None if was_idle else clocks.monotonic() + self._round_trip.patience
+            try:
+                message = await self._race.stream.receive(deadline)
+            except TimeoutError:
+                if was_idle:
+                    continue
                 return
-            self._silent_since = self._loop.time()
-            lease = rpc.LeaseKeepAliveResponse.FromString(message).ID
-            if outcome := self._waiting.pop(lease, None):
-                outcome.set_result(message)
+            except CallError as error:
+                if retry.blames_member(error):
+                    return
+                raise
+            if message is None:
+                return
+            self._take(message)
+
+    def _take(self, message: bytes) -> None:
+        lease = rpc.LeaseKeepAliveResponse.FromString(message).ID
+        if renewal := self._waiting.pop(lease, None):
+            self._round_trip.measure(max(renewal.asked_at, self._race.opened_at))
+            renewal.outcome.set_result(message)
 
     def _fail_waiting(self, _task: object) -> None:
-        if self._last_chance:
-            self._last_chance.cancel()
-        for outcome in self._waiting.values():
-            outcome.set_result(self._failure)
+        for renewal in self._waiting.values():
+            renewal.outcome.set_result(self._failure)
+
+
+def _renewal(lease: int) -> bytes:
+    return rpc.LeaseKeepAliveRequest(ID=lease).SerializeToString()
+
+
+def _lookup(lease: int) -> bytes:
+    return rpc.LeaseTimeToLiveRequest(ID=lease, keys=True).SerializeToString()
+
+
+def _for_client(error: RpcError) -> RpcError:
+    """Copy an error without its traceback; one that no member has sent says so."""
+    if isinstance(error, CallError) and not error.sent:
+        return unreachable(error.message)
+    return RpcError(error.code, error.message)
+
+
+def _response(outcome: _Outcome) -> bytes:
+    """Return the response, or raise a copy of the error, which several clients may get."""
+    if isinstance(outcome, RpcError):
+        raise RpcError(outcome.code, outcome.message)
+    return outcome

@@ -18,7 +18,7 @@ from pykvd.client.services.renewal_attempts import RECONNECT_PAUSE
 from pykvd.client.transport import CallError, Metadata
 from pykvd.client.wire.asynchronous import AsyncioTransport
 from pykvd.client.wire.endpoint import clean
-from pykvd.client.wire.limits import SILENT
+from pykvd.client.wire.limits import SILENT, Times
 from pykvd.common import clocks
 from pykvd.common.cycles import drop_cancellation
 from pykvd.common.etcd import methods
@@ -34,7 +34,6 @@ if TYPE_CHECKING:
 
     from pykvd.client.core.steps import Send
     from pykvd.client.transport import AsyncStream
-    from pykvd.client.wire.limits import Times
     from pykvd.client.wire.tls import TLS
     from pykvd.net.transport.limits import ClientLimits
 
@@ -78,6 +77,7 @@ class Upstream:
     ) -> None:
         """Set up a transport to each endpoint; raises ValueError for an invalid one, or none."""
         self._settings = tls, times, limits
+        self._dial_timeout = clocks.in_seconds((times or Times()).dial)
         self._transports = {text: self._transport(text) for text in endpoints}
         self._pool = Pool(self._transports)
         self._probes = Tasks()
@@ -114,8 +114,8 @@ class Upstream:
     ) -> bytes:
         """Call one member, or the next if it cannot be reached, and return the reply.
 
-        A read also goes to the next member after half of its remaining time, and the first reply
-        counts. A write is never sent twice. Raises RpcError.
+        A read also goes to the next member after half of its remaining time, unless a response is
+        arriving; the first reply counts. A write is never sent twice. Raises RpcError.
         """
         until = deadline if deadline is not None else clocks.monotonic() + LONGEST_CALL
         if len(self._pool) > 1 and _only_reads(path, request):
@@ -128,28 +128,32 @@ class Upstream:
             failures.append(outcome)
             may_repeat = not outcome.sent or path in _READS
             if outcome.code != Code.UNAVAILABLE or not may_repeat:
-                raise _copy(outcome)
+                raise copy_error(outcome)
         raise _summary(failures)
 
     async def _read(self, path: str, request: bytes, until: float, metadata: Metadata) -> bytes:
         """Send a read to one member after the other, until one responds. Raises RpcError.
 
         Each member gets the share of the time that a client gives to one of several endpoints. A
-        silent member may only be slow, so its attempt goes on beside the next one.
+        silent member may only be slow, so its attempt goes on beside the next one. Nobody else is
+        asked while a response is arriving, because a second one would share the link with it.
         """
         pending: set[asyncio.Task[bytes | CallError]] = set()
-        tried: list[str] = []
+        attempts: dict[asyncio.Task[bytes | CallError], str] = {}
         failures: list[CallError] = []
-        has_time = True
+        is_due = True
         try:
             while True:
-                if has_time and len(tried) < len(self._pool):
-                    tried.append(self._pick(metadata, tried))
-                    attempt = self._attempt(tried[-1], path, request, until, metadata)
-                    pending.add(asyncio.create_task(attempt))
+                if is_due and len(attempts) < len(self._pool):
+                    endpoint = self.pick(metadata, attempts.values())
+                    attempt = self._attempt(endpoint, path, request, until, metadata)
+                    task = asyncio.create_task(attempt)
+                    attempts[task] = endpoint
+                    pending.add(task)
                 if not pending:
                     raise _summary(failures)
-                share = max((until - clocks.monotonic()) / 2, ATTEMPT_MIN)
+                began = clocks.monotonic()
+                share = max((until - began) / 2, ATTEMPT_MIN)
                 done, pending = await asyncio.wait(
                     pending, timeout=share, return_when=asyncio.FIRST_COMPLETED
                 )
@@ -158,9 +162,15 @@ class Upstream:
                     if isinstance(outcome, bytes):
                         return outcome
                     if not retry.blames_member(outcome):
-                        raise _copy(outcome)
+                        raise copy_error(outcome)
                     failures.append(outcome)
                 has_time = clocks.monotonic() < until - TIMER_SLACK_S
+                is_arriving = any(
+                    self.is_sending(endpoint, began)
+                    for task, endpoint in attempts.items()
+                    if task in pending
+                )
+                is_due = has_time and not is_arriving
         finally:
             for task in pending:
                 task.cancel()
@@ -178,7 +188,7 @@ class Upstream:
                 self._pool.failed(endpoint, clocks.monotonic())
             if _finds_no_member(error):
                 self._report_failure(endpoint, error)
-            return _copy(error)
+            return copy_error(error)
         self._pool.responded(endpoint, recovered=False)
         # With a single endpoint the proxy sends no health probes, so report the endpoint's recovery
         # here, after a successful call.
@@ -219,11 +229,19 @@ class Upstream:
             self._reconnected_at = now
             self._transports[endpoint].reconnect()
 
-    def pick(self, metadata: Metadata) -> str:
-        """Choose the next call's member, skipping failed ones until a health probe succeeds."""
-        return self._pick(metadata, ())
+    def is_sending(self, endpoint: str, since: float) -> bool:
+        """Whether a member has sent parts of a large message since that monotonic time.
 
-    def _pick(self, metadata: Metadata, tried: Collection[str]) -> str:
+        Its other responses may then be late. Small messages prove less: a member that is cut off
+        from the cluster sends them too.
+        """
+        return self._transports[endpoint].is_receiving(since)
+
+    def pick(self, metadata: Metadata, tried: Collection[str] = ()) -> str:
+        """Choose the next call's member, skipping failed ones until a health probe succeeds.
+
+        The endpoints in `tried` come last.
+        """
         now = clocks.monotonic()
         for endpoint in self._pool.to_probe(now) if len(self._pool) > 1 else ():
             self._probes.start(self._probe(endpoint, credentials_of(metadata)))
@@ -232,10 +250,16 @@ class Upstream:
     async def _probe(self, endpoint: str, token: Metadata) -> None:
         plan = health.probe(self._pool, endpoint, clocks.monotonic, token)
         _, path, request, until, metadata = cast("Send", next(plan))
+        began = clocks.monotonic()
+        # On a slow link, a new connection alone may take most of a probe's time.
+        until += self._dial_timeout
         with suppress(StopIteration):
             try:
                 reply = await self._transports[endpoint].unary(path, request, until, metadata)
             except CallError as error:
+                # The response may be behind a large message, so leave the verdict to a later probe.
+                if error.code == Code.DEADLINE_EXCEEDED and self.is_sending(endpoint, began):
+                    return
                 if retry.blames_member(error) or _finds_no_member(error):
                     self._report_failure(endpoint, error)
                 # An error such as a refused auth token is still a response, so report the member as
@@ -286,7 +310,7 @@ def _finds_no_member(error: CallError) -> bool:
     return error.code == Code.UNAVAILABLE and error.message.startswith(CANNOT_CONNECT)
 
 
-def _copy(error: CallError) -> CallError:
+def copy_error(error: CallError) -> CallError:
     """Copy an error without its traceback, which would form a reference cycle with our frame."""
     return CallError(error.code, error.message, sent=error.sent)
 
@@ -295,9 +319,9 @@ def _summary(failures: list[CallError]) -> RpcError:
     """Choose the error for a call that no member has served, preferring a member's own refusal."""
     last = failures[-1]
     if last.code != Code.UNAVAILABLE:
-        return _copy(last)
+        return copy_error(last)
     refusals = [each for each in failures if each.message.startswith(_FROM_MEMBER)]
-    return _copy(refusals[-1]) if refusals else unreachable(last.message)
+    return copy_error(refusals[-1]) if refusals else unreachable(last.message)
 
 
 def unreachable(reason: str) -> RpcError:

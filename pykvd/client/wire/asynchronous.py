@@ -105,6 +105,10 @@ class AsyncioTransport:
         if self._connection is not None:
             self._connection.retire(REPLACED)
 
+    def is_receiving(self, since: float) -> bool:
+        """Whether parts of a large message have arrived since that time."""
+        return self._connection is not None and self._connection.amid_message_at >= since
+
     async def close(self) -> None:
         """End all calls and close the socket."""
         self._closed = True

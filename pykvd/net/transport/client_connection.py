@@ -70,6 +70,8 @@ class ClientConnection:
         """Whether the server has ended the connection for too many pings."""
         self.greeted = False
         """Whether the server has sent its SETTINGS, and so speaks HTTP/2."""
+        self.is_amid_message = False
+        """Whether the last received data left a frame or a message unfinished."""
         self._is_reverse_proxy = False
         """Whether the server offers WebSockets over HTTP/2, as HAProxy does and no member."""
         self._limits = limits
@@ -289,8 +291,11 @@ class ClientConnection:
             return
         if self._tail:
             data, self._tail = self._tail + data, b""
+        self.is_amid_message = False
         try:
             self._tail = data[self._parse(data) :]
+            if self._tail:
+                self.is_amid_message = True
             self._drop_unwanted_tail()
         except Http2ConnectionError as fault:
             self.terminate(fault.code, fault.debug, f"{_FAULT}: {fault.debug}")
@@ -387,6 +392,8 @@ class ClientConnection:
             call.unread_bytes += size
             del partial[:end]
             found = True
+        if partial:
+            self.is_amid_message = True
         if found:
             call.changed()
 

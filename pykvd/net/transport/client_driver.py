@@ -6,6 +6,7 @@ It has no task. What one loop iteration queues is sent in one write at its end.
 from __future__ import annotations
 
 import asyncio
+import math
 from typing import TYPE_CHECKING, cast
 
 from pykvd.common.sockets.tcp import set_tcp_options
@@ -46,6 +47,8 @@ class ClientDriver(asyncio.Protocol):
         self._silent = silent
         self._explain_loss = explain_loss
         self._last_received = self._expecting_since = clock()
+        self.amid_message_at = -math.inf
+        """When a part of a message last arrived; other responses may wait behind the rest."""
         self._timer: asyncio.TimerHandle | None = None
         self._flush_armed = False
         self.handshake: asyncio.Future[None] = self.loop.create_future()
@@ -164,6 +167,8 @@ class ClientDriver(asyncio.Protocol):
         self._last_received = self._clock()
         # Convert to bytes, because Windows' event loop passes a bytearray before Python 3.12.
         self._receive(bytes(data))
+        if self._connection.is_amid_message:
+            self.amid_message_at = self._last_received
         self.flush()
 
     def connection_lost(self, exc: Exception | None) -> None:

@@ -1,0 +1,243 @@
+"""`pykvd grpc-proxy` does not take a slow link or a slow member for a dead one.
+
+The clients here never retry, so each outcome is the proxy's own.
+"""
+
+import asyncio
+import time
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, asynccontextmanager, closing
+
+import pytest
+
+import pykvd
+from pykvd.common import clocks
+from pykvd.common.etcd import methods
+from pykvd.common.status import Code, RpcError
+from pykvd.net.transport import Server as Listener
+from pykvd.net.transport import async_stream
+from pykvd.pb import rpc_pb2 as rpc
+from pykvd.proxy.grpc import GrpcProxy
+from pykvd.proxy.race import MAX_ATTEMPTS, Race
+from pykvd.proxy.upstream import Upstream
+from tests.harness import PYKVD, Client, WatchStream, eventually, running, wait_until
+from tests.harness.intermediaries import Intermediary, in_front_of
+from tests.harness.methods import RANGE
+from tests.harness.slow_link import slow_link
+
+TTL = 10
+TIMEOUT = 60
+MEGABYTE = 1_000_000
+LARGE = rpc.RangeRequest(key=b"large/", range_end=b"large0")
+SMALL = rpc.RangeRequest(key=b"small")
+
+
+@pytest.fixture
+def stack():
+    with ExitStack() as stack:
+        yield stack
+
+
+@pytest.fixture
+def member(stack):
+    return stack.enter_context(running(PYKVD))
+
+
+@pytest.fixture
+def direct(stack, member):
+    return stack.enter_context(pykvd.Client(member.endpoint, timeout=TIMEOUT))
+
+
+class Site:
+    """A proxy whose endpoints all lead to one member, and share a slow link's bandwidth."""
+
+    def __init__(self, stack, member, count, *flags, **speed):
+        self.links = [
+            stack.enter_context(slow_link(member.endpoint, **speed)) for _ in range(count)
+        ]
+        self.responses = self.links[0].responses
+        for link in self.links:
+            link.responses = self.responses
+        endpoints = [link.endpoint for link in self.links]
+        self.proxy = stack.enter_context(in_front_of(endpoints, Intermediary.GRPC_PROXY, *flags))
+        self.client = stack.enter_context(Client(self.proxy.endpoint))
+        for _ in self.links:
+            self.client.call(RANGE, SMALL)  # the proxy connects to each
+
+    @property
+    def connections(self):
+        return sum(link.connections for link in self.links)
+
+
+def fill(direct, megabytes):
+    for number in range(megabytes):
+        direct.put(f"large/{number}", bytes(MEGABYTE))
+
+
+def renewals(leases, rounds=1):
+    """Requests as etcd's client sends them: one for each lease, after each third of the TTL."""
+    for number in range(rounds):
+        if number:
+            time.sleep(TTL / 3)
+        yield from (rpc.LeaseKeepAliveRequest(ID=lease) for lease in leases)
+
+
+@pytest.mark.in_ci("1-namespace")
+@pytest.mark.parametrize("flags", [(), ("--namespace=site/",)], ids=["whole", "namespace"])
+@pytest.mark.parametrize("endpoints", [1, 3])
+def test_no_renewed_lease_ends_on_a_slow_link_and_the_connections_stay(
+    stack, member, direct, endpoints, flags
+):
+    """One after the other, these renewals would take longer than the leases last."""
+    site = Site(stack, member, endpoints, *flags)
+    leases = [direct.lease(TTL).id for _ in range(20)]
+    rounds = 5
+
+    responses = site.client.keep_alive(renewals(leases, rounds))
+
+    assert [(each.ID, each.TTL) for each in responses] == [(each, TTL) for each in leases] * rounds
+    # The proxy may dial again before it has measured the round trip, and if the machine stalls.
+    assert site.connections <= endpoints + 2
+
+
+def test_a_renewal_outlasts_a_stall_during_which_no_new_connection_is_possible(
+    stack, member, direct
+):
+    site = Site(stack, member, 1, round_trip=0.0)
+    (link,) = site.links
+    link.accepts = False
+    lease = direct.lease(600).id
+
+    with link.stalled():
+        responses = site.client.keep_alive(renewals([lease]))
+        wait_until(lambda: link.connections > 3, "several failed dials")
+
+    assert [each.TTL for each in responses] == [600]
+
+
+def test_a_large_read_is_sent_once_although_it_takes_over_half_of_its_timeout(
+    stack, member, direct
+):
+    fill(direct, 5)
+    site = Site(stack, member, 3)
+
+    assert site.client.call(RANGE, LARGE, timeout=8).count == 5
+    site.client.call(RANGE, SMALL)
+    assert site.responses.bytes < 5.1 * MEGABYTE
+
+
+def test_a_read_goes_to_another_member_if_the_first_hangs_amid_its_response(stack, member, direct):
+    fill(direct, 1)
+    links = [stack.enter_context(slow_link(member.endpoint, 0.0, rate)) for rate in (1e6, 1e9)]
+    endpoints = [link.endpoint for link in links]
+    proxy = stack.enter_context(in_front_of(endpoints, Intermediary.GRPC_PROXY))
+    client = stack.enter_context(Client(proxy.endpoint))
+
+    with ThreadPoolExecutor() as threads:
+        read = threads.submit(client.call, RANGE, LARGE, timeout=8)
+        wait_until(lambda: links[0].responses.bytes > 50_000, "the start of the response")
+        with links[0].stalled():
+            assert read.result().count == 1
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("endpoints", [1, 2])
+def test_renewals_watches_and_probes_wait_behind_a_large_response(stack, member, direct, endpoints):
+    fill(direct, 3)
+    lease = direct.lease(600).id
+    site = Site(stack, member, endpoints, bits_per_second=2e6)
+    watches = stack.enter_context(WatchStream(site.client))
+
+    with ThreadPoolExecutor() as threads:
+        read = threads.submit(site.client.call, RANGE, LARGE)
+        wait_until(lambda: site.responses.bytes > 0.5 * MEGABYTE, "the start of the response")
+        responses = site.client.keep_alive(renewals([lease]))
+        for _ in site.links:
+            assert not watches.create(rpc.WatchCreateRequest(key=b"key")).canceled
+        assert [each.TTL for each in responses] == [600]
+        assert read.result().count == 3
+
+    assert site.connections == endpoints
+    assert "a member has failed" not in site.proxy.log_path.read_text()
+
+
+@asynccontextmanager
+async def stand_in(path, handle):
+    """The connection to a stand-in for a member, which passes each stream to `handle`."""
+    listener = Listener(unary={}, streams={path: async_stream(handle)})
+    _, port = await listener.listen_tcp("127.0.0.1", 0)
+    upstream = Upstream([f"127.0.0.1:{port}"])
+    try:
+        yield upstream
+    finally:
+        await upstream.close()
+        await listener.close()
+
+
+@pytest.mark.parametrize(
+    ("path", "question", "answer"),
+    [
+        (
+            methods.WATCH.path,
+            rpc.WatchRequest(create_request={"key": b"key"}),
+            rpc.WatchResponse(header={"revision": 7}, created=True),
+        ),
+        (
+            methods.LEASE_KEEP_ALIVE.path,
+            rpc.LeaseKeepAliveRequest(ID=1),
+            rpc.LeaseKeepAliveResponse(ID=1, TTL=7),
+        ),
+    ],
+    ids=["watch", "renewal"],
+)
+async def test_a_late_response_counts_after_a_second_attempt_was_refused(path, question, answer):
+    streams = []
+    retried = asyncio.Event()
+
+    async def handle(stream):
+        streams.append(stream)
+        if len(streams) > 1:
+            retried.set()
+            raise RpcError(Code.UNAVAILABLE, "etcdserver: no leader")
+        await retried.wait()
+        await asyncio.sleep(0.1)
+        await stream.send(answer.SerializeToString())
+        await asyncio.Event().wait()
+
+    async with stand_in(path, handle) as upstream, GrpcProxy(upstream) as proxy:
+        client = Upstream([f"127.0.0.1:{await proxy.listen('127.0.0.1', 0)}"])
+        try:
+            with closing(await client.stream(path)) as stream:
+                stream.send(question.SerializeToString())
+                response = await stream.receive(clocks.monotonic() + 15)
+        finally:
+            await client.close()
+    assert type(answer).FromString(response) == answer
+
+
+async def test_a_long_silence_keeps_the_first_attempt_and_a_bounded_number_of_others():
+    path = methods.WATCH.path
+    streams = []
+    waiting = set()
+
+    async def handle(stream):
+        streams.append(stream)
+        waiting.add(stream)
+        try:
+            await asyncio.Event().wait()
+        finally:
+            waiting.remove(stream)
+
+    async def has_dropped_some():
+        return len(streams) > 2 * MAX_ATTEMPTS and len(waiting) <= MAX_ATTEMPTS
+
+    async def has_only_the_winner():
+        return waiting == {streams[0]}
+
+    async with stand_in(path, handle) as upstream:
+        with closing(Race(upstream, path, ())) as race:
+            response = asyncio.create_task(race.run(lambda stream: stream.send(b""), 0.05))
+            await eventually(has_dropped_some, "surplus attempts to end")
+            await streams[0].send(b"late")
+            assert await response == b"late"
+            await eventually(has_only_the_winner, "the other attempts to end")
