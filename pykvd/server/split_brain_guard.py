@@ -1,9 +1,8 @@
 """Applies `startup_policy` to a member with data: before it votes or leads, and while it runs.
 
-The member polls the addresses of --join, the members that it cannot connect to (all of them while
-it has no leader), and while it has always been alone those of --initial-cluster. Its requests tell
-members without data that the cluster exists and where; the responses tell it where others have
-moved.
+The member polls the addresses of --join, the other members while it lacks one of them or a leader,
+and while it has always been alone those of --initial-cluster. Its requests tell members without
+data that the cluster exists and where; the responses tell it where others have moved.
 """
 
 from __future__ import annotations
@@ -15,6 +14,7 @@ from math import inf
 from typing import TYPE_CHECKING, NamedTuple
 
 from pykvd.cluster.autopilot import relations, startup_policy
+from pykvd.cluster.autopilot.absences import Absences
 from pykvd.cluster.autopilot.contacts import Contacts
 from pykvd.cluster.autopilot.reports import InitialData, MemberState, PeerReports
 from pykvd.common.etcd.errors import Code, Failure, RpcError
@@ -22,7 +22,7 @@ from pykvd.common.files import durable
 from pykvd.common.hints import hint_field
 from pykvd.common.logs import get_logger
 from pykvd.common.logs.repeats import Repeats
-from pykvd.common.timer_coalescing import on_beat
+from pykvd.common.timer_coalescing import on_beat, sleep_on_beat
 from pykvd.server.addresses import advertised
 from pykvd.server.bootstrap import ASKING_TIMEOUT, refusal_of
 from pykvd.store.datadir.directory import RESTORED_ALONE
@@ -55,7 +55,7 @@ ABSTAINING_INTERVAL = 0.05
 SILENCE_MAX = 600.0
 #: A member started with --force-new-cluster may find a majority of its old cluster still running.
 #: For this many seconds it then tells those members to stop; they poll it every `INTERVAL`. If they
-#: notice the new cluster only later, they have served clients meanwhile, and keep running.
+#: notice the new cluster only later, and have acknowledged writes meanwhile, they keep running.
 EXPELLING_SECONDS = 15.0
 
 ANOTHER_CLUSTER = "the other members belong to another cluster"
@@ -79,7 +79,8 @@ class SplitBrainGuard:
     """Stops this member if its peers show that it was removed, cloned or rolled back.
 
     It also keeps the member from campaigning until it has asked them. Create it before the member
-    serves its peers. `is_fresh` says that the member had no data until now.
+    serves its peers. `is_fresh` says that the member had no data until now. `client_writes` returns
+    a count that grows with the writes of clients.
     """
 
     def __init__(
@@ -95,6 +96,7 @@ class SplitBrainGuard:
         controls: Controls,
         is_fresh: bool,
         has_keys: Callable[[], bool],
+        client_writes: Callable[[], int],
         initial_data: InitialData | None,
     ) -> None:
         self._local = local
@@ -108,15 +110,17 @@ class SplitBrainGuard:
         self._tls = tls
         self._is_fresh = is_fresh
         self._has_keys = has_keys
+        self._client_writes = client_writes
         self._initial_data = initial_data
         self._repeats = Repeats()
         self._now = asyncio.get_running_loop().time
         self._begun = self._now()
         self._survey: Survey | None = None
         self._task: asyncio.Task[None] | None = None
+        self._noting: asyncio.Task[None] | None = None
         self._splitting: asyncio.Task[None] | None = None
         self._has_asked = False
-        self._had_leader_until = -inf
+        self._absences = Absences(local.config.request_timeout)
         self._expels_until = -inf
         self._contacts = Contacts()
         self._copies = KnownCopies(local.directory)
@@ -231,20 +235,26 @@ class SplitBrainGuard:
             if not self._has_asked and has_others:
                 self._abstain(_ASKING)
             self._task = asyncio.get_running_loop().create_task(self._run())
+            self._noting = asyncio.get_running_loop().create_task(self._note_absences())
 
     def stop(self) -> None:
         """Stop polling the other members."""
-        for task in filter(None, (self._task, self._splitting)):
+        for task in filter(None, (self._task, self._noting, self._splitting)):
             task.cancel()
-        self._task = self._splitting = None
+        self._task = self._noting = self._splitting = None
+
+    async def _note_absences(self) -> None:
+        # This has its own task, because behind a cut link a round of polling may wait long for DNS.
+        while True:
+            if self._local.leader:
+                self._absences.note(self._now(), self._absent_members(), self._client_writes())
+            await sleep_on_beat(INTERVAL)
 
     async def _run(self) -> None:
         asked = self._now()
         while True:
             begun = self._now()
             self._contacts.expire(begun)
-            if self._local.leader:
-                self._had_leader_until = begun + self._local.config.request_timeout
             if not (self._local.leader and self._has_asked) or self._is_due(asked):
                 asked = begun
                 await self._ask()
@@ -261,7 +271,7 @@ class SplitBrainGuard:
     def _is_due(self, asked: float) -> bool:
         """Return whether to poll the peers again, given that the last poll was at time `asked`."""
         has_neighbour = self._contacts.has_others or self._event_log.calling_clusters
-        if has_neighbour or self._unmet_urls() or self._missing_urls():
+        if has_neighbour or self._unmet_urls() or self._absent_members():
             return True
         if not (self._config.join and self._survey and self._peers.network):
             return False
@@ -284,12 +294,15 @@ class SplitBrainGuard:
         )
         return [url for each in others for url in each.peer_urls]
 
-    def _missing_urls(self) -> list[str]:
-        """Return the URLs of unconnected members, of which one may have forced a new cluster."""
-        members = self._local.membership.members
-        connected = self._peers.connected_since
-        missing = (e for e in members if e != self._local.member_id and connected(e) is None)
-        return [url for each in missing for url in members[each].peer_urls]
+    def _absent_members(self) -> list[int]:
+        """Return the ids of unconnected members, of which one may have forced a new cluster.
+
+        A connection must have lasted, because a clone has one for a moment before it stops.
+        """
+        others = (each for each in self._local.membership.members if each != self._local.member_id)
+        connected = {each: self._peers.connected_since(each) for each in others}
+        lately = self._now() - INTERVAL
+        return [each for each, since in connected.items() if since is None or since > lately]
 
     def _initial_urls(self) -> list[str]:
         """Return the other members' URLs in --initial-cluster, which a restored store may lack."""
@@ -309,7 +322,9 @@ class SplitBrainGuard:
     def _further_urls(self, more_urls: Sequence[str]) -> list[str]:
         """Return the URLs to poll in addition to those of --join."""
         if self._local.leader:
-            return [*self._missing_urls(), *self._unmet_urls()]
+            # Poll the connected members too. If an absent one was forced, they may have the proof
+            # that the cluster has served without it, which this member lacks after a restart.
+            return self._recorded_urls() if self._absent_members() else self._unmet_urls()
         urls = [*self._recorded_urls(), *more_urls, *self._unmet_urls()]
         if (urls or self._config.join) and self._local.identity:
             urls += self._contacts.twin_urls(self._own_state())
@@ -325,17 +340,18 @@ class SplitBrainGuard:
 
         timeout = TIMEOUT if self._config.join else ASKING_TIMEOUT
         self._survey = self._survey or Survey(self._config, self._tls, self._respond, timeout)
+        earlier = self._contacts.reports().others
         self._contacts.responses = await self._survey.ask_all(self._own_state(), further)
         self._has_asked = True
         own = self._own_state()
         reports = PeerReports(self._contacts.responses)
         for other in reports.responding:
             self._note(own, other)
-        # To detect two servers that run on copies of one member's data, use only fresh responses.
-        # With older ones, a member that has since forced a new cluster would appear twice, and be
-        # taken for a copy of itself.
+        # To detect two servers that run on copies of one member's data, compare the responses only
+        # with the calls from before this round, which a freeze may have interrupted. Otherwise a
+        # member that was forced after its response would be taken for a copy of itself.
         with suppress(OSError):
-            self._copies.note(relations.copies(own, self._contacts.reports()))
+            self._copies.note(relations.copies(own, reports._replace(others=earlier)))
         self._report(self._survey)
         if not self._config.join and (self._unmet_urls() or not own.has_data):
             self._advise(relations.cluster_in_place(own, reports))
@@ -420,8 +436,8 @@ class SplitBrainGuard:
             has_served=bool(self._local.leader_changes),
             copies=self._copies.identities,
             initial_data=self._initial_data,
-            had_leader=self._now() < self._had_leader_until,
             expels=self._now() < self._expels_until,
+            served_without=self._absences.served_without(self._now(), self._client_writes()),
         )
 
     # The following methods act on `startup_policy`'s decision whether the member may vote.

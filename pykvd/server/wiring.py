@@ -104,6 +104,7 @@ def make_split_brain_guard(
         ),
         is_fresh=is_fresh,
         has_keys=lambda: node.store.revision > 1,
+        client_writes=lambda: node.applier.client_writes,
         initial_data=initial_data_of(node.local, node.raft, node.applier),
     )
 

@@ -12,10 +12,10 @@ new identity and keeps the earlier ones in `former`; such a cluster is called *f
 | clone     | ran a twin, which may since have   | a twin; or a member of the same identity that   |
 |           | added further members              | lists this member's id at other URLs            |
 | successor | forced a surviving member, to      | it is forced from this identity and responds at |
-|           | recover from a lost majority       | its recorded URL; and this cluster has no       |
-|           |                                    | leader, or was expelled on purpose              |
+|           | recover from a lost majority       | its recorded URL; and this cluster has taken no |
+|           |                                    | writes without it, or was expelled on purpose   |
 | copy      | forced or split off a clone, such  | it descends from this identity, while this      |
-|           | as to rehearse a recovery          | cluster has a leader or still has the original  |
+|           | as to rehearse a recovery          | cluster works or still has the original         |
 | stranger  | set up an unrelated cluster at an  | both sides were given an                        |
 |           | address that --join reaches        | --initial-cluster-token, and the tokens differ  |
 | apart     | any of the above, if the cluster   | another identity, a twin or a clone; its report |
@@ -123,16 +123,16 @@ def is_in_place(own: MemberState, other: MemberState, reports: PeerReports) -> b
 def is_successor(own: MemberState, other: MemberState, reports: PeerReports) -> bool:
     """Return whether `other` has replaced this member's cluster by --force-new-cluster.
 
-    A cluster that works is replaced only on purpose. If the network between the two was down, the
-    operator of `other` took this cluster for lost by mistake, and this cluster may have
-    acknowledged writes since.
+    A cluster that has kept acknowledging writes without `other` is replaced only on purpose: if the
+    network between the two was down, the operator took this cluster for lost by mistake. A leader
+    proves nothing, because members that were frozen during the recovery wake up with one.
     """
     if not is_in_place(own, other, reports):
         return False
     members = [each for each in (own, *reports.responding) if each.identity == own.identity]
-    works = any(each.leader or each.had_leader for each in members)
+    has_served = any(other.member_id in each.served_without for each in members)
     has_worked_beside = any(other.identity in each.copies for each in members)
-    return other.expels or not (works or has_worked_beside)
+    return other.expels or not (has_served or has_worked_beside)
 
 
 def running_members(own: MemberState, reports: PeerReports) -> set[int]:
@@ -140,18 +140,28 @@ def running_members(own: MemberState, reports: PeerReports) -> set[int]:
     return {each.member_id for each in (own, *reports.responding) if each.identity == own.identity}
 
 
+def _claims_place(own: MemberState, other: MemberState) -> bool:
+    """Return whether `other` says that a member of its cluster runs where this one has that id."""
+    return any(set(other.urls_of(each.id)) & set(each.peer_urls) for each in own.members)
+
+
 def copies(own: MemberState, reports: PeerReports) -> set[str]:
     """Return the identities of clusters that are copies of a cluster which still runs.
 
-    A cluster that has split from this member's cluster is a copy if this cluster has a leader, or
-    if the original of the reporting member still runs here. Copies that other members report count
-    too, also if they name this member's own cluster.
+    A cluster that has split from this member's cluster is a copy if the original of the reporting
+    member still runs here, or if this cluster acknowledges writes without it. A leader here is
+    enough, unless the other cluster may be a successor that has yet to respond. Copies that other
+    members report count too, also if they name this member's own cluster.
     """
     states = [own, *(each for _, each in reports.states)]
     told = {identity for each in states for identity in each.copies}
-    running = running_members(own, reports)
+    originals = {*running_members(own, reports), *own.served_without}
     later = [each for each in states if descends_from(each, own)]
-    proven = {each.identity for each in later if own.leader or each.member_id in running}
+    proven = {
+        each.identity
+        for each in later
+        if each.member_id in originals or (own.leader and not _claims_place(own, each))
+    }
     successors = {each.identity for each in later if is_successor(own, each, reports)}
     return (told & {each.identity for each in states} | proven) - successors
 

@@ -92,10 +92,10 @@ class MemberState(NamedTuple):
     """The identities of clusters that began as a copy, and ran beside their original."""
     initial_data: InitialData | None = None
     """The store that the member began with, if known. From here on, new in release 0.12.0."""
-    had_leader: bool = False
-    """Whether the member has known a leader in the last seconds, as during an election."""
     expels: bool = False
     """Whether the member was forced moments ago, while a majority of its old cluster ran."""
+    served_without: tuple[int, ...] = ()
+    """The absent members without which the cluster acknowledges writes. New in release 0.13.0."""
 
     @property
     def has_data(self) -> bool:
@@ -110,7 +110,7 @@ class MemberState(NamedTuple):
     @property
     def urls(self) -> tuple[str, ...]:
         """The peer URLs at which the reporting member runs now."""
-        return dict(self.addresses).get(self.member_id) or self.itself.peer_urls
+        return self.urls_of(self.member_id)
 
     @property
     def voters(self) -> set[int]:
@@ -121,6 +121,10 @@ class MemberState(NamedTuple):
         """Return the listed member with this id, or a member without name and URLs."""
         unlisted = Member(member_id, "", ())
         return next((each for each in self.members if each.id == member_id), unlisted)
+
+    def urls_of(self, member_id: int) -> tuple[str, ...]:
+        """Return the peer URLs at which a member runs now, as far as the reporting one knows."""
+        return dict(self.addresses).get(member_id) or self.member(member_id).peer_urls
 
     def member_at(self, urls: Iterable[str]) -> Member | None:
         """Return the listed member that has one of these peer URLs, or None."""

@@ -513,6 +513,8 @@ def _beside_forced(own: MemberState, reports: PeerReports) -> Iterator[Decision]
         elif (
             other in reports.responding
             and reports.seconds >= LISTEN
+            # Until it has a leader, a clone cannot replace the name of its original.
+            and other.leader
             and _has_names(own, other, reports)
         ):
             yield Stop(StopCause.REMOVED, own.itself, other)
@@ -522,8 +524,8 @@ def _beside_forced(own: MemberState, reports: PeerReports) -> Iterator[Decision]
 
 def _goes_on_beside(own: MemberState, other: MemberState, reports: PeerReports) -> bool:
     has_quorum = 2 * len(running_members(own, reports) & own.voters) > len(own.voters)
-    is_electing = own.has_served and has_quorum
-    return is_electing or other.identity in copies(own, reports) or knows_more(own, other)
+    works = bool(own.leader) or (own.has_served and has_quorum)
+    return works or other.identity in copies(own, reports) or knows_more(own, other)
 
 
 def _has_names(own: MemberState, other: MemberState, reports: PeerReports) -> bool:

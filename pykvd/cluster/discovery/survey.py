@@ -183,8 +183,8 @@ def _decode_state(fields: dict[str, Any]) -> MemberState:
         has_served=bool(fields.get("has_served")),
         copies=_texts(fields.get("copies", ())),
         initial_data=InitialData.from_fields(initial_data) if initial_data else None,
-        had_leader=bool(fields.get("had_leader")),
         expels=bool(fields.get("expels")),
+        served_without=tuple(map(int, fields.get("served_without", ()))),
     )
 
 

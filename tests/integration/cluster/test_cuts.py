@@ -4,16 +4,20 @@ from __future__ import annotations
 
 import os
 import random
+import re
 from typing import TYPE_CHECKING
 
 import pytest
 
+from pykvd.cluster.autopilot.absences import SETTLING_SECONDS
 from pykvd.pb.rpc_pb2 import PutRequest
 from tests.harness import wait_until
 from tests.harness.methods import PUT, STATUS
 from tests.harness.models import new_seed
 from tests.integration.cluster.load import Load
 from tests.integration.cluster.namespaces import available, namespaced
+from tests.integration.cluster.pages import page
+from tests.integration.cluster.requests import get, put
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -79,6 +83,42 @@ def test_random_network_partitions_under_load_lose_no_acknowledged_write(
             cluster.leader()
             load.wait_progress(50)
         load.check()
+
+
+def force_behind_cut_link(member: NamespacedMember) -> None:
+    member.isolate()
+    member.kill()
+    (member.data / "force-new-cluster").touch()
+    member.start()
+
+
+def test_a_majority_that_kept_acknowledging_writes_goes_on_beside_a_forced_member(cluster) -> None:
+    forced, *majority = members(cluster)
+    force_behind_cut_link(forced)
+    cluster.leader(majority)
+
+    def has_long_served_without_it() -> bool:
+        put(majority[0], b"key", b"majority")
+        found = re.search(r"unreachable_seconds{.*} (.+)", page(majority[0], "/metrics"))
+        return bool(found) and float(found[1]) > 2 * SETTLING_SECONDS
+
+    wait_until(has_long_served_without_it, "a long absence", 60, 0.5)
+    # This member has no proof of its own.
+    majority[1].stop()
+    majority[1].start()
+    forced.rejoin()
+    for member in majority:
+        wait_until(lambda m=member: forced.peer_url in page(m, "/health"), "the warning", 60)
+        put(member, b"key", b"majority")
+    assert get(forced, b"key") is None
+
+
+def test_an_idle_majority_stops_when_it_hears_a_member_forced_behind_a_cut_link(cluster) -> None:
+    forced, *majority = members(cluster)
+    force_behind_cut_link(forced)
+    cluster.leader(majority)
+    forced.rejoin()
+    assert [member.wait_exit() for member in majority] == [0, 0]
 
 
 def test_all_members_accept_writes_after_the_link_from_leader_to_one_follower_is_cut(

@@ -3,7 +3,7 @@
 import pytest
 
 from pykvd.cluster.autopilot.bootstrap import BootstrapMember
-from pykvd.cluster.autopilot.relations import is_another_cluster, would_expel
+from pykvd.cluster.autopilot.relations import copies, is_another_cluster, would_expel
 from pykvd.cluster.autopilot.reports import MemberState, Newcomer
 from pykvd.cluster.autopilot.startup_policy import (
     BESIDE_MAJORITY,
@@ -262,6 +262,7 @@ def test_a_restored_single_member_stops_at_restart_only_if_its_old_cluster_has_a
 
 COPY = FORCED._replace(copies=("x",))
 EXPELLING = FORCED._replace(expels=True)
+WITHOUT_C = (ID["c"],)
 RENAMED = FORCED._replace(members=(Member(ID["c"], "z", ("z",)),))
 LONE_TWIN = running("a", "a", nonce=1, applied=(11, 3), leader=ID["a"])
 WAITING = running("b", members=(Member(9, "", ("a",)), Member(ID["b"], "b", ("b",))))
@@ -270,9 +271,18 @@ TWO_URLS = (*AHEAD.members[:2], Member(ID["c"], "c", ("y", "c")))
 LEARNER = Member(ID["d"], "d", ("d",), is_learner=True)
 SECOND_CLUSTER = {
     "forced in place": (own(), heard(0, b=running("b"), c=FORCED), StopCause.REMOVED),
-    "forced in place, beside a leader": (own(leader=1), heard(c=FORCED), Serve),
-    "forced in place, a peer leads": (own(), heard(b=running("b", leader=1), c=FORCED), Serve),
-    "forced in place, in an election": (own(had_leader=True), heard(c=FORCED), Serve),
+    "forced in place, beside a leader": (own(leader=1), heard(c=FORCED), StopCause.REMOVED),
+    "forced in place, after writes": (own(served_without=WITHOUT_C), heard(c=FORCED), Serve),
+    "forced in place, a peer knows of writes": (
+        own(),
+        heard(b=running("b", served_without=WITHOUT_C), c=FORCED),
+        Serve,
+    ),
+    "forced in place, writes without another": (
+        own(leader=1, served_without=(ID["b"],)),
+        heard(c=FORCED),
+        StopCause.REMOVED,
+    ),
     "forced in place, a known copy": (own(copies=("x",)), heard(c=FORCED), Serve),
     "forced in place, says it is a copy": (own(), heard(c=COPY), StopCause.REMOVED),
     "forced in place, a peer knows the copy": (
@@ -280,13 +290,23 @@ SECOND_CLUSTER = {
         heard(b=running("b", copies=("x",)), c=FORCED),
         Serve,
     ),
-    "forced in place, on purpose": (own(leader=1), heard(0, c=EXPELLING), StopCause.REMOVED),
+    "forced in place, on purpose": (
+        own(leader=1, served_without=WITHOUT_C),
+        heard(0, c=EXPELLING),
+        StopCause.REMOVED,
+    ),
     "forced elsewhere, on purpose": (own(leader=1), heard(z=EXPELLING), Serve),
     "forced at one of its URLs": (own(members=TWO_URLS), heard(0, c=FORCED), StopCause.REMOVED),
     "forced, never had it": (own(), heard(c=FORCED._replace(removed=frozenset())), Serve),
     "in the place of one that moved": (own(), heard(c=FORCED, z=running("c")), Serve),
     "forced, answers": (own(), heard(b=running("b"), z=FORCED), StopCause.REMOVED),
     "forced, answers early": (own(), heard(2.99, z=FORCED), Wait),
+    "forced, answers before its election": (own(), heard(z=FORCED._replace(leader=0)), Wait),
+    "forced, claims the place of a leader's peer": (
+        own(leader=1),
+        heard(calling={"c": FORCED}),
+        Serve,
+    ),
     "forced, renamed": (own(), heard(z=RENAMED), Wait),
     "forced, renamed and grown": (
         own(),
@@ -365,6 +385,15 @@ def test_a_starting_member_that_reaches_a_second_cluster_serves_waits_or_stops_a
 ):
     decision = decide(disk, news)
     assert (decision.cause if isinstance(decision, Stop) else type(decision)) is expected
+
+
+def test_a_leader_alone_proves_a_copy_only_of_a_cluster_that_runs_elsewhere():
+    leading = running("a", leader=ID["a"])
+    elsewhere = FORCED._replace(addresses=((ID["c"], ("z",)),))
+    assert copies(leading, heard(calling={"z": elsewhere})) == {"x"}
+    for caller in (FORCED, FORCED._replace(member_id=ID["d"], members=(*FORCED.members, LEARNER))):
+        assert not copies(leading, heard(calling={"c": caller}))
+    assert copies(leading._replace(served_without=WITHOUT_C), heard(calling={"c": FORCED})) == {"x"}
 
 
 def test_a_foreign_cluster_with_the_same_member_name_does_not_stop_a_restored_member():
