@@ -5,9 +5,18 @@ from contextlib import contextmanager
 
 import pytest
 
+from pykvd.pb import rpc_pb2 as rpc
+from pykvd.store.apply.commands import Command
 from pykvd.store.membership import Action
 from tests.harness.models import new_seed
-from tests.simulation.simulator.second_cluster import VISITS, Production, run_second_cluster
+from tests.simulation.simulator.second_cluster import (
+    SERVED_SECONDS,
+    STOPPING_SECONDS,
+    UNREACHABLE_SECONDS,
+    VISITS,
+    Production,
+    run_second_cluster,
+)
 from tests.simulation.simulator.site import Layout, site_of
 from tests.simulation.site_steps import lose, serve
 
@@ -26,7 +35,9 @@ def production(size=3, listed=3, token=TOKENS[0], *, joins=True):
 def test_a_cluster_stays_intact_beside_cloned_members_and_foreign_clusters_for_fresh_seeds():
     first = new_seed()
     counts = sum(map(run_second_cluster, range(first, first + 60)), Counter())
-    assert all(counts[each] for each in (*VISITS, "force_minority"))
+    assert all(
+        counts[each] for each in (*VISITS, "freeze", "force_minority", "force_beside_frozen")
+    )
 
 
 @pytest.mark.parametrize("visit", VISITS)
@@ -167,6 +178,85 @@ def test_a_majority_survives_reconnecting_to_a_forced_minority_while_its_leader_
         leader.stop()
         first.site.wait(3.0)
         leader.start()
+        first.check()
+
+
+@pytest.mark.parametrize("unreachable", [0.0, UNREACHABLE_SECONDS])
+@pytest.mark.parametrize("clocks_ran", [False, True])
+@pytest.mark.parametrize("joins", [False, True])
+def test_members_frozen_under_load_stop_when_they_wake_after_a_forced_recovery(
+    joins, clocks_ran, unreachable
+):
+    with production(joins=joins) as first:
+        first.force_beside_frozen(first.members[0], clocks_ran=clocks_ran, unreachable=unreachable)
+        if joins:
+            first.site.await_one_cluster()
+
+
+def test_frozen_members_stop_though_they_had_served_without_the_survivor_before_the_freeze():
+    with production(joins=False) as first:
+        site, (survivor, *old) = first.site, first.members
+        survivor.stop()
+        site.wait(2 * SERVED_SECONDS)
+        site.freeze(old)
+        site.wait(15.0)
+        first.force_beside_frozen(survivor, clocks_ran=True)
+
+
+def test_members_that_freeze_while_polling_do_not_take_the_survivor_for_a_copy_of_itself():
+    """One has the survivor's answer from before the recovery, and gets its call as it wakes."""
+    with production() as first:
+        site, (survivor, *old) = first.site, first.members
+        old[0].loop.freeze()
+        site.wait(4.0)
+        first.force_beside_frozen(survivor, clocks_ran=False)
+
+
+def test_a_majority_whose_only_writes_behind_a_cut_link_were_lease_expiries_stops():
+    async def put_with_lease(node, ttl):
+        await node.writes.proposals.execute(
+            Command.LEASE_GRANT, rpc.LeaseGrantRequest(ID=ttl, TTL=ttl)
+        )
+        await node.writes.proposals.execute(
+            Command.PUT, rpc.PutRequest(key=b"k%d" % ttl, lease=ttl)
+        )
+
+    with production(joins=False) as first:
+        site, (forced, *old) = first.site, first.members
+        site.has_clients = False
+        loop, node = old[0].loop, old[0].node
+        loop.run(lambda: loop.create_task(put_with_lease(node, 20)))
+        site.wait(1.0)
+        site.cut([forced])
+        forced.start(forced=True)
+        site.wait(SERVED_SECONDS)
+        assert node.store.get(b"k20")
+        site.wait(40.0, lambda: not node.store.get(b"k20"))
+        assert not node.store.get(b"k20")
+        site.cut([])
+        site.wait(STOPPING_SECONDS)
+        assert [each.endings[0] for each in old] == ["removed"] * 2
+
+
+def test_an_idle_cluster_goes_on_beside_the_forced_clone_of_a_stopped_member_also_after_a_freeze():
+    with production() as first:
+        site, (original, *others) = first.site, first.members
+        site.has_clients = False
+        copy = first.copy_of(original)
+        site.freeze(others)
+        site.wait(15.0)
+        copy.start(forced=True)
+        site.wait(15.0)
+        site.wake(others, clocks_ran=False)
+        site.wait(15.0)
+        assert all(each.serving and not each.endings for each in others)
+        assert all(copy.url in each.node.event_log.warning() for each in others)
+
+
+def test_a_member_that_starts_beside_a_forced_clone_that_is_slow_to_elect_itself_keeps_its_data():
+    with production(listed=4) as first:
+        first.members[0].options |= {"leader_priority": 0, "election_timeout": 2100}
+        first.cold_forced_clone(first.members[0])
         first.check()
 
 

@@ -1,7 +1,8 @@
 """A sound cluster of `site` beside clones, strangers, a replaced host and a forced minority.
 
 The rule: a cluster that has a quorum keeps its members, its data and its service, whatever a copy
-or a stranger says. Nothing is excused. Of what ADR 9 says cannot be known, nothing is drawn.
+or a stranger says. Only a forced recovery ends it, also while its members are frozen.
+Nothing is excused. Of what ADR 9 says cannot be known, nothing is drawn.
 """
 
 from __future__ import annotations
@@ -21,8 +22,13 @@ if TYPE_CHECKING:
 #: Long enough for a machine to start, to meet the others, and to do harm.
 VISIT_SECONDS = 8.0
 VISITS = ("clone", "forced_clone", "cold_forced_clone", "stranger", "replaced_host")
-#: The share of runs that end with a member that is forced behind a cut link.
-FORCED_MINORITY_SHARE = 0.4
+EVENTS = ("restart", "restart_all", "cut_off", "freeze")
+#: A majority that has acknowledged writes for so long behind a cut link must go on.
+SERVED_SECONDS = 10.0
+#: Members that have woken may fail to reach the survivor for so long, and must still stop.
+UNREACHABLE_SECONDS = 3.0
+#: How long members may take to stop once they can reach the survivor.
+STOPPING_SECONDS = 5.0
 
 
 class Production:
@@ -30,6 +36,7 @@ class Production:
 
     def __init__(self, site: Site, size: int, token: str = "etcd-cluster") -> None:
         self.site = site
+        site.varies = True
         site.machines, site.visitors = site.machines[:size], site.machines[size:]
         self.members, self._spare = site.machines, [*site.visitors]
         #: The visitors that must serve, and of those the ones that began as a copy.
@@ -134,8 +141,37 @@ class Production:
         if restarts:
             self.restart(member)
         site.await_one_cluster()
-        site.wait(site.rng.uniform(0.0, VISIT_SECONDS))
+        site.wait(SERVED_SECONDS + site.rng.uniform(0.0, VISIT_SECONDS))
         site.cut([])
+
+    def force_beside_frozen(
+        self, survivor: Machine, *, clocks_ran: bool, unreachable: float = 0.0
+    ) -> None:
+        """The others freeze under load, an operator forces the survivor, and they wake.
+
+        They must stop, though they reach the survivor only after `unreachable` seconds.
+        """
+        site = self.site
+        old = [each for each in self.members if each is not survivor]
+        # Beside a second process with its id, the survivor would count as a copy (ADR 9).
+        for visitor in site.visitors:
+            if visitor.disk.member_id == survivor.disk.member_id and visitor not in self.copies:
+                visitor.stop()
+        site.freeze(old)
+        site.wait(site.rng.uniform(0.1, 2 * VISIT_SECONDS))
+        survivor.start(forced=True)
+        site.wait(SERVING_SECONDS, lambda: survivor.serving)
+        site.wait(site.rng.uniform(0.0, VISIT_SECONDS))
+        site.cut([survivor] if unreachable else [])
+        site.wake(old, clocks_ran=clocks_ran)
+        site.wait(unreachable)
+        site.cut([])
+        site.wait(STOPPING_SECONDS, lambda: all(each.endings for each in old))
+        for each in old:
+            if each.endings[:1] != ["removed"]:
+                raise Violation(f"m{each.number} goes on beside the survivor: {each.endings}")
+        if survivor.endings:
+            raise Violation(f"the survivor has ended: {survivor.endings[0]}")
 
     # What happens in any cluster
 
@@ -156,6 +192,14 @@ class Production:
         self.restart(member)
         self.site.wait(VISIT_SECONDS)
         self.site.cut([])
+
+    def freeze(self, member: Machine) -> None:
+        """The member freezes for a while, alone or with any others."""
+        site = self.site
+        some = [each for each in self.members if each is member or site.rng.random() < 0.7]
+        site.freeze(some)
+        site.wait(site.rng.uniform(0.1, 2 * VISIT_SECONDS))
+        site.wake(some, clocks_ran=site.rng.random() < 0.5)
 
     def wipe(self, member: Machine) -> None:
         if len(self.members) >= 3:
@@ -200,14 +244,14 @@ def run_second_cluster(seed: int) -> Counter[str]:
     with site_of(seed, layout) as site:
         production = Production(site, size, rng.choice(("etcd-cluster", "production")))
         for visit in rng.choices(VISITS, k=2):
-            for event in (visit, *rng.sample(("restart", "restart_all", "cut_off", "wipe"), 2)):
+            for event in (visit, *rng.sample((*EVENTS, "wipe"), 2)):
                 member = rng.choice(production.members)
                 site.note("%s m%d", event, member.number)
                 site.counts[event] += 1
                 getattr(production, event)(member)
                 production.check()
-        if size > 1 and rng.random() < FORCED_MINORITY_SHARE:
-            _end_with_forced_minority(production, rng)
+        if size > 1:
+            rng.choice((_end_with_forced_minority, _end_with_recovery))(production, rng)
     return site.counts
 
 
@@ -218,11 +262,20 @@ def _end_with_forced_minority(production: Production, rng: Random) -> None:
     site.counts["force_minority"] += 1
     production.force_minority(member, restarts=rng.random() < 0.3)
     production.check()
-    for event in rng.sample(("restart", "restart_all", "cut_off"), 2):
+    for event in rng.sample(EVENTS, 2):
         member = rng.choice(production.members)
         site.note("%s m%d", event, member.number)
         getattr(production, event)(member)
         production.check()
+
+
+def _end_with_recovery(production: Production, rng: Random) -> None:
+    site, survivor = production.site, rng.choice(production.members)
+    clocks_ran = rng.random() < 0.5
+    unreachable = rng.choice((0.0, rng.uniform(0.0, UNREACHABLE_SECONDS)))
+    site.note("force_beside_frozen m%d %s %.1f", survivor.number, clocks_ran, unreachable)
+    site.counts["force_beside_frozen"] += 1
+    production.force_beside_frozen(survivor, clocks_ran=clocks_ran, unreachable=unreachable)
 
 
 if __name__ == "__main__":

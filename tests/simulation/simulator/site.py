@@ -3,6 +3,9 @@
 `World` has one history and never loses a majority. Here clusters end and others begin;
 `site_checks` has what must hold meanwhile. In the end a cluster that has kept its majority must
 serve by itself; then an operator follows the manual, and all machines must serve one cluster.
+
+Each start has its own flags (`site_flags`), and machines freeze and wake. Some runs draw nothing
+else but restarts, moves, cut links and one forced recovery: there only an expelled member may end.
 """
 
 from __future__ import annotations
@@ -33,7 +36,8 @@ from tests.simulation.simulator.loop import Scheduler
 from tests.simulation.simulator.raft_checks import Violation
 from tests.simulation.simulator.run import SeedFailed, quiet_logs
 from tests.simulation.simulator.site_checks import SiteChecks
-from tests.simulation.simulator.site_machine import ELECTION_MS, Machine, SiteDisk
+from tests.simulation.simulator.site_flags import LONGEST_ELECTION_SECONDS
+from tests.simulation.simulator.site_machine import Machine, SiteDisk
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -42,9 +46,11 @@ if TYPE_CHECKING:
 TROUBLE_SECONDS = 35.0
 #: How long a majority may take to serve: it surveys its peers, listens for another cluster, and
 #: holds up to five elections of at most two timeouts each.
-SERVING_SECONDS = CALM_INTERVAL + survey.TIMEOUT + LISTEN + 5 * 2 * ELECTION_MS / 1000
+SERVING_SECONDS = CALM_INTERVAL + survey.TIMEOUT + LISTEN + 5 * 2 * LONGEST_ELECTION_SECONDS
 #: How long the operator then waits for all machines to join.
 RECOVERY_SECONDS = 120.0
+#: The share of random runs in which no disk is lost or exchanged, and no member leaves.
+INNOCENT_SHARE = 0.3
 #: Where Debian puts a machine's own name; a call there does not pass the check of certificates.
 LOOPBACK = "127.0.1.1"
 
@@ -81,11 +87,16 @@ class Site:
         self.trace: list[str] = []
         self.layout = layout or Layout.drawn(rng)
         self.snapshot_count = rng.choice((10, 1000))
+        #: Whether each start draws its flags, and the members compare their data without an alarm.
+        self.varies = not layout
         self.expected = 1 if self.layout.grows else 3
         self.checks = SiteChecks(self)
+        self._is_innocent = not layout and rng.random() < INNOCENT_SHARE
+        self.checks.has_slip = not self._is_innocent
         self._loss = 0.0 if layout else rng.choice((0.0, 0.0, 0.02))
         #: How likely applying is to pause at each chance.
         self.pauses = 0.0 if layout else Random(f"{seed}/pauses").choice((0.0, 0.0, 0.2))
+        self.has_clients = True
         self._home = home
         self._numbers = count(1)
         self._cut_off: set[Machine] = set()
@@ -134,6 +145,8 @@ class Site:
     def is_clear(self, one: Machine, other: Machine, seconds: float) -> bool:
         """Whether all calls between the two could pass for so long."""
         disturbed = self._disturbed.get(frozenset((one, other)), -seconds)
+        if one.loop.is_frozen or other.loop.is_frozen:
+            return False
         return self.passes(one, other) and disturbed <= self.scheduler.now - seconds
 
     def send(
@@ -155,6 +168,20 @@ class Site:
             for other in set(self.machines) - self._cut_off:
                 self._disturbed[frozenset((one, other))] = self.scheduler.now
         self._cut_off = set(some)
+
+    def freeze(self, some: list[Machine]) -> None:
+        """These freeze within a moment, each with writes in flight."""
+        for machine in some:
+            self._write_at(machine)
+            self.scheduler.after(self.rng.uniform(0.0, 0.04), machine.loop.freeze)
+
+    def wake(self, some: list[Machine], *, clocks_ran: bool) -> None:
+        """These wake, and clients write to them at once."""
+        for machine in some:
+            machine.loop.wake(clocks_ran=clocks_ran)
+            self._write_at(machine)
+            for other in self.machines:
+                self._disturbed[frozenset((machine, other))] = self.scheduler.now
 
     async def ask(self, url: str, path: str, payload: bytes, limit: float, **_: object) -> bytes:
         """As `pykvd.cluster.peer.ask`."""
@@ -200,10 +227,13 @@ class Site:
         self.scheduler.after(0.7, self._use)
         self.checks.look()
         if serving := [each for each in self.machines if each.serving]:
-            machine = self.rng.choice(serving)
-            machine.loop.run(lambda: machine.loop.create_task(self._client(machine)))
+            self._write_at(self.rng.choice(serving))
         if len(serving) >= 3:
             self.expected = 3  # as the manual says
+
+    def _write_at(self, machine: Machine) -> None:
+        if machine.serving and self.has_clients:
+            machine.loop.run(lambda: machine.loop.create_task(self._client(machine)))
 
     async def _client(self, machine: Machine) -> None:
         node, checks, key = machine.network.node, self.checks, b"%d" % next(self._numbers)
@@ -232,13 +262,29 @@ class Site:
             return
         self.scheduler.after(self.rng.expovariate(1 / 4), self._trouble)
         some = self.rng.sample(self.machines, self.rng.randint(1, len(self.machines)))
-        kinds = [self._lose_disks, self._return_disks, self._return_disks, self._restart, self._cut]
-        kinds += [self._scale_down, self._force, self._copy_disks, self._lose_listed]
-        kinds += [self._shrink] * self.layout.joins + [self._move] * (not self.layout.by_name)
-        kind = self.rng.choice(kinds)
+        kind = self.rng.choice(self._kinds_of_trouble())
         self.note("%s %s", kind.__name__, [each.number for each in some])
         self.counts[kind.__name__] += 1
         kind(some)
+
+    def _kinds_of_trouble(self) -> list[Callable[[list[Machine]], None]]:
+        kinds = [self._restart, self._cut, self._freeze]
+        kinds += [self._move] * (not self.layout.by_name)
+        if self._is_innocent:
+            return kinds + [self._force_beside_frozen] * (not self.counts["_force_beside_frozen"])
+        kinds += [self._lose_disks, self._return_disks, self._return_disks, self._scale_down]
+        kinds += [self._force, self._force_beside_frozen, self._copy_disks, self._lose_listed]
+        return kinds + [self._shrink] * self.layout.joins
+
+    def _freeze(self, some: list[Machine], shortest: float = 0.1) -> None:
+        self.freeze(some)
+        wake = partial(self.wake, some, clocks_ran=self.rng.random() < 0.5)
+        self.scheduler.after(self.rng.uniform(shortest, 15.0), wake)
+
+    def _force_beside_frozen(self, some: list[Machine]) -> None:
+        """All but one freeze, and an operator forces that one."""
+        self._freeze([each for each in self.machines if each is not some[0]], 8.0)
+        self._force(some)
 
     def _restart(self, some: list[Machine], longest: float = 3.0) -> None:
         for machine in some:
@@ -311,10 +357,14 @@ class Site:
         while not until() and self.scheduler.now < end:
             self.scheduler.run(self.scheduler.now + 0.1)
 
+    def _is_trouble_over(self) -> bool:
+        all_run = all(each.is_on and not each.loop.is_frozen for each in self.machines)
+        return all_run and not self._cut_off
+
     def _await_promises(self) -> set[str]:
         """Wait for the clusters that serve by themselves, and return them."""
         self._loss = 0.0
-        self.wait(16.0, lambda: all(each.is_on for each in self.machines) and not self._cut_off)
+        self.wait(16.0, self._is_trouble_over)
         self.wait(6.0)
         begun = self.scheduler.now
 
@@ -329,6 +379,7 @@ class Site:
 
     def recover(self, kept: str = "") -> None:
         """Keep a cluster, or else force one on any survivor; delete the data of all others."""
+        self.checks.has_slip = True  # the operator tries survivors, and deletes data
         others = [each for each in self.machines if not kept or each.disk.identity != kept]
         self.rng.shuffle(others)
         was_static = not self.machines[0].joins

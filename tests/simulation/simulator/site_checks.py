@@ -10,11 +10,13 @@ from __future__ import annotations
 from collections import defaultdict, deque
 from typing import TYPE_CHECKING, NamedTuple
 
+from pykvd.pb import rpc_pb2 as rpc
 from tests.harness.excuses import skips
 from tests.simulation.simulator.raft_checks import Violation
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
+    from pathlib import Path
 
     from pykvd.cluster.node.node import Node
     from pykvd.store.datadir.storage import Bootstrap
@@ -51,9 +53,13 @@ class SiteChecks:
         #: Index and term of the last entry that each cluster has applied, and its voters then.
         self._committed: dict[str, tuple[int, int, set[int]]] = {}
         self._replaced: set[str] = set()
+        #: The data directories of the members beside which another was forced.
+        self._expelled: set[Path] = set()
         self.forked: set[str] = set()
         #: Whether any member has run with less than it had written.
         self.forgetful = False
+        #: Whether a disk was lost or exchanged, or a member was told to leave.
+        self.has_slip = False
         #: The keys that each cluster has acknowledged, by their revision.
         self.writes: dict[str, dict[int, bytes]] = defaultdict(dict)
 
@@ -66,6 +72,8 @@ class SiteChecks:
             past, node = self._past[machine], machine.node
             if past and past[-1].node is not node:
                 past.clear()
+            if node and self._site.varies:
+                self._check_alarms(machine, node)
             if node and node.local.identity:
                 members = frozenset(node.local.membership.members)
                 past.append(Witness(now, node, node.local.identity, node.committer.index, members))
@@ -82,6 +90,11 @@ class SiteChecks:
                     self._site.counts["other cluster told"] += 1
                     if not node.event_log.warning():
                         raise Violation(f"m{machine.number} is silent about m{other.number}")
+
+    def _check_alarms(self, machine: Machine, node: Node) -> None:
+        is_alarmed = any(kind == rpc.CORRUPT for _, kind in node.applier.alarms)
+        if is_alarmed and node.local.identity not in self.forked:
+            raise Violation(f"m{machine.number} has the alarm CORRUPT, though no data were damaged")
 
     def _witness(self, machine: Machine) -> Witness | None:
         past, since = self._past[machine], self._site.scheduler.now - EARSHOT_SECONDS
@@ -124,6 +137,7 @@ class SiteChecks:
 
     def forced(self, disk: SiteDisk) -> None:
         self._replaced.add(disk.identity)
+        self._expelled |= {each.disk.directory for each in self._site.machines} - {disk.directory}
         disk.identity = ""
 
     def elected(self, machine: Machine, node: Node) -> None:
@@ -166,6 +180,11 @@ class SiteChecks:
         could_not_know = self.forgetful or (machine.shelf and disk.knows_since == float("inf"))
         if not (may_lack or (could_not_know and not disk.identity)):
             machine.loop.fail(Violation(f"m{machine.number} has lost nothing, and stops: {error}"))
+
+    def ended(self, machine: Machine, reason: str) -> None:
+        """A member stops, or refuses to start."""
+        if not (self.has_slip or machine.disk.directory in self._expelled):
+            machine.loop.fail(Violation(f"m{machine.number} ends without a slip: {reason}"))
 
     # Serving
 

@@ -23,11 +23,12 @@ from pykvd.raft import InvariantError, Role
 from pykvd.server.addresses import Addresses
 from pykvd.server.bootstrap import BootstrapError, ForgottenError, bootstrap_member
 from pykvd.server.running import node_config
-from pykvd.server.wiring import make_autopilot, make_split_brain_guard
+from pykvd.server.wiring import make_autopilot, make_monitor, make_split_brain_guard
 from pykvd.store.datadir.directory import LEFT, WAS_REMOVED
 from pykvd.store.membership import Action, Member
 from tests.simulation.simulator.disk import Disk, SimulatedWalWriter
-from tests.simulation.simulator.loop import ProcessLoop
+from tests.simulation.simulator.site_flags import FIXED, drawn_flags
+from tests.simulation.simulator.site_loop import FreezingLoop
 from tests.simulation.simulator.site_network import SiteNetwork
 
 if TYPE_CHECKING:
@@ -38,7 +39,8 @@ if TYPE_CHECKING:
     from pykvd.raft import SoftState
     from tests.simulation.simulator.site import Site
 
-ELECTION_MS = 1200
+#: Between two comparisons of the members' data.
+COMPARING_SECONDS = 2.0
 NO_OBSERVER = SimpleNamespace(submitted=lambda _: None, reported=lambda _: None)
 
 
@@ -110,27 +112,27 @@ class Machine:
     def url(self) -> str:
         return f"http://{self.name if self.site.layout.by_name else self.address}:2380"
 
-    def _new_loop(self) -> ProcessLoop:
-        loop = ProcessLoop(self.site.scheduler, rate=1.0, offset=0.0, stepped=lambda: None)
+    def _new_loop(self) -> FreezingLoop:
+        loop = FreezingLoop(self.site.scheduler, rate=1.0, offset=0.0, stepped=lambda: None)
         loop.owner = self
         return loop
 
     def _config(self, *, forced: bool) -> Config:
         site = self.site
         listed = ",".join(f"m{each.number}={each.url}" for each in site.machines)
-        joining = {"join": site.join, "bootstrap_expect": site.expected, "max_learners": 2}
+        joining = {"join": site.join, "bootstrap_expect": site.expected}
         options = joining if self.joins else {"initial_cluster": listed}
+        flags = (
+            drawn_flags(site.rng)
+            if site.varies
+            else FIXED | {"snapshot_count": site.snapshot_count}
+        )
         return Config(
             data_dir=str(self.disk.directory),
             listen_peer_urls=(URL.parse(f"http://{self.address}:2380"),),
             initial_advertise_peer_urls=(URL.parse(self.url),),
-            heartbeat_interval=400,
-            election_timeout=ELECTION_MS,
-            stabilization_time=1.0,
-            snapshot_count=site.snapshot_count,
-            snapshot_catchup_entries=5,
             force_new_cluster=forced,
-            **{"name": f"m{self.number}", **options, **self.options},
+            **{"name": f"m{self.number}", **flags, **options, **self.options},
         )
 
     # Life
@@ -205,6 +207,7 @@ class Machine:
 
         self.site.note("m%d ends: %s", self.number, reason)
         self.endings.append(reason)
+        self.checks.ended(self, reason)
         self.serving, self.node = False, None
         self.site.scheduler.after(0.05, exit_)
         self.site.scheduler.after(2.0, restart)
@@ -254,12 +257,15 @@ class Machine:
         self.network.node = node
         self._autopilot = make_autopilot(node, config, None)
         addresses = Addresses(node.local, node.peers, node.reconfigurer, config)
+        monitor = self.site.varies and make_monitor(node, interval=COMPARING_SECONDS)
         guard = make_split_brain_guard(node, config, None, is_fresh=storage.fresh)
         await guard.confirm()
         guard.start()
         self.node = node
         await node.start()
         self._autopilot.start()
+        if monitor:
+            monitor.start()
         addresses.record_own()
         self.serving = self.node is node
         self.site.note("m%d serves cluster %.6s", self.number, node.local.identity)

@@ -80,7 +80,8 @@ class SiteNetwork:
             known = (self._recorded, self._greeted, self._hinted)
             found = (site.at(url) for urls in known for url in urls.get(peer, ()))
             reached = (each for each in found if each and site.passes(self._machine, each))
-            target = next(filter(None, (self._greet(peer, each) for each in reached)), None)
+            awake = (each for each in reached if not each.loop.is_frozen)
+            target = next(filter(None, (self._greet(peer, each) for each in awake)), None)
             if target is None:
                 lost, _ = self._connected.pop(peer, (None, None))
                 if lost:
