@@ -295,14 +295,9 @@ class SplitBrainGuard:
         return [url for each in others for url in each.peer_urls]
 
     def _absent_members(self) -> list[int]:
-        """Return the ids of unconnected members, of which one may have forced a new cluster.
-
-        A connection must have lasted, because a clone has one for a moment before it stops.
-        """
+        """Return the ids of unconnected members, of which one may have forced a new cluster."""
         others = (each for each in self._local.membership.members if each != self._local.member_id)
-        connected = {each: self._peers.connected_since(each) for each in others}
-        lately = self._now() - INTERVAL
-        return [each for each, since in connected.items() if since is None or since > lately]
+        return [each for each in others if self._peers.connected_since(each) is None]
 
     def _initial_urls(self) -> list[str]:
         """Return the other members' URLs in --initial-cluster, which a restored store may lack."""

@@ -255,7 +255,7 @@ def test_an_idle_cluster_goes_on_beside_the_forced_clone_of_a_stopped_member_als
 
 def test_a_member_that_starts_beside_a_forced_clone_that_is_slow_to_elect_itself_keeps_its_data():
     with production(listed=4) as first:
-        first.members[0].options |= {"leader_priority": 0, "election_timeout": 2100}
+        first.members[0].options |= {"leader_priority": 0, "election_timeout": 3000}
         first.cold_forced_clone(first.members[0])
         first.check()
 

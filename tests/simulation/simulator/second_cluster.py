@@ -129,6 +129,7 @@ class Production:
         The member is a visitor from then on. With `restarts` it restarts before the link returns.
         """
         site = self.site
+        self._stop_twins(member)
         site.cut([member])
         site.wait(site.rng.uniform(0.0, VISIT_SECONDS))
         member.checks = Mock()
@@ -153,10 +154,7 @@ class Production:
         """
         site = self.site
         old = [each for each in self.members if each is not survivor]
-        # Beside a second process with its id, the survivor would count as a copy (ADR 9).
-        for visitor in site.visitors:
-            if visitor.disk.member_id == survivor.disk.member_id and visitor not in self.copies:
-                visitor.stop()
+        self._stop_twins(survivor)
         site.freeze(old)
         site.wait(site.rng.uniform(0.1, 2 * VISIT_SECONDS))
         survivor.start(forced=True)
@@ -172,6 +170,12 @@ class Production:
                 raise Violation(f"m{each.number} goes on beside the survivor: {each.endings}")
         if survivor.endings:
             raise Violation(f"the survivor has ended: {survivor.endings[0]}")
+
+    def _stop_twins(self, member: Machine) -> None:
+        """While a member is away, its unforced clone counts as that member (ADR 9)."""
+        for visitor in self.site.visitors:
+            if visitor.disk.member_id == member.disk.member_id and visitor not in self.copies:
+                visitor.stop()
 
     # What happens in any cluster
 
