@@ -12,6 +12,8 @@ It has everything for running a server in a program and for connecting to one:
 - `EtcdError`: the base class of the errors of their calls.
 
 Importing this package imports nothing else; each name is loaded when it is first used.
+
+PYTEST_DONT_REWRITE: without this word, pytest warns if the package was imported before its run.
 """
 
 from __future__ import annotations

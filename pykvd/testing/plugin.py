@@ -1,6 +1,8 @@
 """The options, the marker and the fixtures; the server is imported when it is first used.
 
 Every run of pytest loads this module, so it uses nothing that old releases of pytest lack.
+
+PYTEST_DONT_REWRITE: without this word, pytest warns if the module was imported before its run.
 """
 
 from __future__ import annotations
@@ -92,13 +94,12 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    """Register the `pykvd` marker, and let another plugin's `etcd_client` override ours."""
+    """Register the `pykvd` marker, and check the options."""
     config.addinivalue_line(
         "markers",
         f"{MARKER}(members=3, **flags): size of pykvd_cluster, and flags of the servers by the "
         "names of pykvd.Config",
     )
-    _yield_to_other_plugins(config.pluginmanager)
     place = _place_for_kept_data(config)
     if place and place.exists() and not place.is_dir():
         raise pytest.UsageError(f"--pykvd-keep-data: {place} is not a directory")
@@ -124,20 +125,22 @@ def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, Any, None]:
         setattr(item, _FAILED, True)
 
 
-def _yield_to_other_plugins(plugins: pytest.PytestPluginManager) -> None:
-    """Register another plugin's `etcd_client` once more, so that it overrides ours.
+def pytest_plugin_registered(plugin: object, manager: pytest.PytestPluginManager) -> None:
+    """Register the `etcd_client` of each earlier plugin again after ours, so that it overrides it.
 
     pytest uses the fixture that was registered last, and loads installed plugins after those that
-    a project names with `-p`. Fixtures of conftest.py take precedence anyway.
+    a project names with `-p`. Later plugins and conftest.py take precedence anyway.
     """
-    latest = ModuleType("pykvd_overridden_fixtures")
-    for name, plugin in plugins.list_name_plugin():
-        if isinstance(plugin, ModuleType) and not name.endswith("conftest.py"):
-            for attribute, value in vars(plugin).items():
+    if getattr(plugin, "__name__", None) != __name__:
+        return
+    for name, earlier in manager.list_name_plugin():
+        if isinstance(earlier, ModuleType) and not name.endswith("conftest.py"):
+            for attribute, value in vars(earlier).items():
                 if value is not etcd_client and _fixture_name(attribute, value) == "etcd_client":
-                    vars(latest)["etcd_client"] = value
-    if "etcd_client" in vars(latest):
-        plugins.register(latest)
+                    holder = ModuleType(f"pykvd-etcd-client-of-{name}")
+                    vars(holder)["etcd_client"] = value
+                    manager.register(holder)
+                    break
 
 
 def _fixture_name(attribute: str, value: Any) -> str | None:

@@ -268,6 +268,48 @@ def test_a_projects_own_etcd_client_fixture_overrides_the_plugins_fixture(
     pytester.runpytest_subprocess(*options).assert_outcomes(passed=1)
 
 
+EXTENSION = """
+    import pytest
+
+    @pytest.fixture
+    def etcd_client(etcd_client):
+        return etcd_client.namespace(f"/{__name__}")
+    """
+
+
+@pytest.mark.parametrize(
+    ("before", "in_conftest", "in_module"),
+    [(["a"], [], []), ([], ["a"], []), (["a", "b"], ["c"], ["d"])],
+    ids=["option", "conftest", "everywhere"],
+)
+def test_fixtures_that_extend_etcd_client_apply_once_each_in_the_order_of_their_plugins(
+    pytester, before, in_conftest, in_module
+):
+    names = [*before, *in_conftest, *in_module]
+    pytester.makepyfile(**dict.fromkeys(names, EXTENSION))
+    pytester.makeconftest(f"pytest_plugins = {in_conftest}")
+    pytester.makepyfile(
+        f"""
+        pytest_plugins = {in_module}
+
+        def test_key(etcd_client, pykvd_server):
+            etcd_client.put("/key", "v")
+            assert pykvd_server.client().get("/{"/".join(names)}/key")
+        """
+    )
+    options = [f"-p{name}" for name in before]
+    pytester.runpytest_subprocess(*options, *PLUGIN).assert_outcomes(passed=1)
+
+
+def test_a_run_with_warnings_as_errors_passes_in_a_process_that_has_imported_pykvd(pytester):
+    # pytest marks both packages like this if they are installed from a wheel.
+    pytester.makeconftest("import pytest; pytest.register_assert_rewrite('pykvd', 'pykvctl')")
+    pytester.makepyfile("def test_put(etcd_client): etcd_client.put('k', 'v')")
+    options = [*PLUGIN, "-W", "error"]
+    program = f"import pykvctl, pykvd.testing.plugin, pytest; exit(pytest.main({options}))"
+    pytester.run(sys.executable, "-c", program).assert_outcomes(passed=1)
+
+
 def test_data_kept_from_failed_tests_can_be_reopened_despite_chdir_or_long_test_names(pytester):
     result = run(
         pytester,
