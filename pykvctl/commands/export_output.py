@@ -15,7 +15,6 @@ from pykvctl.errors import CommandError
 from pykvctl.session import Session
 from pykvctl.terminal.export_stream import ExportStream
 from pykvctl.terminal.interrupts import ending_by_hangup, ending_by_signal, interruptible
-from pykvctl.terminal.prompt import can_ask, confirm
 from pykvd.common.files import durable, owners
 from pykvd.common.files.oserrors import reason
 from pykvd.common.platforms import copy_mode
@@ -99,17 +98,11 @@ def naming_file(name: str) -> Iterator[None]:
 
 
 def protect_from_empty_export(session: Session, path: Path) -> None:
-    """Protect an existing export file with keys from being overwritten by an empty export.
-
-    Asks the user if possible, and otherwise saves the old file under another name.
+    """Keep a file with keys under another name, before an empty export replaces it.
 
     The prefix may be mistyped, or its keys deleted by the accident that the file was made for.
     """
-    if not _has_keys(path):
-        return
-    if can_ask(session.streams):
-        confirm(session.streams, f"Replace {path} with an empty export?")
-    else:
+    if _has_keys(path):
         session.warn(f"the previous content of {path.name} is kept in {_keep(path)}")
 
 

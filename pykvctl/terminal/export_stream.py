@@ -5,6 +5,7 @@ status of its writer. `import --prune` would take a part for the whole, and dele
 """
 
 import os
+import stat
 from collections.abc import Iterable
 from contextlib import suppress
 from typing import BinaryIO
@@ -52,7 +53,12 @@ class ExportStream:
             self._offset = self._file.tell()
 
     def mark_failed(self) -> None:
-        """End the stream with FAILURE_LINE; never raises OSError, which would hide the cause."""
+        """End the stream with FAILURE_LINE; never raises OSError, which would hide the cause.
+
+        An empty regular file stays empty, because scripts tell a failure by that.
+        """
+        if _is_empty_file(self._file):
+            return
         # Make room in the pipe first. Otherwise this write could block, and a signal could not end
         # an export whose reader has paused.
         enlarge_pipe(self._file)
@@ -67,3 +73,11 @@ class ExportStream:
             if self._offset:
                 with suppress(OSError):
                     os.ftruncate(self._file.fileno(), self._offset)
+
+
+def _is_empty_file(file: BinaryIO) -> bool:
+    try:
+        status = os.fstat(file.fileno())
+    except OSError:
+        return False
+    return stat.S_ISREG(status.st_mode) and not status.st_size

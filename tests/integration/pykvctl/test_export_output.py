@@ -128,6 +128,25 @@ def test_an_export_failing_before_its_first_key_writes_a_failure_line_to_its_fif
         assert reader.read() == FAILED
 
 
+@pytest.mark.parametrize(
+    ("redirection", "before", "after"),
+    [
+        (">new", GOOD, b""),
+        ("/dev/stdout >new", GOOD, b""),
+        ("/dev/fd/3 3>>new", b"", b""),
+        # The file is to hold several exports, and must not pass for whole without this one.
+        (">>new", GOOD, GOOD + FAILED),
+    ],
+)
+def test_an_export_failing_before_its_first_key_leaves_an_empty_file_empty(
+    server, tmp_path, redirection, before, after
+):
+    (tmp_path / "new").write_bytes(before)
+    words = ["sh", "-c", f'"$@" export /app/ --rev=99999 {redirection}', "sh", *PYKVCTL]
+    done = subprocess.run(words, cwd=tmp_path, env=environment(server), check=False)
+    assert (done.returncode, contents(tmp_path)) == (1, {"new": after})
+
+
 def test_the_previous_release_exports_the_same_bytes_and_refuses_to_import_a_failed_export(
     server, cli, tmp_path
 ):
@@ -194,15 +213,10 @@ def test_an_empty_export_to_a_new_file_creates_no_backup_file(cli, tmp_path):
     assert contents(tmp_path) == {"new.yaml": b"{}\n"}
 
 
-@pytest.mark.parametrize(
-    ("typed", "status", "left"), [(b"yes\n", 0, b"{}\n"), (b"\n", 1, GOOD), (b"\x04", 1, GOOD)]
-)
-def test_on_a_terminal_an_empty_export_asks_before_it_replaces_a_file(
-    server, good, typed, status, left
-):
-    shown = on_pty(["export", "/ap/", str(good)], environment(server), typed=typed, status=status)
-    assert b"with an empty export? Type yes: " in shown
-    assert contents(good.parent) == {"app.yaml": left}
+def test_an_empty_export_on_a_terminal_asks_nothing_and_keeps_the_old_file(server, good):
+    shown = on_pty(["export", "/ap/", str(good)], environment(server))
+    assert b"is kept in" in shown
+    assert contents(good.parent) == {"app.yaml": b"{}\n", "app.yaml.before-empty": GOOD}
 
 
 def test_an_export_to_a_name_that_ends_in_a_slash_creates_no_file(cli, tmp_path):
