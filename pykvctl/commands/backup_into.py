@@ -8,6 +8,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import replace
 
 from pykvctl.commands.backup import explained, progress_of_objects, tell_source
+from pykvctl.commands.backup_deletions import Deletions
 from pykvctl.connection.paging import Pages
 from pykvctl.connection.ranges import is_beside, key_range
 from pykvctl.errors import CommandError, RequestError
@@ -16,7 +17,7 @@ from pykvctl.session import Session
 from pykvctl.tasks.delayed_jobs import warn_of_freed
 from pykvctl.tasks.guarded_writer import GuardedWriter, how_to_finish
 from pykvctl.tasks.within_quotas import write_within_quotas
-from pykvctl.terminal.prompt import can_ask, confirm
+from pykvctl.terminal.interrupts import ending_by_signal
 from pykvd.backup.operations import reading
 from pykvd.backup.restore_point import Moment
 from pykvd.backup.selection import Selection
@@ -62,6 +63,7 @@ class WriteBack:
         self._folders = folders
         self._neighbour = b""
         self._session = session
+        self._into = into
         self._selection = selection
         self._only_missing = only_missing
         endpoints = session.reach(into.split(","))
@@ -69,7 +71,10 @@ class WriteBack:
         key, _ = key_range(selection.prefixes[0], prefix=True)
         count = rpc.RangeRequest(key=key, count_only=True)
         self._start = self._client.unary(RANGE, count, session.full_timeout_s).header
-        self._writer = GuardedWriter(self._client, session.full_timeout_s, on_skip=self._skip)
+        self._deletions = Deletions(selection.prefixes)
+        self._writer = GuardedWriter(
+            self._client, session.full_timeout_s, self._skip, self._deletions.note
+        )
         self._refused = self._leased = self._neighbours = self._archived = 0
         self._left_alone: set[bytes] = set()
         """The keys that have changed meanwhile or were refused; each gets one warning."""
@@ -86,6 +91,7 @@ class WriteBack:
         moment = replace(moment, cluster_id=cluster_id)
         selection = _WithQueueBookkeeping(self._selection)
         with (
+            ending_by_signal(),
             explained(),
             progress_of_objects(session, "reading") as progress,
             reading(url, selection, moment, key_file=key_file, progress=progress) as found,
@@ -101,8 +107,6 @@ class WriteBack:
                     f"cluster {cluster_id:x}"
                 )
             self._survey(archived)
-            if not (self._archived or dry_run):
-                self._confirm_emptying(restored.revision)
             shown = self._wanted(archived) if dry_run else self._write_all(archived)
             heads = {"from": self._start.revision, "to": restored.revision, "dry_run": dry_run}
             try:
@@ -112,17 +116,8 @@ class WriteBack:
                 # delay. Do so even if the restore has failed midway, because a rerun skips the jobs
                 # that are restored already and so would not warn of them.
                 warn_of_freed(session, self._added_jobs & self._delayed, dry_run=dry_run)
+                self._deletions.tell(session, self._into, self._start.revision)
         self._sum_up(restored.revision, dry_run=dry_run)
-
-    def _confirm_emptying(self, revision: int) -> None:
-        """Ask the user before deleting all selected keys because the backup has none of them.
-
-        Such a restore point was probably chosen by mistake.
-        """
-        streams = self._session.streams
-        if can_ask(streams) and next(self._wanted([]), None):
-            self._warn(f"the archive has no such keys at revision {revision}")
-            confirm(streams, "Delete the selected keys from the cluster?")
 
     def _sum_up(self, revision: int, *, dry_run: bool) -> None:
         if not self._archived:

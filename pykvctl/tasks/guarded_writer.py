@@ -26,10 +26,12 @@ class GuardedWriter(GuardedWrites):
         client: Client,
         timeout_s: float | None,
         on_skip: Callable[[Difference, RequestError | None], None] | None = None,
+        on_written: Callable[[list[Difference]], None] | None = None,
     ) -> None:
         """Create a writer that passes `on_skip` each key that has changed or is too large.
 
-        Without `on_skip`, such a key raises an error.
+        Without `on_skip`, such a key raises an error. `on_written` gets each transaction that has
+        succeeded, even if the caller of `write` stops iterating within it.
         """
 
         def skip(difference: Difference, refusal: EtcdError | None) -> None:
@@ -42,13 +44,17 @@ class GuardedWriter(GuardedWrites):
 
         super().__init__(client.engine, seconds(timeout_s), skip, splits_conflicts=bool(on_skip))
         self._client = client
+        self._on_written = on_written
 
     def write(self, differences: Iterable[Difference]) -> Iterator[Difference]:
         """Write the differences, and yield each once it is written."""
         for batch in self.batches(differences):
             self.pending.append(batch)
             while self.pending:
-                yield from self._client.run_logged(self.write_next(), TXN.path, may_refuse=True)
+                written = self._client.run_logged(self.write_next(), TXN.path, may_refuse=True)
+                if self._on_written:
+                    self._on_written(written)
+                yield from written
 
 
 def is_too_large(error: RequestError) -> bool:

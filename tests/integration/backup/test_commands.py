@@ -1,8 +1,12 @@
 """From a running server to another one, by the commands that a person types."""
 
 import json
+import os
 import re
 import shutil
+import signal
+import subprocess
+import sys
 from collections.abc import Iterator
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
@@ -12,9 +16,10 @@ import pytest
 import pykvd
 import pykvd.backup
 from pykvctl.tasks.guarded_writer import GuardedWriter
-from tests.harness import PYKVD, running
+from tests.harness import PYKVD, Forked, running
 from tests.integration.backup.commands import Backups
 from tests.integration.pykvctl.conftest import environment
+from tests.integration.pykvctl.runner import run_cli
 from tests.integration.pykvctl.terminals import on_pty
 
 FLAGS = ("--backup-lag=100ms",)
@@ -58,7 +63,7 @@ def test_backup_restore_to_an_earlier_revision_gives_a_cluster_with_the_old_valu
 def test_restoring_a_prefix_into_a_running_cluster_leaves_other_keys_alone(
     backups: Backups,
 ) -> None:
-    for key, value in (("app/a", "1"), ("app/b", "2"), ("other", "3")):
+    for key, value in (("a", "0"), ("app/a", "1"), ("app/b", "2"), ("other", "3")):
         backups("put", key, value)
     revision = str(backups.archived())
     backups("put", "app/a", "changed")
@@ -311,15 +316,68 @@ def test_restoring_to_a_relative_time_outside_the_supported_years_is_refused(
         pykvd.backup.read(backups.place, b"age", at=timedelta.min)
 
 
-@pytest.mark.parametrize(("typed", "status", "left"), [(b"no\n", 1, "1\n"), (b"yes\n", 0, "")])
-def test_a_restore_that_would_empty_a_prefix_asks_for_confirmation_on_a_terminal(
-    backups, typed, status, left
-):
-    backups("del", "late/", "--prefix")
+def follow_advice(warnings: str, environ: dict[str, str]) -> str:
+    """Run the command that brings deleted keys back in a shell, with a password at hand."""
+    (command,) = re.findall("to bring deleted keys back, run `(.*)`", warnings)
+    script = f'pykvctl() {{ echo secret | "$0" -m pykvctl "$@"; }}; {command}'
+    subprocess.run(["bash", "-c", script, sys.executable], env=environ, check=True)
+    return command
+
+
+def test_a_restore_that_empties_a_prefix_on_a_terminal_asks_nothing_and_names_the_way_back(backups):
     revision = backups.archived()
-    backups("put", "late/key", "1")
-    into = ["--into", backups.server.endpoint, "--prefix=late/", f"--revision={revision}"]
-    words = ["backup", "restore", backups.place, *into]
-    shown = on_pty(words, environment(backups.server), status=status, typed=typed)
-    assert b"Delete the selected keys from the cluster? Type yes: " in shown
-    assert backups("get", "late/key", "--print-value-only") == left
+    with pykvd.Client(backups.server.endpoint) as client:
+        client.put_many({f"late/{number}": "1" for number in range(300)})
+        into = ["--into", backups.server.endpoint, "--prefix=late/", f"--revision={revision}"]
+        words = ["backup", "restore", backups.place, *into]
+        assert "deleted" not in backups.run(*words, "--dry-run")[1]
+        shown = on_pty(words, environment(backups.server)).decode()
+        assert "deleted 300 keys" in shown
+        assert client.count("late/", prefix=True) == 0
+        assert "deleted" not in backups.run(*words)[1]
+        follow_advice(shown, environment(backups.server))
+        assert client.count("late/", prefix=True) == 300
+
+
+def test_an_interrupted_restore_counts_all_keys_that_it_has_deleted(backups):
+    revision = backups.archived()
+    environ = environment(backups.server)
+    with pykvd.Client(backups.server.endpoint) as client:
+        # The first transaction's part of the diff is more than a pipe holds.
+        client.put_many({f"cut/{number:03}/{'k' * 2000}": "1" for number in range(200)})
+        into = ["--into", backups.server.endpoint, "--prefix=cut/", f"--revision={revision}"]
+        words = ["backup", "restore", backups.place, *into]
+        pipes = {"stdout": subprocess.PIPE, "stderr": subprocess.PIPE}
+        restore = Forked("pykvctl", words, env=environ, **pipes)
+        restore.stdout.peek(1)
+        restore.send_signal(signal.SIGINT)
+        warnings = restore.communicate(timeout=60)[1].decode()
+        left = client.count("cut/", prefix=True)
+        assert (restore.returncode, left > 0) == (-signal.SIGINT, True)
+        assert f"deleted {200 - left} keys" in warnings
+        follow_advice(warnings, environ)
+        assert client.count("cut/", prefix=True) == 200
+
+
+@pytest.mark.parametrize("has_variable", [False, True])
+def test_the_way_back_from_a_restore_reaches_its_cluster_and_spares_other_folders(
+    backups, has_variable
+):
+    revision = backups.archived()
+    deleted = ["/a b/shop/1", "/a b/shop/2", "/c/shop/\0/1"]
+    # The variable names the archived cluster, and not the one that is restored into.
+    environ = environment(backups.server) if has_variable else dict(os.environ)
+    with running(PYKVD) as server, pykvd.Client(server.endpoint) as client:
+        client.put_many(dict.fromkeys([*deleted, "/a b/other"], "old"))
+        for line in ("user add root:secret", "user grant-role root root", "auth enable"):
+            Backups(server, Path(backups.place))(*line.split())
+        into = ["--into", server.endpoint, "--user=root:secret", "--insecure-transport"]
+        selection = ["--prefix=/a b/", "--prefix=/c/", "--match=*/shop/*", f"--revision={revision}"]
+        words = ["backup", "restore", backups.place, *into, *selection]
+        warnings = run_cli(words, environ)[1].decode()
+        assert "deleted 3 keys" in warnings
+        with pykvd.Client(server.endpoint, user="root", password="secret") as root:
+            root.put("/a b/other", "new")
+            assert "secret" not in follow_advice(warnings, environ)
+            assert [root.get_text(key) for key in deleted] == ["old"] * 3
+            assert root.get_text("/a b/other") == "new"
