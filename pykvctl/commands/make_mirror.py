@@ -25,10 +25,11 @@ REPORT_INTERVAL_S = 30.0
     short_help="Makes a mirror at the destination etcd cluster",
     help="Copies all keys, then replicates changes until interrupted. With --bookmark it records\n"
     "its progress and resumes there after a restart; --rev starts from the given revision\n"
-    "instead.",
+    "instead. It deletes a key only when it sees the source delete it, or with --prune.",
 )
 @flag("--prefix", type=STRING, default="", help="Key-value prefix to mirror")
 @flag("--bookmark", type=STRING, default="", help="Destination key that records the progress")
+@flag("--prune", type=BOOL, default=False, help="First delete the keys that the source lacks")
 @flag("--rev", type=INT, default=0, help="Specify the kv revision to start to mirror")
 @flag("--max-txn-ops", type=UINT, default=128, help="Maximum operations per transaction")
 @flag("--dest-prefix", type=STRING, default="", help="Prefix in the destination cluster")
@@ -69,7 +70,10 @@ def make_mirror(session: Session, /, args: list[str], **flags: object) -> None:
     route = Route(source, destination, os.fsencode(prefix), os.fsencode(new_prefix))
     key = os.fsencode(str(flags["bookmark"]))
     bookmark = Bookmark(destination, key) if key else None
-    mirror = Mirror(route, ops_max or sys.maxsize, bookmark, session.warn)
+    prunes = bool(flags["prune"])
+    # A script that uses only etcdctl's flags gets only what etcdctl prints.
+    warn = session.warn if bookmark or prunes else session.tell_people
+    mirror = Mirror(route, ops_max or sys.maxsize, bookmark, warn, prunes)
     ended = threading.Event()
     threading.Thread(target=_report, args=(session, mirror, ended), daemon=True).start()
     try:

@@ -3,6 +3,8 @@
 A transaction of the source stays one transaction. All writes put or delete given
 keys, in the order of the source, so any of them may be sent again when its outcome is unknown: the
 mirror outlives failures of both clusters. With a bookmark it also outlives its own process.
+
+A mirror deletes a key only when it sees the source delete it, or when the user asks it to prune.
 """
 
 import os
@@ -14,8 +16,14 @@ from pykvctl.connection.paging import Pages
 from pykvctl.connection.ranges import key_range
 from pykvctl.connection.watcher import Watch
 from pykvctl.errors import CommandError, RequestError
-from pykvctl.tasks.mirror_bookmark import REPEATABLE_TXN, Bookmark, MirrorPosition, Origin
-from pykvctl.tasks.mirror_leftovers import deletions
+from pykvctl.tasks.mirror_bookmark import (
+    REPEATABLE_TXN,
+    Bookmark,
+    MirrorPosition,
+    Origin,
+    is_origin,
+)
+from pykvctl.tasks.mirror_leftovers import delete_if_unchanged, leftovers, warning_of_leftovers
 from pykvctl.tasks.mirror_route import Route
 from pykvd.client.errors import Compacted
 from pykvd.common.gotext.quoting import quote
@@ -30,7 +38,8 @@ BATCH_BYTES = 512 * 1024
 class Mirror:
     """Copies the keys of a prefix from one cluster to another, and keeps the copy up to date.
 
-    A transaction of the destination has `ops_max` operations at most. `written` counts keys.
+    A transaction of the destination has `ops_max` operations at most. With `prunes`, each start
+    deletes the destination's keys that the source lacks. `written` counts keys.
     Methods raise RequestError, the compaction of what was not copied yet among others, and
     CommandError for a write that the mirror must not make.
     """
@@ -39,6 +48,7 @@ class Mirror:
     ops_max: int
     bookmark: Bookmark | None
     warn: Callable[[str], None]
+    prunes: bool = False
     written: int = 0
 
     def __post_init__(self) -> None:
@@ -50,11 +60,18 @@ class Mirror:
     def run(self, revision: int) -> None:
         """Mirror changes from the saved position or `revision`; without either, copy all first."""
         self.route.check_outside_source(self.route.new_prefix)
+        if self.prunes and not self.route.may_list_copies():
+            raise CommandError(
+                f"--prune needs permission to read the prefix {quote(self.route.new_prefix)} in "
+                "the destination"
+            )
         if self.bookmark:
             self.route.check_outside_source(self.bookmark.origin_key)
             self._follow(self._resume(self.bookmark, revision))
+        elif revision:
+            self._follow(self._without_copy(MirrorPosition(revision)))
         else:
-            self._follow(MirrorPosition(revision) if revision else self._copy(self._pages()))
+            self._follow(self._copy(self._pages()))
 
     def way_out(self, revision: int) -> str:
         """Return advice for the user after the source compacted revisions that the mirror needs."""
@@ -62,10 +79,10 @@ class Mirror:
         advice = "run the command again" + (" without --rev" if revision else "")
         if bookmark and bookmark.position.revision:
             advice = f"delete the key {quote(bookmark.key)} in the destination and {advice}"
-        if not (bookmark and bookmark.origin):
-            advice += "; keys that the source has deleted meanwhile stay until you delete them"
-        elif bookmark.position.revision:
-            advice += "; that also deletes the copied keys that the source no longer has"
+        if self.prunes:
+            advice += "; if the source has lost data, leave out --prune, which deletes the copies"
+        elif revision or (bookmark and bookmark.position.revision):
+            advice += "; keys that the source lacks stay in the destination"
         return f"to copy all keys anew, {advice}"
 
     def _resume(self, bookmark: Bookmark, revision: int) -> MirrorPosition:
@@ -88,56 +105,51 @@ class Mirror:
                 f"mirror from {quote(earlier.prefix)}",
                 hint="correct --prefix, or choose another --bookmark",
             )
-        if mismatch := _mismatch(bookmark, own, sample.header.revision):
-            action = f"starting at revision {revision}" if revision else "copying all keys anew"
-            self.warn(f"the bookmark {name} {mismatch}; {action}, and leaving the other keys")
-            earlier = None
-        elif bookmark.position.revision:
+        mismatch = _mismatch(bookmark, own, sample.header.revision)
+        if bookmark.position.revision and not mismatch:
             if not revision and self.route.lacks(sample, bookmark.position.revision):
                 self.warn(
                     f"the destination lacks keys that are older than the bookmark {name}; if that "
                     "bookmark is another mirror's, delete it to copy all keys anew"
                 )
-            return bookmark.position
+            return self._without_copy(bookmark.position)
+        pages = None
+        if mismatch or not revision:
+            pages = self._pages_as_reached(bookmark, own, sample.header.revision)
+        if mismatch:
+            self.warn(f"the bookmark {name} {mismatch}; {_action(pages, revision)}")
         if not bookmark.keeps_origin:
             self.warn(
                 f"without permission to read and write {quote(bookmark.origin_key)}, the mirror "
                 "cannot recognize its bookmark, or resume its first copy"
             )
-        origin = replace(earlier or own, copy_revision=0)
-        if revision:
-            bookmark.record(origin, MirrorPosition())
-            return MirrorPosition(revision)
-        pages = self._pages_after(bookmark, earlier) if earlier else self._pages()
-        bookmark.record(replace(origin, copy_revision=pages.revision), MirrorPosition())
+        if revision and not pages:
+            bookmark.record(own, MirrorPosition())
+            return self._without_copy(MirrorPosition(revision))
+        pages = pages or self._pages()
+        bookmark.record(replace(own, copy_revision=pages.revision), MirrorPosition())
         position = self._copy(pages)
-        bookmark.record(origin, position)
+        bookmark.record(own, position)
         return position
 
-    def _pages_after(self, bookmark: Bookmark, earlier: Origin) -> Pages:
-        """Return the source's pairs for a full copy over the keys of an earlier mirror run.
+    def _pages_as_reached(self, bookmark: Bookmark, own: Origin, newest: int) -> Pages | None:
+        """Return the source's pairs at the revision that an earlier run of these prefixes reached.
 
-        Unless that run's unfinished copy can be resumed, first delete the keys that the source has
-        lost.
+        That run was interrupted in its copy, or its source had another cluster ID. Following from
+        its revision shows the mirror all deletions since. Returns None if there was no such run, or
+        if the source, which is at the revision `newest`, cannot serve that revision.
         """
-        if earlier.copy_revision:
-            # An earlier run was interrupted while it copied all keys. Copy at the same source
-            # revision as that run did: replaying the changes from that revision on then removes any
-            # copied keys that the source has deleted since.
-            try:
-                return self._pages(earlier.copy_revision)
-            except RequestError as error:
-                if not error.is_a(Compacted):
-                    raise
+        earlier = bookmark.origin
+        if not (earlier and earlier.prefixes == own.prefixes and 0 < bookmark.reached <= newest):
+            return None
+        try:
+            return self._pages(bookmark.reached)
+        except RequestError as error:
+            if not error.is_a(Compacted):
+                raise
+        if earlier.cluster_id == own.cluster_id:
             self.warn("the source has compacted the revision of the unfinished copy; copying anew")
-        pages = self._pages()
-        ops = deletions(self.route, bookmark, pages.revision, self.warn)
-        # Keep each batch of deletions one below the server's limit of operations per transaction,
-        # because each deletion is a nested transaction, whose inner operation counts against that
-        # limit too.
-        for batch in _batches(ops, max(1, self.ops_max - 1)):
-            bookmark.write(batch, MirrorPosition())
-        return pages
+        return None
 
     def _pages(self, revision: int = 0) -> Pages:
         bounds = key_range(self.route.prefix, prefix=True)
@@ -145,9 +157,43 @@ class Mirror:
 
     def _copy(self, pages: Pages) -> MirrorPosition:
         """Copy all keys as of one revision; returns the position after it."""
-        for batch in _batches(map(self._put, pages), self.ops_max):
+        warning = ""
+        if self.prunes:
+            self._prune(pages.revision)
+        else:
+            # Count before the copy, when a new destination has no keys to list.
+            warning = warning_of_leftovers(self.route, pages.revision, self._own_keys)
+        ops = (self._put(pair) for pair in pages if not self._is_other_origin(pair))
+        for batch in _batches(ops, self.ops_max):
             self._write(batch, MirrorPosition())
+        if warning:
+            self.warn(warning)
         return MirrorPosition(pages.revision + 1)
+
+    def _without_copy(self, start: MirrorPosition) -> MirrorPosition:
+        """Prune, if asked to, for a run that follows from `start` on; returns `start`."""
+        if self.prunes:
+            self._prune(min(start.revision, self.route.sample().header.revision))
+        return start
+
+    @property
+    def _own_keys(self) -> tuple[bytes, ...]:
+        return (self.bookmark.key, self.bookmark.origin_key) if self.bookmark else ()
+
+    def _prune(self, revision: int) -> None:
+        """Delete the destination's keys that the source lacks at `revision`."""
+        found = list(leftovers(self.route, revision, self._own_keys))
+        if not found:
+            return
+        self.warn(
+            f"deleting keys that the source lacks ({len(found)}, such as {quote(found[0].key)})"
+        )
+        position = self.bookmark.position if self.bookmark else MirrorPosition()
+        # Keep each batch of deletions one below the server's limit of operations per transaction,
+        # because each deletion is a nested transaction, whose inner operation counts against that
+        # limit too.
+        for batch in _batches(map(delete_if_unchanged, found), max(1, self.ops_max - 1)):
+            self._write(batch, position)
 
     def _follow(self, start: MirrorPosition) -> None:
         """Watch the source from a position on, and apply every change to the destination."""
@@ -172,7 +218,7 @@ class Mirror:
 
     def _replay(self, events: Iterable[kvpb.Event], start: MirrorPosition) -> None:
         for revision, group in groupby(events, key=lambda event: event.kv.mod_revision):
-            ops = [self._op(event) for event in group]
+            ops = [self._op(event) for event in group if not self._is_other_origin(event.kv)]
             made = start.made if start.revision == revision else 0
             while made < len(ops):
                 batch = ops[made : made + self.ops_max]
@@ -195,6 +241,15 @@ class Mirror:
             self.route.destination.unary(REPEATABLE_TXN, rpc.TxnRequest(success=ops), None)
         self.written += len(ops)
 
+    def _is_other_origin(self, pair: kvpb.KeyValue) -> bool:
+        """Whether a pair of the source is another mirror's origin, and would replace this one's.
+
+        A mirror in the other direction leaves such a key. The pair of a deletion has version 0.
+        """
+        if not self.bookmark or self.route.new_key(pair.key) != self.bookmark.origin_key:
+            return False
+        return not pair.version or is_origin(pair.value)
+
     def _op(self, event: kvpb.Event) -> rpc.RequestOp:
         if event.type == kvpb.Event.PUT:
             return self._put(event.kv)
@@ -209,7 +264,7 @@ class Mirror:
         """The destination's key for one of the source, if the mirror may write it."""
         target = self.route.new_key(key)
         self.route.check_outside_source(target)
-        if self.bookmark and target in (self.bookmark.key, self.bookmark.origin_key):
+        if target in self._own_keys:
             raise CommandError(
                 f"the source's key {quote(key)} would replace this mirror's own {quote(target)}",
                 hint="choose another --bookmark",
@@ -237,9 +292,15 @@ def _mismatch(bookmark: Bookmark, own: Origin, source_revision: int) -> str:
     found = bookmark.origin or own
     if found.cluster_id != own.cluster_id:
         return f"is of another source, the cluster {quote(found.cluster_id)}"
-    if (found.prefix, found.dest_prefix) != (own.prefix, own.dest_prefix):
+    if found.prefixes != own.prefixes:
         return f"is of a mirror from {quote(found.prefix)} to {quote(found.dest_prefix)}"
-    reached = max(bookmark.position.revision - 1, found.copy_revision)
-    if reached > source_revision:
-        return f"is at revision {reached}, but the source only at {source_revision}"
+    if bookmark.reached > source_revision:
+        return f"is at revision {bookmark.reached}, but the source only at {source_revision}"
     return ""
+
+
+def _action(pages: Pages | None, revision: int) -> str:
+    """Say how a mirror starts whose bookmark does not fit: with `pages`, at `revision`, or anew."""
+    if pages:
+        return f"copying all keys at its revision {pages.revision}, and following from there"
+    return f"starting at revision {revision}" if revision else "copying all keys anew"

@@ -3,9 +3,8 @@
 The bookmark has the mirror's position, and exists only once the first copy is whole. A second key,
 the origin, says what is mirrored. Releases up to 0.11 wrote no origin, and read only the position.
 
-Each transaction of the mirror succeeds only if neither key has changed, and writes one of them. So
-every change is made exactly once, also after a restart of the mirror, and even if a cancelled
-request arrives late. And the history of the two keys shows which revisions are the mirror's.
+Each transaction of the mirror succeeds only if neither key has changed. So every change is made
+exactly once, also after a restart of the mirror, and even if a cancelled request arrives late.
 """
 
 import json
@@ -17,7 +16,6 @@ from pykvctl.errors import CommandError, RequestError
 from pykvd.client.errors import PermissionDenied
 from pykvd.common.etcd.methods import RANGE, TXN
 from pykvd.common.gotext.quoting import quote
-from pykvd.pb import kv_pb2 as kvpb
 from pykvd.pb import rpc_pb2 as rpc
 
 #: A mirror stores its position in the --bookmark key. A second key, named like it plus this suffix,
@@ -52,9 +50,14 @@ class Origin:
     prefix: str
     dest_prefix: str
     dest_revision: int
-    """The destination's revision before this mirror first wrote to it."""
+    """The destination's revision before this mirror first wrote to it; only 0.12 reads it."""
     copy_revision: int = 0
     """The source's revision that is being copied; 0 once the copy is whole."""
+
+    @property
+    def prefixes(self) -> tuple[str, str]:
+        """The prefix in the source, and that in the destination."""
+        return self.prefix, self.dest_prefix
 
     def encode(self) -> bytes:
         """Return this origin as the JSON value to store in the origin's key."""
@@ -94,6 +97,11 @@ class Bookmark:
         #: The values of the mirror's position key and `.origin` key as last read or written; None
         #: for a missing key.
         self._values: dict[bytes, bytes | None] = {}
+
+    @property
+    def reached(self) -> int:
+        """The source's last revision that the destination has whole or is getting; 0 if none."""
+        return max(self.position.revision - 1, self.origin.copy_revision if self.origin else 0)
 
     def read(self) -> int:
         """Load the mirror's saved position and source, and return the destination's revision.
@@ -153,11 +161,6 @@ class Bookmark:
         values: dict[bytes, bytes | None] = {}
         if position != self.position:
             values[self.key] = position.encode()
-        elif self.origin and ops:
-            # Each transaction of the mirror must write its position key or its `.origin` key,
-            # because `source_revision_at` recognises the mirror's writes by that. The position is
-            # unchanged here, so rewrite the `.origin` key.
-            values[self.origin_key] = self.origin.encode()
         self._commit(ops, values)
         self.position = position
 
@@ -181,37 +184,22 @@ class Bookmark:
                 raise CommandError(f"the bookmark {quote(self.key)} was moved by another writer")
         self._values = wanted
 
-    def source_revision_at(self, revision: int) -> int:
-        """The source's revision that the mirror copied in a revision of the destination.
 
-        Returns 0 if another program made that revision, which must not be compacted.
-        """
-        if self.origin is None or revision <= self.origin.dest_revision:
-            return 0
-        request = rpc.TxnRequest(success=[_get(key, revision) for key in self._values])
-        response = self._destination.unary(REPEATABLE_TXN, request, None, may_refuse=True)
-        pairs: list[kvpb.KeyValue] = [
-            pair for each in response.responses for pair in each.response_range.kvs
-        ]
-        for pair in pairs:
-            # A revision counts as the mirror's if it updated the mirror's position key or `.origin`
-            # key. The creation of those keys (version 1) does not count, because an import or an
-            # undo may have created them together with unrelated keys.
-            if pair.mod_revision == revision and pair.version > 1:
-                with suppress(TypeError, ValueError):
-                    if pair.key == self.origin_key:
-                        return Origin.decode(pair.value).copy_revision
-                    position = MirrorPosition.decode(pair.value)
-                    return position.revision if position.made else position.revision - 1
-        return 0
+def is_origin(value: bytes) -> bool:
+    """Whether a value is the origin of some mirror."""
+    try:
+        Origin.decode(value)
+    except ValueError:
+        return False
+    return True
 
 
 def _value(response: rpc.RangeResponse) -> bytes | None:
     return response.kvs[0].value if response.kvs else None
 
 
-def _get(key: bytes, revision: int = 0) -> rpc.RequestOp:
-    return rpc.RequestOp(request_range=rpc.RangeRequest(key=key, revision=revision))
+def _get(key: bytes) -> rpc.RequestOp:
+    return rpc.RequestOp(request_range=rpc.RangeRequest(key=key))
 
 
 def _set(key: bytes, value: bytes | None) -> rpc.RequestOp:

@@ -57,12 +57,22 @@ class Route:
                 return False
         return True
 
+    def may_list_copies(self) -> bool:
+        """Whether the user may read all keys below `new_prefix` in the destination."""
+        key, range_end = key_range(self.new_prefix, prefix=True)
+        request = rpc.RangeRequest(key=key, range_end=range_end, limit=1, keys_only=True)
+        return self._ask_destination(request) is not None
+
+    def is_in_source(self, key: bytes) -> bool:
+        """Whether a key of the destination is also one of the source's mirrored keys."""
+        return key.startswith(self.prefix) and self._is_one_store
+
     def check_outside_source(self, key: bytes) -> None:
         """Raise CommandError if a key, or a prefix, of the destination is among the mirrored keys.
 
         Writing it would change the source, and the mirror would copy that change again.
         """
-        if key.startswith(self.prefix) and self._is_one_store:
+        if self.is_in_source(key):
             raise CommandError(
                 f"source and destination are the same cluster, and the mirror of "
                 f"{quote(self.prefix)} would write to {quote(key)}",

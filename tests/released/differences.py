@@ -6,7 +6,64 @@ RENAMED: dict[str, str] = {}
 
 #: Tests that must fail, each with its reason: `FILE::TEST`, `FILE::TEST[CASE]`, or a `FILE` that
 #: cannot be imported. No program that was right may notice the difference.
-ACCEPTED: dict[str, str] = {}
+ACCEPTED: dict[str, str] = {
+    **dict.fromkeys(
+        [
+            (
+                "tests/integration/pykvctl/test_export_output.py::"
+                "test_on_a_terminal_an_empty_export_asks_before_it_replaces_a_file"
+            ),
+            (
+                "tests/integration/backup/test_commands.py::"
+                "test_a_restore_that_would_empty_a_prefix_asks_for_confirmation_on_a_terminal"
+            ),
+        ],
+        "a terminal does not prove that a person can answer, so the question is gone",
+    ),
+    **dict.fromkeys(
+        [
+            (
+                "tests/integration/pykvctl/test_mirror_copies.py::"
+                "test_deleting_the_bookmark_as_hinted_after_a_compaction_error_resyncs_the_mirror"
+            ),
+            (
+                "tests/integration/pykvctl/test_mirror_copies.py::"
+                "test_mirroring_into_a_parent_of_the_source_prefix_deletes_no_source_keys"
+            ),
+            (
+                "tests/integration/pykvctl/test_mirror_copies.py::"
+                "test_resuming_a_mirrors_first_copy_drops_keys_the_source_deleted_but_keeps_foreign_keys"
+                "[source]"
+            ),
+        ],
+        "a mirror's new copy deletes only with --prune, because the source may have lost data",
+    ),
+    **dict.fromkeys(
+        [
+            (
+                "tests/integration/pykvctl/test_mirror_copies.py::"
+                "test_make_mirror_warns_and_keeps_stale_keys_if_both_clusters_compacted_their_history"
+            ),
+            (
+                "tests/integration/pykvctl/test_mirror_copies.py::"
+                "test_recopying_from_an_empty_source_warns_and_keeps_the_mirrored_keys"
+            ),
+            (
+                "tests/integration/pykvctl/test_mirror_copies.py::"
+                "test_make_mirror_finding_a_bookmark_of_another_source_recopies_and_deletes_no_keys"
+            ),
+            (
+                "tests/integration/pykvctl/test_mirror_copies.py::"
+                "test_make_mirror_keeps_destination_keys_if_the_source_was_wiped_but_kept_its_cluster_id"
+            ),
+            (
+                "tests/integration/pykvctl/test_mirror_copies.py::"
+                "test_recopying_from_a_source_that_lost_its_data_deletes_no_destination_keys"
+            ),
+        ],
+        "the keys stay as before, but one warning now counts them in every new copy",
+    ),
+}
 
 #: For a difference in one step of a test whose other steps should run: a file, a text in it, and
 #: what to put behind that text.

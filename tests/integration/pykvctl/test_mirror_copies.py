@@ -1,9 +1,11 @@
-"""make-mirror never passes for whole when it is not, and deletes no key of another program."""
+"""make-mirror never passes for whole when it is not, and deletes no key on a guess."""
 
 import io
 import json
+import shutil
 import signal
 import subprocess
+import sys
 from contextlib import contextmanager
 
 import pytest
@@ -15,6 +17,7 @@ from pykvctl.terminal.streams import Streams
 from pykvd.client import Client, put
 from pykvd.client.services.paging import FIRST_PAGE
 from tests.harness import PYKVD, Forked, free_port, kind_from_environment, running, wait_until
+from tests.harness.releases import released
 from tests.integration.pykvctl.conftest import GOLDEN_IDS, environment
 from tests.integration.pykvctl.runner import run_cli
 
@@ -22,7 +25,7 @@ KIND = kind_from_environment("PYKVCTL_TEST_SERVER", PYKVD)
 BOOKMARK, ORIGIN = "/mirror", "/mirror.origin"
 APP = ["--prefix=/app/", f"--bookmark={BOOKMARK}"]
 COMPACTED = "Error: etcdserver: mvcc: required revision has been compacted"
-DELETES = "that also deletes the copied keys that the source no longer has"
+PRUNE = [*APP, "--prune"]
 
 
 class Side:
@@ -123,6 +126,15 @@ def stop_in_the_first_copy(source, destination, words=APP):
     assert not {"/app/d", BOOKMARK} & destination.pairs().keys()
 
 
+def leftovers(count, first):
+    """The warning of keys that the source lacks."""
+    return (
+        f"Warning: keys that the source lacks stay in the destination ({count}, such as "
+        f'"{first}"); unless they are the last copy of lost data, or another program\'s, run the '
+        "command once with --prune to delete them"
+    )
+
+
 # Another mirror's bookmark
 
 
@@ -159,10 +171,11 @@ def test_make_mirror_finding_a_bookmark_of_another_source_recopies_and_deletes_n
     catch_up(source, destination)
     with side() as other:
         other.put("/app/second")
-        (warning,) = catch_up(other, destination)
-        assert "is of another source" in warning
+        mismatch, kept = catch_up(other, destination)
+        assert "is of another source" in mismatch
         destination.client.delete(BOOKMARK)
-        assert catch_up(other, destination) == []
+        assert catch_up(other, destination) == [leftovers(1, "/app/first")]
+    assert kept.startswith("Warning: keys that the source lacks stay")
     assert destination.pairs("/app/").keys() == {"/app/first", "/app/second", "/app/last"}
 
 
@@ -179,8 +192,9 @@ def test_make_mirror_keeps_destination_keys_if_the_source_was_wiped_but_kept_its
         def is_level():
             return destination.pairs().get(BOOKMARK) == "2 0"
 
-        (warning,) = mirror_until(is_level, empty, destination.endpoint, APP)
-    assert "is at revision 5, but the source only at 1" in warning
+        mismatch, kept = mirror_until(is_level, empty, destination.endpoint, APP)
+    assert "is at revision 5, but the source only at 1" in mismatch
+    assert kept == leftovers(4, "/app/0")
     assert destination.pairs("/app/") == copy
 
 
@@ -199,8 +213,106 @@ def test_recopying_from_a_source_that_lost_its_data_deletes_no_destination_keys(
     with side(GOLDEN_IDS) as restarted:
         restarted.put("/app/new")
         (warning,) = catch_up(restarted, destination)
-    assert '(5, such as "/app/0"): the source has gone back from revision 7 to 3' in warning
+    assert warning == leftovers(5, "/app/0")
     assert destination.pairs("/app/").keys() == {*copied, "/app/new"}
+
+
+@pytest.mark.parametrize("words", [APP, PRUNE], ids=["plain", "pruning"])
+def test_following_the_hint_after_the_source_lost_its_data_keeps_the_last_copy(destination, words):
+    with side(GOLDEN_IDS) as source:
+        source.put("/app/precious")
+        catch_up(source, destination)
+    with side(GOLDEN_IDS) as restarted:
+        for _ in range(5):
+            restarted.put("/app/new")
+        restarted.compact()
+        hint = failure(restarted, destination.endpoint, words)[-1]
+        assert f'delete the key "{BOOKMARK}"' in hint
+        assert ("if the source has lost data, leave out --prune" in hint) == (words == PRUNE)
+        destination.client.delete(BOOKMARK)
+        assert catch_up(restarted, destination) == [leftovers(1, "/app/precious")]
+    assert destination.pairs("/app/").keys() == {"/app/precious", "/app/new", "/app/last"}
+
+
+@contextmanager
+def moved(source, folder):
+    """A cluster with another ID, restored from a snapshot of the source."""
+    source.ctl(f"snapshot save {folder}/moved.db")
+    with running(PYKVD) as server:
+        server.kill()
+        shutil.rmtree(server.data)
+        source.ctl(
+            f"snapshot restore {folder}/moved.db --data-dir={server.data} "
+            "--initial-cluster-token=moved"
+        )
+        server.start()
+        new = Side(server)
+        with new.client:
+            yield new
+
+
+@pytest.mark.parametrize("earlier", ["finished", "interrupted", "from a revision"])
+def test_a_mirror_whose_source_has_moved_repeats_the_deletions_since_its_bookmark(
+    source, destination, tmp_path, earlier
+):
+    words = [*APP, f"--rev={source.revision + 1}"] if earlier == "from a revision" else APP
+    if earlier == "interrupted":
+        stop_in_the_first_copy(source, destination)
+    else:
+        source.put("/app/a", "/app/b", "/app/c")
+        catch_up(source, destination, words)
+    reached = source.revision
+    source.client.delete("/app/a")
+    with moved(source, tmp_path) as new:
+        new.client.delete("/app/b")
+        new.client.compact(reached)
+        (warning,) = catch_up(new, destination, words)
+        assert f"copying all keys at its revision {reached}, and following" in warning
+        assert destination.pairs("/app/") == new.pairs("/app/")
+        assert catch_up(new, destination, words) == []
+
+
+def test_a_mirror_whose_source_has_moved_and_compacted_counts_the_keys_that_it_keeps(
+    source, destination, tmp_path
+):
+    source.put("/app/a")
+    catch_up(source, destination)
+    with moved(source, tmp_path) as new:
+        new.client.delete("/app/a")
+        new.compact()
+        mismatch, kept = catch_up(new, destination)
+    assert mismatch.endswith("copying all keys anew")
+    assert kept == leftovers(1, "/app/a")
+    assert "/app/a" in destination.pairs()
+
+
+@pytest.mark.parametrize("version", ["0.11.1", "0.12.0"])
+def test_a_release_and_todays_mirror_continue_at_each_others_bookmarks(
+    source, destination, tmp_path, version
+):
+    released(version, tmp_path)
+
+    def catch_up_with_release():
+        source.put("/app/last", value=version)
+        position = f"{source.revision + 1} 0"
+        words = [sys.executable, "-m", "pykvctl", "make-mirror", *APP, destination.endpoint]
+        with subprocess.Popen(words, cwd=tmp_path, env=environment(source.server)) as old:
+            try:
+                wait_until(lambda: destination.pairs().get(BOOKMARK) == position, "the release")
+            finally:
+                old.kill()
+
+    source.put("/app/1", "/app/2", "/app/3", "/app/4")
+    catch_up_with_release()
+    assert (ORIGIN in destination.pairs()) == (version != "0.11.1")
+    source.client.delete("/app/2")
+    assert catch_up(source, destination) == []
+    assert destination.pairs("/app/") == source.pairs("/app/")
+    destination.client.delete(BOOKMARK)
+    assert catch_up(source, destination) == []
+    source.client.delete("/app/3")
+    catch_up_with_release()
+    assert destination.pairs("/app/") == source.pairs("/app/")
 
 
 def test_make_mirror_resumes_from_its_bookmark_with_metadata_in_the_older_format_1(
@@ -252,6 +364,23 @@ def test_a_source_key_that_would_overwrite_the_mirrors_metadata_key_is_refused(s
     assert "would replace this mirror's own" in lines[0]
 
 
+def test_a_mirror_in_the_other_direction_skips_the_origin_that_the_first_one_left(
+    source, destination
+):
+    words = [f"--bookmark={BOOKMARK}"]
+    catch_up(source, destination, words)
+    destination.client.delete(BOOKMARK)
+    destination.put("/app/after the fail-over")
+    theirs = destination.pairs()[ORIGIN]
+    assert catch_up(destination, source, words) == []
+    own = source.pairs()[ORIGIN]
+    destination.put(ORIGIN, value=theirs)
+    destination.client.delete(ORIGIN)
+    assert catch_up(destination, source, words) == []
+    assert source.pairs("/app/") == destination.pairs("/app/")
+    assert source.pairs()[ORIGIN] == own != theirs
+
+
 def test_make_mirror_works_with_permissions_for_only_its_prefix_and_bookmark_key(source):
     source.put("/app/1")
     with side() as destination:
@@ -269,12 +398,14 @@ def test_make_mirror_works_with_permissions_for_only_its_prefix_and_bookmark_key
             assert f'without permission to read and write "{ORIGIN}"' in warning
             assert catch_up(source, destination, words) == []
             assert destination.pairs("/app/") == source.pairs("/app/")
+            lines = failure(source, destination.endpoint, [*words, "--prune"])
+            assert "--prune needs permission to read" in lines[0]
 
 
 # Keys that the source has deleted meanwhile
 
 
-@pytest.mark.parametrize("compacted", ["neither", "source", "destination"])
+@pytest.mark.parametrize("compacted", ["neither", "destination"])
 def test_resuming_a_mirrors_first_copy_drops_keys_the_source_deleted_but_keeps_foreign_keys(
     source, destination, compacted
 ):
@@ -282,23 +413,21 @@ def test_resuming_a_mirrors_first_copy_drops_keys_the_source_deleted_but_keeps_f
     stop_in_the_first_copy(source, destination)
     destination.put("/app/after")
     source.client.delete("/app/a")
-    if compacted != "neither":
-        (source if compacted == "source" else destination).compact()
+    if compacted == "destination":
+        destination.compact()
     catch_up(source, destination)
     others = {"/app/before": "v", "/app/after": "v"}
     assert destination.pairs("/app/") == source.pairs("/app/") | others
 
 
-def test_make_mirror_warns_and_keeps_stale_keys_if_both_clusters_compacted_their_history(
+def test_a_first_copy_whose_revision_was_compacted_starts_anew_and_counts_the_keys_that_it_keeps(
     source, destination
 ):
     destination.put("/app/before")
     stop_in_the_first_copy(source, destination)
     source.client.delete("/app/a")
     source.compact()
-    destination.compact()
-    warning = catch_up(source, destination)[-1]
-    assert 'stay in the destination (1, such as "/app/a"): the destination has compacted' in warning
+    assert catch_up(source, destination)[-1] == leftovers(2, "/app/a")
     assert {"/app/a", "/app/before"} <= destination.pairs().keys()
 
 
@@ -313,26 +442,54 @@ def test_make_mirror_keeps_a_foreign_destination_key_written_in_one_txn_with_its
     assert "/app/theirs" in destination.pairs()
 
 
-def test_deleting_the_bookmark_as_hinted_after_a_compaction_error_resyncs_the_mirror(
-    source, destination
-):
+def test_following_the_hints_after_a_compaction_error_resyncs_the_mirror(source, destination):
     many = [f"/app/many/{number}" for number in range(300)]
-    source.put("/app/kept", "/app/edited", *many)
+    source.put("/app/kept", *many)
     catch_up(source, destination)
-    source.put("/app/followed")
-    catch_up(source, destination)
-    destination.put("/app/edited", "/app/theirs", value="theirs")
-    for prefix in ("/app/edited", "/app/many/", "/app/followed"):
-        source.client.delete(prefix, prefix=True)
+    source.client.delete("/app/many/", prefix=True)
     source.compact()
     way_out = f'delete the key "{BOOKMARK}" in the destination and run the command again'
+    stay = "keys that the source lacks stay in the destination"
     lines = failure(source, destination.endpoint)
-    assert lines == [COMPACTED, f"hint: to copy all keys anew, {way_out}; {DELETES}"]
+    assert lines == [COMPACTED, f"hint: to copy all keys anew, {way_out}; {stay}"]
     destination.client.delete(BOOKMARK)
-    (warning,) = catch_up(source, destination)
-    assert warning.endswith("that the source no longer has (301)")
-    others = {"/app/edited": "theirs", "/app/theirs": "theirs"}
-    assert destination.pairs("/app/") == source.pairs("/app/") | others
+    assert catch_up(source, destination) == [leftovers(300, "/app/many/0")]
+    assert destination.pairs().keys() >= set(many)
+    (warning,) = catch_up(source, destination, PRUNE)
+    assert warning == 'Warning: deleting keys that the source lacks (300, such as "/app/many/0")'
+    assert destination.pairs("/app/") == source.pairs("/app/")
+
+
+@pytest.mark.parametrize("has_bookmark", [False, True])
+@pytest.mark.parametrize("has_revision", [False, True])
+def test_prune_deletes_only_unleased_keys_below_the_destinations_prefix_that_the_source_lacks(
+    source, destination, has_bookmark, has_revision
+):
+    source.put("/app/1")
+    destination.put("/m1", "/mold", "/outside")
+    destination.client.put("/mlock", "v", lease=destination.client.lease(3600))
+    # The bookmark lies below the destination's prefix.
+    words = ["--prefix=/app/", "--dest-prefix=/m", "--prune"]
+    own = {BOOKMARK, ORIGIN} if has_bookmark else set()
+    if has_bookmark:
+        words.append(f"--bookmark={BOOKMARK}")
+    if has_revision:
+        words.append(f"--rev={source.revision + 1}")
+    source.put("/app/2")
+    wanted = {"/m1", "/m2", "/mlock", "/outside", *own}
+    (warning,) = mirror_until(
+        lambda: destination.pairs().keys() == wanted, source, destination.endpoint, words
+    )
+    assert warning.endswith('(1, such as "/mold")')
+
+
+def test_prune_keeps_a_key_that_is_written_after_it_was_listed(source, destination, monkeypatch):
+    destination.put("/app/old", "/app/rewritten")
+    fail_before(monkeypatch, mirror_task, "_batches", lambda: destination.put("/app/rewritten"))
+    monkeypatch.setattr(mirror_task.Mirror, "_follow", lambda *_: None)
+    words = ["make-mirror", *PRUNE, destination.endpoint]
+    assert run_cli(words, environment(source.server))[2] == 0
+    assert destination.pairs("/app/").keys() == {"/app/rewritten"}
 
 
 class Terminal(io.BytesIO):
@@ -356,6 +513,20 @@ def test_make_mirror_from_a_compacted_revision_hints_to_drop_rev_or_delete_the_b
     error, hint = streams.stderr.getvalue().decode().splitlines()
     assert error == COMPACTED
     assert advice in hint
+
+
+@pytest.mark.parametrize("stream", [Terminal, io.BytesIO])
+def test_a_copy_without_a_bookmark_counts_the_keys_that_it_keeps_only_on_a_terminal(
+    source, destination, monkeypatch, stream
+):
+    source.put("/app/new")
+    destination.put("/app/old")
+    monkeypatch.setattr(mirror_task.Mirror, "_follow", lambda *_: None)
+    streams = Streams(io.BytesIO(), io.BytesIO(), stream())
+    assert run(["make-mirror", destination.endpoint], streams, environment(source.server)) == 0
+    warnings = streams.stderr.getvalue().decode().splitlines()
+    assert warnings == ([leftovers(1, "/app/old")] if stream is Terminal else [])
+    assert destination.pairs().keys() == {"/app/new", "/app/old"}
 
 
 # A source that fails, or is empty
@@ -424,7 +595,7 @@ def test_recopying_from_an_empty_source_warns_and_keeps_the_mirrored_keys(source
     (warning,) = mirror_until(
         lambda: BOOKMARK in destination.pairs(), source, destination.endpoint, APP
     )
-    assert '(2, such as "/app/1"): the source has no keys at all' in warning
+    assert warning == leftovers(2, "/app/1")
     assert destination.pairs("/app/") == copy
 
 
@@ -460,14 +631,14 @@ def test_make_mirror_within_one_cluster_fails_rather_than_write_into_its_source_
     assert source.pairs()["app/1"] == "precious"
 
 
-def test_mirroring_into_a_parent_of_the_source_prefix_deletes_no_source_keys(source):
+def test_pruning_in_a_parent_of_the_source_prefix_deletes_no_source_keys(source):
     words = ["--prefix=/app/in/", "--dest-prefix=/app/", f"--bookmark={BOOKMARK}"]
     source.put("/app/in/1", "/app/in/2")
     mirror_until(lambda: BOOKMARK in source.pairs(), source, source.endpoint, words)
     source.put("/app/in/3")
     source.client.delete("/app/in/1")
     source.client.delete(BOOKMARK)
-    mirror_until(lambda: BOOKMARK in source.pairs(), source, source.endpoint, words)
+    mirror_until(lambda: BOOKMARK in source.pairs(), source, source.endpoint, [*words, "--prune"])
     assert source.pairs("/app/").keys() == {"/app/in/2", "/app/in/3", "/app/2", "/app/3"}
 
 
