@@ -2,6 +2,9 @@
 
 Every run of pytest loads this module, so it uses nothing that old releases of pytest lack.
 
+The fixtures import from the modules that define a name. `pytester` unloads modules between its
+runs, and the names that the package `pykvd` has cached would be those of an earlier run.
+
 PYTEST_DONT_REWRITE: without this word, pytest warns if the module was imported before its run.
 """
 
@@ -37,8 +40,8 @@ def pykvd_server(request: pytest.FixtureRequest) -> Iterator[BackgroundServer]:
     `endpoint` is its `host:port`, `client()` a client without a socket; it has the methods `stop`,
     `start`, `restart` and `kill`.
     """
-    _require_unix()
-    from pykvd import serve  # noqa: PLC0415 - a run without servers need not import one
+    _require_server()
+    from pykvd.embedded.background import serve  # noqa: PLC0415 - most runs need no server
     from pykvd.testing.marker import Marker  # noqa: PLC0415
 
     marker = Marker(request, MARKER)
@@ -57,8 +60,8 @@ def pykvd_cluster(request: pytest.FixtureRequest) -> Iterator[BackgroundCluster]
     Its members have `kill`, `pause`, `resume` and `restart`; `partition` and `heal` cut and restore
     the links between them; `leader()` waits for a leader.
     """
-    _require_unix()
-    from pykvd import serve_cluster  # noqa: PLC0415
+    _require_server()
+    from pykvd.embedded.cluster import serve_cluster  # noqa: PLC0415
     from pykvd.testing.marker import Marker  # noqa: PLC0415
 
     marker = Marker(request, MARKER)
@@ -75,7 +78,7 @@ def etcd_client(pykvd_server: BackgroundServer) -> Iterator[Client]:
 
     If the marker gives the server TLS, or no address, the client connects without a socket.
     """
-    from pykvd import Client  # noqa: PLC0415
+    from pykvd.client import Client  # noqa: PLC0415
 
     urls = pykvd_server.config.listen_client_urls
     is_plain = urls and not any(url.is_secure for url in urls)
@@ -153,13 +156,16 @@ def _fixture_name(attribute: str, value: Any) -> str | None:
     return marker.name or attribute if marker else getattr(value, "name", None)
 
 
-def _require_unix() -> None:
+def _require_server() -> None:
+    """Raise an error with the reason if this platform or installation cannot run a server."""
     from pykvd.common.platforms import require_unix  # noqa: PLC0415
 
     try:
         require_unix("pykvd's server, and so this fixture,")
     except ImportError as error:
         raise pytest.fail.Exception(str(error), pytrace=False) from None
+    # The package explains a broken installation when one of its names is first used.
+    from pykvd import Config  # noqa: F401, PLC0415
 
 
 @contextmanager

@@ -310,6 +310,25 @@ def test_a_run_with_warnings_as_errors_passes_in_a_process_that_has_imported_pyk
     pytester.run(sys.executable, "-c", program).assert_outcomes(passed=1)
 
 
+def test_the_fixtures_work_in_a_second_run_within_one_process(pytester):
+    # After each inner run, pytester unloads the modules that this run has imported first.
+    source = f"""
+        pytest_plugins = ["pytester"]
+
+        def test_twice(pytester):
+            pytester.makepyfile(test_inner='''
+                def test_put(etcd_client, pykvd_cluster):
+                    etcd_client.put("k", "v")
+                    with pykvd_cluster.client() as client:
+                        client.put("k", "v")
+            ''')
+            for _ in range(2):
+                pytester.runpytest_inprocess(*{PLUGIN}, "-W", "error").assert_outcomes(passed=1)
+        """
+    pytester.makepyfile(source)
+    assert pytester.runpytest_subprocess(*PLUGIN).ret == pytest.ExitCode.OK
+
+
 def test_data_kept_from_failed_tests_can_be_reopened_despite_chdir_or_long_test_names(pytester):
     result = run(
         pytester,
