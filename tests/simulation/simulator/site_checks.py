@@ -53,7 +53,7 @@ class SiteChecks:
         #: Index and term of the last entry that each cluster has applied, and its voters then.
         self._committed: dict[str, tuple[int, int, set[int]]] = {}
         self._replaced: set[str] = set()
-        #: The data directories of the members beside which another was forced.
+        #: The data directories of expelled members, such as those beside which another was forced.
         self._expelled: set[Path] = set()
         self.forked: set[str] = set()
         #: Whether any member has run with less than it had written.
@@ -183,6 +183,9 @@ class SiteChecks:
 
     def ended(self, machine: Machine, reason: str) -> None:
         """A member stops, or refuses to start."""
+        # A learner that is away is expelled when another member needs its place.
+        if reason == "removed" and machine.node and machine.node.local.is_learner:
+            self._expelled.add(machine.disk.directory)
         if not (self.has_slip or machine.disk.directory in self._expelled):
             machine.loop.fail(Violation(f"m{machine.number} ends without a slip: {reason}"))
 
