@@ -52,19 +52,21 @@ _Outcome = bytes | RpcError
 
 
 class _RoundTrip:
-    """How long the members took for their last response about a lease."""
+    """How long the members took for their last response about a lease; at first, for any call."""
 
-    def __init__(self) -> None:
-        self._seconds = 0.0
+    def __init__(self, upstream: Upstream) -> None:
+        self._upstream = upstream
+        self._seconds: float | None = None
 
     def measure(self, sent_at: float) -> None:
         """Record that the response to a request of that time has just arrived."""
-        self._seconds = min(clocks.monotonic() - sent_at, LONGEST_ROUND_TRIP)
+        self._seconds = clocks.monotonic() - sent_at
 
     @property
     def patience(self) -> float:
         """Seconds of silence after which another member is asked too."""
-        return self._seconds + SILENCE_S
+        seconds = self._upstream.round_trip if self._seconds is None else self._seconds
+        return min(seconds, LONGEST_ROUND_TRIP) + SILENCE_S
 
 
 class Leases:
@@ -75,7 +77,7 @@ class Leases:
         self._prefix = namespace.prefix
         self._renewers: dict[Metadata, _Renewer] = {}
         self._streams: Counter[Metadata] = Counter()
-        self._round_trip = _RoundTrip()
+        self._round_trip = _RoundTrip(upstream)
         self._tasks = Tasks()
 
     async def keep_alive(self, stream: AsyncStream) -> None:

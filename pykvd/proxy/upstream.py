@@ -82,6 +82,7 @@ class Upstream:
         self._pool = Pool(self._transports)
         self._probes = Tasks()
         self._reconnected_at = -math.inf
+        self._fastest_call = math.inf
         self._reported: set[str] = set()
         """The endpoints whose failure has been logged, but whose recovery has not yet."""
 
@@ -90,6 +91,11 @@ class Upstream:
 
     def __len__(self) -> int:
         return len(self._pool)
+
+    @property
+    def round_trip(self) -> float:
+        """Seconds that the fastest unary call to a member has taken; 0 before the first reply."""
+        return self._fastest_call if self._fastest_call < math.inf else 0.0
 
     def _transport(self, endpoint: str) -> AsyncioTransport:
         tls, times, limits = self._settings
@@ -180,7 +186,8 @@ class Upstream:
         self, endpoint: str, path: str, request: bytes, until: float, metadata: Metadata
     ) -> bytes | CallError:
         """Call one member, and record what the outcome says about its health."""
-        self._pool.asked(endpoint, clocks.monotonic())
+        began = clocks.monotonic()
+        self._pool.asked(endpoint, began)
         try:
             reply = await self._transports[endpoint].unary(path, request, until, metadata)
         except CallError as error:
@@ -189,6 +196,7 @@ class Upstream:
             if _finds_no_member(error):
                 self._report_failure(endpoint, error)
             return copy_error(error)
+        self._fastest_call = min(self._fastest_call, clocks.monotonic() - began)
         self._pool.responded(endpoint, recovered=False)
         # With a single endpoint the proxy sends no health probes, so report the endpoint's recovery
         # here, after a successful call.

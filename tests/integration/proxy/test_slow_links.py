@@ -96,8 +96,19 @@ def test_no_renewed_lease_ends_on_a_slow_link_and_the_connections_stay(
     responses = site.client.keep_alive(renewals(leases, rounds))
 
     assert [(each.ID, each.TTL) for each in responses] == [(each, TTL) for each in leases] * rounds
-    # The proxy may dial again before it has measured the round trip, and if the machine stalls.
+    # The proxy may dial again if a busy machine stalls.
     assert site.connections <= endpoints + 2
+
+
+def test_the_first_renewal_on_a_slow_link_uses_the_connection_of_earlier_calls(
+    stack, member, direct
+):
+    site = Site(stack, member, 1)
+
+    responses = site.client.keep_alive(renewals([direct.lease(600).id]))
+
+    assert [each.TTL for each in responses] == [600]
+    assert site.connections == 1
 
 
 def test_a_renewal_outlasts_a_stall_during_which_no_new_connection_is_possible(
