@@ -23,6 +23,7 @@ from pykvd.common.fairqueue import Client, FairQueue
 from pykvd.common.levels import Level
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.store.apply.commands import Command
+from pykvd.store.apply.lease_ttl import settle_ttl
 from pykvd.store.auth.identity import ITSELF, UNMETERED, Identity
 from pykvd.store.lessor import MAX_TTL
 
@@ -244,6 +245,7 @@ class ChangeWriter:
         request = rpc.LeaseGrantRequest(
             ID=pending.lease, TTL=min(pending.request.ttl or 0, MAX_TTL)
         )
+        settle_ttl(request, self._local.config.min_lease_ttl)
         payload = request.SerializeToString()
         self._proposals.propose(Command.LEASE_GRANT, payload, request, IGNORED, caller=ITSELF)
         pending.granted = True

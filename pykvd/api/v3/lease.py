@@ -29,6 +29,7 @@ from pykvd.common.steps import STEP, Budget, Work, in_order, joined
 from pykvd.net.transport import Call, Stream, StreamHandler, StreamReceiver, UnaryHandler
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.pb.writes_pb2 import WriteRequest
+from pykvd.store.apply import lease_ttl
 from pykvd.store.apply.applier import Applier
 from pykvd.store.apply.commands import Command
 
@@ -106,14 +107,23 @@ class LeaseService:
             self._tasks.run(call, self._space.write_later(call, LEASE_COST, again))
             return
         caller = self._access.require_user(call, "lease_grant")
-        while request.ID == 0 or (not payload and request.ID in self._lessor.leases):
-            request.ID = self._new_id()
-            payload = b""
-        payload = payload or request.SerializeToString()
+        self._proposals.admission.check_size(payload, caller)
+        request.ID = request.ID or self._unused_id()
+        self.settle_ttl(request)
+        payload = request.SerializeToString()
         if write is not None:
             write.request = payload
-        self._proposals.admission.check_size(payload, caller)
         self._proposals.propose(Command.LEASE_GRANT, payload, request, call, caller, write=write)
+
+    def _unused_id(self) -> int:
+        lease_id = self._new_id()
+        while lease_id in self._lessor.leases:
+            lease_id = self._new_id()
+        return lease_id
+
+    def settle_ttl(self, request: rpc.LeaseGrantRequest) -> None:
+        """Decide the TTL of a lease that this member is about to propose."""
+        lease_ttl.settle_ttl(request, self._local.config.min_lease_ttl)
 
     def revoke(self, call: Call, payload: bytes, write: WriteRequest | None = None) -> None:
         """Propose the revocation of a lease."""

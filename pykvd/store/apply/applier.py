@@ -23,6 +23,7 @@ from pykvd.store.apply.cluster_state import NO_MEMBER, ClusterState
 from pykvd.store.apply.commands import Command, Request
 from pykvd.store.apply.header import HeaderEncoder
 from pykvd.store.apply.hooks import ApplyHooks, NoHooks
+from pykvd.store.apply.lease_ttl import ttl_to_store
 from pykvd.store.apply.migration import MigrationState
 from pykvd.store.apply.permissions import Permissions
 from pykvd.store.apply.picking import Picker
@@ -424,7 +425,7 @@ class Applier:
             raise Failure.LEASE_TTL_TOO_LARGE.error()
         if request.ID in self.lessor.leases:
             raise Failure.LEASE_EXISTS.error()
-        ttl = max(request.TTL, self._min_lease_ttl)
+        ttl = ttl_to_store(request, self._min_lease_ttl)
         self.lessor.grant(request.ID, ttl, self._clock(), bound=bound)
         self.lessor.granted += 1
         self.lessor.ttls.observe(ttl)

@@ -48,6 +48,19 @@ def test_a_lease_ttl_below_the_minimum_is_raised_to_the_minimum(
     assert machine.applier.lessor.leases[-9].ttl == granted
 
 
+@pytest.mark.parametrize(
+    ("logged", "granted"),
+    [("08011007", MIN_TTL), ("08011007c03e01", 1), ("1007c03e01", 1)],
+    ids=["1 s by 0.12.0", "1 s, final", "0 s, marked by a client of 0.12.0"],
+)
+def test_a_logged_grant_is_raised_to_the_minimum_unless_its_ttl_is_final(
+    machine: Machine, logged: str, granted: int
+) -> None:
+    request = rpc.LeaseGrantRequest.FromString(bytes.fromhex(logged))
+    machine.applier.apply(Command.LEASE_GRANT, request)
+    assert machine.applier.lessor.leases[7].ttl == granted
+
+
 def test_duplicate_or_too_long_grants_and_unknown_revokes_are_refused(machine: Machine) -> None:
     machine.grant(7)
     with pytest.raises(RpcError, match="lease already exists"):
