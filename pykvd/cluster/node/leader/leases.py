@@ -32,10 +32,13 @@ INHERITED_BATCH = 5000
 #: Leases that expire within the same period of this many seconds form a group. The groups are
 #: revoked in rotation, so that a mass expiry does not delay later leases.
 GROUP_S = 0.5
-#: For this fraction of an election timeout after a majority confirmed it, a leader may renew leases
-#: by itself. The rest of the timeout allows for clock drift.
+#: The seconds that a new leader adds to each lease at least. A leader relies on no more, because
+#: its successor may have a shorter election timeout than its own.
+LEAST_GRACE_S = 1.0
+#: For this fraction of the grace period after a majority confirmed it, a leader may renew leases by
+#: itself. The rest of the period allows for clock drift.
 VALID_SHARE = 2 / 3
-#: The fraction of an election timeout after which the leader asks a majority to confirm it again.
+#: The fraction of the grace period after which the leader asks a majority to confirm it again.
 RECONFIRM_SHARE = 1 / 4
 
 #: The ReadIndex context of a leadership confirmation: the term and the time of the request. Its
@@ -288,8 +291,7 @@ class Confirmation:
     """Confirms leadership by ReadIndex rounds, so that the leader may renew leases alone (ADR 18).
 
     If a majority responds to a heartbeat, any successor is elected after that heartbeat was sent,
-    and adds an election timeout to each lease. That covers the renewals of one election timeout
-    from then.
+    and adds a grace period to each lease. That covers the renewals of one such period from then.
     """
 
     def __init__(self, local: LocalMember, driver: RaftDriver) -> None:
@@ -297,13 +299,16 @@ class Confirmation:
         self._raft = driver.raft
         self._process = driver.process_soon
         self._timeout = local.config.election_timeout
+        # The grace period that this member expects of its successor. A release before 0.13.0 adds
+        # only an election timeout, even if that is shorter.
+        self._expected_grace = min(self._timeout, LEAST_GRACE_S)
         self._now = asyncio.get_running_loop().time
         self._started = self._now()
         self._asked = -math.inf
 
     def request(self, now: float) -> None:
         """As leader, start a ReadIndex round to confirm the leadership, if the last one is old."""
-        is_due = now - self._asked >= RECONFIRM_SHARE * self._timeout
+        is_due = now - self._asked >= RECONFIRM_SHARE * self._expected_grace
         if is_due and self._raft.role is Role.LEADER and not self._local.alone:
             self._asked = now
             self._raft.read_index(_CONTEXT.pack(self._raft.term, now))
@@ -318,7 +323,7 @@ class Confirmation:
                 continue
             term, asked = _CONTEXT.unpack(state.context)
             if term == self._raft.term:
-                self._local.confirmed_until = asked + VALID_SHARE * self._timeout
+                self._local.confirmed_until = asked + VALID_SHARE * self._expected_grace
         return others
 
     def grace(self) -> float:
@@ -327,4 +332,4 @@ class Confirmation:
             return self._timeout
         # A leader of 0.4.0 may go on renewing leases for two election timeouts after this member's
         # restart, so no lease's clock may start before then.
-        return max(self._timeout, self._started + 2 * self._timeout - self._now())
+        return max(LEAST_GRACE_S, self._timeout, self._started + 2 * self._timeout - self._now())
