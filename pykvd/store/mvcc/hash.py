@@ -4,15 +4,18 @@ CRC-32C over `key` (the bucket name), then over every record in revision order: 
 key (`main`, `_`, `sub`, and `t` for a tombstone) and its serialized KeyValue.
 """
 
-from collections.abc import Iterator
-from itertools import islice
+from collections.abc import Callable, Iterable, Iterator
+from functools import partial
+from itertools import compress, count, islice, repeat
 from struct import Struct
+from typing import Protocol
 
 import google_crc32c
 
 from pykvd.common.steps import STEP
 from pykvd.store.mvcc.backend.environment import Environment
 from pykvd.store.mvcc.backend.store_file import StoreFile
+from pykvd.store.mvcc.index import Index
 from pykvd.store.mvcc.integrity.store_checksum import STEP_BYTES
 from pykvd.store.mvcc.record import FLAGS, MAIN_SHIFT, SUB_SHIFT, TOMBSTONE
 from pykvd.store.mvcc.record_run import RecordRun, run_of
@@ -23,6 +26,25 @@ _SUB_MASK = (1 << MAIN_SHIFT) - 1
 _UNSIZED_RECORDS = 32
 #: The starting value of the hash, which is also the hash of a store without records.
 SEED: int = google_crc32c.extend(0, b"key")
+#: The size in bytes of the filter of keys. It mistakes 6 % of a million keys for repeated ones.
+_FILTER_SLOTS = 8 << 20
+_NO_RECORD = 0
+#: After so many batches of up to STEP_BYTES, `hash_loaded` releases the pages that it has read.
+_RESIDENT_RUNS = 32
+
+#: A function that yields a file's records up to a revision, in batches.
+_Runs = Callable[[int], Iterable[RecordRun]]
+#: A function that tells for each record of a batch whether a compaction keeps it.
+_Kept = Callable[[RecordRun], list[bool]]
+
+
+class _KeptAt(Protocol):
+    def __call__(self, revision: int, *, recreated: bool) -> _Kept:
+        """Choose the newest record of each key that exists at a revision.
+
+        A key that the revision deletes and creates again counts only with `recreated`: etcd's hash
+        leaves it out, but a compaction must keep it. Later records get any answer.
+        """
 
 
 def record_key(record_id: int) -> bytes:
@@ -40,54 +62,120 @@ def hash_kv(environment: StoreFile, revision: int, compact_revision: int) -> int
     compaction it is -1. No record has a negative revision. Records that the sweep has yet to remove
     change nothing.
     """
+    runs = partial(_runs, environment)
+    return _hash(runs, partial(_kept_in_file, runs), revision, compact_revision)
+
+
+def hash_loaded(
+    environment: Environment, index: Index, revision: int, compact_revision: int
+) -> int:
+    """Return `hash_kv` of a file that was just loaded into `index`; neither may change meanwhile.
+
+    This reads the file once, and keeps neither its keys nor its pages in memory.
+    """
+
+    def runs(last: int) -> Iterator[RecordRun]:
+        for number, run in enumerate(_runs(environment, last), 1):
+            yield run
+            if number % _RESIDENT_RUNS == 0:
+                environment.scanning.release_pages()
+
+    with environment.scanning:
+        return _hash(runs, partial(_kept_in_index, index), revision, compact_revision)
+
+
+def _hash(runs: _Runs, kept_at: _KeptAt, revision: int, compact_revision: int) -> int:
     if revision < 0:
         return SEED
-    last = (revision + 1 << MAIN_SHIFT) - 1
-    kept: set[int] = set()
-    if 0 <= compact_revision < revision:
-        kept = _kept(environment, revision, recreated=False)
-    if compact_revision >= 0 and not kept:
-        kept = _kept(environment, compact_revision, recreated=True)
-    compacted = (compact_revision + 1 << MAIN_SHIFT) - 1
+    if compact_revision < 0:
+        crc = SEED
+        for run in runs(revision):
+            crc = run.hashed(crc)
+        return crc
+    if compact_revision < revision:
+        kept = kept_at(revision, recreated=False)
+        crc, keeps_any = _hash_kept(runs(revision), compact_revision, kept)
+        if keeps_any:
+            return crc
+    kept = kept_at(compact_revision, recreated=True)
+    return _hash_kept(runs(revision), compact_revision, kept)[0]
+
+
+def _hash_kept(runs: Iterable[RecordRun], compact_revision: int, kept: _Kept) -> tuple[int, bool]:
+    """Hash the records after `compact_revision`, and the `kept` ones up to it.
+
+    The second result says whether any record is kept, be it before or after that revision.
+    """
+    compacted = _last_id(compact_revision)
     crc = SEED
-    for run in _runs(environment, last):
-        if int.from_bytes(run.keys[0]) > compacted or kept.issuperset(ids := run.ids()):
+    keeps_any = False
+    for run in runs:
+        if keeps_any and int.from_bytes(run.keys[0]) > compacted:
+            crc = run.hashed(crc)
+            continue
+        chosen = kept(run)
+        keeps_any = keeps_any or any(chosen)
+        if all(chosen):
             crc = run.hashed(crc)
         else:
-            crc = run.only([each in kept or each > compacted for each in ids]).hashed(crc)
-    return crc
+            pairs = zip(chosen, run.ids(), strict=True)
+            crc = run.only([is_kept or each > compacted for is_kept, each in pairs]).hashed(crc)
+    return crc, keeps_any
 
 
-def _runs(file: StoreFile, last: int) -> Iterator[RecordRun]:
-    """Yield a file's records up to the id `last`, in batches."""
+def _last_id(revision: int) -> int:
+    return (revision + 1 << MAIN_SHIFT) - 1
+
+
+def _runs(file: StoreFile, revision: int) -> Iterator[RecordRun]:
+    """Yield a file's records up to a revision, in batches."""
     if isinstance(file, Environment):
-        yield from file.runs(0, last, STEP, STEP_BYTES)
+        yield from file.runs(0, _last_id(revision), STEP, STEP_BYTES)
         return
-    records = file.scan(0, last)
+    records = file.scan(0, _last_id(revision))
     while some := list(islice(records, _UNSIZED_RECORDS)):
         yield run_of(some)
 
 
-def _kept(environment: StoreFile, revision: int, *, recreated: bool) -> set[int]:
-    """The newest record of each key that exists at a revision.
+def _kept_in_index(index: Index, revision: int, *, recreated: bool) -> _Kept:
+    """The `_KeptAt` of a file that has an index."""
 
-    A key that the revision deletes and creates again counts only with `recreated`: etcd's hash
-    leaves it out, but a compaction must keep it.
+    def kept(run: RecordRun) -> list[bool]:
+        # A key without past versions has only one record, so only the others need a look.
+        chosen = [True] * len(run.keys)
+        names = run.names() if index.past else []
+        for at in compress(count(), map(index.past.__contains__, names)):
+            is_newest = index.id_at(names[at], revision) == int.from_bytes(run.keys[at])
+            chosen[at] = is_newest and (recreated or not index.deletes(names[at], revision))
+        return chosen
+
+    return kept
+
+
+def _kept_in_file(runs: _Runs, revision: int, *, recreated: bool) -> _Kept:
+    """The `_KeptAt` of a file without an index, which it reads once for that.
+
+    Most keys have one record, and need no memory here. A Bloom filter with one hash function finds
+    the keys that may have several; a false positive only takes an entry of `newest`.
     """
+    seen = bytearray(_FILTER_SLOTS)
     newest: dict[bytes, int] = {}
     deleted: list[bytes] = []
-    for run in _runs(environment, (revision + 1 << MAIN_SHIFT) - 1):
-        ids = run.ids()
-        names = run.names()
-        newest.update(zip(names, ids, strict=True))
-        for at in [at for at, each in enumerate(ids) if each & TOMBSTONE]:
-            if newest[names[at]] == ids[at]:
-                del newest[names[at]]
-            if ids[at] >> MAIN_SHIFT == revision and not recreated:
-                deleted.append(names[at])
-    for name in deleted:
-        newest.pop(name, None)
-    return set(newest.values())
+    for run in runs(revision):
+        for name, each in zip(run.names(), run.ids(), strict=True):
+            slot = hash(name) % _FILTER_SLOTS
+            if seen[slot]:
+                newest[name] = each
+            seen[slot] = True
+            if each & TOMBSTONE and each >> MAIN_SHIFT == revision and not recreated:
+                deleted.append(name)
+    newest.update(zip(deleted, repeat(_NO_RECORD)))
+
+    def kept(run: RecordRun) -> list[bool]:
+        pairs = zip(run.names(), run.ids(), strict=True)
+        return [not each & TOMBSTONE and newest.get(name, each) == each for name, each in pairs]
+
+    return kept
 
 
 def hash_all(environment: Environment) -> int:

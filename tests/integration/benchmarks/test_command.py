@@ -75,6 +75,14 @@ def test_the_commands_benchmark_reports_nonzero_figures_for_every_row():
     assert "0" not in figures
 
 
+@pytest.mark.long
+def test_the_benchmark_of_restored_members_reports_nonzero_figures_for_one_and_three():
+    result = run("restored", "--servers=pykvd", "--rounds=1", "--keys=300")
+    figures = re.findall(r"\| ([\d.,]+) \|", result.stdout)
+    assert (result.exit_code, len(figures)) == (0, 2 * 3), result.output
+    assert "0" not in figures
+
+
 def test_the_steady_benchmark_reports_nonzero_figures_for_the_chosen_rows():
     rows = "--only=put-50|event-3|connect|renew"
     result = run("steady", "--servers=pykvd", "--rounds=1", "--seconds=0.1", rows)

@@ -44,11 +44,19 @@ class ReadAhead:
 
         Pass 0 after the file was mapped anew.
         """
-        # Read-ahead is only advice, so ignore a missing /proc or a removed file.
-        with self._lock, suppress(OSError):
+        with self._lock:
             self._scans += scans
+            self._advise_if_large(mmap.MADV_NORMAL if self._scans else mmap.MADV_RANDOM)
+
+    def release_pages(self) -> None:
+        """Take the pages that were read out of the process's memory; the kernel may cache them."""
+        self._advise_if_large(mmap.MADV_DONTNEED)
+
+    def _advise_if_large(self, advice: int) -> None:
+        # It is only advice, so ignore a missing /proc or a removed file.
+        with suppress(OSError):
             if self.file.stat().st_size >= LARGE_BYTES:
-                _advise(self.file, mmap.MADV_NORMAL if self._scans else mmap.MADV_RANDOM)
+                _advise(self.file, advice)
 
 
 # Load the C library only once, because each CDLL object is a reference cycle.

@@ -8,7 +8,9 @@ from pathlib import Path
 from typing import TypeVar
 
 from pykvd.store.mvcc.backend.backend import RECENT_BYTES, Backend
-from pykvd.store.mvcc.backend.environment import Environment
+from pykvd.store.mvcc.backend.environment import Environment, data_file
+from pykvd.store.mvcc.hash import hash_loaded
+from pykvd.store.mvcc.loading import Loaded
 from pykvd.store.mvcc.store import KeyEvent, Store
 
 T = TypeVar("T")
@@ -97,3 +99,11 @@ def put_alone(store: Store, key: bytes, value: bytes) -> KeyEvent:
 
 def raise_format(store: Environment) -> None:
     store.write([], [], {("meta", b"format"): b"3"})
+
+
+def hash_after_loading(disk: Disk, revision: int, compacted: int) -> int:
+    """HashKV of the committed file, by an index that is built from it as at a start."""
+    environment = disk.backend.environment
+    loaded = Loaded()
+    loaded.read(data_file(environment.path))
+    return hash_loaded(environment, loaded.index, revision, compacted)

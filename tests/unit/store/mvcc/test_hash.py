@@ -1,11 +1,13 @@
 """HashKV: figures of a real etcd, and edges; the store's machine compares random histories."""
 
+import tracemalloc
 from collections.abc import Iterator
 
 import pytest
 
-from pykvd.store.mvcc.hash import hash_all, hash_kv
-from tests.unit.store.mvcc.disk import Disk
+from pykvd.store.mvcc import hash as hashing
+from pykvd.store.mvcc.hash import hash_all, hash_kv, hash_loaded
+from tests.unit.store.mvcc.disk import Disk, hash_after_loading
 from tests.unit.store.mvcc.model import Model
 
 #: CRC-32C of the bucket name alone, as etcd answers for a store without records.
@@ -80,9 +82,11 @@ def test_hash_kv_excludes_a_tombstone_kept_at_the_compaction_revision(disk: Disk
     [(["+k -k +k +l"], 2), (["+k", "+k", "-k"], 3), (["+k", "+k", "-k"], 4)],
     ids=["made again at the compaction", "no key is left after it", "nor at it"],
 )
+@pytest.mark.parametrize("slots", [1, 1 << 20], ids=["all keys collide", "none collide"])
 def test_hash_kv_is_the_same_before_and_after_compacted_records_are_physically_removed(
-    disk: Disk, history, compacted
+    disk: Disk, history, compacted, slots, monkeypatch
 ) -> None:
+    monkeypatch.setattr(hashing, "_FILTER_SLOTS", slots)
     store, model = disk.store, Model()
     for revision in history:
         store.begin()
@@ -94,9 +98,34 @@ def test_hash_kv_is_the_same_before_and_after_compacted_records_are_physically_r
     model.compacted = compacted
     disk.commit()
     before = kv_hash(disk, store.revision, compacted)
+    assert hash_after_loading(disk, store.revision, compacted) == before
     list(store.sweep(10))
     disk.commit()
+    assert hash_after_loading(disk, store.revision, compacted) == before
     assert before == kv_hash(disk, store.revision, compacted) == model.hash_kv(store.revision)
+
+
+def test_hashing_a_compacted_store_keeps_no_copy_of_its_keys(disk: Disk) -> None:
+    store = disk.store
+    store.begin()
+    for number in range(20_000):
+        store.put(b"%01000d" % number, b"", 0)
+    store.end()
+    store.compact(2)
+    disk.commit()
+
+    def peak_megabytes(compute):
+        tracemalloc.start()
+        try:
+            compute()
+            return tracemalloc.get_traced_memory()[1] / 1e6
+        finally:
+            tracemalloc.stop()
+
+    # The keys have 20 MB, and the filter that finds repeated ones has 8.
+    file = disk.backend.environment
+    assert peak_megabytes(lambda: hash_kv(file, 2, 2)) < 12
+    assert peak_megabytes(lambda: hash_loaded(file, store.index, 2, 2)) < 3
 
 
 def test_the_whole_store_hash_changes_when_the_alarm_table_changes(disk: Disk) -> None:

@@ -24,7 +24,7 @@ from pykvd.pb.rpc_pb2 import RangeRequest
 from pykvd.store.mvcc.errors import CompactedError, FutureRevisionError
 from pykvd.store.mvcc.record import MAIN_SHIFT, SUB_SHIFT, TOMBSTONE, parse
 from tests.harness.models import model_settings
-from tests.unit.store.mvcc.disk import Disk, since
+from tests.unit.store.mvcc.disk import Disk, hash_after_loading, since
 from tests.unit.store.mvcc.model import Change, Model
 from tests.unit.store.mvcc.requests import check_range, keys, requests, take_all
 
@@ -256,9 +256,11 @@ class StoreMachine(RuleBasedStateMachine):
         model = self.model
         revision = data.draw(st.integers(max(0, model.compacted), model.revision))
         unswept = self.disk.run(self.disk.backend.hash_revision(revision, model.compacted))
+        assert hash_after_loading(self.disk, revision, model.compacted) == unswept
         self._finish_sweep()
         self.disk.commit()
         swept = self.disk.run(self.disk.backend.hash_revision(revision, model.compacted))
+        assert hash_after_loading(self.disk, revision, model.compacted) == swept
         assert unswept == swept == model.hash_kv(revision)
         stored = [_as_change(*record) for record in self.disk.backend.scan(0, (1 << 96) - 1)]
         assert stored == model.stored()
