@@ -44,6 +44,7 @@ from tests.simulation.simulator.member import Process
 from tests.simulation.simulator.plan import Plan, draw_plan
 from tests.simulation.simulator.raft_checks import Violation
 from tests.simulation.simulator.run import Result, SeedFailed, run_world
+from tests.simulation.simulator.variety import with_variety
 from tests.unit.store.archive.cluster import MemoryStore
 
 if TYPE_CHECKING:
@@ -196,7 +197,7 @@ class ArchiveWorld(worlds.World):
         )
         if right_clocks:
             plan = replace(plan, wrong_clock=Plan().wrong_clock)
-        super().__init__(seed, calm or plan)
+        super().__init__(seed, calm or with_variety(plan, self.rng_of(seed, "variety")))
         self.old_format = old_format
         self.model, self.store = Model(self), WatchedStore(self)
         self.keep_seconds = 1000 if calm else rng.choice((6, 1000))

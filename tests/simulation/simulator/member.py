@@ -29,6 +29,7 @@ from tests.simulation.simulator.offered import Offered
 from tests.simulation.simulator.peers import SimulatedPeers
 from tests.simulation.simulator.rare import count_deferrals
 from tests.simulation.simulator.rollout import Release
+from tests.simulation.simulator.variety import varied
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -202,6 +203,8 @@ class Process:
         self.loop.owner = self
         self.host.leaving = False
         self.life += 1
+        if world.plan.variety:
+            self.config = varied(self.config, world.rng_for(f"flags {self.id}/{self.life}"))
         self.release = self.next_release
         self.running, self.stopping, self.stumbled = True, False, False
         self.loop.run(self._boot)

@@ -167,6 +167,8 @@ class Plan:
     """Whether a stored value changes on a running member."""
     compare_seconds: float = 0.0
     """Between two rounds in which the leader compares the members' data; 0 for none."""
+    variety: bool = False
+    """Whether each member draws its own flags at each start (`variety.py`)."""
     weights: dict[str, float] = field(default_factory=dict)
     """How often clients do what, by name of the operation."""
 

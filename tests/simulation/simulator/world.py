@@ -44,6 +44,7 @@ from tests.simulation.simulator.rollout import Rollout
 from tests.simulation.simulator.rot import Rot
 from tests.simulation.simulator.time_check import check_times, times_by
 from tests.simulation.simulator.transfer_check import check_transfers
+from tests.simulation.simulator.variety import check_no_difference, with_variety
 from tests.simulation.simulator.watch_client import WatchClient
 from tests.simulation.simulator.worker import Worker
 
@@ -73,7 +74,7 @@ class World:
     def __init__(self, seed: int, plan: Plan | None = None) -> None:
         self.seed = seed
         self.rng = self.rng_for("world")
-        self.plan = plan or draw_plan(self.rng_for("plan"))
+        self.plan = plan or with_variety(draw_plan(self.rng_for("plan")), self.rng_for("variety"))
         self.scheduler = Scheduler()
         self.network = Network(self.scheduler, self.rng_for("network"), replace(self.plan.network))
         self.counts: Counter[str] = Counter()
@@ -195,6 +196,7 @@ class World:
             self.lasting.finish()
 
     def _check(self) -> None:
+        check_no_difference(self)
         self.checks.settled()
         self.rollout.check()
         if self.plan.autopilot:
@@ -214,7 +216,8 @@ class World:
         check_transfers(self.history, self.checks.raft)
         truth, now = self.checks.truth, self.scheduler.now
         # Priorities move the lead in quiet times too, and a new leader restarts the leases.
-        moved = self.checks.raft.elections[-1].time if self.plan.priorities else 0.0
+        has_priorities = self.plan.priorities or self.plan.variety
+        moved = self.checks.raft.elections[-1].time if has_priorities else 0.0
         blocked_until = max(commands.corrupt_until, moved)
         self.counts += check_leases(self.history, truth, self.plan, now, blocked_until)
 
