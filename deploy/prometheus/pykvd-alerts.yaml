@@ -139,12 +139,20 @@ groups:
           description: Writes are refused. Remove that member, delete its directory, add it again, then disarm the alarm. Member 0 means that no member can be blamed - restore all from the right member's snapshot, or a backup.
 
       - alert: PykvdMembersDiffer
-        expr: increase(pykvd_consistency_checks_total{outcome="different"}[5m]) > 0
+        expr: increase(pykvd_consistency_checks_total{outcome="different", check!="tables"}[5m]) > 0
         labels: { severity: critical }
         annotations:
           check: alarms
           summary: "A comparison ({{ $labels.check }}) found members with different data."
           description: The leader's log names the member and what was compared.
+
+      - alert: PykvdTableDiffers
+        expr: pykvd_consistency_table_differs > 0
+        labels: { severity: critical }
+        annotations:
+          check: integrity
+          summary: "The table {{ $labels.table }} differs between the leader {{ $labels.instance }} and member {{ $labels.To }}."
+          description: Writes go on, but these members may answer differently. Compare them with pykvctl, and replace the wrong members one at a time.
 
       - alert: PykvdStoreCorrupt
         expr: pykvd_store_corrupt > 0

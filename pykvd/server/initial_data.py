@@ -19,7 +19,7 @@ from pykvd.common.files import durable
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.store.apply.migration import MIGRATION_ENDED, MIGRATION_KEY
 from pykvd.store.datadir.storage import BOOTSTRAP_ENTRY
-from pykvd.store.mvcc.hash import hash_kv
+from pykvd.store.mvcc.hash import hash_loaded
 from pykvd.store.mvcc.tables import META_TABLE, QUOTA_KEY
 
 if TYPE_CHECKING:
@@ -40,7 +40,7 @@ def initial_data_of(local: LocalMember, raft: RawNode, applier: Applier) -> Init
     is_compared = not local.alone or applier.store.revision > 1
     if is_compared and raft.log_state().last == BOOTSTRAP_ENTRY:
         data = _describe(applier)
-        fields = {"format": formats.INITIAL_DATA, **data._asdict()}
+        fields = {"format": formats.INITIAL_DATA, **data.to_fields()}
         durable.write_file(path, json.dumps(fields).encode())
         return data
     try:
@@ -53,7 +53,7 @@ def initial_data_of(local: LocalMember, raft: RawNode, applier: Applier) -> Init
 def _describe(applier: Applier) -> InitialData:
     """Describe a store that has applied no entry.
 
-    The checksum covers what decides a response or the effect of a write. It leaves out what the
+    The checksums cover what decides a response or the effect of a write. They leave out what the
     restores of one backup may differ in, such as compacted records that an older release kept.
     """
     store = applier.store
@@ -61,16 +61,17 @@ def _describe(applier: Applier) -> InitialData:
     tables = read_table_checksums(file)
     meta = dict(file.table(META_TABLE))
     is_being_filled = meta.get(MIGRATION_KEY, MIGRATION_ENDED) != MIGRATION_ENDED
-    compared = (
-        hash_kv(file, tables.revision, tables.compacted),
-        tables.compacted,
-        tables.auth,
-        tables.leases,
+    keys = (hash_loaded(file, store.index, tables.revision, tables.compacted), tables.compacted)
+    limits = (
         tables.quotas,
         int(applier.cluster.level),
         any(kind == rpc.NOSPACE for _, kind in applier.alarms),
         is_being_filled,
     )
+    essential = None
+    if applier.lessor.leases or applier.auth.users:
+        auth = (tables.auth_status, tables.users, tables.roles)
+        essential = _checksum(*keys, *auth, tables.lease_ids, *limits)
     return InitialData(
         revision=tables.revision,
         keys=store.index.count(b"\0", b"\0"),
@@ -78,5 +79,10 @@ def _describe(applier: Applier) -> InitialData:
         users=len(applier.auth.users),
         roles=len(applier.auth.roles),
         quotas=sum(key.startswith(QUOTA_KEY) for key in meta),
-        checksum=google_crc32c.value(json.dumps(compared).encode()),
+        checksum=_checksum(*keys, tables.auth, tables.leases, *limits),
+        essential_checksum=essential,
     )
+
+
+def _checksum(*values: int | None) -> int:
+    return int(google_crc32c.value(json.dumps(values).encode()))

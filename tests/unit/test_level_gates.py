@@ -22,7 +22,7 @@ import pykvd
 from pykvctl.commands import top
 from pykvctl.errors import CommandError
 from pykvd.cluster.archiver.archive_formats import timeline_of
-from pykvd.cluster.maintenance.table_checksums import TableChecksums, differing_parts
+from pykvd.cluster.maintenance.table_checksums import TableChecksums, TableComparison
 from pykvd.cluster.node import feature_level, publisher
 from pykvd.common.etcd.errors import Failure
 from pykvd.common.formats import NewerFormatError
@@ -347,10 +347,10 @@ def members_compare_their_leases_before_they_rise_from(level):
         return start.called
 
 
-@gate("differing_parts", outcomes={4: [], 5: ["leases"]})
+@gate("TableComparison.tables", outcomes={4: None, 5: True})
 def the_consistency_checks_report_other_leases(level):
-    own = TableChecksums(9, level, 1, -1, 0, auth=0, leases=0, quotas=0, rows=0)
-    return differing_parts(own, own._replace(leases=1), own)
+    own = TableChecksums(9, level, 1, -1, 0, auth=0, leases=0, quotas=0, rows=0, lease_ids=0)
+    return TableComparison(own, own._replace(lease_ids=1), own).tables().get("leases")
 
 
 @gate(

@@ -170,6 +170,14 @@ class Metrics:
                 for member, seconds in self._monitor.uncompared_seconds().items()
             ),
         )
+        yield gauges(
+            "pykvd_consistency_table_differs",
+            "Whether this member, as leader, found other users, roles, leases or quotas at a peer.",
+            (
+                (labels(To=f"{member:x}", table=table), int(differs))
+                for (member, table), differs in self._monitor.table_differences.verdicts().items()
+            ),
+        )
         yield gauge(
             "pykvd_scrub_last_pass_timestamp_seconds",
             "When this member last found its whole store to match its checksums.",

@@ -84,7 +84,9 @@ def is_another_cluster(own: MemberState, other: MemberState) -> bool:
 
 def began_with_other_data(own: MemberState, other: MemberState) -> bool:
     """Return whether `other` was meant to found this cluster too, but with a different store."""
-    if not (own.initial_data and other.initial_data) or own.initial_data == other.initial_data:
+    if not (own.initial_data and other.initial_data):
+        return False
+    if own.initial_data.matches(other.initial_data):
         return False
     if other.cluster_id == own.cluster_id:
         return True

@@ -32,11 +32,27 @@ class InitialData(NamedTuple):
     roles: int
     quotas: int
     checksum: int
+    """The checksum of the store, with the TTLs of its leases and the hashes of its passwords."""
+    essential_checksum: int | None = None
+    """The same without those, in which healthy members can differ.
+
+    It is None before release 0.13.0, and if there are neither leases nor users.
+    """
 
     @classmethod
     def from_fields(cls, fields: Mapping[str, int]) -> InitialData:
-        """Build the summary from its `_asdict` form. Raises KeyError, TypeError, ValueError."""
-        return cls(*(int(fields[name]) for name in cls._fields))
+        """Build the summary from its `to_fields` form. Raises TypeError, ValueError."""
+        return cls(**{name: int(fields[name]) for name in cls._fields if name in fields})
+
+    def to_fields(self) -> dict[str, int]:
+        """Return the summary as the fields of a JSON object."""
+        return {name: value for name, value in self._asdict().items() if value is not None}
+
+    def matches(self, other: InitialData) -> bool:
+        """Return whether two members began with stores that can form one cluster."""
+        if self.essential_checksum is None or other.essential_checksum is None:
+            return self._replace(essential_checksum=None) == other._replace(essential_checksum=None)
+        return self._replace(checksum=0) == other._replace(checksum=0)
 
     @property
     def is_empty(self) -> bool:

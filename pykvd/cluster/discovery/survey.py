@@ -160,7 +160,7 @@ def as_json(state: MemberState) -> dict[str, object]:
     return state._asdict() | {
         "members": members,
         "removed": sorted(state.removed),
-        "initial_data": state.initial_data and state.initial_data._asdict(),
+        "initial_data": state.initial_data and state.initial_data.to_fields(),
     }
 
 

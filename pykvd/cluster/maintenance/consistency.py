@@ -7,8 +7,11 @@ comparisons of whole hashes run according to `--corrupt-check-time`, `--compact-
 the feature gates.
 
 Members may also have begun with different data, under a release that did not compare those. So once
-a minute the leader compares users, roles, leases and quotas, and the history that members with
-different compactions share. A majority proves nothing then, and the alarm names no member.
+a minute the leader compares their revisions, and the history that members with different
+compactions share. A majority proves nothing then, and the alarm names no member.
+
+The same round compares users, roles, leases and quotas. A difference in those is reported, but
+raises no alarm: every key is still right, so it is no reason to stop all writes (ADR 8).
 """
 
 import asyncio
@@ -21,6 +24,7 @@ from pykvd.cluster.maintenance.checksums import (
     COMPACTION,
     DIGEST,
     HASH,
+    ONLY_WARNS,
     SHARED,
     SLICE,
     SLICE_RECORDS,
@@ -30,7 +34,8 @@ from pykvd.cluster.maintenance.checksums import (
     Reading,
 )
 from pykvd.cluster.maintenance.periodic import PeriodicTask
-from pykvd.cluster.maintenance.table_checksums import TableChecksums, differing_parts
+from pykvd.cluster.maintenance.table_checksums import TableChecksums, TableComparison
+from pykvd.cluster.maintenance.table_differences import TableDifferences
 from pykvd.cluster.node.local_member import LocalMember
 from pykvd.cluster.node.peers import Peers
 from pykvd.cluster.node.responder import IGNORED
@@ -129,6 +134,8 @@ class ConsistencyMonitor(PeriodicTask):
         # cannot be compared slice by slice. Their data were compared instead by a hash of the live
         # keys and the common history.
         self._hashed_instead: set[int] = set()
+        #: The tables in which other members differ from this one, while it leads.
+        self.table_differences = TableDifferences(local)
         #: The number of comparisons made, by kind (CHECKS) and outcome (OUTCOMES).
         self.outcomes: Counter[tuple[str, str]] = Counter()
         #: The number of passes in which all stored records were compared between the members.
@@ -151,6 +158,8 @@ class ConsistencyMonitor(PeriodicTask):
                 await compare()
             else:
                 self._skipped_since.clear()
+                self.table_differences.clear()
+                self._rounds_until_tables = 0
 
         if seconds > 0:
             self._every(seconds, run)
@@ -235,9 +244,10 @@ class ConsistencyMonitor(PeriodicTask):
         before = await self._own.tables(self._committer.reached)
         if before is None:
             return
-        responses = await self._ask(TABLES, {"index": before.applied_index}, CALL_TIMEOUT)
+        query = {"index": before.applied_index, ONLY_WARNS: True}
+        responses = await self._ask(TABLES, query, CALL_TIMEOUT)
         others = {
-            member: TableChecksums(*(fields[name] for name in TableChecksums._fields))
+            member: TableChecksums.from_fields(fields)
             for member, fields in responses.items()
             if fields
         }
@@ -256,16 +266,19 @@ class ConsistencyMonitor(PeriodicTask):
     async def _judge_tables(
         self, before: TableChecksums, others: Mapping[int, TableChecksums], after: TableChecksums
     ) -> None:
-        parts = {member: differing_parts(before, other, after) for member, other in others.items()}
-        # A different compaction revision alone is no corruption: the members may still have the
-        # same keys.
-        differing = sorted({name for names in parts.values() for name in names} - {"compacted"})
-        self.outcomes[TABLES, "different" if differing else "equal"] += 1
+        compared = {member: TableComparison(before, each, after) for member, each in others.items()}
+        tables = {member: each.tables() for member, each in compared.items()}
+        self.table_differences.update(tables)
+        revision_differs = any(each.revision_differs() for each in compared.values())
+        differs = revision_differs or any(any(each.values()) for each in tables.values())
+        self.outcomes[TABLES, "different" if differs else "equal"] += 1
         summaries = {self._local.member_id: after, **others}
-        if differing:
+        if revision_differs:
             checksums = {member: each._asdict() for member, each in summaries.items()}
-            self._accuse(UNKNOWN_MEMBER, TABLES, checksums, {"differing": differing})
-        elif any(parts.values()):
+            self._accuse(UNKNOWN_MEMBER, TABLES, checksums, {"differing": ["revision"]})
+        elif any(each.compaction_differs() for each in compared.values()):
+            # A different compaction revision alone is no corruption: the members may still have the
+            # same keys.
             await self._compare_shared(before, max(each.compacted for each in summaries.values()))
         else:
             self._hashed_instead = set()

@@ -1,14 +1,19 @@
 """Checksums of the replicated state beside the keys: users, roles, leases and quotas.
 
 Members of different releases compare these checksums, so their computation must never change.
+
+Healthy members can differ in two things. Each member of etcd 3.4 salts a password by itself, and
+before 0.13.0 each member raised a short lease to its own minimum TTL. So only the checksums without
+password hashes and TTLs prove a difference.
 """
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from typing import NamedTuple
 
 import google_crc32c
 
 from pykvd.common.levels import Level
+from pykvd.pb.auth_pb2 import User
 from pykvd.store.datadir.storage import APPLIED
 from pykvd.store.mvcc.backend.environment import Environment
 from pykvd.store.mvcc.integrity.running_crc import Digest
@@ -39,18 +44,46 @@ class TableChecksums(NamedTuple):
     origin: int
     """The revision at which the running checksum of the records began; 0 if it has not."""
     auth: int
-    """The checksum of users and roles. It includes the auth revision, so no value recurs."""
+    """The checksum of the auth revision, the roles, and the users with their password hashes."""
     leases: int
+    """The checksum of the leases with their TTLs."""
     quotas: int
     rows: int
     """How many rows were read."""
+    auth_status: int | None = None
+    """The checksum of the auth revision and whether auth is on. From here on, new in 0.13.0."""
+    users: int | None = None
+    """The checksum of the users without their password hashes."""
+    roles: int | None = None
+    lease_ids: int | None = None
+
+    @classmethod
+    def from_fields(cls, fields: Mapping[str, int]) -> "TableChecksums":
+        """Build the checksums from the `_asdict` form of a member of any release."""
+        return cls(**{name: fields[name] for name in cls._fields if name in fields})
+
+    def by_table(self) -> dict[str, int | None]:
+        """Return the checksums that prove a difference, or None if a release lacks them.
+
+        The keys are the names of the tables in metrics and logs.
+        """
+        return {
+            "auth": self.auth_status,
+            "users": self.users,
+            "roles": self.roles,
+            "leases": self.lease_ids,
+            "quotas": self.quotas,
+        }
 
 
 def read_table_checksums(file: Environment) -> TableChecksums:
     """Checksum a store's tables while no commit runs. Raises CorruptStoreError, lmdb.Error."""
     meta = dict(file.table(META_TABLE))
     compacted = int(meta.get(COMPACT_KEY, b"-1"))
-    auth = [*file.table(AUTH_TABLE), *file.table(USER_TABLE), *file.table(ROLE_TABLE)]
+    auth_status = file.table(AUTH_TABLE)
+    users = file.table(USER_TABLE)
+    roles = file.table(ROLE_TABLE)
+    auth = [*auth_status, *users, *roles]
     # Leave out each lease's remaining time: it is only a hint, which each member of an etcd keeps
     # for itself.
     leases = [(key, b"%d" % LeaseRow.decode(value).ttl) for key, value in file.table(LEASE_TABLE)]
@@ -65,7 +98,17 @@ def read_table_checksums(file: Environment) -> TableChecksums:
         leases=_checksum(leases),
         quotas=_checksum(quotas),
         rows=len(meta) + len(auth) + len(leases),
+        auth_status=_checksum(auth_status),
+        users=_checksum((key, _without_password(value)) for key, value in users),
+        roles=_checksum(roles),
+        lease_ids=_checksum((key, b"") for key, _ in leases),
     )
+
+
+def _without_password(row: bytes) -> bytes:
+    user = User.FromString(row)
+    user.ClearField("password")
+    return user.SerializeToString(deterministic=True)
 
 
 def _checksum(rows: Iterable[tuple[bytes, bytes]]) -> int:
@@ -75,30 +118,61 @@ def _checksum(rows: Iterable[tuple[bytes, bytes]]) -> int:
     return crc
 
 
-def differing_parts(
-    before: TableChecksums, other: TableChecksums, after: TableChecksums
-) -> list[str]:
-    """Return the names of the checksums in which another member's store certainly differs.
+class TableComparison(NamedTuple):
+    """The checksums of another member, between two readings of this member's own.
 
     Members commit at different entries of the log, so this member reads its file `before` and
     `after` the other member. A value that never recurs, and is the same in both, was the same at
     every entry between them. Any other value can be compared only at one and the same entry.
     """
-    if not before.applied_index <= other.applied_index <= after.applied_index:
-        return []
-    comparable = [
-        name for name in ("auth", "compacted") if getattr(before, name) == getattr(after, name)
-    ]
-    own = after if after.applied_index == other.applied_index else before
-    if own.applied_index == other.applied_index:
-        comparable.append("quotas")
-        # Compare leases only from feature level 5 on. Members of 0.6.0 may differ in leases without
-        # keys, and the rise to level 5 repairs that.
-        if own.level >= Level.V0_7:
-            comparable.append("leases")
-        # Compare the members' revisions only if their running checksums of all writes began at
-        # different revisions, or not at all. Otherwise those checksums find the difference too, and
-        # can name the member at fault.
-        if not own.origin or own.origin != other.origin:
-            comparable.append("revision")
-    return [name for name in comparable if getattr(own, name) != getattr(other, name)]
+
+    before: TableChecksums
+    other: TableChecksums
+    after: TableChecksums
+
+    def revision_differs(self) -> bool:
+        """Whether the members certainly reached different revisions by the same entries."""
+        own = self._at_same_entry()
+        # Running checksums of all writes that began at the same revision find this difference too,
+        # and can name the member at fault.
+        if own is None or (own.origin and own.origin == self.other.origin):
+            return False
+        return own.revision != self.other.revision
+
+    def compaction_differs(self) -> bool:
+        """Whether the members are certainly compacted to different revisions."""
+        is_steady = self._is_between() and self.before.compacted == self.after.compacted
+        return is_steady and self.before.compacted != self.other.compacted
+
+    def tables(self) -> dict[str, bool]:
+        """Return whether each table differs, by its name; leave out those that are undecided."""
+        before = self.before.by_table()
+        after = self.after.by_table()
+        other = self.other.by_table()
+        own = self._at_same_entry()
+        comparable = []
+        # Each change of a user or a role raises the auth revision, so `auth_status` never recurs.
+        if self._is_between() and before["auth"] == after["auth"]:
+            comparable += ["auth", "users", "roles"]
+        if own is not None:
+            comparable.append("quotas")
+            # Compare leases only from feature level 5 on. Members of 0.6.0 may differ in leases
+            # without keys, and the rise to level 5 repairs that.
+            if own.level >= Level.V0_7:
+                comparable.append("leases")
+        expected = before if own is None else own.by_table()
+        differs = {}
+        for table, checksum in other.items():
+            if checksum is not None and table in comparable:
+                differs[table] = checksum != expected[table]
+            elif checksum in (before[table], after[table]):
+                differs[table] = False
+        return differs
+
+    def _is_between(self) -> bool:
+        return self.before.applied_index <= self.other.applied_index <= self.after.applied_index
+
+    def _at_same_entry(self) -> TableChecksums | None:
+        """Return this member's checksums as of the other member's entry, if it has read those."""
+        readings = (self.after, self.before)
+        return next((e for e in readings if e.applied_index == self.other.applied_index), None)

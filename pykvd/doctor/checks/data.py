@@ -50,6 +50,13 @@ RETENTION = "`--auto-compaction-retention` keeps history from filling the store"
 #: the doctor does not count them as space that defragmenting would free.
 ALWAYS_FREE = 64 << 10
 REPLACE = "replace the member that `pykvctl alarm list` names (its log has the commands)"
+#: The command that shows a member's own table, by the table's name in the metrics.
+LISTINGS = {
+    "users": "user list",
+    "roles": "role list",
+    "leases": "lease list",
+    "quotas": "quota list",
+}
 CHOOSE = (
     "the members hold different data, and the alarm blames none. Save a snapshot of each member, "
     "compare them with `pykvctl snapshot status`, and restore all members from the right one"
@@ -215,7 +222,7 @@ def compaction(facts: Facts) -> Iterator[Finding]:
 
 
 def integrity(facts: Facts) -> Iterator[Finding]:
-    """Report corrupt members, members whose data the leader cannot compare, and overdue checks."""
+    """Report corrupt members, members that differ or cannot be compared, and overdue checks."""
     for each in facts.members:
         if each.metrics.value("pykvd_store_corrupt"):
             advice = "check its disk; its log has the commands that replace or restore it"
@@ -224,6 +231,7 @@ def integrity(facts: Facts) -> Iterator[Finding]:
             text = f"{each.name} has not checked its whole store for {span(age)}"
             yield Finding(Severity.WARNING, text, "check its disk, and read its log")
         yield from _uncompared(facts, each)
+        yield from _differing_tables(facts, each)
     metric = "pykvd_consistency_last_pass_timestamp_seconds"
     # Only a leader compares the members. A member that was not examined may have led and done so,
     # so the comparison counts as overdue only if all members were examined.
@@ -245,6 +253,23 @@ def _uncompared(facts: Facts, member: MemberFacts) -> Iterator[Finding]:
             "members, which then compare the history that they share"
         )
         yield Finding(severity, text, advice)
+
+
+def _differing_tables(facts: Facts, leader: MemberFacts) -> Iterator[Finding]:
+    """Report each table in which the leader has found other members to differ from itself."""
+    differing: dict[str, set[str]] = defaultdict(set)
+    for labels, differs in leader.metrics.each("pykvd_consistency_table_differs"):
+        if differs:
+            differing[labels.get("table", "")].add(labels.get("To", ""))
+    for table, ids in differing.items():
+        others = names([each for each in facts.members if each.id in ids]) or ", ".join(sorted(ids))
+        text = f'the table "{table}" differs between {leader.name} and {others}'
+        listing = LISTINGS.get(table, "auth status")
+        advice = (
+            f"writes go on, but these members may answer differently. Compare `pykvctl {listing}` "
+            "at each endpoint, and replace the wrong members one at a time"
+        )
+        yield Finding(Severity.CRITICAL, text, advice)
 
 
 def _overdue(facts: Facts, members: list[MemberFacts], metric: str) -> float:

@@ -10,6 +10,7 @@ import pykvd
 from pykvd.client import EtcdError
 from tests.harness import ETCD, PYKVD, running, wait_until
 from tests.harness.damage import change_in_place, store_file
+from tests.harness.table_changes import grant_root
 from tests.integration.cluster.cluster import clustered
 from tests.integration.cluster.values import SECRET, write
 from tests.integration.doctor.visits import Doctor
@@ -116,6 +117,36 @@ async def test_doctor_reports_that_compaction_never_ran_and_its_advice_fixes_it(
         finding = await asyncio.to_thread(doctor.finds, "compaction", "no compaction yet")
         await asyncio.to_thread(doctor.follow, finding)
         await asyncio.to_thread(doctor.is_content, "compaction")
+
+
+def test_doctor_and_log_name_the_table_and_the_members_that_differ_while_writes_go_on():
+    with clustered() as cluster:
+        odd = cluster["n3"]
+        odd.flags += ("--leader-priority=0",)
+        cluster.start()
+        with pykvd.Client(odd.endpoint, timeout=60) as client:
+            client.auth.add_user("bob", "password")
+        for member in cluster:
+            member.stop()
+        grant_root(odd.data)
+        cluster.start()
+        doctor = Doctor(cluster["n1"])
+        finding = doctor.finds("integrity", 'the table "users" differs between n[12] and n3$')
+        assert finding["severity"] == "critical"
+        doctor.follow(finding)
+        lines = (line for member in cluster for line in member.log() if "table" in line)
+        assert ("users", "n3") in {(line["table"], line["remote-peer-name"]) for line in lines}
+        doctor.run("put key value")
+
+        odd_id = odd.id
+        odd.kill()
+        doctor.run(f"member remove {odd_id:x}")
+        doctor.run(f"member add n3 --peer-urls={odd.peer_url}")
+        odd.wipe()
+        odd.state = "existing"
+        odd.flags = cluster.flags
+        odd.start()
+        doctor.is_content("integrity")
 
 
 @pytest.mark.long

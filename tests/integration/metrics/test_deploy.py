@@ -74,6 +74,7 @@ BY_DOCTOR = {
     "pykvd_backup_store_behind",
     "pykvd_cluster_info",
     "pykvd_cluster_voters",
+    "pykvd_consistency_table_differs",
     "pykvd_consistency_uncompared_seconds",
     "pykvd_feature_level",
     "pykvd_feature_level_held",

@@ -15,6 +15,7 @@ from tests.harness.server import ServerError
 from tests.integration.cluster.cluster import clustered
 from tests.integration.docs.samples import ROOT
 from tests.integration.migration.answers import ctl
+from tests.integration.migration.etcd_cluster import etcd_cluster
 from tests.integration.migration.load import revision_of, visible
 from tests.integration.migration.moving import TTL, Move, moving
 from tests.integration.migration.restoring import etcdutl
@@ -146,6 +147,26 @@ def test_members_converted_separately_from_one_etcd_directory_form_a_cluster(
             with Client(member.endpoint, timeout=60) as client:
                 assert visible(client, revision) == expected
                 assert client.auth.users() == ["ann"]
+
+
+def test_members_converted_each_from_its_own_etcd_directory_form_a_cluster(tmp_path: Path) -> None:
+    """Each member of etcd 3.4 has another hash of the same password."""
+    with etcd_cluster(tmp_path, ["--bcrypt-cost=4"]) as etcd:
+        etcd.leader().client.auth.add_user("ann", "secret")
+        etcd.settle()
+    with clustered() as cluster:
+        for member, source in zip(cluster, etcd.members, strict=True):
+            ctl(
+                *("snapshot", "restore", f"--from-data-dir={source.data}"),
+                *(f"--data-dir={member.data}", f"--name={member.name}"),
+                f"--initial-advertise-peer-urls={member.peer_url}",
+                f"--initial-cluster={cluster.initial_cluster()}",
+            )
+        cluster.start()
+        for member in cluster:
+            with Client(member.endpoint, timeout=60) as client:
+                assert client.auth.users() == ["ann"]
+                client.put(member.name, "value")
 
 
 def test_starting_pykvd_with_etcds_old_wal_dir_or_an_empty_wal_dir_fails_with_advice(

@@ -1,5 +1,6 @@
 """Members that began under another release, or that another release has restored (ADR 9)."""
 
+import json
 import subprocess
 
 import pytest
@@ -74,6 +75,31 @@ def test_members_that_two_releases_restored_from_one_backup_form_a_cluster(backu
         cluster.start()
         with pykvd.Client(first.endpoint, timeout=30) as client:
             assert len(client.range("key", prefix=True)) == 7
+
+
+@pytest.mark.parametrize("start", ["other leases", "other users"])
+def test_a_member_of_0_12_0_finds_its_own_checksum_at_members_restored_from_the_same_snapshot(
+    backups, start, tmp_path
+):
+    """Each member also starts under the other release, with the file that its first one wrote."""
+    old = released("0.12.0", tmp_path)
+    with clustered() as cluster:
+        first, second, late = cluster
+        restore_by(old, ["snapshot", "restore", backups.home / start], first)
+        restore(backups, start, second)
+        restore(backups, start, late)
+        first.kind = old
+        for member in (first, second):
+            member.spawn()
+        for member in (first, second):
+            member.wait_ready()
+        files = [(each.data / "member" / "initial-data").read_text() for each in (first, second)]
+        assert json.loads(files[0]).items() < json.loads(files[1]).items()
+        first.stop()
+        second.stop()
+        first.kind, second.kind = second.kind, first.kind
+        cluster.start()
+        cluster.wait_equal()
 
 
 def test_empty_members_keep_the_old_initial_data_checksum_so_a_late_member_can_join():

@@ -135,6 +135,11 @@ SICK = {
     ),
     "warning durability no syncs on n2": member(2, "pykvd_unsafe_no_fsync 1"),
     "critical integrity n2 has corrupt data": member(2, "pykvd_store_corrupt 1"),
+    'critical integrity the table "leases" differs between n1 and n3': member(
+        1,
+        'pykvd_consistency_table_differs{To="2",table="leases"} 0\n'
+        'pykvd_consistency_table_differs{To="3",table="leases"} 1',
+    ),
     "warning integrity n2 has not checked its whole store for 1h": member(
         2, f"pykvd_scrub_last_pass_timestamp_seconds {NOW - 3601}"
     ),
