@@ -24,9 +24,10 @@ The contract, the same for all:
   belong to one event loop. Closing twice is allowed; what is open when a transport closes ends as
   CANCELLED, and what is started later fails as CANCELLED and not `sent`.
 
-A transport may also have a method `reconnect()`, which does not wait. Later calls then use a new
-connection, and do not wait for a dial that has begun; open calls go on. The client calls it when
-renewals fail, because a load balancer may give a new connection to another member.
+A transport may also have a method `reconnect()`, which does not wait. The next call then dials a
+new connection. The old one takes calls until the new one has answered, and stays if the dial fails;
+open calls go on. The client calls it when renewals fail, because a load balancer may give a new
+connection to another member. An attribute of that name that is not callable is ignored.
 
 A client with a custom transport is `Client(transport=...)` or `AsyncClient(transport=...)`; it
 closes the transport when it is closed. Its writes have an identity only if the transport has the

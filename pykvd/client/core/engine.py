@@ -9,6 +9,7 @@ from __future__ import annotations
 import contextlib
 import math
 import threading
+from collections import deque
 from typing import TYPE_CHECKING, Any, Final
 
 from pykvd.client import errors
@@ -97,6 +98,8 @@ class Engine(PerProcess):
         self._sync_due = self.clock() if sync_interval is not None else math.inf
         self.seen = SeenRevisions()
         self.deleted_ranges = DeletedRanges()
+        self.renewal_durations: deque[float] = deque(maxlen=4)
+        """The seconds that the latest successful attempts to renew leases took."""
         # The two caches below serve all namespaces of the client, so the keys and names in them
         # include their namespace's prefix.
         self.warned: Recent[tuple[str, bytes], bool] = Recent(1024)

@@ -15,12 +15,7 @@ from pykvd.client.core.steps import REQUIRE_LEADER, Detach, Pause, mapped
 from pykvd.client.inputs import arguments
 from pykvd.client.runtime.log import logger
 from pykvd.client.services.cancellation import UNDO_TIMEOUT, finished
-from pykvd.client.services.renewal_attempts import (
-    RENEWAL_MAX,
-    RENEWALS,
-    RenewalAttempts,
-    attempt_timeout,
-)
+from pykvd.client.services.renewal_attempts import RENEWAL_MAX, RENEWALS, RenewalAttempts
 from pykvd.client.transport import CallError
 from pykvd.client.values import LeaseInfo
 from pykvd.common import platforms
@@ -199,23 +194,35 @@ def keep_alive(
 
     def on_response(response: rpc.LeaseKeepAliveResponse, _sent: float) -> None:
         responses.append(response)
+        attempts.end()  # wakes the caller if it waits for a later attempt
 
     def attempt(endpoint: str, metadata: Metadata) -> Plan[rpc.LeaseKeepAliveResponse]:
+        if responses:
+            return responses[0]
         now = engine.clock()
         # Use short timeouts only before the lease's expiry, while a quick retry can still save it.
         # If it is still alive after that, the cluster was unable to expire it, so there is no
         # hurry.
-        seconds = attempt_timeout(expires - now, ttl) if now < expires else RENEWAL_MAX
+        seconds = attempts.timeout(expires - now, ttl) if now < expires else RENEWAL_MAX
         until = min(call.until, now + seconds)
         try:
             yield from attempts.attempt(endpoint, metadata, [lease_id], on_response, until)
+        # A failure does not count if the response to an earlier attempt has arrived meanwhile.
         except TimeoutError:
-            # A timeout is no failure if the response to an earlier attempt has arrived meanwhile.
             if not responses:
                 raise CallError(Code.DEADLINE_EXCEEDED, DEADLINE) from None
+        except CallError:
+            if not responses:
+                raise
         return responses[0]
 
-    return engine.as_request(methods.KEEP_ALIVE, call.run(attempt))
+    def renew() -> Plan[rpc.LeaseKeepAliveResponse]:
+        try:
+            return (yield from call.run(attempt))
+        finally:
+            attempts.end()
+
+    return engine.as_request(methods.KEEP_ALIVE, renew())
 
 
 class Renewal:
@@ -356,16 +363,8 @@ class Keeper:
 
     def _timeout(self, renewals: list[Renewal]) -> float:
         """Return the timeout of a renewal attempt that all these leases have to wait for."""
-        now = self._engine.clock()
         first = min(renewals, key=lambda renewal: renewal.expires)
-        left = first.expires - now
-        seconds = attempt_timeout(left, first.ttl)
-        if self._attempts.failures:
-            return seconds
-        # The first attempt at a renewal is cancelled at its timeout, which on a slow network would
-        # always come before the response. So extend the timeout to twice the recent round-trip
-        # time, within half of the lease's remaining time.
-        return max(seconds, min(2 * self._attempts.recent_duration, left / 2))
+        return self._attempts.timeout(first.expires - self._engine.clock(), first.ttl)
 
     def _renew(self, due: Iterable[Renewal], metadata: Metadata, deadline: float) -> Plan[None]:
         engine = self._engine

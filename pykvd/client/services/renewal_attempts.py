@@ -1,11 +1,11 @@
 """Times the attempts to renew a lease, and retries them if a member does not respond.
 
 Times are in seconds. A lease has a few seconds left when it is due, and behind a load balancer each
-attempt may meet the same hung member. So attempts follow each other quickly. But the member may
-just be slow, so a retry is not cancelled when the next one begins: whichever gets a response first
-renews the lease.
+attempt may meet the same hung member. So attempts follow each other quickly. But the member or the
+link may just be slow, so an attempt is not cancelled when the next one begins: whichever gets a
+response first renews the lease.
 
-Retries also leave their connection, because a gateway or load balancer ties it to one member.
+Retries also ask for a new connection, because a gateway or load balancer ties it to one member.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 
     from pykvd.client.core.engine import Engine
     from pykvd.client.core.steps import Plan
-    from pykvd.client.transport import Metadata
+    from pykvd.client.transport import AsyncStream, Metadata, Stream
 
     #: A callback that gets each renewal's response, and the time at which its request was sent.
     OnResponse = Callable[[rpc.LeaseKeepAliveResponse, float], None]
@@ -39,15 +39,9 @@ RENEWAL_MAX: Final = 5.0
 PROXY_TICK: Final = 0.6
 """etcd's grpc-proxy passes renewals on twice a second, and drops those whose stream has ended."""
 RETRY_LIFETIME: Final = 7.0
-"""How long a retry waits for its responses; servers give up after that time too."""
+"""How long an attempt waits for its responses; servers give up after that time too."""
 RECONNECT_PAUSE: Final = 0.5
 """The least time between two new connections: in an election, all clients fail again and again."""
-
-
-def attempt_timeout(left: float, ttl: float) -> float:
-    """The timeout of one attempt to renew a lease that expires in `left` seconds."""
-    shortest = min(PROXY_TICK, ttl / RENEWALS, max(left, RENEWAL_MIN))
-    return min(max(left / RENEWAL_SHARE, shortest), RENEWAL_MAX)
 
 
 class RenewalAttempts:
@@ -55,11 +49,29 @@ class RenewalAttempts:
 
     def __init__(self, engine: Engine) -> None:
         self._engine = engine
-        self.failures = 0
+        self._failures = 0
         """How many attempts in a row a member has failed."""
-        self.recent_duration = 0.0
-        """How long the slowest of the recent successful attempts took."""
         self._reconnected_at = -math.inf
+        self._streams: dict[int, Stream | AsyncStream] = {}
+        """The streams of the attempts that wait, by `id`: a custom stream may have no hash."""
+        self._has_ended = False
+
+    def timeout(self, left: float, ttl: float) -> float:
+        """How long to wait for an attempt before a retry, if the lease has `left` seconds."""
+        shortest = min(PROXY_TICK, ttl / RENEWALS, max(left, RENEWAL_MIN))
+        seconds = min(max(left / RENEWAL_SHARE, shortest), RENEWAL_MAX)
+        if self._failures:
+            return seconds
+        # On a slow link every renewal would be retried, and ask for a new connection. So give the
+        # first attempt twice the time of recent renewals, within half of the lease's time.
+        usual = max(self._engine.renewal_durations.copy(), default=0.0)
+        return max(seconds, min(2 * usual, left / 2))
+
+    def end(self) -> None:
+        """Cancel all attempts."""
+        self._has_ended = True
+        for stream in list(self._streams.values()):
+            stream.close()
 
     def attempt(
         self,
@@ -74,23 +86,17 @@ class RenewalAttempts:
         After a TimeoutError `on_response` may still be called, from another thread or task.
         """
         path = methods.KEEP_ALIVE.path
-        is_retry = self.failures > 0
+        is_retry = self._failures > 0
+        until = max(deadline, self._engine.clock() + RETRY_LIFETIME)
+        opening = Open(endpoint, path, until, metadata, self._should_reconnect())
         try:
-            if is_retry:
-                until = max(deadline, self._engine.clock() + RETRY_LIFETIME)
-                opening = Open(endpoint, path, until, metadata, self._should_reconnect())
-                yield Finish(self._exchange(opening, lease_ids, on_response), deadline)
-            # Run the first attempt at a renewal, the usual case, directly. Only a retry needs its
-            # own thread or task, because it keeps waiting for its response after the deadline.
-            else:
-                opening = Open(endpoint, path, deadline, metadata)
-                yield from self._exchange(opening, lease_ids, on_response)
+            yield Finish(self._exchange(opening, lease_ids, on_response), deadline)
         except (CallError, TimeoutError) as failure:
             if isinstance(failure, CallError) and not retry.blames_member(failure):
-                self.failures = 0
-            # Do not count a retry's failure if an earlier retry has succeeded meanwhile.
-            elif self.failures or not is_retry:
-                self.failures += 1
+                self._failures = 0
+            # Do not count a retry's failure if an earlier attempt has succeeded meanwhile.
+            elif self._failures or not is_retry:
+                self._failures += 1
             raise
 
     def _should_reconnect(self) -> bool:
@@ -99,7 +105,7 @@ class RenewalAttempts:
         Another endpoint is the cheaper remedy, so each endpoint gets an attempt first.
         """
         now = self._engine.clock()
-        if self.failures < len(self._engine.pool) or now < self._reconnected_at + RECONNECT_PAUSE:
+        if self._failures < len(self._engine.pool) or now < self._reconnected_at + RECONNECT_PAUSE:
             return False
         self._reconnected_at = now
         return True
@@ -112,6 +118,9 @@ class RenewalAttempts:
         waiting = set(lease_ids)
         stream = yield opening
         try:
+            self._streams[id(stream)] = stream
+            if self._has_ended:
+                return
             sent = clock()
             for lease_id in lease_ids:
                 # Do not half-close the stream after the last renewal: etcd's grpc-proxy would end
@@ -126,6 +135,7 @@ class RenewalAttempts:
                     waiting.remove(response.ID)
                     on_response(response, sent)
         finally:
+            self._streams.pop(id(stream), None)
             stream.close()
-        self.failures = 0
-        self.recent_duration = max(clock() - began, 0.75 * self.recent_duration)
+        self._failures = 0
+        self._engine.renewal_durations.append(clock() - began)

@@ -20,6 +20,7 @@ from pykvd.client.wire.limits import (
 )
 from pykvd.client.wire.reasons import dial_failure, reason
 from pykvd.common import clocks
+from pykvd.common.platforms import TIMER_SLACK_S
 from pykvd.common.sockets import dialling
 from pykvd.common.sockets.resolving import forward
 from pykvd.common.status import DEADLINE, Code
@@ -50,6 +51,8 @@ class AsyncioTransport:
         self._times = times or Times()
         self._limits = limits
         self._connection: ClientDriver | None = None
+        self._outdated: ClientDriver | None = None
+        """The connection that the next call tries to replace."""
         self._connections: set[ClientDriver] = set()
         """All open connections, also those that take no new calls but still have some running."""
         self._dialling: asyncio.Future[ClientDriver] | None = None
@@ -61,8 +64,8 @@ class AsyncioTransport:
     async def unary(self, path: str, request: bytes, deadline: float, metadata: Metadata) -> bytes:
         """Make a unary call and return the reply; see `transport.AsyncTransport`."""
         connection = self._connection
-        if connection is None or connection.lost:
-            connection = await self._dial(deadline)
+        if connection is None or connection is self._outdated or not connection.is_trusted:
+            connection = await self._replace(deadline)
         call = connection.start(path, metadata, timeout_text(deadline - clocks.monotonic()))
         connection.send(call, request, last=True)
         started = clocks.monotonic()
@@ -85,8 +88,8 @@ class AsyncioTransport:
     async def stream(self, path: str, deadline: float, metadata: Metadata) -> AsyncioStream:
         """Open a stream; see `pykvd.client.transport.AsyncTransport`."""
         connection = self._connection
-        if connection is None or connection.lost:
-            connection = await self._dial(deadline)
+        if connection is None or connection is self._outdated or not connection.is_trusted:
+            connection = await self._replace(deadline)
         call = connection.start(path, metadata)
         try:
             while not call.opened and call.code is None:
@@ -100,10 +103,15 @@ class AsyncioTransport:
         return AsyncioStream(connection, call)
 
     def reconnect(self) -> None:
-        """Let later calls use a new connection, while open calls finish on the old one."""
+        """Let the next call dial; the old connection serves until the new one has answered."""
+        connection = self._connection
+        if connection is not None and not connection.lost:
+            # While the old connection answers, one dial at a time is enough.
+            if self._dialling in self._dials and not connection.is_probed:
+                return
+            connection.probe()
         self._dialling = None
-        if self._connection is not None:
-            self._connection.retire(REPLACED)
+        self._outdated = connection
 
     def is_receiving(self, since: float) -> bool:
         """Whether parts of a large message have arrived since that time."""
@@ -117,6 +125,22 @@ class AsyncioTransport:
         for connection in list(self._connections):
             connection.abort(CLOSED)
             await asyncio.wait([connection.gone])
+
+    async def _replace(self, deadline: float) -> ClientDriver:
+        """Return a new connection, or the old one if the dial fails; raises CallError."""
+        self._outdated = None
+        try:
+            return await self._dial(deadline)
+        except CallError:
+            old = self._connection
+            if old is None or old.lost:
+                raise
+            if not old.is_trusted:
+                old.probe()
+                raise
+            if clocks.monotonic() >= deadline - TIMER_SLACK_S:
+                raise
+            return old
 
     async def _dial(self, deadline: float) -> ClientDriver:
         """Dial one new connection for all calls that wait for one; raises CallError."""
@@ -152,7 +176,10 @@ class AsyncioTransport:
             # dial below fails, the next one would double the ping interval again.
             self._connection = None
             self._times = with_fewer_pings(self._times, self._endpoint.text)
+        old = self._connection
         connection = await dial(self._endpoint, self._tls, self._times, self._limits)
+        if old is not None:
+            old.retire(REPLACED)
         self._connections.add(connection)
         connection.gone.add_done_callback(lambda _: self._connections.discard(connection))
         if self._connection is None or self._connection.lost:

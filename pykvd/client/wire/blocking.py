@@ -10,6 +10,7 @@ from pykvd.client.wire.limits import CLOSED, READ_BYTES, REPLACED, Times, with_f
 from pykvd.client.wire.reasons import dial_failure
 from pykvd.client.wire.shared import Connection, opened, over
 from pykvd.common import clocks
+from pykvd.common.platforms import TIMER_SLACK_S
 from pykvd.common.sockets.racing import race
 from pykvd.common.sockets.resolving import forward
 from pykvd.common.sockets.unix_sockets import connect_unix
@@ -34,6 +35,8 @@ class BlockingTransport:
         self._tls = tls
         self._times = times or Times()
         self._connection: Connection | None = None
+        self._outdated: Connection | None = None
+        """The connection that the next call tries to replace."""
         self._draining: list[Connection] = []
         """Connections that take no new calls, but may still have some running."""
         self._dialling = threading.Lock()
@@ -75,10 +78,15 @@ class BlockingTransport:
         return BlockingStream(connection, call)
 
     def reconnect(self) -> None:
-        """Let later calls use a new connection, while open calls finish on the old one."""
+        """Let the next call dial; the old connection serves until the new one has answered."""
+        connection = self._connection
+        if connection is not None and connection.usable:
+            # While the old connection answers, one dial at a time is enough.
+            if self._dialling.locked() and not connection.is_probed:
+                return
+            connection.probe()
         self._dialling = threading.Lock()
-        if connection := self._connection:
-            connection.retire(REPLACED)
+        self._outdated = connection
 
     def close(self) -> None:
         """End all calls and close the socket."""
@@ -99,8 +107,10 @@ class BlockingTransport:
     def _ready(self, deadline: float) -> Connection:
         """Return a usable connection, dialling one if necessary; raises CallError."""
         connection = self._connection
-        if connection is not None and connection.usable:
+        outdated = self._outdated
+        if connection is not None and connection is not outdated and connection.is_trusted:
             return connection
+        self._outdated = None
         left = min(max(0.0, deadline - clocks.monotonic()), threading.TIMEOUT_MAX)
         dialling = self._dialling
         taken: list[bool] = []
@@ -113,18 +123,31 @@ class BlockingTransport:
             if self._closed:
                 raise CallError(Code.CANCELLED, CLOSED, sent=False)
             connection = self._connection
-            if connection is None or not connection.usable:
+            if connection is None or connection is outdated or not connection.is_trusted:
                 self._set_aside_lost()
-                connection = self._adopt(self._connect(deadline))
+                connection = self._adopt(self._connect(deadline), connection)
             if self._closed:  # closed while dialling
                 connection.close(CLOSED)
             return connection
         except OSError as error:  # also TimeoutError and ssl.SSLError
+            if kept := self._fall_back(deadline):
+                return kept
             secure = self._tls is not None
             raise dial_failure(error, self._endpoint, deadline, secure=secure) from None
         finally:
             if taken:
                 dialling.release()
+
+    def _fall_back(self, deadline: float) -> Connection | None:
+        """The old connection after a failed dial, if a call can still use it."""
+        old = self._connection
+        if old is None:
+            return None
+        if old.is_trusted:
+            return old if clocks.monotonic() < deadline - TIMER_SLACK_S else None
+        if old.usable:
+            old.probe()
+        return None
 
     def _set_aside_lost(self) -> None:
         with self._replacing:
@@ -135,8 +158,10 @@ class BlockingTransport:
                 if lost.pinged_too_often:
                     self._times = with_fewer_pings(self._times, self._endpoint.text)
 
-    def _adopt(self, new: Connection) -> Connection:
-        """The connection to use from now on: the new one, unless another dial was faster."""
+    def _adopt(self, new: Connection, old: Connection | None) -> Connection:
+        """The connection to use instead of `old`: the new one, unless another dial was faster."""
+        if old is not None:
+            old.retire(REPLACED)
         self._set_aside_lost()
         with self._replacing:
             if self._connection is None:

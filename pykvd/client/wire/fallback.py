@@ -7,14 +7,12 @@ import threading
 from collections.abc import Callable
 
 from pykvd.client.transport import CallError, Metadata, Stream, Transport
-from pykvd.client.wire.limits import CLOSED
+from pykvd.client.wire.limits import CLOSED, NO_RESPONSE
 from pykvd.client.wire.reconnecting import reconnect
 from pykvd.common import clocks
 from pykvd.common.etcd.methods import HEALTH_CHECK
 from pykvd.common.platforms import TIMER_SLACK_S
 from pykvd.common.status import DEADLINE, Code
-
-_NO_RESPONSE = (Code.UNAVAILABLE, Code.DEADLINE_EXCEEDED, Code.CANCELLED)
 
 
 class FallbackTransport:
@@ -50,7 +48,7 @@ class FallbackTransport:
         try:
             return route.unary(path, request, deadline, metadata)
         except CallError as failure:
-            if failure.code in _NO_RESPONSE:
+            if failure.code in NO_RESPONSE:
                 self._chosen = None
             raise
 
@@ -148,5 +146,5 @@ def _probe(route: Transport, deadline: float) -> None:
     try:
         route.unary(HEALTH_CHECK, b"", deadline, ())
     except CallError as failure:
-        if failure.code in _NO_RESPONSE:
+        if failure.code in NO_RESPONSE:
             raise

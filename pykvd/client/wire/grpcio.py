@@ -13,11 +13,12 @@ from pykvd.client.runtime.threads import in_greenlet, under_eventlet
 from pykvd.client.transport import CallError, Metadata
 from pykvd.client.wire.carrying import ours
 from pykvd.client.wire.endpoint import Endpoint
-from pykvd.client.wire.limits import CLOSED, Times
+from pykvd.client.wire.limits import CLOSED, NO_RESPONSE, Times
 from pykvd.client.wire.tls import TLS
 from pykvd.common import clocks
 from pykvd.common.caller_warnings import warn_caller
 from pykvd.common.certificates.pem import read_file
+from pykvd.common.etcd.methods import HEALTH_CHECK
 from pykvd.common.status import CANNOT_CONNECT, DEADLINE, Code
 
 #: How many messages a stream's reader thread may read ahead of the caller.
@@ -63,11 +64,17 @@ class GrpcioTransport:
             raise ValueError("tls: grpcio can neither skip verification nor decrypt a key")
         self._endpoint = endpoint
         self._tls = tls
-        self._options = _options(times or Times(), tls, proxy)
+        times = times or Times()
+        self._dial_s = clocks.in_seconds(times.dial)
+        self._options = _options(times, tls, proxy)
         self._lock = threading.Lock()
         self._closed = False
         self._files = self._read_files()
         self._channel = self._open()
+        self._is_outdated = False
+        """Whether the next call tries to replace the channel."""
+        self._candidates: set[grpc.Channel] = set()
+        """The new channels that have not answered yet."""
         self._draining: dict[grpc.Channel, float] = {}
         """The channels that `reconnect` has replaced, and when."""
 
@@ -76,6 +83,8 @@ class GrpcioTransport:
 
     def unary(self, path: str, request: bytes, deadline: float, metadata: Metadata) -> bytes:
         """Make a unary call and return the reply; see `pykvd.client.transport.Transport`."""
+        if self._is_outdated:
+            self._replace(deadline)
         left = None if deadline == math.inf else deadline - clocks.monotonic()
         if left is not None and left <= 0:  # grpcio would still try for a moment
             raise CallError(Code.DEADLINE_EXCEEDED, DEADLINE, sent=False)
@@ -91,7 +100,7 @@ class GrpcioTransport:
             raise CallError(Code.INTERNAL, "no reply")
         return response
 
-    def stream(self, path: str, deadline: float, metadata: Metadata) -> "GrpcioStream":  # noqa: ARG002
+    def stream(self, path: str, deadline: float, metadata: Metadata) -> "GrpcioStream":
         """Open a stream; a server that cannot be reached fails the first `receive`."""
         # In a greenlet, grpcio's streams hang unless its gevent support was set up.
         if in_greenlet() and "grpc.experimental.gevent" not in sys.modules:
@@ -102,30 +111,56 @@ class GrpcioTransport:
             # it.
             warn_caller(text, may_raise=False)
             raise CallError(Code.UNAVAILABLE, text, sent=False)
+        if self._is_outdated:
+            self._replace(deadline)
         try:
             return GrpcioStream(self._failure, self._channel.stream_stream(path), metadata)
         except ValueError:
             raise CallError(Code.CANCELLED, CLOSED, sent=False) from None
 
     def reconnect(self) -> None:
-        """Let later calls use a new connection; open calls get at least 30 seconds to end."""
-        with self._lock:
-            if self._closed:
-                return
-            now = clocks.monotonic()
-            for channel, since in list(self._draining.items()):
-                if now > since + DRAIN_S:
-                    del self._draining[channel]
-                    _close(channel)
-            self._draining[self._channel] = now
-            self._channel = self._open()
+        """Let the next call dial; the old connection serves until the new one has answered.
+
+        Open calls then get at least 30 seconds to end.
+        """
+        self._is_outdated = True
 
     def close(self) -> None:
         """End all calls."""
         with self._lock:
             self._closed = True
-            for channel in (self._channel, *self._draining):
+            for channel in (self._channel, *self._candidates, *self._draining):
                 _close(channel)
+
+    def _replace(self, deadline: float) -> None:
+        """Open a new channel, and use it from now on if a server answers there."""
+        with self._lock:
+            self._is_outdated = False
+            if self._closed:
+                return
+            old = self._channel
+            new = self._open()
+            self._candidates.add(new)
+        has_answered = False
+        try:
+            has_answered = _answers(new, min(self._dial_s, deadline - clocks.monotonic()))
+        finally:
+            with self._lock:
+                self._candidates.remove(new)
+                if has_answered and self._channel is old and not self._closed:
+                    self._drain(old)
+                    self._channel = new
+                else:
+                    _close(new)
+
+    def _drain(self, old: grpc.Channel) -> None:
+        """Set a channel aside for its open calls, and close those that have had their time."""
+        now = clocks.monotonic()
+        for channel, since in list(self._draining.items()):
+            if now > since + DRAIN_S:
+                del self._draining[channel]
+                _close(channel)
+        self._draining[old] = now
 
     def _failure(self, error: grpc.RpcError) -> CallError:
         assert isinstance(error, grpc.Call)
@@ -193,6 +228,17 @@ def _options(times: Times, tls: TLS | None, proxy: str) -> list[tuple[str, int |
 
 def _ms(duration: clocks.Duration) -> int:
     return int(min(max(clocks.in_seconds(duration) * 1000, 1), 2**31 - 1))
+
+
+def _answers(channel: grpc.Channel, seconds: float) -> bool:
+    """Whether a server responds on the channel in that time; a refusal is a response too."""
+    try:
+        channel.unary_unary(HEALTH_CHECK)(b"", timeout=seconds)
+    except grpc.RpcError as error:
+        return isinstance(error, grpc.Call) and error.code().value[0] not in NO_RESPONSE
+    except ValueError:  # the transport was closed
+        return False
+    return True
 
 
 def _close(channel: grpc.Channel) -> None:

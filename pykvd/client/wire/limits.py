@@ -6,6 +6,7 @@ from typing import Final, NamedTuple
 
 from pykvd.client.runtime.log import logger
 from pykvd.common.clocks import Duration, in_seconds
+from pykvd.common.status import Code
 from pykvd.net.transport.keepalive import KeepAlive
 from pykvd.net.transport.limits import Limits
 
@@ -13,11 +14,16 @@ CLOSED: Final = "the client is closed"
 GONE: Final = "the connection was lost"
 REPLACED: Final = "the connection was replaced"
 SILENT: Final = "the server does not answer"
+NO_RESPONSE: Final = (Code.UNAVAILABLE, Code.DEADLINE_EXCEEDED, Code.CANCELLED)
+"""The codes of a call that may have reached no server."""
 
 KEEPALIVE_PAUSE: Final = 1.0
 """Seconds between keepalive checks."""
 DOUBT_AFTER: Final = 0.25
-"""A connection takes no new calls after a call has waited this many seconds in silence."""
+"""After a call has timed out in a silence of this many seconds, the next call dials anew.
+
+The old connection is used again as soon as anything arrives on it.
+"""
 READ_BYTES: Final = 1 << 18
 """The most bytes that are read at once."""
 

@@ -3,5 +3,7 @@
 
 def reconnect(transport: object) -> None:
     """Let later calls use a new connection, if the transport can do that."""
-    if method := getattr(transport, "reconnect", None):
+    method = getattr(transport, "reconnect", None)
+    # A custom transport may have an option of that name.
+    if callable(method):
         method()

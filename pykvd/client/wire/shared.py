@@ -126,6 +126,20 @@ class Connection:
         return not self._core.lost
 
     @property
+    def is_trusted(self) -> bool:
+        """Whether calls can be started, and the connection is not in `doubt`."""
+        core = self._core
+        if core.is_doubted:
+            self._read_arrived()
+        return not (core.lost or core.is_doubted)
+
+    @property
+    def is_probed(self) -> bool:
+        """Whether nothing has arrived since `probe`."""
+        self._read_arrived()
+        return self._core.is_probed
+
+    @property
     def pinged_too_often(self) -> bool:
         """Whether the server has ended the connection for too many pings."""
         return self._core.pinged_too_often
@@ -197,11 +211,17 @@ class Connection:
             self._wake_leader()
 
     def doubt(self, since: float) -> None:
-        """Start no more calls on this connection if nothing was received after `since`."""
+        """If nothing has arrived since time `since`, distrust the connection until bytes do."""
         with self._lock:
             if self._last_received < since < clocks.monotonic() - DOUBT_AFTER:
-                self._core.retire(SILENT)
-                self._settle()
+                self._core.is_doubted = True
+
+    @_whole
+    def probe(self) -> None:
+        """Ask the server for a sign of life."""
+        with self._lock:
+            self._core.probe()
+            self._flush()
 
     def retire(self, reason: str) -> None:
         """Start no more calls on this connection, and close it when the open ones have ended."""
@@ -356,6 +376,13 @@ class Connection:
             self._core.receive(plain)
         if ended:
             self._core.close(self._session.failure or GONE)
+
+    @_whole
+    def _read_arrived(self) -> None:
+        with self._lock:
+            if not self._leading:
+                self._catch_up()
+                self._flush()
 
     def _catch_up(self) -> None:
         """Process data that arrived on the socket while no thread was reading it."""

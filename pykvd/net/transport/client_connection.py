@@ -72,6 +72,10 @@ class ClientConnection:
         """Whether the server has sent its SETTINGS, and so speaks HTTP/2."""
         self.is_amid_message = False
         """Whether the last received data left a frame or a message unfinished."""
+        self.is_doubted = False
+        """Set by the owner after a call has timed out in silence; any input clears it."""
+        self.is_probed = False
+        """Whether nothing has arrived since `probe`."""
         self._is_reverse_proxy = False
         """Whether the server offers WebSockets over HTTP/2, as HAProxy does and no member."""
         self._limits = limits
@@ -142,6 +146,15 @@ class ClientConnection:
     def ping(self) -> None:
         """Send a PING to check that the server is alive."""
         self._append(frames.ping_frame(PING))
+
+    def probe(self) -> None:
+        """Ask the server for a sign of life, unless that is under way.
+
+        Servers acknowledge an empty SETTINGS frame, whereas they punish PINGs without open calls.
+        """
+        if not self.is_probed:
+            self.is_probed = True
+            self._append(frames.settings_frame({}))
 
     def take_output(self) -> list[bytes | memoryview]:
         """Take everything that is to be written now."""
@@ -289,6 +302,7 @@ class ClientConnection:
         """Process received data."""
         if self.closed:
             return
+        self.is_doubted = self.is_probed = False
         if self._tail:
             data, self._tail = self._tail + data, b""
         self.is_amid_message = False

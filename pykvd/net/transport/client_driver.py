@@ -62,6 +62,16 @@ class ClientDriver(asyncio.Protocol):
         return self._connection.lost
 
     @property
+    def is_trusted(self) -> bool:
+        """Whether calls can be started, and the connection is not in `doubt`."""
+        return not (self._connection.lost or self._connection.is_doubted)
+
+    @property
+    def is_probed(self) -> bool:
+        """Whether nothing has arrived since `probe`."""
+        return self._connection.is_probed
+
+    @property
     def pinged_too_often(self) -> bool:
         """Whether the server has ended the connection for too many pings."""
         return self._connection.pinged_too_often
@@ -92,9 +102,14 @@ class ClientDriver(asyncio.Protocol):
             self._flush_soon()
 
     def doubt(self, since: float) -> None:
-        """Stop using this connection for new calls if it has been silent since time `since`."""
+        """If nothing has arrived since time `since`, distrust the connection until bytes do."""
         if self._last_received < since:
-            self.retire(self._silent)
+            self._connection.is_doubted = True
+
+    def probe(self) -> None:
+        """Ask the server for a sign of life."""
+        self._connection.probe()
+        self._flush_soon()
 
     def retire(self, reason: str) -> None:
         """Start no more calls, and close when the open ones have ended."""

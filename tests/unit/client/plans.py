@@ -46,6 +46,9 @@ def _play(
                     result = play(step.plan, answer, clock)
                 except BaseException as failure:  # noqa: BLE001 - it is for the plan
                     result = failure
+                if step.deadline is not None and clock.now > step.deadline:
+                    clock.now = step.deadline  # the caller has gone on by then
+                    result = TimeoutError()
             elif isinstance(step, Detach):
                 step.plan.close()
             else:
