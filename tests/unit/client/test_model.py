@@ -63,7 +63,9 @@ def test_recipe_simulation_counts_election_checks_skipped_when_a_deposed_leader_
 @pytest.mark.timeout(900)
 def test_each_recipe_simulation_check_is_skipped_in_only_a_limited_share_of_random_runs():
     counts = []
-    for seed in range(10 * len(SCENARIOS)):
+    # Only the semaphore has waits for a free place, and ten runs are too few for their share.
+    semaphores = range(list(SCENARIOS).index("semaphore"), 20 * len(SCENARIOS), len(SCENARIOS))
+    for seed in {*range(10 * len(SCENARIOS)), *semaphores}:
         (run := Run(seed, burst=0)).check()
         counts.append(run.counts)
     shares = {"lost items": 0.2, "delays": 0.1, "attempts": 0.1, "the limit of attempts": 0.35}
