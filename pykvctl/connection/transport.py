@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import time
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, cast
 
 from pykvctl.connection.dialling import reworded
 from pykvctl.errors import CommandError
 from pykvd.client.core.failures import kind_of
+from pykvd.client.core.steps import Overdue
 from pykvd.client.errors import AuthOldRevision, NoSpace
 from pykvd.client.inputs.arguments import MAX_SECONDS
 from pykvd.client.transport import CallError
@@ -65,6 +66,9 @@ class FlagTransport:
             reply = self._usable().unary(
                 path, request, _finite(deadline), self._metadata + metadata
             )
+        except Overdue as overdue:
+            late = cast("Stream", overdue.stream)
+            raise Overdue(FlagStream(late, self._endpoint, self._limit, self._translate)) from None
         except CallError as failure:
             if kind_of(failure) is NoSpace:
                 if path in PLAIN:

@@ -13,6 +13,7 @@ from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from enum import StrEnum, auto
 from pathlib import Path
+from typing import Final, Literal
 
 import pytest
 
@@ -20,6 +21,7 @@ from tests.harness import stray
 from tests.harness.forked import Forked
 from tests.harness.ports import free_port
 from tests.harness.server import Kind, Server, memory_directory, newest_etcd, running
+from tests.harness.slow_link import SlowLink, slow_link
 from tests.harness.wait import wait_until
 
 MANUAL = Path(__file__).parents[2] / "docs" / "proxies.md"
@@ -56,6 +58,11 @@ class Intermediary(StrEnum):
     """With `grpc_pass`: it ends HTTP/2 connections, and chooses a member for each call."""
     HAPROXY = auto()
     """In TCP mode: it chooses a member for each connection."""
+
+
+#: Stands in for an intermediary in `running_behind`. It is no program, and leads to one member.
+SLOW_LINK: Final = "slow_link"
+Between = Intermediary | Literal["slow_link"] | None
 
 
 @dataclass(frozen=True)
@@ -104,7 +111,7 @@ def in_front_of(
 class _ServerBehind(Server):
     """A server whose `endpoint` is that of an intermediary. Its `url` is still its own."""
 
-    front: Front
+    front: Front | SlowLink
 
     @property
     def endpoint(self) -> str:
@@ -116,7 +123,7 @@ class _ServerBehind(Server):
 
 
 @contextmanager
-def running_behind(intermediary: Intermediary | None, kind: Kind) -> Iterator[Server]:
+def running_behind(intermediary: Between, kind: Kind) -> Iterator[Server]:
     """Like `running`, but the server's `endpoint` leads through an intermediary, if one is given.
 
     The intermediary keeps running while a test stops or restarts the server.
@@ -129,7 +136,10 @@ def running_behind(intermediary: Intermediary | None, kind: Kind) -> Iterator[Se
         stack.callback(server.kill)
         server.start()
         member = f"127.0.0.1:{server.client_port}"
-        server.front = stack.enter_context(in_front_of([member], intermediary))
+        if intermediary == SLOW_LINK:
+            server.front = stack.enter_context(slow_link(member))
+        else:
+            server.front = stack.enter_context(in_front_of([member], intermediary))
         yield server
 
 

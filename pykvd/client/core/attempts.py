@@ -2,13 +2,21 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
 
 from pykvd.client import errors
 from pykvd.client.core import health, retry
 from pykvd.client.core.failures import kind_of
 from pykvd.client.core.login import Refusals
-from pykvd.client.core.steps import REQUIRE_LEADER, Pause, Send
+from pykvd.client.core.steps import (
+    REQUIRE_LEADER,
+    Overdue,
+    Pause,
+    Receive,
+    Send,
+    SoftDeadline,
+    StillArriving,
+)
 from pykvd.client.transport import CallError, decode
 from pykvd.common.etcd.methods import IDENTIFIED
 from pykvd.common.hints import WAIT_FOR_SERVER
@@ -21,15 +29,28 @@ if TYPE_CHECKING:
 
     from google.protobuf.message import Message
 
+    from pykvd.client.core.continuity import Epoch
     from pykvd.client.core.engine import Engine
     from pykvd.client.core.methods import Method
     from pykvd.client.core.steps import Plan
-    from pykvd.client.transport import Metadata
+    from pykvd.client.transport import AsyncStream, Metadata, Stream
 
 T = TypeVar("T")
 
 ATTEMPT_MIN: Final = 1.0
 """Minimum seconds that each of several endpoints gets to respond to a repeatable call."""
+POLL_S: Final = 0.01
+"""Seconds in which to read what has arrived for an overdue attempt."""
+
+
+class _OpenAttempt(NamedTuple):
+    """An attempt that has used up its share of the time, and may still get a reply."""
+
+    stream: Stream | AsyncStream
+    endpoint: str
+    epoch: Epoch
+    before: int
+    """The highest revision that the client had seen when the attempt began."""
 
 
 class Attempts:
@@ -37,6 +58,9 @@ class Attempts:
 
     With several endpoints a call asks for `hasleader`, so that a cut-off member refuses it. If all
     refuse, as in an election, the call waits at the endpoint that has worked last.
+
+    A silent member may only be slow. So an attempt at a read, or at a write with an identity, stays
+    open when the next one begins, and its outcome counts if the later attempt gets none.
     """
 
     def __init__(
@@ -77,6 +101,9 @@ class Attempts:
         """Whether an attempt may have been carried out although it failed."""
         self.until = deadline
         """The deadline of the current attempt."""
+        self._open: tuple[_OpenAttempt, ...] = ()
+        self._late_responder = ""
+        """The endpoint of the open attempt whose reply was taken, if any."""
 
     def run(self, attempt: Callable[[str, Metadata], Plan[T]], *, logs_in: bool = True) -> Plan[T]:
         """Retry `attempt` with an endpoint and metadata until it succeeds; raises EtcdError."""
@@ -94,6 +121,7 @@ class Attempts:
                     if last:
                         raise last from None
                 else:
+                    endpoint = self._late_responder or endpoint
                     engine.pool.responded(endpoint, recovered=self._needs_leader)
                     return result
         except BaseException as error:
@@ -105,14 +133,26 @@ class Attempts:
             if self.identified:
                 self._give_up(error)
             raise
+        finally:
+            for each in self._open:
+                each.stream.close()
 
     def send(self, endpoint: str, metadata: Metadata, envelope: bytes | None = None) -> Plan[Any]:
         """Make one attempt at a unary call, with the request or the `envelope` that wraps it."""
         path = self._method.path if envelope is None else IDENTIFIED[self._method.path]
         epoch = self._engine.seen.epoch
         before = epoch.revision
+        until = self.until if self.until == self.deadline else self._soft_until()
         try:
-            reply = yield Send(endpoint, path, envelope or self.data, self.until, metadata)
+            try:
+                reply = yield Send(endpoint, path, envelope or self.data, until, metadata)
+            except CallError as failure:
+                if isinstance(failure, Overdue):
+                    self._open += (_OpenAttempt(failure.stream, endpoint, epoch, before),)
+                late = (yield from self._late_reply()) if retry.blames_member(failure) else None
+                if late is None:
+                    raise
+                reply, (_, self._late_responder, epoch, before) = late
             response = decode(self._method.response, reply)
         except BaseException as failure:
             # If the caller was cancelled or interrupted, the request may still reach the server, so
@@ -127,6 +167,49 @@ class Attempts:
             if revision < before and self._is_linearizable_read():
                 self._engine.seen.roll_back(epoch, revision)
         return response
+
+    def _soft_until(self) -> float:
+        """The current attempt's deadline, soft if any attempt's reply is as good as another's."""
+        only_reads = self._method.repeatable and not self._method.changes
+        if not (only_reads or self.identified):
+            return self.until
+        until = SoftDeadline(self.until)
+        until.final = self.deadline
+        return until
+
+    def _late_reply(self) -> Plan[tuple[bytes, _OpenAttempt] | None]:
+        """The reply to an open attempt, if one is there or arriving; raises a refusal likewise."""
+        for each in self._open:
+            try:
+                reply = yield from self._arriving(each.stream)
+            except TimeoutError:
+                continue
+            except CallError as failure:
+                self._open = tuple(other for other in self._open if other is not each)
+                each.stream.close()
+                if retry.blames_member(failure):
+                    continue
+                raise
+            if reply is not None:
+                return reply, each
+        return None
+
+    def _arriving(self, stream: Stream | AsyncStream) -> Plan[bytes | None]:
+        """Wait for a message only as long as it keeps arriving; raises as `Receive` does."""
+        until = self._engine.clock() + POLL_S
+        while True:
+            try:
+                message: bytes | None = yield Receive(stream, until)
+            except StillArriving:
+                if until >= self.deadline:
+                    raise
+                until = self._end_of_share(self._engine.clock())
+            else:
+                return message
+
+    def _end_of_share(self, now: float) -> float:
+        """Until when to wait for one of several endpoints."""
+        return min(self.deadline, now + max((self.deadline - now) / 2, ATTEMPT_MIN))
 
     def _is_linearizable_read(self) -> bool:
         read = self._request
@@ -170,8 +253,7 @@ class Attempts:
             self._demands_leader = False
             return self._only or pool.pick(now), ()
         if self._method.repeatable or self.identified:
-            share = max((self.deadline - now) / 2, ATTEMPT_MIN)
-            self.until = min(self.deadline, now + share)
+            self.until = self._end_of_share(now)
         yield from self._engine.probe(now)
         self._needs_leader = health.needs_leader(self._method.path, self._request)
         self._demands_leader = self._needs_leader

@@ -11,6 +11,9 @@ from __future__ import annotations
 from collections.abc import Generator
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol, TypeVar
 
+from pykvd.client.transport import CallError
+from pykvd.common.status import DEADLINE, Code
+
 if TYPE_CHECKING:
     from collections.abc import Callable
 
@@ -34,6 +37,27 @@ class Signal(Protocol):
 
     def is_set(self) -> bool:
         """Whether a wait returns at once."""
+
+
+class SoftDeadline(float):
+    """A deadline for `Send` after which the reply is still welcome, until the time `final`.
+
+    pykvd's own transports then raise `Overdue`. For all others it is a deadline like any other.
+    """
+
+    final: float
+
+
+class Overdue(CallError):  # noqa: N818 - the call has not failed yet
+    """A call has passed its `SoftDeadline`. It goes on as `stream`, which must be closed."""
+
+    def __init__(self, stream: Stream | AsyncStream) -> None:
+        super().__init__(Code.DEADLINE_EXCEEDED, DEADLINE)
+        self.stream = stream
+
+
+class StillArriving(TimeoutError):  # noqa: N818 - nothing is wrong
+    """A `Receive` has timed out, but more of the next message has arrived since the last one."""
 
 
 class Send(NamedTuple):

@@ -25,13 +25,21 @@ from pykvd.client.core.failures import kind_of, needs_login
 from pykvd.client.core.login import Refusals
 from pykvd.client.core.markers import PROGRESS_REQUEST, Markers, may_have_more
 from pykvd.client.core.retry import translate
-from pykvd.client.core.steps import REQUIRE_LEADER, Await, Detach, Open, Pause, Receive
+from pykvd.client.core.steps import (
+    REQUIRE_LEADER,
+    Await,
+    Detach,
+    Open,
+    Pause,
+    Receive,
+    StillArriving,
+)
 from pykvd.client.core.watch_creations import Creations
 from pykvd.client.core.watch_doubts import Doubts
 from pykvd.client.transport import CallError, decode
 from pykvd.common import platforms
 from pykvd.common.hints import WAIT_FOR_SERVER
-from pykvd.common.status import Code
+from pykvd.common.status import DEADLINE, Code
 from pykvd.pb import rpc_pb2 as rpc
 
 if TYPE_CHECKING:
@@ -49,6 +57,8 @@ PAUSE_MIN: Final = 0.05
 PAUSE_MAX: Final = 1.0
 OPEN_TIMEOUT: Final = 5.0
 """Seconds of silence after which a server that has not confirmed a watch counts as failed."""
+OPEN_JITTER: Final = 3.0
+"""The most seconds that are added to `OPEN_TIMEOUT` after a lone endpoint has been silent."""
 CHECK_PAUSE: Final = 1.0
 """Seconds between checks, while the stream is quiet, whether its member was found to hang."""
 PROXY_CHECK_S: Final = 5.0
@@ -393,6 +403,12 @@ class Watches:
             until = began + CHECK_PAUSE if deadline is None else min(deadline, began + CHECK_PAUSE)
         try:
             data = yield Receive(stream, until)
+        # Confirmations and the responses to probes queue behind a long message.
+        except StillArriving:
+            self._silence = 0.0
+            if deadline is not None and engine.clock() >= deadline:
+                raise TimeoutError(DEADLINE) from None
+            return
         except TimeoutError:
             now = engine.clock()
             if creating:
@@ -527,10 +543,11 @@ class Watches:
             return
         engine.pool.failed(self._endpoint, now, absent=failure.absent, cause=failure)
         if failure.code == Code.DEADLINE_EXCEEDED and len(engine.pool) == 1:
-            # Randomize the timeout. A load balancer may give calls to the members in turn; attempts
-            # at a fixed interval would fall into step with lease renewals, and always reach the
-            # same hung member.
-            self._longest_silence = OPEN_TIMEOUT * int.from_bytes(platforms.urandom(1)) / 0xFF
+            # Prolong the timeout at random. A load balancer may give calls to the members in turn;
+            # attempts at a fixed interval would fall into step with lease renewals, and always
+            # reach the same hung member.
+            share = int.from_bytes(platforms.urandom(1)) / 0xFF
+            self._longest_silence = OPEN_TIMEOUT + share * OPEN_JITTER
         if self._lost_at is None:
             self._lost_at = now
             self._failed_at = []

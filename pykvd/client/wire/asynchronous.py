@@ -7,6 +7,7 @@ import ssl
 from functools import partial
 from typing import TYPE_CHECKING
 
+from pykvd.client.core.steps import Overdue, SoftDeadline, StillArriving
 from pykvd.client.transport import CallError
 from pykvd.client.wire.limits import (
     CLOSED,
@@ -66,16 +67,19 @@ class AsyncioTransport:
         connection = self._connection
         if connection is None or connection is self._outdated or not connection.is_trusted:
             connection = await self._replace(deadline)
-        call = connection.start(path, metadata, timeout_text(deadline - clocks.monotonic()))
+        final = deadline.final if isinstance(deadline, SoftDeadline) else deadline
+        call = connection.start(path, metadata, timeout_text(final - clocks.monotonic()))
         connection.send(call, request, last=True)
         started = clocks.monotonic()
         try:
             while call.code is None:
                 await _wait(connection, call, deadline)
         except TimeoutError:
-            connection.cancel(call)
             if started < clocks.monotonic() - DOUBT_AFTER:
                 connection.doubt(started)
+            if isinstance(deadline, SoftDeadline) and call.opened:
+                raise Overdue(AsyncioStream(connection, call)) from None
+            connection.cancel(call)
             raise CallError(Code.DEADLINE_EXCEEDED, DEADLINE, sent=call.opened) from None
         except BaseException:  # the caller was cancelled
             connection.cancel(call)
@@ -196,6 +200,8 @@ class AsyncioStream:
         self._connection = connection
         self._call = call
         self._interrupted = False
+        self._arrived = 0
+        """How many bytes of the next message had arrived at the last timeout."""
 
     def send(self, message: bytes, *, last: bool = False) -> None:
         """Queue a message."""
@@ -204,9 +210,16 @@ class AsyncioStream:
     async def receive(self, deadline: float | None = None) -> bytes | None:
         """The next message, None at the end; raises CallError or TimeoutError."""
         call = self._call
-        while call.code is None and not call.messages and not self._interrupted:
-            await _wait(self._connection, call, deadline)
+        try:
+            while call.code is None and not call.messages and not self._interrupted:
+                await _wait(self._connection, call, deadline)
+        except TimeoutError:
+            if len(call.partial) > self._arrived:
+                self._arrived = len(call.partial)
+                raise StillArriving(DEADLINE) from None
+            raise
         if call.messages:
+            self._arrived = 0
             return self._connection.take(call)
         if self._interrupted:
             self._interrupted = False

@@ -5,6 +5,7 @@ from __future__ import annotations
 import threading
 from typing import TYPE_CHECKING
 
+from pykvd.client.core.steps import Overdue, SoftDeadline, StillArriving
 from pykvd.client.transport import CallError
 from pykvd.client.wire.limits import CLOSED, READ_BYTES, REPLACED, Times, with_fewer_pings
 from pykvd.client.wire.reasons import dial_failure
@@ -52,8 +53,10 @@ class BlockingTransport:
         try:
             connection.wait(call, deadline, over)
         except TimeoutError:
-            connection.cancel(call)
             connection.doubt(started)
+            if isinstance(deadline, SoftDeadline) and call.opened:
+                raise Overdue(BlockingStream(connection, call)) from None
+            connection.cancel(call)
             raise CallError(Code.DEADLINE_EXCEEDED, DEADLINE, sent=call.opened) from None
         except BaseException:  # a KeyboardInterrupt must not leave the call behind
             connection.cancel(call)
@@ -98,9 +101,10 @@ class BlockingTransport:
     def _start(
         self, path: str, deadline: float, metadata: Metadata, request: bytes | None
     ) -> tuple[Connection, Call]:
+        final = deadline.final if isinstance(deadline, SoftDeadline) else deadline
         while True:
             connection = self._ready(deadline)
-            call = connection.start(path, deadline, metadata, request)
+            call = connection.start(path, final, metadata, request)
             if call is not None:
                 return connection, call
 
@@ -183,6 +187,8 @@ class BlockingStream:
         self._has_begun = False
         """Whether the stream's headers were written."""
         self._interrupted = False
+        self._arrived = 0
+        """How many bytes of the next message had arrived at the last timeout."""
 
     def send(self, message: bytes, *, last: bool = False) -> None:
         """Queue a message."""
@@ -195,8 +201,15 @@ class BlockingStream:
             self._has_begun = True
             self._connection.flush()
         call = self._call
-        self._connection.wait(call, deadline, self._ready)
+        try:
+            self._connection.wait(call, deadline, self._ready)
+        except TimeoutError:
+            if len(call.partial) > self._arrived:
+                self._arrived = len(call.partial)
+                raise StillArriving(DEADLINE) from None
+            raise
         if call.messages:
+            self._arrived = 0
             return self._connection.take(call)
         if self._interrupted:
             self._interrupted = False

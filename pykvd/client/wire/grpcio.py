@@ -233,7 +233,8 @@ def _ms(duration: clocks.Duration) -> int:
 def _answers(channel: grpc.Channel, seconds: float) -> bool:
     """Whether a server responds on the channel in that time; a refusal is a response too."""
     try:
-        channel.unary_unary(HEALTH_CHECK)(b"", timeout=seconds)
+        check: grpc.UnaryUnaryMultiCallable[bytes, bytes | None] = channel.unary_unary(HEALTH_CHECK)
+        check(b"", timeout=seconds)
     except grpc.RpcError as error:
         return isinstance(error, grpc.Call) and error.code().value[0] not in NO_RESPONSE
     except ValueError:  # the transport was closed

@@ -1,6 +1,6 @@
 """Every scenario runs with both clients, against pykvd and against etcd.
 
-Those that `matrix.py` names also run through proxies and load balancers.
+Those that `matrix.py` names also run through proxies, load balancers and a slow link.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from tests.harness import ETCD, PYKVD, Kind, Server
-from tests.harness.intermediaries import Intermediary, running_behind
+from tests.harness.intermediaries import Between, running_behind
 from tests.integration.client import matrix
 from tests.integration.client.blocked import Making
 
@@ -25,7 +25,7 @@ def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
     """Add a case for each intermediary that can serve a test; the direct case keeps its id."""
     test = metafunc.definition
     if test.path.name in matrix.FILES and "in_between" in metafunc.fixturenames:
-        able = [each for each in Intermediary if test.name not in matrix.LEFT_OUT.get(each, ())]
+        able = matrix.intermediaries_of(test.name)
         cases = [pytest.param(None, id=pytest.HIDDEN_PARAM)]
         cases += [pytest.param(each, id=f"via_{each}") for each in able]
         metafunc.parametrize("in_between", cases, indirect=True, scope="module")
@@ -68,20 +68,20 @@ def kind(request: pytest.FixtureRequest) -> Kind:
 
 
 @pytest.fixture(scope="module")
-def in_between(request: pytest.FixtureRequest) -> Intermediary | None:
+def in_between(request: pytest.FixtureRequest) -> Between:
     """What stands between the clients and `server` or `own_server`."""
     return getattr(request, "param", None)
 
 
 @pytest.fixture(scope="module")
-def server(kind: Kind, in_between: Intermediary | None) -> Iterator[Server]:
+def server(kind: Kind, in_between: Between) -> Iterator[Server]:
     """A server that scenarios share; each uses keys of its own."""
     with running_behind(in_between, kind) as server:
         yield server
 
 
 @pytest.fixture
-def own_server(kind: Kind, in_between: Intermediary | None) -> Iterator[Server]:
+def own_server(kind: Kind, in_between: Between) -> Iterator[Server]:
     """A server that a scenario may stop, compact and lock up."""
     with running_behind(in_between, kind) as server:
         yield server

@@ -1,6 +1,6 @@
-"""Which tests of this folder also run through each proxy and load balancer, in front of pykvd."""
+"""Which tests of this folder also run through each proxy and load balancer, or a slow link."""
 
-from tests.harness.intermediaries import Intermediary
+from tests.harness.intermediaries import SLOW_LINK, Between, Intermediary
 
 #: The tests of leases, watches and recipes, as far as they use `server` or `own_server`.
 FILES = {
@@ -49,6 +49,19 @@ MENDED = {
     },
 }
 
+#: `make long` also runs these over a slow link. Most others make too many calls, or allow a call
+#: less than its round trips. `test_slow_link.py` has the cases for CI.
+ON_A_SLOW_LINK = {
+    "test_leaving_a_leases_with_block_revokes_the_lease_and_deletes_its_keys",
+    "test_a_lease_revoked_by_another_client_stops_being_alive",
+    "test_a_holder_notices_that_its_lock_or_election_key_was_deleted",
+    "test_a_watch_delivers_creations_updates_and_deletions_with_previous_values",
+    "test_a_watch_from_a_past_revision_replays_history_and_then_follows",
+    "test_a_watch_neither_loses_nor_repeats_events_across_server_restarts",
+    "test_a_barrier_blocks_waiters_until_it_is_released",
+    "test_a_queue_delivers_each_item_once_in_fifo_order",
+}
+
 #: The tests that cannot pass behind an intermediary, and why.
 LEFT_OUT = {
     Intermediary.GRPC_PROXY: {
@@ -82,6 +95,12 @@ LEFT_OUT = {
 }
 
 
-def is_in_ci(test: str, intermediary: Intermediary) -> bool:
+def intermediaries_of(test: str) -> list[Between]:
+    """What a test of `FILES` runs through."""
+    programs = [each for each in Intermediary if test not in LEFT_OUT.get(each, ())]
+    return [*programs, SLOW_LINK] if test in ON_A_SLOW_LINK else programs
+
+
+def is_in_ci(test: str, intermediary: Between) -> bool:
     """Whether CI runs a test behind an intermediary."""
-    return test in IN_CI or test in MENDED.get(intermediary, ())
+    return intermediary != SLOW_LINK and (test in IN_CI or test in MENDED.get(intermediary, ()))

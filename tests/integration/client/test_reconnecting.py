@@ -1,4 +1,4 @@
-"""`reconnect` of the transports: later calls take a new connection, and open calls go on."""
+"""`reconnect` of the transports: the old connection serves until a new one has answered."""
 
 import asyncio
 import inspect
@@ -17,6 +17,9 @@ from pykvd.common.etcd.methods import LEASE_KEEP_ALIVE, STATUS
 from tests.harness import PYKVD, running
 
 TIMEOUT = 60
+SERVED = "served"
+REFUSED = "refused"
+HUNG = "hung"
 pytestmark = pytest.mark.parametrize("kind", [BlockingTransport, AsyncioTransport, GrpcioTransport])
 
 
@@ -37,10 +40,13 @@ def status(transport):
 
 
 @asynccontextmanager
-async def balanced(kind, server, *, first_hangs):
-    """A transport to a load balancer, and a queue with an item for each connection to that."""
+async def balanced(kind, server, *fates):
+    """A transport to a load balancer, and a queue with an item for each connection to that.
+
+    The first connections meet these `fates`, and all later ones are `SERVED`.
+    """
     connections = asyncio.Queue()
-    hanging = iter([first_hangs])
+    fates = iter(fates)
     tasks = []
 
     async def copy(reader, writer):
@@ -52,7 +58,10 @@ async def balanced(kind, server, *, first_hangs):
     async def serve(reader, writer):
         writers.callback(writer.close)
         connections.put_nowait(writer)
-        if not next(hanging, False):
+        fate = next(fates, SERVED)
+        if fate == REFUSED:
+            writer.close()
+        elif fate == SERVED:
             member_reader, member_writer = await asyncio.open_connection(
                 *server.endpoint.split(":")
             )
@@ -74,7 +83,7 @@ async def balanced(kind, server, *, first_hangs):
 
 
 async def test_an_open_stream_keeps_working_after_its_transport_reconnects(kind, server):
-    async with balanced(kind, server, first_hangs=False) as (transport, connections):
+    async with balanced(kind, server) as (transport, connections):
         deadline = time.monotonic() + TIMEOUT
         stream = await call(transport.stream, LEASE_KEEP_ALIVE.path, deadline, ())
         await status(transport)
@@ -88,7 +97,7 @@ async def test_an_open_stream_keeps_working_after_its_transport_reconnects(kind,
 
 
 async def test_later_calls_do_not_wait_for_a_dial_that_hangs(kind, server):
-    async with balanced(kind, server, first_hangs=True) as (transport, connections):
+    async with balanced(kind, server, HUNG) as (transport, connections):
         waiting = asyncio.ensure_future(status(transport))
         await connections.get()
         transport.reconnect()
@@ -96,3 +105,25 @@ async def test_later_calls_do_not_wait_for_a_dial_that_hangs(kind, server):
         assert not waiting.done()
     with pytest.raises(CallError):
         await waiting
+
+
+async def test_calls_use_the_old_connection_if_the_new_one_is_refused(kind, server):
+    async with balanced(kind, server, SERVED, *[REFUSED] * 100) as (transport, connections):
+        await status(transport)
+        transport.reconnect()
+        assert await status(transport)
+        assert await status(transport)
+        assert connections.qsize() > 1
+
+
+async def test_other_calls_use_the_old_connection_while_its_replacement_is_dialled(kind, server):
+    async with balanced(kind, server, SERVED, HUNG) as (transport, connections):
+        await status(transport)
+        await connections.get()
+        transport.reconnect()
+        dialling = asyncio.ensure_future(status(transport))
+        hung = await connections.get()
+        assert await status(transport)
+        assert connections.empty()
+        hung.close()
+        assert await dialling

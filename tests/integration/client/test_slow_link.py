@@ -1,0 +1,165 @@
+"""Slow is not dead: a connection or an attempt is kept until its replacement has answered."""
+
+import subprocess
+import sys
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, closing
+
+import pytest
+
+from pykvd.client import Client, DeadlineExceeded, FutureRevision
+from pykvd.client.core.watch_multiplexer import OPEN_TIMEOUT
+from tests.harness import PYKVD, running, wait_until
+from tests.harness.slow_link import slow_link
+from tests.integration.client.blocked import Making
+
+TTL = 10
+TIMEOUT = 60
+MEGABYTE = 10**6
+
+
+@pytest.fixture(scope="module")
+def server():
+    with running(PYKVD) as server:
+        yield server
+
+
+@pytest.fixture
+def direct(server):
+    with Client(server.endpoint, timeout=TIMEOUT) as direct:
+        yield direct
+
+
+@pytest.fixture
+def link(server):
+    with slow_link(server.endpoint) as link:
+        yield link
+
+
+@pytest.fixture
+def links(server):
+    """Three endpoints. They are fast until a test slows them down."""
+    with ExitStack() as stack:
+        yield [stack.enter_context(slow_link(server.endpoint, round_trip=0)) for _ in range(3)]
+
+
+def connect(make, links):
+    """A client that has a connection to each endpoint."""
+    client = make([link.endpoint for link in links], timeout=TIMEOUT)
+    wait_until(
+        lambda: client.put("greeting", "") and all(link.connections for link in links), "the dials"
+    )
+    return client
+
+
+def outlive(direct, ttl):
+    """Wait until every lease that is not renewed from now on has ended."""
+    forgotten = direct.lease(ttl + 1)
+    wait_until(lambda: forgotten.info().ttl < 0, "a lease to expire", TIMEOUT, pause=0.2)
+
+
+def fill(direct, prefix, megabytes):
+    for number in range(megabytes):
+        direct.put(f"{prefix}{number}", bytes(MEGABYTE))
+
+
+@pytest.mark.parametrize(("megabytes_read", "most_connections"), [(0, 2), (3, 3)])
+def test_renewed_leases_last_on_a_slow_link_and_their_connections_are_kept(
+    server, direct, name, megabytes_read, most_connections
+):
+    """A read occupies the link for seconds, and the responses to renewals queue behind it."""
+    fill(direct, name, megabytes_read)
+
+    def hold(kind):
+        with slow_link(server.endpoint) as link, closing(Making(kind)) as make:
+            client = make(link.endpoint, timeout=TIMEOUT)
+            lease = client.lease(TTL)
+            lease.keep_alive()
+            forgotten = direct.lease(2 * TTL)
+            while forgotten.info().ttl >= 0:
+                assert len(client.range(name, prefix=True)) == megabytes_read
+            assert lease.alive
+            assert lease.id in direct.leases()
+            return link.connections
+
+    with ThreadPoolExecutor() as pool:
+        assert max(pool.map(hold, ["sync", "async"])) <= most_connections
+
+
+def test_a_lock_survives_a_stall_while_no_new_connection_is_possible(link, make, direct, name):
+    link.round_trip = 0
+    client = make(link.endpoint, timeout=TIMEOUT)
+    lock = client.lock(name, ttl=6)
+    lock.acquire()
+    link.accepts = False
+    with link.stalled():
+        wait_until(lambda: link.connections > 1, "a retry to dial", pause=0.01)
+    outlive(direct, 6)
+    assert lock.locked
+    assert client.count(name, prefix=True) == 1
+
+
+def test_a_connection_is_used_again_after_a_call_has_timed_out_in_a_stall(link, make, name):
+    link.round_trip = 0
+    client = make(link.endpoint, timeout=TIMEOUT)
+    client.put(name, "value")
+    link.accepts = False
+    with link.stalled(), pytest.raises(DeadlineExceeded):
+        client.get(name, timeout=0.5)
+    assert client.get(name, timeout=20).value == b"value"
+
+
+def test_refresh_succeeds_by_its_first_attempt_if_a_retry_would_come_too_late(link, make):
+    link.round_trip = 0
+    lease = make(link.endpoint, timeout=TIMEOUT).lease(600)
+    link.round_trip = 2
+    assert lease.refresh(timeout=4.5) == 600
+    # The client now knows the link, and does not ask for further connections.
+    connections = link.connections
+    assert lease.refresh(timeout=4.5) == 600
+    assert link.connections == connections
+
+
+def test_calls_get_their_outcome_if_each_endpoint_needs_over_half_of_the_timeout(
+    links, make, direct, name
+):
+    client = connect(make, links)
+    for link in links:
+        link.round_trip = 2.1
+    assert client.put(name, "once", timeout=4).revision == direct.get(name).mod_revision
+    assert client.get(name, timeout=4).version == 1
+    with pytest.raises(FutureRevision):
+        client.get(name, revision=10**9, timeout=4)
+
+
+def test_a_response_that_is_arriving_is_not_requested_from_another_endpoint(
+    links, make, direct, name
+):
+    """It takes 4 seconds, which is over half of the timeout."""
+    fill(direct, name, 5)
+    client = connect(make, links)
+    assert len(client.range(name, prefix=True, timeout=7.5)) == 5
+    assert sum(link.responses.bytes for link in links) < 6 * MEGABYTE
+
+
+def test_pykvctl_applies_its_size_limit_to_a_response_that_comes_late(links, direct, name):
+    fill(direct, name, 4)
+    endpoints = ",".join(link.endpoint for link in links)
+    flags = f"--endpoints={endpoints}", "--command-timeout=6s", f"--max-recv-bytes={MEGABYTE}"
+    command = [sys.executable, "-m", "pykvctl", *flags, "get", "--prefix", name]
+    refused = subprocess.run(command, capture_output=True, check=False, timeout=TIMEOUT)
+    assert (refused.returncode, refused.stdout) == (1, b"")
+    assert b"larger than max" in refused.stderr
+
+
+def test_a_watch_is_confirmed_behind_another_watchs_long_message(server, make, direct, name):
+    """The message takes longer than a silent server is given."""
+    value = bytes(MEGABYTE)
+    with slow_link(server.endpoint, 0, bits_per_second=8 * MEGABYTE / (OPEN_TIMEOUT + 2)) as link:
+        client = make(link.endpoint, timeout=TIMEOUT)
+        with client.watch(name) as busy:
+            direct.put(name, value)
+            wait_until(lambda: link.responses.bytes > MEGABYTE / 100, "the message to begin")
+            with client.watch("other"):
+                assert busy.get(timeout=TIMEOUT).value == value
+    assert link.responses.bytes < 1.1 * MEGABYTE
