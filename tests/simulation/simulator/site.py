@@ -51,6 +51,8 @@ SERVING_SECONDS = CALM_INTERVAL + survey.TIMEOUT + LISTEN + 5 * 2 * LONGEST_ELEC
 RECOVERY_SECONDS = 120.0
 #: The share of random runs in which no disk is lost or exchanged, and no member leaves.
 INNOCENT_SHARE = 0.3
+#: The share of clients that take a lease shorter than any member's minimum.
+LEASE_SHARE = 0.2
 #: Where Debian puts a machine's own name; a call there does not pass the check of certificates.
 LOOPBACK = "127.0.1.1"
 
@@ -246,6 +248,9 @@ class Site:
             before = list(checks.writes[node.local.identity].values())
             await node.reads.read_barrier()
             checks.has_all(machine, node, before)
+            if self.varies and self.rng.random() < LEASE_SHARE:
+                lease = rpc.LeaseGrantRequest(ID=int(key), TTL=1)
+                await node.writes.proposals.execute(Command.LEASE_GRANT, lease)
         except RpcError:
             pass
         except Violation as violation:

@@ -73,7 +73,7 @@ class SiteChecks:
             if past and past[-1].node is not node:
                 past.clear()
             if node and self._site.varies:
-                self._check_alarms(machine, node)
+                self._check_comparisons(machine, node)
             if node and node.local.identity:
                 members = frozenset(node.local.membership.members)
                 past.append(Witness(now, node, node.local.identity, node.committer.index, members))
@@ -91,10 +91,13 @@ class SiteChecks:
                     if not node.event_log.warning():
                         raise Violation(f"m{machine.number} is silent about m{other.number}")
 
-    def _check_alarms(self, machine: Machine, node: Node) -> None:
-        is_alarmed = any(kind == rpc.CORRUPT for _, kind in node.applier.alarms)
-        if is_alarmed and node.local.identity not in self.forked:
+    def _check_comparisons(self, machine: Machine, node: Node) -> None:
+        if node.local.identity in self.forked:
+            return
+        if any(kind == rpc.CORRUPT for _, kind in node.applier.alarms):
             raise Violation(f"m{machine.number} has the alarm CORRUPT, though no data were damaged")
+        if kinds := [kind for kind, outcome in machine.monitor.outcomes if outcome == "different"]:
+            raise Violation(f"m{machine.number} finds healthy members different by {kinds}")
 
     def _witness(self, machine: Machine) -> Witness | None:
         past, since = self._past[machine], self._site.scheduler.now - EARSHOT_SECONDS

@@ -36,6 +36,7 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable, Mapping
 
     from pykvd.cluster.maintenance.autopilot import Autopilot
+    from pykvd.cluster.maintenance.consistency import ConsistencyMonitor
     from pykvd.raft import SoftState
     from tests.simulation.simulator.site import Site
 
@@ -104,6 +105,7 @@ class Machine:
         #: The member, from its start until it ends.
         self.node: Node | None = None
         self.serving = False
+        self.monitor: ConsistencyMonitor | None = None
         self._autopilot: Autopilot | None = None
         self._unary: Mapping[str, Any] = {}
         self._streams: Mapping[str, Any] = {}
@@ -257,15 +259,16 @@ class Machine:
         self.network.node = node
         self._autopilot = make_autopilot(node, config, None)
         addresses = Addresses(node.local, node.peers, node.reconfigurer, config)
-        monitor = self.site.varies and make_monitor(node, interval=COMPARING_SECONDS)
+        if self.site.varies:
+            self.monitor = make_monitor(node, interval=COMPARING_SECONDS)
         guard = make_split_brain_guard(node, config, None, is_fresh=storage.fresh)
         await guard.confirm()
         guard.start()
         self.node = node
         await node.start()
         self._autopilot.start()
-        if monitor:
-            monitor.start()
+        if self.monitor:
+            self.monitor.start()
         addresses.record_own()
         self.serving = self.node is node
         self.site.note("m%d serves cluster %.6s", self.number, node.local.identity)
