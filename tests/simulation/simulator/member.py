@@ -203,8 +203,6 @@ class Process:
         self.loop.owner = self
         self.host.leaving = False
         self.life += 1
-        if world.plan.variety:
-            self.config = varied(self.config, world.rng_for(f"flags {self.id}/{self.life}"))
         self.release = self.next_release
         self.running, self.stopping, self.stumbled = True, False, False
         self.loop.run(self._boot)
@@ -255,6 +253,9 @@ class Process:
             self.world.faults.stumbled(self)
             return
         self.world.checks.opened(self, storage)
+        if self.world.plan.variety:
+            rng = self.world.rng_for(f"flags {self.id}/{self.life}")
+            self.config = varied(self.config, storage, rng)
         self.peers = SimulatedPeers(self)
         config = self.config._replace(hold_level=self.release is not Release.NEW)
         self.node = _make_node(self, config, storage)

@@ -9,12 +9,15 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
+from pykvd.common.levels import Level
+from pykvd.store.mvcc.tables import FORMAT_KEY, META_TABLE
 from tests.simulation.simulator.raft_checks import Violation
 
 if TYPE_CHECKING:
     from random import Random
 
     from pykvd.cluster.node.config import NodeConfig
+    from pykvd.store.datadir.storage import Storage
     from tests.simulation.simulator.plan import Plan
     from tests.simulation.simulator.world import World
 
@@ -70,9 +73,13 @@ def with_variety(plan: Plan, rng: Random) -> Plan:
     )
 
 
-def varied(config: NodeConfig, rng: Random) -> NodeConfig:
-    """Return the settings of a member's next start."""
-    return config._replace(**{name: rng.choice(values) for name, values in VALUES.items()})
+def varied(config: NodeConfig, storage: Storage, rng: Random) -> NodeConfig:
+    """Return the settings with which a member starts on this storage."""
+    drawn = {name: rng.choice(values) for name, values in VALUES.items()}
+    # Below feature level 5 each member applies its own --max-learners, so that may not differ.
+    if int(dict(storage.backend.table(META_TABLE)).get(FORMAT_KEY, b"1")) < Level.V0_7:
+        del drawn["max_learners"]
+    return config._replace(**drawn)
 
 
 def check_no_difference(world: World) -> None:
