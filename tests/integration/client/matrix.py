@@ -53,7 +53,6 @@ MENDED = {
 #: less than its round trips. `test_slow_link.py` has the cases for CI.
 ON_A_SLOW_LINK = {
     "test_leaving_a_leases_with_block_revokes_the_lease_and_deletes_its_keys",
-    "test_a_lease_revoked_by_another_client_stops_being_alive",
     "test_a_holder_notices_that_its_lock_or_election_key_was_deleted",
     "test_a_watch_delivers_creations_updates_and_deletions_with_previous_values",
     "test_a_watch_from_a_past_revision_replays_history_and_then_follows",
