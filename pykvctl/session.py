@@ -11,7 +11,7 @@ from contextlib import ExitStack
 from functools import cached_property, partial
 from typing import TYPE_CHECKING, Any
 
-from pykvctl.connection.endpoints import Endpoint, parse_endpoints
+from pykvctl.connection.endpoints import Endpoint, parse_endpoints, without_logins
 from pykvctl.errors import (
     BadArgumentsError,
     CommandError,
@@ -85,7 +85,7 @@ class Session:
         A suggested command that names a revision must reach the same cluster.
         """
         values = {
-            "--endpoints": ",".join(self.given.get("endpoints") or ()),
+            "--endpoints": without_logins(self.given.get("endpoints") or ()),
             "--discovery-srv": self.given.get("discovery_srv"),
             "--discovery-srv-name": self.given.get("discovery_srv_name"),
         }

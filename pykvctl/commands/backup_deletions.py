@@ -3,6 +3,7 @@
 import shlex
 from collections.abc import Iterable, Sequence
 
+from pykvctl.connection.endpoints import without_logins
 from pykvctl.session import Session
 from pykvd.client.services.differences import Difference
 from pykvd.client.services.rescue_advice import counted, revert_command
@@ -61,7 +62,8 @@ def _folder_of(key: bytes) -> bytes:
 def _revert(session: Session, into: str, prefix: bytes, revision: int) -> str:
     """Return a `revert` command that reaches the cluster at `into` from the user's environment."""
     variables = [f"{name}=" for name in _ENDPOINT_VARIABLES if session.environ.get(name)]
-    flags = [f"--endpoints {shlex.quote(into)}"]
+    endpoints = without_logins(into.split(","))
+    flags = [f"--endpoints {shlex.quote(endpoints)}"]
     for name in filter(session.given.__contains__, _CONNECTION_FLAGS):
         value = session.given[name]
         text = str(value).lower() if isinstance(value, bool) else shlex.quote(value)

@@ -1,5 +1,6 @@
 """Endpoints as in etcdctl, where a malformed one fails only when it is dialled."""
 
+from collections.abc import Iterable
 from typing import NamedTuple
 
 from pykvd.client.wire.endpoint import UNIX, EndpointError, clean, split_scheme
@@ -40,3 +41,8 @@ def parse_endpoint(text: str) -> Endpoint:
 def parse_endpoints(texts: list[str]) -> list[Endpoint]:
     """Parse each of the addresses in a list such as that of --endpoints."""
     return [parse_endpoint(text) for text in texts]
+
+
+def without_logins(texts: Iterable[str]) -> str:
+    """Return a value of --endpoints that may be printed: a URL may have a password in it."""
+    return ",".join(map(clean, texts))

@@ -371,7 +371,8 @@ def test_the_way_back_from_a_restore_reaches_its_cluster_and_spares_other_folder
         client.put_many(dict.fromkeys([*deleted, "/a b/other"], "old"))
         for line in ("user add root:secret", "user grant-role root root", "auth enable"):
             Backups(server, Path(backups.place))(*line.split())
-        into = ["--into", server.endpoint, "--user=root:secret", "--insecure-transport"]
+        url = f"http://root:secret@{server.endpoint}"
+        into = ["--into", url, "--user=root:secret", "--insecure-transport"]
         selection = ["--prefix=/a b/", "--prefix=/c/", "--match=*/shop/*", f"--revision={revision}"]
         words = ["backup", "restore", backups.place, *into, *selection]
         warnings = run_cli(words, environ)[1].decode()

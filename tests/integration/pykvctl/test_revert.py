@@ -87,6 +87,14 @@ def test_the_undo_command_that_revert_prints_restores_the_previous_state(client,
     assert (run_cli(back, {})[2], values(client)) == (0, before)
 
 
+def test_the_undo_command_that_revert_prints_lacks_the_login_in_an_endpoints_url(client, server):
+    good = client.put("/a/changed", "1").revision
+    client.put("/a/changed", "2")
+    endpoints = f"--endpoints=http://root:secret@{server.endpoint}"
+    out = run_cli(["revert", "/a/", f"--rev={good}", endpoints], {})[0]
+    assert named(out.decode(), " undoes this")[-1] == f"http://{server.endpoint}"
+
+
 @pytest.mark.parametrize("failure", [KeyboardInterrupt, errors.DeadlineExceeded])
 def test_an_interrupted_revert_prints_working_commands_to_finish_or_undo_it(
     client, cli, monkeypatch, failure
