@@ -241,7 +241,7 @@ class Session:
         self, level: str, message: str, *, logger: str = "", caller: str = "", **fields: object
     ) -> None:
         """Write a JSON log line to standard error; a terminal gets only problems, as plain text."""
-        if not self._is_for_people:
+        if not self.is_for_people:
             from pykvctl.terminal.logline import log_line  # noqa: PLC0415  # most runs log nothing
 
             line = log_line(level, message, logger=logger, caller=caller, **fields)
@@ -251,7 +251,8 @@ class Session:
             self.streams.error_line(f"{'Warning' if level == 'warn' else 'Error'}: {visible(text)}")
 
     @property
-    def _is_for_people(self) -> bool:
+    def is_for_people(self) -> bool:
+        """Whether standard error is a terminal that gets plain text, and not etcdctl's log."""
         debug = self.given.get("debug") or self.environ.get("ETCDCTL_DEBUG")
         return self.streams.stderr.isatty() and not debug
 
@@ -261,7 +262,7 @@ class Session:
 
     def tell_people(self, text: str) -> None:
         """Warn on a terminal; scripts get only what etcdctl prints."""
-        if self._is_for_people:
+        if self.is_for_people:
             self.warn(text)
 
     def hint_at_connection(self) -> None:
@@ -325,7 +326,7 @@ class Session:
         addresses = ",".join(endpoint.address for endpoint in endpoints)
         if error.is_unanswered and self._clients:
             self._unanswered = self._clients[-1]
-        if self._is_for_people:
+        if self.is_for_people:
             return
         self.log(
             "warn",

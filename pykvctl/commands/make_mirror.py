@@ -70,10 +70,15 @@ def make_mirror(session: Session, /, args: list[str], **flags: object) -> None:
     route = Route(source, destination, os.fsencode(prefix), os.fsencode(new_prefix))
     key = os.fsencode(str(flags["bookmark"]))
     bookmark = Bookmark(destination, key) if key else None
-    prunes = bool(flags["prune"])
-    # A script that uses only etcdctl's flags gets only what etcdctl prints.
-    warn = session.warn if bookmark or prunes else session.tell_people
-    mirror = Mirror(route, ops_max or sys.maxsize, bookmark, warn, prunes)
+    mirror = Mirror(
+        route,
+        ops_max or sys.maxsize,
+        bookmark,
+        session.warn,
+        prunes=bool(flags["prune"]),
+        # A script that uses only etcdctl's flags gets only what etcdctl prints.
+        counts_leftovers=bool(bookmark) or session.is_for_people,
+    )
     ended = threading.Event()
     threading.Thread(target=_report, args=(session, mirror, ended), daemon=True).start()
     try:

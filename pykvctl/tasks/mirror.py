@@ -39,7 +39,8 @@ class Mirror:
     """Copies the keys of a prefix from one cluster to another, and keeps the copy up to date.
 
     A transaction of the destination has `ops_max` operations at most. With `prunes`, each start
-    deletes the destination's keys that the source lacks. `written` counts keys.
+    deletes the destination's keys that the source lacks; otherwise a copy warns of them, if
+    `counts_leftovers`. `written` counts keys.
     Methods raise RequestError, the compaction of what was not copied yet among others, and
     CommandError for a write that the mirror must not make.
     """
@@ -49,6 +50,7 @@ class Mirror:
     bookmark: Bookmark | None
     warn: Callable[[str], None]
     prunes: bool = False
+    counts_leftovers: bool = True
     written: int = 0
 
     def __post_init__(self) -> None:
@@ -160,7 +162,7 @@ class Mirror:
         warning = ""
         if self.prunes:
             self._prune(pages.revision)
-        else:
+        elif self.counts_leftovers:
             # Count before the copy, when a new destination has no keys to list.
             warning = warning_of_leftovers(self.route, pages.revision, self._own_keys)
         ops = (self._put(pair) for pair in pages if not self._is_other_origin(pair))

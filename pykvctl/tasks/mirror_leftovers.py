@@ -5,6 +5,7 @@ user can decide to delete it.
 """
 
 from collections.abc import Collection, Iterator
+from itertools import islice
 
 from pykvctl.connection.paging import Pages
 from pykvctl.connection.ranges import key_range
@@ -12,6 +13,10 @@ from pykvctl.tasks.mirror_route import Route
 from pykvd.common.gotext.quoting import quote
 from pykvd.pb import kv_pb2 as kvpb
 from pykvd.pb import rpc_pb2 as rpc
+
+#: Where a warning stops counting. A small prefix may be mirrored into a large store, and listing
+#: that could last until the source has compacted the revision of the copy.
+MOST_COUNTED = 10_000
 
 
 def leftovers(route: Route, revision: int, spared: Collection[bytes]) -> Iterator[kvpb.KeyValue]:
@@ -37,9 +42,10 @@ def warning_of_leftovers(route: Route, revision: int, spared: Collection[bytes])
     first = next(found, None)
     if first is None:
         return ""
-    count = 1 + sum(1 for _ in found)
+    count = 1 + sum(1 for _ in islice(found, MOST_COUNTED))
+    amount = f"more than {MOST_COUNTED}" if count > MOST_COUNTED else str(count)
     return (
-        f"keys that the source lacks stay in the destination ({count}, such as "
+        f"keys that the source lacks stay in the destination ({amount}, such as "
         f"{quote(first.key)}); unless they are the last copy of lost data, or another program's, "
         "run the command once with --prune to delete them"
     )

@@ -13,6 +13,7 @@ import pytest
 from pykvctl.connection import paging
 from pykvctl.dispatch import run
 from pykvctl.tasks import mirror as mirror_task
+from pykvctl.tasks import mirror_leftovers
 from pykvctl.terminal.streams import Streams
 from pykvd.client import Client, put
 from pykvd.client.services.paging import FIRST_PAGE
@@ -527,6 +528,28 @@ def test_a_copy_without_a_bookmark_counts_the_keys_that_it_keeps_only_on_a_termi
     warnings = streams.stderr.getvalue().decode().splitlines()
     assert warnings == ([leftovers(1, "/app/old")] if stream is Terminal else [])
     assert destination.pairs().keys() == {"/app/new", "/app/old"}
+
+
+def test_a_copy_in_a_script_without_a_bookmark_does_not_list_the_destination(
+    source, destination, monkeypatch
+):
+    source.put("/app/new")
+    destination.put("/app/old")
+    monkeypatch.setattr(mirror_task.Mirror, "_follow", lambda *_: None)
+    monkeypatch.setattr(mirror_leftovers, "Pages", lambda *_, **__: pytest.fail("keys are listed"))
+    assert run_cli(["make-mirror", destination.endpoint], environment(source.server))[2] == 0
+    assert destination.pairs().keys() == {"/app/new", "/app/old"}
+
+
+@pytest.mark.parametrize(("count", "shown"), [(3, "3"), (4, "more than 3")])
+def test_a_copy_into_a_large_destination_stops_counting_the_keys_that_it_keeps(
+    source, destination, monkeypatch, count, shown
+):
+    destination.put(*(f"/app/{number}" for number in range(count)))
+    monkeypatch.setattr(mirror_task.Mirror, "_follow", lambda *_: None)
+    monkeypatch.setattr(mirror_leftovers, "MOST_COUNTED", 3)
+    error = run_cli(["make-mirror", *APP, destination.endpoint], environment(source.server))[1]
+    assert error.decode().splitlines() == [leftovers(shown, "/app/0")]
 
 
 # A source that fails, or is empty
