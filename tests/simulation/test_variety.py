@@ -5,7 +5,7 @@ import pytest
 from pykvd.cluster.node.config import NodeConfig
 from pykvd.pb import rpc_pb2 as rpc
 from tests.simulation.simulator import variety
-from tests.simulation.simulator.operation import Method
+from tests.simulation.simulator.operation import Method, Outcome
 from tests.simulation.simulator.script import Script
 
 pytestmark = pytest.mark.quick
@@ -85,3 +85,19 @@ def test_a_successor_with_a_shorter_election_timeout_honours_the_old_leaders_las
             script.ask(patient, Method.KEEP_ALIVE, RENEWAL)
             script.run(0.05)
         wait_for_expiry(script)
+
+
+@pytest.mark.parametrize("heartbeat", [0.1, 1.0])
+def test_a_leader_whose_disk_stalls_renews_at_once_whatever_its_heartbeat_interval(heartbeat):
+    with Script() as script:
+        for process in script.members:
+            restart(script, process, election_timeout=10.0, heartbeat_interval=heartbeat)
+        leader = script.leader
+        script.do(leader, Method.GRANT, SHORT)
+        script.run(2.0)
+        leader.disk.hung.add("log")
+        script.put(script.followers[0], b"k")
+        for _ in range(30):
+            renewal = script.ask(leader, Method.KEEP_ALIVE, RENEWAL)
+            script.run(0.1)
+            assert renewal.outcome is Outcome.ANSWERED

@@ -250,6 +250,10 @@ class Node:
         checkpoint_interval = self.local.config.checkpoint_interval
         self.ticker.every(checkpoint_interval, self.leader.leases.checkpoint, exact=True)
         self.ticker.every(POLL_INTERVAL, self._poll)
+        confirmation_interval = self.leader.confirmation.interval
+        if self.local.config.heartbeat_interval >= confirmation_interval:
+            # Ticks are too rare: between two of them, the leader's right to renew leases would end.
+            self.ticker.every(confirmation_interval, self._confirm_leadership)
         self.sweeper.resume()
         self.ticker.call_first_election()
         await self.publisher.offer_identity()
@@ -276,8 +280,12 @@ class Node:
         self.reads.queue.tick(now)
         self.writes.proposals.tick(now)
         self.leader.quotas.count()
+        if self.leader.confirmation.is_due(now):
+            self._confirm_leadership()
+
+    def _confirm_leadership(self) -> None:
         if self.applier.lessor.leases:
-            self.leader.confirmation.request(now)
+            self.leader.confirmation.request(self._loop.time())
 
     def _is_idle(self) -> bool:
         """Return whether ticks may be rare: the member leads alone, and all is written."""

@@ -302,14 +302,19 @@ class Confirmation:
         # The grace period that this member expects of its successor. A release before 0.13.0 adds
         # only an election timeout, even if that is shorter.
         self._expected_grace = min(self._timeout, LEAST_GRACE_S)
+        #: The seconds after which the leader asks for the next confirmation.
+        self.interval = RECONFIRM_SHARE * self._expected_grace
         self._now = asyncio.get_running_loop().time
         self._started = self._now()
         self._asked = -math.inf
 
+    def is_due(self, now: float) -> bool:
+        """Return whether `interval` has passed since the last request."""
+        return now - self._asked >= self.interval
+
     def request(self, now: float) -> None:
-        """As leader, start a ReadIndex round to confirm the leadership, if the last one is old."""
-        is_due = now - self._asked >= RECONFIRM_SHARE * self._expected_grace
-        if is_due and self._raft.role is Role.LEADER and not self._local.alone:
+        """As leader, start a ReadIndex round to confirm the leadership."""
+        if self._raft.role is Role.LEADER and not self._local.alone:
             self._asked = now
             self._raft.read_index(_CONTEXT.pack(self._raft.term, now))
             self._process()
