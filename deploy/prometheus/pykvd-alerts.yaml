@@ -152,7 +152,7 @@ groups:
         annotations:
           check: integrity
           summary: "The table {{ $labels.table }} differs between the leader {{ $labels.instance }} and member {{ $labels.To }}."
-          description: Writes go on, but these members may answer differently. Compare them with pykvctl, and replace the wrong members one at a time.
+          description: Writes go on, but these members may answer differently. Compare them with pykvctl, make a right member the leader, and replace the wrong members one at a time.
 
       - alert: PykvdStoreCorrupt
         expr: pykvd_store_corrupt > 0

@@ -267,7 +267,8 @@ def _differing_tables(facts: Facts, leader: MemberFacts) -> Iterator[Finding]:
         listing = LISTINGS.get(table, "auth status")
         advice = (
             f"writes go on, but these members may answer differently. Compare `pykvctl {listing}` "
-            "at each endpoint, and replace the wrong members one at a time"
+            "at each endpoint, make a right member the leader, and replace the wrong members one "
+            "at a time"
         )
         yield Finding(Severity.CRITICAL, text, advice)
 
