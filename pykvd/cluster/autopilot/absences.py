@@ -14,8 +14,8 @@ if TYPE_CHECKING:
 
 #: A write counts only after the cluster has had a leader, and has lacked the member, for this many
 #: seconds. By then, members that have woken from a freeze have applied the writes that were in
-#: flight, and have had time to reach the survivor.
-SETTLING_SECONDS = 5.0
+#: flight, and have had time to reach the survivor: two rounds of polling can take 4 seconds.
+SETTLING_SECONDS = 8.0
 #: A longer gap between two notes may have been a freeze, so those seconds begin again after it.
 GAP_SECONDS = 2.5
 

@@ -24,7 +24,7 @@ VISIT_SECONDS = 8.0
 VISITS = ("clone", "forced_clone", "cold_forced_clone", "stranger", "replaced_host")
 EVENTS = ("restart", "restart_all", "cut_off", "freeze")
 #: A majority that has acknowledged writes for so long behind a cut link must go on.
-SERVED_SECONDS = 10.0
+SERVED_SECONDS = 13.0
 #: Members that have woken may fail to reach the survivor for so long, and must still stop.
 UNREACHABLE_SECONDS = 3.0
 #: How long members may take to stop once they can reach the survivor.

@@ -13,10 +13,10 @@ def noted(seconds, absent=(3,), writes=10, absences=None):
     return absences
 
 
-def test_a_write_after_five_seconds_without_a_member_is_proof_also_much_later():
-    absences = noted(range(6))
-    assert absences.served_without(5.1, 11) == (3,)
-    assert noted(range(6, 1000), writes=11, absences=absences).served_without(1000, 11) == (3,)
+def test_a_write_after_eight_seconds_without_a_member_is_proof_also_much_later():
+    absences = noted(range(9))
+    assert absences.served_without(8.1, 11) == (3,)
+    assert noted(range(9, 1000), writes=11, absences=absences).served_without(1000, 11) == (3,)
 
 
 def test_a_leader_without_writes_is_no_proof():
@@ -24,15 +24,15 @@ def test_a_leader_without_writes_is_no_proof():
 
 
 def test_writes_in_the_first_seconds_of_an_absence_are_no_proof():
-    absences = noted(range(5))
-    assert absences.served_without(4.5, 99) == ()
-    assert noted(range(5, 100), writes=99, absences=absences).served_without(100, 99) == ()
+    absences = noted(range(8))
+    assert absences.served_without(7.5, 99) == ()
+    assert noted(range(8, 100), writes=99, absences=absences).served_without(100, 99) == ()
 
 
 def test_the_proof_outlasts_an_election():
-    absences = noted([6], writes=11, absences=noted(range(6)))
-    assert absences.served_without(6 + LAPSE, 11) == (3,)
-    assert noted([6 + LAPSE], writes=11, absences=absences).served_without(14, 11) == (3,)
+    absences = noted([9], writes=11, absences=noted(range(9)))
+    assert absences.served_without(9 + LAPSE, 11) == (3,)
+    assert noted([9 + LAPSE], writes=11, absences=absences).served_without(17, 11) == (3,)
 
 
 def test_writes_just_after_a_short_freeze_are_no_proof_though_the_member_was_absent_before():
@@ -42,14 +42,14 @@ def test_writes_just_after_a_short_freeze_are_no_proof_though_the_member_was_abs
 
 
 def test_the_proof_lapses_in_a_freeze_and_must_be_earned_again():
-    absences = noted([6], writes=11, absences=noted(range(6)))
-    assert absences.served_without(60, 11) == ()
-    assert noted(range(60, 65), writes=12, absences=absences).served_without(65, 13) == ()
+    absences = noted([9], writes=11, absences=noted(range(9)))
+    assert absences.served_without(57, 11) == ()
+    assert noted(range(57, 65), writes=12, absences=absences).served_without(65, 13) == ()
     assert noted([65], writes=13, absences=absences).served_without(65, 14) == (3,)
 
 
 def test_the_proof_ends_when_the_member_returns_and_says_nothing_of_another_member():
-    absences = noted([6], absent=(2, 3), absences=noted(range(6)))
-    assert absences.served_without(6, 11) == (3,)
-    noted([7], absent=(), absences=absences)
-    assert noted([8], absences=absences).served_without(8, 11) == ()
+    absences = noted([9], absent=(2, 3), absences=noted(range(9)))
+    assert absences.served_without(9, 11) == (3,)
+    noted([10], absent=(), absences=absences)
+    assert noted([11], absences=absences).served_without(11, 11) == ()
