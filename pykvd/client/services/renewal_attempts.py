@@ -11,10 +11,11 @@ Retries also ask for a new connection, because a gateway or load balancer ties i
 from __future__ import annotations
 
 import math
-from typing import TYPE_CHECKING, Final
+from contextlib import suppress
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from pykvd.client.core import methods, retry
-from pykvd.client.core.steps import Finish, Open, Receive
+from pykvd.client.core.steps import Detach, Finish, Open, Receive
 from pykvd.client.transport import CallError, decode
 from pykvd.common.status import Code
 from pykvd.pb import rpc_pb2 as rpc
@@ -42,6 +43,16 @@ RETRY_LIFETIME: Final = 7.0
 """How long an attempt waits for its responses; servers give up after that time too."""
 RECONNECT_PAUSE: Final = 0.5
 """The least time between two new connections: in an election, all clients fail again and again."""
+
+
+class _Sent(NamedTuple):
+    """Renewals that were sent on one stream; `waiting` has the leases without a response."""
+
+    stream: Stream | AsyncStream
+    waiting: set[int]
+    on_response: OnResponse
+    opened_at: float
+    at: float
 
 
 class RenewalAttempts:
@@ -88,9 +99,14 @@ class RenewalAttempts:
         path = methods.KEEP_ALIVE.path
         is_retry = self._failures > 0
         until = max(deadline, self._engine.clock() + RETRY_LIFETIME)
-        opening = Open(endpoint, path, until, metadata, self._should_reconnect())
         try:
-            yield Finish(self._exchange(opening, lease_ids, on_response), deadline)
+            if is_retry:
+                opening = Open(endpoint, path, until, metadata, self._should_reconnect())
+                yield Finish(self._exchange(opening, lease_ids, on_response, until), deadline)
+            # The first attempt is the usual case, so it gets no thread or task until it is late.
+            else:
+                opening = Open(endpoint, path, deadline, metadata)
+                yield from self._exchange(opening, lease_ids, on_response, until)
         except (CallError, TimeoutError) as failure:
             if isinstance(failure, CallError) and not retry.blames_member(failure):
                 self._failures = 0
@@ -111,31 +127,52 @@ class RenewalAttempts:
         return True
 
     def _exchange(
-        self, opening: Open, lease_ids: Collection[int], on_response: OnResponse
+        self, opening: Open, lease_ids: Collection[int], on_response: OnResponse, until: float
     ) -> Plan[None]:
+        """Renew by the deadline of `opening`, and then go on in the background up to `until`."""
         clock = self._engine.clock
         began = clock()
-        waiting = set(lease_ids)
         stream = yield opening
+        is_late = False
         try:
             self._streams[id(stream)] = stream
             if self._has_ended:
                 return
-            sent = clock()
+            sent = _Sent(stream, set(lease_ids), on_response, began, clock())
             for lease_id in lease_ids:
                 # Do not half-close the stream after the last renewal: etcd's grpc-proxy would end
                 # the call without a response.
                 stream.send(rpc.LeaseKeepAliveRequest(ID=lease_id).SerializeToString())
-            while waiting:
-                data = yield Receive(stream, opening.deadline)
-                if data is None:
-                    raise CallError(Code.UNAVAILABLE, "the server ended the stream")
-                response = decode(methods.KEEP_ALIVE.response, data)
-                if response.ID in waiting:
-                    waiting.remove(response.ID)
-                    on_response(response, sent)
+            try:
+                yield from self._receive(sent, opening.deadline)
+            except TimeoutError:
+                if opening.deadline < until:
+                    yield Detach(self._receive_late(sent, until), expendable=True)
+                    is_late = True
+                raise
         finally:
-            self._streams.pop(id(stream), None)
-            stream.close()
+            if not is_late:
+                self._close(stream)
+
+    def _receive_late(self, sent: _Sent, until: float) -> Plan[None]:
+        try:
+            with suppress(CallError):
+                yield from self._receive(sent, until)
+        finally:
+            self._close(sent.stream)
+
+    def _receive(self, sent: _Sent, deadline: float) -> Plan[None]:
+        while sent.waiting:
+            data = yield Receive(sent.stream, deadline)
+            if data is None:
+                raise CallError(Code.UNAVAILABLE, "the server ended the stream")
+            response = decode(methods.KEEP_ALIVE.response, data)
+            if response.ID in sent.waiting:
+                sent.waiting.remove(response.ID)
+                sent.on_response(response, sent.at)
         self._failures = 0
-        self._engine.renewal_durations.append(clock() - began)
+        self._engine.renewal_durations.append(self._engine.clock() - sent.opened_at)
+
+    def _close(self, stream: Stream | AsyncStream) -> None:
+        self._streams.pop(id(stream), None)
+        stream.close()

@@ -9,6 +9,7 @@ import pytest
 
 from pykvd.client import Client, DeadlineExceeded, FutureRevision
 from pykvd.client.core.watch_multiplexer import OPEN_TIMEOUT
+from pykvd.client.runtime.threads import Job
 from tests.harness import PYKVD, running, wait_until
 from tests.harness.slow_link import slow_link
 from tests.integration.client.blocked import Making
@@ -118,6 +119,12 @@ def test_refresh_succeeds_by_its_first_attempt_if_a_retry_would_come_too_late(li
     connections = link.connections
     assert lease.refresh(timeout=4.5) == 600
     assert link.connections == connections
+
+
+def test_a_refresh_that_is_answered_in_time_starts_no_thread(direct, monkeypatch):
+    lease = direct.lease(600)
+    monkeypatch.setattr(Job, "__init__", lambda *_: pytest.fail("a thread for a renewal"))
+    assert lease.refresh() == 600
 
 
 def test_calls_get_their_outcome_if_each_endpoint_needs_over_half_of_the_timeout(
