@@ -85,6 +85,7 @@ def ending_by_signal() -> Iterator[None]:
     """Let a signal raise KeyboardInterrupt in the block, and then end the process by it.
 
     A shell stops its script at Ctrl-C only if the command ends by the signal, not with 130.
+    A SIGTERM that is ignored, as after `trap "" TERM`, stays ignored.
     """
     # Leave the signals alone if pykvctl runs inside another program, which owns the process.
     if not _ending:
@@ -93,6 +94,8 @@ def ending_by_signal() -> Iterator[None]:
     before = {int(number): signal.getsignal(number) for number in _SIGNALS}
     try:
         with interruptible():
+            if before[signal.SIGTERM] == signal.SIG_IGN:
+                signal.signal(signal.SIGTERM, signal.SIG_IGN)
             yield
     finally:
         if _taken in before:

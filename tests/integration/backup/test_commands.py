@@ -359,6 +359,23 @@ def test_an_interrupted_restore_counts_all_keys_that_it_has_deleted(backups):
         assert client.count("cut/", prefix=True) == 200
 
 
+def test_a_restore_goes_on_at_a_sigterm_that_its_script_ignores(backups):
+    revision = backups.archived()
+    with pykvd.Client(backups.server.endpoint) as client:
+        # The first transaction's part of the diff is more than a pipe holds.
+        client.put_many({f"shielded/{number:03}/{'k' * 2000}": "1" for number in range(200)})
+        into = ["--into", backups.server.endpoint, "--prefix=shielded/", f"--revision={revision}"]
+        script = ["sh", "-c", 'trap "" TERM; exec "$0" -m pykvctl "$@"', sys.executable]
+        words = [*script, "backup", "restore", backups.place, *into]
+        with subprocess.Popen(
+            words, env=environment(backups.server), stdout=subprocess.PIPE
+        ) as job:
+            job.stdout.peek(1)
+            job.terminate()
+            job.communicate(timeout=60)
+        assert (job.returncode, client.count("shielded/", prefix=True)) == (0, 0)
+
+
 @pytest.mark.parametrize("has_variable", [False, True])
 def test_the_way_back_from_a_restore_reaches_its_cluster_and_spares_other_folders(
     backups, has_variable
