@@ -27,6 +27,7 @@ class Deletions:
     def __init__(self, prefixes: Sequence[bytes]) -> None:
         self._prefixes = prefixes
         self._count = 0
+        self._is_exact = True
         #: For each prefix with deleted keys, the narrowest folder that has them all. A revert of
         #: that folder takes back the fewest good writes.
         self._folders: dict[bytes, bytes] = {}
@@ -41,13 +42,20 @@ class Deletions:
                 folder = _folder_of(folder[:-1])
             self._folders[prefix] = max(prefix, folder, key=len)
 
+    def note_unanswered(self, sent: Iterable[Difference]) -> None:
+        """Count the deletions among changes that may have been written."""
+        certain = self._count
+        self.note(sent)
+        self._is_exact = self._count == certain
+
     def tell(self, session: Session, into: str, revision: int) -> None:
         """Warn of the deleted keys, if any; the cluster at `into` had them at `revision`."""
         if not self._count:
             return
         commands = (_revert(session, into, folder, revision) for folder in self._folders.values())
+        amount = counted(self._count) if self._is_exact else f"up to {counted(self._count)}"
         session.warn(
-            f"deleted {counted(self._count)} that the archive lacks; to bring deleted keys back, "
+            f"deleted {amount} that the archive lacks; to bring deleted keys back, "
             f"run `{' && '.join(commands)}` before the next compaction. That also takes back "
             "later changes of other keys there, so try --dry-run first"
         )

@@ -116,6 +116,7 @@ class WriteBack:
                 # delay. Do so even if the restore has failed midway, because a rerun skips the jobs
                 # that are restored already and so would not warn of them.
                 warn_of_freed(session, self._added_jobs & self._delayed, dry_run=dry_run)
+                self._deletions.note_unanswered(self._writer.unanswered)
                 self._deletions.tell(session, self._into, self._start.revision)
         self._sum_up(restored.revision, dry_run=dry_run)
 

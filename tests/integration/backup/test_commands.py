@@ -16,6 +16,7 @@ import pytest
 import pykvd
 import pykvd.backup
 from pykvctl.tasks.guarded_writer import GuardedWriter
+from pykvd.client import errors
 from tests.harness import PYKVD, Forked, running
 from tests.integration.backup.commands import Backups
 from tests.integration.pykvctl.conftest import environment
@@ -357,6 +358,28 @@ def test_an_interrupted_restore_counts_all_keys_that_it_has_deleted(backups):
         assert f"deleted {200 - left} keys" in warnings
         follow_advice(warnings, environ)
         assert client.count("cut/", prefix=True) == 200
+
+
+@pytest.mark.parametrize("failure", [KeyboardInterrupt, errors.DeadlineExceeded])
+def test_the_way_back_from_a_restore_covers_deletions_whose_response_did_not_arrive(
+    backups, monkeypatch, failure
+):
+    revision = backups.archived()
+    commit = GuardedWriter._commit
+
+    def unanswered(writer, batch):
+        yield from commit(writer, batch)
+        raise failure
+
+    monkeypatch.setattr(GuardedWriter, "_commit", unanswered)
+    with pykvd.Client(backups.server.endpoint) as client:
+        client.put_many({"unsure/1": "1", "unsure/2": "1"})
+        into = ["--into", backups.server.endpoint, "--prefix=unsure/", f"--revision={revision}"]
+        warnings = backups.run("backup", "restore", backups.place, *into)[1]
+        assert client.count("unsure/", prefix=True) == 0
+        assert "deleted up to 2 keys" in warnings
+        follow_advice(warnings, environment(backups.server))
+        assert client.delete("unsure/", prefix=True).deleted == 2
 
 
 def test_a_restore_goes_on_at_a_sigterm_that_its_script_ignores(backups):
