@@ -99,8 +99,8 @@ def test_a_majority_that_kept_acknowledging_writes_goes_on_beside_a_forced_membe
 
     def has_long_served_without_it() -> bool:
         put(majority[0], b"key", b"majority")
-        found = re.search(r"unreachable_seconds{.*} (.+)", page(majority[0], "/metrics"))
-        return bool(found) and float(found[1]) > 2 * SETTLING_SECONDS
+        found = re.findall(r"unreachable_seconds{.*} (.+)", page(majority[0], "/metrics"))
+        return max(map(float, found), default=0.0) > 2 * SETTLING_SECONDS
 
     wait_until(has_long_served_without_it, "a long absence", 60, 0.5)
     # This member has no proof of its own.
