@@ -57,6 +57,9 @@ SILENCE_MAX = 600.0
 #: For this many seconds it then tells those members to stop; they poll it every `INTERVAL`. If they
 #: notice the new cluster only later, and have acknowledged writes meanwhile, they keep running.
 EXPELLING_SECONDS = 15.0
+#: A forced cluster counts as a copy after so many rounds of polling in which it was heard, but did
+#: not respond at a recorded URL. Unlike seconds, rounds do not pass during a freeze.
+CONFIRMING_ROUNDS = 8
 
 ANOTHER_CLUSTER = "the other members belong to another cluster"
 _ASKING = "asking the other members"
@@ -124,6 +127,8 @@ class SplitBrainGuard:
         self._expels_until = -inf
         self._contacts = Contacts()
         self._copies = KnownCopies(local.directory)
+        # By identity, for how many rounds in a row a forced cluster has not responded in place.
+        self._unconfirmed_rounds: dict[str, int] = {}
         recorded = local.membership.members.get(local.member_id)
         here = set(advertised(config))
         self._has_moved = bool(here and recorded and here.isdisjoint(recorded.peer_urls))
@@ -345,11 +350,21 @@ class SplitBrainGuard:
         # To detect two servers that run on copies of one member's data, compare the responses only
         # with the calls from before this round, which a freeze may have interrupted. Otherwise a
         # member that was forced after its response would be taken for a copy of itself.
-        with suppress(OSError):
-            self._copies.note(relations.copies(own, reports._replace(others=earlier)))
+        self._note_copies(own, reports._replace(others=earlier))
         self._report(self._survey)
         if not self._config.join and (self._unmet_urls() or not own.has_data):
             self._advise(relations.cluster_in_place(own, reports))
+
+    def _note_copies(self, own: MemberState, reports: PeerReports) -> None:
+        """Record the copies that a round of polling has shown."""
+        self._unconfirmed_rounds = {
+            identity: self._unconfirmed_rounds.get(identity, 0) + 1
+            for identity in relations.unconfirmed_successors(own, reports)
+        }
+        rounds = self._unconfirmed_rounds.items()
+        disproved = {identity for identity, count in rounds if count >= CONFIRMING_ROUNDS}
+        with suppress(OSError):
+            self._copies.note(relations.copies(own, reports) | disproved)
 
     def _report(self, survey: Survey) -> None:
         """Tell the log, /health and the metrics of other clusters."""

@@ -5,6 +5,7 @@ from contextlib import contextmanager
 
 import pytest
 
+from pykvd.config.urls import URL
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.store.apply.commands import Command
 from pykvd.store.membership import Action
@@ -251,6 +252,26 @@ def test_an_idle_cluster_goes_on_beside_the_forced_clone_of_a_stopped_member_als
         site.wait(15.0)
         assert all(each.serving and not each.endings for each in others)
         assert all(copy.url in each.node.event_log.warning() for each in others)
+
+
+def test_an_idle_cluster_remembers_a_forced_clone_that_advertises_its_stopped_originals_url():
+    with production(listed=4) as first:
+        site, (original, *others) = first.site, first.members
+        site.has_clients = False
+        original.stop()
+        copy = first.copy_of(original)
+        copy.options["name"] = f"m{original.number}"
+        copy.options["initial_advertise_peer_urls"] = (URL.parse(original.url),)
+        copy.start(forced=True)
+        site.wait(30.0)
+        assert copy.serving
+        for member in others:
+            member.stop()
+        for member in others:
+            member.start()
+            site.wait(10.0)
+        assert all(each.serving and not each.endings for each in others)
+        assert {each.node.local.identity for each in others} == {first.identity}
 
 
 def test_a_member_that_starts_beside_a_forced_clone_that_is_slow_to_elect_itself_keeps_its_data():

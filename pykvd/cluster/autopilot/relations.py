@@ -168,6 +168,17 @@ def copies(own: MemberState, reports: PeerReports) -> set[str]:
     return (told & {each.identity for each in states} | proven) - successors
 
 
+def unconfirmed_successors(own: MemberState, reports: PeerReports) -> set[str]:
+    """Return the identities of clusters that descend from this one, but do not respond in place.
+
+    The result is empty without a leader. Such a cluster is either a successor that this member has
+    yet to reach, or a copy that advertises its original's URL.
+    """
+    later = [each for _, each in reports.states if own.leader and descends_from(each, own)]
+    in_place = {each.identity for each in later if is_in_place(own, each, reports)}
+    return {each.identity for each in later} - in_place
+
+
 def has_majority_responded(own: MemberState, reports: PeerReports) -> bool:
     """Return whether the other voters that respond form a majority without this member."""
     others = (running_members(own, reports) & own.voters) - {own.member_id}

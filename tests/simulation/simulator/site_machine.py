@@ -129,12 +129,12 @@ class Machine:
             if site.varies
             else FIXED | {"snapshot_count": site.snapshot_count}
         )
+        own = {"name": f"m{self.number}", "initial_advertise_peer_urls": (URL.parse(self.url),)}
         return Config(
             data_dir=str(self.disk.directory),
             listen_peer_urls=(URL.parse(f"http://{self.address}:2380"),),
-            initial_advertise_peer_urls=(URL.parse(self.url),),
             force_new_cluster=forced,
-            **{"name": f"m{self.number}", **flags, **options, **self.options},
+            **{**own, **flags, **options, **self.options},
         )
 
     # Life
