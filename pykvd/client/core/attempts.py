@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
 
 from pykvd.client import errors
@@ -195,21 +196,20 @@ class Attempts:
         return None
 
     def _arriving(self, stream: Stream | AsyncStream) -> Plan[bytes | None]:
-        """Wait for a message only as long as it keeps arriving; raises as `Receive` does."""
-        until = self._engine.clock() + POLL_S
-        while True:
-            try:
-                message: bytes | None = yield Receive(stream, until)
-            except StillArriving:
-                if until >= self.deadline:
-                    raise
-                until = self._end_of_share(self._engine.clock())
-            else:
-                return message
-
-    def _end_of_share(self, now: float) -> float:
-        """Until when to wait for one of several endpoints."""
-        return min(self.deadline, now + max((self.deadline - now) / 2, ATTEMPT_MIN))
+        """Wait for a message only if its pace brings it in time; raises as `Receive` does."""
+        clock = self._engine.clock
+        message: bytes | None
+        with suppress(StillArriving):
+            message = yield Receive(stream, clock() + POLL_S)
+            return message
+        # Keep half of the time for another endpoint, until the first half has shown the pace.
+        try:
+            message = yield Receive(stream, (clock() + self.deadline) / 2)
+        except StillArriving as progress:
+            if progress.new_bytes < progress.missing_bytes:
+                raise
+            message = yield Receive(stream, self.deadline)
+        return message
 
     def _is_linearizable_read(self) -> bool:
         read = self._request
@@ -253,7 +253,8 @@ class Attempts:
             self._demands_leader = False
             return self._only or pool.pick(now), ()
         if self._method.repeatable or self.identified:
-            self.until = self._end_of_share(now)
+            share = max((self.deadline - now) / 2, ATTEMPT_MIN)
+            self.until = min(self.deadline, now + share)
         yield from self._engine.probe(now)
         self._needs_leader = health.needs_leader(self._method.path, self._request)
         self._demands_leader = self._needs_leader

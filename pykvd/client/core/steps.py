@@ -59,6 +59,11 @@ class Overdue(CallError):  # noqa: N818 - the call has not failed yet
 class StillArriving(TimeoutError):  # noqa: N818 - nothing is wrong
     """A `Receive` has timed out, but more of the next message has arrived since the last one."""
 
+    def __init__(self, new_bytes: int, missing_bytes: int) -> None:
+        super().__init__(DEADLINE)
+        self.new_bytes = new_bytes
+        self.missing_bytes = missing_bytes
+
 
 class Send(NamedTuple):
     """An I/O step that makes a unary call; gives the reply's bytes, or raises CallError."""

@@ -214,9 +214,9 @@ class AsyncioStream:
             while call.code is None and not call.messages and not self._interrupted:
                 await _wait(self._connection, call, deadline)
         except TimeoutError:
-            if len(call.partial) > self._arrived:
-                self._arrived = len(call.partial)
-                raise StillArriving(DEADLINE) from None
+            if (new_bytes := len(call.partial) - self._arrived) > 0:
+                self._arrived += new_bytes
+                raise StillArriving(new_bytes, call.missing_bytes) from None
             raise
         if call.messages:
             self._arrived = 0

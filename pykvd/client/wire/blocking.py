@@ -204,9 +204,9 @@ class BlockingStream:
         try:
             self._connection.wait(call, deadline, self._ready)
         except TimeoutError:
-            if len(call.partial) > self._arrived:
-                self._arrived = len(call.partial)
-                raise StillArriving(DEADLINE) from None
+            if (new_bytes := len(call.partial) - self._arrived) > 0:
+                self._arrived += new_bytes
+                raise StillArriving(new_bytes, call.missing_bytes) from None
             raise
         if call.messages:
             self._arrived = 0

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Final
 
 from pykvd.common.status import Code
 from pykvd.net.transport.frames import ErrorCode
+from pykvd.net.transport.grpc import PREFIX_BYTES, unpack_prefix
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
@@ -89,6 +90,15 @@ class Call:
     def opened(self) -> bool:
         """Whether the call has been given an HTTP/2 stream."""
         return self.stream_id > 0
+
+    @property
+    def missing_bytes(self) -> int:
+        """How much `partial` lacks to be a message; 0 until its length has arrived."""
+        prefix = self.partial[:PREFIX_BYTES]  # a copy, as another thread may be receiving
+        if len(prefix) < PREFIX_BYTES:
+            return 0
+        size: int = unpack_prefix(prefix)[1]
+        return PREFIX_BYTES + size - len(self.partial)
 
 
 def _unquote(text: str) -> str:

@@ -149,6 +149,17 @@ def test_a_response_that_is_arriving_is_not_requested_from_another_endpoint(
     assert sum(link.responses.bytes for link in links) < 6 * MEGABYTE
 
 
+def test_a_response_that_cannot_arrive_in_time_is_requested_from_another_endpoint(
+    server, make, direct, name
+):
+    """It would take 8 seconds from the first endpoint."""
+    fill(direct, name, 1)
+    with slow_link(server.endpoint, 0, bits_per_second=1e6) as link:
+        client = make([link.endpoint, server.endpoint], timeout=TIMEOUT)
+        assert len(client.range(name, prefix=True, timeout=4)) == 1
+        assert link.responses.bytes > MEGABYTE / 100
+
+
 def test_pykvctl_applies_its_size_limit_to_a_response_that_comes_late(links, direct, name):
     fill(direct, name, 4)
     endpoints = ",".join(link.endpoint for link in links)
