@@ -111,7 +111,7 @@ class AsyncioTransport:
         connection = self._connection
         if connection is not None and not connection.lost:
             # While the old connection answers, one dial at a time is enough.
-            if self._dialling in self._dials and not connection.is_probed:
+            if self._dialling in self._dials and connection.is_trusted and not connection.is_probed:
                 return
             connection.probe()
         self._dialling = None

@@ -85,7 +85,7 @@ class BlockingTransport:
         connection = self._connection
         if connection is not None and connection.usable:
             # While the old connection answers, one dial at a time is enough.
-            if self._dialling.locked() and not connection.is_probed:
+            if self._dialling.locked() and connection.is_trusted and not connection.is_probed:
                 return
             connection.probe()
         self._dialling = threading.Lock()

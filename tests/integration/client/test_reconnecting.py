@@ -127,3 +127,20 @@ async def test_other_calls_use_the_old_connection_while_its_replacement_is_diall
         assert connections.empty()
         hung.close()
         assert await dialling
+
+
+async def test_later_calls_do_not_wait_for_a_hung_dial_that_followed_a_timeout(kind, server):
+    if kind is GrpcioTransport:
+        pytest.skip("grpcio does not dial after a timeout")
+    async with balanced(kind, server, SERVED, HUNG) as (transport, connections):
+        await status(transport)
+        (await connections.get()).transport.pause_reading()
+        with pytest.raises(CallError):
+            await call(transport.unary, STATUS.path, b"", time.monotonic() + 1, ())
+        waiting = asyncio.ensure_future(status(transport))
+        await connections.get()
+        transport.reconnect()
+        assert await status(transport)
+        assert not waiting.done()
+    with pytest.raises(CallError):
+        await waiting
