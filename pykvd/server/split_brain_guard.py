@@ -58,8 +58,9 @@ SILENCE_MAX = 600.0
 #: notice the new cluster only later, and have acknowledged writes meanwhile, they keep running.
 EXPELLING_SECONDS = 15.0
 #: A forced cluster counts as a copy after so many rounds of polling in which it was heard, but did
-#: not respond at a recorded URL. Unlike seconds, rounds do not pass during a freeze.
-CONFIRMING_ROUNDS = 8
+#: not respond at a recorded URL. Unlike seconds, rounds do not pass during a freeze. They outlast
+#: `contacts.APART_SECONDS`, or the last call of a survivor that has since stopped would be enough.
+CONFIRMING_ROUNDS = 13
 
 ANOTHER_CLUSTER = "the other members belong to another cluster"
 _ASKING = "asking the other members"

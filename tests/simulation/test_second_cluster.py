@@ -204,6 +204,29 @@ def test_frozen_members_stop_though_they_had_served_without_the_survivor_before_
         first.force_beside_frozen(survivor, clocks_ran=True)
 
 
+@pytest.mark.parametrize("added", [0, 2])
+def test_idle_members_that_wake_while_the_survivor_is_down_stop_at_its_return(added):
+    """They get a call that it made during their freeze, and the calls of its new members."""
+    with production(listed=5) as first:
+        site, (survivor, *old) = first.site, first.members
+        site.has_clients = False
+        site.freeze(old)
+        site.wait(3.0)
+        survivor.start(forced=True)
+        site.wait(15.0, lambda: survivor.serving)
+        for member in site.visitors[:added]:
+            member.start()
+        site.wait(15.0)
+        assert len(survivor.node.local.membership.voters) == 1 + added
+        survivor.stop()
+        for member in old:
+            member.loop.wake(clocks_ran=True)
+        site.wait(30.0)
+        survivor.start()
+        site.wait(2 * STOPPING_SECONDS)
+        assert [each.endings[:1] for each in old] == [["removed"]] * 2
+
+
 def test_members_that_freeze_while_polling_do_not_take_the_survivor_for_a_copy_of_itself():
     """One has the survivor's answer from before the recovery, and gets its call as it wakes."""
     with production() as first:

@@ -172,9 +172,11 @@ def unconfirmed_successors(own: MemberState, reports: PeerReports) -> set[str]:
     """Return the identities of clusters that descend from this one, but do not respond in place.
 
     The result is empty without a leader. Such a cluster is either a successor that this member has
-    yet to reach, or a copy that advertises its original's URL.
+    yet to reach, or a copy that advertises its original's URL. Members that have joined it since do
+    not count: they have no recorded URL, and call also while the survivor is down.
     """
-    later = [each for _, each in reports.states if own.leader and descends_from(each, own)]
+    listed = (each for _, each in reports.states if own.member(each.member_id).peer_urls)
+    later = [each for each in listed if own.leader and descends_from(each, own)]
     in_place = {each.identity for each in later if is_in_place(own, each, reports)}
     return {each.identity for each in later} - in_place
 
