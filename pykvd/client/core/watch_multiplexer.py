@@ -58,7 +58,7 @@ PAUSE_MAX: Final = 1.0
 OPEN_TIMEOUT: Final = 5.0
 """Seconds of silence after which a server that has not confirmed a watch counts as failed."""
 OPEN_JITTER: Final = 3.0
-"""The most seconds that are added to `OPEN_TIMEOUT` after a lone endpoint has been silent."""
+"""The most seconds that are taken off `OPEN_TIMEOUT` after a lone endpoint has been silent."""
 CHECK_PAUSE: Final = 1.0
 """Seconds between checks, while the stream is quiet, whether its member was found to hang."""
 PROXY_CHECK_S: Final = 5.0
@@ -543,11 +543,11 @@ class Watches:
             return
         engine.pool.failed(self._endpoint, now, absent=failure.absent, cause=failure)
         if failure.code == Code.DEADLINE_EXCEEDED and len(engine.pool) == 1:
-            # Prolong the timeout at random. A load balancer may give calls to the members in turn;
+            # Shorten the timeout at random. A load balancer may give calls to the members in turn;
             # attempts at a fixed interval would fall into step with lease renewals, and always
             # reach the same hung member.
-            share = int.from_bytes(platforms.urandom(1)) / 0xFF
-            self._longest_silence = OPEN_TIMEOUT + share * OPEN_JITTER
+            share = int.from_bytes(platforms.urandom(1)) / 0x100
+            self._longest_silence = OPEN_TIMEOUT - share * OPEN_JITTER
         if self._lost_at is None:
             self._lost_at = now
             self._failed_at = []

@@ -286,6 +286,23 @@ def test_a_watch_fails_over_from_a_hung_member_although_other_calls_advance_the_
     assert consumer.seen == [revision]
 
 
+def test_a_watch_at_a_silent_lone_endpoint_is_retried_every_three_to_five_seconds() -> None:
+    """A shorter wait would not do for a slow link, and a longer one uses up the call's timeout."""
+    bench = BalancedBench()
+    bench.watch(b"a", start=2)
+    bench.settle()
+    waits = []
+    for _ in range(100):
+        bench.calls = seconds = 0  # the next stream reaches the hung member again
+        while not bench.calls:
+            seconds += 1
+            bench.clock.now += 1
+            bench.server.live[0].interrupt()  # the wait for a message times out
+            bench.settle()
+        waits.append(seconds)
+    assert set(waits) == {3, 4, 5}
+
+
 def test_a_compacted_start_revision_ends_only_that_watch() -> None:
     bench = Bench()
     bench.server.revision, bench.server.compacted = 100, 90
