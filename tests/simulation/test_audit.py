@@ -7,9 +7,12 @@ from collections import defaultdict
 
 import pytest
 
+from pykvd.cluster.node.observation import write_audit
 from pykvd.cluster.node.observation.audit import Audit
+from pykvd.cluster.node.responder import UNDELIVERED
 from pykvd.pb import rpc_pb2 as rpc
 from tests.harness.models import seeds
+from tests.simulation.simulator.call import ClientCall, InjectedError
 from tests.simulation.simulator.operation import Method
 from tests.simulation.simulator.plan import FAULTS, Plan
 from tests.simulation.simulator.run import run_world
@@ -68,3 +71,30 @@ def test_each_member_audits_every_revision_or_logs_that_it_skipped_it(seed, logg
     assert set().union(*lines.values()) == revisions
     for member in world.members:
         assert lines[member] | gaps[member] == revisions
+
+
+@pytest.mark.quick
+def test_a_delayed_response_that_cannot_be_delivered_fails_only_its_own_call(monkeypatch):
+    def later(callback):
+        asyncio.get_running_loop().call_soon(callback)
+
+    reply = ClientCall.reply
+    failures = []
+
+    def fail_once(call, message):
+        if failures:
+            raise failures.pop()
+        reply(call, message)
+
+    monkeypatch.setattr(write_audit, "when_logged", later)
+    monkeypatch.setattr(ClientCall, "reply", fail_once)
+    script = Script(size=1)
+    turn_on(script.world)
+    with script:
+        for key in (b"k1", b"k2"):
+            script.put(script.leader, key)
+        failures.append(InjectedError())
+        requests = (rpc.DeleteRangeRequest(key=key) for key in (b"k1", b"k2"))
+        calls = [script.ask(script.leader, Method.DELETE_RANGE, each) for each in requests]
+        script.run(1.0)
+        assert sorted(each.error for each in calls) == ["", UNDELIVERED]

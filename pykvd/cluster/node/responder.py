@@ -8,6 +8,9 @@ from pykvd.common.cycles import outcome
 from pykvd.common.etcd.errors import RpcError
 from pykvd.common.logs import get_logger
 
+#: Error for a call whose reply could not be delivered although its command took effect.
+UNDELIVERED = "pykvd: the request was carried out, but its answer could not be delivered"
+
 _log = get_logger("node")
 
 

@@ -14,10 +14,11 @@ from itertools import islice
 from typing import NamedTuple
 
 from pykvd.cluster.node.observation.audit import STALLED_S, Audit, when_logged
-from pykvd.cluster.node.responder import IGNORED, Responder, refuse
+from pykvd.cluster.node.responder import IGNORED, UNDELIVERED, Responder, refuse
 from pykvd.cluster.node.write.proposal import Proposal
-from pykvd.common.etcd.errors import Failure
-from pykvd.common.logs import background
+from pykvd.common import memory
+from pykvd.common.etcd.errors import Code, Failure
+from pykvd.common.logs import background, get_logger
 from pykvd.store.apply.commands import Command
 from pykvd.store.auth.identity import Identity, name_of
 from pykvd.store.mvcc.record import TOMBSTONE
@@ -31,6 +32,8 @@ OUTSTANDING_MAX = 8
 #: While the log output is more than this many seconds behind, a write of many keys pauses this long
 #: between its portions of audit lines, unless the output is stalled.
 PAUSE_S = 0.05
+
+_log = get_logger("node")
 
 
 class ChangeCause(NamedTuple):
@@ -63,8 +66,12 @@ class _DelayedResponse:
     def release(self) -> None:
         """Send the delayed response, now that the write's audit lines are written."""
         self.done = True
-        if self._response is not None:
+        if self._response is None:
+            return
+        try:
             self.reply(self._response)
+        except Exception:  # noqa: BLE001 - the other calls must still be answered
+            self.fail(Code.UNKNOWN, memory.explain(_log, "could not answer a write", UNDELIVERED))
 
 
 class _LongWrite(_DelayedResponse):

@@ -15,7 +15,7 @@ from pykvd.cluster.node.observation.audit import Audit
 from pykvd.cluster.node.observation.loop_steps import NOTED_S
 from pykvd.cluster.node.observation.request_timings import RequestTimings, operation
 from pykvd.cluster.node.observation.write_audit import ChangeCause, WriteAudit
-from pykvd.cluster.node.responder import refuse
+from pykvd.cluster.node.responder import UNDELIVERED, refuse
 from pykvd.cluster.node.write.proposal import InFlightBatch, Proposal
 from pykvd.cluster.node.write.proposals import Proposals
 from pykvd.common import memory
@@ -34,8 +34,6 @@ from pykvd.store.mvcc.reads import RESPONSE_BYTES_MAX
 
 #: The number of responses that are sent between two checks whether the time slice is used up.
 RESPONSES_AT_ONCE: Final = 16
-#: Error for a call whose reply could not be delivered although its command took effect.
-UNDELIVERED: Final = "pykvd: the request was carried out, but its answer could not be delivered"
 TOO_LARGE: Final = (
     "pykvd: the request was carried out, but its answer exceeds 2 GiB or the member's memory"
 )
