@@ -299,7 +299,12 @@ class Feed:
     async def _run(self) -> None:
         while self._subscribers:
             subscriber = next(iter(self._subscribers))
-            race = Race(self._feeds.upstream, WATCH.path, subscriber.metadata)
+            race = Race(
+                self._feeds.upstream,
+                WATCH.path,
+                subscriber.metadata,
+                needs_leader=_wants_leader(subscriber),
+            )
             try:
                 await self._follow(subscriber, race)
             except RpcError as error:

@@ -13,8 +13,8 @@ from pykvd.client.core import retry
 from pykvd.client.transport import CallError
 from pykvd.common import clocks
 from pykvd.common.cycles import drop_cancellation
-from pykvd.common.status import Code
-from pykvd.proxy.upstream import copy_error
+from pykvd.common.etcd.errors import Code, Failure
+from pykvd.proxy.upstream import copy_error, most_telling
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
@@ -42,10 +42,14 @@ class Race:
     #: The stream of the attempt that has won.
     stream: AsyncStream
 
-    def __init__(self, upstream: Upstream, path: str, metadata: Metadata) -> None:
+    def __init__(
+        self, upstream: Upstream, path: str, metadata: Metadata, *, needs_leader: bool = False
+    ) -> None:
+        """With `needs_leader`, the first member that reports no leader ends the race."""
         self._upstream = upstream
         self._path = path
         self._metadata = metadata
+        self._needs_leader = needs_leader
         self._attempts: list[_Attempt] = []
         #: The endpoint whose response or error has ended the race.
         self.endpoint = ""
@@ -64,7 +68,7 @@ class Race:
         """
         pending = {asyncio.create_task(self._respond(each, begin)): each for each in self._attempts}
         tried = {*shunned, *(each.endpoint for each in self._attempts)}
-        failed: set[str] = set()
+        failed: dict[str, CallError] = {}
         is_overdue = bool(pending)
         is_due = True
         try:
@@ -137,15 +141,17 @@ class Race:
         if attempt.stream is None or not self._upstream.is_sending(attempt.endpoint, since):
             self._upstream.avoid(attempt.endpoint)
 
-    def _fail(self, attempt: _Attempt, error: CallError, failed: set[str]) -> None:
-        """Add a failed attempt's endpoint to `failed`; raises the error if it ends the race."""
+    def _fail(self, attempt: _Attempt, error: CallError, failed: dict[str, CallError]) -> None:
+        """Note an attempt's error in `failed`, by endpoint; raises CallError if the race ends."""
         self._drop(attempt)
         if not retry.blames_member(error):
             raise copy_error(error)
         self._upstream.avoid(attempt.endpoint)
-        failed.add(attempt.endpoint)
-        if len(failed) >= len(self._upstream) and not any(each.stream for each in self._attempts):
+        if self._needs_leader and Failure.of(error) is Failure.NO_LEADER:
             raise copy_error(error)
+        failed[attempt.endpoint] = error
+        if len(failed) >= len(self._upstream) and not any(each.stream for each in self._attempts):
+            raise most_telling(list(failed.values()))
 
     def _keep_only(self, winner: _Attempt) -> None:
         assert winner.stream is not None

@@ -323,13 +323,19 @@ def copy_error(error: CallError) -> CallError:
     return CallError(error.code, error.message, sent=error.sent)
 
 
+def most_telling(failures: list[CallError]) -> CallError:
+    """Copy the last refusal that a member has sent, or else the last of the errors."""
+    refusals = [each for each in failures if each.message.startswith(_FROM_MEMBER)]
+    return copy_error((refusals or failures)[-1])
+
+
 def _summary(failures: list[CallError]) -> RpcError:
     """Choose the error for a call that no member has served, preferring a member's own refusal."""
     last = failures[-1]
     if last.code != Code.UNAVAILABLE:
         return copy_error(last)
-    refusals = [each for each in failures if each.message.startswith(_FROM_MEMBER)]
-    return copy_error(refusals[-1]) if refusals else unreachable(last.message)
+    error = most_telling(failures)
+    return error if error.message.startswith(_FROM_MEMBER) else unreachable(error.message)
 
 
 def unreachable(reason: str) -> RpcError:
