@@ -7,7 +7,7 @@ attempt goes on until one of them has a response.
 from __future__ import annotations
 
 import asyncio
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, cast
 
 from pykvd.client.core import retry
 from pykvd.client.transport import CallError
@@ -20,6 +20,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
     from pykvd.client.transport import AsyncStream, Metadata
+    from pykvd.client.wire.asynchronous import AsyncioStream
     from pykvd.proxy.upstream import Upstream
 
 #: The most attempts that wait at a time. Beyond that a new one replaces the oldest but one.
@@ -32,8 +33,15 @@ class _Attempt:
 
     def __init__(self, endpoint: str) -> None:
         self.endpoint = endpoint
-        self.stream: AsyncStream | None = None
+        self.stream: AsyncioStream | None = None
         self.opened_at = 0.0
+        self._partial_bytes = 0
+
+    def has_advanced(self) -> bool:
+        """Whether further bytes of the response have arrived since the last call."""
+        before = self._partial_bytes
+        self._partial_bytes = self.stream.partial_bytes if self.stream else 0
+        return self._partial_bytes > before
 
 
 class Race:
@@ -61,6 +69,7 @@ class Race:
     ) -> bytes:
         """Start an attempt every `patience` seconds, and return the first response.
 
+        None starts while a response is arriving, because a second one would share the link with it.
         `begin` sends the requests on each new stream. The endpoints in `shunned` come last. The
         winner of an earlier run, which has fallen silent or failed, takes part again.
 
@@ -93,8 +102,10 @@ class Race:
                         self._keep_only(attempt)
                         return outcome
                     self._fail(attempt, outcome, failed)
-                is_overdue = not done
-                is_due = is_overdue or not pending or len(tried) < len(self._upstream)
+                advancing = [each for each in self._attempts if each.has_advanced()]
+                is_overdue = not done and not advancing
+                has_untried = len(tried) < len(self._upstream)
+                is_due = is_overdue or not pending or (has_untried and not advancing)
         finally:
             for task in pending:
                 _cancel(task)
@@ -125,9 +136,8 @@ class Race:
         """Open an attempt's stream if it has none, and return its next message or its error."""
         try:
             if attempt.stream is None:
-                attempt.stream = await self._upstream.stream_at(
-                    attempt.endpoint, self._path, self._metadata
-                )
+                opening = self._upstream.stream_at(attempt.endpoint, self._path, self._metadata)
+                attempt.stream = cast("AsyncioStream", await opening)
                 attempt.opened_at = clocks.monotonic()
                 begin(attempt.stream)
             message = await attempt.stream.receive()

@@ -203,6 +203,11 @@ class AsyncioStream:
         self._arrived = 0
         """How many bytes of the next message had arrived at the last timeout."""
 
+    @property
+    def partial_bytes(self) -> int:
+        """How many bytes of an unfinished message have arrived."""
+        return len(self._call.partial)
+
     def send(self, message: bytes, *, last: bool = False) -> None:
         """Queue a message."""
         self._connection.send(self._call, message, last=last)

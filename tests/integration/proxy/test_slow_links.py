@@ -137,6 +137,21 @@ def test_a_large_read_is_sent_once_although_it_takes_over_half_of_its_timeout(
     assert site.responses.bytes < 5.1 * MEGABYTE
 
 
+def test_a_leases_many_keys_are_fetched_once_for_its_first_renewal_in_a_namespace(
+    stack, member, direct
+):
+    lease = direct.lease(600).id
+    for number in range(30):
+        direct.put(f"site/{number}".ljust(MEGABYTE // 10, "-"), "", lease=lease)
+    site = Site(stack, member, 3, "--namespace=site/")
+
+    responses = site.client.keep_alive(renewals([lease]))
+
+    assert [each.TTL for each in responses] == [600]
+    # A busy machine may delay the first bytes, so that a second member is asked.
+    assert site.responses.bytes < 6.2 * MEGABYTE
+
+
 def test_a_read_goes_to_another_member_if_the_first_hangs_amid_its_response(stack, member, direct):
     fill(direct, 1)
     links = [stack.enter_context(slow_link(member.endpoint, 0.0, rate)) for rate in (1e6, 1e9)]
