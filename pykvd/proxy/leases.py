@@ -40,6 +40,9 @@ LOOKUPS_AT_ONCE: Final = 64
 #: This many renewals of one client's stream may be under way. One at a time, a client's leases
 #: would each take a round trip, and the last would expire before its turn.
 RENEWALS_AT_ONCE: Final = 256
+#: Inside a namespace, this many leases of all clients are checked at a time for their first
+#: renewal. More would only queue at the members, which would look like silence and be repeated.
+CHECKS_AT_ONCE: Final = 512
 #: Seconds by which a renewal may take longer than the last one, before another member is asked too.
 #: That is short enough to keep a 2 s lease alive, and to respond before pykvd's client gives up its
 #: keep-alive stream.
@@ -78,6 +81,7 @@ class Leases:
         self._renewers: dict[Metadata, _Renewer] = {}
         self._streams: Counter[Metadata] = Counter()
         self._round_trip = _RoundTrip(upstream)
+        self._checks = asyncio.Semaphore(CHECKS_AT_ONCE)
         self._tasks = Tasks()
 
     async def keep_alive(self, stream: AsyncStream) -> None:
@@ -110,7 +114,8 @@ class Leases:
         try:
             lease = decode(rpc.LeaseKeepAliveRequest, message).ID
             if self._prefix and lease not in checked:
-                await self._require_inside_soon(lease, metadata)
+                async with self._checks:
+                    await self._require_inside_soon(lease, metadata)
                 checked.add(lease)
         except RpcError as error:
             return _for_client(error)

@@ -241,6 +241,34 @@ async def test_a_late_response_counts_after_a_second_attempt_was_refused(path, q
     assert type(answer).FromString(response) == answer
 
 
+async def test_a_burst_of_first_renewals_in_a_namespace_makes_a_bounded_number_of_lookups(
+    monkeypatch,
+):
+    monkeypatch.setattr("pykvd.proxy.leases.CHECKS_AT_ONCE", 2)
+    leases = []
+
+    async def stay_silent(stream):
+        leases.append(rpc.LeaseTimeToLiveRequest.FromString(await stream.recv()).ID)
+        await asyncio.Event().wait()
+
+    async def has_repeated_a_lookup():
+        return len(leases) > len(set(leases))
+
+    async with (
+        stand_in(methods.LEASE_TIME_TO_LIVE.path, stay_silent) as upstream,
+        GrpcProxy(upstream, namespace=b"site/") as proxy,
+    ):
+        client = Upstream([f"127.0.0.1:{await proxy.listen('127.0.0.1', 0)}"])
+        try:
+            for lease in range(1, 6):
+                stream = await client.stream(methods.LEASE_KEEP_ALIVE.path)
+                stream.send(rpc.LeaseKeepAliveRequest(ID=lease).SerializeToString())
+            await eventually(has_repeated_a_lookup, "a second attempt")
+        finally:
+            await client.close()
+    assert set(leases) == {1, 2}
+
+
 async def test_a_long_silence_keeps_the_first_attempt_and_a_bounded_number_of_others():
     path = methods.WATCH.path
     streams = []
