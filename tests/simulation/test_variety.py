@@ -101,3 +101,22 @@ def test_a_leader_whose_disk_stalls_renews_at_once_whatever_its_heartbeat_interv
             renewal = script.ask(leader, Method.KEEP_ALIVE, RENEWAL)
             script.run(0.1)
             assert renewal.outcome is Outcome.ANSWERED
+
+
+@pytest.mark.parametrize("heartbeat", [0.1, 0.2, 0.24])
+def test_a_leader_with_distant_followers_renews_at_once_though_its_disk_stalls(heartbeat):
+    with Script() as script:
+        for process in script.members:
+            restart(script, process, election_timeout=10.0, heartbeat_interval=heartbeat)
+        leader = script.leader
+        script.do(leader, Method.GRANT, rpc.LeaseGrantRequest(ID=1, TTL=60))
+        script.world.network.conditions.delay = 0.15
+        script.run(2.0)
+        leader.disk.hung.add("log")
+        script.put(script.followers[0], b"k")
+        renewals = []
+        for _ in range(60):
+            renewals.append(script.ask(leader, Method.KEEP_ALIVE, RENEWAL))
+            script.run(0.03)
+        script.run(0.4)
+        assert all(each.outcome is Outcome.ANSWERED for each in renewals)

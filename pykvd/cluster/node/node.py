@@ -251,8 +251,8 @@ class Node:
         self.ticker.every(checkpoint_interval, self.leader.leases.checkpoint, exact=True)
         self.ticker.every(POLL_INTERVAL, self._poll)
         confirmation_interval = self.leader.confirmation.interval
-        if self.local.config.heartbeat_interval >= confirmation_interval:
-            # Ticks are too rare: between two of them, the leader's right to renew leases would end.
+        if 2 * self.local.config.heartbeat_interval > confirmation_interval:
+            # Ticks are too rare: waiting for the next could cost the leader its right to renew.
             self.ticker.every(confirmation_interval, self._confirm_leadership)
         self.sweeper.resume()
         self.ticker.call_first_election()
