@@ -203,7 +203,9 @@ def keep_alive(
         # Use short timeouts only before the lease's expiry, while a quick retry can still save it.
         # If it is still alive after that, the cluster was unable to expire it, so there is no
         # hurry.
-        seconds = attempts.timeout(expires - now, ttl) if now < expires else RENEWAL_MAX
+        seconds = RENEWAL_MAX
+        if now < expires:
+            seconds = attempts.timeout(expires - now, ttl, deadline - now)
         until = min(call.until, now + seconds)
         try:
             yield from attempts.attempt(endpoint, metadata, [lease_id], on_response, until)

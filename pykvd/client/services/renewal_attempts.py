@@ -15,6 +15,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from pykvd.client.core import methods, retry
+from pykvd.client.core.failures import needs_login
 from pykvd.client.core.steps import Detach, Finish, Open, Receive
 from pykvd.client.transport import CallError, decode
 from pykvd.common.status import Code
@@ -45,14 +46,18 @@ RECONNECT_PAUSE: Final = 0.5
 """The least time between two new connections: in an election, all clients fail again and again."""
 
 
-class _Sent(NamedTuple):
-    """Renewals that were sent on one stream; `waiting` has the leases without a response."""
+class _Attempt(NamedTuple):
+    """Renewals for one stream; `waiting` has the leases without a response."""
 
-    stream: Stream | AsyncStream
+    lease_ids: Collection[int]
     waiting: set[int]
     on_response: OnResponse
-    opened_at: float
-    at: float
+    metadata: Metadata
+    began: float
+    deadline: float
+    """When the caller goes on to the next attempt."""
+    until: float
+    """When a response is no longer awaited."""
 
 
 class RenewalAttempts:
@@ -66,17 +71,22 @@ class RenewalAttempts:
         self._streams: dict[int, Stream | AsyncStream] = {}
         """The streams of the attempts that wait, by `id`: a custom stream may have no hash."""
         self._has_ended = False
+        self._late_refusal: tuple[Metadata, CallError] | None = None
+        """The refusal of a token that came after its attempt's deadline, and that metadata."""
 
-    def timeout(self, left: float, ttl: float) -> float:
-        """How long to wait for an attempt before a retry, if the lease has `left` seconds."""
+    def timeout(self, left: float, ttl: float, patience: float = math.inf) -> float:
+        """How long to wait for an attempt before a retry, if the lease has `left` seconds.
+
+        `patience` is how long the caller waits for all attempts.
+        """
         shortest = min(PROXY_TICK, ttl / RENEWALS, max(left, RENEWAL_MIN))
         seconds = min(max(left / RENEWAL_SHARE, shortest), RENEWAL_MAX)
         if self._failures:
             return seconds
         # On a slow link every renewal would be retried, and ask for a new connection. So give the
-        # first attempt twice the time of recent renewals, within half of the lease's time.
+        # first attempt twice the time of recent renewals, within half of the time that is left.
         usual = max(self._engine.renewal_durations.copy(), default=0.0)
-        return max(seconds, min(2 * usual, left / 2))
+        return max(seconds, min(2 * usual, left / 2, patience / 2))
 
     def end(self) -> None:
         """Cancel all attempts."""
@@ -98,15 +108,18 @@ class RenewalAttempts:
         """
         path = methods.KEEP_ALIVE.path
         is_retry = self._failures > 0
-        until = max(deadline, self._engine.clock() + RETRY_LIFETIME)
+        now = self._engine.clock()
+        until = max(deadline, now + RETRY_LIFETIME)
+        attempt = _Attempt(lease_ids, set(lease_ids), on_response, metadata, now, deadline, until)
         try:
-            if is_retry:
+            self._raise_late_refusal(metadata)
+            # A retry, and a client's first renewal, may need a dial that outlasts the deadline.
+            if is_retry or not self._engine.renewal_durations:
                 opening = Open(endpoint, path, until, metadata, self._should_reconnect())
-                yield Finish(self._exchange(opening, lease_ids, on_response, until), deadline)
-            # The first attempt is the usual case, so it gets no thread or task until it is late.
+                yield Finish(self._exchange(opening, attempt), deadline)
+            # The usual attempt gets no thread or task until it is late.
             else:
-                opening = Open(endpoint, path, deadline, metadata)
-                yield from self._exchange(opening, lease_ids, on_response, until)
+                yield from self._exchange(Open(endpoint, path, deadline, metadata), attempt)
         except (CallError, TimeoutError) as failure:
             if isinstance(failure, CallError) and not retry.blames_member(failure):
                 self._failures = 0
@@ -126,52 +139,66 @@ class RenewalAttempts:
         self._reconnected_at = now
         return True
 
-    def _exchange(
-        self, opening: Open, lease_ids: Collection[int], on_response: OnResponse, until: float
-    ) -> Plan[None]:
-        """Renew by the deadline of `opening`, and then go on in the background up to `until`."""
-        clock = self._engine.clock
-        began = clock()
+    def _raise_late_refusal(self, metadata: Metadata) -> None:
+        """Raise the error if an earlier attempt has learnt that this token is refused."""
+        refusal = self._late_refusal
+        self._late_refusal = None
+        if refusal and refusal[0] == metadata:
+            raise refusal[1]
+
+    def _exchange(self, opening: Open, attempt: _Attempt) -> Plan[None]:
+        """Renew by the deadline of `opening`, and then go on in the background."""
         stream = yield opening
         is_late = False
         try:
             self._streams[id(stream)] = stream
             if self._has_ended:
                 return
-            sent = _Sent(stream, set(lease_ids), on_response, began, clock())
-            for lease_id in lease_ids:
+            sent = self._engine.clock()
+            for lease_id in attempt.lease_ids:
                 # Do not half-close the stream after the last renewal: etcd's grpc-proxy would end
                 # the call without a response.
                 stream.send(rpc.LeaseKeepAliveRequest(ID=lease_id).SerializeToString())
             try:
-                yield from self._receive(sent, opening.deadline)
+                yield from self._receive(stream, attempt, sent, opening.deadline)
             except TimeoutError:
-                if opening.deadline < until:
-                    yield Detach(self._receive_late(sent, until), expendable=True)
+                if opening.deadline < attempt.until:
+                    yield Detach(self._receive_late(stream, attempt, sent), expendable=True)
                     is_late = True
                 raise
         finally:
             if not is_late:
                 self._close(stream)
 
-    def _receive_late(self, sent: _Sent, until: float) -> Plan[None]:
+    def _receive_late(
+        self, stream: Stream | AsyncStream, attempt: _Attempt, sent: float
+    ) -> Plan[None]:
         try:
             with suppress(CallError):
-                yield from self._receive(sent, until)
+                yield from self._receive(stream, attempt, sent, attempt.until)
         finally:
-            self._close(sent.stream)
+            self._close(stream)
 
-    def _receive(self, sent: _Sent, deadline: float) -> Plan[None]:
-        while sent.waiting:
-            data = yield Receive(sent.stream, deadline)
+    def _receive(
+        self, stream: Stream | AsyncStream, attempt: _Attempt, sent: float, deadline: float
+    ) -> Plan[None]:
+        clock = self._engine.clock
+        while attempt.waiting:
+            try:
+                data = yield Receive(stream, deadline)
+            except CallError as failure:
+                # Nobody waits for this attempt any more, so the next one must cause the login.
+                if needs_login(failure) and clock() >= attempt.deadline:
+                    self._late_refusal = attempt.metadata, failure
+                raise
             if data is None:
                 raise CallError(Code.UNAVAILABLE, "the server ended the stream")
             response = decode(methods.KEEP_ALIVE.response, data)
-            if response.ID in sent.waiting:
-                sent.waiting.remove(response.ID)
-                sent.on_response(response, sent.at)
+            if response.ID in attempt.waiting:
+                attempt.waiting.remove(response.ID)
+                attempt.on_response(response, sent)
         self._failures = 0
-        self._engine.renewal_durations.append(self._engine.clock() - sent.opened_at)
+        self._engine.renewal_durations.append(clock() - attempt.began)
 
     def _close(self, stream: Stream | AsyncStream) -> None:
         self._streams.pop(id(stream), None)

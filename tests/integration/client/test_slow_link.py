@@ -121,8 +121,25 @@ def test_refresh_succeeds_by_its_first_attempt_if_a_retry_would_come_too_late(li
     assert link.connections == connections
 
 
+def test_a_renewal_logs_in_again_if_its_token_is_refused_after_the_attempts_timeout(make):
+    login = {"user": "root", "password": "password", "timeout": TIMEOUT}
+    with running(PYKVD, ["--bcrypt-cost=4"]) as server, slow_link(server.endpoint, 0) as link:
+        with Client(server.endpoint, timeout=TIMEOUT) as admin:
+            admin.auth.add_user("root", "password")
+            admin.auth.grant_role("root", "root")
+            admin.auth.enable()
+        client = make(link.endpoint, **login)
+        lease = client.lease(600)
+        with Client(server.endpoint, **login) as admin:
+            admin.auth.change_password("root", "password")
+        link.round_trip = 0.9
+        assert lease.refresh(timeout=6.5) == 600
+        client.close()
+
+
 def test_a_refresh_that_is_answered_in_time_starts_no_thread(direct, monkeypatch):
     lease = direct.lease(600)
+    lease.refresh()  # a client's first renewal may have to dial
     monkeypatch.setattr(Job, "__init__", lambda *_: pytest.fail("a thread for a renewal"))
     assert lease.refresh() == 600
 

@@ -1,11 +1,15 @@
 """Renewals are retried quickly, which must not cost a lease when servers are only slow."""
 
 import asyncio
+from contextlib import suppress
 
 import pytest
 
+from pykvd.client import AsyncClient, DeadlineExceeded
+from pykvd.client.transport import CallError
+from pykvd.common.status import Code
 from tests.unit.client.simulated import transports
-from tests.unit.client.simulated.world import World
+from tests.unit.client.simulated.world import MEMBERS, World
 
 
 def test_a_lease_survives_when_the_network_suddenly_becomes_slow():
@@ -53,3 +57,48 @@ def test_a_transports_reconnect_is_called_only_if_it_is_a_method(monkeypatch, is
 
     world.run(main())
     assert bool(calls) == is_method
+
+
+def test_a_clients_first_renewal_keeps_a_dial_that_outlasts_the_attempt(monkeypatch):
+    world = World(1)
+    open_stream = transports.AsyncTransport.stream
+
+    async def open_by_deadline(transport, path, deadline, metadata):
+        with suppress(TimeoutError):
+            async with asyncio.timeout_at(deadline):
+                await asyncio.sleep(1.6)
+                return await open_stream(transport, path, deadline, metadata)
+        raise CallError(Code.DEADLINE_EXCEEDED, "context deadline exceeded", sent=False)
+
+    monkeypatch.setattr(transports.AsyncTransport, "stream", open_by_deadline)
+
+    async def main():
+        async with AsyncClient(MEMBERS[0]) as client:
+            lease = await client.lease(10)
+            assert await lease.refresh(timeout=2) == 10
+
+    world.run(main())
+
+
+def test_a_short_refresh_asks_for_a_new_connection_although_an_earlier_renewal_was_slow(
+    monkeypatch,
+):
+    world = World(1)
+    reconnects = []
+    monkeypatch.setattr(
+        transports._Transport, "reconnect", lambda _: reconnects.append(1), raising=False
+    )
+
+    async def main():
+        async with AsyncClient(MEMBERS[0]) as client:
+            lease = await client.lease(60)
+            world.network.delay = lambda: 0.9
+            await lease.refresh()
+            reconnects.clear()
+            world.network.delay = lambda: 0.01
+            world.network.frozen.add(MEMBERS[0])
+            with pytest.raises(DeadlineExceeded):
+                await lease.refresh(timeout=2)
+            assert reconnects
+
+    world.run(main())
