@@ -15,16 +15,24 @@ token into a *signature key*, `<name>\0<lease>`.
 
 from __future__ import annotations
 
+from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING
 
 from pykvd.client import errors
+from pykvd.client.core.steps import Detach
 from pykvd.client.inputs.requests import range_request
 from pykvd.client.recipes.line import POLL_S
 from pykvd.client.recipes.session import is_kept
 from pykvd.client.recipes.waiting import commit, only, read, through_outages
 from pykvd.client.services import leases
-from pykvd.client.services.cancellation import bounded, finished, undo, was_refused
+from pykvd.client.services.cancellation import (
+    bounded,
+    finished,
+    undo,
+    undo_in_background,
+    was_refused,
+)
 from pykvd.client.txn import Draft, create_revision, delete, get, mod_revision, put, value
 from pykvd.client.values import RangeResult
 from pykvd.common import platforms
@@ -227,16 +235,10 @@ class ContenderKey:
         # but the next call tries them again.
         marker = self._void
         signature = self._signature
+        lacks_room = False
         while self.revision or self._doubtful:
-            void = []
-            if marker and self._doubtful:
-                void = [put(marker, b"", lease=self._lease_id)]
-            mine = self.exists() if self.revision else value(self.key) == self._content
-            draft = Draft().when(mine).then(delete(self.key), *also, *void).otherwise(*void)
-            if signature:
-                draft.then(delete(signature))
-                if not self.revision:
-                    draft.when(value(signature) == self._token)
+            void = marker if self._doubtful else b""
+            draft = self._deletion(void, signature, *also)
             try:
                 done = yield from commit(
                     self._engine, draft, timeout, guarded=True, in_doubt=self._leaving_in_doubt
@@ -250,15 +252,35 @@ class ContenderKey:
             except errors.NoSpace:
                 if not void:
                     raise
-                # The store is full, so do not write the helper key that stops a delayed request
-                # from recreating our key: such a request would be refused for lack of space too.
+                # The store is full, so leave without the helper key that stops a delayed request
+                # from recreating our key: such a request is refused too, until there is room.
                 marker = b""
+                lacks_room = True
                 continue
             except errors.LeaseNotFound:
                 # The lease has ended and has taken the key with it, so nothing is left to delete.
                 self.vanished = True
             self.revision = 0
             self._doubtful = False
+        if lacks_room:
+            yield Detach(undo_in_background(self._void_delayed_requests, self._stays))
+
+    def _deletion(self, void: bytes, signature: bytes, *also: Operation) -> Draft:
+        """Draft the deletion of our key, which writes `void` and deletes `signature` if given."""
+        voiding = [put(void, b"", lease=self._lease_id)] if void else []
+        mine = self.exists() if self.revision else value(self.key) == self._content
+        draft = Draft().when(mine).then(delete(self.key), *also, *voiding).otherwise(*voiding)
+        if signature:
+            draft.then(delete(signature))
+            if not self.revision:
+                draft.when(value(signature) == self._token)
+        return draft
+
+    def _void_delayed_requests(self, timeout: float) -> Plan[None]:
+        """Write the void key after leaving, and delete a key that a delayed request has made."""
+        draft = self._deletion(self._void, self._signature)
+        with suppress(errors.LeaseNotFound, errors.PermissionDenied):
+            yield from commit(self._engine, draft, timeout, guarded=True)
 
     def _create(
         self, deadline: float | None, reads: tuple[Operation, ...]

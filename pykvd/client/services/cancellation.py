@@ -82,16 +82,17 @@ def undo(
             raise
         # The caller was cancelled a second time, so finish in the background.
         except BaseException:
-            yield Detach(_undo_in_background(attempt, stays))
+            yield Detach(undo_in_background(attempt, stays))
             raise
         else:
             return
-    yield Detach(_undo_in_background(attempt, stays))
+    yield Detach(undo_in_background(attempt, stays))
 
 
-def _undo_in_background(
+def undo_in_background(
     attempt: Callable[[float], Plan[None]], stays: Callable[[], bool]
 ) -> Plan[None]:
+    """The part of `undo` that runs after its caller has gone on; it must be detached."""
     try:
         yield from attempt(UNDO_TIMEOUT)
     except (errors.ClientClosed, errors.PermanentlyUnavailable):
@@ -101,7 +102,7 @@ def _undo_in_background(
             # Queue the retry as a new background job instead of looping here: the blocking client
             # has only a few threads for all background jobs, and those that are waiting should run
             # first.
-            yield Detach(_after_pause(_undo_in_background(attempt, stays)))
+            yield Detach(_after_pause(undo_in_background(attempt, stays)))
 
 
 def _after_pause(plan: Plan[None]) -> Plan[None]:
@@ -124,7 +125,7 @@ def finished(
     known and can be undone even if servers are slow. Without a deadline the caller waits for the
     write.
     """
-    pending = _PendingWrite(write, partial(_undo_in_background, attempt, stays))
+    pending = _PendingWrite(write, partial(undo_in_background, attempt, stays))
     try:
         until = None if deadline is None else deadline + GRACE
         # The result is never None here: `pending.run` returns None only if the caller has given up

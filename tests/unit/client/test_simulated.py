@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from pykvd.client import AsyncClient, EtcdError, LeaseLost, Unavailable, put
+from pykvd.client.errors import NoSpace
 from pykvd.client.services.cancellation import GRACE
 from tests.harness.models import new_seed, seeds
 from tests.unit.client.simulated.network import Faults
@@ -357,5 +358,43 @@ def test_every_queue_item_is_processed_although_workers_die_mid_job(world: World
                 await worker.close()
             assert set(done) == set(items)
             assert world.store.keys(b"__claims/") == []
+
+    world.run(run())
+
+
+@pytest.mark.parametrize("is_elected", [False, True], ids=["given up", "resigned"])
+def test_a_delayed_campaign_leaves_no_key_if_the_store_was_full_at_the_withdrawal(is_elected):
+    world = World(0)
+    network = world.network
+
+    async def run() -> None:
+        async with world.client() as client, client.lease(600) as lease:
+            election = client.election("x", lease=lease)
+            # The client asks each member once whether it identifies writes.
+            for _ in range(10):
+                await client.put("first", "write")
+            network.frozen.update(MEMBERS)
+            campaign = asyncio.create_task(election.campaign(timeout=20 if is_elected else 0.5))
+            await asyncio.sleep(0.1)
+            delayed = [work for member in MEMBERS for work in network._held.pop(member, [])]
+            network.frozen.clear()
+            assert delayed
+            if is_elected:
+                assert await campaign
+            world.store.fill(is_full=True)
+            with pytest.raises(NoSpace):
+                await client.put("large", bytes(100_000))
+            await asyncio.gather(campaign, return_exceptions=True)
+            if is_elected:
+                await election.resign()
+            await asyncio.sleep(30)
+
+            world.store.fill(is_full=False)
+            for alarm in await client.maintenance.alarms():
+                await client.maintenance.disarm(alarm.member_id)
+            for work in delayed:
+                network.after(0.0, work)
+            await asyncio.sleep(5)
+            assert world.store.keys(b"x/") == []
 
     world.run(run())
