@@ -117,6 +117,8 @@ class Finish(NamedTuple):
 
     plan: Plan[Any]
     deadline: float | None = None
+    expendable: bool = False
+    """Whether closing the client may end the plan's calls at once."""
 
 
 class Detach(NamedTuple):

@@ -116,7 +116,7 @@ class RenewalAttempts:
             # A retry, and a client's first renewal, may need a dial that outlasts the deadline.
             if is_retry or not self._engine.renewal_durations:
                 opening = Open(endpoint, path, until, metadata, self._should_reconnect())
-                yield Finish(self._exchange(opening, attempt), deadline)
+                yield Finish(self._exchange(opening, attempt), deadline, expendable=True)
             # The usual attempt gets no thread or task until it is late.
             else:
                 yield from self._exchange(Open(endpoint, path, deadline, metadata), attempt)

@@ -234,6 +234,8 @@ class Runner(PerProcess):
         if isinstance(step, Finish):
             if step.deadline is None:
                 return self._drive(step.plan)
+            if step.expendable:
+                return Job(partial(self._drive, step.plan)).run(step.deadline)
             # Register the work now as one that `close` must wait for: the caller may time out and
             # close the client before the new thread has begun.
             self._unsettled.add(step.plan)

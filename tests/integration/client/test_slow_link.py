@@ -7,9 +7,12 @@ from contextlib import ExitStack, closing
 
 import pytest
 
-from pykvd.client import Client, DeadlineExceeded, FutureRevision
+from pykvd.client import Client, DeadlineExceeded, FutureRevision, Times
+from pykvd.client.aio import runner as aio
 from pykvd.client.core.watch_multiplexer import OPEN_TIMEOUT
 from pykvd.client.runtime.threads import Job
+from pykvd.client.services import renewal_attempts
+from pykvd.client.sync import runner as sync
 from tests.harness import PYKVD, running, wait_until
 from tests.harness.slow_link import slow_link
 from tests.integration.client.blocked import Making
@@ -135,6 +138,21 @@ def test_a_renewal_logs_in_again_if_its_token_is_refused_after_the_attempts_time
         link.round_trip = 0.9
         assert lease.refresh(timeout=6.5) == 600
         client.close()
+
+
+def test_closing_the_client_does_not_wait_for_a_renewals_hung_dial(link, make, monkeypatch):
+    for module in (sync, aio):
+        monkeypatch.setattr(module, "CLOSE_TIMEOUT", 3600)
+    monkeypatch.setattr(renewal_attempts, "RETRY_LIFETIME", 3600)
+    client = make(link.endpoint, timeout=TIMEOUT, times=Times(dial=3600))
+    lease = client.lease(600)
+    with ThreadPoolExecutor() as pool, link.stalled():
+        with pytest.raises(DeadlineExceeded):
+            client.get("key", timeout=0.5)  # the next call dials anew
+        with pytest.raises(DeadlineExceeded):
+            lease.refresh(timeout=0.5)
+        wait_until(lambda: link.connections > 1, "the dial")
+        pool.submit(client.close).result(5)  # later the server would end the dial
 
 
 def test_a_refresh_that_is_answered_in_time_starts_no_thread(direct, monkeypatch):
