@@ -20,7 +20,8 @@ TIMEOUT = 60
 SERVED = "served"
 REFUSED = "refused"
 HUNG = "hung"
-pytestmark = pytest.mark.parametrize("kind", [BlockingTransport, AsyncioTransport, GrpcioTransport])
+OWN_TRANSPORTS = [BlockingTransport, AsyncioTransport]
+all_transports = pytest.mark.parametrize("kind", [*OWN_TRANSPORTS, GrpcioTransport])
 
 
 @pytest.fixture(scope="module")
@@ -82,6 +83,7 @@ async def balanced(kind, server, *fates):
         await asyncio.gather(*tasks)
 
 
+@all_transports
 async def test_an_open_stream_keeps_working_after_its_transport_reconnects(kind, server):
     async with balanced(kind, server) as (transport, connections):
         deadline = time.monotonic() + TIMEOUT
@@ -96,6 +98,7 @@ async def test_an_open_stream_keeps_working_after_its_transport_reconnects(kind,
         stream.close()
 
 
+@all_transports
 async def test_later_calls_do_not_wait_for_a_dial_that_hangs(kind, server):
     async with balanced(kind, server, HUNG) as (transport, connections):
         waiting = asyncio.ensure_future(status(transport))
@@ -107,6 +110,7 @@ async def test_later_calls_do_not_wait_for_a_dial_that_hangs(kind, server):
         await waiting
 
 
+@all_transports
 async def test_calls_use_the_old_connection_if_the_new_one_is_refused(kind, server):
     async with balanced(kind, server, SERVED, *[REFUSED] * 100) as (transport, connections):
         await status(transport)
@@ -116,6 +120,7 @@ async def test_calls_use_the_old_connection_if_the_new_one_is_refused(kind, serv
         assert connections.qsize() > 1
 
 
+@all_transports
 async def test_other_calls_use_the_old_connection_while_its_replacement_is_dialled(kind, server):
     async with balanced(kind, server, SERVED, HUNG) as (transport, connections):
         await status(transport)
@@ -129,9 +134,9 @@ async def test_other_calls_use_the_old_connection_while_its_replacement_is_diall
         assert await dialling
 
 
+@pytest.mark.parametrize("kind", OWN_TRANSPORTS)
 async def test_later_calls_do_not_wait_for_a_hung_dial_that_followed_a_timeout(kind, server):
-    if kind is GrpcioTransport:
-        pytest.skip("grpcio does not dial after a timeout")
+    """grpcio does not dial after a timeout."""
     async with balanced(kind, server, SERVED, HUNG) as (transport, connections):
         await status(transport)
         (await connections.get()).transport.pause_reading()
