@@ -4,9 +4,10 @@ CRC-32C over `key` (the bucket name), then over every record in revision order: 
 key (`main`, `_`, `sub`, and `t` for a tombstone) and its serialized KeyValue.
 """
 
+from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial
-from itertools import compress, count, islice, repeat
+from itertools import islice, repeat
 from struct import Struct
 from typing import Protocol
 
@@ -17,7 +18,7 @@ from pykvd.store.mvcc.backend.environment import Environment
 from pykvd.store.mvcc.backend.store_file import StoreFile
 from pykvd.store.mvcc.index import Index
 from pykvd.store.mvcc.integrity.store_checksum import STEP_BYTES
-from pykvd.store.mvcc.record import FLAGS, MAIN_SHIFT, SUB_SHIFT, TOMBSTONE
+from pykvd.store.mvcc.record import FLAGS, ID_BYTES, MAIN_SHIFT, SUB_SHIFT, TOMBSTONE
 from pykvd.store.mvcc.record_run import RecordRun, run_of
 
 _KEY = Struct(">QcQ")
@@ -29,6 +30,7 @@ SEED: int = google_crc32c.extend(0, b"key")
 #: The size in bytes of the filter of keys. It mistakes 6 % of a million keys for repeated ones.
 _FILTER_SLOTS = 8 << 20
 _NO_RECORD = 0
+_ABOVE_ALL_IDS = 1 << 8 * ID_BYTES
 #: After so many batches of up to STEP_BYTES, `hash_loaded` releases the pages that it has read.
 _RESIDENT_RUNS = 32
 
@@ -115,11 +117,9 @@ def _hash_kept(runs: Iterable[RecordRun], compact_revision: int, kept: _Kept) ->
             continue
         chosen = kept(run)
         keeps_any = keeps_any or any(chosen)
-        if all(chosen):
-            crc = run.hashed(crc)
-        else:
-            pairs = zip(chosen, run.ids(), strict=True)
-            crc = run.only([is_kept or each > compacted for is_kept, each in pairs]).hashed(crc)
+        later = bisect_right(run.keys, compacted, key=int.from_bytes)
+        chosen[later:] = [True] * (len(chosen) - later)
+        crc = (run if all(chosen) else run.only(chosen)).hashed(crc)
     return crc, keeps_any
 
 
@@ -139,14 +139,21 @@ def _runs(file: StoreFile, revision: int) -> Iterator[RecordRun]:
 
 def _kept_in_index(index: Index, revision: int, *, recreated: bool) -> _Kept:
     """The `_KeptAt` of a file that has an index."""
+    # A key without past versions has only one record, which is kept.
+    dropped: list[int] = []
+    for name, past in index.past.items():
+        is_left_out = not recreated and index.deletes(name, revision)
+        newest = _NO_RECORD if is_left_out else index.id_at(name, revision)
+        ids = index.history(name, _ABOVE_ALL_IDS, len(past) + 1)
+        dropped += [each for each in ids if each != newest]
+    dropped.sort()
 
     def kept(run: RecordRun) -> list[bool]:
-        # A key without past versions has only one record, so only the others need a look.
         chosen = [True] * len(run.keys)
-        names = run.names() if index.past else []
-        for at in compress(count(), map(index.past.__contains__, names)):
-            is_newest = index.id_at(names[at], revision) == int.from_bytes(run.keys[at])
-            chosen[at] = is_newest and (recreated or not index.deletes(names[at], revision))
+        first = bisect_left(dropped, int.from_bytes(run.keys[0]))
+        end = bisect_right(dropped, int.from_bytes(run.keys[-1]))
+        for each in dropped[first:end]:
+            chosen[bisect_left(run.keys, each.to_bytes(ID_BYTES))] = False
         return chosen
 
     return kept
