@@ -823,7 +823,8 @@ class AsyncClient:
 
         The work is cancelled at once when leadership is lost, and `grace` seconds
         before its lease can expire on the servers. If the work returns while it leads, or raises,
-        this resigns and passes on the result or the exception.
+        this resigns and passes on the result or the exception. Only an `Unavailable` that is not
+        permanent, and is raised after the term has ended, is logged and starts the next campaign.
 
         Args:
             name: of the election.

@@ -33,9 +33,8 @@ async def lead(
             runner.spawn(leadership.watch_key(), stop)
             working = asyncio.ensure_future(work(term))
             await _until_lost(working, term.lease)
-            # If the leader's work has raised an exception, pass it on, even if leadership has been
-            # lost meanwhile.
-            if term.leading or (not working.cancelled() and working.exception()):
+            failure = None if working.cancelled() else working.exception()
+            if term.leading or (failure and not leadership.outlasts(failure, term)):
                 return working.result()
         finally:
             stop()

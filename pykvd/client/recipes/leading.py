@@ -128,6 +128,22 @@ class Leadership(Generic[L]):
         assert self._candidacy.key_watch
         return self._candidacy.key_watch.watch(0)
 
+    def outlasts(self, failure: BaseException, term: Term[L]) -> bool:
+        """Whether to campaign again although the work has raised `failure`, which is then logged.
+
+        An outage ends the term, and some seconds later fails the request that the work has begun.
+        """
+        if term.leading or term.lease.inherited:
+            return False
+        if not isinstance(failure, errors.Unavailable):
+            return False
+        if isinstance(failure, errors.PermanentlyUnavailable):
+            return False
+        logger().warning(
+            "campaigning for %r again: its work failed after the term: %s", self._name, failure
+        )
+        return True
+
     @property
     def acquired(self) -> bool:
         """Whether this program has won the election, and not resigned since."""

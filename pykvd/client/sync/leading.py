@@ -49,18 +49,27 @@ def lead(runner: Runner, leadership: leading.Leadership[Lease], work: Callable[[
         runner.spawn(leadership.watch_key(), stop)
         return term
 
+    def resign() -> None:
+        if not runner.closed:
+            acquisition.run(leadership.abandon())
+
     try:
         while True:
             term = acquisition.run(begin())
-            result = work(term)
+            try:
+                result = work(term)
+            except Exception as failure:
+                if not leadership.outlasts(failure, term):
+                    raise
+                resign()
+                continue
             # A plain function, such as a lambda, can return a coroutine too.
             if inspect.iscoroutine(result) and not is_lazy:
                 warn_caller(_RUNS_TOO_LATE)
             if acquisition.inherited:
                 return result
             has_led = term.leading
-            if not runner.closed:
-                acquisition.run(leadership.abandon())
+            resign()
             if has_led:
                 return result
     except BaseException:

@@ -3,17 +3,15 @@
 import asyncio
 import warnings
 from functools import partial
-from types import SimpleNamespace
 
 import pytest
 
 from pykvd.client import errors
 from pykvd.client.services.cancellation import GRACE
-from tests.unit.client.simulated.actors import Program
 from tests.unit.client.simulated.network import Faults
 from tests.unit.client.simulated.plan import KINDS
 from tests.unit.client.simulated.world import MEMBERS, World
-from tests.unit.client.virtual_runs import running
+from tests.unit.client.virtual_runs import as_actor, running
 
 BLOCKS = {
     "lease": lambda db: db.lease(600),
@@ -32,16 +30,6 @@ class Stop(BaseException):
 @pytest.fixture
 def world():
     return World(1, identifies=True)
-
-
-def as_actor(world, kind, scenario):
-    async def main():
-        run = SimpleNamespace(world=world, login=lambda _: {}, view_of=lambda client: client)
-        actor = Program(run, 1, kind).actor()
-        await actor.start(scenario(actor))
-        await actor.program.close()
-
-    world.run(main())
 
 
 @pytest.mark.parametrize("kind", KINDS)

@@ -5,7 +5,7 @@ import pytest
 from pykvd.client import errors
 from pykvd.client.aio import acquisition
 from pykvd.client.core.watching import WatchPosition
-from pykvd.client.recipes import acquisitions, barrier, claim, election, items, line, queue
+from pykvd.client.recipes import acquisitions, barrier, claim, election, items, leading, line, queue
 from pykvd.client.recipes.contender import ContenderKey
 from pykvd.client.recipes.waiting import commit
 from pykvd.client.services import reverting, undoing_prefix
@@ -180,3 +180,8 @@ def test_simulation_catches_a_planted_bug_where_watch_resume_ignores_progress_re
     sound = WatchPosition.create
     monkeypatch.setattr(WatchPosition, "create", create)
     finds("has missed nothing", recipe="watch", faults=("restart", "compaction"))
+
+
+def test_simulation_catches_a_planted_bug_where_an_outage_ends_lead_for_good(monkeypatch):
+    monkeypatch.setattr(leading.Leadership, "outlasts", lambda *_: False)
+    finds("for good", recipe="lead", clients=("blocking",), faults=("long outage",))

@@ -1,11 +1,13 @@
 """Running recipes against a member on virtual time."""
 
 from contextlib import suppress
+from types import SimpleNamespace
 
 import pytest
 
 from pykvd.client import AsyncClient
 from pykvd.client.errors import NoSpace
+from tests.unit.client.simulated.actors import Program
 from tests.unit.client.simulated.member import ETCD
 from tests.unit.client.simulated.world import MEMBERS, World
 
@@ -48,3 +50,15 @@ def running(world):
             await scenario(client)
 
     return lambda scenario: world.run(run(scenario))
+
+
+def as_actor(world, kind, scenario):
+    """Run a scenario as a task of an asyncio client, or as a thread of a blocking one."""
+
+    async def main():
+        run = SimpleNamespace(world=world, login=lambda _: {}, view_of=lambda client: client)
+        actor = Program(run, 1, kind).actor()
+        await actor.start(scenario(actor))
+        await actor.program.close()
+
+    world.run(main())

@@ -70,9 +70,12 @@ class Line(Scenario):
 
     async def check_condition(self, actor, key, condition):
         with suppress(errors.Unavailable):
-            done = await actor.do(actor.client.txn().when(condition).commit)
-            holds = self.history.has(key, done.revision)
-            require(bool(done) == holds, f"held() of {actor.name} is {bool(done)}")
+            await self.commit_guarded(actor, key, condition)
+
+    async def commit_guarded(self, actor, key, condition):
+        done = await actor.do(actor.client.txn().when(condition).commit)
+        holds = self.history.has(key, done.revision)
+        require(bool(done) == holds, f"held() of {actor.name} is {bool(done)}")
 
     async def meddle(self, operator):
         if line := self.history.now(self.prefix):
@@ -360,11 +363,13 @@ class Electing(Contest):
 
 
 class Leading(Line):
+    """The work lets an `Unavailable` out, which ends `lead` only if the term still lasts."""
+
     method = "lead"
     ways = BARE
 
     async def round(self, actor):
-        since, results = self.history.revision, []
+        since, results, late_failures = self.history.revision, [], []
 
         async def work(term):
             key = self.won(actor, term.revision, since)
@@ -374,11 +379,21 @@ class Leading(Line):
                     return "too late"
                 require(key.lease not in self.history.expired, f"{actor.name} leads for too long")
                 await actor.sleep(self.rng.uniform(0, 0.5))
-            await self.check_condition(actor, key, term.held())
+            try:
+                await self.commit_guarded(actor, key, term.held())
+            except errors.Unavailable as error:
+                if not term.leading:
+                    late_failures.append(error)
+                raise
             results.append(key)
             return key
 
-        key = await actor.call(partial(self.make, actor, "x", actor.function(work), ttl=self.ttl))
+        lead = partial(self.make, actor, "x", actor.function(work), ttl=self.ttl)
+        try:
+            key = await actor.call(lead)
+        except errors.Unavailable as error:
+            require(error not in late_failures, f"an outage ends the lead of {actor.name} for good")
+            raise
         require(results and key is results[-1], f"lead gives {actor.name} the result {key}")
         is_gone = self.skips("keys that stay", excused=self.may_lag(actor)) or self.has_left(key)
         require(is_gone, f"{actor.name} has not resigned")

@@ -1,0 +1,81 @@
+"""What `lead` does with the exception of its work in an outage; on virtual time."""
+
+from functools import partial
+
+import pytest
+
+from pykvd.client import errors
+from tests.unit.client.simulated.plan import KINDS
+from tests.unit.client.simulated.world import World
+from tests.unit.client.virtual_runs import as_actor
+
+
+@pytest.fixture
+def world():
+    return World(1, identifies=True)
+
+
+def begin_outage(world, seconds):
+    world.network.after(0.0, world.store.crash)
+    world.network.after(seconds, world.store.start)
+
+
+def lead(actor, work, **options):
+    return actor.do(partial(actor.client.lead, "x", actor.function(work), **options))
+
+
+@pytest.mark.parametrize("kind", KINDS)
+def test_lead_campaigns_again_if_an_outage_ends_the_term_and_then_a_write_of_the_work(
+    world, kind, caplog
+):
+    async def scenario(actor):
+        terms = []
+
+        async def work(term):
+            terms.append(term.revision)
+            if len(terms) == 1:
+                begin_outage(world, 30)
+            try:
+                await actor.sleep(1)
+                await actor.do(partial(actor.client.put, "page", "1"))
+            finally:  # asyncio has cancelled the put
+                await actor.do(partial(actor.client.delete, "page"))
+            return "done"
+
+        assert await lead(actor, work, ttl=10) == "done"
+        assert terms[0] < terms[1]
+        assert len(terms) == 2
+
+    as_actor(world, kind, scenario)
+    assert "campaigning for b'x' again: its work failed after the term" in caplog.text
+
+
+@pytest.mark.parametrize("kind", KINDS)
+def test_lead_passes_on_an_unavailable_that_the_work_raises_while_it_leads(world, kind):
+    async def scenario(actor):
+        async def work(_):
+            begin_outage(world, 15)
+            await actor.sleep(1)
+            await actor.do(partial(actor.client.put, "page", "1"))
+
+        with pytest.raises(errors.Unavailable):
+            await lead(actor, work, ttl=600)
+
+    as_actor(world, kind, scenario)
+
+
+@pytest.mark.parametrize("kind", KINDS)
+@pytest.mark.parametrize(
+    "failure", [errors.PermanentlyUnavailable, errors.PermissionDenied, TimeoutError, ValueError]
+)
+def test_lead_passes_on_any_other_exception_also_after_the_term(world, kind, failure):
+    async def scenario(actor):
+        async def work(term):
+            term.lease.let_go()
+            raise failure
+
+        with pytest.raises(failure):
+            await lead(actor, work)
+        assert not world.store.leases
+
+    as_actor(world, kind, scenario)
