@@ -16,7 +16,8 @@ from pykvd.client.inputs import arguments
 from pykvd.client.runtime.log import logger
 from pykvd.client.runtime.threads import make_thread
 from pykvd.common import clocks
-from pykvd.common.caller_warnings import warn_caller, warn_of_unarchived
+from pykvd.common.caller_warnings import warn_caller, warn_of_cluster_folder, warn_of_unarchived
+from pykvd.common.files.directories import holds_only_a_cluster
 from pykvd.common.files.pinned_paths import Pins
 from pykvd.common.formats import WRITTEN_BY_NEWER
 from pykvd.common.hints import with_hint
@@ -131,6 +132,8 @@ class Attachment:
             from pykvd.daemon.settings import settings_of  # noqa: PLC0415
 
             settings = settings_of(config)
+        if holds_only_a_cluster(directory):
+            warn_of_cluster_folder(directory, "open")
         return cls(directory, Hello("application", VERSION, settings))
 
     def open(self, timeout: float, prepare: Callable[[], object] | None = None) -> None:

@@ -11,8 +11,9 @@ from functools import partial
 from typing import TYPE_CHECKING, Self, TypeAlias
 
 from pykvd.api.v3.in_process import ForkedError
-from pykvd.common.caller_warnings import warn_caller
+from pykvd.common.caller_warnings import warn_caller, warn_of_cluster_folder
 from pykvd.common.clocks import Duration, in_seconds
+from pykvd.common.files.directories import holds_only_a_cluster
 from pykvd.common.logs import get_logger
 from pykvd.common.logs.unhandled import new_event_loop
 from pykvd.common.threads import ThreadPool
@@ -312,16 +313,6 @@ def serve(
 
     """
     server = Server(config, data_dir=data_dir, port=port, timeout=timeout)
-    if data_dir is not None and _holds_only_a_cluster(server.config.data_dir):
-        warn_caller(
-            f"{data_dir} holds a cluster, and `serve` makes an empty store beside its members: "
-            "open the cluster with `serve_cluster`"
-        )
+    if data_dir is not None and holds_only_a_cluster(server.config.data_dir):
+        warn_of_cluster_folder(data_dir, "serve")
     return BackgroundServer(server)
-
-
-def _holds_only_a_cluster(directory: str) -> bool:
-    """Whether a directory holds the data of a `serve_cluster`, and no single server's store."""
-    has_own_store = os.path.isdir(os.path.join(directory, "member"))
-    names = ("ports.json", "n1/member")
-    return not has_own_store and all(os.path.exists(os.path.join(directory, x)) for x in names)

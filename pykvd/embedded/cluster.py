@@ -18,9 +18,14 @@ from typing import TYPE_CHECKING, Any, Self, TypeAlias
 
 from pykvd.cluster.peer import PeerNetwork
 from pykvd.common import clocks
+from pykvd.common.caller_warnings import warn_caller
 from pykvd.common.etcd.errors import Code, RpcError
 from pykvd.common.files import durable
-from pykvd.common.files.directories import directory_meant
+from pykvd.common.files.directories import (
+    data_dir_meant,
+    directory_meant,
+    holds_only_a_single_store,
+)
 from pykvd.config.config import Config
 from pykvd.config.urls import URL
 from pykvd.embedded.background import BackgroundServer
@@ -384,4 +389,21 @@ def serve_cluster(
         raise TypeError(f"size is {size!r}: expected a number of members")
     if size < 1:
         raise ValueError(f"size is {size}: expected at least 1 member")
+    _warn_of_unused_data(config, data_dir)
     return BackgroundCluster(size, config, data_dir)
+
+
+def _warn_of_unused_data(config: Config | None, data_dir: PathLike | None) -> None:
+    """Warn if the cluster will not have the data that its caller seems to expect."""
+    if data_dir is not None:
+        if holds_only_a_single_store(data_dir_meant(data_dir)):
+            warn_caller(
+                f"{data_dir} holds a single store, and `serve_cluster` makes empty members beside "
+                "it: open the store with `open` or `serve`"
+            )
+    # A Config that was renamed by `replace` keeps the default directory of its first name.
+    elif config and config.data_dir not in {f"{config.name}.etcd", Config().data_dir}:
+        warn_caller(
+            "`serve_cluster` ignores the data_dir of a Config, and its data are deleted at the "
+            "end: pass data_dir to `serve_cluster` to keep them"
+        )

@@ -13,6 +13,7 @@ from __future__ import annotations
 import re
 import shutil
 import tempfile
+import warnings
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from types import ModuleType
@@ -65,11 +66,14 @@ def pykvd_cluster(request: pytest.FixtureRequest) -> Iterator[BackgroundCluster]
     from pykvd.testing.marker import Marker  # noqa: PLC0415
 
     marker = Marker(request, MARKER)
-    with (
-        _home(request, marker.data_dir) as home,
-        serve_cluster(marker.members, marker.cluster_config(), data_dir=home) as cluster,
-    ):
-        yield cluster
+    with _home(request, marker.data_dir) as home:
+        with warnings.catch_warnings():
+            # The marker's directory is for both fixtures, so a store in it is no mistake.
+            if "pykvd_server" in request.fixturenames:
+                warnings.filterwarnings("ignore", ".* holds a single store")
+            cluster = serve_cluster(marker.members, marker.cluster_config(), data_dir=home)
+        with cluster:
+            yield cluster
 
 
 @pytest.fixture

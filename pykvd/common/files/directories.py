@@ -71,6 +71,18 @@ def is_member_folder(path: str) -> bool:
     return is_named_so and _has(path, "db", "snap") and not _has(path, "member")
 
 
+def holds_only_a_cluster(directory: str) -> bool:
+    """Whether a directory holds the data of a `serve_cluster`, and no single server's store."""
+    names = ("ports.json", "n1/member")
+    has_cluster = all(os.path.exists(os.path.join(directory, name)) for name in names)
+    return has_cluster and not _has(directory, "member")
+
+
+def holds_only_a_single_store(directory: str) -> bool:
+    """Whether a directory holds a single server's store, and no data of a `serve_cluster`."""
+    return os.path.exists(os.path.join(directory, "member/db")) and not _has(directory, "n1/member")
+
+
 def foreign_folder(data_dir: os.PathLike[str] | str, name: str) -> str:
     """Return an error text if the folder `member` or `daemon` is another program's; else ""."""
     # `durable` is imported late, so that pykvctl starts without loading it.

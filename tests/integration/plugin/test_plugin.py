@@ -198,6 +198,21 @@ def test_the_pytest_mark_sets_the_server_fixtures_listen_urls_and_data_directory
     assert (pytester.path / "three/n3/member").is_dir()
 
 
+def test_both_fixtures_share_the_data_directory_of_the_pytest_mark_without_a_warning(pytester):
+    result = run(
+        pytester,
+        """
+        import pytest
+
+        @pytest.mark.filterwarnings("error")
+        @pytest.mark.pykvd(data_dir="saved", members=1)
+        def test_both(pykvd_server, pykvd_cluster):
+            assert pykvd_server.running and pykvd_cluster[0].running
+        """,
+    )
+    result.assert_outcomes(passed=1)
+
+
 def test_the_server_fixture_listens_on_a_fixed_port_given_in_the_pytest_mark(pytester):
     port = free_port()
     result = run(
