@@ -21,6 +21,11 @@ class Endpoint(NamedTuple):
     remote: int = 0
     """The ID of a member whose only address is a socket on another host; see `remote.py`."""
 
+    @property
+    def is_daemon_socket(self) -> bool:
+        """Whether the endpoint is named as the socket of a `pykvd.open` directory."""
+        return self.text.endswith("/daemon/socket")
+
     def locate(self) -> Address:
         """Return the host and port, or the socket path; raises ValueError in Go's words."""
         try:

@@ -16,15 +16,13 @@ from pykvd.common.gotext.quoting import visible
 from pykvd.pb import pykvd_pb2 as pb
 from pykvd.pb import rpc_pb2 as rpc
 
-_SOCKET = "/daemon/socket"
-
 
 def endpoints_of(
     client: Client, listed: rpc.MemberListResponse, member: rpc.Member
 ) -> list[Endpoint]:
     """Return the endpoints at which a member of the cluster's member list can be asked."""
     found = parse_endpoints(list(member.clientURLs))
-    if len(found) != 1 or not found[0].text.endswith(_SOCKET):
+    if len(found) != 1 or not found[0].is_daemon_socket:
         return found
     if listed.header.member_id == member.ID and len(client.endpoints) == 1:
         # This member advertises only a Unix socket, and it is the member that the client is

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import time
+from pathlib import Path
 from typing import TYPE_CHECKING, cast
 
 from pykvctl.connection.dialling import reworded
@@ -38,6 +39,10 @@ def uses_tls(endpoint: Endpoint, flags: GlobalFlags) -> bool:
     """Whether to use TLS for an endpoint: its scheme decides, or else any TLS flag enables it."""
     if endpoint.tls is not None:
         return endpoint.tls
+    # The socket of a `pykvd.open` directory never has TLS, so the flags are meant for other
+    # endpoints. A file of the daemon beside the socket tells it from another one of that name.
+    if endpoint.is_daemon_socket and Path(endpoint.address).with_name("pid").exists():
+        return False
     files = flags.cacert or flags.cert or flags.key
     return bool(files or flags.insecure_skip_tls_verify or not flags.insecure_transport)
 

@@ -73,3 +73,23 @@ def test_pykvctl_refuses_a_path_that_is_no_daemon_directory_or_belongs_to_anothe
         )
         assert (done.returncode, text in done.stderr) == (2, True), done.stderr
     assert list(path.iterdir()) == [stopped]
+
+
+def test_pykvctl_reaches_a_directory_although_the_tls_variables_of_a_cluster_are_set(stopped, path):
+    output(BIN / "pykvctl", "init", "127.0.0.1", cwd=path)
+    with_variables = (
+        "sh",
+        "-c",
+        '. pykvd-cluster/admin/env; unset ETCDCTL_ENDPOINTS; exec "$@"',
+        "sh",
+    )
+    for words, expected in [
+        (("export", ""), '"k": "v"'),
+        (("endpoint", "status", "--cluster"), "daemon/socket"),
+        (("snapshot", "save", "saved.db"), "saved.db"),
+    ]:
+        assert expected in output(*with_variables, *ctl(stopped, *words), cwd=path)
+    with running(*with_variables, *ctl(stopped, "ui", "--no-browser"), cwd=path) as ui:
+        base = ui.stdout.readline().strip().rpartition("/ui")[0]
+        with urlopen(f"{base}/v3/kv/range", b'{"key": "aw=="}', timeout=60) as answer:
+            assert json.load(answer)["kvs"]
