@@ -65,7 +65,12 @@ def _check_format(form: str, known: tuple[str, ...]) -> None:
 )
 @flag("--rev", type=INT, default=0, help="Revision to read (0: the latest)")
 @flag("--at", type=STRING, default="", help="Read as of a time; 10m or 2d ago, 2026-01-01T10:00")
-@flag("--with-leased", type=BOOL, default=False, help="Include keys that have a lease")
+@flag(
+    "--with-leased",
+    type=BOOL,
+    default=False,
+    help="Include keys that have a lease; imported, they never expire",
+)
 def export(
     session: Session, args: list[str], form: str, rev: int, at: str, with_leased: bool
 ) -> None:
@@ -100,19 +105,19 @@ def _write_keys(
     """Write the keys, and warn of what a file cannot hold; returns their number and revision."""
     # Connect before the progress line starts, because connecting may prompt for a password.
     client = session.client
-    left_out = 0
+    leased = 0
     jobs = set[bytes]()
     with ProgressLine(session, "exporting") as progress:
         pages = Pages(client, key_range(prefix, prefix=True), session.full_timeout_s, revision=rev)
         progress.total = pages.count
 
         def pairs() -> Iterator[Pair]:
-            nonlocal left_out
+            nonlocal leased
             for pair in pages:
                 progress.done += 1
-                if pair.lease and not with_leased:
-                    left_out += 1
-                else:
+                if pair.lease:
+                    leased += 1
+                if with_leased or not pair.lease:
                     if queue_of(key := pair.key):
                         jobs.add(key)
                     yield Pair(key, pair.value)
@@ -123,8 +128,11 @@ def _write_keys(
         delayed = delayed_at(client, jobs, pages.revision, session.full_timeout_s)
     for key in sorted(delayed):
         session.warn(f"the job {quote(key)} is delayed, and an import will free it at once")
+    left_out = 0 if with_leased else leased
     if left_out:
         session.warn(f"keys with a lease were left out: {left_out}; --with-leased exports them")
+    elif leased:
+        session.warn(f"exported keys with a lease: {leased}; after an import they never expire")
     return pages.count - left_out, pages.revision
 
 

@@ -53,6 +53,15 @@ def test_importing_an_export_restores_the_keys_of_its_revision(client, cli, tmp_
     assert cli("import", file)[0] == "0 added, 0 changed, 0 deleted, 1101 unchanged\n"
 
 
+def test_export_warns_that_the_leased_keys_in_its_file_will_never_expire(client, cli):
+    client.put("/a/flag", "1")
+    assert cli("export", "/a/", "--with-leased")[1:] == ("", 0)
+    client.put("/a/session", "1", ttl=600)
+    warning = "Warning: exported keys with a lease: 1; after an import they never expire\n"
+    assert cli("export", "/a/", "--with-leased")[1:] == (warning, 0)
+    assert "never expire" not in cli("export", "/a/")[1]
+
+
 def test_import_prune_deletes_unleased_keys_absent_from_the_file_and_dry_run_only_lists_them(
     client, cli
 ):
