@@ -132,7 +132,7 @@ def _start(given: dict[str, object], **fixed: Any) -> int:
         with open_terminal_log() if is_readable else open_log(background=True):
             _warn_of_config_flag()
             source = read_source(given, os.environ)
-            config = configure(Config, source)
+            config = configure(Config, source, warns=False)
     except ConfigError as error:
         _report(error, is_readable=is_readable)
         return 1

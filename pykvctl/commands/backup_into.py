@@ -139,8 +139,9 @@ class WriteBack:
             raise CommandError(f"the cluster refused {self._refused} keys")
         if self._neighbours:
             raise CommandError(
-                f"{self._neighbours} keys such as {quote(self._neighbour)} only begin like the "
-                "--prefix and were left alone: end it with /, or add --any-prefix to change them"
+                f"{self._neighbours} keys such as {quote(self._neighbour)} are in other paths "
+                "that start with the --prefix, and were left alone: end it with /, or add "
+                "--any-prefix to change them"
             )
 
     def _warn(self, text: str) -> None:

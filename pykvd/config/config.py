@@ -109,12 +109,19 @@ def _read_file(path: str) -> Source:
     return Source(read_file(path), path)
 
 
-def configure(cls: type[Config], source: Source) -> Config:
-    """Build a `Config` from the options of a source, and validate it. Raises ConfigError."""
+def configure(cls: type[Config], source: Source, *, warns: bool = True) -> Config:
+    """Build a `Config` from the options of a source, and validate it. Raises ConfigError.
+
+    Without `warns`, options that have no effect are left for the server's start to report.
+    """
     from pykvd.config.assemble import assemble  # noqa: PLC0415
 
     config = cls(**assemble(source.settings, from_file=bool(source.path)))
-    config.validate()
+    if warns:
+        config.validate()
+    else:
+        check(config)
+        check_support(config)
     if source.path:
         _log.info(
             "loaded server configuration, other configuration command line flags and environment "

@@ -1,4 +1,4 @@
-"""Finds keys that only begin like a prefix, as `/tenants/10/plan` does like `/tenants/1`."""
+"""Finds keys of other paths that a prefix matches, as `/tenants/1` does `/tenants/10/plan`."""
 
 from typing import Final
 
@@ -33,7 +33,7 @@ class Neighbours:
         if len(self._names) > NAMED:
             names += " and more"
         return (
-            f"the revert includes keys that only begin like {quote(self._prefix)}: {self.count}, "
-            f"in {names}; "
+            f"the revert includes keys of other paths that start with {quote(self._prefix)}: "
+            f"{self.count}, in {names}; "
             f"{quote(self._prefix + b'/')} leaves them out, and {option} allows them"
         )

@@ -203,3 +203,9 @@ def test_a_client_connected_to_the_peer_port_raises_an_error_that_names_the_mist
 def test_a_client_of_an_unstarted_server_is_told_to_start_it():
     client = pykvd.serve(port=None).client()
     wait_for_error(lambda: client.put("k", "v", timeout=0.2), "start(), or use it in a `with`")
+
+
+def test_the_command_warns_once_of_a_flag_without_effect():
+    with command("--max-wals=3"):
+        wait_for_line("ready to serve client requests")
+    assert Path("log").read_text().count("has no effect yet") == 1
