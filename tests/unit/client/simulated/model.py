@@ -22,6 +22,8 @@ SETTLE = KEEPALIVE + LATEST + 2
 """Seconds after the faults until late messages have arrived, and broken streams are noticed."""
 PATIENCE = 120
 """Seconds that the workers get to finish what they have begun."""
+ROUND_TRIPS_A_JOB = 15
+"""What a worker needs for one item of a queue, with the attempts that fail."""
 
 
 class Run:
@@ -129,7 +131,8 @@ class Run:
         plan = self.plan
         # Each further round takes time, and more on a slow network.
         rounds = (10 + 100 * plan.latency) * (plan.rounds - 1)
-        seconds = 2 * plan.seconds + LONG_OUTAGE + PATIENCE + 4 * plan.burst + rounds
+        backlog = ROUND_TRIPS_A_JOB * plan.latency * self.scenario.backlog()
+        seconds = 2 * plan.seconds + LONG_OUTAGE + PATIENCE + 4 * plan.burst + rounds + backlog
         future, until = asyncio.ensure_future(work), self.now + seconds
         while not future.done():
             require(self.now < until, f"{text}: {self.scenario.state()}")

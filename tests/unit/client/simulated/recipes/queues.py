@@ -195,6 +195,9 @@ class Queueing(Scenario):
     def waiting(self):
         return self.history.now(self.prefix)
 
+    def backlog(self):
+        return len(self.waiting())
+
     def puts_of(self, value):
         """The keys that an item has had in the queue."""
         puts = [kv for kv in self.history.puts[value] if kv.key.startswith(self.prefix)]

@@ -158,5 +158,9 @@ class Scenario:
         """Whether a key may stay in the end."""
         return False
 
+    def backlog(self):
+        """How many jobs wait for a worker."""
+        return 0
+
     def state(self):
         return [kv.key for kv in self.history.now(self.base)]
