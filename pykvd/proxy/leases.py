@@ -40,6 +40,8 @@ LOOKUPS_AT_ONCE: Final = 64
 #: This many renewals of one client's stream may be under way. One at a time, a client's leases
 #: would each take a round trip, and the last would expire before its turn.
 RENEWALS_AT_ONCE: Final = 256
+#: The same for all streams together, because each renewal under way takes some kilobytes.
+ALL_RENEWALS_AT_ONCE: Final = 4096
 #: Inside a namespace, this many leases of all clients are checked at a time for their first
 #: renewal. More would only queue at the members, which would look like silence and be repeated.
 CHECKS_AT_ONCE: Final = 512
@@ -81,6 +83,7 @@ class Leases:
         self._renewers: dict[Metadata, _Renewer] = {}
         self._streams: Counter[Metadata] = Counter()
         self._round_trip = _RoundTrip(upstream)
+        self._renewals = asyncio.Semaphore(ALL_RENEWALS_AT_ONCE)
         self._checks = asyncio.Semaphore(CHECKS_AT_ONCE)
         self._tasks = Tasks()
 
@@ -93,7 +96,10 @@ class Leases:
 
         async def start_renewals() -> None:
             async for message in stream:
-                await renewals.put(tasks.start(self._serve(message, metadata, checked)))
+                await self._renewals.acquire()
+                renewal = tasks.start(self._serve(message, metadata, checked))
+                renewal.add_done_callback(lambda _: self._renewals.release())
+                await renewals.put(renewal)
             await renewals.put(None)
 
         self._streams[metadata] += 1

@@ -35,6 +35,7 @@ if TYPE_CHECKING:
     from pykvd.client.core.steps import Send
     from pykvd.client.transport import AsyncStream
     from pykvd.client.wire.tls import TLS
+    from pykvd.net.transport.client_call import Call
     from pykvd.net.transport.limits import ClientLimits
 
 #: The timeout, in seconds, of calls without a deadline.
@@ -120,8 +121,8 @@ class Upstream:
     ) -> bytes:
         """Call one member, or the next if it cannot be reached, and return the reply.
 
-        A read also goes to the next member after half of its remaining time, unless a response is
-        arriving; the first reply counts. A write is never sent twice. Raises RpcError.
+        A read also goes to the next member after half of its remaining time, unless its response
+        is arriving; the first reply counts. A write is never sent twice. Raises RpcError.
         """
         until = deadline if deadline is not None else clocks.monotonic() + LONGEST_CALL
         if len(self._pool) > 1 and _only_reads(path, request):
@@ -142,24 +143,25 @@ class Upstream:
 
         Each member gets the share of the time that a client gives to one of several endpoints. A
         silent member may only be slow, so its attempt goes on beside the next one. Nobody else is
-        asked while a response is arriving, because a second one would share the link with it.
+        asked while its response is arriving, because a second one would share the link with it.
         """
         pending: set[asyncio.Task[bytes | CallError]] = set()
         attempts: dict[asyncio.Task[bytes | CallError], str] = {}
         failures: list[CallError] = []
+        calls: list[Call] = []
         is_due = True
         try:
             while True:
                 if is_due and len(attempts) < len(self._pool):
                     endpoint = self.pick(metadata, attempts.values())
-                    attempt = self._attempt(endpoint, path, request, until, metadata)
+                    attempt = self._attempt(endpoint, path, request, until, metadata, calls.append)
                     task = asyncio.create_task(attempt)
                     attempts[task] = endpoint
                     pending.add(task)
                 if not pending:
                     raise _summary(failures)
-                began = clocks.monotonic()
-                share = max((until - began) / 2, ATTEMPT_MIN)
+                before = {call: len(call.partial) for call in calls}
+                share = max((until - clocks.monotonic()) / 2, ATTEMPT_MIN)
                 done, pending = await asyncio.wait(
                     pending, timeout=share, return_when=asyncio.FIRST_COMPLETED
                 )
@@ -172,9 +174,7 @@ class Upstream:
                     failures.append(outcome)
                 has_time = clocks.monotonic() < until - TIMER_SLACK_S
                 is_arriving = any(
-                    self.is_sending(endpoint, began)
-                    for task, endpoint in attempts.items()
-                    if task in pending
+                    call.code is None and len(call.partial) > before.get(call, 0) for call in calls
                 )
                 is_due = has_time and not is_arriving
         finally:
@@ -183,13 +183,19 @@ class Upstream:
                 task.add_done_callback(drop_cancellation)
 
     async def _attempt(
-        self, endpoint: str, path: str, request: bytes, until: float, metadata: Metadata
+        self,
+        endpoint: str,
+        path: str,
+        request: bytes,
+        until: float,
+        metadata: Metadata,
+        on_start: Callable[[Call], object] | None = None,
     ) -> bytes | CallError:
         """Call one member, and record what the outcome says about its health."""
         began = clocks.monotonic()
         self._pool.asked(endpoint, began)
         try:
-            reply = await self._transports[endpoint].unary(path, request, until, metadata)
+            reply = await self._transports[endpoint].unary(path, request, until, metadata, on_start)
         except CallError as error:
             if retry.blames_member(error):
                 self._pool.failed(endpoint, clocks.monotonic())

@@ -31,6 +31,8 @@ from pykvd.net.transport.client_connection import DEFAULT_LIMITS, ClientConnecti
 from pykvd.net.transport.client_driver import ClientDriver
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
     from pykvd.client.transport import Metadata
     from pykvd.client.wire.endpoint import Endpoint
     from pykvd.client.wire.tls import TLS
@@ -62,14 +64,26 @@ class AsyncioTransport:
         """All dials that are under way; after `reconnect` there may be several."""
         self._closed = False
 
-    async def unary(self, path: str, request: bytes, deadline: float, metadata: Metadata) -> bytes:
-        """Make a unary call and return the reply; see `transport.AsyncTransport`."""
+    async def unary(
+        self,
+        path: str,
+        request: bytes,
+        deadline: float,
+        metadata: Metadata,
+        on_start: Callable[[Call], object] | None = None,
+    ) -> bytes:
+        """Make a unary call and return the reply; see `transport.AsyncTransport`.
+
+        `on_start` gets the call, which shows how much of the reply has arrived.
+        """
         connection = self._connection
         if connection is None or connection is self._outdated or not connection.is_trusted:
             connection = await self._replace(deadline)
         final = deadline.final if isinstance(deadline, SoftDeadline) else deadline
         call = connection.start(path, metadata, timeout_text(final - clocks.monotonic()))
         connection.send(call, request, last=True)
+        if on_start:
+            on_start(call)
         started = clocks.monotonic()
         try:
             while call.code is None:

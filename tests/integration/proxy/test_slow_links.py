@@ -188,16 +188,76 @@ def test_renewals_watches_and_probes_wait_behind_a_large_response(stack, member,
 
 
 @asynccontextmanager
-async def stand_in(path, handle):
+async def stand_in(path, handle, *others):
     """The connection to a stand-in for a member, which passes each stream to `handle`."""
     listener = Listener(unary={}, streams={path: async_stream(handle)})
     _, port = await listener.listen_tcp("127.0.0.1", 0)
-    upstream = Upstream([f"127.0.0.1:{port}"])
+    upstream = Upstream([f"127.0.0.1:{port}", *others])
     try:
         yield upstream
     finally:
         await upstream.close()
         await listener.close()
+
+
+async def test_a_read_leaves_a_silent_member_that_sends_large_responses_to_other_calls(member):
+    """A member without a leader does that: it still serves serializable reads."""
+
+    async def handle(stream):
+        if rpc.RangeRequest.FromString(await stream.recv()).serializable:
+            while True:
+                await stream.send(bytes(MEGABYTE))
+                await asyncio.sleep(0.05)
+        await asyncio.Event().wait()
+
+    path = methods.RANGE.path
+    async with stand_in(path, handle, member.endpoint) as upstream:
+        silent = upstream.pick((), [member.endpoint])
+        with closing(await upstream.stream_at(silent, path, ())) as other:
+            other.send(rpc.RangeRequest(serializable=True).SerializeToString())
+
+            async def drain():
+                while await other.receive():
+                    pass
+
+            draining = asyncio.create_task(drain())
+            try:
+                for _ in range(2):  # one of them begins at the silent member
+                    await upstream.unary(path, SMALL.SerializeToString(), clocks.monotonic() + 6)
+            finally:
+                draining.cancel()
+
+
+async def test_a_burst_of_renewals_on_many_streams_is_taken_up_in_bounded_parts(monkeypatch):
+    monkeypatch.setattr("pykvd.proxy.leases.ALL_RENEWALS_AT_ONCE", 3)
+    path = methods.LEASE_KEEP_ALIVE.path
+    attempts = []
+    is_hung = True
+
+    async def handle(stream):
+        attempts.append(leases := [])
+        async for message in stream:
+            leases.append(lease := rpc.LeaseKeepAliveRequest.FromString(message).ID)
+            if not is_hung:
+                await stream.send(rpc.LeaseKeepAliveResponse(ID=lease, TTL=7).SerializeToString())
+
+    async def has_retried():
+        return len(attempts) > 1
+
+    async with stand_in(path, handle) as upstream, GrpcProxy(upstream) as proxy:
+        client = Upstream([f"127.0.0.1:{await proxy.listen('127.0.0.1', 0)}"])
+        try:
+            streams = [await client.stream(path) for _ in range(5)]
+            for lease, stream in enumerate(streams * 2, 1):
+                stream.send(rpc.LeaseKeepAliveRequest(ID=lease).SerializeToString())
+            await eventually(has_retried, "a second attempt")
+            assert len(attempts[0]) == 3
+            is_hung = False
+            for lease, stream in enumerate(streams * 2, 1):
+                response = await stream.receive(clocks.monotonic() + TIMEOUT)
+                assert lease == rpc.LeaseKeepAliveResponse.FromString(response).ID
+        finally:
+            await client.close()
 
 
 @pytest.mark.parametrize(
