@@ -51,6 +51,17 @@ class SlowLink:
         """If false, new connections are closed at once, as by a load balancer that drains."""
         self._flowing = Event()
         self._flowing.set()
+        self._accepting = Event()
+        self._accepting.set()
+
+    @contextmanager
+    def hung_dials(self) -> Iterator[None]:
+        """Let new connections wait during the block."""
+        self._accepting.clear()
+        try:
+            yield
+        finally:
+            self._accepting.set()
 
     @contextmanager
     def stalled(self) -> Iterator[None]:
@@ -66,6 +77,7 @@ class SlowLink:
         self.connections += 1
         if not self.accepts:
             return
+        self._accepting.wait()
         time.sleep(self.round_trip)  # TCP's handshake
         with socket.create_connection(self._server) as server:
             responding = Thread(target=self._carry, args=(server, client, self.responses))

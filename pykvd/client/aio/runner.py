@@ -68,8 +68,6 @@ class Runner(PerProcess):
         self._transports: dict[str, AsyncTransport] = {}
         self._unsettled: set[asyncio.Future[Any]] = set()
         """The tasks for which `close` waits: background plans, and those that may undo writes."""
-        self._finishing: set[asyncio.Task[Any]] = set()
-        """The tasks of expendable `Finish` steps, which end with the transports."""
         self._detached: set[asyncio.Task[None]] = set()
         """The tasks that no caller waits for."""
         self._ended = False
@@ -190,7 +188,7 @@ class Runner(PerProcess):
             await transport.close()
         for task in (*self._detached, *self._spawned):
             task.cancel()
-        if waiting := {*self._unsettled, *self._finishing, *self._detached, *self._spawned}:
+        if waiting := {*self._unsettled, *self._detached, *self._spawned}:
             await asyncio.wait(waiting)
 
     async def _do(self, step: Step) -> object:
@@ -213,14 +211,14 @@ class Runner(PerProcess):
         if isinstance(step, Finish):
             left = None if step.deadline is None else max(0.0, step.deadline - clocks.monotonic())
             async with asyncio.timeout(left):
-                return await shield(self._start_finishing(step))
+                return await shield(self._start(self._drive(step.plan)))
         if isinstance(step, Detach):
             detached = self._start(self._ignore(step.plan))
             self._detached.add(detached)
             detached.add_done_callback(self._detached.discard)
             if step.expendable:
                 self._unsettled.discard(detached)
-            return None
+            return True
         assert isinstance(step, Pause)
         # Use the `sleep` of `asyncio.tasks`, because programs' tests patch `asyncio.sleep`.
         await asyncio.tasks.sleep(step.seconds)
@@ -232,14 +230,6 @@ class Runner(PerProcess):
         task = asyncio.get_running_loop().create_task(work, name="pykvd-client")
         self._unsettled.add(task)
         task.add_done_callback(self._unsettled.discard)
-        return task
-
-    def _start_finishing(self, step: Finish) -> asyncio.Task[Any]:
-        task = self._start(self._drive(step.plan))
-        if step.expendable:
-            self._unsettled.discard(task)
-            self._finishing.add(task)
-            task.add_done_callback(self._finishing.discard)
         return task
 
     async def _ignore(self, plan: Plan[None]) -> None:

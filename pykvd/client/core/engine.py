@@ -88,7 +88,8 @@ class Engine(PerProcess):
         """
         self._identifies = identifies if callable(identifies) else lambda: identifies
         self.pool = pool
-        self._signal = signal
+        self.signal = signal
+        """Makes an event for which plans can wait."""
         self.clock = clock or clocks.monotonic
         self.login = None if login is None else Login(*login, self.clock)
         self.timeout = timeout
@@ -136,7 +137,7 @@ class Engine(PerProcess):
         # module already.
         from pykvd.client.core.watch_multiplexer import Watches  # noqa: PLC0415
 
-        watches = self._watches.setdefault(side, Watches(self, self._signal))
+        watches = self._watches.setdefault(side, Watches(self, self.signal))
         if self._are_watches_shut:
             watches.shut()
         return watches

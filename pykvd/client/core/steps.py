@@ -117,19 +117,19 @@ class Finish(NamedTuple):
 
     plan: Plan[Any]
     deadline: float | None = None
-    expendable: bool = False
-    """Whether closing the client may end the plan's calls at once."""
 
 
 class Detach(NamedTuple):
     """An I/O step that runs the generator `plan` in the background, ignoring etcd errors.
 
-    The plan has to end by itself.
+    The plan has to end by itself. The step gives False if an expendable plan could not start.
     """
 
     plan: Plan[None]
     expendable: bool = False
     """Whether closing the client need not wait for the plan."""
+    is_attempt: bool = False
+    """Whether the plan is an attempt at the caller's own call, and not other work."""
 
 
 Step = Send | Open | Receive | Await | Pause | Finish | Detach

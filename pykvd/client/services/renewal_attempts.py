@@ -16,7 +16,8 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from pykvd.client.core import methods, retry
 from pykvd.client.core.failures import needs_login
-from pykvd.client.core.steps import Detach, Finish, Open, Receive
+from pykvd.client.core.steps import Await, Detach, Open, Receive
+from pykvd.client.errors import ClientClosed
 from pykvd.client.transport import CallError, decode
 from pykvd.common.status import Code
 from pykvd.pb import rpc_pb2 as rpc
@@ -25,7 +26,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Collection
 
     from pykvd.client.core.engine import Engine
-    from pykvd.client.core.steps import Plan
+    from pykvd.client.core.steps import Plan, Signal
     from pykvd.client.transport import AsyncStream, Metadata, Stream
 
     #: A callback that gets each renewal's response, and the time at which its request was sent.
@@ -71,6 +72,8 @@ class RenewalAttempts:
         self._streams: dict[int, Stream | AsyncStream] = {}
         """The streams of the attempts that wait, by `id`: a custom stream may have no hash."""
         self._has_ended = False
+        self._wake: Signal | None = None
+        """Ends the caller's wait for an attempt that runs in the background."""
         self._late_refusal: tuple[Metadata, CallError] | None = None
         """The refusal of a token that came after its attempt's deadline, and that metadata."""
 
@@ -91,6 +94,8 @@ class RenewalAttempts:
     def end(self) -> None:
         """Cancel all attempts."""
         self._has_ended = True
+        if self._wake:
+            self._wake.set()
         for stream in list(self._streams.values()):
             stream.close()
 
@@ -116,7 +121,7 @@ class RenewalAttempts:
             # A retry, and a client's first renewal, may need a dial that outlasts the deadline.
             if is_retry or not self._engine.renewal_durations:
                 opening = Open(endpoint, path, until, metadata, self._should_reconnect())
-                yield Finish(self._exchange(opening, attempt), deadline, expendable=True)
+                yield from self._exchange_in_background(opening, attempt)
             # The usual attempt gets no thread or task until it is late.
             else:
                 yield from self._exchange(Open(endpoint, path, deadline, metadata), attempt)
@@ -145,6 +150,33 @@ class RenewalAttempts:
         self._late_refusal = None
         if refusal and refusal[0] == metadata:
             raise refusal[1]
+
+    def _exchange_in_background(self, opening: Open, attempt: _Attempt) -> Plan[None]:
+        """Renew in a thread or task, and wait until the attempt's deadline, or until `end`."""
+        wake = self._wake = self._engine.signal()
+        failures: list[Exception] = []
+
+        def exchange() -> Plan[None]:
+            try:
+                yield from self._exchange(opening, attempt)
+            except Exception as failure:  # noqa: BLE001 - the caller raises it
+                # The traceback would form a reference cycle with `failures`.
+                failures.append(failure.with_traceback(None))
+            finally:
+                wake.set()
+
+        if self._has_ended:
+            return
+        if not (yield Detach(exchange(), expendable=True, is_attempt=True)):
+            # No thread can start, so the attempt must end when the next one is due.
+            attempt = attempt._replace(until=attempt.deadline)
+            yield from self._exchange(opening._replace(deadline=attempt.deadline), attempt)
+            return
+        yield Await(wake, attempt.deadline)
+        if failures:
+            raise failures.pop()
+        if attempt.waiting and not self._has_ended:
+            raise ClientClosed  # only closing cancels the task
 
     def _exchange(self, opening: Open, attempt: _Attempt) -> Plan[None]:
         """Renew by the deadline of `opening`, and then go on in the background."""

@@ -234,18 +234,15 @@ class Runner(PerProcess):
         if isinstance(step, Finish):
             if step.deadline is None:
                 return self._drive(step.plan)
-            if step.expendable:
-                return Job(partial(self._drive, step.plan)).run(step.deadline)
             # Register the work now as one that `close` must wait for: the caller may time out and
             # close the client before the new thread has begun.
             self._unsettled.add(step.plan)
             return Job(partial(self.settle_late, step.plan)).run(step.deadline)
         if isinstance(step, Detach):
-            if not step.expendable:
-                self._detach(step.plan)
-            elif not self._closed:
-                Job(partial(self._ignore, step.plan)).start()
-            return None
+            if step.expendable:
+                return not self._closed and Job(partial(self._ignore, step.plan)).start()
+            self._detach(step.plan)
+            return True
         assert isinstance(step, Pause)
         if self._ended.wait(step.seconds):
             raise ClientClosed

@@ -162,6 +162,29 @@ def test_a_refresh_that_is_answered_in_time_starts_no_thread(direct, monkeypatch
     assert lease.refresh() == 600
 
 
+def test_a_late_response_ends_a_refresh_while_its_retry_still_dials(link, make, monkeypatch):
+    timeouts = iter([0.1, 3600])
+    monkeypatch.setattr(renewal_attempts.RenewalAttempts, "timeout", lambda *_: next(timeouts))
+    link.round_trip = 0
+    lease = make(link.endpoint, timeout=TIMEOUT, times=Times(dial=3600)).lease(600)
+    with ThreadPoolExecutor() as pool, link.hung_dials():
+        with link.stalled():
+            refresh = pool.submit(lease.refresh, timeout=TIMEOUT)
+            wait_until(lambda: link.connections > 1, "the retry to dial")
+        assert refresh.result(TIMEOUT / 4) == 600
+
+
+def test_a_refresh_keeps_its_timeout_if_no_thread_can_start(link, monkeypatch):
+    monkeypatch.setattr(renewal_attempts, "RETRY_LIFETIME", TIMEOUT)
+    link.round_trip = 0
+    with Client(link.endpoint, timeout=TIMEOUT) as client, ThreadPoolExecutor() as pool:
+        lease = client.lease(600)
+        monkeypatch.setattr(Job, "start", lambda _: False)
+        with link.stalled(), pytest.raises(DeadlineExceeded):
+            pool.submit(lease.refresh, timeout=0.5).result(TIMEOUT / 4)
+        assert lease.refresh() == 600
+
+
 def test_calls_get_their_outcome_if_each_endpoint_needs_over_half_of_the_timeout(
     links, make, direct, name
 ):
