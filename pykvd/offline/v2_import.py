@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from pykvd.api.v2 import records
-from pykvd.api.v2.changes import V2Event
+from pykvd.api.v2.changes import skipped
 from pykvd.api.v2.nodes import Expiry, Fields, Node, to_bytes
 from pykvd.common.etcd.keyrange import prefix_end
 from pykvd.offline.v2_replay import AUTH, KEYS, V2Replay
@@ -105,9 +105,8 @@ def _events(replay: V2Replay) -> Iterator[tuple[bytes, bytes]]:
             previous = old.previous and _as_clients_see(old.previous)
             event = replace(old, node=_as_clients_see(old.node), previous=previous)
         else:
-            # In etcd's v2 store, changes of members or users take an event index too. Record each
-            # as a TTL refresh event, which keeps the indexes consecutive but is sent to no watcher.
-            event = V2Event("set", {"key": "/", "modifiedIndex": old.index}, refresh=True)
+            # In etcd's v2 store, changes of members or users take an event index too.
+            event = skipped(old.index)
         yield records.event_key(event.index), records.encode_event(event)
 
 

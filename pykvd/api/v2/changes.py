@@ -71,6 +71,11 @@ class V2Event:
         return fields | ({"prevNode": self.previous} if self.previous else {})
 
 
+def skipped(index: int) -> V2Event:
+    """An event that only takes up an index. It is marked as a refresh, which no watcher gets."""
+    return V2Event("set", {"key": ROOT, "modifiedIndex": index}, refresh=True)
+
+
 @dataclass(slots=True)
 class Change:
     """A planned v2 change: its event, the nodes to write, and the subtree to remove."""

@@ -8,8 +8,8 @@ auth/...        users, roles, and whether authentication is on
 
 In keys and in JSON a byte that is not UTF-8 is stored as the surrogate of `nodes.to_text`.
 
-A writer compares the revision of the first event's key before writing it. Another member would
-write the same key, so that each change has an index of its own.
+A writer compares the revision of the key after the newest stored event, and writes that key.
+Another member would write the same key, so that each change has an index of its own.
 """
 
 from __future__ import annotations

@@ -31,6 +31,8 @@ class Record(NamedTuple):
     key: bytes
     value: bytes | None
     revision: int
+    has_lease: bool = True
+    """Whether a v3 lease is attached; that matters only for the keys below `records.LEASES`."""
 
 
 class State:
@@ -38,6 +40,9 @@ class State:
 
     `clock` is the loop's clock; `stamp(seconds)` formats the wall-clock time `seconds` from now. A
     TTL counts from when this member received it, so it does not depend on other members' clocks.
+
+    v3 commands such as `revert` and `import` may write or delete any of the keys. They can bring
+    back old events, which do not lower the index, and nodes whose lease has ended.
     """
 
     def __init__(self, clock: Callable[[], float], stamp: Callable[[float], str]) -> None:
@@ -47,6 +52,12 @@ class State:
         self.watches = V2Watches()
         #: The mod revision of each v3 key that stores a v2 event, user or role.
         self.revisions: dict[bytes, int] = {}
+        #: The index of the event that each v3 key stores.
+        self._events: dict[bytes, int] = {}
+        #: The leases whose end will delete a key below `records.LEASES`, and so expire their node.
+        self.live_leases: set[int] = set()
+        #: The leases of the nodes that have arrived since the last `take_orphans`.
+        self._arrived: list[int] = []
         #: The v2 users, roles and the `enabled` switch, by their key without the `auth/` prefix.
         self.auth: dict[str, Any] = {}
         #: The number of requests of each v2 action, for `/v2/stats/store`.
@@ -57,6 +68,20 @@ class State:
         """Whether v2 requests need v2 permissions."""
         return self.auth.get("enabled") is True
 
+    @property
+    def stored_index(self) -> int:
+        """The index of the newest stored event, on which all members agree.
+
+        `tree.index` is higher after a v3 command has removed later events, until the next change.
+        """
+        return max(self._events.values(), default=FIRST_INDEX)
+
+    def take_orphans(self) -> list[int]:
+        """Return the leases of new nodes that no v3 lease will expire, as after an import."""
+        orphans = [lease for lease in self._arrived if lease not in self.live_leases]
+        self._arrived = []
+        return orphans
+
     def expiry_in(self, seconds: float) -> Expiry:
         """Return the expiry of a node that has `seconds` left."""
         return Expiry(self._clock() + seconds, self._stamp(seconds))
@@ -65,6 +90,8 @@ class State:
         """Rebuild from all present keys; returns the leases that ended in the meantime."""
         self.tree = Tree()
         self.revisions.clear()
+        self._events.clear()
+        self.live_leases.clear()
         self.auth.clear()
         self.watches.history.clear()
         events: list[V2Event] = []
@@ -72,6 +99,7 @@ class State:
         for record in found:
             if record.key.startswith(records.LEASES):
                 alive.add(record.key)
+                self._take_lease(record)
             elif record.key.startswith(records.EVENTS) and (event := self._event(record)):
                 events.append(event)
             else:
@@ -79,7 +107,7 @@ class State:
         self.watches.recheck()
         events.sort(key=lambda event: event.index)
         self.watches.history.extend(events)
-        self.tree.index = events[-1].index if events else FIRST_INDEX
+        self.tree.index = max(self.tree.index, self.stored_index)
         return [lease for lease in self.tree.leased if records.lease_key(lease) not in alive]
 
     def apply(self, changed: Iterable[Record]) -> list[int]:
@@ -95,9 +123,10 @@ class State:
         waiting: list[Record] = []
         for record in changed:
             if record.key.startswith(records.EVENTS):
-                yield from self._complete(self._event(record), waiting, budget)
+                yield from self._complete(self._new_event(record, waiting), waiting, budget)
                 waiting = []
             elif record.key.startswith(records.LEASES):
+                self._take_lease(record)
                 if record.value is None:
                     ended += _lease_of(record.key)
             else:
@@ -139,12 +168,39 @@ class State:
                 if name in fields
             }
 
+    def _new_event(self, record: Record, changed: list[Record]) -> V2Event | None:
+        """Take an event's key; returns its event, unless a v3 command has brought an old one back.
+
+        `changed` has the records since the event before it.
+        """
+        # A member that has restarted since such a command continues at the stored index.
+        continued = self.stored_index + 1 if changed else None
+        event = self._event(record)
+        is_new = event and (event.index > self.tree.index or event.index == continued)
+        return event if is_new else None
+
     def _event(self, record: Record) -> V2Event | None:
-        self.revisions[record.key] = record.revision
+        self._note_revision(record)
         try:
-            return records.decode_event(record.value or b"")
+            event = records.decode_event(record.value or b"")
         except _UNREADABLE:
+            self._events.pop(record.key, None)
             return None
+        self._events[record.key] = event.index
+        return event
+
+    def _note_revision(self, record: Record) -> None:
+        """Note the mod revision that a comparison will find; a deleted key has none."""
+        if record.value is None:
+            self.revisions.pop(record.key, None)
+        else:
+            self.revisions[record.key] = record.revision
+
+    def _take_lease(self, record: Record) -> None:
+        if record.value is not None and record.has_lease:
+            self.live_leases.update(_lease_of(record.key))
+        else:
+            self.live_leases.difference_update(_lease_of(record.key))
 
     def _take(self, record: Record) -> str:
         """Apply a changed node, user or role; returns the path of a node that was removed."""
@@ -158,6 +214,9 @@ class State:
                 return path
             if node := self._node(path, value):
                 self.tree.put(node)
+                self.tree.index = max(self.tree.index, node.modified)
+                if node.lease:
+                    self._arrived.append(node.lease)
         return ""
 
     def _node(self, path: str, value: bytes) -> Node | None:
@@ -172,7 +231,7 @@ class State:
 
     def _take_auth(self, record: Record) -> None:
         name = record.key[len(records.AUTH) :].decode(errors="replace")
-        self.revisions[record.key] = record.revision
+        self._note_revision(record)
         self.auth.pop(name, None)
         if record.value is not None:
             try:

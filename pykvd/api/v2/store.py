@@ -136,7 +136,7 @@ class V2Store:
         store = self._applier.store
         request = rpc.RangeRequest(key=selector.key, range_end=selector.end)
         response = rpc.RangeResponse.FromString(b"".join(store.range(request).kvs))
-        found = [Record(kv.key, kv.value, kv.mod_revision) for kv in response.kvs]
+        found = [Record(kv.key, kv.value, kv.mod_revision, bool(kv.lease)) for kv in response.kvs]
         self._drop_received()
         ended = self.state.load(found)
         self._reached(store.revision)
@@ -186,6 +186,7 @@ class V2Store:
                 event.kv.key,
                 None if event.type == kvpb.Event.DELETE else event.kv.value,
                 event.kv.mod_revision,
+                bool(event.kv.lease),
             )
             for event in response.events
         )
@@ -301,8 +302,19 @@ class V2Store:
     # Expiry
 
     def _end(self, leases: list[int]) -> None:
+        """Expire the nodes of these ended leases now, and new nodes without a lease in time."""
         for lease in leases:
             self.tasks.start(self._expire(lease))
+        for lease in self.state.take_orphans():
+            self.tasks.start(self._expire_orphan(lease))
+
+    async def _expire_orphan(self, lease: int) -> None:
+        """Expire a node after its TTL, unless it gets its lease meanwhile."""
+        node = self.state.tree.leased.get(lease)
+        if node and node.expiry:
+            await asyncio.sleep(node.expiry.deadline - self.now)
+            if self.state.tree.leased.get(lease) is node and lease not in self.state.live_leases:
+                await self._expire(lease)
 
     async def _expire(self, lease: int) -> None:
         """Delete the v2 node whose lease has ended, unless another member does so first."""

@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final, Protocol
 
 from pykvd.api.v2 import records
-from pykvd.api.v2.changes import Change, KeyRequest, Planner, V2Event
+from pykvd.api.v2.changes import Change, KeyRequest, Planner, V2Event, skipped
 from pykvd.api.v2.errors import RAFT_INTERNAL, V2Error
 from pykvd.api.v2.nodes import to_bytes
 from pykvd.cluster.node.responder import IGNORED
@@ -75,6 +75,8 @@ class _PendingChange:
     settled: bool = False
     #: Whether a quota has refused this change in a batch, so that it must be retried alone.
     alone: bool = False
+    #: When this change stops being retried; set once another member has written first.
+    deadline: float | None = None
 
 
 class ChangeWriter:
@@ -227,9 +229,15 @@ class ChangeWriter:
                 if pending.lease and not pending.granted:
                     self._grant(pending)
                 operations += self._operations(change, pending.lease)
-            guard = records.event_key(chosen[0][1].event.index)
+            following = self._state.stored_index + 1
+            guard = records.event_key(following)
+            if all(records.event_key(change.event.index) != guard for _, change in chosen):
+                # A v3 command has removed the newest events, and the index skips theirs. Write the
+                # guard all the same, because other members compare it.
+                operations.insert(0, put(guard, records.encode_event(skipped(following))))
             unmetered = all(self._is_unmetered(change) for _, change in chosen)
             if not await self._store.commit(guard, operations, UNMETERED if unmetered else ITSELF):
+                self._limit_retries([pending for pending, _ in chosen])
                 return
         except RpcError as error:
             for pending, _ in chosen:
@@ -239,6 +247,15 @@ class ChangeWriter:
             return
         for pending, change in chosen:
             self._finish(pending, change)
+
+    def _limit_retries(self, overtaken: list[_PendingChange]) -> None:
+        """Fail the changes before which other members have kept writing for a request's timeout."""
+        now = self._loop.time()
+        for pending in overtaken:
+            if pending.deadline is None:
+                pending.deadline = now + self._local.config.request_timeout
+            elif now >= pending.deadline:
+                self._refuse(pending, V2Error(RAFT_INTERNAL, Failure.TIMEOUT.text))
 
     def _grant(self, pending: _PendingChange) -> None:
         """Propose a lease; it precedes the change that needs it in the log."""

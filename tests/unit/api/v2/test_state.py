@@ -52,3 +52,18 @@ def test_reloading_v2_state_detects_keys_whose_lease_expired_in_the_meantime() -
     assert state.load(alive) == []
     assert state.load([alive[0], alive[2]]) == [10]
     assert [event.index for event in state.watches.history] == [4]
+
+
+def test_members_agree_on_the_next_events_key_although_one_has_restarted_since_a_revert() -> None:
+    clock = Clock()
+    running, restarted = State(clock, clock.stamp), State(clock, clock.stamp)
+    running.load([*written("/a", 1004, 10), *written("/a", 1005, 11)])
+    reverted = written("/a", 5, 12)[-1]
+    running.apply([reverted])
+    restarted.load([*written("/a", 1004, 10), reverted])
+    assert (running.tree.index, restarted.tree.index) == (1005, 1004)
+    assert running.stored_index == restarted.stored_index == 1004
+
+    running.apply(written("/b", 1005, 13))  # by the restarted member
+
+    assert running.watches.history[-1].key == "/b"

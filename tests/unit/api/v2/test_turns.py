@@ -3,8 +3,12 @@
 import asyncio
 from types import SimpleNamespace
 
+import pytest
+
 from pykvd.api.http import make_v2_store
 from pykvd.api.v2.changes import KeyRequest
+from pykvd.api.v2.errors import V2Error
+from pykvd.api.v2.records import event_key
 from tests.unit.cluster.node.running import CONFIG, HeldLog, start_node
 
 
@@ -20,3 +24,22 @@ async def test_a_single_v2_write_overtakes_another_clients_backlog_of_large_writ
     store.stop()
     node.close()
     assert quiet.index < 20
+
+
+async def test_a_v2_write_that_always_loses_to_other_members_ends_at_its_timeout(
+    tmp_path, monkeypatch
+):
+    node, _ = await start_node(tmp_path, HeldLog, config=CONFIG._replace(election_timeout=600.0))
+    monkeypatch.setattr(type(CONFIG), "request_timeout", 0.05)
+    store = make_v2_store(node, SimpleNamespace(admit=lambda _: True))
+    store.start()
+    guard = event_key(store.state.tree.index + 1)
+    store.state.revisions[guard] = 10**6  # no transaction finds this
+    with pytest.raises(V2Error) as raised:
+        await asyncio.wait_for(store.change(KeyRequest("set", "/key", "1")), 20)
+    del store.state.revisions[guard]
+    event = await store.change(KeyRequest("set", "/key", "2"))
+    store.stop()
+    node.close()
+    assert raised.value.cause == "etcdserver: request timed out"
+    assert event.previous is None
