@@ -40,7 +40,7 @@ from pykvd.server.peer_urls import look_up, same_listeners
 from pykvd.server.rejoining import move_aside
 from pykvd.store.apply.migration import MIGRATION_ENDED, MIGRATION_KEY
 from pykvd.store.archive import PARENT_KEY
-from pykvd.store.datadir.directory import ASIDE, Directory, State
+from pykvd.store.datadir.directory import ASIDE, LOG_LOCK, Directory, State
 from pykvd.store.datadir.disk_errors import system_errors
 from pykvd.store.datadir.storage import CLUSTER_KEY, Bootstrap, bootstrap_again
 from pykvd.store.membership import cluster_id
@@ -277,14 +277,16 @@ def _make(
             owners.give_directory(wal_dir.parent, owner)
         owners.give_directory(member_dir.parent, owner)
         warning = ""
+        log_warning = ""
         if target.replaces:
             warning = _nothing_replaced(target) or _reuse(
                 target, revision, bump_revision, how_to_bump
             )
             # The old data is set aside last, so that a bad backup changes nothing.
+            log_warning = _moved_log(target)
             _move_old_data(target, report)
     report("restored snapshot", **fields)
-    for text in filter(None, (warning, owners.not_given([member_path], owner, *made))):
+    for text in filter(None, (warning, log_warning, owners.not_given([member_path], owner, *made))):
         warn(text)
     return bootstrap
 
@@ -311,6 +313,20 @@ def _nothing_replaced(target: Target) -> str:
     return (
         f"replaced nothing: {target.data_dir.absolute()} held no member. If you meant to replace "
         "a member's data, restore again into the directory that it uses"
+    )
+
+
+def _moved_log(target: Target) -> str:
+    """Return a warning if the restore takes the log off the disk to which a symlink has led."""
+    directory = Directory.of(target.data_dir, target.wal_dir)
+    if not (directory.wal.is_relative_to(directory.member) and directory.has_own_log_directory):
+        return ""
+    disk = directory.wal.resolve()
+    old = disk / directory.paths_aside()[1].name
+    return (
+        f"the log was reached through a symlink: the old log is in {old}, and the new log in "
+        f"{directory.wal}, on the disk of the data. Before you start the member, you can move the "
+        f"new log's files to {disk}, and make the symlink again"
     )
 
 
@@ -407,6 +423,11 @@ def _move_old_data(target: Target, report: RestoreReport) -> None:
             kept, _ = move_aside(directory, _owner_of(target.data_dir))
             report("set the old data aside", kept_as=str(kept))
         except DataDirLocked as error:
+            if error.path.name == LOG_LOCK:
+                raise RestoreError(
+                    f"the log in {target.wal} is in use by a member with another data directory: "
+                    "check --wal-dir"
+                ) from None
             raise RestoreError(f"{error}: stop its server first") from None
 
 

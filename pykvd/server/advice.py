@@ -21,7 +21,7 @@ from pykvd.store.archive.objects import Archive
 from pykvd.store.datadir.known_cluster import KnownCluster, OldCopy
 from pykvd.store.datadir.storage import Identity
 from pykvd.store.membership import Member
-from pykvd.store.mvcc.backend.environment import latest
+from pykvd.store.mvcc.backend.environment import latest, leftovers
 from pykvd.store.mvcc.errors import StoreDamagedError
 from pykvd.store.mvcc.integrity.salvage_reader import SalvageReader
 from pykvd.store.mvcc.integrity.verify import check_file
@@ -54,11 +54,22 @@ def advise(config: Config, error: DamagedError, members: Sequence[Member] = ()) 
 
     Pass `members` if the store is open, because it cannot be read here then.
     """
-    directory = directory_of(config)
-    store = _store_file(directory)
     if isinstance(error, ForgottenError):
         error.way_out = _after_stop(config, error)
         return
+    _advise_recovery(config, error, members)
+    store = _store_file(directory_of(config))
+    if store and (older := [each for each in leftovers(store.parent) if each.name.isdecimal()]):
+        error.way_out = (
+            f"if {store.parent} is a copy, move it out of {store.parent.parent}, which also holds "
+            f"{', '.join(each.name for each in older)}, and start again; otherwise {error.way_out}"
+        )
+
+
+def _advise_recovery(config: Config, error: DamagedError, members: Sequence[Member]) -> None:
+    """Add the advice on replacing or restoring a member whose data cannot be used."""
+    directory = directory_of(config)
+    store = _store_file(directory)
     is_sound = bool(store and not isinstance(error, StoreDamagedError))
     if not members and store:
         members, is_sound = _read_members(store), is_sound and _is_sound(store)

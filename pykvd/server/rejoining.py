@@ -56,12 +56,13 @@ async def stay_out(directory: Directory) -> None:
 def move_aside(directory: Directory, owner: owners.Owner | None = None) -> tuple[Path, Path]:
     """Rename the member's directory, and its log if that is elsewhere, to the returned paths.
 
-    A tool names the `owner` of what this creates.
+    A tool names the `owner` of what this creates. Raises DataDirLocked if either is in use.
     """
     pinned_paths.verify(directory.member.parent)
     pinned_paths.verify(directory.wal)
     kept, kept_log = directory.paths_aside()
-    with DataDirLock(directory.member, owner):
+    with DataDirLock(directory.member, owner) as lock:
+        directory.lock_log(lock, owner)
         segments = segment_paths(directory.wal) if directory.has_own_log_directory else ()
         for segment in segments:
             durable.make_directory(kept_log, 0o700, owner=owner)

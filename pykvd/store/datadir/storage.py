@@ -1,6 +1,7 @@
 """Opens a member's directory (`datadir.directory`), or bootstraps a member in an empty one."""
 
 import json
+import shutil
 import struct
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import ExitStack, contextmanager, suppress
@@ -23,7 +24,7 @@ from pykvd.store.datadir.directory import Directory, State
 from pykvd.store.datadir.disk_errors import system_errors
 from pykvd.store.membership import Member
 from pykvd.store.mvcc.backend.backend import Backend
-from pykvd.store.mvcc.backend.environment import Environment, check_lmdb, latest
+from pykvd.store.mvcc.backend.environment import Environment, check_lmdb, latest, leftovers
 from pykvd.store.mvcc.errors import StoreDamagedError
 from pykvd.store.mvcc.loading import Loaded
 from pykvd.store.mvcc.store import Store
@@ -150,6 +151,7 @@ def open_storage(
     directory.protect()
     with ExitStack() as undo:
         lock = undo.enter_context(DataDirLock(directory.member))
+        directory.lock_log(lock)
         condition = directory.examine()
         if condition.state is State.BROKEN:
             raise StorageMismatchError(condition.reason)
@@ -159,6 +161,7 @@ def open_storage(
                 raise WalNotFound(f"{directory.wal} holds no log")
             with system_errors(directory.db):
                 fill(directory, bootstrap, segment_bytes=segment_bytes, sync=sync)
+            directory.lock_log(lock)
         directory.complete()
         directory.clear()
         file = _store_file(directory)
@@ -175,7 +178,9 @@ def open_storage(
             store.adopt(loaded)
             facts = _facts(meta)
             applied, conf_state = state_of(meta)
-        wal, replay = _open_log(directory, facts, segment_bytes=segment_bytes, sync=sync)
+        wal, replay = _open_log(
+            directory, file.parent, facts, segment_bytes=segment_bytes, sync=sync
+        )
         undo.callback(wal.close)
         identity = Identity.decode(replay.metadata)
         if CLUSTER_KEY not in meta:
@@ -245,14 +250,17 @@ def _facts(meta: dict[bytes, bytes]) -> StoreFacts:
 
 
 def _open_log(
-    directory: Directory, facts: StoreFacts, *, segment_bytes: int, sync: bool
+    directory: Directory, store: Path, facts: StoreFacts, *, segment_bytes: int, sync: bool
 ) -> tuple[Wal, Replay]:
-    """Open the log, if it belongs to the store."""
+    """Open the log, if it belongs to the `store`; the stores beside that are then removed."""
 
     def check(replay: Replay) -> None:
         if not replay.metadata:
             raise ReplayError("the log does not say which member it is of")
         check_together(replay, Identity.decode(replay.metadata).cluster_id, facts)
+        # Remove them now, because a full disk may need their space for opening the log.
+        for path in leftovers(store):
+            shutil.rmtree(path)
 
     try:
         return Wal.open(

@@ -24,13 +24,17 @@ class DataDirLock:
     The file stays behind on purpose: removing it would let two processes lock two different files.
     """
 
-    def __init__(self, data_dir: Path, owner: owners.Owner | None = None) -> None:
+    def __init__(
+        self, data_dir: Path, owner: owners.Owner | None = None, name: str = LOCK_NAME
+    ) -> None:
         """Lock the data directory, creating it (mode 0700) if need be.
 
         A tool names the `owner` of a new file. Raises `DataDirLocked`, `OSError`.
         """
         durable.make_directory(data_dir, 0o700)
-        self.path = data_dir / LOCK_NAME
+        self.path = data_dir / name
+        #: The lock of the member's log, if that is elsewhere; it is released with this one.
+        self.log_lock: DataDirLock | None = None
         self._pid = os.getpid()
         try:
             self._fd = os.open(self.path, os.O_RDWR | os.O_CREAT | os.O_EXCL, 0o600)
@@ -52,6 +56,8 @@ class DataDirLock:
 
     def release(self) -> None:
         """Unlock the directory; safe to call twice."""
+        if self.log_lock:
+            self.log_lock.release()
         if self._fd >= 0:
             if os.getpid() == self._pid:
                 # Unlock explicitly: closing the descriptor would not release the lock while forks

@@ -2,7 +2,8 @@
 
 The highest complete sequence number is the store. A defragmented copy or a received snapshot is
 written to `<sequence>.tmp`, synced, and renamed into place: the rename is the whole switch, and
-other directories found at the start are leftovers.
+other directories found at the start are leftovers. But an operator's copy may have a higher number,
+so complete ones are removed only once the newest has proved to be the store.
 """
 
 import errno
@@ -203,12 +204,16 @@ class Environment:
 
     @classmethod
     def open_latest(cls, directory: Path, *, sync: bool = True) -> "Environment":
-        """Open the newest complete environment under `directory`, or create the first one."""
+        """Open the newest complete environment under `directory`, or create the first one.
+
+        Removes unfinished ones, whose space a full disk may need for the start.
+        """
         directory.mkdir(parents=True, exist_ok=True)
         newest = latest(directory) or directory / FIRST
         newest.mkdir(exist_ok=True)
         for path in leftovers(newest):
-            shutil.rmtree(path)
+            if not path.name.isdecimal():
+                shutil.rmtree(path)
         environment = cls(newest, sync=sync)
         pinned_paths.pin(newest, data_file(newest))
         if sync:

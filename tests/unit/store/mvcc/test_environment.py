@@ -50,7 +50,7 @@ def test_reopening_deletes_an_unfinished_defragmentation_copy_and_uses_the_origi
     assert names(tmp_path) == {"1"}
 
 
-def test_opening_uses_the_highest_numbered_lmdb_directory_and_removes_the_others(
+def test_opening_uses_the_highest_numbered_lmdb_directory_and_keeps_the_others(
     tmp_path: Path,
 ) -> None:
     environment = Environment.open_latest(tmp_path)
@@ -63,7 +63,7 @@ def test_opening_uses_the_highest_numbered_lmdb_directory_and_removes_the_others
     assert environment.path.name == "10"
     assert environment.get(5) == b"value 5"
     environment.close()
-    assert names(tmp_path) == {"10"}
+    assert names(tmp_path) == {"1", "9", "10"}
 
 
 def test_a_defragmented_copy_gets_the_next_directory_number_and_is_used_at_reopening(
