@@ -1,5 +1,6 @@
 # Alert rules for pykvd. The rules that are published for etcd work too; these add what only exists
 # here, and say what to do. `check` names the check of `pykvctl doctor` that finds the same trouble.
+# Rules on metrics that other services have too (grpc_*, process_*) tell members by pykvd_version.
 groups:
   - name: pykvd
     rules:
@@ -12,14 +13,44 @@ groups:
           summary: "{{ $labels.instance }} cannot be scraped."
           description: A cluster serves as long as a majority of its members does. Look at the member's log.
 
+      - alert: PykvdAllMembersDown
+        expr: max by (job) (up{job=~".*(pykvd|etcd).*"}) == 0
+        for: 3m
+        labels: { severity: critical }
+        annotations:
+          check: leader
+          summary: "No member of {{ $labels.job }} can be scraped."
+          description: Nothing is served, unless only Prometheus is cut off. The members' logs say why they stopped; a full disk only needs room.
+
+      # An upgrade restarts each member three times. Failed scrapes make series stale, hence last_over_time.
+      - alert: PykvdMemberRestarts
+        expr: >-
+          changes(process_start_time_seconds[1h]) >= 5
+          and changes(process_start_time_seconds[15m]) > 0
+          and on (job, instance) last_over_time(pykvd_version[15m])
+        labels: { severity: warning }
+        annotations:
+          check: members
+          summary: "{{ $labels.instance }} has restarted {{ $value }} times in an hour."
+          description: If nobody restarted it, it crashes or is killed. Read its log, and look for the OOM killer or a failing liveness probe.
+
       - alert: PykvdNoLeader
-        expr: etcd_server_has_leader == 0
+        expr: etcd_server_has_leader == 0 unless on (job) etcd_server_has_leader == 1
         for: 1m
         labels: { severity: critical }
         annotations:
           check: leader
           summary: "{{ $labels.instance }} knows no leader."
           description: Writes and linearizable reads fail there. Check that a majority runs and that members reach each other's peer URLs.
+
+      - alert: PykvdMemberHasNoLeader
+        expr: etcd_server_has_leader == 0 and on (job) etcd_server_has_leader == 1
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          check: leader
+          summary: "{{ $labels.instance }} knows no leader, although other members do."
+          description: Writes and linearizable reads fail there. Check its peer network.
 
       - alert: PykvdManyLeaderChanges
         expr: >-
@@ -236,6 +267,7 @@ groups:
         expr: >-
           etcd_debugging_mvcc_current_revision - etcd_debugging_mvcc_compact_revision >= clamp_min(2 * etcd_debugging_mvcc_keys_total, 100000)
           and (etcd_debugging_mvcc_compact_revision == 0 or time() - (etcd_debugging_mvcc_db_compaction_last > 0 or process_start_time_seconds) > 604800)
+          unless on (job) pykvd_setting_info{flag="auto-compaction-retention", value!="0"}
         for: 1h
         labels: { severity: warning }
         annotations:
@@ -245,10 +277,11 @@ groups:
 
       - alert: PykvdManyFailedCalls
         expr: >-
-          sum by (job, instance, grpc_method) (rate(grpc_server_handled_total{grpc_code=~"Unknown|FailedPrecondition|ResourceExhausted|Internal|Unavailable|DataLoss|DeadlineExceeded"}[5m]))
-          / sum by (job, instance, grpc_method) (rate(grpc_server_handled_total[5m])) > 0.05
+          (sum by (job, instance, grpc_method) (increase(grpc_server_handled_total{grpc_code=~"Unknown|FailedPrecondition|ResourceExhausted|Internal|Unavailable|DataLoss|DeadlineExceeded"}[5m])) >= 20)
+          / sum by (job, instance, grpc_method) (increase(grpc_server_handled_total[5m])) >= 0.05
+          and on (job, instance) pykvd_version
         for: 5m
-        labels: { severity: critical }
+        labels: { severity: warning }
         annotations:
           check: requests
           summary: "{{ $value | humanizePercentage }} of {{ $labels.grpc_method }} calls fail on {{ $labels.instance }}."
@@ -374,7 +407,9 @@ groups:
 
       # The second half is for releases up to 0.8, which report no budget.
       - alert: PykvdFewDescriptors
-        expr: pykvd_descriptors_used / pykvd_descriptors_budget > 0.7 or process_open_fds / process_max_fds > 0.7
+        expr: >-
+          pykvd_descriptors_used / pykvd_descriptors_budget > 0.7
+          or (process_open_fds / process_max_fds > 0.7 and on (job, instance) pykvd_version)
         for: 10m
         labels: { severity: warning }
         annotations:
@@ -393,8 +428,11 @@ groups:
           summary: "{{ $labels.instance }} has {{ $value | humanize }}B free on the disk of --{{ $labels.flag }}."
           description: It needs room for the log and for a copy of its store. Delete other files there, or enlarge the disk.
 
+      # A full disk stops its member, so the last value counts while the member is down.
       - alert: PykvdDiskFull
-        expr: pykvd_disk_available_bytes < 67108864
+        expr: >-
+          pykvd_disk_available_bytes < 67108864
+          or (last_over_time(pykvd_disk_available_bytes[1d]) < 67108864 and on (job, instance) up == 0)
         labels: { severity: critical }
         annotations:
           check: space
@@ -473,14 +511,17 @@ groups:
           summary: "{{ $labels.instance }} cannot load --{{ $labels.flag }}, and so refuses every certificate."
           description: Its log says why. Correct the file; it is read again without a restart.
 
+      # A leader that knows of no backup reports the time since 1970, which is above 1e9 seconds.
       - alert: PykvdBackupOld
         expr: pykvd_backup_snapshot_age_seconds > 2 * pykvd_backup_interval_seconds + 600
         for: 5m
-        labels: { severity: critical }
+        labels: { severity: warning }
         annotations:
           check: backups
-          summary: "The last snapshot in the archive of {{ $labels.instance }} is {{ $value | humanizeDuration }} old."
-          description: An age of decades means that there is no snapshot. The member's log says why; /health?verbose has the last error.
+          summary: >-
+            {{ if gt $value 1e9 }}{{ $labels.instance }} knows of no snapshot: it cannot list its archive, or has not written one yet.
+            {{- else }}The last snapshot in the archive of {{ $labels.instance }} is {{ $value | humanizeDuration }} old.{{ end }}
+          description: The member's log says why; /health?verbose has the last error.
 
       - alert: PykvdBackupLags
         expr: pykvd_backup_restorable_age_seconds > pykvd_backup_allowed_age_seconds + 300
@@ -488,7 +529,9 @@ groups:
         labels: { severity: warning }
         annotations:
           check: backups
-          summary: "The newest moment that the archive of {{ $labels.instance }} can restore is {{ $value | humanizeDuration }} old."
+          summary: >-
+            {{ if gt $value 1e9 }}{{ $labels.instance }} knows of no moment that its archive can restore.
+            {{- else }}The newest moment that the archive of {{ $labels.instance }} can restore is {{ $value | humanizeDuration }} old.{{ end }}
           description: What is written meanwhile is lost if all members are. The store is unreachable, full or too slow, or has lost objects; /health?verbose says which.
 
       - alert: PykvdBackupFails

@@ -4,6 +4,7 @@ import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 
+from pykvd.doctor.listeners import Listeners
 from pykvd.doctor.samples import Samples
 from pykvd.doctor.windows import NOW_S, WINDOW_S, Window
 from pykvd.pb import pykvd_pb2 as pb
@@ -19,7 +20,8 @@ class MemberFacts:
     `health` is the response of `/health?verbose`. `error` says why the member did not respond at
     all, and is empty for a member that was not asked. `frozen` says that the member's port accepted
     a connection all the same. `windows` ascend in length. `scraped` has the two times, by the clock
-    of `Facts.now`, between which the member rendered `metrics`.
+    of `Facts.now`, between which the member rendered `metrics`. `listeners` is empty for a member
+    that does not report them.
     """
 
     member: rpc.Member
@@ -30,6 +32,7 @@ class MemberFacts:
     frozen: bool = False
     windows: Sequence[Window] = ()
     scraped: tuple[float, float] | None = None
+    listeners: Listeners = field(default_factory=Listeners)
 
     @property
     def id(self) -> str:
@@ -107,6 +110,12 @@ class MemberFacts:
             return f"pykvd {version}"
         version = self.metrics.label("etcd_server_version", "server_version")
         return f"etcd {version}" if version else ""
+
+    @property
+    def settings(self) -> dict[str, str]:
+        """The values of the flags that members should share, as far as this member reports them."""
+        reported = self.metrics.each("pykvd_setting_info")
+        return {labels.get("flag", ""): labels.get("value", "") for labels, _ in reported}
 
     @property
     def alarms(self) -> set[str]:

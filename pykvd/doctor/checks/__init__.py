@@ -1,7 +1,8 @@
 """The checks: each takes the facts and yields findings. Read `CHECKS`, then `consensus`.
 
-Each rule in deploy/prometheus/pykvd-alerts.yaml names its check, and has the same thresholds;
-`tests/unit/doctor/test_alerts.py` keeps the two in step.
+Each rule in deploy/prometheus/pykvd-alerts.yaml names its check, and has the same thresholds and
+severity. `tests/unit/doctor/test_alerts.py` and `tests/integration/doctor/test_alert_rules.py` keep
+the two in step.
 """
 
 from collections.abc import Callable, Iterator

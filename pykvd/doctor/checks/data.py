@@ -202,6 +202,9 @@ def compaction(facts: Facts) -> Iterator[Finding]:
     def highest(metric: str) -> int:
         return int(max((each.metrics.value(metric) or 0 for each in facts.members), default=0))
 
+    # A retention promises its history, however long that is and however rarely it is compacted.
+    if any(each.settings.get("auto-compaction-retention", "0") != "0" for each in facts.members):
+        return
     revision = highest("etcd_debugging_mvcc_current_revision")
     compacted = highest("etcd_debugging_mvcc_compact_revision")
     if revision - compacted < max(HISTORY, 2 * highest("etcd_debugging_mvcc_keys_total")):

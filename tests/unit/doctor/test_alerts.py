@@ -30,6 +30,7 @@ FOR_TEXTS = {
 FOR_ALERTS = {"pykvd_consistency_checks_total"}
 #: The numbers in each rule's expression, but for 0 and 1.
 LIMITS = {
+    "MemberRestarts": [5],  # the doctor knows nothing of earlier processes
     "ManyLeaderChanges": [consensus.ELECTIONS],
     "EvenVoters": [2],
     "MemberLags": [consensus.LAG],
@@ -41,7 +42,7 @@ LIMITS = {
     "QuotaFull": [data.FULL],
     "PrefixQuotaLow": [data.FILLING],
     "NotCompacted": [2, data.HISTORY, data.UNCOMPACTED_S],
-    "ManyFailedCalls": [clients.FAILING],
+    "ManyFailedCalls": [clients.FAILURES, clients.FAILING],
     "ManyFailedProposals": [clients.FAILED_PROPOSALS],
     "SlowApplies": [clients.SLOW_APPLIES],
     "Overloaded": [clients.OVERLOADED, round(clients.OVERLOADED / 10, 9), clients.WAITING],
@@ -87,7 +88,7 @@ def test_doctor_and_alert_rules_have_the_same_thresholds_and_windows(name):
     expression = RULES[name]["expr"]
     numbers = set(map(float, re.findall(r"(?<![\w.])[\d.]+\d?(?![\w.*])", expression)))
     assert numbers - {0, 1} == set(LIMITS.get(name, ())) - {1}
-    windows = ELECTION_WINDOWS if name == "ManyLeaderChanges" else 1
+    windows = ELECTION_WINDOWS if name in ("ManyLeaderChanges", "MemberRestarts") else 1
     assert {int(each) * 60 for each in re.findall(r"\[(\d+)m]", expression)} <= {windows * WINDOW_S}
     if "[" in expression:
         assert metrics_in(" ".join(re.findall(r"rate\([^()]*|increase\([^()]*", expression))) <= (

@@ -1,0 +1,195 @@
+"""Made-up scrapes of clusters: an incident for each alert, and healthy ones that look alike."""
+
+from tests.integration.doctor.replay import MINUTES, NOW, target
+from tests.unit.doctor.cases import (
+    COMMIT,
+    DAY,
+    ELECTED,
+    FREE,
+    MEMORY,
+    SYNC,
+    TRIP,
+    WAITED,
+    calls,
+    histogram,
+    late,
+    prefix,
+)
+
+HEALTHY = """\
+pykvd_version{version="1.0.0"} 1
+etcd_server_id 1
+etcd_server_has_leader 1
+etcd_mvcc_db_total_size_in_use_in_bytes 1000
+process_start_time_seconds -1
+"""
+DOWN = [None for _ in MINUTES]
+NO_LEADER = "etcd_server_has_leader 0"
+NO_HANDOVERS = "pykvd_leader_handovers_seen_total 0"
+ALARM = 'etcd_debugging_server_alarms{{alarm_type="{}",server_id="2"}} 1'
+QUOTA = "etcd_server_quota_backend_bytes 100\netcd_mvcc_db_total_size_in_bytes "
+REFUSED = 'pykvd_prefix_quota_exceeded_total{prefix="/a/"} 600\n'
+SETTING = 'pykvd_setting_info{{flag="{}",value="{}"}} 1\n'
+CERTIFICATE = 'pykvd_certificate_expiry_timestamp_seconds{flag="cert-file"} '
+CLIENT = 'pykvd_client_certificate_expiry_timestamp_seconds{common_name="shop"} '
+DESCRIPTORS = "process_open_fds 80\nprocess_max_fds 100"
+HISTORY = """\
+etcd_debugging_mvcc_current_revision 101000
+etcd_debugging_mvcc_compact_revision 0
+etcd_debugging_mvcc_keys_total 1
+"""
+ARCHIVING = """\
+pykvd_backup_failures_total 0
+pykvd_backup_interval_seconds 3600
+pykvd_backup_allowed_age_seconds 10
+pykvd_backup_restorable_age_seconds 1
+pykvd_backup_snapshot_age_seconds 1
+"""
+
+
+def member(gauges="", counted=""):
+    """A member that is healthy, except for these metrics."""
+    return target(HEALTHY + gauges, counted)
+
+
+def alone(gauges="", counted=""):
+    return [member(gauges, counted)]
+
+
+def one_of_three(gauges="", counted=""):
+    return [member(), member(gauges, counted), member()]
+
+
+def stopping(scrapes):
+    """The same member, which is down from the tenth minute on."""
+    return scrapes[:10] + DOWN[10:]
+
+
+def restarting(minutes, down=1):
+    """A member that stops in each of these minutes, and starts again `down` minutes later."""
+    scrapes = member()
+    for stop in minutes:
+        started = member(f"process_start_time_seconds {60 * (stop + down)}")
+        scrapes[stop:] = DOWN[stop : stop + down] + started[stop + down :]
+    return scrapes
+
+
+def of_release(version):
+    return target(HEALTHY.replace("1.0.0", version))
+
+
+def of_cluster(identity):
+    return member(f'pykvd_cluster_info{{cluster_id="c",identity="{identity}"}} 1')
+
+
+#: The alert that each incident must raise, and words that tell its incidents apart.
+INCIDENTS = {
+    "MemberDown": [member(), stopping(member()), member()],
+    "AllMembersDown": [stopping(member())] * 3,
+    "AllMembersDown of a single server": [stopping(member())],
+    "NoLeader": [member(NO_LEADER)] * 3,
+    "NoLeader at the last member": [member(NO_LEADER), DOWN, DOWN],
+    "MemberHasNoLeader": one_of_three(NO_LEADER),
+    "ManyLeaderChanges": one_of_three(NO_HANDOVERS, f"{ELECTED} 2"),
+    "SeveralClusters": [of_cluster("aa"), of_cluster("aa"), of_cluster("bb")],
+    "JoinsOtherCluster": alone('pykvd_join_other_cluster{address="http://n3:2380"} 1'),
+    "EvenVoters": [member("pykvd_cluster_voters 2")] * 2,
+    "MemberLags": one_of_three(
+        "etcd_server_proposals_committed_total 2000\netcd_server_proposals_applied_total 1000"
+    ),
+    "MixedReleases": [member(), of_release("1.1.0"), member()],
+    "LevelHeld": alone("pykvd_feature_level 1\npykvd_feature_level_held 1"),
+    "SettingsDiffer": [
+        member(SETTING.format("backup-log", on)) for on in ("true", "true", "false")
+    ],
+    "KeysDiffer": one_of_three('pykvd_peer_key_differs{To="1",flag="auth-token"} 1'),
+    "SetupUnfinished": alone("pykvd_setup_unfinished 1"),
+    "NoSyncs": alone("pykvd_unsafe_no_fsync 1"),
+    "ClockWrong": alone("pykvd_clock_seconds 11", "pykvd_clock_seconds 300"),
+    "Corrupt": alone(ALARM.format("CORRUPT")),
+    "MembersDiffer": one_of_three(
+        ALARM.format("CORRUPT"), 'pykvd_consistency_checks_total{outcome="different"} 1'
+    ),
+    "TableDiffers": one_of_three('pykvd_consistency_table_differs{To="3",table="users"} 1'),
+    "StoreCorrupt": one_of_three("pykvd_store_corrupt 1"),
+    "NotCompared": [member("pykvd_consistency_last_pass_timestamp_seconds 1")] * 3,
+    "MemberNotCompared": one_of_three('pykvd_consistency_uncompared_seconds{To="3"} 600'),
+    "NotScrubbed": alone("pykvd_scrub_last_pass_timestamp_seconds 1"),
+    "NoSpace": alone(ALARM.format("NOSPACE")),
+    "QuotaLow": alone(QUOTA + "81"),
+    "QuotaFull": alone(QUOTA + "96"),
+    "PrefixQuotaLow": alone(prefix(800)),
+    "PrefixQuotaRefuses": alone(prefix(1000), REFUSED + calls(OK=600, ResourceExhausted=600)),
+    "NotCompacted": alone(HISTORY + SETTING.format("auto-compaction-retention", "0")),
+    "ManyFailedCalls": alone(counted=calls(OK=380, Unavailable=25)),
+    "ManyFailedProposals": alone(counted="etcd_server_proposals_failed_total 1600"),
+    "DiskHangs": alone('pykvd_disk_outstanding_write_seconds{file="log"} 6'),
+    "SlowDisk": alone(counted=histogram(SYNC, 60, 0.064)),
+    "SlowSync": alone(counted=histogram(SYNC, 3, 0.512)),
+    "SlowCommit": alone(counted=histogram(COMMIT, 3, 1.024)),
+    "Uncommitted": alone(f"pykvd_backend_uncommitted_bytes {129 << 20}"),
+    "SlowApplies": alone(counted="etcd_server_slow_apply_total 31"),
+    "LoopLate": alone(counted=late(3, 1)),
+    "LacksCpu": alone(counted=f"{WAITED} 76"),
+    "Overloaded": alone(counted=f"pykvd_loop_cpu_seconds_total 200\n{WAITED} 11"),
+    "PeerUnreachable": one_of_three('etcd_network_active_peers{Remote="3"} 0'),
+    "PeerSlow": one_of_three(counted=histogram(TRIP, 60, 0.2, 'To="1",')),
+    "LogStalled": alone("pykvd_log_delay_seconds 6"),
+    "FewDescriptors": alone(
+        "pykvd_descriptors_used 71\npykvd_descriptors_budget 100\nprocess_max_fds 200"
+    ),
+    "FewDescriptors without a budget": alone(DESCRIPTORS),
+    "DiskLow": alone(FREE.format("data", 200 << 20)),
+    "DiskFull": alone(FREE.format("data", 1000)),
+    "MemoryLow": alone(MEMORY + "80"),
+    "MemoryFull": alone(MEMORY + "95"),
+    "ClientCertificateExpires": alone(f"{CLIENT}{DAY}"),
+    "CertificateExpires": alone(f"{CERTIFICATE}{DAY}"),
+    "CertificateExpired": alone(f"{CERTIFICATE}1"),
+    "TlsReloadFailed": alone('pykvd_tls_reload_failed{flag="key-file"} 1'),
+    "RevocationListUnusable": alone('pykvd_tls_reload_failed{flag="peer-crl-file"} 1'),
+    "BackupOld": alone(ARCHIVING + "pykvd_backup_snapshot_age_seconds 7801"),
+    "BackupLags": alone(ARCHIVING + "pykvd_backup_restorable_age_seconds 311"),
+    "BackupFails": alone(ARCHIVING + "pykvd_backup_failing 1"),
+    "BackupKeyMissing": alone(ARCHIVING + "pykvd_backup_key_missing 1"),
+    "StoreBehindBackup": alone(ARCHIVING + "pykvd_backup_store_behind 1"),
+    "BackupNotOnAll": one_of_three(ARCHIVING),
+}
+
+#: Incidents of which the doctor sees too little, because it knows nothing of earlier processes.
+OF_THE_PAST = {
+    "MemberRestarts": [restarting(MINUTES[1::2])],
+    "MemberRestarts every ten minutes": [member(), restarting(MINUTES[5::10]), member()],
+    "DiskFull that has stopped the members": [stopping(member(FREE.format("data", 1000)))] * 3,
+}
+
+#: Healthy clusters, which must raise nothing at any time.
+QUIET = {
+    "a rolling restart": [restarting([minute], down=2) for minute in (60, 63, 66)],
+    "four rolling restarts": [restarting(range(first, 66, 5)) for first in (46, 47, 48)],
+    "a single server's restart": [restarting([60], down=2)],
+    "a restart every quarter of an hour": [restarting(MINUTES[5::15])],
+    "a few refused commands": alone(counted=calls(FailedPrecondition=2)),
+    "a few failures among many calls": alone(counted=calls(OK=1000, Unavailable=25)),
+    "the first day of a retention": alone(
+        HISTORY + SETTING.format("auto-compaction-retention", "24h")
+    ),
+    "a week of a longer retention": alone(
+        HISTORY
+        + SETTING.format("auto-compaction-retention", "30d")
+        + f"etcd_debugging_mvcc_compact_revision 1\nprocess_start_time_seconds {NOW - 8 * DAY}"
+    ),
+    "a member that does not report a setting": one_of_three(SETTING.format("backup-log", "true")),
+    "backups": alone(ARCHIVING),
+}
+
+#: What must end an alert.
+RESOLVED = {
+    "MemberRestarts has ended": [restarting(MINUTES[1:50:2])],
+    "DiskFull has got room before a stop": [
+        member(FREE.format("data", 1000))[:5] + stopping(member(FREE.format("data", 1e10)))[5:]
+    ],
+}
+
+#: An application in the same Prometheus, whose calls fail, and which restarts every minute.
+SHOP = [target(DESCRIPTORS, calls(OK=10, Unavailable=99) + "process_start_time_seconds 300"), DOWN]
