@@ -13,9 +13,11 @@ from pykvd.store.auth.tokens import Tokens
 SHARED = (
     *("heartbeat-interval", "election-timeout", "pre-vote"),
     *("quota-backend-bytes", "max-request-bytes", "max-txn-ops"),
-    *("auto-compaction-mode", "auto-compaction-retention", "backup-every", "backup-keep"),
+    *("auto-compaction-mode", "auto-compaction-retention", "snapshot-format"),
+    *("backup-every", "backup-keep", "backup-log", "backup-lag"),
     *("max-learners", "min-members", "remove-dead-after"),
     *("client-cert-auth", "peer-client-cert-auth", "auth-token-ttl", "enable-v2"),
+    *("require-auth", "audit-log"),
 )
 #: The flags of files that all members should share; otherwise only some members accept a
 #: certificate.
@@ -30,6 +32,9 @@ def families(
     """Yield the metrics of a member with these settings, which has loaded `files`."""
     options = (OPTIONS[flag] for flag in SHARED)
     values = {each.flag: each.kind.show(getattr(config, each.field_name)) for each in options}
+    # The doctor and an alert tell by "0" that nothing compacts, which other values can mean too.
+    if not config.compaction_retention:
+        values["auto-compaction-retention"] = "0"
     values["auth-token"] = tokens.setting
     fingerprints = {each.flag: each.fingerprint for each in files}
     values |= {flag: fingerprints.get(flag, "none") for flag in SHARED_FILES}

@@ -88,3 +88,24 @@ def test_doctor_reports_a_public_port_until_auth_and_tls_are_on(tmp_path):
         doctor = Doctor(member, flags=[f"--cacert={authority.file}", "--user=root:secret"])
         doctor.is_content("exposure")
         assert doctor.last["complete"]
+
+
+def test_doctor_reports_members_that_differ_in_backups_auditing_auth_or_snapshots(tmp_path):
+    authority = CertificateAuthority(tmp_path)
+    odd = {
+        "backup-log": "false",
+        "backup-lag": "30s",
+        "audit-log": "writes",
+        "require-auth": "true",
+        "snapshot-format": "etcd",
+    }
+    with clustered() as cluster:
+        for each in cluster:
+            each.flags += ("--client-cert-auth", f"--trusted-ca-file={authority.file}")
+        cluster["n3"].flags += tuple(f"--{flag}={value}" for flag, value in odd.items())
+        for each in cluster:
+            each.spawn()
+        cluster["n1"].wait_ready()
+        doctor = Doctor(cluster["n1"])
+        for flag, value in odd.items():
+            doctor.finds("drift", rf"--{flag} differs: \w+ \(n1, n2\), {value} \(n3\)")
