@@ -15,6 +15,7 @@ from pykvd.client.wire.proxy import URL_PATTERN, Router
 from pykvd.common.sockets.dialling import accepts_connections
 from pykvd.common.sockets.racing import connect_tcp
 from pykvd.common.sockets.unix_sockets import connect_unix
+from pykvd.doctor.listeners import Listeners
 from pykvd.doctor.samples import Samples
 from pykvd.doctor.windows import Snapshots
 
@@ -42,6 +43,15 @@ def read_history(
         return [(float(age), str(text)) for age, text in json.loads(page)]
     except (ValueError, TypeError):
         return []
+
+
+def read_listeners(endpoint: Endpoint, flags: GlobalFlags, timeout_s: float) -> Listeners:
+    """The member's `/doctor/listeners`; empty if they cannot be read."""
+    _, page = http_get(endpoint, flags, timeout_s, "/doctor/listeners")
+    try:
+        return Listeners.from_json(json.loads(page))
+    except ValueError:
+        return Listeners()
 
 
 def is_listening(endpoint: Endpoint, flags: GlobalFlags, timeout_s: float) -> bool:

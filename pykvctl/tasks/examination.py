@@ -14,6 +14,7 @@ from pykvctl.connection.metrics import (
     is_listening,
     read_health,
     read_history,
+    read_listeners,
 )
 from pykvctl.errors import RequestError
 from pykvctl.options.global_flags import GlobalFlags
@@ -166,6 +167,8 @@ class Examination:
         own = member_id(metrics.label("etcd_server_id", "server_id"))
         member = rpc.Member(ID=status.header.member_id if status else own, name=endpoint.text)
         facts = MemberFacts(member, status, metrics, health, windows=windows, scraped=scraped)
+        if metrics.each("pykvd_version"):
+            facts = replace(facts, listeners=read_listeners(endpoint, self._flags, self._timeout_s))
         return facts if facts.answers else replace(facts, error=error)
 
     def _windows(self, endpoint: Endpoint, scrape: str) -> list[Window]:

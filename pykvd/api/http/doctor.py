@@ -19,6 +19,7 @@ from pykvd.common.status import NO_ANSWER
 from pykvd.config.urls import parse_urls
 from pykvd.doctor.checks.clients import USAGE_REQUESTS, is_busy
 from pykvd.doctor.facts import Facts, MemberFacts, with_peers
+from pykvd.doctor.listeners import Listeners, is_public
 from pykvd.doctor.samples import Samples
 from pykvd.doctor.verdict import judge
 from pykvd.doctor.windows import WINDOW_S, windows_of
@@ -53,7 +54,10 @@ class _Caller(NamedTuple):
 
 
 class Doctor:
-    """Serves `/doctor` and `/metrics/history`, and reports this member's facts to peers."""
+    """Serves `/doctor` and the pages for `pykvctl doctor`, and reports this member to peers.
+
+    `warning` returns the warning of `/health`.
+    """
 
     def __init__(
         self,
@@ -64,6 +68,7 @@ class Doctor:
         config: Config,
         checks: HealthChecks,
         metrics: Metrics,
+        warning: Callable[[], str],
     ) -> None:
         self._local = local
         self._applier = applier
@@ -72,21 +77,45 @@ class Doctor:
         self._config = config
         self._checks = checks
         self._metrics = metrics
+        self._warning = warning
         self._collecting = asyncio.Lock()
         self._members: list[MemberFacts] = []
         self._usage: dict[str, list[pb.Usage]] = {}
         self._fresh_until = 0.0
 
     async def report(self) -> bytes:
-        """Return this member's metrics, their history and its health, as JSON."""
+        """Return this member's metrics, their history, its health and its listeners, as JSON."""
         health: dict[str, object] = {}
         with suppress(TimeoutError):
             async with asyncio.timeout(MEMBER_TIMEOUT_S / 2):
-                health = await health_report(self._checks, {"verbose": [""]})
+                health = await health_report(self._checks, {"verbose": [""]}, self._warning())
         metrics = self._metrics.render()
         history = self._metrics.history.snapshots(WINDOW_S)
-        report = {"metrics": metrics.decode(), "history": history, "health": health}
+        report = {
+            "metrics": metrics.decode(),
+            "history": history,
+            "health": health,
+            "listeners": self._listeners()._asdict(),
+        }
         return json.dumps(report).encode()
+
+    def listeners(self, _exchange: Exchange) -> Response:
+        """Serve `/doctor/listeners`. It needs no login: trying the ports shows the same."""
+        return _json(self._listeners()._asdict())
+
+    def _listeners(self) -> Listeners:
+        config = self._config
+        clients = config.listen_client_urls
+        if config.enable_grpc_gateway or config.enable_v2:
+            clients += config.listen_client_http_urls
+        # --require-auth does not cover the v2 API.
+        serves_only_root = config.require_auth and not config.enable_v2
+        return Listeners(
+            clients=[url.text for url in clients if is_public(url.text)],
+            peers=[url.text for url in config.listen_peer_urls if is_public(url.text)],
+            needs_login=self._applier.auth.enabled or serves_only_root,
+            needs_certificate=config.client_cert_auth or bool(config.trusted_ca_file),
+        )
 
     def history(self, exchange: Exchange) -> Response:
         """Return the snapshots of metrics that cover the last `?window=` seconds."""
@@ -101,7 +130,7 @@ class Doctor:
     async def answer(self, exchange: Exchange) -> Response:
         """Serve `/doctor`, the cluster's diagnosis; anonymous callers get one from public data.
 
-        That data is what `/health` and `/metrics` show.
+        That data is what `/health`, `/metrics` and `/doctor/listeners` show.
         """
         if exchange.head.method != "GET":
             return method_not_allowed("GET")
@@ -138,14 +167,11 @@ class Doctor:
                 self._members = await asyncio.gather(*map(self._examine, members))
                 self._usage = await self._sample() if any(map(is_busy, self._members)) else {}
                 self._fresh_until = clocks.monotonic() + REUSE_S
-        config = self._config
-        certified = config.client_cert_auth or bool(config.trusted_ca_file)
-        urls = [str(url) for url in config.listen_client_urls]
-        protected = self._applier.auth.enabled or (
-            certified and not any(url.startswith("http://") for url in urls)
-        )
+        own = self._listeners()
+        has_plain_port = any(url.scheme == "http" for url in self._config.listen_client_urls)
+        protected = own.needs_login or (own.needs_certificate and not has_plain_port)
         usage = self._usage if is_root else {}
-        return Facts(self._members, time.time(), protected=protected, urls=urls, usage=usage)
+        return Facts(self._members, time.time(), protected=protected, usage=usage)
 
     async def _sample(self) -> dict[str, list[pb.Usage]]:
         usage: dict[str, list[pb.Usage]] = {}
@@ -221,4 +247,5 @@ def _read(
         # A report of release 0.3.0 has no history of metrics.
         windows=windows_of(said.get("history", ())),
         scraped=(asked, time.time()),
+        listeners=Listeners.from_json(said.get("listeners")),
     )

@@ -83,9 +83,10 @@ class HttpServers:
         watching["/metrics"] = about.metrics(metrics.render)
         routes = watching | {"/version": about.get_only(about.version)}
         access = Access(applier, node.committer, node.audit)
-        self.doctor = Doctor(local, applier, peers, access, config, checks, metrics)
+        self.doctor = Doctor(local, applier, peers, access, config, checks, metrics, warning)
         if not config.discovery_only:
             routes["/doctor"] = async_handler(self.doctor.answer)
+            routes["/doctor/listeners"] = about.get_only(self.doctor.listeners)
             routes["/metrics/history"] = about.get_only(self.doctor.history)
             routes["/debug/vars"] = about.get_only(about.variables(node.raft))
             routes |= v2_routes(v2, services) if v2 else without_v2()

@@ -20,6 +20,7 @@ from pykvd.common.etcd.errors import RpcError
 from pykvd.common.etcd.keyrange import prefix_end
 from pykvd.common.fairqueue import client_of
 from pykvd.common.logs import get_logger
+from pykvd.common.status import V2_OPEN
 from pykvd.common.steps import Budget, Work
 from pykvd.common.tasks import Tasks
 from pykvd.net.transport.grpc import unframed
@@ -48,10 +49,7 @@ if TYPE_CHECKING:
 #: Also the pause before a failed attempt to record an expiry is retried.
 EXPIRY_WAIT: Final = 1.0
 
-OPEN: Final = (
-    "v3 auth is on and v2 auth is off: any client can read and write the v2 keys; "
-    "enable v2 auth, or start without --enable-v2"
-)
+OPEN: Final = f"{V2_OPEN}; enable v2 auth, or start without --enable-v2"
 
 _log = get_logger("v2")
 

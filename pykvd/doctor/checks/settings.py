@@ -2,12 +2,12 @@
 
 from collections import Counter, defaultdict
 from collections.abc import Iterator
-from ipaddress import ip_address
 from typing import NamedTuple
-from urllib.parse import urlsplit
 
+from pykvd.common.status import V2_OPEN
 from pykvd.doctor.facts import Facts, MemberFacts
 from pykvd.doctor.findings import DAY_S, Finding, Severity, names, span
+from pykvd.doctor.listeners import is_public
 
 CERTIFICATE_WARNING_S = 14 * DAY_S
 #: The folders in the data directory that hold the certificates which these flags generate.
@@ -122,8 +122,8 @@ def drift(facts: Facts) -> Iterator[Finding]:
     """Report flags, files and keys that all members should share, but do not."""
     flags: dict[str, dict[str, list[MemberFacts]]] = defaultdict(lambda: defaultdict(list))
     for each in facts.members:
-        for labels, _ in each.metrics.each("pykvd_setting_info"):
-            flags[labels.get("flag", "")][labels.get("value", "")].append(each)
+        for flag, value in each.settings.items():
+            flags[flag][value].append(each)
     for flag, values in flags.items():
         if len(values) > 1:
             groups = ", ".join(f"{value} ({names(them)})" for value, them in values.items())
@@ -189,28 +189,30 @@ def level(facts: Facts) -> Iterator[Finding]:
 
 
 def exposure(facts: Facts) -> Iterator[Finding]:
-    """Report that auth or TLS is off on an address that other machines can reach."""
-    advertised = [url for each in facts.members for url in each.member.clientURLs]
-    clients = [url for url in (*advertised, *facts.urls) if _is_public(url)]
-    peers = [url for each in facts.members for url in each.member.peerURLs if _is_public(url)]
-    if clients and facts.protected is False:
-        text = f"auth is off: anyone who reaches {clients[0]} can read and write"
+    """Report that auth or TLS is off where other machines can reach a member, and open v2 keys."""
+    clients = [url for each in facts.members for url in each.member.clientURLs]
+    clients += facts.urls
+    peers = [url for each in facts.members for url in each.member.peerURLs]
+    listeners = [each.listeners for each in facts.members]
+    unprotected = []
+    if facts.protected is False:
+        # That may have been found at a plain port, which says nothing of those with TLS.
+        unprotected += [
+            url
+            for url in clients
+            if not any(each.checks_certificates_at(url) for each in listeners)
+        ]
+    for each in listeners:
+        unprotected += each.unprotected
+        clients += each.clients
+        peers += each.peers
+    if url := next(filter(is_public, unprotected), None):
+        text = f"auth is off: anyone who reaches {url} can read and write"
         yield Finding(Severity.WARNING, text, "`pykvctl user add root`, `pykvctl auth enable`")
     for urls, kind, flag in ((clients, "clients", ""), (peers, "peers", "peer-")):
-        if plain := [url for url in urls if url.startswith("http://")]:
+        if plain := [url for url in urls if url.startswith("http://") and is_public(url)]:
             advice = f"use https URLs, with `--{flag}cert-file` and `--{flag}key-file`"
             yield Finding(Severity.WARNING, f"TLS is off for {kind} at {plain[0]}", advice)
-
-
-def _is_public(url: str) -> bool:
-    try:
-        parts = urlsplit(url)
-    except ValueError:
-        return False
-    host = parts.hostname
-    if not host or not parts.scheme.startswith("http") or f".{host}".endswith(".localhost"):
-        return False
-    try:
-        return not ip_address(host).is_loopback
-    except ValueError:
-        return True
+    if any(V2_OPEN in str(each.health.get("warning")) for each in facts.members):
+        advice = "enable v2 auth and revoke the role `guest`, or start without `--enable-v2`"
+        yield Finding(Severity.WARNING, V2_OPEN, advice)

@@ -5,6 +5,7 @@ from dataclasses import replace
 import pytest
 
 from pykvd.doctor.findings import span
+from pykvd.doctor.listeners import Listeners
 from pykvd.doctor.windows import windows_of
 from pykvd.pb import pykvd_pb2 as pb
 from tests.unit.doctor.cases import (
@@ -92,6 +93,17 @@ def test_members_running_different_releases_are_reported_with_their_versions():
 @pytest.mark.parametrize(("protected", "status"), [(False, "warning"), (True, "ok"), (None, "ok")])
 def test_missing_auth_is_reported_on_a_public_address(protected, status):
     assert verdict(member(1), protected=protected, urls=["https://0.0.0.0:1"])["status"] == status
+
+
+def test_a_proxy_that_demands_certificates_protects_a_member_that_listens_on_loopback():
+    behind = replace(member(1), listeners=Listeners(needs_login=False, needs_certificate=False))
+    behind.member.clientURLs[:] = ["https://proxy:2379"]
+    assert verdict(behind, protected=True)["status"] == "ok"
+
+
+@pytest.mark.parametrize("report", [None, [], {"clients": "http://0.0.0.0:1"}])
+def test_a_missing_or_malformed_report_of_listeners_names_no_url(report):
+    assert Listeners.from_json(report) == Listeners()
 
 
 def test_no_missing_backup_warning_is_given_if_an_old_member_lacks_backup_metrics():
