@@ -126,6 +126,9 @@ def serve_remote_clients(run: Shell, remote: Shell) -> None:
     assert remote(f"{copy}\n{CONNECT}") == "OK\n"
     assert run(". pykvd-cluster/admin/env; pykvctl get /shop/greeting").endswith("\nhello\n")
 
+    run(". pykvd-cluster/admin/env; pykvctl auth disable")
+    assert "only root is served" in refusal(remote, CONNECT)
+
 
 def upgrade_and_roll_back(run: Shell, old: str) -> None:
     """The service runs the release `old` from `~/old`; today's checkout is `~/pykvd`."""
