@@ -1,8 +1,8 @@
 """TLS of the listeners and of the connections between members.
 
 `configured` turns a server's options into a `TlsServer` and a `TlsClient` (`endpoints`): contexts
-that reload changed files, and the rules for certificates (`certificate`, `addresses`).
-`loaded` tells which certificates are in use, and `chains` on which CAs they depend.
+that reload changed files, and the rules for certificates (`certificate`, `addresses`,
+`revocation`). `loaded` tells which certificates are in use, and `chains` on which CAs they depend.
 `layer` is TLS on a socket; `accepting` runs a listener's handshakes.
 """
 

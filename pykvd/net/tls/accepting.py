@@ -199,6 +199,7 @@ class Acceptor:
             if not layer.step():
                 return
             certificate = layer.certificate = self._tls.check(layer.ssl_object)
+            self._tls.close_when_revoked(layer)
             address = str(layer.peername[0]) if isinstance(layer.peername, tuple) else ""
             names = self._tls.names_to_look_up(certificate, address)
         except TlsError as error:
@@ -225,9 +226,10 @@ class Acceptor:
         if certificate is not None and self._tls.settings.client_cert_auth:
             layer.common_name = certificate.common_name
         if certificate is not None and not layer.gone:
-            layer.on_close = self._on_certificate(
+            on_close = self._on_certificate(
                 certificate.common_name, certificate.expires, certificate.chain[-1]
             )
+            layer.on_close.append(on_close)
         layer.attach(self._make_protocol())
 
     def _refuse(self, layer: TlsLayer, error: TlsError) -> None:
@@ -254,7 +256,7 @@ class _RejectionLog:
         if self._count > LOGGED_A_SECOND:
             self._suppressed += 1
             return
-        fields: dict[str, object] = {"remote_addr": _remote(layer)}
+        fields: dict[str, object] = {"remote_addr": layer.remote_address}
         if layer.certificate is not None:
             fields["ip_addresses"] = layer.certificate.ip_addresses
             fields["dns_names"] = layer.certificate.dns_names
@@ -262,8 +264,3 @@ class _RejectionLog:
             fields["not_logged_before"], self._suppressed = self._suppressed, 0
         write = _log.debug if error == EOF else _log.warn
         write(self._text, **fields, error=error)
-
-
-def _remote(layer: TlsLayer) -> str:
-    peer = layer.peername
-    return f"{peer[0]}:{peer[1]}" if isinstance(peer, tuple) else "@"

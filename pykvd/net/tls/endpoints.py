@@ -3,98 +3,22 @@
 from __future__ import annotations
 
 import asyncio
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING
 
 from pykvd.common.cycles import drop_traceback, outcome
-from pykvd.common.logs import get_logger
 from pykvd.net.tls.addresses import names_to_look_up
 from pykvd.net.tls.certificate import PeerCertificate, peer_certificate
 from pykvd.net.tls.context import client_context, client_key_pair, server_context
 from pykvd.net.tls.errors import TlsError, reason
-from pykvd.net.tls.loaded import LoadedFile, ReloadedContext, fingerprint
-from pykvd.net.tls.reloading import Reloaded, read_bytes
+from pykvd.net.tls.loaded import LoadedFile, ReloadedContext
+from pykvd.net.tls.revocation import RevocationList
 
 if TYPE_CHECKING:
     import ssl
-    from collections.abc import Callable, Iterable
+    from collections.abc import Callable
 
     from pykvd.net.tls.layer import TlsLayer
     from pykvd.net.tls.settings import TlsSettings
-
-_PEM_BEGIN = b"-----BEGIN X509 CRL-----"
-_PEM_END = b"-----END X509 CRL-----"
-
-_log = get_logger("tls")
-
-
-class RevocationList:
-    """The revoked serial numbers of a CRL file. Issuers and the list's signature are ignored."""
-
-    def __init__(self, path: str) -> None:
-        """Load the revocation list from a PEM or DER file. Raises TlsError."""
-        # Fail closed: every certificate is refused while the revocation list cannot be read.
-        self._revoked = Reloaded((path,), lambda: _read_revoked(path), keep_last_good=False)
-
-    def file(self, flag: str) -> LoadedFile:
-        """Return the state of the CRL file against which the next connection would be checked."""
-        try:
-            return LoadedFile(flag, fingerprint=self._revoked.get().fingerprint)
-        except TlsError:
-            return LoadedFile(flag, reload_failed=True, fingerprint="unusable")
-
-    def check(self, chain: Iterable[bytes]) -> None:
-        """Raise TlsError if a certificate of the chain (DER) is revoked, or the list is missing."""
-        revoked = self._revoked.get().serials
-        if not revoked:
-            return
-        for encoded in chain:
-            serial = serial_number(encoded)
-            if serial in revoked:
-                raise TlsError(f"transport: certificate serial {serial:x} revoked")
-
-
-class _Revoked(NamedTuple):
-    serials: frozenset[int]
-    fingerprint: str
-
-
-def _read_revoked(path: str) -> _Revoked:
-    serials = revoked_serials(read_bytes(path))
-    return _Revoked(serials, fingerprint(b"%x" % each for each in serials))
-
-
-def revoked_serials(data: bytes) -> frozenset[int]:
-    """The serial numbers in a revocation list in DER, or in all lists in PEM. Raises TlsError."""
-    from cryptography import x509  # noqa: PLC0415 - heavy, and only for those who revoke
-
-    try:
-        if b"-----BEGIN" in data:
-            lists = [x509.load_pem_x509_crl(each) for each in _pem_lists(data)]
-        else:
-            lists = [x509.load_der_x509_crl(data)]
-        return frozenset(revoked.serial_number for each in lists for revoked in each)
-    except (ValueError, TypeError) as error:
-        raise TlsError(f"x509: malformed crl: {error}") from None
-
-
-def _pem_lists(data: bytes) -> list[bytes]:
-    """Split a file before each list: `cryptography` reads only the first. Raises ValueError."""
-    lists = [_PEM_BEGIN + rest for rest in data.split(_PEM_BEGIN)[1:]]
-    if len(lists) != data.count(_PEM_END):
-        raise ValueError("a list lacks its BEGIN or END line")
-    # If the file has no PEM revocation list, pass the whole file to the parser, whose error then
-    # says what it contains instead.
-    return lists or [data]
-
-
-def serial_number(certificate: bytes) -> int:
-    """The serial number of a certificate in DER. Raises TlsError."""
-    from cryptography import x509  # noqa: PLC0415
-
-    try:
-        return x509.load_der_x509_certificate(certificate).serial_number
-    except ValueError as error:
-        raise TlsError(f"x509: malformed certificate: {error}") from None
 
 
 class _CertificateRules:
@@ -110,6 +34,11 @@ class _CertificateRules:
         if certificate is not None and self._revoked is not None:
             self._revoked.check(certificate.chain)
         return certificate
+
+    def close_when_revoked(self, layer: TlsLayer) -> None:
+        """Have a connection closed if a later revocation list names its checked certificate."""
+        if self._revoked is not None and layer.certificate is not None and not layer.gone:
+            self._revoked.watch(layer, layer.certificate)
 
     def _check_allowed(self, certificate: PeerCertificate) -> None:
         settings = self.settings
@@ -260,6 +189,7 @@ class Dialler:
         try:
             if layer.step():
                 layer.certificate = self._tls.check(layer.ssl_object)
+                self._tls.close_when_revoked(layer)
                 self._done.set_result(None)
         except TlsError as error:
             self._fail(error)

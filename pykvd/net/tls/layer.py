@@ -55,7 +55,7 @@ class TlsLayer(asyncio.Transport, asyncio.Protocol):
         """The other end's certificate, once it is verified."""
         self.common_name = ""
         """The client's name by its certificate, if that logs it in."""
-        self.on_close: Callable[[], None] | None = None
+        self.on_close: list[Callable[[], None]] = []
         """Called when the socket is closed."""
         self.peername: object = None
         """The other end's address, kept for the log after the socket is closed."""
@@ -74,6 +74,12 @@ class TlsLayer(asyncio.Transport, asyncio.Protocol):
         self._error: Exception | None = None
         self._ended = False
         self._cut: asyncio.TimerHandle | None = None
+
+    @property
+    def remote_address(self) -> str:
+        """The other end's host and port for the log; "@" on a unix socket."""
+        peer = self.peername
+        return f"{peer[0]}:{peer[1]}" if isinstance(peer, tuple) else "@"
 
     # The methods that the `Handshaker` calls to run the handshake.
 
@@ -172,8 +178,8 @@ class TlsLayer(asyncio.Transport, asyncio.Protocol):
     def connection_lost(self, exc: Exception | None) -> None:
         """Report the closed socket to the protocol, or to the handshaker."""
         self.gone = self._ended = True
-        if self.on_close:
-            self.on_close()
+        while self.on_close:
+            self.on_close.pop()()
         if self._cut is not None:
             self._cut.cancel()
         error = self._error or exc

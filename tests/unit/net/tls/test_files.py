@@ -16,8 +16,8 @@ from hypothesis import strategies as st
 
 from pykvd.net.tls import TlsClient, TlsError, TlsServer, TlsSettings
 from pykvd.net.tls.context import OPENSSL, TLS13, openssl_names
-from pykvd.net.tls.endpoints import RevocationList, revoked_serials, serial_number
 from pykvd.net.tls.reloading import Reloaded, read_bytes
+from pykvd.net.tls.revocation import RevocationList, read_revoked, serial_number
 from tests.harness.certificates import CertificateAuthority, Pair, to_der
 from tests.harness.models import model_settings
 
@@ -221,7 +221,7 @@ def test_damaged_certificate_and_crl_encodings_raise_only_tls_error(
     with contextlib.suppress(TlsError):
         serial_number(data.draw(_damaged(originals["certificate"])))
     with contextlib.suppress(TlsError):
-        revoked_serials(data.draw(_damaged(originals["crl"])))
+        read_revoked(data.draw(_damaged(originals["crl"])))
 
 
 def test_revoked_serials_are_read_from_every_crl_in_a_pem_file(ca: CertificateAuthority) -> None:
@@ -229,12 +229,12 @@ def test_revoked_serials_are_read_from_every_crl_in_a_pem_file(ca: CertificateAu
     second = ca.revoke(6, 7).read_bytes()
     for between in (b"", b"# the list of the second CA\n", ca.file.read_bytes()):
         both = first + between + second
-        assert revoked_serials(both) == {5, 6, 7}
-        assert revoked_serials(both.replace(b"\n", b"\r\n")) == {5, 6, 7}
+        assert read_revoked(both).serials == {5, 6, 7}
+        assert read_revoked(both.replace(b"\n", b"\r\n")).serials == {5, 6, 7}
 
 
 @pytest.mark.parametrize("kept", [slice(None, 100), slice(100, None)], ids=["its start", "its end"])
 def test_a_pem_file_with_a_truncated_second_crl_is_refused(ca: CertificateAuthority, kept) -> None:
     whole = ca.revoke(5).read_bytes()
     with pytest.raises(TlsError, match="malformed crl"):
-        revoked_serials(whole + ca.revoke(6).read_bytes()[kept])
+        read_revoked(whole + ca.revoke(6).read_bytes()[kept])
