@@ -11,6 +11,7 @@ from datetime import datetime, timedelta
 from pathlib import Path
 from typing import Any, Literal, overload
 
+from pykvd.backup.later_auth import undone_auth
 from pykvd.backup.rebuilding import Progress
 from pykvd.backup.restore_point import INEXACT, Moment, Restored, no_progress, rebuild_moment
 from pykvd.backup.selection import Selection, selected
@@ -198,6 +199,9 @@ def restore_moment(
                 DEPLOYED_KEY: b"1" if is_newest and if_missing else None,
             }
             environment.write([], [], {(META_TABLE, key): value for key, value in origin.items()})
+            if not is_newest:
+                undone = undone_auth(archive, parent, done, environment, near=store)
+                done = replace(done, warnings=(*done.warnings, *undone))
         bump = 0 if exact else bump_revision or _bump(catalog, done.revision)
         found.append(replace(done, bumped_to=done.revision + bump))
         return bump

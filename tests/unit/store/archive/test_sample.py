@@ -39,3 +39,17 @@ def test_sample_archives_of_each_format_are_restored(
     users = [User.FromString(value).name for _, value in environment.table("user")]
     environment.close()
     assert users == [b"alice"]
+
+
+@pytest.mark.parametrize(("place", "key_file"), PLACES[1:], ids=["format 1", "format 2"])
+def test_a_restore_from_each_format_warns_only_if_it_undoes_the_addition_of_a_user(
+    place: str, key_file: Path, tmp_path: Path
+) -> None:
+    def warnings(revision: int) -> tuple[str, ...]:
+        target = Target(data_dir=tmp_path / str(revision))
+        done = pykvd.backup.restore(FILES / place, target, revision=revision, key_file=key_file)
+        return done.warnings
+
+    (warning,) = warnings(2)
+    assert 'undoes: newer users are missing: "alice". ' in warning
+    assert warnings(7) == ()
