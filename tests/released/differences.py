@@ -67,4 +67,11 @@ ACCEPTED: dict[str, str] = {
 
 #: For a difference in one step of a test whose other steps should run: a file, a text in it, and
 #: what to put behind that text.
-INSERTED: list[tuple[str, str, str]] = []
+INSERTED: list[tuple[str, str, str]] = [
+    # `user add eve:` warns of the empty password, which etcdctl does not.
+    (
+        "tests/integration/pykvctl/normalise.py",
+        'told = ("Still waiting for an ", ',
+        '"Warning: eve has an empty password", ',
+    ),
+]

@@ -128,8 +128,8 @@ def _common(outcome: Outcome, command: str) -> Outcome:
     if "| od " in command:
         # One line, and without the raft term, the last field of the header.
         stdout = [re.sub(_HEADER_BYTES, r"\1 T", "".join(stdout))]
-    # What etcdctl does not tell: which servers are awaited, and which members are missing.
-    told = ("Still waiting for an ", "no leader: ")
+    # What etcdctl does not tell: awaited servers, missing members, and an empty password.
+    told = ("Still waiting for an ", "no leader: ", "Warning: eve has an empty password")
     stderr = [line for line in outcome.stderr if not line.startswith(told)]
     stderr = [_line(_log_line(_mapped(line))) for line in stderr]
     stderr = [line for line in stderr if line]
