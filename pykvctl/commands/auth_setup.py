@@ -16,6 +16,7 @@ from pykvctl.errors import BadArgumentsError, CommandError
 from pykvctl.options.command import command, flag
 from pykvctl.provisioning.hosts import check_user
 from pykvctl.session import Session
+from pykvctl.tasks.remaining_access import warn_of_root_password
 from pykvd.common.etcd import methods
 from pykvd.common.files import durable, owners
 from pykvd.common.files.oserrors import opening
@@ -49,13 +50,16 @@ def init(session: Session, args: list[str]) -> None:
         session.streams.line("Authentication is enabled already")
         return
     file = (_admin_folder(session) or Path()) / "root.password"
-    if _add_user(session, "root", file):
+    is_new = _add_user(session, "root", file)
+    if is_new:
         session.streams.line(f"User root created; its password is in {file}")
     else:
         session.streams.line("User root exists, and keeps its password")
     _add_role(session, "root")
     session.client.unary(methods.AUTH_ENABLE, rpc.AuthEnableRequest(), session.full_timeout_s)
     session.streams.line("Authentication Enabled")
+    if not is_new:
+        warn_of_root_password(session)
 
 
 @command(

@@ -6,6 +6,7 @@ from pykvctl.connection.ranges import ZERO, prefix_end
 from pykvctl.errors import BadArgumentsError
 from pykvctl.options.command import Group, flag
 from pykvctl.session import Session
+from pykvctl.tasks.remaining_access import warn_of_other_roles
 from pykvd.common.etcd.methods import (
     ROLE_ADD,
     ROLE_DELETE,
@@ -141,6 +142,7 @@ def revoke_permission(session: Session, args: list[str], prefix: bool, from_key:
     response = client.unary(ROLE_REVOKE_PERMISSION, request, session.full_timeout_s)
     what = _what(args[1], range_end.decode(errors="surrogateescape"))
     session.printer.auth_change(f"Permission of {what} is revoked from role {name}", response)
+    warn_of_other_roles(session, name, key, range_end)
 
 
 def _what(key: str, end: str) -> str:

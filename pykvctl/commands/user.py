@@ -4,6 +4,7 @@ from pykvctl.commands.auth_setup import warn_of_certificate
 from pykvctl.errors import BadArgumentsError
 from pykvctl.options.command import Group, flag
 from pykvctl.session import Session
+from pykvctl.tasks.remaining_access import empty_password
 from pykvctl.terminal.prompt import read_line, read_password
 from pykvd.common.etcd.methods import (
     ROLE_GET,
@@ -71,6 +72,8 @@ def add(
     request = rpc.AuthUserAddRequest(name=name, password=password, options=options)
     response = client.unary(USER_ADD, request, session.full_timeout_s)
     session.printer.auth_change(f"User {name} created", response)
+    if not (password or no_password):
+        session.warn(empty_password(name))
     warn_of_certificate(session, name)
 
 
