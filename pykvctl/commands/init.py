@@ -203,7 +203,11 @@ Add to the endpoints of clients:
 
 def _certify(folder: "ClusterFolder", name: str) -> str:
     check_user(name)
-    if (known := folder.path / "users" / name).exists():
+    known = folder.path / "users" / name
+    if name not in folder.users and (known / "env").exists():
+        folder.reissue(known)
+        return f"Wrote a new key and certificate to {known}: give the user this folder."
+    if known.exists():
         raise CommandError(f"{known} exists: --renew renews it")
     return f"""\
 Wrote {folder.add_user(name)}. Its file env has the variables for clients.

@@ -59,7 +59,8 @@ class ClusterFolder:
     ) -> None:
         """Use the folder at `path`; the certificates that it issues are valid for `days`.
 
-        `warn` is told when an env has lost an endpoint, or the CA's end shortens a certificate.
+        `warn` is told when an env has lost an endpoint, the CA's end shortens a certificate, or a
+        renewal or rotation leaves out a host or user.
         """
         self.path = path
         self.admin = path / "admin"
@@ -190,14 +191,18 @@ class ClusterFolder:
         return has_new_ca
 
     def add_hosts(self, new: Sequence[str]) -> None:
-        """Write the folders of further hosts."""
+        """Write the folders of further hosts; an existing one only gets its missing certificate."""
         known = self.hosts
         for host in new:
             if host in known:
                 raise CommandError(f"{self.path / 'hosts' / host} exists: --renew renews it")
         self.refresh()
         for host in new:
-            self._write_host(host, own_settings(host))
+            home = self.path / "hosts" / host
+            if (home / "pykvd.conf").exists():
+                self.reissue(home)
+            else:
+                self._write_host(host, own_settings(host))
         self.update_environments(known)
         self.refresh()
 
@@ -351,6 +356,11 @@ class ClusterFolder:
         self.update_environments()
         return folder
 
+    def reissue(self, holder: Path) -> None:
+        """Give the folder of a host or user a new key and certificate, and the present CAs."""
+        new = self._copies("ca.crt") | self._issue(holder)
+        self._replace({holder / name: data for name, data in new.items()})
+
     def renew(self) -> list[Path]:
         """Renew the key and certificate of every host, user and the admin; return their folders."""
         holders = self.holders()
@@ -364,6 +374,7 @@ class ClusterFolder:
         for holder in holders:
             new |= {holder / name: data for name, data in self._issue(holder).items()}
         self._replace(new)
+        self._warn_of_missing_certificates()
         return holders
 
     def begin_rotation(self, new: Authority) -> None:
@@ -384,6 +395,7 @@ class ClusterFolder:
         # trust yet.
         bundle = self._trusting(certificate_pem(*trusted, new.certificate))
         self._replace(bundle | {self.admin / "ca.key": new.key_file})
+        self._warn_of_missing_certificates()
 
     def end_rotation(self) -> None:
         """Finish a CA rotation: remove every CA but the signing one from each ca.crt."""
@@ -396,6 +408,21 @@ class ClusterFolder:
         self._replace(self._trusting(certificate_pem(self.authority.certificate)))
         if old == self.authority.certificate:
             raise CommandError("--rotate-ca was interrupted before it wrote the key: run it again")
+        self._warn_of_missing_certificates()
+
+    def _warn_of_missing_certificates(self) -> None:
+        """Name the hosts and users that are no `holders`, because their certificate is missing.
+
+        They get no new one unasked: deleting it may have been a way to retire them.
+        """
+        remedies = {"hosts/[!.]*/pykvd.conf": "--add", "users/[!.]*/env": "--user-cert"}
+        for pattern, flag in remedies.items():
+            for folder in sorted(each.parent for each in self.path.glob(pattern)):
+                if not (folder / "tls.crt").exists():
+                    self._warn(
+                        f"{folder / 'tls.crt'} is missing, so {folder.name} was left out: "
+                        f"`{self.command('init', flag, folder.name)}` issues a new certificate"
+                    )
 
     def holders(self) -> list[Path]:
         """Return the folders of the hosts, the users and the administrator; each has a certificate.

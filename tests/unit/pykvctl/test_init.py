@@ -206,3 +206,32 @@ def test_init_refuses_a_supplied_ca_with_a_wrong_key_weak_key_or_wrong_usage() -
     assert "not the certificate of a CA" in refusal("a", *existing("leaf", is_ca=False))
     assert "clientAuth" in refusal("a", *existing("web", usages=[x509.OID_SERVER_AUTH]))
     assert "2048" in refusal("a", *existing("weak", rsa.generate_private_key(65537, 1024)))
+
+
+@pytest.mark.parametrize(
+    ("holder", "remedy"),
+    [("users/shop", ["--user-cert", "shop"]), ("hosts/10.0.0.2", ["--add", "10.0.0.2"])],
+)
+def test_renewal_and_rotation_name_a_folder_without_a_certificate_and_a_remedy_that_works(
+    holder: str, remedy: list[str]
+) -> None:
+    init(*HOSTS)
+    init("--user-cert", "shop")
+    with (HOME / "hosts/10.0.0.2/pykvd.conf").open("a") as file:
+        file.write("ETCD_LOG_LEVEL=debug\n")
+    assert "Warning" not in init("--renew")
+    (HOME / holder / "tls.crt").unlink()
+    for step in ("--rotate-ca", "--renew", "--drop-old-ca"):
+        (warning,) = (each for each in init(step).splitlines() if "tls.crt is missing" in each)
+        assert warning.startswith(f"Warning: {HOME / holder}/tls.crt is missing")
+        assert f"`pykvctl init {' '.join(remedy)}`" in warning
+    assert not (HOME / holder / "tls.crt").exists()
+
+    init(*remedy)
+    (ca,) = certificates("admin/ca.crt")
+    assert certificates(f"{holder}/ca.crt") == [ca]
+    certificates(f"{holder}/tls.crt")[0].verify_directly_issued_by(ca)
+    assert settings("10.0.0.2")["ETCD_LOG_LEVEL"] == "debug"
+    assert "10.0.0.2" in settings("n1.example.com")["ETCD_JOIN"]
+    assert "10.0.0.2" in (HOME / "users/shop/env").read_text()
+    assert "Warning" not in init("--renew")
