@@ -234,6 +234,7 @@ async def _move(
                 source=old,
                 copy=new,
                 tell=session.streams.line,
+                caution=session.warn,
                 warn=warn,
                 ops_max=ops_max,
                 until_level=until_level or finish,

@@ -10,7 +10,15 @@ from dataclasses import dataclass
 from pykvctl.errors import CommandError
 from pykvctl.tasks.clusters import call, check_distinct, granted_ttls, revision_of
 from pykvctl.tasks.destinations import FILL, FilledDestination, PlainDestination
-from pykvctl.tasks.replication import ACCOUNTS, START_AGAIN, Destination, Replicator, Tell, some_of
+from pykvctl.tasks.replication import (
+    ACCOUNTS,
+    START_AGAIN,
+    Destination,
+    Replicator,
+    Tell,
+    passwords_may_differ,
+    some_of,
+)
 from pykvctl.terminal.platforms import on_signal
 from pykvd.client import AsyncClient, errors
 from pykvd.common.etcd.errors import MIGRATION_NOTICE
@@ -32,6 +40,10 @@ _ONLY_ACCOUNTS_DIFFER = (
     "way out: repeat the source's changes at the destination with `pykvctl user`, `role` and "
     "`auth`, which do not end the migration. Then run this command with --finish and without "
     "--data-dir. If the differences are intended, just move the clients"
+)
+_PASSWORDS_NOT_COMPARED = (
+    "passwords could not be compared, and a change of a password is not copied. If one has changed "
+    "at the source since the first snapshot, run `pykvctl user passwd NAME` at the destination"
 )
 
 
@@ -63,12 +75,13 @@ async def await_destination(client: AsyncClient, tell: Tell) -> bool:
 class Migration:
     """One run of `migrate-from`: replicates the source to the destination, then compares them.
 
-    `tell` prints a line, `warn` logs a message with an error.
+    `tell` prints a line, `caution` a warning, and `warn` logs a message with an error.
     """
 
     source: AsyncClient
     copy: AsyncClient
     tell: Tell
+    caution: Tell
     warn: Callable[[str, Exception], object]
     ops_max: int
     until_level: bool
@@ -114,6 +127,7 @@ class Migration:
                 "clients hold there\nway out: if the clients have moved, nothing is left to do. "
                 f"If they still use the source, {START_AGAIN}"
             )
+        await self._caution_about_passwords()
         self.tell("the migration has ended already, and nothing was changed")
         self.tell(f"level at revision {follower.applied}")
 
@@ -216,8 +230,13 @@ class Migration:
             raise CommandError(_ONLY_ACCOUNTS_DIFFER)
         if different:
             raise CommandError("the destination differs from the source")
+        await self._caution_about_passwords()
         if self.finishes:
             if await revision_of(self.source) != follower.applied:
                 raise CommandError("--finish: the source is still being written to")
             await destination.finish(follower.applied)
         self.tell(f"level at revision {follower.applied}")
+
+    async def _caution_about_passwords(self) -> None:
+        if await passwords_may_differ(self.source, self.copy):
+            self.caution(_PASSWORDS_NOT_COMPARED)

@@ -23,12 +23,15 @@ from pykvctl.tasks.destinations import (
 from pykvd.client import AsyncClient, Event
 from pykvd.client.errors import (
     Compacted,
+    EtcdError,
+    NoSpace,
     RoleNotFound,
     StoreRolledBack,
     Unimplemented,
     UserNotFound,
 )
-from pykvd.client.values import HashResult
+from pykvd.client.values import HashResult, Quota
+from pykvd.common.gotext.quoting import quote
 
 if TYPE_CHECKING:
     from pykvd.client.aio.watch import Watch
@@ -210,7 +213,17 @@ class Replicator:
         self.applied = events[-1].revision
 
     async def _apply(self, batch: ChangeBatch) -> None:
-        await self._destination.apply(batch, self.applied)
+        try:
+            await self._destination.apply(batch, self.applied)
+        except NoSpace as error:
+            if prefixes := await _full_prefixes(self._copy, batch.events):
+                names = some_of(map(quote, prefixes))
+                raise CommandError(
+                    f"{error}\nway out: the destination's quota for {names} is full. Raise it with "
+                    "`pykvctl quota set`, or remove it with `pykvctl quota delete`, and rerun this "
+                    "command without --data-dir"
+                ) from None
+            raise
         self._leases.update(batch.grants)
         self._leases -= batch.revokes
 
@@ -258,6 +271,24 @@ class Replicator:
         if different:
             return False, some_of(f"{each:x}" for each in different)
         return True, str(len(theirs))
+
+
+async def _full_prefixes(copy: AsyncClient, events: list[Event]) -> list[bytes]:
+    """The prefixes whose quota has no room for refused events; none if the store itself is full."""
+    with suppress(EtcdError):
+        if not await copy.maintenance.alarms():
+            return [each.prefix for each in await copy.quotas.list() if _may_refuse(each, events)]
+    return []
+
+
+def _may_refuse(quota: Quota, events: list[Event]) -> bool:
+    """Whether a quota is too small for the events' puts, if nothing is deleted or overwritten."""
+    puts = [each for each in events if each.key.startswith(quota.prefix) and not each.deleted]
+    if quota.warn or not puts:
+        return False
+    keys = (quota.used_keys or 0) + sum(1 for each in puts if each.kv.version == 1)
+    size = (quota.used_bytes or 0) + sum(len(each.key) + len(each.value) for each in puts)
+    return keys > (quota.max_keys or keys) or size > (quota.max_bytes or size)
 
 
 async def compare_keys(source: AsyncClient, copy: AsyncClient, revision: int) -> tuple[bool, str]:
@@ -327,6 +358,16 @@ async def compare_auth(source: AsyncClient, copy: AsyncClient) -> tuple[bool, st
             lacking = there.revision - here.revision
             different.append(f"changes that only the source has: {lacking}, perhaps of passwords")
     return (False, some_of(different)) if different else (True, text)
+
+
+async def passwords_may_differ(source: AsyncClient, copy: AsyncClient) -> bool:
+    """Whether there are users, and no equal auth revisions suggest that their passwords match."""
+    if not await source.auth.users():
+        return False
+    try:
+        return (await source.auth.status()).revision != (await copy.auth.status()).revision
+    except Unimplemented:
+        return True
 
 
 def some_of(names: Iterable[str]) -> str:
