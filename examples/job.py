@@ -2,7 +2,7 @@
 
     python job.py & python job.py & python job.py
 
-If the holder of the lock is killed, the next process gets it after `ttl` seconds.
+If the holder of the lock is killed, the next process gets it within a second.
 """
 
 import time
@@ -10,7 +10,7 @@ import time
 import pykvd
 from pykvd.client import put
 
-with pykvd.open("app.pykvd") as db, db.lock("locks/nightly-job", ttl=10) as lock:
+with pykvd.open("app.pykvd") as db, db.lock("locks/job", ttl=10) as lock:
     run = int(db.get_text("runs", "0")) + 1
     print(f"run {run} begins", flush=True)
     time.sleep(0.5)  # the work

@@ -55,7 +55,7 @@ CATALOG: dict[str, CatalogEntry] = {
     "lease timetolive": CatalogEntry(LEASES, "pykvctl lease timetolive 694d8bd16d5f6d0b --keys"),
     "lease list": CatalogEntry(LEASES, "pykvctl lease list"),
     "lease keep-alive": CatalogEntry(LEASES, "pykvctl lease keep-alive 694d8bd16d5f6d0b"),
-    "lock": CatalogEntry(LEASES, "pykvctl lock locks/nightly -- ./backup.sh"),
+    "lock": CatalogEntry(LEASES, "pykvctl lock locks/backup -- ./backup.sh"),
     "elect": CatalogEntry(LEASES, "pykvctl elect elections/scheduler $(hostname)"),
     "queue status": CatalogEntry(QUEUES, "pykvctl queue status queues/mail"),
     "queue failed": CatalogEntry(QUEUES, "pykvctl queue failed queues/mail --namespace /shop/"),

@@ -34,6 +34,8 @@ def test_all_examples_are_known_to_the_tests_and_under_sixty_lines():
         "live",
         "reports",
         "job",
+        "nightly",
+        "worker",
         "work_queue",
         "replicated",
         "test_partition",
@@ -59,7 +61,7 @@ def test_job_example_writes_nothing_and_warns_if_its_lock_key_is_deleted_while_i
         running(sys.executable, *HELD_JOB, cwd=path.parent, stderr=subprocess.PIPE) as job,
     ):
         assert job.stdout.readline() == "run 1 begins\n"
-        assert db.delete("locks/nightly-job/", prefix=True).deleted == 1
+        assert db.delete("locks/job/", prefix=True).deleted == 1
         printed, warned = job.communicate(timeout=60)
         assert (printed, db.get("runs")) == ("", None)
         assert "LeaseLostWarning" in warned
