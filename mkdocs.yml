@@ -52,7 +52,11 @@ nav:
   - How do I …: how-do-i.md
   - Using it:
       - Client library: client.md
+      - Coordination: coordination.md
+      - Queues: queues.md
+      - Connections and errors: connections.md
       - Embedding: embedding.md
+      - From a directory to a cluster: moving.md
       - Testing: testing.md
       - Examples: examples.md
       - Command line: cli.md

@@ -48,7 +48,7 @@ PAGES = {
     "errors.md": Page(
         "Errors of the client",
         "pykvd.client.errors",
-        "[Failures](../client.md#failures) says how to handle them.",
+        "[Failures](../connections.md#errors-and-when-to-retry) says how to handle them.",
     ),
     "results.md": Page(
         "Results", "pykvd.client.values", "Both clients return these immutable values."

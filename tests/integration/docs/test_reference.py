@@ -75,7 +75,7 @@ def test_no_api_reference_page_has_two_headings_with_the_same_anchor(page: str) 
         ("PriorityQueue.put", "priority: int"),
         ("AsyncLease.lost", "lost: asyncio.Event"),
         ("Lock.acquire", "[`SessionExpired`](errors.md#sessionexpired)"),
-        ("AsyncLock", "Guide: [Locks](../client.md#locks-elections-and-others)"),
+        ("AsyncLock", "Guide: [Locks](../coordination.md#locks)"),
         ("AddressOptions", "| `max_txn_ops` | `int` | `128` |"),
     ],
 )
