@@ -46,10 +46,15 @@ def test_all_manual_pages_and_anchors_of_the_previous_release_still_exist(tmp_pa
     assert [(path, anchor) for path, anchor in links if not exists(ROOT / path, anchor)] == []
 
 
-def test_the_manuals_index_links_to_every_page() -> None:
+def linked_by(*pages: Path) -> set[Path]:
+    return {page.parent / path for page in pages for path, _ in LINK.findall(page.read_text())}
+
+
+def test_the_index_links_to_every_guide_and_a_guide_to_every_page_of_the_reference() -> None:
     docs = ROOT / "docs"
-    listed = {docs / path for path, _ in LINK.findall((docs / "index.md").read_text())}
-    assert {*docs.glob("*.md"), *docs.glob("reference/*.md")} - listed == {docs / "index.md"}
+    guides = set(docs.glob("*.md"))
+    assert guides - linked_by(docs / "index.md") == {docs / "index.md"}
+    assert set(docs.glob("reference/*.md")) - linked_by(*guides) == set()
 
 
 def test_manual_pages_and_anchors_named_in_the_source_exist() -> None:
