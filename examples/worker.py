@@ -12,7 +12,7 @@ import time
 from datetime import timedelta
 
 import pykvd
-from pykvd.client import QueueEmpty, errors
+from pykvd.client import errors
 
 log = logging.getLogger("worker")
 stopping = threading.Event()
@@ -47,12 +47,12 @@ with pykvd.Client.from_env() as client:
     while not stopping.is_set():
         try:
             do_one_job(client.namespace("/shop/"))
-        except QueueEmpty:
-            pass
         except JobError:
             log.exception("a job has failed")
         except errors.PermanentlyUnavailable:
             raise
-        except (errors.Unavailable, TimeoutError) as error:
+        except errors.Unavailable as error:
             log.warning("waiting for the store: %s", error)
             time.sleep(1)
+        except TimeoutError:
+            pass  # no job has come
