@@ -5,8 +5,8 @@ from collections.abc import Iterable, Sequence
 
 from pykvctl.connection.endpoints import without_logins
 from pykvctl.session import Session
-from pykvd.client.services.differences import Difference
-from pykvd.client.services.rescue_advice import counted, revert_command
+from pykvd.client.history.differences import Difference
+from pykvd.client.history.rescue_advice import counted, revert_command
 
 #: The global flags that a command needs to reach the same cluster, and that hold no secret.
 _CONNECTION_FLAGS = (

@@ -21,7 +21,7 @@ from pykvctl.terminal.interrupts import ending_by_signal
 from pykvd.backup.operations import reading
 from pykvd.backup.restore_point import Moment
 from pykvd.backup.selection import Selection
-from pykvd.client.services.differences import Difference, differences
+from pykvd.client.history.differences import Difference, differences
 from pykvd.client.services.recipe_keys import delayed_item, is_bookkeeping, queue_of
 from pykvd.common.etcd.methods import RANGE
 from pykvd.common.gotext.quoting import quote

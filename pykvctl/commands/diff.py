@@ -13,7 +13,7 @@ from pykvctl.output.differences import show_differences
 from pykvctl.session import Session
 from pykvctl.tasks.timeline import naming_oldest, parse_time, revision_at
 from pykvctl.terminal.hints import hint_at_prefix
-from pykvd.client.services.differences import differences
+from pykvd.client.history.differences import differences
 from pykvd.common.flags.values import BOOL
 from pykvd.common.gotext.numbers import parse_int
 

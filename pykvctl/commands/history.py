@@ -16,8 +16,8 @@ from pykvctl.session import Session
 from pykvctl.tasks.timeline import progress_of_search
 from pykvctl.terminal.fancy import present
 from pykvctl.terminal.hints import hint_at_prefix
-from pykvd.client.services.history import history as history_of
-from pykvd.client.services.history import prefix_history
+from pykvd.client.history.history import history as history_of
+from pykvd.client.history.history import prefix_history
 from pykvd.client.values import History, KeyChange
 from pykvd.common.etcd.keyrange import FROM_KEY
 from pykvd.common.flags.values import BOOL, INT

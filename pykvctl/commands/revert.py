@@ -21,14 +21,14 @@ from pykvctl.terminal.progress_line import ProgressLine
 from pykvctl.terminal.prompt import can_ask, confirm
 from pykvd.client import errors
 from pykvd.client.core.steps import Plan
-from pykvd.client.services.differences import Difference
-from pykvd.client.services.rescue_advice import (
+from pykvd.client.history.differences import Difference
+from pykvd.client.history.rescue_advice import (
     after_compaction,
     command_line,
     counted,
     revert_command,
 )
-from pykvd.client.services.reverting import Revert, oldest_revision
+from pykvd.client.history.reverting import Revert, oldest_revision
 from pykvd.client.values import RevertResult
 from pykvd.common.etcd.keyrange import FROM_KEY, ends_within_name
 from pykvd.common.flags.values import BOOL, INT, STRING

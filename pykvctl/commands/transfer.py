@@ -34,7 +34,7 @@ from pykvctl.tasks.timeline import naming_oldest, revision_at
 from pykvctl.tasks.within_quotas import DoesNotFitError
 from pykvctl.terminal.interrupts import ending_by_signal
 from pykvctl.terminal.progress_line import ProgressLine
-from pykvd.client.services.differences import Difference
+from pykvd.client.history.differences import Difference
 from pykvd.client.services.recipe_keys import queue_of
 from pykvd.common.files.directories import path_meant
 from pykvd.common.flags.values import BOOL, INT, STRING

@@ -14,10 +14,10 @@ from pykvctl.tasks.delayed_jobs import warn_of_freed
 from pykvctl.tasks.timeline import progress_of_search
 from pykvd.client import errors
 from pykvd.client.core.steps import Plan
-from pykvd.client.services.rescue_advice import command_line, counted
-from pykvd.client.services.undo_choice import listing
-from pykvd.client.services.undoing import Undo, WouldNotExpireError, is_touch
-from pykvd.client.services.undoing_prefix import GO_BACK, PartialUndo, Shortfall, going_back
+from pykvd.client.history.rescue_advice import command_line, counted
+from pykvd.client.history.undo_choice import listing
+from pykvd.client.history.undoing import Undo, WouldNotExpireError, is_touch
+from pykvd.client.history.undoing_prefix import GO_BACK, PartialUndo, Shortfall, going_back
 from pykvd.client.values import UndoResult
 from pykvd.common.etcd.keyrange import FROM_KEY
 from pykvd.common.flags.values import BOOL, INT

@@ -6,8 +6,8 @@ The error cannot name the prefix: etcd's clients recognise it by its exact text.
 from typing import TYPE_CHECKING
 
 from pykvctl.errors import RequestError
+from pykvd.client.history.rescue_advice import FULL_PREFIX
 from pykvd.client.inputs.requests import puts_of
-from pykvd.client.services.rescue_advice import FULL_PREFIX
 from pykvd.common.etcd.methods import PUT, QUOTA_LIST, TXN
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.pb.quota_pb2 import Quota, QuotaListRequest

@@ -7,7 +7,7 @@ from pykvctl.output.json import dumps, encode_pair
 from pykvctl.output.values import described
 from pykvctl.session import Session
 from pykvctl.terminal.fancy import present
-from pykvd.client.services.differences import Difference
+from pykvd.client.history.differences import Difference
 from pykvd.common.gotext.quoting import quote
 from pykvd.pb import kv_pb2 as kvpb
 

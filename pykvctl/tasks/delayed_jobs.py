@@ -8,7 +8,7 @@ from pykvctl.connection.ranges import key_range
 from pykvctl.errors import RequestError
 from pykvctl.session import Session
 from pykvd.client import errors
-from pykvd.client.services import delays
+from pykvd.client.history import delays
 from pykvd.client.services.recipe_keys import DELAYS, queue_of
 from pykvd.common.etcd.methods import TIMELINE_DELETED, Method
 from pykvd.common.gotext.quoting import quote

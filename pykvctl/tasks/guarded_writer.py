@@ -13,8 +13,8 @@ from pykvd.client.errors import (
     TooManyOps,
     UserEmpty,
 )
-from pykvd.client.services.differences import Difference
-from pykvd.client.services.guarded_writes import GuardedWrites
+from pykvd.client.history.differences import Difference
+from pykvd.client.history.guarded_writes import GuardedWrites
 from pykvd.common.etcd.methods import TXN
 
 

@@ -10,8 +10,8 @@ from pykvctl.tasks.delayed_jobs import delayed_at, deleted_while_delayed
 from pykvctl.tasks.filetext import KeyFileError, Pair, too_large
 from pykvctl.tasks.guarded_writer import GuardedWriter, is_too_large
 from pykvctl.tasks.within_quotas import Compare, write_within_quotas
-from pykvd.client.services.differences import Difference
-from pykvd.client.services.guarded_writes import request_bytes
+from pykvd.client.history.differences import Difference
+from pykvd.client.history.guarded_writes import request_bytes
 from pykvd.client.services.recipe_keys import delayed_item, is_bookkeeping, queue_of
 from pykvd.common.etcd.methods import TXN
 from pykvd.common.gotext.quoting import quote

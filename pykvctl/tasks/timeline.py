@@ -13,8 +13,8 @@ from pykvctl.session import Session
 from pykvctl.terminal.fancy import progress_of_keys
 from pykvd.client.core.steps import Plan
 from pykvd.client.errors import Compacted, Unimplemented
-from pykvd.client.services import history
-from pykvd.client.services.reverting import oldest_revision
+from pykvd.client.history import history
+from pykvd.client.history.reverting import oldest_revision
 from pykvd.common.gotext.durations import parse_span
 from pykvd.common.gotext.quoting import quote
 from pykvd.common.hints import FROM_BACKUP

@@ -13,7 +13,7 @@ from pykvctl.errors import CommandError, RequestError
 from pykvctl.output.quotas import describe
 from pykvctl.tasks.guarded_writer import GuardedWriter
 from pykvd.client.errors import NoSpace
-from pykvd.client.services.differences import Difference
+from pykvd.client.history.differences import Difference
 from pykvd.common.etcd.methods import ALARM
 from pykvd.common.etcd.quota import HEADROOM_STEP
 from pykvd.pb import rpc_pb2 as rpc

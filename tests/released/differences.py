@@ -2,7 +2,14 @@
 
 #: Private names that have changed, such as {"pykvd.daemon.users": "pykvd.daemon.callers"}, and the
 #: wording of help and hints. The words are replaced in the old tests, which then run as before.
-RENAMED: dict[str, str] = {}
+RENAMED: dict[str, str] = {
+    "pykvd.client.services.differences": "pykvd.client.history.differences",
+    "pykvd.client.services.guarded_writes": "pykvd.client.history.guarded_writes",
+    "pykvd.client.services.proxied_search": "pykvd.client.history.proxied_search",
+    "pykvd.client.services.replaying": "pykvd.client.history.replaying",
+    "pykvd.client.services.undo_choice": "pykvd.client.history.undo_choice",
+    "pykvd.client.services.undoing": "pykvd.client.history.undoing",
+}
 
 #: Tests that must fail, each with its reason: `FILE::TEST`, `FILE::TEST[CASE]`, or a `FILE` that
 #: cannot be imported. No program that was right may notice the difference.

@@ -537,7 +537,7 @@ class Client:
         With `prefix`, one entry for each revision that changed keys which begin with `key`; that
         searches the whole history. etcd does not know times. `timeout` is for each request.
         """
-        from pykvd.client.services import history  # noqa: PLC0415 - starts sooner
+        from pykvd.client.history import history  # noqa: PLC0415 - starts sooner
 
         if arguments.flag("prefix", prefix):
             return self._runner.run(history.prefix_history(self._engine, key, limit, timeout))
@@ -576,7 +576,7 @@ class Client:
             Unimplemented: `at` was given, and the server is etcd.
 
         """
-        from pykvd.client.services.reverting import revert  # noqa: PLC0415 - starts sooner
+        from pykvd.client.history.reverting import revert  # noqa: PLC0415 - starts sooner
 
         plan = revert(
             self._engine,
@@ -629,7 +629,7 @@ class Client:
             LeaseNotFound: the lease of the key has ended, or that of all missing keys.
 
         """
-        from pykvd.client.services.undoing import Undo  # noqa: PLC0415 - starts sooner
+        from pykvd.client.history.undoing import Undo  # noqa: PLC0415 - starts sooner
 
         undo = Undo(self._engine, without_lease, dry_run, timeout)
         return self._runner.run(undo.run_and_warn(key, revision, prefix=prefix))
@@ -651,7 +651,7 @@ class Client:
             Unimplemented: the server is etcd.
 
         """
-        from pykvd.client.services import history  # noqa: PLC0415 - starts sooner
+        from pykvd.client.history import history  # noqa: PLC0415 - starts sooner
 
         plan = history.revision_at(self._engine, history.nanoseconds(time), timeout)
         return self._runner.run(plan)

@@ -1,6 +1,6 @@
 """Keys to revert, and writes that come between the steps of a revert."""
 
-from pykvd.client.services.guarded_writes import GuardedWrites
+from pykvd.client.history.guarded_writes import GuardedWrites
 
 MANY = {b"%03d" % number: b"good" for number in range(400)}
 

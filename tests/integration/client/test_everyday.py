@@ -188,7 +188,7 @@ def test_key_history_and_undo_find_recent_changes_on_etcd_after_a_million_other_
 @pytest.mark.etcd
 def test_history_of_a_very_large_deletion_can_be_read_from_etcd(monkeypatch):
     """In fragments, etcd is silent for minutes."""
-    monkeypatch.setattr("pykvd.client.services.replaying.LONGEST_SILENCE_S", 60)
+    monkeypatch.setattr("pykvd.client.history.replaying.LONGEST_SILENCE_S", 60)
     with running(ETCD) as server, Client(server.endpoint, timeout=120) as db:
         db.put_many({f"app/{number}": "" for number in range(150_000)})
         db.delete("app/", prefix=True)

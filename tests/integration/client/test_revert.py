@@ -10,7 +10,7 @@ import pytest
 
 from pykvd.client import Client, errors
 from pykvd.client.core.engine import Engine
-from pykvd.client.services.guarded_writes import GuardedWrites
+from pykvd.client.history.guarded_writes import GuardedWrites
 from tests.harness import PYKVD, running, wait_until
 from tests.integration.client.reverting import MANY, before_second_write, now, spoil, values
 

@@ -173,7 +173,7 @@ def test_undo_restores_the_latest_of_two_deletions_and_reports_the_earlier(app, 
 
 @pytest.fixture
 def late(monkeypatch):
-    monkeypatch.setattr("pykvd.client.services.undo_choice.AT_ONCE", timedelta(seconds=-5))
+    monkeypatch.setattr("pykvd.client.history.undo_choice.AT_ONCE", timedelta(seconds=-5))
 
 
 def offered(name, text):

@@ -10,7 +10,7 @@ from collections.abc import Iterator
 import pytest
 
 from pykvd.client import Client, errors, txn
-from pykvd.client.services.undoing import Undo
+from pykvd.client.history.undoing import Undo
 from pykvd.common.levels import HIGHEST
 from pykvd.common.version import VERSION, build
 from tests.harness import ETCD, PYKVD, Kind, running, wait_until

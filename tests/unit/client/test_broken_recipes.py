@@ -5,10 +5,10 @@ import pytest
 from pykvd.client import errors
 from pykvd.client.aio import acquisition
 from pykvd.client.core.watching import WatchPosition
+from pykvd.client.history import reverting, undoing_prefix
 from pykvd.client.recipes import acquisitions, barrier, claim, election, items, leading, line, queue
 from pykvd.client.recipes.contender import ContenderKey
 from pykvd.client.recipes.waiting import commit
-from pykvd.client.services import reverting, undoing_prefix
 from pykvd.client.txn import Draft, put, version
 from pykvd.common.caller_warnings import warn_caller
 from tests.unit.client.simulated.member import ETCD

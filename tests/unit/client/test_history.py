@@ -10,8 +10,8 @@ from pykvd.client.core.engine import Engine
 from pykvd.client.core.pool import Pool
 from pykvd.client.core.steps import Open, Send
 from pykvd.client.errors import Compacted, DeadlineExceeded, PermissionDenied
-from pykvd.client.services.proxied_search import FAR_FUTURE
-from pykvd.client.services.replaying import Replay
+from pykvd.client.history.proxied_search import FAR_FUTURE
+from pykvd.client.history.replaying import Replay
 from pykvd.client.transport import CallError
 from pykvd.common.status import Code
 from pykvd.common.version import API_VERSION
@@ -270,6 +270,6 @@ def test_reading_key_history_times_out_when_the_server_stops_responding(kind):
 def test_reading_key_history_raises_deadline_exceeded_after_a_long_server_silence(
     kind, monkeypatch
 ):
-    monkeypatch.setattr("pykvd.client.services.replaying.LONGEST_SILENCE_S", 10)
+    monkeypatch.setattr("pykvd.client.history.replaying.LONGEST_SILENCE_S", 10)
     with pytest.raises(DeadlineExceeded, match="does not tell"):
         kind(reading_s=20.0).search()

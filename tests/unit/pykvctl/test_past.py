@@ -14,7 +14,7 @@ from pykvctl.commands.v2 import names_below
 from pykvctl.connection.metrics import parse_metrics
 from pykvctl.errors import BadArgumentsError
 from pykvctl.tasks.timeline import parse_time
-from pykvd.client.services.differences import Difference, differences
+from pykvd.client.history.differences import Difference, differences
 from pykvd.common.gotext.durations import SECOND
 from pykvd.pb import kv_pb2 as kvpb
 from pykvd.pb import rpc_pb2 as rpc

@@ -14,9 +14,9 @@ from typing import TYPE_CHECKING, Final
 
 from pykvd.client import errors
 from pykvd.client.core.engine import prefix_of
+from pykvd.client.history.replaying import Replay, compact_revision, no_progress
 from pykvd.client.inputs import arguments, requests
 from pykvd.client.services import batches, calls
-from pykvd.client.services.replaying import Replay, compact_revision, no_progress
 from pykvd.client.values import History, KeyChange, PrefixChange, PrefixHistory
 from pykvd.common import clocks
 from pykvd.common.etcd import methods
@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 
     from pykvd.client.core.engine import Engine
     from pykvd.client.core.steps import Plan
-    from pykvd.client.services.replaying import Progress
+    from pykvd.client.history.replaying import Progress
     from pykvd.client.values import Event, KeyValue
     from pykvd.common.clocks import Duration
 

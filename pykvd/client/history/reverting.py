@@ -11,16 +11,12 @@ from typing import TYPE_CHECKING, Final, TypeVar
 from pykvd.client import errors
 from pykvd.client.core import methods
 from pykvd.client.core.engine import prefix_of
-from pykvd.client.inputs import arguments, requests
-from pykvd.client.services import calls, delays, history
-from pykvd.client.services.cancellation import was_refused
-from pykvd.client.services.differences import Difference, differences
-from pykvd.client.services.guarded_writes import KEYS_AT_ONCE, GuardedWrites
-from pykvd.client.services.neighbours import Neighbours
-from pykvd.client.services.paging import FIRST_PAGE, advance_page
-from pykvd.client.services.recipe_keys import is_held, queue_of
-from pykvd.client.services.replaying import compact_revision
-from pykvd.client.services.rescue_advice import (
+from pykvd.client.history import delays, history
+from pykvd.client.history.differences import Difference, differences
+from pykvd.client.history.guarded_writes import KEYS_AT_ONCE, GuardedWrites
+from pykvd.client.history.neighbours import Neighbours
+from pykvd.client.history.replaying import compact_revision
+from pykvd.client.history.rescue_advice import (
     REPEAT_DISCARDS,
     after_compaction,
     counted,
@@ -28,6 +24,11 @@ from pykvd.client.services.rescue_advice import (
     repair_of_leased,
     revert_call,
 )
+from pykvd.client.inputs import arguments, requests
+from pykvd.client.services import calls
+from pykvd.client.services.cancellation import was_refused
+from pykvd.client.services.paging import FIRST_PAGE, advance_page
+from pykvd.client.services.recipe_keys import is_held, queue_of
 from pykvd.client.values import RevertResult
 from pykvd.common import clocks
 from pykvd.common.caller_warnings import warn_caller

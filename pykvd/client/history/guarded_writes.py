@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from pykvd.client.core.engine import Engine
     from pykvd.client.core.methods import Method, Req, Resp
     from pykvd.client.core.steps import Plan
-    from pykvd.client.services.differences import Difference
+    from pykvd.client.history.differences import Difference
     from pykvd.common.clocks import Duration
 
 #: The most keys and bytes to write in one transaction; by default, servers allow 128 operations and

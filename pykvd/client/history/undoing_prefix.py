@@ -10,14 +10,15 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from pykvd.client import errors, txn
 from pykvd.client.core.engine import prefix_of
-from pykvd.client.services import batches, delays
-from pykvd.client.services.accidents import moments_before
+from pykvd.client.history import delays
+from pykvd.client.history.accidents import moments_before
+from pykvd.client.history.replaying import replay_of_prefix
+from pykvd.client.history.rescue_advice import counted, keeping_history, revert_command
+from pykvd.client.history.reverting import restores_any
+from pykvd.client.history.undo_choice import Choice, ended_leases
+from pykvd.client.services import batches
 from pykvd.client.services.cancellation import was_refused
 from pykvd.client.services.recipe_keys import is_bookkeeping, is_held, may_be_held
-from pykvd.client.services.replaying import replay_of_prefix
-from pykvd.client.services.rescue_advice import counted, keeping_history, revert_command
-from pykvd.client.services.reverting import restores_any
-from pykvd.client.services.undo_choice import Choice, ended_leases
 from pykvd.client.values import Deletion, KeyChange, TxnResult, UndoResult
 from pykvd.common.gotext.quoting import quote
 
@@ -26,7 +27,7 @@ if TYPE_CHECKING:
 
     from pykvd.client.core.engine import Engine
     from pykvd.client.core.steps import Plan
-    from pykvd.client.services.replaying import Progress
+    from pykvd.client.history.replaying import Progress
     from pykvd.client.values import Event, KeyValue
     from pykvd.common.clocks import Duration
 

@@ -7,10 +7,11 @@ from typing import TYPE_CHECKING, Final
 
 from pykvd.client import errors
 from pykvd.client.core.engine import prefix_of
+from pykvd.client.history import history
+from pykvd.client.history.accidents import FAR_MORE, Deletions
+from pykvd.client.history.replaying import compact_revision, replay_of_prefix
 from pykvd.client.inputs import requests
-from pykvd.client.services import calls, history, leases
-from pykvd.client.services.accidents import FAR_MORE, Deletions
-from pykvd.client.services.replaying import compact_revision, replay_of_prefix
+from pykvd.client.services import calls, leases
 from pykvd.client.values import Deletion
 from pykvd.common import clocks
 from pykvd.common.gotext.quoting import quote
@@ -20,8 +21,8 @@ if TYPE_CHECKING:
 
     from pykvd.client.core.engine import Engine
     from pykvd.client.core.steps import Plan
-    from pykvd.client.services.accidents import UndoCandidate
-    from pykvd.client.services.replaying import Progress
+    from pykvd.client.history.accidents import UndoCandidate
+    from pykvd.client.history.replaying import Progress
     from pykvd.common.clocks import Duration
 
 AT_ONCE: Final = timedelta(minutes=1)

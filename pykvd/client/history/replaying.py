@@ -10,9 +10,9 @@ from pykvd.client import errors
 from pykvd.client.core.markers import needs_markers
 from pykvd.client.core.watch_multiplexer import Watches
 from pykvd.client.core.watching import Watcher
+from pykvd.client.history.proxied_search import ProxiedSearch, is_behind_etcds_proxy
 from pykvd.client.inputs import requests
 from pykvd.client.services import calls
-from pykvd.client.services.proxied_search import ProxiedSearch, is_behind_etcds_proxy
 from pykvd.common.version import API_VERSION
 from pykvd.pb import rpc_pb2 as rpc
 
