@@ -24,7 +24,7 @@ from pykvd.config.urls import parse_members
 from pykvd.config.values import format_timedelta
 from pykvd.offline.restore import RestoreError, Target, has_store, make_member, restored_cluster_id
 from pykvd.pb.kv_pb2 import KeyValue
-from pykvd.server.bootstrap import new_cluster
+from pykvd.server.forming.bootstrap import new_cluster
 from pykvd.store.archive import (
     DEPLOYED_KEY,
     FORMAT,

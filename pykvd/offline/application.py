@@ -30,7 +30,7 @@ def is_applications(data_dir: Path) -> bool:
 
 def is_restored_alone(data_dir: Path) -> bool:
     """Whether a data directory was restored with the default peer URLs alone, and never started."""
-    from pykvd.server.advice import stored_members  # noqa: PLC0415 - imports the archive
+    from pykvd.server.forming.advice import stored_members  # noqa: PLC0415 - imports the archive
 
     urls = tuple(map(str, DEFAULT_PEER_URLS))
     members = stored_members(Directory.of(data_dir))

@@ -35,9 +35,9 @@ from pykvd.offline.snapshot_file import (
 from pykvd.offline.snapshot_import import fill_from_snapshot
 from pykvd.offline.trimming import trim
 from pykvd.pb.rpc_pb2 import CORRUPT
-from pykvd.server.bootstrap import BootstrapError, check_named, new_cluster
-from pykvd.server.peer_urls import look_up, same_listeners
-from pykvd.server.rejoining import move_aside
+from pykvd.server.forming.bootstrap import BootstrapError, check_named, new_cluster
+from pykvd.server.forming.peer_urls import look_up, same_listeners
+from pykvd.server.forming.rejoining import move_aside
 from pykvd.store.apply.migration import MIGRATION_ENDED, MIGRATION_KEY
 from pykvd.store.archive import PARENT_KEY
 from pykvd.store.datadir.directory import ASIDE, LOG_LOCK, Directory, State

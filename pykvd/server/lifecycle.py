@@ -20,8 +20,8 @@ from pykvd.common.tasks import shield
 from pykvd.common.timer_coalescing import sleep_on_beat
 from pykvd.config.paths import check_data_dir
 from pykvd.raft import InvariantError
-from pykvd.server.bootstrap import ForgottenError, MismatchError, directory_of
-from pykvd.server.rejoining import (
+from pykvd.server.forming.bootstrap import ForgottenError, MismatchError, directory_of
+from pykvd.server.forming.rejoining import (
     may_rejoin,
     removal_files,
     set_aside,
@@ -147,12 +147,12 @@ class Lifecycle:
             error = StaleError(f"the log does not fit what the other members have: {error}")
         if isinstance(error, DamagedError):
             # Imported late, so that healthy members start without it.
-            from pykvd.server.advice import advise  # noqa: PLC0415
+            from pykvd.server.forming.advice import advise  # noqa: PLC0415
 
             node = self.member.node if self._failed.done() else None
             advise(self._config, error, node.local.membership.in_order() if node else ())
         if isinstance(error, MismatchError):
-            from pykvd.server.advice import after_mismatch  # noqa: PLC0415
+            from pykvd.server.forming.advice import after_mismatch  # noqa: PLC0415
 
             error.args = (f"{error}; {after_mismatch(self._config, error.members)}",)
         if isinstance(error, RemovedError) and self.damage and self._rejoins(self.damage):

@@ -18,7 +18,7 @@ from pykvd.cluster.space.history_warning import HistoryWarning
 from pykvd.common.logs import get_logger
 from pykvd.common.threads import in_thread
 from pykvd.config import Config, ConfigError
-from pykvd.server.addresses import Addresses
+from pykvd.server.forming.addresses import Addresses
 from pykvd.server.machine_memory import memory_use, memory_use_within_limits
 from pykvd.server.wiring import (
     make_autopilot,
@@ -145,7 +145,7 @@ class MaintenanceTasks:
     def _report_corruption(self) -> None:
         """Log once that the member's data are corrupt, and what to do."""
         # Imported late, so that healthy members start without it.
-        from pykvd.server.advice import advise  # noqa: PLC0415
+        from pykvd.server.forming.advice import advise  # noqa: PLC0415
 
         def report() -> None:
             advise(self._config, error, members)

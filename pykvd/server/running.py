@@ -26,7 +26,7 @@ from pykvd.net.listening import by_address, check_free
 from pykvd.net.transport import Server as Listener
 from pykvd.net.transport.budget import MemoryBudget
 from pykvd.raft import InvariantError
-from pykvd.server.bootstrap import (
+from pykvd.server.forming.bootstrap import (
     BootstrapError,
     bootstrap_member,
     has_data,
@@ -52,7 +52,7 @@ if TYPE_CHECKING:
     from pykvd.config.urls import URL
     from pykvd.net.tls.configured import MemberTls
     from pykvd.net.transport import Http, StreamHandler, UnaryHandler
-    from pykvd.server.split_brain_guard import SplitBrainGuard
+    from pykvd.server.forming.split_brain_guard import SplitBrainGuard
     from pykvd.server.workers.processes import Workers
     from pykvd.store.auth.tokens import Tokens
     from pykvd.store.datadir.directory import Directory

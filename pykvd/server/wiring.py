@@ -9,8 +9,8 @@ from pykvd.cluster.maintenance.autopilot import Autopilot
 from pykvd.cluster.maintenance.checksums import MemberChecksums
 from pykvd.cluster.maintenance.consistency import INTERVAL, ConsistencyMonitor
 from pykvd.cluster.space.owner import Space
-from pykvd.server.initial_data import initial_data_of
-from pykvd.server.split_brain_guard import Controls, SplitBrainGuard
+from pykvd.server.forming.initial_data import initial_data_of
+from pykvd.server.forming.split_brain_guard import Controls, SplitBrainGuard
 
 if TYPE_CHECKING:
     from pykvd.cluster.node.node import Node

@@ -41,7 +41,7 @@ MODULES = {
         "pykvd.api.http.servers",
         "pykvd.api.metrics.server",
         "pykvd.cluster.peer",
-        "pykvd.server.advice",
+        "pykvd.server.forming.advice",
         "pykvd.server.member",
         "pykvd.server.process",
         "pykvd.net.tls.configured",

@@ -9,6 +9,12 @@ RENAMED: dict[str, str] = {
     "pykvd.client.services.replaying": "pykvd.client.history.replaying",
     "pykvd.client.services.undo_choice": "pykvd.client.history.undo_choice",
     "pykvd.client.services.undoing": "pykvd.client.history.undoing",
+    "pykvd.server.addresses": "pykvd.server.forming.addresses",
+    "pykvd.server.advice": "pykvd.server.forming.advice",
+    "pykvd.server.bootstrap": "pykvd.server.forming.bootstrap",
+    "pykvd.server.peer_urls": "pykvd.server.forming.peer_urls",
+    "pykvd.server.rejoining": "pykvd.server.forming.rejoining",
+    "pykvd.server.split_brain_guard": "pykvd.server.forming.split_brain_guard",
 }
 
 #: Tests that must fail, each with its reason: `FILE::TEST`, `FILE::TEST[CASE]`, or a `FILE` that

@@ -6,7 +6,7 @@ from functools import partial
 import pytest
 
 from pykvd.cluster.autopilot import startup_policy
-from pykvd.server.split_brain_guard import SplitBrainGuard
+from pykvd.server.forming.split_brain_guard import SplitBrainGuard
 from tests.simulation.simulator.run import SeedFailed
 from tests.simulation.simulator.site import Layout, site_of
 from tests.simulation.simulator.site_machine import SiteInspector

@@ -31,7 +31,7 @@ LAYERS = {
         "common",
         "pb",
     ),
-    "server": ("*", "workers"),
+    "server": ("*", "forming workers"),
     "api": ("http", "metrics v2 gateway", "v3", "console"),
     "cluster": ("archiver space", "maintenance", "discovery", "node", "peer", "autopilot"),
     "store": ("etcdfiles", "apply", "datadir watch archive auth", "*", "mvcc wal"),

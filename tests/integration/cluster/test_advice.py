@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from pykvd.pb import rpc_pb2
-from pykvd.server.advice import SALVAGE
+from pykvd.server.forming.advice import SALVAGE
 from tests.harness import PYKVD, Client, Server, wait_until
 from tests.harness.damage import change_in_place, store_file
 from tests.harness.methods import PUT, RANGE

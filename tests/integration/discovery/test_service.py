@@ -17,7 +17,7 @@ from pykvd.cluster.discovery.errors import DiscoveryError
 from pykvd.cluster.discovery.service import join
 from pykvd.config.urls import URL, format_urls
 from pykvd.pb import rpc_pb2
-from pykvd.server.bootstrap import BootstrapError
+from pykvd.server.forming.bootstrap import BootstrapError
 from tests.harness import ETCD, PYKVD, Client, Kind, running, wait_until
 from tests.harness.certificates import CertificateAuthority
 from tests.harness.methods import COMPACT, PUT, RANGE

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 import pykvd
-from pykvd.server.rejoining import set_aside
+from pykvd.server.forming.rejoining import set_aside
 from pykvd.store.datadir.directory import Directory
 from tests.harness import wait_until
 from tests.integration.daemon.disks import has_backup, needs_root

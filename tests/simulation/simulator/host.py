@@ -14,7 +14,7 @@ from pykvd import Config
 from pykvd.cluster.peer import wire
 from pykvd.common.etcd.errors import Code, RpcError
 from pykvd.config.urls import URL
-from pykvd.server.bootstrap import bootstrap_member
+from pykvd.server.forming.bootstrap import bootstrap_member
 from tests.simulation.simulator.loop import ProcessLoop
 
 if TYPE_CHECKING:

@@ -26,7 +26,7 @@ from pykvd.cluster.autopilot.startup_policy import LISTEN
 from pykvd.cluster.discovery import survey
 from pykvd.common.etcd.errors import RpcError
 from pykvd.pb import rpc_pb2 as rpc
-from pykvd.server.split_brain_guard import CALM_INTERVAL
+from pykvd.server.forming.split_brain_guard import CALM_INTERVAL
 from pykvd.store.apply.commands import Command
 from pykvd.store.datadir.known_cluster import KnownCluster
 from tests.harness.excuses import skips
@@ -217,9 +217,9 @@ class Site:
                 size
             ).hex(),
             "pykvd.cluster.maintenance.autopilot.member_id": lambda *_: self.rng.getrandbits(63),
-            "pykvd.server.addresses.look_up": lambda _: {},
+            "pykvd.server.forming.addresses.look_up": lambda _: {},
             "pykvd.cluster.discovery.survey.in_thread": at_once,
-            "pykvd.server.peer_urls.in_thread": at_once,
+            "pykvd.server.forming.peer_urls.in_thread": at_once,
             "asyncio.to_thread": at_once,
         }
 

@@ -9,6 +9,7 @@ import pytest
 import pykvd
 import pykvd.pb
 from pykvd.client import LeaseNotFound, put
+from pykvd.server.forming.bootstrap import BootstrapError
 
 MODULES = [
     each.name for each in pkgutil.iter_modules(pykvd.pb.__path__) if each.name.endswith("_pb2")
@@ -41,3 +42,9 @@ def test_an_error_of_undo_that_release_0_12_pickled_can_be_loaded():
     error = pickle.loads(b"cpykvd.client.services.undoing\nWouldNotExpireError\n(Vfor ever\ntR.")
     assert isinstance(error, LeaseNotFound)
     assert error.message == "for ever"
+
+
+@pytest.mark.parametrize("name", [b"BootstrapError", b"FullClusterError"])
+def test_an_error_of_a_start_that_release_0_12_pickled_can_be_loaded(name):
+    error = pickle.loads(b"cpykvd.server.bootstrap\n%s\n(Vrefused\ntR." % name)
+    assert isinstance(error, BootstrapError)

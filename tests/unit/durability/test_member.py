@@ -10,8 +10,8 @@ import pytest
 import pykvd
 from pykvd.common import pacing
 from pykvd.config import Config
-from pykvd.server.bootstrap import directory_of
-from pykvd.server.rejoining import set_aside
+from pykvd.server.forming.bootstrap import directory_of
+from pykvd.server.forming.rejoining import set_aside
 from pykvd.store.datadir.directory import Directory
 from pykvd.store.datadir.storage import fill
 from pykvd.store.wal import filesystem

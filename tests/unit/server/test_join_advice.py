@@ -2,7 +2,7 @@
 
 from pykvd import Config
 from pykvd.common.corruption import DamagedError
-from pykvd.server.advice import advise
+from pykvd.server.forming.advice import advise
 
 
 def test_a_damaged_member_using_the_join_flag_is_advised_to_move_its_data_away_and_restart(

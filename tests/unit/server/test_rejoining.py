@@ -10,8 +10,8 @@ import pytest
 
 from pykvd.common.files.pinned_paths import LostError, Pins
 from pykvd.config import Config
-from pykvd.server.bootstrap import directory_of
-from pykvd.server.rejoining import set_aside, stay_out, was_set_aside
+from pykvd.server.forming.bootstrap import directory_of
+from pykvd.server.forming.rejoining import set_aside, stay_out, was_set_aside
 from pykvd.store.datadir.directory import State, record_leaving
 from pykvd.store.datadir.storage import fill
 from tests.harness.files import contents, swap_for_copy

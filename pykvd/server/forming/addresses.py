@@ -16,7 +16,7 @@ from pykvd.common.logs import get_logger
 from pykvd.common.logs.repeats import Repeats
 from pykvd.config.member import DEFAULT_PEER_URLS
 from pykvd.config.urls import URL
-from pykvd.server.peer_urls import look_up, same_listeners
+from pykvd.server.forming.peer_urls import look_up, same_listeners
 from pykvd.store.membership import Action, Member
 
 if TYPE_CHECKING:

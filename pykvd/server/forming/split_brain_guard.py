@@ -23,8 +23,8 @@ from pykvd.common.hints import hint_field
 from pykvd.common.logs import get_logger
 from pykvd.common.logs.repeats import Repeats
 from pykvd.common.timer_coalescing import on_beat, sleep_on_beat
-from pykvd.server.addresses import advertised
-from pykvd.server.bootstrap import ASKING_TIMEOUT, refusal_of
+from pykvd.server.forming.addresses import advertised
+from pykvd.server.forming.bootstrap import ASKING_TIMEOUT, refusal_of
 from pykvd.store.datadir.directory import RESTORED_ALONE
 from pykvd.store.datadir.known_cluster import KnownCluster, KnownCopies, OldCopy
 from pykvd.store.datadir.storage import BOOTSTRAP_ENTRY
@@ -210,7 +210,7 @@ class SplitBrainGuard:
     def _tell_wait(self, wait: startup_policy.Wait) -> None:
         """Log why this member does not vote yet."""
         if wait.with_other_data:
-            from pykvd.server.advice import beside_other_data  # noqa: PLC0415
+            from pykvd.server.forming.advice import beside_other_data  # noqa: PLC0415
 
             way_out = beside_other_data(self._config, self._own_state(), wait.with_other_data)
             _log.error(wait.reason, way_out=way_out)
@@ -381,7 +381,7 @@ class SplitBrainGuard:
     def _advise(self, other: MemberState | None) -> None:
         """Log how to join another cluster that was found at this member's peer addresses."""
         if other and self._repeats.wants(cluster := f"{other.cluster_id:x}"):
-            from pykvd.server.advice import beside_cluster  # noqa: PLC0415
+            from pykvd.server.forming.advice import beside_cluster  # noqa: PLC0415
 
             fields = beside_cluster(self._config, other, has_keys=self._has_keys())
             _log.warn(ANOTHER_CLUSTER, remote_cluster_id=cluster, **fields)
@@ -496,7 +496,7 @@ class SplitBrainGuard:
     def _tell_doubt(self, wait: startup_policy.Wait) -> None:
         has_listened = self._now() - self._begun >= startup_policy.LISTEN
         if wait.successor and has_listened and self._repeats.wants(wait.successor.identity):
-            from pykvd.server.advice import beside_successor  # noqa: PLC0415
+            from pykvd.server.forming.advice import beside_successor  # noqa: PLC0415
 
             text = "another cluster may have replaced this member's; starting no election"
             _log.warn(text, reason=beside_successor(self._config, wait.successor))
@@ -518,7 +518,7 @@ class SplitBrainGuard:
         if stop.cause is not startup_policy.StopCause.REMOVED:
             return refusal_of(stop, self._memory)
         if relations.descends_from(stop.witness, self._own_state()):
-            from pykvd.server.advice import beside_successor  # noqa: PLC0415
+            from pykvd.server.forming.advice import beside_successor  # noqa: PLC0415
 
             self._event_log.replaced = beside_successor(self._config, stop.witness)
             self._event_log.successor = stop.witness.identity

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING
 from pykvd.cluster.autopilot.startup_policy import StopCause
 from pykvd.common.corruption import FORCE_ADVICE, FORCE_ONCE, StaleError
 from pykvd.common.formats import BUMP_REVISION, NewerFormatError
-from pykvd.server.bootstrap import ForgottenError, directory_of
+from pykvd.server.forming.bootstrap import ForgottenError, directory_of
 from pykvd.store.archive import ArchiveError
 from pykvd.store.archive.objects import Archive
 from pykvd.store.datadir.known_cluster import KnownCluster, OldCopy

@@ -1,0 +1,387 @@
+"""What a member starts from: a cluster that it bootstraps or joins, or its own data."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from pathlib import Path
+from typing import TYPE_CHECKING, NamedTuple
+
+from pykvd.cluster.autopilot import startup_policy
+from pykvd.cluster.autopilot.bootstrap import BootstrapMember
+from pykvd.cluster.autopilot.reports import MemberState, PeerReports
+from pykvd.common.corruption import DamagedError
+from pykvd.common.logs import get_logger
+from pykvd.config.urls import URL
+from pykvd.config.values import quote
+from pykvd.server.forming.etcd_directory import conversion_advice
+from pykvd.server.forming.peer_urls import missing_from, resolve, same_listeners, spelled
+from pykvd.server.forming.rejoining import removal_files, was_set_aside
+from pykvd.store.datadir.directory import Directory, State, record_leaving
+from pykvd.store.datadir.known_cluster import KnownCluster
+from pykvd.store.datadir.storage import Bootstrap, Identity
+from pykvd.store.membership import Member, cluster_id, member_id
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Mapping, Sequence
+    from contextlib import AbstractAsyncContextManager
+
+    from pykvd.config import Config
+    from pykvd.net.tls import TlsClient
+    from pykvd.net.transport import StreamHandler, UnaryHandler
+
+    Answering = Callable[
+        [Mapping[str, UnaryHandler], Mapping[str, StreamHandler]], AbstractAsyncContextManager[None]
+    ]
+
+#: The timeout, in seconds, for a joining member to get the member list from its peers.
+JOIN_TIMEOUT = 10.0
+#: Seconds that a member without --join waits for its peers to respond.
+ASKING_TIMEOUT = 1.0
+
+#: The file in which a member keeps its votes on who founds a new cluster; removed once the member
+#: has data.
+PROMISES = "founders.json"
+
+#: Logged if a discovery option is set although there is data.
+IGNORED = "discovery token is ignored since cluster already initialized; valid logs are found"
+
+_log = get_logger("bootstrap")
+
+
+class BootstrapError(Exception):
+    """The configuration does not describe a cluster that this member can bootstrap or join."""
+
+
+class FullClusterError(BootstrapError):
+    """The cluster of a discovery token is full; the error has its members' peer URLs."""
+
+    def __init__(self, peer_urls: Sequence[str]) -> None:
+        super().__init__("failed to join discovery cluster (discovery: cluster is full)")
+        self.peer_urls = peer_urls
+
+
+class ForgottenError(BootstrapError, DamagedError):
+    """The cluster has seen this member run, but now its directory is empty or an old copy.
+
+    Its votes and acknowledgements are lost, so it must not take part under its old id.
+    """
+
+    def __init__(self, stop: startup_policy.Stop) -> None:
+        text = f"member {stop.member.id:x} {stop.cause.value}"
+        super().__init__(f"{text} (according to {stop.witness.describe()})")
+        self.cause = stop.cause
+        self.member = stop.member
+        self.witness = stop.witness
+
+
+class MismatchError(BootstrapError):
+    """--initial-cluster differs from the `members` of the cluster to join."""
+
+    def __init__(self, text: str, members: Sequence[Member]) -> None:
+        super().__init__(text)
+        self.members = members
+
+
+def refusal_of(stop: startup_policy.Stop, memory: KnownCluster) -> BootstrapError:
+    """Build the error for a member that may not start, and try to record the reason on disk."""
+    if stop.cause is startup_policy.StopCause.REMEMBERED:
+        return BootstrapError(memory.refusal())
+    names = ", ".join(each.name for each in stop.witness.members if each.started)
+    with suppress(OSError):
+        memory.note(f"the cluster has gone on with {names or 'other members'}")
+        if stop.cause is startup_policy.StopCause.CLONE:
+            # This server runs on a copy of another member's data. Mark its directory as having left
+            # the cluster; otherwise it would rejoin once the original member is removed.
+            record_leaving(memory.path.parent)
+    return ForgottenError(stop)
+
+
+def directory_of(config: Config) -> Directory:
+    """Return the paths of the member's files, from --data-dir and --wal-dir."""
+    return Directory.of(Path(config.data_dir), Path(config.wal_dir) if config.wal_dir else None)
+
+
+def has_data(config: Config) -> bool:
+    """Return whether the data directory has a member's log or store, intact or corrupt."""
+    return directory_of(config).examine().state is not State.EMPTY
+
+
+async def bootstrap_member(
+    config: Config,
+    tls: TlsClient | None = None,
+    answering: Answering | None = None,
+    on_wait: Callable[[str], None] = lambda _: None,
+    member: Path | None = None,
+) -> Bootstrap | None:
+    """Decide which cluster a member without data founds or joins; returns None if it has data.
+
+    `answering` is a context that serves calls on the peer port, which --join needs; `on_wait` is
+    called with what the join is waiting for; `member` is the held path of that directory. Raises
+    BootstrapError, or RpcError if the cluster to join does not respond.
+    """
+    member = member or directory_of(config).member
+    if advice := conversion_advice(config):
+        raise BootstrapError(advice)
+    if has_data(config):
+        (member / PROMISES).unlink(missing_ok=True)
+        if config.discovery_endpoints or config.discovery:
+            _log.warn(IGNORED, wal_dir=directory_of(config).wal)
+        return None
+    if config.force_new_cluster and config.join:
+        raise BootstrapError(
+            f"--force-new-cluster needs the data of a member, and {config.data_dir} has none: use "
+            "it on a member that has data, and start this one without it"
+        )
+    if config.join:
+        assert answering
+        return await _join_or_bootstrap(config, tls, answering, on_wait, member)
+    initial = await _initial(config)
+    named = initial.named
+    own = named.get(config.name, ())
+    addresses: Mapping[str, frozenset[str]] = {}
+    if own and not same_listeners(own, initial.advertised, addresses):
+        addresses = await resolve([*own, *initial.advertised])
+    check_named(config.name, named, initial.advertised, addresses)
+    if config.initial_cluster_state == "existing":
+        return await _join(config, named, tls)
+    bootstrap = new_cluster(config.name, named, initial.token)
+    memory = KnownCluster(member)
+    decision = await ask_others(bootstrap, tls, memory.refusal())
+    if isinstance(decision, startup_policy.Stop):
+        raise refusal_of(decision, memory)
+    return bootstrap
+
+
+async def _join_or_bootstrap(
+    config: Config,
+    tls: TlsClient | None,
+    answering: Answering,
+    on_wait: Callable[[str], None],
+    member: Path,
+) -> Bootstrap:
+    """Join the cluster that --join leads to, or bootstrap one with others."""
+    from pykvd.cluster.discovery.acceptor import BootstrapAcceptor  # noqa: PLC0415
+    from pykvd.cluster.discovery.join_loop import JoinLoop  # noqa: PLC0415
+    from pykvd.cluster.peer import wire  # noqa: PLC0415
+
+    own = BootstrapMember(config.name, _texts(config.initial_advertise_peer_urls))
+    acceptor = BootstrapAcceptor(own, config.initial_cluster_token, member / PROMISES, config.join)
+    if was_set_aside(config):
+        acceptor.known_cluster.note("it was a member, and has set its data aside")
+    for removal_file in removal_files(member.parent):
+        acceptor.removed_from = removal_file.read_text(errors="replace")
+    unary: dict[str, UnaryHandler] = {
+        wire.MEET: acceptor.serve,
+        wire.MEMBERS: acceptor.refuse_members,
+    }
+    async with answering(unary, {wire.STREAM: acceptor.refuse_stream}):
+        outcome = await JoinLoop(config, acceptor, tls, on_wait).run()
+    if isinstance(outcome, startup_policy.Bootstrapped):
+        named = {
+            each.name: [URL.parse(url) for url in each.urls] for each in outcome.initial_members
+        }
+        bootstrap = new_cluster(config.name, named, config.initial_cluster_token)
+        # Since voting to found a cluster, this member may have recorded that its peers already run
+        # one, which would forbid founding another. Drop that record: it is about the very cluster
+        # that they are founding together.
+        acceptor.known_cluster.forget()
+        identity = bootstrap.identity._replace(cluster_id=outcome.cluster_id)
+        return bootstrap._replace(identity=identity)
+    members = [Member.decode(data) for data in outcome.members]
+    return Bootstrap(Identity(outcome.member_id, outcome.cluster_id), members, joining=True)
+
+
+async def ask_others(
+    bootstrap: Bootstrap, tls: TlsClient | None, remembered: str = ""
+) -> startup_policy.Decision:
+    """Ask all other members whether this member has run before, and decide how to start.
+
+    All are asked, once, because a single member may lag behind.
+    """
+    number, identity = bootstrap.identity
+    own = MemberState(identity, tuple(bootstrap.members), member_id=number)
+    reports = PeerReports({})
+    if urls := [url for each in own.members if each.id != number for url in each.peer_urls]:
+        # Imported late, so that a member without peers starts sooner.
+        from pykvd.cluster.discovery.survey import Survey  # noqa: PLC0415
+
+        reports = PeerReports(await Survey(None, tls, timeout=ASKING_TIMEOUT).ask_all(None, urls))
+    return startup_policy.decide(
+        startup_policy.Data(own, is_blank=True, remembered=remembered), reports
+    )
+
+
+class _Initial(NamedTuple):
+    """The initial members of a cluster, from the flags or from discovery.
+
+    `advertised` are the URLs under which this member must be listed.
+    """
+
+    named: Mapping[str, Sequence[URL]]
+    advertised: Sequence[URL]
+    token: str
+
+
+async def _initial(config: Config) -> _Initial:
+    """Return the initial members, from the flags or from discovery. Raises BootstrapError."""
+    own = config.initial_advertise_peer_urls
+    token = config.initial_cluster_token
+    if not config.discovers:
+        return _Initial(config.initial_members or {config.name: own}, own, token)
+    # Imported late, because few members use discovery.
+    from pykvd.cluster.discovery.errors import DiscoveryError, FullError  # noqa: PLC0415
+
+    try:
+        if config.discovery_srv:
+            from pykvd.cluster.discovery.domain import find_members  # noqa: PLC0415
+
+            found = await find_members(config)
+            listed = [found.advertised.get(url, url) for url in own]
+            return _Initial(found.by_name, listed, token)
+        asked = config.discovery or config.discovery_endpoints
+        if asked and config.initial_cluster_state == "existing":
+            raise BootstrapError(
+                "discovery URL should not be set when joining existing initial cluster"
+            )
+        if config.discovery:
+            from pykvd.cluster.discovery import tokens  # noqa: PLC0415
+
+            return _Initial(await tokens.join(config), own, config.discovery)
+        if config.discovery_endpoints:
+            from pykvd.cluster.discovery.service import join  # noqa: PLC0415
+
+            return _Initial(await join(config), own, config.discovery_token)
+    except FullError as error:
+        raise FullClusterError(error.peer_urls) from None
+    except DiscoveryError as error:
+        raise BootstrapError(str(error)) from None
+    # No members can be discovered: --discovery-srv-name is given without a domain to look it up in.
+    return _Initial({}, own, token)
+
+
+def new_cluster(name: str, named: Mapping[str, Sequence[URL]], token: str) -> Bootstrap:
+    """Make the bootstrap state of member `name`; the cluster is the same on all members."""
+    members = [Member(member_id(_texts(urls), token), "", _texts(urls)) for urls in named.values()]
+    own = member_id(_texts(named[name]), token)
+    identity = Identity(own, cluster_id(member.id for member in members))
+    names = {str(url): each for each, urls in named.items() for url in urls}
+    return Bootstrap(identity, members, joining=False, names=names)
+
+
+def _texts(urls: Sequence[URL]) -> tuple[str, ...]:
+    return tuple(sorted(str(url) for url in urls))
+
+
+def check_named(
+    name: str,
+    named: Mapping[str, Sequence[URL]],
+    advertised: Sequence[URL],
+    addresses: Mapping[str, frozenset[str]],
+) -> None:
+    """Check that the list has the member `name` with its URLs, and no URL twice.
+
+    `addresses` are those of host names. Raises BootstrapError with etcd's words.
+    """
+    if name not in named:
+        raise BootstrapError(
+            f"couldn't find local name {quote(name)} in the initial cluster configuration"
+        )
+    urls = [url for each in named.values() for url in each]
+    if len(set(map(spelled, urls))) < len(urls):
+        pairs = sorted(f"{each}={url}" for each, own in named.items() for url in own)
+        raise BootstrapError(f"initial cluster {','.join(pairs)} has duplicate url")
+    _check_advertised(name, advertised, named[name], addresses)
+
+
+def _check_advertised(
+    name: str,
+    advertised: Sequence[URL],
+    listed: Sequence[URL],
+    addresses: Mapping[str, frozenset[str]],
+) -> None:
+    texts = _texts(advertised)
+    missing = [f"{name}={url}" for url in sorted(missing_from(listed, advertised, addresses))]
+    if missing:
+        raise BootstrapError(
+            f"--initial-cluster has {','.join(missing)} but missing from "
+            f"--initial-advertise-peer-urls={','.join(texts)} "
+            f"({_difference(texts, _texts(listed))})"
+        )
+    unlisted = sorted(map(str, missing_from(advertised, listed, addresses)))
+    if unlisted:
+        cluster = ",".join(f"{name}={url}" for url in texts)
+        raise BootstrapError(
+            f"--initial-advertise-peer-urls has {','.join(unlisted)} but missing from "
+            f"--initial-cluster={cluster}"
+        )
+
+
+def _difference(left: Sequence[str], right: Sequence[str]) -> str:
+    """Describe how two sorted lists of URLs differ, in etcd's words."""
+    if len(left) != len(right):
+        return f"len([{' '.join(map(quote, left))}]) != len([{' '.join(map(quote, right))}])"
+    first, second = next(pair for pair in zip(left, right, strict=True) if pair[0] != pair[1])
+    return f"resolved urls: {quote(first)} != {quote(second)}"
+
+
+async def _join(
+    config: Config, named: Mapping[str, Sequence[URL]], tls: TlsClient | None
+) -> Bootstrap:
+    """Ask the other members for the member list, and find this member in it."""
+    others = [str(url) for name, urls in named.items() if name != config.name for url in urls]
+    if not others:
+        raise BootstrapError("--initial-cluster lists no other member to join")
+    from pykvd.cluster.peer import fetch_members  # noqa: PLC0415
+
+    identity, encoded = await fetch_members(others, JOIN_TIMEOUT, tls=tls)
+    existing = [Member.decode(data) for data in encoded]
+    try:
+        members = match_members(named, existing, {})
+    except BootstrapError:
+        urls = [url for each in named.values() for url in each]
+        urls += [url for member in existing for url in map(URL.parse, member.peer_urls)]
+        members = match_members(named, existing, await resolve(urls))
+    bootstrap = Bootstrap(
+        Identity(members[config.name].id, identity), list(members.values()), joining=True
+    )
+    decision = await ask_others(bootstrap, tls)
+    # Refuse to join without data only if a peer has seen this member run before. A peer that does
+    # not list this member at all is no reason: it may not have applied the member's addition yet.
+    if (
+        isinstance(decision, startup_policy.Stop)
+        and decision.cause is startup_policy.StopCause.FORGOTTEN
+    ):
+        raise ForgottenError(decision)
+    return bootstrap
+
+
+def match_members(
+    named: Mapping[str, Sequence[URL]],
+    existing: Sequence[Member],
+    addresses: Mapping[str, frozenset[str]],
+) -> dict[str, Member]:
+    """Match the cluster's members to the names in --initial-cluster, by their peer URLs.
+
+    Raises BootstrapError with etcd's text if they are not the same members.
+    """
+    if len(named) != len(existing):
+        raise MismatchError(
+            "error validating peerURLs: member count is unequal "
+            f"({len(named)} named in --initial-cluster, {len(existing)} in the cluster)",
+            existing,
+        )
+    left = {member: [URL.parse(url) for url in member.peer_urls] for member in existing}
+    matched = {}
+    for name, urls in named.items():
+        member = next(
+            (each for each, at in left.items() if same_listeners(at, urls, addresses)), None
+        )
+        if member is None:
+            raise MismatchError(
+                "error validating peerURLs: PeerURLs: no match found for existing member "
+                f"({name}={','.join(_texts(urls))})",
+                existing,
+            )
+        del left[member]
+        matched[name] = member._replace(peer_urls=_texts(urls))
+    return matched
