@@ -3,7 +3,7 @@
 import re
 from typing import NamedTuple, Self
 
-from pykvd.common.gotext.durations import SECOND, parse_span
+from pykvd.common.gotext.durations import SECOND, in_days, parse_span
 from pykvd.config.fields import Bool, FilePath, Retention, Seconds
 from pykvd.config.options import BOOL, DURATION, PATH, RETENTION, TEXT, Options, option
 from pykvd.config.values import quote
@@ -81,7 +81,10 @@ def parse_age(text: str) -> float:
     try:
         return parse_span(text) / SECOND
     except ValueError:
-        raise ValueError(f"bad duration {quote(text)}, expecting 7d, 36h or 90m") from None
+        expected = "expecting 7d, 36h or 90m"
+        if days := in_days(text):
+            expected = f"there is no unit for months or years: write {days}"
+        raise ValueError(f"bad duration {quote(text)}, {expected}") from None
 
 
 def check_place(text: str) -> None:

@@ -113,14 +113,19 @@ class HealthChecks:
             return None
         if not state.archives:
             return {"archives": False, **({"error": state.error} if state.error else {})}
+        notices = {
+            "behind": state.behind,
+            "kept": state.kept,
+            "pruning_held": state.pruning_held,
+            "short_window": state.short_window,
+        }
         return {
             "archives": True,
             "snapshot_age_seconds": round(state.snapshot_age, 3),
             "restorable_age_seconds": round(state.restorable_age, 3),
             "lag_seconds": round(state.lag, 3),
             "error": state.error,
-            **({"behind": state.behind._asdict()} if state.behind else {}),
-            **({"kept": state.kept._asdict()} if state.kept else {}),
+            **{key: notice._asdict() for key, notice in notices.items() if notice},
         }
 
     async def read_locally(self) -> None:

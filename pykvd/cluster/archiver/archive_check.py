@@ -9,9 +9,10 @@ It also tries the keys on one older snapshot, because a new snapshot hides that 
 from collections.abc import Sequence
 from typing import NamedTuple
 
+from pykvd.cluster.archiver.snapshot_checks import SnapshotChecks
 from pykvd.store.archive.catalog import Catalog
-from pykvd.store.archive.names import Name
-from pykvd.store.archive.objects import Archive, BadObjectError
+from pykvd.store.archive.names import Name, ObjectKind
+from pykvd.store.archive.objects import Archive
 from pykvd.store.archive.timeline import Archived, RestorableTimeline
 
 #: The budget for reading backups back: bytes per second between two checks, and the most bytes in
@@ -46,6 +47,7 @@ class Inspector:
     def __init__(self, archive: Archive, interval_s: float) -> None:
         self._archive = archive
         self._budget = min(BYTES_MAX, interval_s * BYTES_PER_SECOND)
+        self.snapshots = SnapshotChecks(archive, self._budget)
         self._sizes: dict[Name, int] = {}
         #: For each object, the number of the check that last read it.
         self._read_at: dict[Name, int] = {}
@@ -132,12 +134,12 @@ class Inspector:
                 left -= max(REQUEST_BYTES, sizes[name] if whole else 0)
 
     def _read(self, name: Name, *, whole: bool) -> None:
-        try:
-            for _ in self._archive.read(name):
-                if not whole:
-                    break
-        except BadObjectError as error:
-            self._bad[name] = str(error)
+        if name.kind is ObjectKind.SNAPSHOT:
+            finding = self.snapshots.check(Archived(name, self._sizes[name]))
+        else:
+            finding = self._archive.check(name, whole=whole)
+        if finding.problem:
+            self._bad[name] = finding.problem
         self._read_at[name] = self._checks
 
 

@@ -39,6 +39,10 @@ class ArchiveState:
     """The warning that the store has started empty or behind its archive."""
     kept: "Notice | None" = None
     """The warning that related timelines are not pruned."""
+    pruning_held: "Notice | None" = None
+    """The warning that expired backups stay, because no later snapshot has passed a check."""
+    short_window: "Notice | None" = None
+    """The warning that --backup-keep is shorter than --backup-every."""
     bytes: int = 0
     objects: int = 0
     failures: int = 0
@@ -79,7 +83,7 @@ class ArchiveState:
         if self.archives:
             self.archives = False
             self.last_snapshot = self.archived_until = self.restorable_until = None
-            self.behind = self.kept = None
+            self.behind = self.kept = self.pruning_held = None
             self._forget()
 
     def _forget(self) -> None:

@@ -3,26 +3,29 @@
 A leader that continues a timeline may be a clone. So it prunes only once the original has had time
 to notice what it wrote. If it stops before that, a link passes the wait on to the next leader.
 The same holds for a leader that absorbs a timeline, because it may be a rehearsal.
+
+Old backups go only if `snapshot_checks` has no objection to the snapshot that takes their place.
 """
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
 from functools import partial
 from itertools import pairwise
 from math import inf
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
 from pykvd.cluster.archiver.parts import Parts
 from pykvd.cluster.archiver.schedule import CHECK_MAX_S
+from pykvd.cluster.archiver.snapshot_checks import SnapshotChecks
 from pykvd.common.logs import get_logger
 from pykvd.config.backup import Keep
-from pykvd.store.archive import StoreError
+from pykvd.store.archive import FullError, StoreError, notices
 from pykvd.store.archive.catalog import Catalog
 from pykvd.store.archive.links import Link, LinkKind
 from pykvd.store.archive.names import Name, Timeline
 from pykvd.store.archive.retention import to_remove_by_store
 from pykvd.store.archive.spent_links import remove_spent_links
-from pykvd.store.archive.timeline import RestorableTimeline
+from pykvd.store.archive.timeline import Archived, RestorableTimeline
 
 if TYPE_CHECKING:
     from pykvd.config import Config
@@ -31,6 +34,9 @@ if TYPE_CHECKING:
 #: its archive. Deleting old backups waits that long, so that such a store can show that it still
 #: runs.
 RESPONSE_CHECKS = 2
+#: While uploads fail, old backups go on expiring for this many intervals between snapshots. That
+#: makes room in a bucket at its quota, and leaves the rest if the cause is another one.
+REFUSED_INTERVALS = 2
 _NS = 10**9
 
 _log = get_logger("backup")
@@ -51,15 +57,29 @@ def _longest_silence_s(timeline: RestorableTimeline) -> float:
     return RESPONSE_CHECKS * min(every_s, CHECK_MAX_S)
 
 
+class _Outcome(NamedTuple):
+    """The numbers of objects that a pruning tried to remove, and has removed."""
+
+    tried: int = 0
+    removed: int = 0
+    objection: str = ""
+    """Why further objects stay although they have expired; empty if none does."""
+
+
 class Pruner:
     """Decides when the leader may remove old backups, and removes them.
 
     `check_s` is the time between two checks of the archive.
     """
 
-    def __init__(self, parts: Parts, config: "Config", check_s: float) -> None:
+    def __init__(
+        self, parts: Parts, config: "Config", check_s: float, checks: SnapshotChecks
+    ) -> None:
         _, self._archive, _, self._state, self._run, _ = parts
         self._config = config
+        self._checks = checks
+        #: Whether the last upload failed because the archive's directory is full.
+        self._is_full = False
         self._response_s = RESPONSE_CHECKS * check_s
         self.start_over(is_new_timeline=False)
 
@@ -82,8 +102,10 @@ class Pruner:
         self._removed: set[Link] = set()
         self._locked: set[Link] = set()
 
-    def want(self, *, has_written: bool) -> None:
-        """Schedule the deletion of old backups, after a snapshot or after a failed upload."""
+    def want(self, failure: Exception | None = None) -> None:
+        """Schedule the deletion of old backups, after a snapshot or an upload's `failure`."""
+        has_written = failure is None
+        self._is_full = isinstance(failure, FullError)
         if self._allowed_from == inf or (has_written and not self._is_announced):
             self._allowed_from = self._state.clock() + self._wait_s
         if has_written:
@@ -151,33 +173,46 @@ class Pruner:
         """
         self._due = inf
         self._waiting_since_ns = None
+        if not self._is_full:
+            base_age_s = min(base_age_s, REFUSED_INTERVALS * self._config.backup_every)
         work = partial(self._remove, base, int(base_age_s * _NS), self._state.time_ns())
         try:
             catalog, catalog_age_s = await listing()
             if catalog is None:
                 return 0
-            counts: tuple[int, int] = await self._run(partial(work, catalog, catalog_age_s))
-            expired, removed = counts
+            outcome: _Outcome = await self._run(partial(work, catalog, catalog_age_s))
         # Pruning is tried again after the next snapshot.
         except Exception as error:  # noqa: BLE001
             if not any(each.failing for each in self._state.troubles):
                 _log.warn("failed to remove old backups", error=str(error))
             return 0
-        if removed:
+        if outcome.removed:
             # Try again to remove the records of postponed pruning that the object store had locked:
             # their locks may have expired too.
             self._locked.clear()
-        if expired:
-            _log.info("removed old backups", objects=removed, locked=expired - removed)
-        return removed
+        if outcome.tried:
+            locked = outcome.tried - outcome.removed
+            _log.info("removed old backups", objects=outcome.removed, locked=locked)
+        self._report(outcome.objection)
+        return outcome.removed
+
+    def _report(self, objection: str) -> None:
+        """Tell the log and the doctor why pruning is held back, or that it no longer is."""
+        notice = notices.of_held_pruning(objection) if objection else None
+        if notice and not self._state.pruning_held:
+            _log.warn(notice.text, advice=notice.advice)
+        elif self._state.pruning_held and not notice:
+            _log.info("pruning is no longer held back")
+        self._state.pruning_held = notice
 
     def _remove(
         self, base: Name, age_ns: int, now_ns: int, catalog: Catalog, catalog_age_s: float
-    ) -> tuple[int, int]:
+    ) -> _Outcome:
         timeline = catalog.timeline(base.timeline)
         if timeline is None or not timeline.snapshots:
-            return 0, 0
-        old = to_remove_by_store(
+            return _Outcome()
+        expired = partial(
+            to_remove_by_store,
             catalog.succession,
             timeline,
             Keep.parse(self._config.backup_keep),
@@ -186,6 +221,26 @@ class Pruner:
             every_ns=int(self._config.backup_every * _NS),
             waited_ns=age_ns if timeline.snapshots[-1].name == base else 0,
         )
+        self._checks.forget_removed(catalog, base)
+        old, objection = self._needless(expired, timeline.id)
         removed = self._archive.remove(old)
         remove_spent_links(self._archive, catalog, timeline)
-        return len(old), len(removed)
+        return _Outcome(len(old), len(removed), objection)
+
+    def _needless(
+        self, expired: Callable[..., list[Archived]], own: Timeline
+    ) -> tuple[list[Archived], str]:
+        """Return the `expired` objects that a sound snapshot replaces, and why others stay."""
+        objections: list[str] = []
+
+        def is_sound(snapshot: Archived, later: Iterable[Archived]) -> bool:
+            if objection := self._checks.objection(snapshot, later, own):
+                objections.append(objection)
+            return not objection
+
+        due = expired()
+        try:
+            needless = expired(is_sound=is_sound) if due else []
+        except StoreError as error:
+            return [], str(error)
+        return needless, objections[0] if len(needless) < len(due) else ""

@@ -35,6 +35,10 @@ _UNITS = {
 _MAX_CHARS = 1000
 _ITEM = r"([0-9]*)(?:\.([0-9]*))?([^0-9.]*)"
 _WHOLE_DAYS = r"(\d{1,18})([dw])"
+#: Matches a number of years, of months, or both, as other backup tools and people write them.
+_CALENDAR = re.compile(
+    r"(?:([0-9]{1,4}) ?(?i:y|yrs?|years?))?(?:([0-9]{1,4}) ?(?:M|(?i:mos?|mons?|months?)))?"
+)
 
 
 def parse_duration(text: str) -> int:
@@ -84,6 +88,16 @@ def as_count(text: str, unit: int) -> str:
     except ValueError:
         return text
     return text if rest else str(count)
+
+
+def in_days(text: str) -> str:
+    """Spell months or years in days, such as `180d` for `6mo`; empty for any other text."""
+    found = _CALENDAR.fullmatch(text)
+    if not (found and text):
+        return ""
+    more_years, months = divmod(int(found[2] or 0), 12)
+    years = int(found[1] or 0) + more_years
+    return f"{365 * years + 30 * months}d"
 
 
 def from_timedelta(duration: timedelta) -> int:

@@ -33,6 +33,13 @@ SNAPSHOT_GRACE_S = 600
 #: A backup age above this many seconds means that there is no backup: a member without one reports
 #: the time since 1970.
 NEVER_S = 30 * 365 * DAY_S
+#: The notices about the archive that a leader's /health may have.
+BACKUP_NOTICES = {
+    "behind": Severity.WARNING,
+    "kept": Severity.NOTE,
+    "pruning_held": Severity.WARNING,
+    "short_window": Severity.WARNING,
+}
 
 PREFIX_METRICS = (
     "pykvd_prefix_quota_enforced",
@@ -314,7 +321,7 @@ def backups(facts: Facts) -> Iterator[Finding]:
             "; without the key, `pykvctl backup verify` says what to delete",
         )
     for each in able:
-        yield from _timelines(each)
+        yield from _notices(each)
     if ages:
         yield _newest_backup(*min(ages, key=lambda pair: pair[0]))
     elif len(able) == len(facts.members):
@@ -322,9 +329,9 @@ def backups(facts: Facts) -> Iterator[Finding]:
         yield Finding(Severity.WARNING, text, "only a leader writes them; run doctor again")
 
 
-def _timelines(member: MemberFacts) -> Iterator[Finding]:
+def _notices(member: MemberFacts) -> Iterator[Finding]:
     state = member.health.get("backups")
-    for key, severity in (("behind", Severity.WARNING), ("kept", Severity.NOTE)):
+    for key, severity in BACKUP_NOTICES.items():
         if isinstance(state, dict) and isinstance(notice := state.get(key), dict):
             text = str(notice.get("text"))
             advice = str(notice.get("advice"))

@@ -50,6 +50,14 @@ class StoreError(ArchiveError):
     """An operation on the archive's directory or object store failed, perhaps temporarily."""
 
 
+class DeniedError(StoreError):
+    """The directory or object store does not permit an operation to this user."""
+
+
+class FullError(StoreError):
+    """The archive's directory has no space left, so deleting files makes room."""
+
+
 class WrongKeyError(ArchiveError):
     """None of the given encryption keys can decrypt an archived object."""
 

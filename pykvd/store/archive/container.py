@@ -40,6 +40,8 @@ KEY_BYTES = 32
 #: Stands for unencrypted objects in a list of keys; a key file spells it `none`.
 PLAIN = b""
 DIGEST_BYTES = 32
+#: What encryption adds to a block.
+_TAG_BYTES = 16
 BLOCK_BYTES = 1 << 20
 #: The fastest zlib level: it halves a store's size in a tenth of the best level's time.
 LEVEL = 1
@@ -169,6 +171,41 @@ def unpack(pieces: Iterable[bytes], name: str, keys: Sequence[bytes] = ()) -> It
     short, altered, renamed, written by a newer version or encrypted with another key.
     """
     reader = _Reader(pieces, name)
+    head, version, salt = _read_head(reader, name)
+    if salt and not any(keys):
+        raise WrongKeyError(f"{name} is encrypted: a key file is needed (--key-file)")
+    if keys and not salt and PLAIN not in keys:
+        raise WrongKeyError(
+            f"{name} is not encrypted, although a key is given: leave it out, or add the line "
+            "`none` to the key file"
+        )
+    ciphers = [_Cipher(key, salt, head) for key in keys if key and salt]
+    yield from _blocks(reader, ciphers, _digest(head, version), name)
+
+
+def check_encrypted(pieces: Iterable[bytes], name: str) -> None:
+    """Check what an encrypted object shows without its key: its head, and its blocks' lengths.
+
+    Raises ArchiveError if the object was cut short, renamed, or overwritten across blocks.
+    """
+    reader = _Reader(pieces, name)
+    _read_head(reader, name)
+    flags = 0
+    while not flags & _LAST:
+        content, flags = _read_block(reader, name)
+        if len(content) < _TAG_BYTES:
+            raise damaged(name)
+    if reader.has_more():
+        raise damaged(name)
+
+
+def damaged(name: str) -> ArchiveError:
+    """Build the error for an archived object that was cut short or altered."""
+    return ArchiveError(f"{name} is damaged: it was cut short or altered")
+
+
+def _read_head(reader: "_Reader", name: str) -> tuple[bytes, int, bytes]:
+    """Read all before the first block; return those bytes, the format's number and the salt."""
     magic = reader.take(len(MAGIC))
     if magic != MAGIC:
         raise ArchiveError(f"{name} is not an object of an archive")
@@ -182,21 +219,7 @@ def unpack(pieces: Iterable[bytes], name: str, keys: Sequence[bytes] = ()) -> It
         raise damaged(name)
     content = reader.take(_LENGTH.unpack(length)[0])
     head = b"%b%b\n%b%b" % (magic, number, length, content)
-    salt = _check_head(content, name)
-    if salt and not any(keys):
-        raise WrongKeyError(f"{name} is encrypted: a key file is needed (--key-file)")
-    if keys and not salt and PLAIN not in keys:
-        raise WrongKeyError(
-            f"{name} is not encrypted, although a key is given: leave it out, or add the line "
-            "`none` to the key file"
-        )
-    ciphers = [_Cipher(key, salt, head) for key in keys if key and salt]
-    yield from _blocks(reader, ciphers, _digest(head, int(number)), name)
-
-
-def damaged(name: str) -> ArchiveError:
-    """Build the error for an archived object that was cut short or altered."""
-    return ArchiveError(f"{name} is damaged: it was cut short or altered")
+    return head, int(number), _check_head(content, name)
 
 
 def _check_head(content: bytes, name: str) -> bytes:
@@ -217,12 +240,7 @@ def _blocks(
 ) -> Iterator[bytes]:
     number = 0
     while True:
-        (length_and_flags,) = _LENGTH.unpack(reader.take(_LENGTH.size))
-        length = length_and_flags & (_PLAIN - 1)
-        flags = length_and_flags & (_LAST | _PLAIN)
-        if length > _BLOCK_MAX:
-            raise damaged(name)
-        content = reader.take(length)
+        content, flags = _read_block(reader, name)
         if ciphers:
             content = _decrypted(ciphers, content, number, name, flags)
         if flags & _LAST:
@@ -233,6 +251,15 @@ def _blocks(
         digest.update(block)
         yield block
         number += 1
+
+
+def _read_block(reader: "_Reader", name: str) -> tuple[bytes, int]:
+    """Read the next block as it is stored; return its content and its flags."""
+    (length_and_flags,) = _LENGTH.unpack(reader.take(_LENGTH.size))
+    length = length_and_flags & (_PLAIN - 1)
+    if length > _BLOCK_MAX:
+        raise damaged(name)
+    return reader.take(length), length_and_flags & (_LAST | _PLAIN)
 
 
 def _decrypted(

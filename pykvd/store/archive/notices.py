@@ -1,9 +1,11 @@
-"""What the log, the doctor and `backup verify` say about timelines that need a decision."""
+"""What the log, the doctor and `backup verify` say about timelines and their retention."""
 
 import shlex
 from collections.abc import Sequence
 from typing import NamedTuple
 
+from pykvd.common.gotext.durations import SECOND, format_as_typed, in_days
+from pykvd.config.backup import Keep
 from pykvd.store.archive.catalog import Catalog
 from pykvd.store.archive.timeline import RestorableTimeline
 
@@ -16,12 +18,37 @@ _COPY = (
 
 
 class Notice(NamedTuple):
-    """A warning about an archive's timelines, with the commands that resolve it."""
+    """A warning about an archive, with the commands that resolve it."""
 
     text: str
     advice: str
     blocks_start: bool = False
     """Whether the next restore with --if-missing will fail."""
+
+
+def of_held_pruning(objection: str) -> Notice:
+    """Warn that expired backups stay; `objection` is what a snapshot's check has found."""
+    return Notice(
+        f"pruning is held back, because a snapshot has not passed its check: {objection}",
+        "check the storage with `pykvctl backup verify`; the archive grows until a snapshot that "
+        "can be read is older than --backup-keep",
+    )
+
+
+def of_short_window(keep: str, every_s: float) -> Notice | None:
+    """Warn if the recovery window of --backup-keep is shorter than the interval of snapshots."""
+    if Keep.parse(keep).seconds >= every_s:
+        return None
+    window = keep.partition(",")[0]
+    every = format_as_typed(round(every_s * SECOND))
+    advice = "give --backup-keep a longer time, such as 7d"
+    if window.endswith("m") and (days := in_days(f"{window}o")):
+        advice = f"`m` means minutes; for months, write {days}"
+    return Notice(
+        f"the window of --backup-keep, {window}, is shorter than --backup-every, {every}: each "
+        "pruning leaves only the changes since the previous snapshot",
+        advice,
+    )
 
 
 def of_loss(

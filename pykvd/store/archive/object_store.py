@@ -11,7 +11,7 @@ from typing import Any
 
 from pykvd.common.files.oserrors import reason
 from pykvd.common.gotext.durations import SECOND, parse_duration
-from pykvd.store.archive import ArchiveError, MissingError, StoreError
+from pykvd.store.archive import ArchiveError, DeniedError, MissingError, StoreError
 from pykvd.store.archive.credentials import hide_credentials
 from pykvd.store.archive.names import Timeline
 from pykvd.store.archive.stores import Data
@@ -59,6 +59,9 @@ _LOCKED = re.compile(
     # leased): within a batch it gives no text.
     r"|\(code: (?:403|409|412)\)"
 )
+#: Matches a request that is not permitted. S3 also responds with 403 to the download of an object
+#: in cold storage; Azure has a code for that.
+_DENIED = re.compile(r"403 Forbidden|401 Unauthorized|BlobArchived")
 #: This text in an error shows that the object store supports batch deletion, and that one object
 #: failed.
 _ERROR_OF_A_KEY = "request failed for key"
@@ -278,7 +281,9 @@ class ObjectStore:
         try:
             yield
         except self._errors as error:
-            raise StoreError(f"{what} {self._url}: {_explain(error)}") from None
+            text = _explain(error)
+            kind = DeniedError if _DENIED.search(text) else StoreError
+            raise kind(f"{what} {self._url}: {text}") from None
         except BaseException as error:
             # A panic in Rust is no Exception, and its class cannot be imported.
             if type(error).__name__ != "PanicException":

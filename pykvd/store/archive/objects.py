@@ -4,7 +4,7 @@ import os
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from pathlib import Path
-from typing import TypeVar
+from typing import NamedTuple, TypeVar
 from urllib.parse import unquote
 
 from pykvd.common.files.directories import path_meant
@@ -12,7 +12,7 @@ from pykvd.config.backup import check_place
 from pykvd.store.archive import ArchiveError, NewerArchiveError, StoreError, WrongKeyError
 from pykvd.store.archive.catalog import Catalog
 from pykvd.store.archive.changes import Changes
-from pykvd.store.archive.container import damaged, pack, read_keys, unpack
+from pykvd.store.archive.container import check_encrypted, damaged, pack, read_keys, unpack
 from pykvd.store.archive.links import Link
 from pykvd.store.archive.names import Name, Timeline
 from pykvd.store.archive.object_store import ObjectStore
@@ -28,6 +28,14 @@ class BadObjectError(ArchiveError):
     def __init__(self, name: Name, text: str) -> None:
         super().__init__(text)
         self.name = name
+
+
+class Finding(NamedTuple):
+    """The result of reading an object back; `problem` is empty if it has passed."""
+
+    problem: str = ""
+    lacks_key: bool = False
+    """Whether no key fits the first block, so that the object may well be intact."""
 
 
 class Archive:
@@ -123,15 +131,38 @@ class Archive:
         except ArchiveError as error:
             raise BadObjectError(name, str(error)) from None
 
+    def check(self, name: Name, *, whole: bool = True) -> Finding:
+        """Read an object back, or only its first block. Raises StoreError, NewerArchiveError."""
+        path = str(name)
+        has_begun = False
+        try:
+            for _ in unpack(self._progressing(self._store.read(path)), path, self._keys):
+                has_begun = True
+                if not whole:
+                    break
+        except (StoreError, NewerArchiveError):
+            raise
+        except ArchiveError as error:
+            return Finding(str(error), isinstance(error, WrongKeyError) and not has_begun)
+        return Finding()
+
+    def check_encrypted(self, name: Name) -> Finding:
+        """Check an encrypted object as far as possible without its key. Raises as `check` does."""
+        path = str(name)
+        try:
+            check_encrypted(self._progressing(self._store.read(path)), path)
+        except (StoreError, NewerArchiveError):
+            raise
+        except ArchiveError as error:
+            return Finding(str(error))
+        return Finding()
+
     def lacks_key(self, name: Name) -> bool:
         """Return whether no encryption key fits an object's first block. Raises StoreError."""
         try:
-            next(unpack(self._store.read(str(name)), str(name), self._keys), None)
-        except StoreError:
-            raise
-        except ArchiveError as error:
-            return isinstance(error, WrongKeyError)
-        return False
+            return self.check(name, whole=False).lacks_key
+        except NewerArchiveError:
+            return False
 
     def write(self, name: Name, content: Iterable[bytes], *, compress: bool = True) -> int:
         """Write an object; returns its size. Raises StoreError."""

@@ -3,9 +3,12 @@
 A snapshot goes only if two independent signs agree that its time is over: the clock, and the
 snapshots after it in the order of the log. Each of those counts for at most the usual interval, or
 for one hour, day or week. So no jump of a clock makes more due than one snapshot could.
+
+An object also goes only if the snapshot that makes it needless is *sound*, which the caller checks.
+Otherwise the last sound snapshot before that one stays, with all that follows it.
 """
 
-from collections.abc import Container, Iterator, Sequence
+from collections.abc import Callable, Container, Iterable, Iterator, Sequence
 from itertools import accumulate, pairwise, takewhile, zip_longest
 from statistics import median_low
 
@@ -23,6 +26,17 @@ _MONDAY_NS = 3 * _DAY_NS
 #: intervals.
 _INTERVALS = 8
 
+IsSound = Callable[[Archived, Iterable[Archived]], bool]
+"""Tells whether restores can rely on a snapshot.
+
+It also gets the later snapshots, oldest first, from which the same newest state can be restored.
+"""
+
+
+def assume_sound(_snapshot: Archived, _later: Iterable[Archived]) -> bool:
+    """Trust every snapshot, to find out what is due before anything is read."""
+    return True
+
 
 def to_remove_by_store(
     succession: Succession,
@@ -33,6 +47,7 @@ def to_remove_by_store(
     response_ns: int,
     every_ns: int,
     waited_ns: int,
+    is_sound: IsSound = assume_sound,
 ) -> list[Archived]:
     """Return the expired backups to remove, except those that a copy of the store may need.
 
@@ -43,7 +58,13 @@ def to_remove_by_store(
     timelines = succession.prunable(timeline, retired_until)
     absorbed = succession.absorbed()
     old = to_remove(
-        timelines, keep, now_ns, every_ns=every_ns, waited_ns=waited_ns, absorbed=absorbed
+        timelines,
+        keep,
+        now_ns,
+        every_ns=every_ns,
+        waited_ns=waited_ns,
+        absorbed=absorbed,
+        is_sound=is_sound,
     )
     # A copy of this store may still be running, and needs the backups from before it was copied. So
     # remove only this timeline's later objects, and none of the older timelines.
@@ -61,6 +82,7 @@ def to_remove(
     every_ns: int = 0,
     waited_ns: int = 0,
     absorbed: Container[RestorableTimeline] = (),
+    is_sound: IsSound = assume_sound,
 ) -> list[Archived]:
     """Return the backup objects that the retention policy `keep` lets expire, oldest first.
 
@@ -68,12 +90,14 @@ def to_remove(
     identity that is not `absorbed`. `every_ns` is the interval of snapshots; `waited_ns` is the
     time since the last one, by a monotonic clock.
     """
-    snapshots = [each.name for timeline in lineage for each in timeline.snapshots]
+    archived = {each.name: each for timeline in lineage for each in timeline.snapshots}
+    snapshots = [*archived]
     intervals = [max(0, later.until - each.until) for each, later in pairwise(snapshots)]
     usual = every_ns or median_low(intervals[-_INTERVALS:] or [0])
     ages = _ages(snapshots, now_ns, usual, waited_ns)
-    # Restoring the start of the retention period needs the last snapshot before it.
-    base = next((name for name, age in ages if age >= keep.seconds * _NS), None)
+    # Restoring the start of the retention period needs the last sound snapshot before it.
+    expired = (archived[name] for name, age in ages if age >= keep.seconds * _NS)
+    base = next((e.name for e in expired if is_sound(e, _later(e, lineage, absorbed))), None)
     if base is None:
         return []
     kept: set[Name] = set()
@@ -87,9 +111,42 @@ def to_remove(
     for timeline in lineage:
         if timeline.id == base.timeline:
             return found + _before(timeline, base, kept)
-        is_last_state = timeline.id.format > 1 and timeline.snapshots and timeline not in absorbed
-        found += _before(timeline, timeline.snapshots[-1].name if is_last_state else None, kept)
+        if _keeps_last_state(timeline, absorbed):
+            found += _before_last_state(timeline, kept, is_sound)
+        else:
+            found += _before(timeline, None, kept)
     return found
+
+
+def _keeps_last_state(
+    timeline: RestorableTimeline, absorbed: Container[RestorableTimeline]
+) -> bool:
+    """Return whether a timeline's last state stays, because its successor may lack it."""
+    return timeline.id.format > 1 and bool(timeline.snapshots) and timeline not in absorbed
+
+
+def _later(
+    snapshot: Archived,
+    lineage: Sequence[RestorableTimeline],
+    absorbed: Container[RestorableTimeline] = (),
+) -> Iterator[Archived]:
+    """Yield the later snapshots of a snapshot's timeline, and of the one that has all its data."""
+    own = next(each for each in lineage if each.id == snapshot.name.timeline)
+    yield from own.snapshots[own.snapshots.index(snapshot) + 1 :]
+    if own is not lineage[-1] and not _keeps_last_state(own, absorbed):
+        yield from lineage[-1].snapshots
+
+
+def _before_last_state(
+    timeline: RestorableTimeline, kept: set[Name], is_sound: IsSound
+) -> list[Archived]:
+    """Return a timeline's objects before its last sound snapshot, except `kept`."""
+    # Check no snapshot of a timeline that is already down to its last state.
+    if _before(timeline, timeline.snapshots[-1].name, kept):
+        for each in reversed(timeline.snapshots):
+            if is_sound(each, _later(each, [timeline])):
+                return _before(timeline, each.name, kept)
+    return []
 
 
 def _before(timeline: RestorableTimeline, base: Name | None, kept: set[Name]) -> list[Archived]:

@@ -32,6 +32,22 @@ def test_invalid_backup_keep_values_are_refused(text: str) -> None:
 
 
 @pytest.mark.parametrize(
+    ("text", "days"),
+    [
+        ("6mo", 180),
+        ("6M", 180),
+        ("6months,daily=3", 180),
+        ("1y", 365),
+        ("12mo", 365),
+        ("1y6mo", 545),
+    ],
+)
+def test_the_refusal_of_months_or_years_shows_that_time_in_days(text: str, days: int) -> None:
+    with pytest.raises(ConfigError, match=f"--backup-keep: .*write {days}d$"):
+        Config(backup_keep=text).validate()
+
+
+@pytest.mark.parametrize(
     ("text", "reason"),
     [
         ("ftp://host/x", "unknown kind of store"),

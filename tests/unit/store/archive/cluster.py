@@ -12,7 +12,7 @@ from pykvd.cluster.archiver.archiver import Archiver
 from pykvd.cluster.node.machine import Machine
 from pykvd.config import Config
 from pykvd.server.wiring import source_of
-from pykvd.store.archive import MissingError, StoreError
+from pykvd.store.archive import FullError, MissingError
 from pykvd.store.archive.names import Name
 from pykvd.store.archive.objects import Archive
 from tests.harness import eventually
@@ -71,7 +71,7 @@ class MemoryStore:
         self._try()
         assert path not in self.objects
         if self.size + len(data) > self.capacity:
-            raise StoreError("write to memory: no space left")
+            raise FullError("write to memory: no space left")
         self.objects[path] = data
         return len(data)
 
