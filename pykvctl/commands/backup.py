@@ -199,23 +199,29 @@ def retire(session: Session, args: list[str], timeline: str, successor: str) -> 
     usage="prune [options] <url>",
     short_help="Deletes backups outside a retention policy",
     help="The leader prunes its own cluster's backups according to --backup-keep. Ages are\n"
-    "relative to the latest snapshot, so the latest state is always kept.",
+    "relative to the latest snapshot, so the latest state is always kept. The command\n"
+    "first reads the snapshot that restores will then need. If that is damaged, it keeps\n"
+    "the last intact one and exits with 1, as it does if every deletion is refused.",
 )
 @flag("--keep", type=STRING, default="", help="As --backup-keep: 7d, or 2d,daily=14,weekly=8")
 @flag("history", "--timeline", "--history", type=STRING, default="", help=HISTORY_HELP)
 @flag("--dry-run", type=BOOL, default=False, help="Only show what would be removed")
-def prune(session: Session, args: list[str], keep: str, history: str, dry_run: bool) -> None:
+@flag("--key-file", type=PATH, default="", help="The archive's encryption keys, for a full check")
+def prune(
+    session: Session, args: list[str], keep: str, history: str, dry_run: bool, key_file: str
+) -> None:
     """Delete the archive's objects that the retention policy does not keep."""
     url = archive_argument(args, "prune")
     if not keep:
         raise BadArgumentsError("backup prune needs --keep, such as --keep=7d")
-    from pykvd.backup import prune as thin_out  # noqa: PLC0415
-
-    def locked(count: int) -> None:
-        session.streams.error_line(f"Warning: the store refuses to remove {count} objects")
+    from pykvd.backup.operations import prune_place  # noqa: PLC0415
 
     with explained():
-        removed = thin_out(url, keep, history=history, dry_run=dry_run, locked=locked)
+        done = prune_place(url, keep, timeline=history, dry_run=dry_run, key_file=key_file)
+    removed = [(str(name), size) for name, size in done.removed]
+    refusal = f"the store refuses to remove {done.locked} objects" if done.locked else ""
+    for warning in filter(None, (done.unchecked, refusal if removed else "")):
+        session.streams.error_line(f"Warning: {warning}")
     size = sum(each for _, each in removed)
     verb = "would be removed" if dry_run else "removed"
     names = [path for path, _ in removed] if dry_run else []
@@ -223,6 +229,8 @@ def prune(session: Session, args: list[str], keep: str, history: str, dry_run: b
         [*names, f"{len(removed)} objects ({human_bytes(size)}) {verb}"],
         {"objects": [path for path, _ in removed], "size": size, "dry_run": dry_run},
     )
+    if errors := [*filter(None, (done.held, "" if removed else refusal))]:
+        raise CommandError("; ".join(errors))
 
 
 @contextmanager

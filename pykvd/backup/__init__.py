@@ -12,8 +12,8 @@ timedelta. Errors are ArchiveError, and RestoreError for a target that cannot be
 
 Start reading at `operations`. A restore goes through `restore_point`, `time_lookup` and
 `rebuilding`; `selection` chooses the keys of a partial one, and `later_auth` finds the changes of
-users that a whole one undoes. `snapshots` restores a snapshot file, and `verifying` reads
-everything back. `read_ahead` hides the round trips to an object store.
+users that a whole one undoes. `snapshots` restores a snapshot file, `verifying` reads everything
+back, and `pruning` removes old backups. `read_ahead` hides the round trips to an object store.
 """
 
 from pykvd.backup.operations import (

@@ -12,11 +12,13 @@ from pathlib import Path
 from typing import Any, Literal, overload
 
 from pykvd.backup.later_auth import undone_auth
+from pykvd.backup.pruning import Pruned, prune_archive
 from pykvd.backup.rebuilding import Progress
 from pykvd.backup.restore_point import INEXACT, Moment, Restored, no_progress, rebuild_moment
 from pykvd.backup.selection import Selection, selected
 from pykvd.backup.verifying import Verified, verify_archive
 from pykvd.client.inputs.requests import span
+from pykvd.common.caller_warnings import warn_caller
 from pykvd.common.formats import BUMP_REVISION
 from pykvd.common.gotext.durations import from_timedelta
 from pykvd.config.backup import Keep
@@ -37,7 +39,6 @@ from pykvd.store.archive.catalog import Catalog
 from pykvd.store.archive.links import Link, LinkKind
 from pykvd.store.archive.names import Timeline
 from pykvd.store.archive.objects import Archive
-from pykvd.store.archive.retention import to_remove
 from pykvd.store.archive.timeline import RestorableTimeline, Stretch
 from pykvd.store.mvcc.backend.environment import Environment
 from pykvd.store.mvcc.tables import META_TABLE
@@ -356,25 +357,32 @@ def prune(
     history: str = "",
     dry_run: bool = False,
     locked: Callable[[int], object] = lambda _count: None,
+    key_file: str | Path = "",
 ) -> builtins.list[tuple[str, int]]:
     """Delete backups beyond the retention `keep` (as `--backup-keep`); return paths and sizes.
 
-    It applies to every cluster in the archive, or to the one with `history`. `locked` is called
-    with the number of objects that the store refuses to remove. Raises ArchiveError.
+    It applies to every timeline in the archive, or only to `history`. It first reads the snapshot
+    that restores will then need; without `key_file`, only an encrypted one's structure is checked.
+    Gives a RuntimeWarning if it keeps more because that snapshot is damaged, or if it may not read
+    it. `locked` is called with the number of objects that the store refuses to remove. Raises
+    ArchiveError.
     """
+    done = prune_place(place, keep, timeline=history, dry_run=dry_run, key_file=key_file)
+    if done.locked:
+        locked(done.locked)
+    for text in filter(None, (done.held, done.unchecked)):
+        warn_caller(text, may_raise=False)
+    return [(str(name), size) for name, size in done.removed]
+
+
+def prune_place(
+    place: str | Path, keep: str | timedelta, *, timeline: str, dry_run: bool, key_file: str | Path
+) -> Pruned:
+    """Prune as `prune` does, and return all that happened instead of warning."""
     try:
         rule = Keep.parse(format_timedelta(keep) if isinstance(keep, timedelta) else keep)
     except ValueError as error:
         raise ArchiveError(str(error)) from None
-    archive = Archive.open(place)
-    catalog = _catalog(archive, place, history)
-    heads = catalog.only(history).timelines if history else catalog.succession.heads()
-    chosen = [*map(catalog.lineage, heads), *map(catalog.succession.prunable, heads)]
-    now_ns = time.time_ns()
-    absorbed = catalog.succession.absorbed()
-    expired = (e for each in chosen for e in to_remove(each, rule, now_ns, absorbed=absorbed))
-    old = [*dict.fromkeys(expired)]
-    removed = old if dry_run else archive.remove(old)
-    if len(removed) < len(old):
-        locked(len(old) - len(removed))
-    return [(str(name), size) for name, size in removed]
+    archive = Archive.open(place, key_file)
+    catalog = _catalog(archive, place, timeline)
+    return prune_archive(archive, catalog, rule, timeline=timeline, dry_run=dry_run)

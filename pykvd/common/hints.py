@@ -56,7 +56,7 @@ HINTS = {
     r'for "pykvctl backup"\s+Its commands': (
         "to write a backup into a file, type `pykvctl snapshot save FILE`"
     ),
-    r"unknown flag: --key-file\s[^']*'pykvctl (backup (?:list|prune)) ": (
+    r"unknown flag: --key-file\s[^']*'pykvctl (backup list) ": (
         r"\1 reads only the names of objects, and needs no key"
     ),
     **{

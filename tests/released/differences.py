@@ -20,6 +20,10 @@ RENAMED: dict[str, str] = {
 #: Tests that must fail, each with its reason: `FILE::TEST`, `FILE::TEST[CASE]`, or a `FILE` that
 #: cannot be imported. No program that was right may notice the difference.
 ACCEPTED: dict[str, str] = {
+    (
+        "tests/integration/pykvctl/test_hints.py::"
+        "test_backup_list_and_prune_with_key_file_hint_that_they_need_no_key[prune]"
+    ): "backup prune reads a snapshot, and takes --key-file for that",
     **dict.fromkeys(
         [
             (

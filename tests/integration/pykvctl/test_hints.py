@@ -342,6 +342,5 @@ def test_snapshot_restore_of_a_tiny_file_hints_that_it_is_too_short(ctl):
     assert "too short" in the_hint(said)
 
 
-@pytest.mark.parametrize("command", ["list", "prune"])
-def test_backup_list_and_prune_with_key_file_hint_that_they_need_no_key(ctl, command):
-    assert "needs no key" in the_hint(ctl(f"backup {command} archive --key-file k")[1])
+def test_backup_list_with_key_file_hints_that_it_needs_no_key(ctl):
+    assert "needs no key" in the_hint(ctl("backup list archive --key-file k")[1])

@@ -35,6 +35,8 @@ class Bucket(ThreadingHTTPServer):
         #: The status and error code for every batch of deletions, and for every single one.
         self.batch_error: tuple[int, str] | None = None
         self.delete_error: tuple[int, str] | None = None
+        #: The same for every download.
+        self.download_error: tuple[int, str] | None = None
         #: The error codes of single keys within the answer to a batch.
         self.key_errors: dict[str, str] = {}
         self.deletion_requests: list[str] = []
@@ -84,6 +86,8 @@ class Handler(BaseHTTPRequestHandler):
             self.refuse(403, bucket.refusal)
         elif "list-type" in query:
             self.answer(200, f"<ListBucketResult>{self.rows(query)}</ListBucketResult>".encode())
+        elif bucket.download_error:
+            self.refuse(*bucket.download_error)
         elif self.key not in bucket.objects:
             self.refuse(404, "NoSuchKey")
         else:
