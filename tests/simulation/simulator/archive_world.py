@@ -1,4 +1,4 @@
-"""A simulated cluster that archives to a store which fails, fills up and loses objects.
+"""A simulated cluster that archives to a store which fails, fills up, loses and spoils objects.
 
 `archive_clocks` makes its clocks jump, `archive_stops` stops its members in the end, and
 `archive_checks` judges the restores.
@@ -11,7 +11,7 @@ import math
 from collections import Counter
 from contextlib import contextmanager
 from dataclasses import replace
-from functools import cache
+from functools import cache, partial
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 import pytest
@@ -29,7 +29,7 @@ from pykvd.server.wiring import source_of
 from pykvd.store.archive import StoreError
 from pykvd.store.archive.catalog import Catalog
 from pykvd.store.archive.links import Link
-from pykvd.store.archive.names import Name, Timeline
+from pykvd.store.archive.names import Name, ObjectKind, Timeline
 from pykvd.store.archive.objects import Archive
 from pykvd.store.mvcc.backend import export_spill, spool
 from pykvd.store.mvcc.timeline import TOLERANCE_NS
@@ -53,6 +53,12 @@ if TYPE_CHECKING:
     from tests.simulation.simulator.loop import ProcessLoop
 
 TROUBLES = ("outage", "full", "lose", "lose_all", "damage")
+#: How a store may keep a snapshot that it has acknowledged.
+SPOILINGS = {
+    "empty": lambda _: b"",
+    "cut": lambda data: data[: len(data) // 2],
+    "altered": lambda data: data[:-2] + bytes([data[-2] ^ 1]) + data[-1:],
+}
 LAG_SECONDS = 1.5
 CALM = Plan(seconds=4.0, quiet_seconds=6.0, watchers=0)
 KEY = bytes(range(32))
@@ -62,6 +68,10 @@ class SlowArchive(Archive):
     """`write` returns a coroutine for `run`. It reads its content late, as a slow upload does."""
 
     process: ArchivingProcess
+
+    @property
+    def is_remote(self) -> bool:
+        return self.process.world.is_remote
 
     async def write(self, name: Name, content: Iterable[bytes], **options: bool) -> int:
         process, world = self.process, self.process.world
@@ -121,7 +131,7 @@ class Written(NamedTuple):
 
 
 class WatchedStore(MemoryStore):
-    """Checks that pruning takes no revision that the retention keeps."""
+    """Checks that pruning takes no revision that the retention keeps, nor the newest moment."""
 
     def __init__(self, world: ArchiveWorld) -> None:
         super().__init__()
@@ -131,36 +141,65 @@ class WatchedStore(MemoryStore):
         self.life = (0, 0)
         self.has_lost = False
         self._flipped: set[str] = set()
+        #: One of SPOILINGS, for as long as new snapshots are spoilt.
+        self.spoiling = ""
+        self._spoilt: set[str] = set()
+        #: Since when uploads are refused, while listings, downloads and deletions work.
+        self.refuses_since_ns: float = math.inf
 
     @property
     def damaged(self) -> set[str]:
-        return self._flipped & self.objects.keys() & self.written.keys()
+        return (self._flipped | self._spoilt) & self.objects.keys() & self.written.keys()
 
     def damage(self, path: str) -> None:
-        super().damage(path)
-        self._flipped ^= {path}
+        if path not in self._spoilt:
+            super().damage(path)
+            self._flipped ^= {path}
 
     def write(self, path: str, pieces: Iterable[bytes]) -> int:
+        if self.refuses_since_ns < math.inf:
+            raise StoreError("write to memory: access denied")
         if Link.parse(path):  # its name is its content, so a retry may repeat it
             self.objects.pop(path, None)
             return super().write(path, pieces)
         size = super().write(path, pieces)
         name, now_ns = Name.parse(path), self._world.now_ns
         self.written[path] = Written(now_ns, name.last, self.life, name.until - now_ns)
+        if self.spoiling and name.kind is ObjectKind.SNAPSHOT:
+            self.objects[path] = SPOILINGS[self.spoiling](self.objects[path])
+            self._spoilt.add(path)
         return size
 
     def delete(self, paths: Sequence[str]) -> Sequence[str]:
         world = self._world
         before = revisions(world.catalog().stretches())
+        newest = self._newest_moments()
         locked = super().delete(paths)
         world.count("pruned")
-        horizon = world.now_ns - int(world.keep_seconds * SECOND) + world.slack_ns
+        if lost := newest - self._newest_moments():
+            world.violations.append(f"pruning took the newest restorable moment: {lost}")
+        horizon = self._ages_until_ns() - int(world.keep_seconds * SECOND) + world.slack_ns
         # A write counts from its label, which is the time of its proposal.
         applied, *pending = world.model.during(horizon, horizon)
         kept = max(each.revision for each in (applied, *(e for e in pending if e.proposed)))
         if lost := [e for e in before - revisions(world.catalog().stretches()) if e >= kept]:
             world.violations.append(f"pruning took revisions {sorted(lost)}")
         return locked
+
+    def _newest_moments(self) -> set[tuple[str, int]]:
+        """The newest revision that whole objects restore, and each identity's newest entry."""
+        usable = self._world.catalog().without({*map(Name.parse, self.damaged)})
+        ends = [each.runs[-1][-1].name for each in usable.timelines if each.runs]
+        entries = {(each.timeline.short, each.end) for each in ends if each.timeline.format > 1}
+        return {("revision", max(each.last for each in ends)), *entries} if ends else set()
+
+    def _ages_until_ns(self) -> int:
+        """Up to when backups have aged: refused uploads cost at most two intervals."""
+        world = self._world
+        if world.counts["archive full"] or world.jumping.errors:
+            return world.now_ns
+        cost_ns = 2 * world.config.backup_every * SECOND
+        return int(min(world.now_ns, self.refuses_since_ns + cost_ns))
 
 
 class ArchiveWorld(worlds.World):
@@ -219,6 +258,8 @@ class ArchiveWorld(worlds.World):
         stopping = self.rng_for("stops")
         #: What an operator does once everything else is checked.
         self.stops = [draw_stop(stopping) for _ in range(0 if calm else stopping.randrange(3))]
+        #: Whether the members take the store for a bucket, whose objects they read only once.
+        self.is_remote = False
         if not calm:
             kinds = [each for each in TROUBLES if rng.random() < 0.4]
             for _ in range(rng.choice((1, 2, 4)) if kinds else 0):
@@ -227,6 +268,7 @@ class ArchiveWorld(worlds.World):
             if rng.random() < 0.3 and not old_format:
                 self.foreign = other_cluster()
                 self.store.objects.update(self.foreign)
+            self._draw_bad_uploads(keeps_objects={*kinds} <= {"outage", "full"})
 
     @property
     def now_ns(self) -> int:
@@ -266,6 +308,31 @@ class ArchiveWorld(worlds.World):
 
     def _full(self) -> None:
         self._for_a_while("full", self.store, "capacity", self.store.size, math.inf)
+
+    def _draw_bad_uploads(self, *, keeps_objects: bool) -> None:
+        """They last long enough for a short retention to pass the last good snapshot."""
+        rng = self.rng_for("bad uploads")
+        # What happens to an object after its only download stays unnoticed.
+        self.is_remote = keeps_objects and rng.random() < 0.5
+        for trouble in (partial(self.spoil, rng.choice([*SPOILINGS])), self.refuse):
+            if rng.random() < 0.3:
+                begin = rng.uniform(2.0, self.plan.seconds / 2)
+                end = min(begin + rng.uniform(1.0, 20.0), self.plan.seconds)
+                self.scheduler.at(begin, partial(trouble, until=end))
+
+    def spoil(self, how: str, *, until: float) -> None:
+        """Acknowledge snapshots, but keep them unreadable."""
+        self.note("the archive: keeps snapshots %s", how)
+        self.count("archive spoils snapshots")
+        self.store.spoiling = how
+        self.scheduler.at(until, lambda: setattr(self.store, "spoiling", ""))
+
+    def refuse(self, *, until: float) -> None:
+        """Refuse uploads, but go on deleting."""
+        self.note("the archive: refuses uploads")
+        self.count("archive refuses uploads")
+        self.store.refuses_since_ns = self.now_ns
+        self.scheduler.at(until, lambda: setattr(self.store, "refuses_since_ns", math.inf))
 
     def _victims(self, what: str, count: int | None = 1) -> list[str]:
         paths = sorted(set(self.store.objects) - set(self.foreign))
