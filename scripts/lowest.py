@@ -10,8 +10,9 @@ import venv
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[1]
-#: What depends most on the version of a package: the store on lmdb's.
+#: What depends most on the version of a package: the store on lmdb's, tokens on PyJWT's.
 TESTS = (
+    "tests/unit/store/auth/test_jwt.py",
     "tests/unit/store/mvcc",
     "tests/unit/store/datadir",
     "tests/integration/store/test_shortages.py",

@@ -103,7 +103,8 @@ class JwtTokens:
 
     def _verify(self, token: str) -> tuple[Identity, float] | None:
         try:
-            claims = jwt.decode(token, self._checking, algorithms=[self._method], options=_OPTIONS)
+            key = _for_pyjwt(self._checking, self._method)
+            claims = jwt.decode(token, key, algorithms=[self._method], options=_OPTIONS)
         except _BAD_TOKEN as error:
             # Log only the kind of error: its message may quote the token.
             _log.warn("failed to parse a JWT token", error=type(error).__name__)
@@ -129,13 +130,22 @@ class JwtTokens:
             raise RpcError(*VERIFY_ONLY)
         expiry = int(self._clock() + self._ttl)
         claims = {"username": user, "revision": revision, "exp": expiry}
-        return jwt.encode(claims, self._signing, algorithm=self._method)
+        return jwt.encode(claims, _for_pyjwt(self._signing, self._method), algorithm=self._method)
 
     def forget_user(self, user: str) -> None:
         """Do nothing: tokens are not stored, and the new auth revision invalidates older ones."""
 
     def forget_all(self) -> None:
         """Do nothing: tokens are not stored."""
+
+
+def _for_pyjwt(key: object, method: str) -> Any:
+    """Wrap a key in PyJWT's own class, which 2.16 introduced as it deprecated raw keys.
+
+    `Key.load` makes the checks that a raw key gets at each use, and raises the same PyJWTError.
+    """
+    key_class = getattr(jwt, "Key", None)
+    return key_class.load(key, method) if key_class else key
 
 
 def _is_text(name: str) -> bool:

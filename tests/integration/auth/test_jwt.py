@@ -20,7 +20,7 @@ from tests.integration.auth.accounts import (
     change_password,
     enable_auth,
 )
-from tests.unit.store.auth.keys import pair
+from tests.unit.store.auth.keys import pair, sign
 
 OLD = Failure("INVALID_ARGUMENT", "etcdserver: revision of auth store is old")
 INVALID = Failure("UNAUTHENTICATED", "etcdserver: invalid auth token")
@@ -71,19 +71,19 @@ def test_a_jwt_of_an_old_auth_revision_is_refused_for_writes(client: Client) -> 
 def test_invalid_jwts_and_jwts_of_unknown_users_are_refused(client: Client, keys: Path) -> None:
     good = {"username": ANN, "revision": 8}
     private = (keys / "private").read_bytes()
-    assert put(client, (("token", jwt.encode(good, private, algorithm="ES256")),)) is None
+    assert put(client, (("token", sign(good, "ES256", private)),)) is None
     other = pair("ES384")[0]
     for token in (
-        jwt.encode({**good, "exp": 1}, private, algorithm="ES256"),
-        jwt.encode(good, other, algorithm="ES384"),
-        jwt.encode(good, "", algorithm="none"),
-        jwt.encode({"username": ANN}, private, algorithm="ES256"),
-        jwt.encode(good, "s" * 40, algorithm="HS256"),
+        sign({**good, "exp": 1}, "ES256", private),
+        sign(good, "ES384", other),
+        sign(good, "none"),
+        sign({"username": ANN}, "ES256", private),
+        sign(good, "HS256"),
         str(as_ann(client)[0][1])[:-9],
         "AAAAAAAAAAAAAAAA.1",
     ):
         assert put(client, (("token", token),)) == INVALID, token
-    nobody = jwt.encode({**good, "username": "nobody"}, private, algorithm="ES256")
+    nobody = sign({**good, "username": "nobody"}, "ES256", private)
     assert put(client, (("token", nobody),)) == Failure(
         "PERMISSION_DENIED", "etcdserver: permission denied"
     )
@@ -124,7 +124,7 @@ def test_a_member_with_only_the_public_key_verifies_jwts_but_refuses_logins(keys
             "UNKNOWN", "auth: token signing attempted with verify-only key"
         )
         claims = {"username": ANN, "revision": 8}
-        token = jwt.encode(claims, (keys / "private").read_bytes(), algorithm="ES256")
+        token = sign(claims, "ES256", (keys / "private").read_bytes())
         assert put(client, (("token", token),)) is None
 
 

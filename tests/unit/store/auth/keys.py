@@ -1,11 +1,22 @@
 """Keys for JSON web tokens."""
 
+import base64
+import json
 from functools import cache
 
+import jwt
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
 
 HMAC_SECRET = b"0123456789abcdef" * 4
+
+
+def sign(claims: dict, method: str = "HS256", key: bytes = HMAC_SECRET) -> str:
+    """A token as another program makes it, with any version of PyJWT."""
+    if method == "none":
+        parts = (json.dumps(each).encode() for each in ({"alg": "none", "typ": "JWT"}, claims))
+        return "".join(base64.urlsafe_b64encode(each).decode().rstrip("=") + "." for each in parts)
+    return jwt.encode(claims, jwt.Key.load(key, method) if hasattr(jwt, "Key") else key, method)
 
 
 @cache

@@ -15,7 +15,7 @@ from pykvd.common.etcd.errors import RpcError
 from pykvd.store.auth.identity import Identity
 from pykvd.store.auth.jwt import METHODS, REMEMBERED, JwtTokens, UnusableKeyError
 from tests.harness.models import model_settings
-from tests.unit.store.auth.keys import HMAC_SECRET, pair
+from tests.unit.store.auth.keys import HMAC_SECRET, pair, sign
 
 #: Also when the tests run hours after they were collected.
 FUTURE = time.time() + 365 * 86400
@@ -25,10 +25,6 @@ def make(method: str = "HS256", **fields: Any) -> JwtTokens:
     private, public = pair(method)
     settings: dict[str, Any] = {"private": private, "public": public, "ttl": 60.0}
     return JwtTokens(method, **{**settings, "clock": time.time, **fields})
-
-
-def sign(claims: dict[str, Any], method: str = "HS256", key: Any = HMAC_SECRET) -> str:
-    return jwt.encode(claims, key, algorithm=method)
 
 
 @pytest.mark.parametrize("method", sorted(METHODS))
@@ -111,13 +107,21 @@ def test_a_token_cannot_choose_its_algorithm() -> None:
     signed = ".".join(_part(json.dumps(each)) for each in ({"alg": "HS256", "typ": "JWT"}, GOOD))
     signature = hmac.digest(public, signed.encode(), "sha256")
     assert tokens.find(f"{signed}.{_part(signature)}", 1) is None
-    assert tokens.find(jwt.encode(GOOD, "", algorithm="none"), 1) is None
+    assert tokens.find(sign(GOOD, "none"), 1) is None
     assert make("HS256").find(sign(GOOD, "HS512"), 1) is None
 
 
 def _part(content: str | bytes) -> str:
     raw = content.encode() if isinstance(content, str) else content
     return base64.urlsafe_b64encode(raw).rstrip(b"=").decode()
+
+
+def test_a_token_is_the_same_whatever_the_version_of_pyjwt() -> None:
+    header = {"alg": "HS256", "typ": "JWT"}
+    claims = {"username": "u", "revision": 7, "exp": 160}
+    signed = ".".join(_part(json.dumps(each, separators=(",", ":"))) for each in (header, claims))
+    signature = hmac.digest(HMAC_SECRET, signed.encode(), "sha256")
+    assert make(clock=lambda: 100).issue("u", 7) == f"{signed}.{_part(signature)}"
 
 
 def test_a_token_signed_with_another_key_is_rejected() -> None:
