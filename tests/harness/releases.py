@@ -41,7 +41,7 @@ HIGHEST_LEVELS = {
     "0.11.1": 5,
     "0.12.0": 5,
 }
-LAST = list(RELEASES)[-1]
+FIRST, *_, LAST = RELEASES
 
 
 def newest_in_ci(versions) -> list[object]:
