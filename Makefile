@@ -37,7 +37,7 @@ COMPILED_LONG := $(if $(filter compiled,$(BUILD)),$(COMPILED_PYTEST))
 LONG := -p tests.harness.long -n 3 --dist worksteal --hypothesis-profile=long --timeout 1800
 
 .PHONY: help run cluster test integration interop long lint format check generate protos twins conformance bench crash sim sim-many fuzz soak audit \
-	recipes recipes-many hosts full-size released lowest dist compiled docs clean
+	recipes recipes-many hosts full-size released release-check lowest unpinned dist compiled docs clean
 .PHONY: windows arm64 mutants
 
 help:
@@ -52,7 +52,8 @@ help:
 	@echo "make full-size    fill the default quota beside a slow bucket, follow the advice, restore (20 GB of disk)"
 	@echo "make windows      the client and the commands in a Python for Windows, under Wine (needs root)"
 	@echo "make arm64        the store, the log and conformance under qemu; move data there and back"
-	@echo "make released     the last release's own client, embedding and command tests, on this code"
+	@echo "make released     the tests of the last release, and the samples of the first, on this code"
+	@echo "make release-check  every test that CI leaves out, with each parameter value once; resumes"
 	@echo "make lint         ruff, shellcheck and mypy"
 	@echo "make check        lint, test and integration: what a change must pass"
 	@echo "make format       let ruff format the code"
@@ -71,6 +72,7 @@ help:
 	@echo "make soak         ROUNDS of each kind of use, then a cluster for MINUTES; fails if they keep growing"
 	@echo "make audit        look for known vulnerabilities in the pinned packages"
 	@echo "make lowest       try the oldest packages that pyproject.toml allows"
+	@echo "make unpinned     the quick tests with the newest packages that it allows"
 	@echo "make dist         build the wheels and the source package, and try them"
 	@echo "make compiled     build the wheel with compiled modules, and run the tests on it"
 	@echo "make build/compiled  only build it; make run then takes it"
@@ -105,7 +107,7 @@ cluster: $(VENV)/.run
 	@exec $(BIN)/python -m pykvd.embedded --log-level warn $(FLAGS)
 
 # Without compiled modules every process that a test starts would compile pykvd anew.
-test integration interop long full-size released dist compiled bench windows arm64: export PYTHONDONTWRITEBYTECODE =
+test integration interop long full-size released release-check unpinned dist compiled bench windows arm64: export PYTHONDONTWRITEBYTECODE =
 
 # Without a path or -m, pytest runs the quick tests (tests/harness/plain_run.py).
 test: $(VENV)/.test
@@ -146,6 +148,9 @@ arm64: .platforms/arm64/ready
 
 released: $(VENV)/.dev
 	$(BIN)/python -m tests.released $(WORKERS) $(FLAGS)
+
+release-check: $(VENV)/.dev
+	$(BIN)/python -m tests.release_check $(STEPS)
 
 lint: $(VENV)/.dev
 	$(BIN)/ruff check .
@@ -232,11 +237,17 @@ compiled: build/compiled $(VENV)/.dev
 lowest: $(VENV)/.python
 	$(BIN)/python scripts/lowest.py
 
+# The first two commands of CONTRIBUTING.md, which take no constraints.
+unpinned:
+	$(PYTHON) -m venv --clear $(VENV)-unpinned
+	$(VENV)-unpinned/bin/python -m pip install --quiet --editable '.[test]'
+	$(VENV)-unpinned/bin/python -m pytest -n 3 $(BY_FILE)
+
 docs: $(VENV)/.docs
 	NO_MKDOCS_2_WARNING=1 $(BIN)/mkdocs build --strict
 
 clean:
-	rm -rf $(VENV) build dist site *.egg-info .mypy_cache .ruff_cache .pytest_cache .hypothesis .fuzz .hosts .platforms .coverage
+	rm -rf $(VENV) $(VENV)-unpinned build dist site *.egg-info .mypy_cache .ruff_cache .pytest_cache .hypothesis .fuzz .hosts .platforms .coverage
 	find . -name __pycache__ -type d -prune -exec rm -rf {} +
 
 # The stamps say which packages an environment holds; they are newer than what asked for them.

@@ -41,6 +41,8 @@ settings.register_profile(
 )
 # `make test` draws the same examples at every run, `make long` more and new ones.
 settings.register_profile("busy", settings.get_profile("long"), derandomize=True, max_examples=50)
+# `make release-check` draws new examples, but no more than CI.
+settings.register_profile("release", settings.get_profile("busy"), derandomize=False)
 settings.load_profile("busy")
 
 stray.watch_this_process()

@@ -60,24 +60,24 @@ def test_random_requests_under_auth_get_the_same_responses_as_from_etcd(
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("part", range(PARTS))
+@pytest.mark.parametrize("block", range(PARTS))
 def test_many_random_unary_requests_get_the_same_responses_as_from_etcd(
-    reference_kind: Kind, subject_kind: Kind, part: int
+    reference_kind: Kind, subject_kind: Kind, block: int
 ) -> None:
-    run(reference_kind, subject_kind, unary_episode, (STEPS or 50_000) // PARTS or 1, part)
+    run(reference_kind, subject_kind, unary_episode, (STEPS or 50_000) // PARTS or 1, block)
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("part", range(PARTS))
+@pytest.mark.parametrize("block", range(PARTS))
 def test_many_random_watch_streams_get_the_same_responses_as_from_etcd(
-    reference_kind: Kind, subject_kind: Kind, part: int
+    reference_kind: Kind, subject_kind: Kind, block: int
 ) -> None:
-    run(reference_kind, subject_kind, watch_episode, (STEPS or 10_000) // PARTS or 1, part)
+    run(reference_kind, subject_kind, watch_episode, (STEPS or 10_000) // PARTS or 1, block)
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("part", range(PARTS))
+@pytest.mark.parametrize("block", range(PARTS))
 def test_many_random_requests_under_auth_get_the_same_responses_as_from_etcd(
-    reference_kind: Kind, subject_kind: Kind, part: int
+    reference_kind: Kind, subject_kind: Kind, block: int
 ) -> None:
-    run(reference_kind, subject_kind, auth_episode, (STEPS or 20_000) // PARTS or 1, part)
+    run(reference_kind, subject_kind, auth_episode, (STEPS or 20_000) // PARTS or 1, block)

@@ -17,7 +17,7 @@ import pytest
 from tests.harness.models import SEED_VARIABLE
 
 ROOT = Path(__file__).parents[2]
-SOURCES = ("pykvd", "pykvctl", "tests")
+SOURCES = ("pykvd", "pykvctl", "tests", "deploy", "examples")
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -37,7 +37,7 @@ class LongRun:
             raise pytest.UsageError(f"part {config.option.part}: expected one such as 3/12")
         folder = config.option.passed or ROOT / ".pytest_cache" / "long"
         folder.mkdir(parents=True, exist_ok=True)
-        self._file = folder / f"{self._part}-of-{self._parts}-{_fingerprint()}"
+        self._file = folder / f"{self._part}-of-{self._parts}-{fingerprint()}"
         self._passed = set(self._file.read_text().splitlines()) if self._file.exists() else set()
         self._failed: set[str] = set()
         self._is_worker = hasattr(config, "workerinput")
@@ -79,7 +79,7 @@ def _has_models(file: Path) -> bool:
     return bool(re.search(r"^(from|import) hypothesis", file.read_text(), re.MULTILINE))
 
 
-def _fingerprint() -> str:
+def fingerprint() -> str:
     """Changes with the sources, the seed and the build."""
     settings = [os.environ.get(name) for name in (SEED_VARIABLE, "PYTHONPATH")]
     digest = hashlib.sha256(repr(settings).encode())

@@ -18,10 +18,11 @@ SEED_VARIABLE = "PYKVD_TEST_SEED"
 
 
 def model_settings(*, max_examples: int, **more: Any) -> settings:
-    """Fewer and the same examples at every run; new ones under `--hypothesis-profile=long`."""
+    """Fewer and the same examples at every run; new ones in the profiles long and release."""
     if settings.get_current_profile_name() == "long":
         return settings(max_examples=max_examples * LONG_FACTOR, **more)
-    return settings(max_examples=max_examples // SHORT_DIVISOR, derandomize=True, **more)
+    is_fixed = settings.get_current_profile_name() != "release"
+    return settings(max_examples=max_examples // SHORT_DIVISOR, derandomize=is_fixed, **more)
 
 
 def seeds(count: int, *, short: int) -> list[object]:

@@ -55,9 +55,9 @@ def test_killing_each_member_in_turn_loses_no_acknowledged_write() -> None:
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("first", range(0, ROUNDS, ROUNDS_TOGETHER))
-def test_killing_each_member_in_turn_many_times_loses_no_acknowledged_write(first: int) -> None:
-    kill_in_turn(min(ROUNDS_TOGETHER, ROUNDS - first), 3 * ELECTION_TIMEOUT)
+@pytest.mark.parametrize("round_", range(0, ROUNDS, ROUNDS_TOGETHER))
+def test_killing_each_member_in_turn_many_times_loses_no_acknowledged_write(round_: int) -> None:
+    kill_in_turn(min(ROUNDS_TOGETHER, ROUNDS - round_), 3 * ELECTION_TIMEOUT)
 
 
 def test_a_paused_and_replaced_leader_serves_no_stale_read_after_it_resumes(three: Cluster) -> None:

@@ -221,9 +221,9 @@ def test_salvage_recovers_records_from_a_store_file_with_missing_btree_pages(
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("part", range(20))
+@pytest.mark.parametrize("block", range(20))
 async def test_a_member_with_new_random_corruption_refuses_to_start_or_serves_correct_data(
-    sound: Sound, part: int
+    sound: Sound, block: int
 ) -> None:
     first = new_seed()
     verdicts = Counter([await trial(sound, first + number) for number in range(50)])
