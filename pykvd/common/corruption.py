@@ -1,5 +1,7 @@
 """The error for a corrupt data directory."""
 
+from pykvd.common.files import layout
+
 ANY_WAY_OUT = (
     "while the other members work: `pykvctl member remove`, then `pykvctl member add`, "
     "move this member's directories aside, and start it again with "
@@ -7,11 +9,9 @@ ANY_WAY_OUT = (
     "`pykvctl snapshot restore` a backup, or what `pykvctl snapshot salvage` saves of the store, "
     "with `--bump-revision 1000000000 --mark-compacted`"
 )
-#: A file of this name in --data-dir stands for --force-new-cluster at the next start only.
-FORCE_ONCE = "force-new-cluster"
 #: The advice for turning a member into a cluster of its own. It names a file and not the flag
 #: --force-new-cluster, because a flag could accidentally reach other members too.
-FORCE_ADVICE = "make an empty file force-new-cluster in its --data-dir and restart it"
+FORCE_ADVICE = f"make an empty file {layout.FORCE_ONCE} in its --data-dir and restart it"
 #: The failure reason for a peer that responds at its address, but whose data directory is empty.
 NO_DATA = "it has no data, and waits to join"
 #: The start of the message that explains why an initial member refuses to vote: its data differ

@@ -7,6 +7,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
+from pykvd.common.files import layout
 from pykvd.common.files.directories import (
     MEMBER_FOLDER,
     data_dir_meant,
@@ -67,7 +68,7 @@ def check_data_dir(config: Config) -> None:
         raise NotADirectoryError(f"{named}: not a directory")
     if is_member_folder(config.data_dir):
         raise ConfigError(f"{named}: {MEMBER_FOLDER}")
-    if reason := foreign_folder(config.data_dir, "member"):
+    if reason := foreign_folder(config.data_dir, layout.MEMBER):
         raise ConfigError(f"{named}: {reason}")
 
 

@@ -17,6 +17,7 @@ from pykvd.client.runtime.log import logger
 from pykvd.client.runtime.threads import make_thread
 from pykvd.common import clocks
 from pykvd.common.caller_warnings import warn_caller, warn_of_cluster_folder, warn_of_unarchived
+from pykvd.common.files import layout
 from pykvd.common.files.directories import holds_only_a_cluster
 from pykvd.common.files.pinned_paths import Pins
 from pykvd.common.formats import WRITTEN_BY_NEWER
@@ -169,7 +170,7 @@ class Attachment:
 
     def _pin_store(self) -> None:
         self._pins.pin(self.files.directory)
-        self._store.pin(Path(self.files.directory, "member", "db"))
+        self._store.pin(Path(self.files.directory, layout.MEMBER, layout.STORE))
         self._was_alone = not in_cluster(stored_settings(self.files))
 
     def _check_store(self) -> None:

@@ -6,7 +6,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from pykvd.client.inputs import arguments
-from pykvd.common.files import directories, durable
+from pykvd.common.files import directories, durable, layout
 from pykvd.daemon.protocol import Files, OpenError
 
 
@@ -23,7 +23,7 @@ def directory_named(path: object) -> str:
 
 def make_home(files: Files) -> None:
     """Make the directory and the daemon's folder, unless they exist. Raises OSError."""
-    for name in ("daemon", "member"):
+    for name in (layout.DAEMON, layout.MEMBER):
         if reason := directories.foreign_folder(files.directory, name):
             raise OpenError(reason)
     if os.path.isdir(files.home):
@@ -34,7 +34,7 @@ def make_home(files: Files) -> None:
     # of a volume that is meant for us.
     if not os.access(files.directory, os.W_OK):
         check_owner(files.directory)
-    check_owner(os.path.join(files.directory, "member"))
+    check_owner(os.path.join(files.directory, layout.MEMBER))
     durable.make_directory(Path(files.directory), 0o700)
     durable.make_directory(Path(files.home), 0o700)
 

@@ -14,7 +14,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from pykvd.common.files import durable
+from pykvd.common.files import durable, layout
 from pykvd.common.files.modes import make_private
 from pykvd.common.files.pinned_paths import Pins
 from pykvd.common.formats import NewerFormatError
@@ -80,7 +80,7 @@ def run(files: Files, seat: handover.Seat | None, starter: socket.socket, hello:
             from pykvd.daemon.joining import drop_unwritten  # noqa: PLC0415 - imports the server
 
             drop_unwritten(config, pins)
-        if config.listen_peer_urls and not Path(files.directory, "member").exists():
+        if config.listen_peer_urls and not Path(files.directory, layout.MEMBER).exists():
             # Save the settings of a new cluster member before its first start. Otherwise a later
             # caller without a Config would start a single-member store here.
             remember(files, settings, pins)
@@ -168,7 +168,7 @@ class _Daemon:
         from pykvd.server import process  # noqa: PLC0415
         from pykvd.server.unattended import Unattended  # noqa: PLC0415
 
-        holds = self._holds_level and Path(self._files.directory, "member").exists()
+        holds = self._holds_level and Path(self._files.directory, layout.MEMBER).exists()
         try:
             code = process.run(
                 replace(self._config, hold_level=True) if holds else self._config,

@@ -13,6 +13,7 @@ import socket
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Literal, NamedTuple, TypeAlias
 
+from pykvd.common.files import layout
 from pykvd.common.version import VERSION
 
 if TYPE_CHECKING:
@@ -38,13 +39,13 @@ class Files:
 
     def __init__(self, directory: str) -> None:
         self.directory = directory
-        self.home = os.path.join(directory, "daemon")
+        self.home = os.path.join(directory, layout.DAEMON)
         #: The file that is locked while the daemon lives, and holds its process ID.
         self.lock = os.path.join(self.home, "pid")
         self.control = os.path.join(self.home, "control")
         self.socket = os.path.join(self.home, "socket")
         self.settings = os.path.join(self.home, "settings.json")
-        self.leases = os.path.join(self.home, "leases")
+        self.leases = os.path.join(self.home, layout.LEASES)
         self.stopped = os.path.join(self.home, "stopped")
         #: The file that says why the backup archive may lack the last changes. It is removed when
         #: the server stops and has archived them all.

@@ -9,13 +9,12 @@ from pathlib import Path
 
 import lmdb
 
-from pykvd.common.files import owners
+from pykvd.common.files import layout, owners
 from pykvd.common.files.oserrors import opening
 from pykvd.offline.snapshot_file import RestoreError, opened
 from pykvd.store.etcdfiles.log import holds_log
 from pykvd.store.mvcc.backend.environment import latest
 from pykvd.store.wal import DataDirLock, DataDirLocked
-from pykvd.store.wal.lock import LOCK_NAME
 
 DATA_FILE = "data.mdb"
 
@@ -59,7 +58,7 @@ class Defragmented:
 @contextmanager
 def stopped_member(data_dir: Path, wal_dir: Path | None = None) -> Iterator[MemberDirectory]:
     """Lock the directory of a member; raises OfflineError if it is in use or has no member."""
-    member = data_dir / "member"
+    member = data_dir / layout.MEMBER
     try:
         with suppress(FileNotFoundError, NotADirectoryError):
             # Let a missing permission raise here, because `is_dir` may report it as a missing
@@ -77,9 +76,9 @@ def stopped_member(data_dir: Path, wal_dir: Path | None = None) -> Iterator[Memb
     except OSError as error:
         raise OfflineError(opening(error)) from None
     with lock:
-        db = member / "db"
+        db = member / layout.STORE
         yield MemberDirectory(
-            member, wal_dir or member / "wal", latest(db) if db.is_dir() else None
+            member, wal_dir or member / layout.WAL, latest(db) if db.is_dir() else None
         )
 
 
@@ -99,12 +98,13 @@ def unused(path: Path) -> Iterator[Path]:
     Yields `data_file(path)`.
     """
     file = data_file(path)
-    member = next((each for each in file.absolute().parents if (each / LOCK_NAME).is_file()), None)
+    parents = file.absolute().parents
+    member = next((each for each in parents if (each / layout.LOCK).is_file()), None)
     if member is None:
         yield file
         return
     owner = owners.owner_for(member)
-    owners.check_links((file, member / LOCK_NAME), member.parent, owner)
+    owners.check_links((file, member / layout.LOCK), member.parent, owner)
     try:
         lock = DataDirLock(member, owner)
     except DataDirLocked as error:
@@ -115,7 +115,7 @@ def unused(path: Path) -> Iterator[Path]:
 
 def data_file(path: Path) -> Path:
     """Map etcd's path `member/snap/db` to pykvd's data file; return any other path unchanged."""
-    db = path.parent.parent / "db"
+    db = path.parent.parent / layout.STORE
     if path.parts[-2:] == ("snap", "db") and not path.exists() and db.is_dir():
         store = latest(db)
         return store / DATA_FILE if store else path

@@ -3,6 +3,7 @@
 from contextlib import suppress
 from pathlib import Path
 
+from pykvd.common.files import layout
 from pykvd.offline.directory import DATA_FILE, stopped_member
 from pykvd.offline.snapshot_file import opened, revision_of
 from pykvd.offline.verify import ReadOnlyFileSystem
@@ -23,7 +24,7 @@ def last_revision(data_dir: Path, wal_dir: Path | None) -> int | None:
     without a member or for a member that has never served, and None if the store cannot be read.
     Never raises.
     """
-    revision = None if (data_dir / "member").exists() else 0
+    revision = None if (data_dir / layout.MEMBER).exists() else 0
     with suppress(Exception), stopped_member(data_dir, wal_dir) as member:
         file = (member.store or member.path) / DATA_FILE
         with opened(file, file.stat().st_size, readonly=True) as store:

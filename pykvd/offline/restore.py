@@ -11,7 +11,7 @@ from contextlib import AbstractContextManager, ExitStack, contextmanager
 from dataclasses import dataclass, replace
 from pathlib import Path
 
-from pykvd.common.files import durable, owners
+from pykvd.common.files import durable, layout, owners
 from pykvd.common.files.directories import data_dir_meant, foreign_folder, path_meant
 from pykvd.common.files.oserrors import naming
 from pykvd.common.formats import BUMP_REVISION
@@ -40,7 +40,7 @@ from pykvd.server.forming.peer_urls import look_up, same_listeners
 from pykvd.server.forming.rejoining import move_aside
 from pykvd.store.apply.migration import MIGRATION_ENDED, MIGRATION_KEY
 from pykvd.store.archive import PARENT_KEY
-from pykvd.store.datadir.directory import ASIDE, LOG_LOCK, Directory, State
+from pykvd.store.datadir.directory import Directory, State
 from pykvd.store.datadir.disk_errors import system_errors
 from pykvd.store.datadir.storage import CLUSTER_KEY, Bootstrap, bootstrap_again
 from pykvd.store.membership import cluster_id
@@ -106,7 +106,7 @@ class Target:
     @property
     def wal(self) -> Path:
         """The directory of the log."""
-        return self.wal_dir or self.data_dir / "member" / "wal"
+        return self.wal_dir or self.data_dir / layout.MEMBER / layout.WAL
 
 
 def has_store(target: Target) -> bool:
@@ -205,7 +205,7 @@ def make_member(
     with application_stopped(target.data_dir) as wal_dir, naming(target.data_dir):
         target = replace(target, wal_dir=target.wal_dir or wal_dir)
         owner = _owner_of(target.data_dir)
-        check_links_in(target.data_dir / "member", owner)
+        check_links_in(target.data_dir / layout.MEMBER, owner)
         is_inside = target.wal.absolute().is_relative_to(target.data_dir.absolute())
         owners.check_links([target.wal], target.data_dir if is_inside else target.wal, owner)
         try:
@@ -238,14 +238,14 @@ def _make(
         "path": source,
         "wal_dir": str(target.wal),
         "data_dir": str(target.data_dir),
-        "snap_dir": str(target.data_dir / "member" / "db"),
+        "snap_dir": str(target.data_dir / layout.MEMBER / layout.STORE),
     }
     report("restoring snapshot", **fields)
     owner = _owner_of(target.data_dir)
-    member_path = target.data_dir / "member"
+    member_path = target.data_dir / layout.MEMBER
     made = [_first_missing(each) for each in (member_path, target.wal_dir) if each]
     with _appearing(target, owner) as (member_dir, wal_dir), system_errors(member_dir):
-        store = member_dir / "db" / "1"
+        store = member_dir / layout.STORE / "1"
         bump_revision = fill(store)
         with opened_after_check(store) as environment:
             report("Trimming membership information from the backend...")
@@ -301,8 +301,8 @@ def _owner_of(data_dir: Path) -> owners.Owner | None:
 
     The data directory's own owner counts last, because a mounted volume may belong to root.
     """
-    earlier = sorted(data_dir.glob(f"member.{ASIDE}*"), key=os.path.getctime, reverse=True)
-    parts = (data_dir / "member", data_dir / "daemon", *earlier)
+    earlier = sorted(data_dir.glob(layout.MEMBERS_ASIDE), key=os.path.getctime, reverse=True)
+    parts = (data_dir / layout.MEMBER, data_dir / layout.DAEMON, *earlier)
     return owners.owner_for(next((each for each in parts if each.exists()), data_dir))
 
 
@@ -382,7 +382,7 @@ def _check_vacant(target: Target) -> None:
     """Refuse to restore into a non-empty directory, unless its data is or will be moved aside."""
     data_dir = target.data_dir
     wal_dir = target.wal_dir
-    if target.replaces and (reason := foreign_folder(data_dir, "member")):
+    if target.replaces and (reason := foreign_folder(data_dir, layout.MEMBER)):
         raise RestoreError(f"data-dir {quote(str(data_dir))}: {reason}")
     # Remove the temporary files of a killed restore, which would make the directory look taken.
     durable.sweep(data_dir)
@@ -398,21 +398,25 @@ def _check_vacant(target: Target) -> None:
             "data aside"
         )
     taken = os.path.lexists(data_dir) and not (data_dir.is_dir() and not any(data_dir.iterdir()))
-    if taken and not (free and any(data_dir.glob(f"member.{ASIDE}*"))):
+    if taken and not (free and any(data_dir.glob(layout.MEMBERS_ASIDE))):
         text = f"data-dir {quote(str(data_dir))} not empty or could not be read"
         if target.replaces:
             text += ", and has no member to replace: name a new directory"
         raise RestoreError(text)
-    if wal_dir and os.path.lexists(wal_dir) and not (free and any(wal_dir.glob(f"{ASIDE}*"))):
+    if (
+        wal_dir
+        and os.path.lexists(wal_dir)
+        and not (free and any(wal_dir.glob(f"{layout.ASIDE}*")))
+    ):
         raise RestoreError(f"wal-dir {quote(str(wal_dir))} exists")
 
 
 def _clear_leftovers(target: Target, report: RestoreReport) -> None:
     """Make room where a killed restore or a failed start has left files, but no store."""
-    if reason := foreign_folder(target.data_dir, "member"):
+    if reason := foreign_folder(target.data_dir, layout.MEMBER):
         raise RestoreError(f"data-dir {quote(str(target.data_dir))}: {reason}")
     durable.sweep(target.data_dir)
-    if (target.data_dir / "member").exists() and not has_store(target):
+    if (target.data_dir / layout.MEMBER).exists() and not has_store(target):
         _move_old_data(target, report)
 
 
@@ -423,7 +427,7 @@ def _move_old_data(target: Target, report: RestoreReport) -> None:
             kept, _ = move_aside(directory, _owner_of(target.data_dir))
             report("set the old data aside", kept_as=str(kept))
         except DataDirLocked as error:
-            if error.path.name == LOG_LOCK:
+            if error.path.name == layout.LOG_LOCK:
                 raise RestoreError(
                     f"the log in {target.wal} is in use by a member with another data directory: "
                     "check --wal-dir"
@@ -437,14 +441,14 @@ def _appearing(target: Target, owner: owners.Owner | None) -> Iterator[tuple[Pat
 
     A kill between the two renames leaves an incomplete member, which cannot be started.
     """
-    member_dir = target.data_dir / "member"
+    member_dir = target.data_dir / layout.MEMBER
     with ExitStack() as scratch:
-        new_member = scratch.enter_context(_scratch_near(target.data_dir)) / "member"
+        new_member = scratch.enter_context(_scratch_near(target.data_dir)) / layout.MEMBER
         new_member.mkdir(0o700)
-        (new_member / "db" / "1").mkdir(parents=True, mode=0o700)
+        (new_member / layout.STORE / "1").mkdir(parents=True, mode=0o700)
         apart = not target.wal.is_relative_to(member_dir)
         if apart:
-            new_wal = scratch.enter_context(_scratch_near(target.wal)) / "wal"
+            new_wal = scratch.enter_context(_scratch_near(target.wal)) / layout.WAL
         else:
             new_wal = new_member / target.wal.relative_to(member_dir)
         yield new_member, new_wal
@@ -469,7 +473,7 @@ def _appearing(target: Target, owner: owners.Owner | None) -> Iterator[tuple[Pat
 def _scratch_near(path: Path) -> AbstractContextManager[Path]:
     """A temporary directory on the same disk as `path`, so that it can be renamed to that."""
     near = next(each for each in (path, *path.absolute().parents) if each.is_dir())
-    return durable.scratch(near / (path.name or "member"))
+    return durable.scratch(near / (path.name or layout.MEMBER))
 
 
 def _log_moves(source: Path, target: Path) -> dict[Path, Path]:

@@ -2,6 +2,7 @@
 
 from pathlib import Path
 
+from pykvd.common.files import layout
 from pykvd.common.files.oserrors import opening
 from pykvd.offline.reporting import Progress, RestoreReport
 from pykvd.offline.snapshot_file import (
@@ -116,6 +117,6 @@ def _read_log(wal: Path, database: EtcdDatabase, file: Path) -> LogTail:
 def _check_kind(data_dir: Path, database: Path) -> None:
     if database.is_file():
         return
-    if (data_dir / "member" / "db").is_dir():
+    if (data_dir / layout.MEMBER / layout.STORE).is_dir():
         raise RestoreError(f"{data_dir} is a data directory of pykvd: a server can start on it")
     raise RestoreError(f"{data_dir} is not a data directory of etcd: it has no member/snap/db")

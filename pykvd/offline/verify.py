@@ -13,6 +13,7 @@ from pathlib import Path
 from google.protobuf.message import DecodeError
 
 from pykvd.common.corruption import ANY_WAY_OUT
+from pykvd.common.files import layout
 from pykvd.common.formats import NewerFormatError
 from pykvd.offline.directory import DATA_FILE, MemberDirectory
 from pykvd.offline.findings import Finding, Severity
@@ -92,7 +93,7 @@ def verify(member: MemberDirectory) -> Verification:
     _check_log(member.wal, result)
     if member.store is None:
         text = "there is no store"
-        db = str(member.path / "db")
+        db = str(member.path / layout.STORE)
         result.findings.append(Finding(Severity.DAMAGE, db, -1, text, ANY_WAY_OUT))
     else:
         report, findings = check_store(member.store / DATA_FILE)

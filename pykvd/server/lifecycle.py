@@ -10,9 +10,9 @@ from pathlib import Path
 from typing import TYPE_CHECKING, TypeAlias
 
 from pykvd.cluster.autopilot.startup_policy import StopCause
-from pykvd.common.corruption import FORCE_ONCE, DamagedError, StaleError
+from pykvd.common.corruption import DamagedError, StaleError
 from pykvd.common.etcd.errors import RpcError
-from pykvd.common.files import durable, pinned_paths
+from pykvd.common.files import durable, layout, pinned_paths
 from pykvd.common.files.oserrors import opening
 from pykvd.common.logs import get_logger
 from pykvd.common.logs.repeats import Repeats
@@ -34,7 +34,7 @@ from pykvd.server.running import (
     RemovedWhileConnectedError,
     RunningMember,
 )
-from pykvd.store.datadir.directory import LEFT, Directory, record_leaving
+from pykvd.store.datadir.directory import Directory, record_leaving
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine
@@ -43,9 +43,6 @@ if TYPE_CHECKING:
 
 OnFailure: TypeAlias = "Callable[[BaseException], None]"
 
-#: This file in --data-dir says that the last start had --force-new-cluster, so the flag may be left
-#: over from a recovery.
-FLAG_USED = "force-flag-used"
 #: Seconds between checks for corruption that the running member has detected.
 CORRUPTION_INTERVAL = 1.0
 
@@ -179,7 +176,7 @@ class Lifecycle:
         self._record_forcing()
         # The member has started in its cluster, so any earlier attempt to leave the cluster has
         # failed. Delete the files that mark it as having left or been removed.
-        (member / LEFT).unlink(missing_ok=True)
+        (member / layout.LEFT).unlink(missing_ok=True)
         for removal_file in removal_files(member.parent):
             removal_file.unlink()
         self.serving = True
@@ -191,11 +188,11 @@ class Lifecycle:
         """Record that --force-new-cluster was used, so that the next start does not repeat it."""
         directory = self.member.directory.member.parent
         if not self._has_force_flag:
-            (directory / FLAG_USED).unlink(missing_ok=True)
+            (directory / layout.FORCE_FLAG_USED).unlink(missing_ok=True)
         elif self._config.force_new_cluster:
-            durable.write_file(directory / FLAG_USED, b"", 0o600)
+            durable.write_file(directory / layout.FORCE_FLAG_USED, b"", 0o600)
         if self._config.force_new_cluster:
-            (directory / FORCE_ONCE).unlink(missing_ok=True)
+            (directory / layout.FORCE_ONCE).unlink(missing_ok=True)
             durable.sync(directory)
 
     def _rejoins(self, error: BaseException) -> bool:
@@ -214,7 +211,8 @@ class Lifecycle:
         await shield(self._closing)
         directory = self.member.directory
         if isinstance(error, RemovedError):
-            self.member.waiting_for = f"it has left its cluster; delete {directory.member / LEFT}"
+            left = directory.member / layout.LEFT
+            self.member.waiting_for = f"it has left its cluster; delete {left}"
             await stay_out(directory)
             write_removal_file(directory, removed_by)
         if isinstance(error, OthersLostError):
@@ -276,5 +274,6 @@ def _record_removal(member: Path) -> None:
 def _forces_new_cluster(config: Config) -> bool:
     """Whether this start forces a new cluster at once, without checking if other members run."""
     directory = Path(config.data_dir)
-    is_new_flag = config.force_new_cluster and not os.path.exists(directory / FLAG_USED)
-    return is_new_flag or os.path.exists(directory / FORCE_ONCE)
+    flag_used = directory / layout.FORCE_FLAG_USED
+    is_new_flag = config.force_new_cluster and not os.path.exists(flag_used)
+    return is_new_flag or os.path.exists(directory / layout.FORCE_ONCE)

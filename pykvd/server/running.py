@@ -13,8 +13,8 @@ from pykvd.cluster.node.feature_level import random_identity
 from pykvd.cluster.node.force_new_cluster import RemovedMemberError, expel_others, logged_peer_urls
 from pykvd.cluster.node.machine import THIS_MACHINE
 from pykvd.cluster.node.node import Node
-from pykvd.common.corruption import FORCE_ONCE, DamagedError
-from pykvd.common.files import pinned_paths
+from pykvd.common.corruption import DamagedError
+from pykvd.common.files import layout, pinned_paths
 from pykvd.common.levels import HELD_AT_BASE, Level
 from pykvd.common.logs import get_logger
 from pykvd.common.open_files import connections
@@ -175,7 +175,7 @@ class RunningMember:
             _log.warn(
                 "ignoring --force-new-cluster, which the last start had too: remove it from the "
                 "settings. To expel members that answer, make this empty file and restart",
-                file=self.directory.member.parent / FORCE_ONCE,
+                file=self.directory.member.parent / layout.FORCE_ONCE,
             )
         await self._join(node, maintenance, guard)
         if unattended:
@@ -258,7 +258,7 @@ class RunningMember:
         alone = storage.conf_state.members() == (storage.identity.member_id,)
         has_peers = bool(self._config.listen_peer_urls) or not alone
         try:
-            with reading(storage.scratch / "db"):
+            with reading(storage.scratch / layout.STORE):
                 return Node(
                     node_config(self._config, names),
                     storage,
@@ -403,7 +403,7 @@ class RunningMember:
             member_id=local.member_id,
             cluster_id=local.cluster_id,
             handler=handler,
-            scratch=local.directory / "incoming",
+            scratch=local.directory / layout.INCOMING,
             limits=PeerLimits(max_connections=connections(is_peer=True), keepalive_timeout=timeout),
             tls=(self._tls or _member_tls(self._config, self.directory)).dialler,
             token=self._config.initial_cluster_token,

@@ -22,6 +22,7 @@ from typing import Any
 
 from tests.harness import stray
 from tests.harness.forked import Forked
+from tests.harness.member_files import unlisted
 from tests.harness.ports import free_port
 from tests.harness.wait import wait_until
 
@@ -124,6 +125,7 @@ class Server:
         self.process: subprocess.Popen[bytes] | Forked | None = None
         self._log_start = 0
         self._unchecked = False
+        self._foreign_files: set[str] = set()
 
     @property
     def endpoint(self) -> str:
@@ -151,6 +153,7 @@ class Server:
         self._check_output()
         # What a release wrote cannot be mended, and etcd's output is not ours to judge.
         self._unchecked = self.kind.name == PYKVD.name
+        self._foreign_files = unlisted(self.data)
         self._log_start = self.log_path.stat().st_size if self.log_path.exists() else 0
         command = [*self.kind.command, *self._addresses(), *self.kind.flags, *self.flags]
         with self.log_path.open("ab") as log:
@@ -234,6 +237,14 @@ class Server:
         if self._unchecked:
             self._unchecked = False
             stray.check_output(self.log_text())
+            self._check_files()
+
+    def _check_files(self) -> None:
+        """Note the unlisted files that have appeared since the start, unless a flag names them."""
+        flags = " ".join(map(str, self.flags))
+        for name in sorted(unlisted(self.data) - self._foreign_files):
+            if name not in flags:
+                stray.found.append(f"the file {name}, which common/files/layout.py does not list")
 
 
 class SecureServer(Server):

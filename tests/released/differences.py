@@ -3,6 +3,7 @@
 #: Private names that have changed, such as {"pykvd.daemon.users": "pykvd.daemon.callers"}, and the
 #: wording of help and hints. The words are replaced in the old tests, which then run as before.
 RENAMED: dict[str, str] = {
+    "pykvd.store.datadir.directory import LEFT": "pykvd.common.files.layout import LEFT",
     "pykvd.client.services.differences": "pykvd.client.history.differences",
     "pykvd.client.services.guarded_writes": "pykvd.client.history.guarded_writes",
     "pykvd.client.services.proxied_search": "pykvd.client.history.proxied_search",

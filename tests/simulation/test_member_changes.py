@@ -13,8 +13,8 @@ import pytest
 from pykvd.client.services import advice
 from pykvd.common.etcd import methods
 from pykvd.common.etcd.errors import Failure, RpcError
+from pykvd.common.files import layout
 from pykvd.pb import rpc_pb2 as rpc
-from pykvd.store.datadir.directory import LEFT
 from tests.simulation.simulator.call import ClientCall
 from tests.simulation.simulator.host import peer_url
 from tests.simulation.simulator.script import Script
@@ -185,7 +185,7 @@ def try_change(change, size, fault, victim, way, *, age, cure):
             hint = scene.hint(through, request, refusal)
             if scene.can_write(before):
                 assert refusal == expected_refusal(change, after)
-                assert not (through.node.local.directory / LEFT).exists()
+                assert not (through.node.local.directory / layout.LEFT).exists()
                 scene.check_writes(before)
             if not after:
                 assert "stop it instead" in hint

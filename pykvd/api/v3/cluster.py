@@ -17,6 +17,7 @@ from pykvd.cluster.node.read.local_reads import LocalReads
 from pykvd.cluster.node.reconfigurer import Reconfigurer
 from pykvd.common.etcd import methods
 from pykvd.common.etcd.errors import Code, Failure, RpcError
+from pykvd.common.files import layout
 from pykvd.common.files.oserrors import opening
 from pykvd.common.status import DISK_STALLED
 from pykvd.config.urls import parse_urls
@@ -24,7 +25,7 @@ from pykvd.net.transport import Call, UnaryHandler
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.raft import RawNode
 from pykvd.store.apply.applier import Applier
-from pykvd.store.datadir.directory import LEFT, record_leaving
+from pykvd.store.datadir.directory import record_leaving
 from pykvd.store.membership import Action, Member, member_id
 
 #: A learner may vote when it has this share of the leader's log (etcd's figure).
@@ -127,7 +128,8 @@ class ClusterService:
             yield
         except RpcError as error:
             if Failure.of(error) in NO_MAJORITY:
-                await asyncio.to_thread((self._local.directory / LEFT).unlink, missing_ok=True)
+                left = self._local.directory / layout.LEFT
+                await asyncio.to_thread(left.unlink, missing_ok=True)
             raise
 
     def member_update(self, call: Call, payload: bytes) -> None:

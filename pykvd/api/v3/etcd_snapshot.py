@@ -14,8 +14,8 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import BinaryIO
 
+from pykvd.common.files import layout
 from pykvd.common.pacing import Pacer
-from pykvd.store.datadir.directory import SCRATCH_SUFFIX
 from pykvd.store.etcdfiles.conversion import write_database
 from pykvd.store.mvcc.backend.backend import Backend
 
@@ -32,7 +32,7 @@ async def etcd_database(
     """
     with tempfile.TemporaryFile(dir=scratch) as database:
         async with lock:
-            with tempfile.TemporaryDirectory(SCRATCH_SUFFIX, "snapshot-", scratch) as folder:
+            with tempfile.TemporaryDirectory(layout.SCRATCH_SUFFIX, "snapshot-", scratch) as folder:
                 copy = scratch / Path(folder).name / "data.mdb"
                 with copy.open("wb") as file:
                     await _copy_store(backend, Pacer(file.fileno(), file.write).write, scratch)

@@ -12,15 +12,15 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from pykvd.cluster.archiver.source import Source
 from pykvd.common.etcd.errors import Code, RpcError
-from pykvd.common.files import durable
+from pykvd.common.files import durable, layout
 from pykvd.common.formats import BACKUP_MARK
 from pykvd.common.logs import get_logger
 
 if TYPE_CHECKING:
     from pykvd.store.archive.names import Name, Timeline
 
-#: The name of the file with the archive position, and of the peer call that exchanges positions.
-POSITION_NAME = "archive-mark"
+#: The name of the peer call that exchanges archive positions.
+POSITION_CALL = "archive-mark"
 #: The timeout, in seconds, for exchanging archive positions with a peer, which may wait for two
 #: disk syncs.
 EXCHANGE_S = 2.0
@@ -86,7 +86,7 @@ class PositionKeeper:
 
     def __init__(self, source: Source) -> None:
         self._source = source
-        self._path = source.local.directory / POSITION_NAME
+        self._path = source.local.directory / layout.ARCHIVE_MARK
         try:
             self.own = ArchivePosition.decode(self._path.read_bytes())
         except OSError:
@@ -96,7 +96,7 @@ class PositionKeeper:
         if self.own.until == OPEN:
             self.own = self.own._replace(until=source.raft.status().last_index)
             self._write(self.own)
-        source.peers.serve(POSITION_NAME, self._serve)
+        source.peers.serve(POSITION_CALL, self._serve)
 
     async def open(self, timeline: "Timeline", *, leads: bool = True) -> bool:
         """Record that the store archives into `timeline`; False unless a majority records it.
@@ -130,7 +130,7 @@ class PositionKeeper:
             return True
         try:
             position = ArchivePosition.decode(
-                await self._source.peers.call(member, POSITION_NAME, request, EXCHANGE_S)
+                await self._source.peers.call(member, POSITION_CALL, request, EXCHANGE_S)
             )
         except RpcError as error:
             if error.code != Code.UNIMPLEMENTED:

@@ -30,6 +30,7 @@ from pykvd.cluster.autopilot.relations import (
 )
 from pykvd.cluster.autopilot.reports import MemberState, Newcomer, PeerReports
 from pykvd.common.corruption import FORCE_ADVICE, OTHER_DATA
+from pykvd.common.files import layout
 from pykvd.store.membership import Member, cluster_id, member_id
 
 if TYPE_CHECKING:
@@ -233,7 +234,8 @@ def _kept_out(disk: Empty, reports: PeerReports) -> Wait | None:
         if not is_stranger(other, disk.token):
             return Wait(
                 f"this member was removed, and hears only another cluster: {other.describe()}. "
-                "To join that cluster, delete member*/was-removed in --data-dir, and restart"
+                f"To join that cluster, delete member*/{layout.WAS_REMOVED} in --data-dir, "
+                "and restart"
             )
     return None
 

@@ -4,6 +4,8 @@ import os
 import re
 from contextlib import suppress
 
+from pykvd.common.files import layout
+
 #: Matches a server's address given in place of a directory: a URL, even after `Path` has dropped a
 #: slash, or a host and port. `tenant:42` still counts as a directory name.
 _ADDRESS = (
@@ -14,16 +16,23 @@ MEMBER_FOLDER = "it is the folder `member` of a data directory: name its parent"
 #: The entries by which pykvd recognizes the folders `member` and `daemon` of a data directory as
 #: its own: unless empty, each contains at least one of them. `snap` is etcd's.
 _KNOWN_NAMES = {
-    "member": {
-        *("LOCK", "cluster-seen", "db", "founders.json", "incoming", "lost+found", "snap", "wal")
+    layout.MEMBER: {
+        layout.LOCK,
+        layout.CLUSTER_SEEN,
+        layout.STORE,
+        layout.FOUNDERS,
+        layout.INCOMING,
+        layout.WAL,
+        "lost+found",
+        "snap",
     },
-    "daemon": {"pid", "server.log", "settings.json"},
+    layout.DAEMON: {"pid", "server.log", "settings.json"},
 }
 
 
 def directory_meant(argument: str, name: str) -> str:
     """Expand `~` in a directory's name; raise ValueError if the name is a server's address."""
-    if _has(name, "member", "daemon"):
+    if _has(name, layout.MEMBER, layout.DAEMON):
         # If a store already exists under this literal name, neither expand `~` nor refuse the name
         # as a server address: release 0.5 accepted any text as a directory.
         return name
@@ -51,7 +60,7 @@ def path_meant(path: str | os.PathLike[str]) -> str:
 def data_dir_meant(path: str | os.PathLike[str]) -> str:
     """Expand `~` in a data directory's path, unless a store exists under the literal name."""
     name = os.fsdecode(path)
-    if name.startswith("~") and _has(name, "member", "daemon"):
+    if name.startswith("~") and _has(name, layout.MEMBER, layout.DAEMON):
         return os.path.abspath(name)
     return _expanded(name)
 
@@ -67,15 +76,15 @@ def is_member_folder(path: str) -> bool:
 
     A server started there would make an empty store inside the existing one.
     """
-    is_named_so = os.path.basename(os.path.abspath(path)) == "member"
-    return is_named_so and _has(path, "db", "snap") and not _has(path, "member")
+    is_named_so = os.path.basename(os.path.abspath(path)) == layout.MEMBER
+    return is_named_so and _has(path, layout.STORE, "snap") and not _has(path, layout.MEMBER)
 
 
 def holds_only_a_cluster(directory: str) -> bool:
     """Whether a directory holds the data of a `serve_cluster`, and no single server's store."""
     names = ("ports.json", "n1/member")
     has_cluster = all(os.path.exists(os.path.join(directory, name)) for name in names)
-    return has_cluster and not _has(directory, "member")
+    return has_cluster and not _has(directory, layout.MEMBER)
 
 
 def holds_only_a_single_store(directory: str) -> bool:

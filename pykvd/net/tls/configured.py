@@ -5,6 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
 
+from pykvd.common.files import layout
 from pykvd.common.logs import get_logger
 from pykvd.net.tls.endpoints import TlsClient, TlsServer
 from pykvd.net.tls.errors import TlsError
@@ -46,7 +47,7 @@ def member_tls(config: Config, data_dir: Path | None = None) -> MemberTls:
     Raises TlsError if a file cannot be read or generated, or a URL needs one that is missing.
     """
     check_strength(member_files(config))
-    fixtures = (data_dir or Path(config.data_dir)) / "fixtures"
+    fixtures = (data_dir or Path(config.data_dir)) / layout.FIXTURES
     peers = _peer_settings(config, fixtures)
     return MemberTls(
         peers=_peer_server(config, peers),

@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from pykvd.common.certificates import keyusage
+from pykvd.common.files import layout
 from pykvd.common.logs import get_logger
 from pykvd.net.tls.errors import TlsError
 from pykvd.net.tls.loaded import read_certificates
@@ -46,7 +47,8 @@ def member_files(config: Config) -> dict[str, str]:
     for side, prefix in (("client", ""), ("peer", "peer_")):
         files |= {prefix + name: getattr(config, prefix + name) for name in _OPTIONS}
         if getattr(config, prefix + "auto_tls") and not files[prefix + "cert_file"]:
-            files[prefix + "auto_tls"] = str(Path(config.data_dir, "fixtures", side, "cert.pem"))
+            generated = Path(config.data_dir, layout.FIXTURES, side, "cert.pem")
+            files[prefix + "auto_tls"] = str(generated)
     return {name.replace("_", "-"): path for name, path in files.items() if path}
 
 

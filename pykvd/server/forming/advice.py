@@ -13,7 +13,8 @@ from threading import Thread
 from typing import TYPE_CHECKING
 
 from pykvd.cluster.autopilot.startup_policy import StopCause
-from pykvd.common.corruption import FORCE_ADVICE, FORCE_ONCE, StaleError
+from pykvd.common.corruption import FORCE_ADVICE, StaleError
+from pykvd.common.files import layout
 from pykvd.common.formats import BUMP_REVISION, NewerFormatError
 from pykvd.server.forming.bootstrap import ForgottenError, directory_of
 from pykvd.store.archive import ArchiveError
@@ -234,7 +235,7 @@ def _began_empty(member: MemberState) -> bool:
 
 def _spreading_own_data(config: Config) -> str:
     """Return the operator's steps that give the other founding members this member's data."""
-    force = _typed("touch", str(Path(config.data_dir) / FORCE_ONCE))
+    force = _typed("touch", str(Path(config.data_dir) / layout.FORCE_ONCE))
     return (
         "stop the other members, restore the same backup on each with the same flags and "
         "--replace, and start them again. Without a backup, as after migrate-from: stop the other "

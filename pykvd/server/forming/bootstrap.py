@@ -10,6 +10,7 @@ from pykvd.cluster.autopilot import startup_policy
 from pykvd.cluster.autopilot.bootstrap import BootstrapMember
 from pykvd.cluster.autopilot.reports import MemberState, PeerReports
 from pykvd.common.corruption import DamagedError
+from pykvd.common.files import layout
 from pykvd.common.logs import get_logger
 from pykvd.config.urls import URL
 from pykvd.config.values import quote
@@ -38,9 +39,6 @@ JOIN_TIMEOUT = 10.0
 #: Seconds that a member without --join waits for its peers to respond.
 ASKING_TIMEOUT = 1.0
 
-#: The file in which a member keeps its votes on who founds a new cluster; removed once the member
-#: has data.
-PROMISES = "founders.json"
 
 #: Logged if a discovery option is set although there is data.
 IGNORED = "discovery token is ignored since cluster already initialized; valid logs are found"
@@ -123,7 +121,7 @@ async def bootstrap_member(
     if advice := conversion_advice(config):
         raise BootstrapError(advice)
     if has_data(config):
-        (member / PROMISES).unlink(missing_ok=True)
+        (member / layout.FOUNDERS).unlink(missing_ok=True)
         if config.discovery_endpoints or config.discovery:
             _log.warn(IGNORED, wal_dir=directory_of(config).wal)
         return None
@@ -165,7 +163,9 @@ async def _join_or_bootstrap(
     from pykvd.cluster.peer import wire  # noqa: PLC0415
 
     own = BootstrapMember(config.name, _texts(config.initial_advertise_peer_urls))
-    acceptor = BootstrapAcceptor(own, config.initial_cluster_token, member / PROMISES, config.join)
+    acceptor = BootstrapAcceptor(
+        own, config.initial_cluster_token, member / layout.FOUNDERS, config.join
+    )
     if was_set_aside(config):
         acceptor.known_cluster.note("it was a member, and has set its data aside")
     for removal_file in removal_files(member.parent):

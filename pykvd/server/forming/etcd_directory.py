@@ -6,6 +6,7 @@ import shlex
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from pykvd.common.files import layout
 from pykvd.store.datadir.directory import Directory
 from pykvd.store.wal import Wal
 
@@ -21,7 +22,7 @@ def conversion_advice(config: Config) -> str:
 def _data_dir_advice(config: Config) -> str:
     data_dir = Path(config.data_dir)
     database = data_dir / "member" / "snap" / "db"
-    if not database.is_file() or (data_dir / "member" / "db").exists():
+    if not database.is_file() or (data_dir / layout.MEMBER / layout.STORE).exists():
         return ""
     new = f"{str(data_dir).rstrip('/')}-pykvd"
     flags = {"from-data-dir": str(data_dir), "from-wal-dir": config.wal_dir, "data-dir": new}

@@ -15,7 +15,7 @@ import google_crc32c
 from pykvd.cluster.autopilot.reports import InitialData
 from pykvd.cluster.maintenance.table_checksums import read_table_checksums
 from pykvd.common import formats
-from pykvd.common.files import durable
+from pykvd.common.files import durable, layout
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.store.apply.migration import MIGRATION_ENDED, MIGRATION_KEY
 from pykvd.store.datadir.storage import BOOTSTRAP_ENTRY
@@ -27,8 +27,6 @@ if TYPE_CHECKING:
     from pykvd.raft import RawNode
     from pykvd.store.apply.applier import Applier
 
-FILE_NAME = "initial-data"
-
 
 def initial_data_of(local: LocalMember, raft: RawNode, applier: Applier) -> InitialData | None:
     """Describe the store that a founding member began with; call before its start. Raises OSError.
@@ -36,7 +34,7 @@ def initial_data_of(local: LocalMember, raft: RawNode, applier: Applier) -> Init
     The result is None if the member has joined, began alone and empty, or began with a release
     before 0.12.0.
     """
-    path = local.directory / FILE_NAME
+    path = local.directory / layout.INITIAL_DATA
     is_compared = not local.alone or applier.store.revision > 1
     if is_compared and raft.log_state().last == BOOTSTRAP_ENTRY:
         data = _describe(applier)

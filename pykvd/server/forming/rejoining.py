@@ -11,14 +11,14 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from pykvd.common.corruption import DamagedError
-from pykvd.common.files import durable, owners, pinned_paths
+from pykvd.common.files import durable, layout, owners, pinned_paths
 from pykvd.common.logs import get_logger
-from pykvd.store.datadir.directory import ASIDE, LEFT, WAS_REMOVED, Directory
 from pykvd.store.wal import DataDirLock
 from pykvd.store.wal.log import segment_paths
 
 if TYPE_CHECKING:
     from pykvd.config import Config
+    from pykvd.store.datadir.directory import Directory
 
 #: Seconds between checks of whether a member that has left may return.
 POLL_INTERVAL = 0.5
@@ -42,7 +42,7 @@ async def stay_out(directory: Directory) -> None:
 
     Raises LostError.
     """
-    path = directory.member / LEFT
+    path = directory.member / layout.LEFT
     if path.exists():
         _log.warn(
             "this member has left its cluster and stays out; to let it join, delete the file",
@@ -87,14 +87,14 @@ def set_aside(directory: Directory, reason: BaseException) -> None:
 
 def write_removal_file(directory: Directory, identity: str) -> None:
     """Record which cluster has removed the member, before its data are set aside."""
-    durable.write_file(directory.member / WAS_REMOVED, identity.encode())
+    durable.write_file(directory.member / layout.WAS_REMOVED, identity.encode())
 
 
 def removal_files(data_dir: Path) -> list[Path]:
     """Return the files that say that this member was removed and has joined no cluster since."""
-    return sorted(data_dir.glob(f"member*/{WAS_REMOVED}"))
+    return sorted(data_dir.glob(f"member*/{layout.WAS_REMOVED}"))
 
 
 def was_set_aside(config: Config) -> bool:
     """Whether this member has set data aside, and so was in a cluster before."""
-    return any(Path(config.data_dir).glob(f"member.{ASIDE}*"))
+    return any(Path(config.data_dir).glob(layout.MEMBERS_ASIDE))

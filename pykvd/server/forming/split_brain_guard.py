@@ -18,14 +18,13 @@ from pykvd.cluster.autopilot.absences import Absences
 from pykvd.cluster.autopilot.contacts import Contacts
 from pykvd.cluster.autopilot.reports import InitialData, MemberState, PeerReports
 from pykvd.common.etcd.errors import Code, Failure, RpcError
-from pykvd.common.files import durable
+from pykvd.common.files import durable, layout
 from pykvd.common.hints import hint_field
 from pykvd.common.logs import get_logger
 from pykvd.common.logs.repeats import Repeats
 from pykvd.common.timer_coalescing import on_beat, sleep_on_beat
 from pykvd.server.forming.addresses import advertised
 from pykvd.server.forming.bootstrap import ASKING_TIMEOUT, refusal_of
-from pykvd.store.datadir.directory import RESTORED_ALONE
 from pykvd.store.datadir.known_cluster import KnownCluster, KnownCopies, OldCopy
 from pykvd.store.datadir.storage import BOOTSTRAP_ENTRY
 
@@ -140,8 +139,8 @@ class SplitBrainGuard:
         self._old_copy = OldCopy(local.directory)
         if config.force_new_cluster:
             self._old_copy.forget()
-            (local.directory / RESTORED_ALONE).unlink(missing_ok=True)
-        self._was_restored_alone = (local.directory / RESTORED_ALONE).exists()
+            (local.directory / layout.RESTORED_ALONE).unlink(missing_ok=True)
+        self._was_restored_alone = (local.directory / layout.RESTORED_ALONE).exists()
         self._memory = KnownCluster(local.directory) if self._is_blank else self._old_copy
         self._remembered = self._memory.refusal()
         self._at_start = self._present()
@@ -228,7 +227,7 @@ class SplitBrainGuard:
         Its old cluster may only be down, and its first log entry ends all signs of the restore.
         """
         if self._is_lone_restore():
-            durable.write_file(self._local.directory / RESTORED_ALONE, b"")
+            durable.write_file(self._local.directory / layout.RESTORED_ALONE, b"")
             self._was_restored_alone = True
 
     def start(self) -> None:

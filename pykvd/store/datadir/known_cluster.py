@@ -3,7 +3,7 @@
 from pathlib import Path
 
 from pykvd.common.corruption import FORCE_ADVICE
-from pykvd.common.files import durable
+from pykvd.common.files import durable, layout
 
 
 class KnownCluster:
@@ -12,7 +12,7 @@ class KnownCluster:
     The file is in the directory `member`. An operator who deletes it allows a bootstrap.
     """
 
-    _NAME = "cluster-seen"
+    _NAME: str = layout.CLUSTER_SEEN
     _REFUSAL = (
         "this member has seen a cluster with data ({evidence}) and bootstraps no other. Start "
         f"that cluster's members again; if its majority is lost, choose one, {FORCE_ADVICE}. "
@@ -44,7 +44,7 @@ class KnownCluster:
 class OldCopy(KnownCluster):
     """A file that records that this member's data are an old copy, so it must not lead alone."""
 
-    _NAME = "old-copy"
+    _NAME = layout.OLD_COPY
     _REFUSAL = (
         "this member has an old copy of its data ({evidence}). Move its data directory away, so "
         "that it joins as a new member. Only if all newer data are gone for good, "
@@ -63,7 +63,7 @@ class KnownCopies:
     LIMIT = 64
 
     def __init__(self, member: Path) -> None:
-        self._path = member / "copies"
+        self._path = member / layout.COPIES
         try:
             self.identities = tuple(self._path.read_text(errors="replace").split())
         except FileNotFoundError:

@@ -4,7 +4,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from pykvd.common import formats
-from pykvd.common.files import durable
+from pykvd.common.files import durable, layout
 
 #: The least time between two samples: one hour, because auto compaction runs no more often.
 SPACING_NS = 3600 * 10**9
@@ -19,7 +19,7 @@ class OldTimes:
     """
 
     def __init__(self, member: Path) -> None:
-        self._path = member / "old-times"
+        self._path = member / layout.OLD_TIMES
         self._samples: list[tuple[int, int]] = []
         with suppress(OSError, ValueError):
             number, *lines = self._path.read_text().splitlines()

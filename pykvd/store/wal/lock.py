@@ -6,7 +6,7 @@ import fcntl
 import os
 from typing import TYPE_CHECKING, Self
 
-from pykvd.common.files import durable, owners, pinned_paths
+from pykvd.common.files import durable, layout, owners, pinned_paths
 from pykvd.common.forks import close_in_forks
 from pykvd.store.wal.errors import DataDirLocked
 
@@ -14,8 +14,6 @@ if TYPE_CHECKING:
     from pathlib import Path
 
 __all__ = ["DataDirLock"]
-
-LOCK_NAME = "LOCK"
 
 
 class DataDirLock:
@@ -25,7 +23,7 @@ class DataDirLock:
     """
 
     def __init__(
-        self, data_dir: Path, owner: owners.Owner | None = None, name: str = LOCK_NAME
+        self, data_dir: Path, owner: owners.Owner | None = None, name: str = layout.LOCK
     ) -> None:
         """Lock the data directory, creating it (mode 0700) if need be.
 

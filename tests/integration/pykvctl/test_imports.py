@@ -28,7 +28,7 @@ OURS = {
     "pykvd.client.wire": "blocking endpoint limits proxy reasons reconnecting shared",
     "pykvd.common": "clocks hints lazy platforms status terminals version",
     "pykvd.common.etcd": "keyrange methods",
-    "pykvd.common.files": "directories",
+    "pykvd.common.files": "directories layout",
     "pykvd.common.flags": "commands values",
     "pykvd.common.gotext": "durations numbers quoting",
     "pykvd.common.sockets": "hostport racing resolving tcp unix_sockets",

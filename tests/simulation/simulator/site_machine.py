@@ -17,6 +17,7 @@ from pykvd.cluster.node.machine import Machine as Clocks
 from pykvd.cluster.node.node import Node
 from pykvd.cluster.peer import wire
 from pykvd.common.etcd.errors import Code, RpcError
+from pykvd.common.files import layout
 from pykvd.common.steps import APPLY_SLICE_S
 from pykvd.config.urls import URL
 from pykvd.raft import InvariantError, Role
@@ -24,7 +25,6 @@ from pykvd.server.forming.addresses import Addresses
 from pykvd.server.forming.bootstrap import BootstrapError, ForgottenError, bootstrap_member
 from pykvd.server.running import node_config
 from pykvd.server.wiring import make_autopilot, make_monitor, make_split_brain_guard
-from pykvd.store.datadir.directory import LEFT, WAS_REMOVED
 from pykvd.store.membership import Action, Member
 from tests.simulation.simulator.disk import Disk, SimulatedWalWriter
 from tests.simulation.simulator.site_flags import FIXED, drawn_flags
@@ -194,12 +194,12 @@ class Machine:
         def restart() -> None:
             if self.loop is not loop or not self.is_on:
                 return
-            if sets_aside and not (self.disk.directory / "member" / LEFT).exists():
+            if sets_aside and not (self.disk.directory / "member" / layout.LEFT).exists():
                 self.stop()
                 self.disk = self.site.new_disk()
                 (kept := self.disk.directory / "member.set-aside-1").mkdir(parents=True)
                 if reason == "removed":
-                    (kept / WAS_REMOVED).write_text(removed_by)
+                    (kept / layout.WAS_REMOVED).write_text(removed_by)
             self.start()
 
         def exit_() -> None:
