@@ -2,6 +2,7 @@
 
 from contextlib import suppress
 from pathlib import Path
+from typing import Literal, NamedTuple
 
 from pykvd.common.files import layout
 from pykvd.offline.directory import DATA_FILE, stopped_member
@@ -17,24 +18,33 @@ from pykvd.store.wal import Wal
 _WRITES = {Command.PUT, Command.DELETE_RANGE, Command.TXN, Command.LEASE_REVOKE}
 
 
-def last_revision(data_dir: Path, wal_dir: Path | None) -> int | None:
-    """The highest revision that a stopped member may have given to a client.
+class LastRevision(NamedTuple):
+    """The highest revision that was found. If a part is `unreadable`, there may be higher ones."""
 
-    This is the store's revision plus the writes that only the log has, as after a crash. Returns 0
-    without a member or for a member that has never served, and None if the store cannot be read.
-    Never raises.
+    number: int
+    unreadable: Literal["store", "log"] | None = None
+
+
+def last_revision(data_dir: Path, wal_dir: Path | None) -> LastRevision:
+    """The highest revision that a stopped member may have given to a client. Never raises.
+
+    This is the store's revision plus the writes that only the log has, as after a crash. It is 0
+    without a member, and for a member that has never served.
     """
-    revision = None if (data_dir / layout.MEMBER).exists() else 0
+    found = LastRevision(0, "store" if (data_dir / layout.MEMBER).exists() else None)
     with suppress(Exception), stopped_member(data_dir, wal_dir) as member:
         file = (member.store or member.path) / DATA_FILE
         with opened(file, file.stat().st_size, readonly=True) as store:
-            revision = revision_of(store)
+            found = LastRevision(revision_of(store), "store")
             applied = APPLIED.unpack(dict(store.table(META_TABLE))[APPLIED_KEY])[0]
+        found = LastRevision(found.number, "log")
         log, replay = Wal.open(member.wal, filesystem=ReadOnlyFileSystem())
         log.close()
         if applied == BOOTSTRAP_ENTRY[0] and not replay.entries:
-            return 0
+            return LastRevision(0)
+        writes = 0
         for entry in replay.entries:
             if entry.index > applied and entry.kind != EntryKind.CONF_CHANGE:
-                revision += sum(each[0] in _WRITES for each in decode_commands(entry.data))
-    return revision
+                writes += sum(each[0] in _WRITES for each in decode_commands(entry.data))
+        return LastRevision(found.number + writes)
+    return found

@@ -335,13 +335,15 @@ def _reuse(target: Target, revision: int, bump: int, how_to_bump: str) -> str:
     from pykvd.offline.last_revision import last_revision  # noqa: PLC0415 - slow to import
 
     old = last_revision(target.data_dir, target.wal_dir)
-    if old is None and not bump:
-        found = "the replaced store cannot be read, so its revision is unknown"
-    elif old and old > revision + bump:
-        found = f"the replaced store had revisions up to {old}"
+    if old.number > revision + bump:
+        found = f"the replaced store had revisions up to {old.number}"
+        if old.unreadable:
+            found += ", or later ones"
+    elif old.unreadable and not bump:
+        found = f"the replaced {old.unreadable} cannot be read, so its revision is unknown"
     else:
         return ""
-    enough = BUMP_REVISION * (1 + (old or 0) // BUMP_REVISION)
+    enough = BUMP_REVISION * (1 + old.number // BUMP_REVISION)
     return (
         f"{found}, and the restored one is at {revision + bump}: fencing tokens may repeat, and "
         f"watches miss changes. Before you start it, restore again with "

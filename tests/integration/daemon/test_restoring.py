@@ -91,6 +91,16 @@ def test_a_restore_over_a_damaged_store_completes_with_a_warning(crashed, path, 
     assert warning in restored(crashed, path, "snapshot restore IN/2.db", damaged)
 
 
+@pytest.mark.parametrize(
+    ("flags", "warning"),
+    [("", "^the replaced log cannot be read"), ("--bump-revision=100 --mark-compacted", "^$")],
+)
+def test_a_restore_to_the_stores_revision_warns_if_an_unreadable_log_may_hold_later_ones(
+    crashed, path, flags, warning
+):
+    assert re.search(warning, restored(crashed, path, f"snapshot restore IN/3.db {flags}", "*.wal"))
+
+
 def test_python_restore_to_an_exact_older_revision_warns_that_fencing_tokens_may_repeat(
     crashed, path
 ):
