@@ -26,9 +26,9 @@ if TYPE_CHECKING:
     from pykvd.client import AsyncClient, Client, EtcdError
     from pykvd.config import URL, Config
     from pykvd.daemon.aio import AsyncDatabase, open_async
+    from pykvd.daemon.database import Database
     from pykvd.daemon.opening import open as open  # noqa: A004
     from pykvd.daemon.protocol import OpenError
-    from pykvd.daemon.sync import Database
     from pykvd.embedded.background import BackgroundServer, serve
     from pykvd.embedded.cluster import BackgroundCluster, serve_cluster
     from pykvd.embedded.door import ForkedError
@@ -67,7 +67,7 @@ _HOMES = {
     "Client": "pykvd.client",
     "Config": "pykvd.config",
     "DataDirLockedError": "pykvd.store.wal.errors",
-    "Database": "pykvd.daemon.sync",
+    "Database": "pykvd.daemon.database",
     "EtcdError": "pykvd.client",
     "ForkedError": "pykvd.embedded.door",
     "OpenError": "pykvd.daemon.protocol",

@@ -3,12 +3,12 @@
 docs/adr/0017-a-daemon-for-a-directory.md has the design. Read in this order:
 
 - `protocol`: the files and messages that both sides know.
-- In the application: `opening` has `open`, `sync` and `aio` the clients, `location` their
+- In the application: `opening` has `open`, `database` and `aio` the clients, `location` their
   directory; `attachment` finds or starts their daemon, and `spawning` runs the launcher.
 - In the daemon: `__main__` is the launcher, `process` runs the server, `control` serves callers
   as `callers` and `changes` decide, and `handover` passes them to the next daemon.
 - `settings`: from the caller's `Config` to the server's.
-- For rarer cases: `joining`, `preloading`, `legacy`.
+- For rarer cases: `joining`, `preloading`, `legacy`, `sync`.
 - `owned_locks` lists the locks of a process, and `reaper` frees them when it has ended.
 """
 

@@ -17,8 +17,8 @@ from pykvd.client.wire.endpoint import Endpoint
 from pykvd.common import clocks
 from pykvd.common.threads import in_thread
 from pykvd.daemon.attachment import START_TIMEOUT_S, Attachment
+from pykvd.daemon.database import ClientOptions, adopt_limit, client_options
 from pykvd.daemon.protocol import LINGER_S
-from pykvd.daemon.sync import ClientOptions, adopt_limit, client_options
 
 if TYPE_CHECKING:
     import os

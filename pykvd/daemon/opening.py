@@ -13,7 +13,7 @@ from pykvd.daemon.attachment import START_TIMEOUT_S, Attachment
 if TYPE_CHECKING:
     from pykvd.common.clocks import Duration
     from pykvd.config import Config
-    from pykvd.daemon.sync import ClientOptions, Database
+    from pykvd.daemon.database import ClientOptions, Database
 
 # A fork waits until another thread has imported the client. Otherwise the child would inherit the
 # locks of half-imported modules, and its own `open` would wait for them for ever.
@@ -56,14 +56,14 @@ def open(  # noqa: A001 - as in shelve and dbm
     @cache
     def database() -> Database:
         with _importing:
-            from pykvd.daemon.sync import Database, client_options  # noqa: PLC0415
+            from pykvd.daemon.database import Database, client_options  # noqa: PLC0415
 
         return Database(attachment, cache_bytes=cache_bytes, **client_options(options))
 
     if options:
         database()  # a wrong option must not start a server
     attachment.open(arguments.seconds("start_timeout", start_timeout), prepare=database)
-    from pykvd.daemon.sync import adopt_limit  # noqa: PLC0415
+    from pykvd.daemon.database import adopt_limit  # noqa: PLC0415
 
     adopt_limit(database()._engine, attachment, options)
     return database()

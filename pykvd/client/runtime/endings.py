@@ -24,7 +24,7 @@ T = TypeVar("T")
 #: call back into pykvd from there is safe, and does not count as reentrant.
 _INTERFACES: Final = frozenset(
     [f"pykvd.client.sync.{name}" for name in ("client", "leading", "live", "recipes", "stm")]
-    + ["pykvd.client.runtime.statements", "pykvd.daemon.opening", "pykvd.daemon.sync"]
+    + ["pykvd.client.runtime.statements", "pykvd.daemon.opening", "pykvd.daemon.database"]
 )
 #: Functions of `threading` and `logging` that hold a lock which closing a watch or the like may
 #: need too. If a signal handler or finalizer interrupts one of them and calls pykvd, the call

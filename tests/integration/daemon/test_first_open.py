@@ -57,7 +57,7 @@ def output_of(program, directory):
 def test_the_first_open_launches_the_daemon_before_importing_the_client_modules(tmp_path):
     loaded = set(output_of(OVERLAP, tmp_path / "db").split())
     assert "pykvd.daemon.attachment" in loaded
-    assert not loaded & {"google.protobuf", "pykvd.client.core.engine", "pykvd.daemon.sync"}
+    assert not loaded & {"google.protobuf", "pykvd.client.core.engine", "pykvd.daemon.database"}
 
 
 def test_a_child_forked_while_another_thread_is_in_pykvd_open_can_open_the_store(tmp_path):

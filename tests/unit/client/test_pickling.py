@@ -48,3 +48,8 @@ def test_an_error_of_undo_that_release_0_12_pickled_can_be_loaded():
 def test_an_error_of_a_start_that_release_0_12_pickled_can_be_loaded(name):
     error = pickle.loads(b"cpykvd.server.bootstrap\n%s\n(Vrefused\ntR." % name)
     assert isinstance(error, BootstrapError)
+
+
+@pytest.mark.parametrize("name", ["open", "Database"])
+def test_open_and_its_class_can_be_loaded_by_the_path_of_earlier_releases(name):
+    assert pickle.loads(f"cpykvd.daemon.sync\n{name}\n.".encode()) is getattr(pykvd, name)
