@@ -12,6 +12,7 @@ from pykvd.cluster.maintenance.prober import PING
 from pykvd.cluster.peer import PeerNetwork
 from pykvd.common import clocks
 from pykvd.common.etcd.errors import RpcError
+from pykvd.common.gotext.durations import format_duration
 from pykvd.net.http.tasks import async_handler
 
 if TYPE_CHECKING:
@@ -109,7 +110,7 @@ class Statistics:
             "startTime": self._store.started,
             "leaderInfo": {
                 "leader": f"{local.leader:x}",
-                "uptime": go_duration(since),
+                "uptime": format_duration(since),
                 "startTime": self._store.stamp_of(local.leader_since),
             },
             "recvAppendRequestCnt": 0 if local.is_leader else received,
@@ -144,13 +145,3 @@ class Statistics:
             latency.fail += 1
         else:
             latency.observe((clocks.perf_counter() - started) * 1000)
-
-
-def go_duration(nanoseconds: int) -> str:
-    """Write a duration as Go does: `36m45.45263851s`."""
-    seconds, rest = divmod(nanoseconds, 10**9)
-    minutes, seconds = divmod(seconds, 60)
-    hours, minutes = divmod(minutes, 60)
-    fraction = f".{rest:09}".rstrip("0").rstrip(".")
-    text = f"{hours}h" if hours else ""
-    return text + (f"{minutes}m" if hours or minutes else "") + f"{seconds}{fraction}s"
