@@ -31,8 +31,6 @@ class InProcessTransport:
     """The base class of client transports to `host`, a server in the same process.
 
     Such a transport outlives a restart of the server, and raises ForkedError after a fork.
-
-    They outlive a restart of the server, and raise ForkedError after a fork.
     """
 
     def __init__(self, host: Host) -> None:

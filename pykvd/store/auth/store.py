@@ -63,7 +63,7 @@ def _union(permissions: list[Permission], kind: Permission.Type) -> IntervalSet:
 class AuthStore:
     """The replicated users, roles and permissions, and the checks against them.
 
-    While auth is off, other code reads only `enabled`.
+    Users and roles can exist while auth is off; `enabled` says whether requests are checked.
     """
 
     def __init__(self, save: Save) -> None:

@@ -133,7 +133,8 @@ def responses(
 ) -> Work[list[bytes]]:
     """Encode a WatchResponse with these events; a `limit` above 0 splits it into fragments.
 
-    Fragments stay below `limit` bytes. Events are packed greedily (etcd API, fragment).
+    Events are packed greedily into fragments below `limit` bytes (etcd API, fragment). An event is
+    never split, so the fragment of a single large event can exceed the limit.
     """
     sizes: list[int] = []
     together = _JOINED * budget.step
