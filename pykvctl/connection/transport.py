@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
+import os
 import time
-from pathlib import Path
 from typing import TYPE_CHECKING, cast
 
 from pykvctl.connection.dialling import reworded
@@ -41,7 +41,8 @@ def uses_tls(endpoint: Endpoint, flags: GlobalFlags) -> bool:
         return endpoint.tls
     # The socket of a `pykvd.open` directory never has TLS, so the flags are meant for other
     # endpoints. A file of the daemon beside the socket tells it from another one of that name.
-    if endpoint.is_daemon_socket and Path(endpoint.address).with_name("pid").exists():
+    pid_file = os.path.join(os.path.dirname(endpoint.address), "pid")
+    if endpoint.is_daemon_socket and os.path.exists(pid_file):
         return False
     files = flags.cacert or flags.cert or flags.key
     return bool(files or flags.insecure_skip_tls_verify or not flags.insecure_transport)
