@@ -86,6 +86,8 @@ ACCEPTED: dict[str, str] = {
 #: For a difference in one step of a test whose other steps should run: a file, a text in it, and
 #: what to put behind that text.
 INSERTED: list[tuple[str, str, str]] = [
+    # A module of constants that `directories` now takes its names from.
+    ("tests/integration/pykvctl/test_imports.py", '"pykvd.common.files": "directories', " layout"),
     # `user add eve:` warns of the empty password, which etcdctl does not.
     (
         "tests/integration/pykvctl/normalise.py",
