@@ -102,12 +102,19 @@ class Revoked(NamedTuple):
     serials: frozenset[int]
     fingerprint: str
 
-    def is_revoked_by_own_ca(self, serial: int, chain: Iterable[bytes]) -> bool:
-        """Whether the list of a CA in `chain` has this serial number. Raises ValueError."""
+    def named_by_issuer(self, chain: Iterable[bytes]) -> list[int]:
+        """The serial numbers in `chain` that their own issuer's list has. Raises ValueError."""
         from cryptography import x509  # noqa: PLC0415
 
-        issuers = [x509.load_der_x509_certificate(each).issuer for each in chain]
-        return any(serial in serials and crl.issuer in issuers for crl, serials in self.lists)
+        own, *authorities = map(x509.load_der_x509_certificate, chain)
+        # A root cannot revoke itself: in its list, its number means a certificate that it issued.
+        revocable = [own, *(each for each in authorities if each.issuer != each.subject)]
+        return [
+            each.serial_number
+            for each in revocable
+            for crl, serials in self.lists
+            if crl.issuer == each.issuer and each.serial_number in serials
+        ]
 
 
 def _close_if_revoked(
@@ -119,7 +126,7 @@ def _close_if_revoked(
     if not listed:
         return
     # Two CAs may give out the same serial number, so the number alone is no proof.
-    proven = [each for each in listed if revoked.is_revoked_by_own_ca(each, chain)]
+    proven = revoked.named_by_issuer(chain)
     if not proven:
         _log.warn(
             "kept a connection whose serial number is in the list of another CA; "

@@ -115,6 +115,24 @@ async def test_a_revoked_intermediate_ca_closes_its_clients_but_not_the_same_ser
         assert "kept a connection whose serial number is in the list of another CA" in caplog.text
 
 
+@pytest.mark.parametrize("is_intermediate", [True, False])
+async def test_a_revoked_certificate_with_the_serial_of_its_ca_closes_no_other_client(
+    ca: CertificateAuthority, tmp_path: Path, is_intermediate: bool
+) -> None:
+    """CAs that count from the same number give their first certificate their own serial."""
+    issuer = CertificateAuthority(tmp_path, "lesser", signed_by=ca) if is_intermediate else ca
+    first = issuer.issue("first", serial=issuer.certificate.serial_number)
+    tls = settings(ca.issue("server"), trusted_ca_file=ca.file, crl_file=issuer.revoke())
+    async with (
+        serving(tls) as port,
+        connected(port, ca, first) as revoked,
+        connected(port, ca, issuer.issue("second")) as innocent,
+    ):
+        issuer.revoke(first.serial)
+        await revoked.wait_closed()
+        assert await innocent.is_served()
+
+
 @pytest.mark.parametrize("workers", [0, 1])
 async def test_a_server_closes_only_the_revoked_grpc_and_http_connections(
     ca: CertificateAuthority, workers: int
