@@ -34,8 +34,9 @@ groups:
           summary: "{{ $labels.instance }} has restarted {{ $value }} times in an hour."
           description: If nobody restarted it, it crashes or is killed. Read its log, and look for the OOM killer or a failing liveness probe.
 
+      # A learner has no election timeout, so it reports its last leader throughout an outage.
       - alert: PykvdNoLeader
-        expr: etcd_server_has_leader == 0 unless on (job) etcd_server_has_leader == 1
+        expr: etcd_server_has_leader == 0 unless on (job) (etcd_server_has_leader == 1 unless etcd_server_is_learner == 1)
         for: 1m
         labels: { severity: critical }
         annotations:
@@ -44,7 +45,7 @@ groups:
           description: Writes and linearizable reads fail there. Check that a majority runs and that members reach each other's peer URLs.
 
       - alert: PykvdMemberHasNoLeader
-        expr: etcd_server_has_leader == 0 and on (job) etcd_server_has_leader == 1
+        expr: etcd_server_has_leader == 0 and on (job) (etcd_server_has_leader == 1 unless etcd_server_is_learner == 1)
         for: 1m
         labels: { severity: warning }
         annotations:

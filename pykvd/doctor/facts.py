@@ -55,6 +55,11 @@ class MemberFacts:
         return "handshake" in self.error and not self.frozen
 
     @property
+    def is_learner(self) -> bool:
+        """Whether the member list or the member's own metrics say that it has no vote."""
+        return self.member.isLearner or bool(self.metrics.value("etcd_server_is_learner"))
+
+    @property
     def has_leader(self) -> bool:
         """Whether the member knows a leader."""
         if self.status is not None:
@@ -218,6 +223,15 @@ class Facts:
             for labels, value in other.metrics.each(metric)
             if labels.get(label) == member.id
         ]
+
+
+def leader_witnesses(members: Sequence[MemberFacts]) -> list[MemberFacts]:
+    """The responding members whose word on the leader counts: the voters, if any responds.
+
+    A learner has no election timeout, so it names its last leader throughout an outage.
+    """
+    answering = [each for each in members if each.answers]
+    return [each for each in answering if not each.is_learner] or answering
 
 
 def with_peers(asked: Sequence[MemberFacts]) -> list[MemberFacts]:

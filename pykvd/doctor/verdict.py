@@ -3,7 +3,7 @@
 from dataclasses import dataclass
 
 from pykvd.doctor.checks import CHECKS, consensus
-from pykvd.doctor.facts import Facts, MemberFacts
+from pykvd.doctor.facts import Facts, MemberFacts, leader_witnesses
 from pykvd.doctor.findings import Finding, Severity
 
 
@@ -57,7 +57,7 @@ def judge(facts: Facts) -> Verdict:
     up = [each for each in ours if facts.is_up(each)]
     leader = _leader(ours)
     tolerates = _tolerates(facts, ours)
-    led = any(each.has_leader for each in ours if each.answers)
+    led = any(each.has_leader for each in leader_witnesses(ours))
     summary = headline = "the cluster cannot be reached"
     if up:
         state = leader, led, len(up), len(facts.members), tolerates
@@ -112,7 +112,7 @@ def _failures(count: int) -> str:
 
 def _leader(members: list[MemberFacts]) -> str:
     """The leader's name according to the member with the highest term."""
-    knowing = [each for each in members if each.leader]
+    knowing = [each for each in leader_witnesses(members) if each.leader]
     if not knowing:
         return ""
     leader = max(knowing, key=lambda each: each.status.raftTerm if each.status else 0).leader

@@ -4,7 +4,7 @@ from collections.abc import Iterator
 
 from pykvd.common.corruption import OTHER_DATA, TWO_CLUSTERS
 from pykvd.common.sockets.resolving import blames_dns
-from pykvd.doctor.facts import Facts, MemberFacts
+from pykvd.doctor.facts import Facts, MemberFacts, leader_witnesses
 from pykvd.doctor.findings import CHECK_DNS, Finding, Severity, lately, names, span
 from pykvd.doctor.windows import ELECTION_WINDOWS
 
@@ -44,15 +44,16 @@ def leader(facts: Facts) -> Iterator[Finding]:
         yield Finding(Severity.CRITICAL, "no member answers", advice)
         return
     lost = [each for each in asked if not each.has_leader]
+    is_leaderless = not any(each.has_leader for each in leader_witnesses(asked))
     if waiting := [each for each in lost if OTHER_DATA in str(each.health.get("detail"))]:
-        severity = Severity.CRITICAL if len(lost) == len(asked) else Severity.WARNING
+        severity = Severity.CRITICAL if is_leaderless else Severity.WARNING
         for each in waiting:
             reason = str(each.health["detail"])
             text = f"{each.name} does not vote: {reason[reason.index(OTHER_DATA) :]}"
             yield Finding(severity, text, "follow the way out in the log of a member with data")
         return
-    if len(lost) == len(asked):
-        detail = "" if facts.listed else asked[0].health.get("detail")
+    if is_leaderless:
+        detail = "" if facts.listed else lost[0].health.get("detail")
         advice = (
             "start the missing members; their logs say why they stopped, and a full disk only "
             "needs room. Only if the data of a majority are gone for good, run "
@@ -92,7 +93,7 @@ def members(facts: Facts) -> Iterator[Finding]:
             state, advice = f"{state}, or DNS fails for its name", f"{CHECK_DNS}; else start it"
         if seconds := max(facts.seen(each, "pykvd_peer_unreachable_seconds", "To"), default=0):
             state += f" (unreachable for {span(seconds)})"
-        if any(other.has_leader for other in facts.answering):
+        if any(other.has_leader for other in leader_witnesses(facts.members)):
             advice += f", or remove it: `pykvctl member remove {each.id}`"
         yield Finding(Severity.WARNING, f"{each.name} {state}{why}", advice)
     for each in facts.silent:
@@ -149,7 +150,8 @@ def voters(facts: Facts) -> Iterator[Finding]:
     count = len(voting) if facts.listed else int(max(told, default=0))
     # Report an even number of voters only with a leader: without one, nobody could follow the
     # advice to add or remove a member.
-    if not count or count % 2 or not any(each.has_leader for each in facts.answering):
+    led = any(each.has_leader for each in leader_witnesses(facts.members))
+    if not count or count % 2 or not led:
         return
     advice = "add a member"
     if learner := next((each for each in facts.members if each.member.isLearner), None):

@@ -25,6 +25,7 @@ process_start_time_seconds -1
 """
 DOWN = [None for _ in MINUTES]
 NO_LEADER = "etcd_server_has_leader 0"
+LEARNER = "etcd_server_is_learner 1"
 NO_HANDOVERS = "pykvd_leader_handovers_seen_total 0"
 ALARM = 'etcd_debugging_server_alarms{{alarm_type="{}",server_id="2"}} 1'
 QUOTA = "etcd_server_quota_backend_bytes 100\netcd_mvcc_db_total_size_in_bytes "
@@ -89,6 +90,8 @@ INCIDENTS = {
     "AllMembersDown of a single server": [stopping(member())],
     "NoLeader": [member(NO_LEADER)] * 3,
     "NoLeader at the last member": [member(NO_LEADER), DOWN, DOWN],
+    "NoLeader beside a learner that remembers one": [member(NO_LEADER), DOWN, member(LEARNER)],
+    "MemberHasNoLeader at a learner": one_of_three(f"{NO_LEADER}\n{LEARNER}"),
     "MemberHasNoLeader": one_of_three(NO_LEADER),
     "ManyLeaderChanges": one_of_three(NO_HANDOVERS, f"{ELECTED} 2"),
     "SeveralClusters": [of_cluster("aa"), of_cluster("aa"), of_cluster("bb")],

@@ -64,6 +64,17 @@ def test_the_headline_reflects_how_many_voters_are_down(voters, down, headline):
     assert verdict(*members)["headline"] == headline
 
 
+def test_a_learner_that_remembers_a_leader_does_not_hide_the_loss_of_the_majority():
+    voters = member(1, leader=0), member(2, down=True), member(3, down=True)
+    found = verdict(*voters, member(4, learner=True))
+    assert (found["status"], found["headline"]) == ("critical", "no leader; 2/4 members up")
+    assert not any("member remove" in each["advice"] for each in found["findings"])
+
+
+def test_a_learner_is_believed_about_the_leader_if_no_voter_was_examined():
+    assert verdict(member(4, "etcd_server_is_learner 1"), listed=False)["status"] == "ok"
+
+
 def test_a_member_that_doctor_cannot_reach_counts_as_up_if_a_peer_is_connected_to_it():
     found = verdict(member(1, 'etcd_network_active_peers{Remote="2"} 1'), member(2, down=True))
     assert (found["summary"], found["complete"]) == ("n1 leads; 2 of 2 members are up", False)
