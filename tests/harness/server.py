@@ -125,6 +125,8 @@ class Server:
         self.process: subprocess.Popen[bytes] | Forked | None = None
         self._log_start = 0
         self._unchecked = False
+        #: The directory of the last start; a test may point `data` elsewhere before the end.
+        self._used_data = self.data
         self._foreign_files: set[str] = set()
 
     @property
@@ -153,6 +155,7 @@ class Server:
         self._check_output()
         # What a release wrote cannot be mended, and etcd's output is not ours to judge.
         self._unchecked = self.kind.name == PYKVD.name
+        self._used_data = self.data
         self._foreign_files = unlisted(self.data)
         self._log_start = self.log_path.stat().st_size if self.log_path.exists() else 0
         command = [*self.kind.command, *self._addresses(), *self.kind.flags, *self.flags]
@@ -242,7 +245,7 @@ class Server:
     def _check_files(self) -> None:
         """Note the unlisted files that have appeared since the start, unless a flag names them."""
         flags = " ".join(map(str, self.flags))
-        for name in sorted(unlisted(self.data) - self._foreign_files):
+        for name in sorted(unlisted(self._used_data) - self._foreign_files):
             if name not in flags:
                 stray.found.append(f"the file {name}, which common/files/layout.py does not list")
 
