@@ -96,4 +96,5 @@ def decode_event(value: bytes) -> V2Event:
     fields = json.loads(value)
     node: Fields = fields["node"]
     int(node["modifiedIndex"])
+    str(node["key"])
     return V2Event(str(fields["action"]), node, fields.get("prevNode"), bool(fields.get("refresh")))

@@ -31,8 +31,6 @@ class Record(NamedTuple):
     key: bytes
     value: bytes | None
     revision: int
-    has_lease: bool = True
-    """Whether a v3 lease is attached; that matters only for the keys below `records.LEASES`."""
 
 
 class State:
@@ -54,7 +52,8 @@ class State:
         self.revisions: dict[bytes, int] = {}
         #: The index of the event that each v3 key stores.
         self._events: dict[bytes, int] = {}
-        #: The leases whose end will delete a key below `records.LEASES`, and so expire their node.
+        #: The leases that have a key below `records.LEASES`, whose deletion will expire their node.
+        #: In a mirror's destination that key has no v3 lease, and the mirror deletes it.
         self.live_leases: set[int] = set()
         #: The leases of the nodes that have arrived since the last `take_orphans`.
         self._arrived: list[int] = []
@@ -77,7 +76,7 @@ class State:
         return max(self._events.values(), default=FIRST_INDEX)
 
     def take_orphans(self) -> list[int]:
-        """Return the leases of new nodes that no v3 lease will expire, as after an import."""
+        """Return the leases of new nodes that came without a lease's key, as in an import."""
         orphans = [lease for lease in self._arrived if lease not in self.live_leases]
         self._arrived = []
         return orphans
@@ -95,10 +94,8 @@ class State:
         self.auth.clear()
         self.watches.history.clear()
         events: list[V2Event] = []
-        alive = set()
         for record in found:
             if record.key.startswith(records.LEASES):
-                alive.add(record.key)
                 self._take_lease(record)
             elif record.key.startswith(records.EVENTS) and (event := self._event(record)):
                 events.append(event)
@@ -108,7 +105,7 @@ class State:
         events.sort(key=lambda event: event.index)
         self.watches.history.extend(events)
         self.tree.index = max(self.tree.index, self.stored_index)
-        return [lease for lease in self.tree.leased if records.lease_key(lease) not in alive]
+        return [lease for lease in self.tree.leased if lease not in self.live_leases]
 
     def apply(self, changed: Iterable[Record]) -> list[int]:
         """Apply the records of one revision; returns the leases that have ended.
@@ -154,7 +151,8 @@ class State:
                 yield
         if event:
             self._localise(event.node, event.key)
-            self.tree.index = event.index
+            # After a writer with a lower index, all members continue at the stored one.
+            self.tree.index = event.index if event.index >= self.tree.index else self.stored_index
             self.counts[event.action] += 1
             self.watches.notify(event, sorted(removed, reverse=True))
 
@@ -173,11 +171,18 @@ class State:
 
         `changed` has the records since the event before it.
         """
-        # A member that has restarted since such a command continues at the stored index.
-        continued = self.stored_index + 1 if changed else None
         event = self._event(record)
-        is_new = event and (event.index > self.tree.index or event.index == continued)
-        return event if is_new else None
+        if event is None:
+            return None
+        # A v2 write puts its event after its node, whereas such commands write the events first.
+        # Its index may be used: its member has restarted since a revert, or is a mirror's source.
+        node_key = records.node_key(event.key)
+        if any(each.key == node_key for each in changed):
+            return event
+        # A mirror may write the node a transaction earlier, which has raised the index already.
+        history = self.watches.history
+        is_repeated = history and event.index <= history[-1].index
+        return event if event.index >= self.tree.index and not is_repeated else None
 
     def _event(self, record: Record) -> V2Event | None:
         self._note_revision(record)
@@ -197,7 +202,7 @@ class State:
             self.revisions[record.key] = record.revision
 
     def _take_lease(self, record: Record) -> None:
-        if record.value is not None and record.has_lease:
+        if record.value is not None:
             self.live_leases.update(_lease_of(record.key))
         else:
             self.live_leases.difference_update(_lease_of(record.key))

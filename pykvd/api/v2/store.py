@@ -134,7 +134,7 @@ class V2Store:
         store = self._applier.store
         request = rpc.RangeRequest(key=selector.key, range_end=selector.end)
         response = rpc.RangeResponse.FromString(b"".join(store.range(request).kvs))
-        found = [Record(kv.key, kv.value, kv.mod_revision, bool(kv.lease)) for kv in response.kvs]
+        found = [Record(kv.key, kv.value, kv.mod_revision) for kv in response.kvs]
         self._drop_received()
         ended = self.state.load(found)
         self._reached(store.revision)
@@ -184,7 +184,6 @@ class V2Store:
                 event.kv.key,
                 None if event.type == kvpb.Event.DELETE else event.kv.value,
                 event.kv.mod_revision,
-                bool(event.kv.lease),
             )
             for event in response.events
         )

@@ -1,13 +1,15 @@
 """The v2 API goes on working after a v3 command has changed many of its keys at once."""
 
 import json
+import re
 
 import pytest
 
 import pykvd
+from pykvd.client import put
 from tests.harness import PYKVD, running, wait_until
 from tests.integration.pykvctl.runner import run_cli
-from tests.integration.v2.exchanges import Watch, ask
+from tests.integration.v2.exchanges import Watch, ask, wait_for_expiry
 
 #: More changes than v2 keeps events of, so that every event's key is written again.
 LAP = 1001
@@ -64,18 +66,13 @@ def import_anew(server, _client, folder, _since):
     ctl(server, "import", folder / "all.yaml")
 
 
-def import_with_leased(server, _client, folder, _since):
-    ctl(server, "del", "/", "--prefix")
-    ctl(server, "import", folder / "leased.yaml")
-
-
 def restore_into(server, _client, folder, since):
     words = ["--revision", since, "--into", server.endpoint, "--prefix", "/"]
     restore = ["backup", "restore", str(folder / "archive"), *map(str, words)]
     wait_until(lambda: run_cli(restore, {})[2] == 0, "the archive to have that revision")
 
 
-COMMANDS = [revert, undo, prune, import_anew, import_with_leased, restore_into]
+COMMANDS = [revert, undo, prune, import_anew, restore_into]
 
 
 @pytest.mark.parametrize("command", COMMANDS)
@@ -85,7 +82,6 @@ def test_writes_indexes_and_ttls_work_after_a_bulk_command(server, client, tmp_p
     write(server, "leader", "value=old&ttl=4")
     since = revision(client)
     ctl(server, "export", "/", tmp_path / "all.yaml")
-    ctl(server, "export", "/", tmp_path / "leased.yaml", "--with-leased")
     write(server, "leader", "value=new&ttl=4")
     last = write(server, "heartbeat")
 
@@ -96,6 +92,36 @@ def test_writes_indexes_and_ttls_work_after_a_bulk_command(server, client, tmp_p
         assert json.loads(watch.line())["node"]["value"] == "second"
     wait_until(lambda: not exists(server, "leader"), "the TTL to end")
     assert exists(server, "session")
+
+
+def test_a_copy_with_the_keys_of_its_leases_leaves_the_expiry_to_its_source(server, client):
+    write(server, "services", "dir=true&ttl=3600")
+    write(server, "services/web")
+    found = client.range("/", prefix=True)
+    client.delete("/", prefix=True)
+
+    # Like `make-mirror`, copy the keys without their leases. The source goes on refreshing the TTL.
+    copies = [put(each.key, re.sub(rb'"ttl":\d+', b'"ttl":1', each.value)) for each in found]
+    client.txn().then(*copies).commit()
+    wait_for_expiry(server)
+    assert exists(server, "services/web")
+
+    client.delete("/_etcd/v2/leases/", prefix=True)
+    wait_until(lambda: not exists(server, "services"), "the source's expiry to count")
+
+
+def test_an_import_with_roles_neither_lowers_the_index_nor_repeats_events(server, client, tmp_path):
+    assert ask(server, "PUT", "/v2/auth/roles/app", '{"role": "app"}').status == 201
+    first = write(server, "heartbeat")
+    ctl(server, "export", "/", tmp_path / "all.yaml")
+    second = write(server, "heartbeat")
+
+    import_anew(server, client, tmp_path, 0)
+
+    third = write(server, "heartbeat")
+    with Watch(server, f"/v2/keys/heartbeat?wait=true&stream=true&waitIndex={first}") as watch:
+        indexes = [json.loads(watch.line())["node"]["modifiedIndex"] for _ in range(3)]
+    assert indexes == [first, second, third] == [first, first + 1, first + 2]
 
 
 def test_the_index_never_falls_and_every_events_key_can_be_written_after_a_revert(server, client):

@@ -67,3 +67,34 @@ def test_members_agree_on_the_next_events_key_although_one_has_restarted_since_a
     running.apply(written("/b", 1005, 13))  # by the restarted member
 
     assert running.watches.history[-1].key == "/b"
+
+
+def test_an_event_is_delivered_if_a_mirror_writes_it_a_transaction_after_its_node() -> None:
+    clock = Clock()
+    state = State(clock, clock.stamp)
+    state.load(written("/a", 4, 10))
+
+    state.apply(written("/b", 5, 11)[:-1])
+    state.apply(written("/b", 5, 12)[-1:])
+
+    assert [event.key for event in state.watches.history] == ["/a", "/b"]
+
+
+def test_a_mirrored_event_is_delivered_although_the_destination_has_used_its_index() -> None:
+    clock = Clock()
+    state = State(clock, clock.stamp)
+    state.load(written("/own", 4, 10))
+
+    state.apply(written("/mirrored", 4, 11))
+
+    assert [event.key for event in state.watches.history] == ["/own", "/mirrored"]
+
+
+def test_a_writer_with_a_low_index_does_not_take_others_below_the_stored_events() -> None:
+    clock = Clock()
+    state = State(clock, clock.stamp)
+    state.load(written("/a", 1004, 10))
+
+    state.apply(written("/b", 6, 11))  # by a member of 0.12.0, after a revert
+
+    assert (state.watches.history[-1].key, state.tree.index) == ("/b", 1004)
