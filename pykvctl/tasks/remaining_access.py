@@ -28,12 +28,16 @@ def warn_of_other_roles(session: Session, role: str, key: bytes, range_end: byte
         users = _ask(session, USER_LIST, rpc.AuthUserListRequest()).users
         deadline = time.monotonic() + SEARCH_S
         # `auth app` names a user and its role alike, so that user comes first.
-        for user in sorted(users, key=lambda each: each != role):
+        for checked, user in enumerate(sorted(users, key=lambda each: each != role), 1):
             roles = _ask(session, USER_GET, rpc.AuthUserGetRequest(name=user)).roles
             if role in roles and "root" not in roles:
                 for other in (each for each in roles if each != role and reaches(each)):
                     session.warn(_other_role(user, other))
-            if time.monotonic() > deadline:
+            if time.monotonic() > deadline and checked < len(users):
+                session.warn(
+                    f"checked only {checked} of {len(users)} users for other roles that grant "
+                    "these keys; `pykvctl user get NAME` shows a user's roles"
+                )
                 break
     except RequestError as error:
         session.warn(f"could not check whether other roles still grant these keys: {error}")

@@ -51,6 +51,8 @@ class Operator:
 
 @pytest.fixture
 def operator(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Operator]:
+    # On a busy machine the search for other roles would give up, and warn of that.
+    monkeypatch.setattr("pykvctl.tasks.remaining_access.SEARCH_S", 600.0)
     monkeypatch.chdir(tmp_path)
     operator = Operator(tmp_path)
     with pykvd.serve(operator.config, data_dir="data"):
@@ -125,3 +127,17 @@ def test_revoke_permission_is_quiet_about_other_keys_other_users_and_root(
     ):
         operator.certified(command)
     assert operator.certified("role revoke-permission store /orders/ --prefix") == ""
+
+
+def test_revoke_permission_says_so_if_it_had_no_time_to_check_all_users(
+    operator: Operator, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("pykvctl.tasks.remaining_access.SEARCH_S", 0.0)
+    operator.plain("role add shop")
+    said = []
+    for user in ("first", "second"):
+        operator.plain(f"user add {user}:secret")
+        operator.plain("role grant-permission shop read key")
+        said.append(operator.plain("role revoke-permission shop key"))
+    assert said[0] == ""
+    assert "checked only 1 of 2 users for other roles" in said[1]
