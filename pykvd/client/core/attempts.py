@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
 
 from pykvd.client import errors
 from pykvd.client.core import health, retry
-from pykvd.client.core.failures import kind_of
+from pykvd.client.core.failures import interrupt_behind, kind_of
 from pykvd.client.core.login import Refusals
 from pykvd.client.core.steps import (
     REQUIRE_LEADER,
@@ -127,9 +127,9 @@ class Attempts:
                     return result
         except BaseException as error:
             # Break reference cycles: the traceback refers to this frame, and a timeout's context to
-            # the task.
+            # the task. An interrupt stays the context, so that `lead` does not swallow it.
             if error is last:
-                error.__context__ = None
+                error.__context__ = interrupt_behind(error)
             last = self._reason = None
             if self.identified:
                 self._give_up(error)

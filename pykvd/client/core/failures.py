@@ -30,3 +30,11 @@ def kind_of(failure: RpcError | errors.EtcdError) -> type[errors.EtcdError]:
 def needs_login(failure: RpcError | errors.EtcdError) -> bool:
     """Whether a call was refused for its token, so that it can succeed after a new login."""
     return failure.message in _NO_LOGIN
+
+
+def interrupt_behind(error: BaseException) -> KeyboardInterrupt | SystemExit | None:
+    """Return the Ctrl-C or `sys.exit` during whose cleanup `error` was raised, if any."""
+    earlier = error.__context__
+    while earlier is not None and not isinstance(earlier, KeyboardInterrupt | SystemExit):
+        earlier = earlier.__context__
+    return earlier

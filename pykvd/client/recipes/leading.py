@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Generic
 
 from pykvd.client import errors
 from pykvd.client.core import retry
+from pykvd.client.core.failures import interrupt_behind
 from pykvd.client.core.steps import Await, Pause
 from pykvd.client.inputs import arguments
 from pykvd.client.recipes.election import Candidacy
@@ -137,7 +138,7 @@ class Leadership(Generic[L]):
             return False
         if not isinstance(failure, errors.Unavailable):
             return False
-        if isinstance(failure, errors.PermanentlyUnavailable):
+        if isinstance(failure, errors.PermanentlyUnavailable) or interrupt_behind(failure):
             return False
         logger().warning(
             "campaigning for %r again: its work failed after the term: %s", self._name, failure

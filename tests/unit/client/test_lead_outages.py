@@ -1,9 +1,10 @@
-"""What `lead` does with the exception of its work in an outage; on virtual time."""
+"""What `lead` does with the exception of its work in an outage."""
 
 from functools import partial
 
 import pytest
 
+import pykvd
 from pykvd.client import errors
 from tests.unit.client.simulated.plan import KINDS
 from tests.unit.client.simulated.world import World
@@ -79,3 +80,26 @@ def test_lead_passes_on_any_other_exception_also_after_the_term(world, kind, fai
         assert not world.store.leases
 
     as_actor(world, kind, scenario)
+
+
+@pytest.mark.parametrize("interrupt", [KeyboardInterrupt, SystemExit])
+def test_an_interrupt_ends_lead_although_an_outage_fails_the_cleanup_of_the_work(interrupt):
+    with pykvd.serve() as server, pykvd.Client(server.endpoint) as client:
+        terms = []
+
+        def work(term):
+            terms.append(term)
+            if len(terms) > 1:
+                return
+            server.stop()
+            term.lease.let_go()
+            try:
+                raise interrupt
+            finally:
+                try:
+                    client.delete("status", timeout=0.2)
+                finally:
+                    server.start()
+
+        with pytest.raises(errors.Unavailable):
+            client.lead("x", work)
