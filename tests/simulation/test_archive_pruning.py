@@ -124,6 +124,45 @@ def test_a_retired_timeline_keeps_its_last_readable_state(site):
     assert backup.read(site.place, history=old)[1]
 
 
+def test_a_retired_timeline_whose_downloads_fail_does_not_stop_the_pruning_of_its_successor(
+    site, monkeypatch
+):
+    def read(store, path):
+        if path.startswith(retired.name):
+            raise StoreError("input/output error")
+        return download(store, path)
+
+    site.production.stop()
+    retired, download = snapshots(site)[-1].parent, DirectoryStore.read
+    site.replacement()
+    old = set(retired.glob("*-snapshot-*"))
+    monkeypatch.setattr(DirectoryStore, "read", read)
+    site.wait(4 * KEEP)
+    assert old <= set(snapshots(site))
+    assert len(set(snapshots(site)) - old) <= LEVEL
+
+
+def test_a_retired_timeline_whose_last_snapshot_is_altered_is_not_taken_for_one_of_another_key(
+    site, monkeypatch
+):
+    def with_key(archive, store, _keys=()):
+        opened(archive, store, [b"k" * 32])
+
+    opened = Archive.__init__
+    monkeypatch.setattr(Archive, "__init__", with_key)
+    site.production.stop()
+    site.production.start()
+    run(site, KEEP + 2 * EVERY)
+    site.production.stop()
+    *_, good, last = snapshots(site)
+    site.replacement()
+    data = bytearray(last.read_bytes())
+    data[400] ^= 1
+    last.write_bytes(data)
+    site.wait(2 * KEEP + 2 * EVERY)
+    assert [each for each in snapshots(site) if each.parent == good.parent] == [good, last]
+
+
 @pytest.mark.parametrize("restarts", [False, True], ids=["running", "restarting"])
 def test_refused_uploads_cost_at_most_two_snapshots(site, monkeypatch, restarts):
     before = len(snapshots(site))

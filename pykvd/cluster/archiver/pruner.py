@@ -222,20 +222,35 @@ class Pruner:
             waited_ns=age_ns if timeline.snapshots[-1].name == base else 0,
         )
         self._checks.forget_removed(catalog, base)
-        old, objection = self._needless(expired, timeline.id)
+        old, objection = self._needless(expired, catalog, timeline.id)
         removed = self._archive.remove(old)
         remove_spent_links(self._archive, catalog, timeline)
         return _Outcome(len(old), len(removed), objection)
 
     def _needless(
-        self, expired: Callable[..., list[Archived]], own: Timeline
+        self, expired: Callable[..., list[Archived]], catalog: Catalog, own: Timeline
     ) -> tuple[list[Archived], str]:
         """Return the `expired` objects that a sound snapshot replaces, and why others stay."""
         objections: list[str] = []
+        unreadable: set[Timeline] = set()
+        has_sound = False
 
         def is_sound(snapshot: Archived, later: Iterable[Archived]) -> bool:
-            if objection := self._checks.objection(snapshot, later, own):
+            nonlocal has_sound
+            if snapshot.name.timeline in unreadable:
+                return False
+            try:
+                objection = self._checks.objection(snapshot, later, catalog, own)
+            except StoreError as error:
+                if not has_sound:
+                    raise
+                # The store works, so only this earlier timeline stays. Its error may never end.
+                unreadable.add(snapshot.name.timeline)
+                objection = str(error)
+            if objection:
                 objections.append(objection)
+            else:
+                has_sound = True
             return not objection
 
         due = expired()

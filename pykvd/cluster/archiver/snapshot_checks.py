@@ -57,33 +57,39 @@ class SnapshotChecks:
                 finding = self._findings[snapshot] = self._archive.check(snapshot.name, whole=whole)
             return finding
 
-    def objection(self, snapshot: Archived, later: Iterable[Archived], own: Timeline) -> str:
+    def objection(
+        self, snapshot: Archived, later: Iterable[Archived], catalog: Catalog, own: Timeline
+    ) -> str:
         """Return why the backups before a snapshot must stay; empty if they may go.
 
         They may go if the snapshot is not known to be damaged, and it or one of the `later` ones
         has passed. `own` is this store's timeline. Raises StoreError.
         """
         try:
-            return self._objection(snapshot, later, own)
+            finding = self._verdict(snapshot, later)
+            # A replaced store may have had another key, and it will write no snapshot with ours.
+            if finding.lacks_key and snapshot.name.timeline != own:
+                # An altered snapshot also fits no key, but the timeline's first one then does.
+                timeline = catalog.timeline(snapshot.name.timeline)
+                if timeline and self.check(timeline.snapshots[0]).lacks_key:
+                    return ""
         # No snapshot can ever pass for a member that may not read, and its archive must not grow.
         except DeniedError:
             return ""
+        return finding.problem
 
-    def _objection(self, snapshot: Archived, later: Iterable[Archived], own: Timeline) -> str:
+    def _verdict(self, snapshot: Archived, later: Iterable[Archived]) -> Finding:
         if snapshot in self._findings or self._is_suspect(snapshot) or not self._archive.is_remote:
             finding = self.check(snapshot)
             if not finding.lacks_key:
-                return finding.problem
+                return finding
         candidates = [snapshot, *later]
         if any(self._findings.get(each) == _PASSED for each in candidates):
-            return ""
+            return _PASSED
         # Try the newest one first, which the periodic check would read anyway.
         if self.check(candidates[-1]) == _PASSED:
-            return ""
-        finding = self.check(snapshot)
-        # A replaced store may have had another key, and it will write no snapshot with ours.
-        is_foreign = finding.lacks_key and snapshot.name.timeline != own
-        return "" if is_foreign else finding.problem
+            return _PASSED
+        return self.check(snapshot)
 
     def _is_suspect(self, snapshot: Archived) -> bool:
         """Return whether a snapshot is listed as empty, or with another size than it had."""
