@@ -429,7 +429,7 @@ def _move_old_data(target: Target, report: RestoreReport) -> None:
             kept, _ = move_aside(directory, _owner_of(target.data_dir))
             report("set the old data aside", kept_as=str(kept))
         except DataDirLocked as error:
-            if error.path.name == layout.LOG_LOCK:
+            if error.path == directory.wal:
                 raise RestoreError(
                     f"the log in {target.wal} is in use by a member with another data directory: "
                     "check --wal-dir"

@@ -41,7 +41,6 @@ The small files, with the modules that write and delete them. Their meanings are
     force-new-cluster       the operator        lifecycle           keeps       deletes
     force-flag-used         lifecycle           lifecycle (7)       keeps       writes (7)
     daemon/leases           lease_file          offline/application deletes     keeps (8)
-    <wal-dir>/wal.lock      wal/lock            nobody              keeps       keeps
 
 A restore makes a new `member` without any of these files, and sets the old one aside if it replaces
 data. A rejoin sets `member` aside too. A forced start has --force-new-cluster, or the file of that
@@ -78,9 +77,6 @@ SCRATCH_SUFFIX: Final = ".pykvd-tmp"
 
 #: Locked while a process uses the directory.
 LOCK: Final = "LOCK"
-#: Locked while a process uses a log outside `member`. It is not named LOCK, which tools take for
-#: the sign of a member's directory.
-LOG_LOCK: Final = "wal.lock"
 #: This member's votes on who founds a new cluster.
 FOUNDERS: Final = "founders.json"
 #: This member has seen a cluster with data, so it bootstraps no other.

@@ -62,7 +62,7 @@ def move_aside(directory: Directory, owner: owners.Owner | None = None) -> tuple
     pinned_paths.verify(directory.wal)
     kept, kept_log = directory.paths_aside()
     with DataDirLock(directory.member, owner) as lock:
-        directory.lock_log(lock, owner)
+        directory.lock_log(lock)
         segments = segment_paths(directory.wal) if directory.has_own_log_directory else ()
         for segment in segments:
             durable.make_directory(kept_log, 0o700, owner=owner)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import fcntl
 import os
+from contextlib import suppress
 from typing import TYPE_CHECKING, Self
 
 from pykvd.common.files import durable, layout, owners, pinned_paths
@@ -16,37 +17,21 @@ if TYPE_CHECKING:
 __all__ = ["DataDirLock"]
 
 
-class DataDirLock:
-    """An exclusive `flock` on `<data_dir>/LOCK`; the kernel frees it when the process ends.
+class _Lock:
+    """An exclusive `flock` on an open file; the kernel frees it when the process ends."""
 
-    The file stays behind on purpose: removing it would let two processes lock two different files.
-    """
-
-    def __init__(
-        self, data_dir: Path, owner: owners.Owner | None = None, name: str = layout.LOCK
-    ) -> None:
-        """Lock the data directory, creating it (mode 0700) if need be.
-
-        A tool names the `owner` of a new file. Raises `DataDirLocked`, `OSError`.
-        """
-        durable.make_directory(data_dir, 0o700)
-        self.path = data_dir / name
-        #: The lock of the member's log, if that is elsewhere; it is released with this one.
-        self.log_lock: DataDirLock | None = None
+    def __init__(self, path: Path, descriptor: int) -> None:
+        self.path = path
+        self._fd = descriptor
         self._pid = os.getpid()
-        try:
-            self._fd = os.open(self.path, os.O_RDWR | os.O_CREAT | os.O_EXCL, 0o600)
-        except FileExistsError:
-            self._fd = os.open(self.path, os.O_RDWR | os.O_CREAT, 0o600)
-        else:
-            owners.give_file(self._fd, owner)
         close_in_forks(self)
         try:
-            fcntl.flock(self._fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        except BlockingIOError:
-            self.release()
-            raise DataDirLocked(self.path) from None
-        pinned_paths.pin(self.path)
+            fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except OSError as error:
+            self._close()
+            if isinstance(error, BlockingIOError):
+                raise DataDirLocked(path) from None
+            raise
 
     def fileno(self) -> int:
         """The descriptor that holds the lock; -1 after `release`."""
@@ -54,15 +39,55 @@ class DataDirLock:
 
     def release(self) -> None:
         """Unlock the directory; safe to call twice."""
-        if self.log_lock:
-            self.log_lock.release()
         if self._fd >= 0:
             if os.getpid() == self._pid:
                 # Unlock explicitly: closing the descriptor would not release the lock while forks
                 # of this process have copies of it.
                 fcntl.flock(self._fd, fcntl.LOCK_UN)
-            descriptor, self._fd = self._fd, -1
-            os.close(descriptor)
+            self._close()
+
+    def _close(self) -> None:
+        descriptor, self._fd = self._fd, -1
+        os.close(descriptor)
+
+
+class DataDirLock(_Lock):
+    """The lock of `<data_dir>/LOCK`.
+
+    The file stays behind on purpose: removing it would let two processes lock two different files.
+    """
+
+    def __init__(self, data_dir: Path, owner: owners.Owner | None = None) -> None:
+        """Lock the data directory, creating it (mode 0700) if need be.
+
+        A tool names the `owner` of a new file. Raises `DataDirLocked`, `OSError`.
+        """
+        durable.make_directory(data_dir, 0o700)
+        path = data_dir / layout.LOCK
+        try:
+            descriptor = os.open(path, os.O_RDWR | os.O_CREAT | os.O_EXCL, 0o600)
+        except FileExistsError:
+            descriptor = os.open(path, os.O_RDWR | os.O_CREAT, 0o600)
+        else:
+            owners.give_file(descriptor, owner)
+        super().__init__(path, descriptor)
+        self._log_lock: _Lock | None = None
+        pinned_paths.pin(path)
+
+    def extend_to(self, wal_dir: Path) -> None:
+        """Lock the log's directory too, if its file system has locks. Raises `DataDirLocked`.
+
+        The lock is on the directory itself, because a file would need space and an owner.
+        """
+        if not self._log_lock:
+            with suppress(OSError):
+                self._log_lock = _Lock(wal_dir, os.open(wal_dir, os.O_RDONLY))
+
+    def release(self) -> None:
+        """Unlock the directory and its log; safe to call twice."""
+        if self._log_lock:
+            self._log_lock.release()
+        super().release()
 
     def __enter__(self) -> Self:
         return self

@@ -38,7 +38,6 @@ MODES = {
     "cluster/shared.conf": 0o600,
     "restored/member": 0o700,
     "wal/*.wal": 0o600,
-    "wal/wal.lock": 0o600,
     "wal/set-aside-1": 0o700,
 }
 

@@ -130,7 +130,7 @@ def test_moving_damaged_member_data_to_a_quarantine_directory_is_fsynced(disk, w
     assert disk.unsynced() == []
     assert disk.names(Path("data")) == {"member.set-aside-1"}
     if wal_dir:
-        assert disk.names(Path(wal_dir)) == {"set-aside-1", "wal.lock"}
+        assert disk.names(Path(wal_dir)) == {"set-aside-1"}
         assert synced[0] == wal_dir  # the new directory, before a segment moves into it
 
 

@@ -1,5 +1,8 @@
 """A start or a restore meets files that an operator has copied, linked, or named by mistake."""
 
+import errno
+import fcntl
+import os
 import shutil
 
 import pytest
@@ -79,6 +82,25 @@ def test_a_copy_of_a_data_directory_cannot_start_on_the_log_of_its_running_origi
         shutil.copytree(tmp_path / "original", tmp_path / "copy")
         with pytest.raises(pykvd.DataDirLockedError, match=wal):
             read(tmp_path / "copy", wal_dir=wal)
+
+
+def test_the_lock_of_a_separate_log_needs_no_file(tmp_path):
+    """A file would need space, and a start by root would leave it to root."""
+    write(tmp_path / "data", "real", wal_dir=str(tmp_path / "wal"))
+    assert {each.suffix for each in (tmp_path / "wal").iterdir()} == {".wal"}
+
+
+def test_a_member_starts_with_its_log_on_a_file_system_without_locks(tmp_path, monkeypatch):
+    wal, flock = tmp_path / "wal", fcntl.flock
+
+    def refusing(descriptor, operation):
+        if any(os.path.samestat(os.fstat(descriptor), e.stat()) for e in (wal, *wal.iterdir())):
+            raise OSError(errno.ENOLCK, "no locks available")
+        flock(descriptor, operation)
+
+    write(tmp_path / "data", "real", wal_dir=str(wal))
+    monkeypatch.setattr(fcntl, "flock", refusing)
+    assert read(tmp_path / "data", wal_dir=str(wal)) == b"real"
 
 
 def test_a_restore_replaces_the_separate_log_of_a_stopped_member_without_a_word_on_it(
