@@ -201,6 +201,11 @@ def _parse(entry: EntryRecord) -> None:
 def _leftovers(store: Path) -> Iterator[Finding]:
     for path in leftovers(store):
         text = "left over from an interrupted copy; the next start removes it"
+        if path.name.isdecimal():
+            text = (
+                f"if {store} is your copy, this is the real store: move the copy out; otherwise "
+                f"this is {text}"
+            )
         yield Finding(Severity.NOTE, str(path), -1, text)
 
 

@@ -9,7 +9,9 @@ import pytest
 
 import pykvd
 from pykvd.common.corruption import DamagedError
+from pykvd.offline.directory import stopped_member
 from pykvd.offline.restore import RestoreError, Target, restore
+from pykvd.offline.verify import verify
 
 
 def names(directory):
@@ -41,6 +43,10 @@ def test_a_start_that_refuses_a_stray_store_keeps_the_real_one_and_names_both(tm
 
     with pytest.raises(DamagedError, match=f"if {db}/20270104 is a copy, move it out of {db}, "):
         read(tmp_path / "data")
+
+    with stopped_member(tmp_path / "data") as member:
+        (note,) = (each.text for each in verify(member).findings if each.file == str(db / "1"))
+    assert note.startswith(f"if {db}/20270104 is your copy, this is the real store")
 
     shutil.rmtree(db / "20270104")
     assert read(tmp_path / "data") == b"real"
