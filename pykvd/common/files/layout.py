@@ -40,7 +40,8 @@ The small files, with the modules that write and delete them. Their meanings are
     member/archive-mark     archive_position    the same (6)        sets aside  keeps
     force-new-cluster       the operator        lifecycle           keeps       deletes
     force-flag-used         lifecycle           lifecycle (7)       keeps       writes (7)
-    daemon/leases           lease_file          offline/application deletes     keeps (8)
+    daemon/leases           lease_file          the same (6),       deletes     keeps (8)
+                                                offline/application
 
 A restore makes a new `member` without any of these files, and sets the old one aside if it replaces
 data. A rejoin sets `member` aside too. A forced start has --force-new-cluster, or the file of that
