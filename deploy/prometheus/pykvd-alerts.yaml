@@ -35,8 +35,14 @@ groups:
           description: If nobody restarted it, it crashes or is killed. Read its log, and look for the OOM killer or a failing liveness probe.
 
       # A learner has no election timeout, so it reports its last leader throughout an outage.
+      # It counts as leaderless if it reaches too few members for a majority.
       - alert: PykvdNoLeader
-        expr: etcd_server_has_leader == 0 unless on (job) (etcd_server_has_leader == 1 unless etcd_server_is_learner == 1)
+        expr: >-
+          (
+            etcd_server_has_leader == 0
+            or (etcd_server_is_learner == 1 and sum without (Local, Remote) (etcd_network_active_peers) <= pykvd_cluster_voters / 2)
+          )
+          unless on (job) (etcd_server_has_leader == 1 unless etcd_server_is_learner == 1)
         for: 1m
         labels: { severity: critical }
         annotations:

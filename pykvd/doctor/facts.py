@@ -60,6 +60,15 @@ class MemberFacts:
         return self.member.isLearner or bool(self.metrics.value("etcd_server_is_learner"))
 
     @property
+    def is_cut_off_learner(self) -> bool:
+        """Whether it is a learner with too few connected peers for a majority of the voters."""
+        if not self.is_learner:
+            return False
+        voters = self.metrics.value("pykvd_cluster_voters")
+        connected = [is_up for _, is_up in self.metrics.each("etcd_network_active_peers")]
+        return bool(voters and connected and sum(connected) <= voters / 2)
+
+    @property
     def has_leader(self) -> bool:
         """Whether the member knows a leader."""
         if self.status is not None:
@@ -228,9 +237,10 @@ class Facts:
 def leader_witnesses(members: Sequence[MemberFacts]) -> list[MemberFacts]:
     """The responding members whose word on the leader counts: the voters, if any responds.
 
-    A learner has no election timeout, so it names its last leader throughout an outage.
+    A learner has no election timeout, so it names its last leader throughout an outage. It is
+    believed only while it may reach a majority.
     """
-    answering = [each for each in members if each.answers]
+    answering = [each for each in members if each.answers and not each.is_cut_off_learner]
     return [each for each in answering if not each.is_learner] or answering
 
 

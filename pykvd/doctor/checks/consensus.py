@@ -53,7 +53,7 @@ def leader(facts: Facts) -> Iterator[Finding]:
             yield Finding(severity, text, "follow the way out in the log of a member with data")
         return
     if is_leaderless:
-        detail = "" if facts.listed else lost[0].health.get("detail")
+        detail = lost[0].health.get("detail") if lost and not facts.listed else ""
         advice = (
             "start the missing members; their logs say why they stopped, and a full disk only "
             "needs room. Only if the data of a majority are gone for good, run "

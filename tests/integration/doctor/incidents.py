@@ -61,6 +61,12 @@ def one_of_three(gauges="", counted=""):
     return [member(), member(gauges, counted), member()]
 
 
+def learner(*connected):
+    """A learner of three voters that names a leader; 1 or 0 for each connection to a peer."""
+    links = (f'etcd_network_active_peers{{Remote="{n}"}} {up}' for n, up in enumerate(connected, 1))
+    return member("\n".join([LEARNER, "pykvd_cluster_voters 3", *links]))
+
+
 def stopping(scrapes):
     """The same member, which is down from the tenth minute on."""
     return scrapes[:10] + DOWN[10:]
@@ -91,6 +97,8 @@ INCIDENTS = {
     "NoLeader": [member(NO_LEADER)] * 3,
     "NoLeader at the last member": [member(NO_LEADER), DOWN, DOWN],
     "NoLeader beside a learner that remembers one": [member(NO_LEADER), DOWN, member(LEARNER)],
+    "NoLeader with only a learner left": [DOWN, DOWN, DOWN, learner(0, 0, 0)],
+    "NoLeader with only two learners left": [DOWN, DOWN, DOWN, *[learner(0, 0, 0, 1)] * 2],
     "MemberHasNoLeader at a learner": one_of_three(f"{NO_LEADER}\n{LEARNER}"),
     "MemberHasNoLeader": one_of_three(NO_LEADER),
     "ManyLeaderChanges": one_of_three(NO_HANDOVERS, f"{ELECTED} 2"),
@@ -136,6 +144,8 @@ INCIDENTS = {
     "LacksCpu": alone(counted=f"{WAITED} 76"),
     "Overloaded": alone(counted=f"pykvd_loop_cpu_seconds_total 200\n{WAITED} 11"),
     "PeerUnreachable": one_of_three('etcd_network_active_peers{Remote="3"} 0'),
+    "PeerUnreachable from a learner that is cut off": [*[member()] * 3, learner(0, 0, 0)],
+    "MemberDown for all but a learner that reaches a majority": [*[DOWN] * 3, learner(1, 1, 0)],
     "PeerSlow": one_of_three(counted=histogram(TRIP, 60, 0.2, 'To="1",')),
     "LogStalled": alone("pykvd_log_delay_seconds 6"),
     "FewDescriptors": alone(
@@ -183,6 +193,7 @@ QUIET = {
         + f"etcd_debugging_mvcc_compact_revision 1\nprocess_start_time_seconds {NOW - 8 * DAY}"
     ),
     "a member that does not report a setting": one_of_three(SETTING.format("backup-log", "true")),
+    "a learner in a job of its own": [learner(1, 1, 1)],
     "backups": alone(ARCHIVING),
 }
 

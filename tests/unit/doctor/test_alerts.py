@@ -31,6 +31,7 @@ FOR_ALERTS = {"pykvd_consistency_checks_total"}
 #: The numbers in each rule's expression, but for 0 and 1.
 LIMITS = {
     "MemberRestarts": [5],  # the doctor knows nothing of earlier processes
+    "NoLeader": [2],
     "ManyLeaderChanges": [consensus.ELECTIONS],
     "EvenVoters": [2],
     "MemberLags": [consensus.LAG],

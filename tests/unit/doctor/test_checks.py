@@ -75,6 +75,14 @@ def test_a_learner_is_believed_about_the_leader_if_no_voter_was_examined():
     assert verdict(member(4, "etcd_server_is_learner 1"), listed=False)["status"] == "ok"
 
 
+@pytest.mark.parametrize("listed", [True, False])
+def test_a_learner_that_reaches_no_voter_is_not_believed_about_the_leader(listed):
+    cut_off = 'pykvd_cluster_voters 1\netcd_network_active_peers{Remote="1"} 0'
+    found = verdict(member(1, down=True), member(2, cut_off, learner=True), listed=listed)
+    assert (found["status"], found["headline"]) == ("critical", "no leader; 1/2 members up")
+    assert not any("member remove" in each["advice"] for each in found["findings"])
+
+
 def test_a_member_that_doctor_cannot_reach_counts_as_up_if_a_peer_is_connected_to_it():
     found = verdict(member(1, 'etcd_network_active_peers{Remote="2"} 1'), member(2, down=True))
     assert (found["summary"], found["complete"]) == ("n1 leads; 2 of 2 members are up", False)
