@@ -84,6 +84,8 @@ def _restart(world: ArchiveWorld, members: list[ArchivingProcess], stop: Stop) -
         backup_keep=f"{world.keep_seconds}s",
     )
     for member in members:
+        # A flag that is left from a disaster would expel the members that have joined since.
+        member.forced = False
         member.start()
     _wait(world, "start", lambda: all(each.serving or each.gone for each in members))
     _wait(world, "elect a leader", lambda: world.leader() is not None)
