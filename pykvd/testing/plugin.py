@@ -69,8 +69,7 @@ def pykvd_cluster(request: pytest.FixtureRequest) -> Iterator[BackgroundCluster]
     with _home(request, marker.data_dir) as home:
         with warnings.catch_warnings():
             # The marker's directory is for both fixtures, so a store in it is no mistake.
-            if "pykvd_server" in request.fixturenames:
-                warnings.filterwarnings("ignore", ".* holds a single store")
+            warnings.filterwarnings("ignore", ".* holds a single store")
             cluster = serve_cluster(marker.members, marker.cluster_config(), data_dir=home)
         with cluster:
             yield cluster

@@ -208,9 +208,18 @@ def test_both_fixtures_share_the_data_directory_of_the_pytest_mark_without_a_war
         @pytest.mark.pykvd(data_dir="saved", members=1)
         def test_both(pykvd_server, pykvd_cluster):
             assert pykvd_server.running and pykvd_cluster[0].running
+
+        @pytest.mark.pykvd(data_dir="in-turn")
+        def test_first(pykvd_server):
+            assert pykvd_server.running
+
+        @pytest.mark.filterwarnings("error")
+        @pytest.mark.pykvd(data_dir="in-turn", members=1)
+        def test_second(pykvd_cluster):
+            assert pykvd_cluster[0].running
         """,
     )
-    result.assert_outcomes(passed=1)
+    result.assert_outcomes(passed=3)
 
 
 def test_the_server_fixture_listens_on_a_fixed_port_given_in_the_pytest_mark(pytester):
