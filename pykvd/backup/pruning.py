@@ -5,7 +5,7 @@ from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
 from pykvd.config.backup import Keep
-from pykvd.store.archive import DeniedError
+from pykvd.store.archive import DeniedError, StoreError
 from pykvd.store.archive.catalog import Catalog
 from pykvd.store.archive.names import Name
 from pykvd.store.archive.objects import Archive
@@ -66,10 +66,17 @@ def prune_archive(
     checks = _Checks(archive)
     due: set[Archived] = set()
     needless: dict[Archived, None] = {}
+    failures: list[StoreError] = []
     for lineage in _lineages(catalog, timeline):
         if found := expired(lineage):
             due.update(found)
-            needless |= dict.fromkeys(expired(lineage, checks.is_sound))
+            # A snapshot that the store fails to deliver holds back only its own timelines.
+            try:
+                needless |= dict.fromkeys(expired(lineage, checks.is_sound))
+            except StoreError as error:
+                failures.append(error)
+    if failures and not needless:
+        raise failures[0]
     removed = [*needless] if dry_run else archive.remove([*needless])
     kept = due - needless.keys()
     if kept or len(removed) < len(needless):
@@ -80,7 +87,7 @@ def prune_archive(
         removed = [each for each in needless if dry_run or each not in present]
     held = unchecked = ""
     if kept:
-        problem = next(filter(None, checks.problems.values()))
+        problem = next(filter(None, [*map(str, failures), *checks.problems.values()]))
         held = f"{len(kept)} expired objects are kept, because a snapshot cannot be read: {problem}"
     if checks.denial:
         unchecked = f"the snapshot that restores will need was not checked: {checks.denial}"

@@ -39,7 +39,10 @@ def of_short_window(keep: str, every_s: float) -> Notice | None:
     """Warn if the recovery window of --backup-keep is shorter than the interval of snapshots."""
     if Keep.parse(keep).seconds >= every_s:
         return None
-    window = keep.partition(",")[0]
+    window, _, periods = keep.partition(",")
+    # Whoever keeps daily snapshots may want no window. Only `m` is likely to be a slip then.
+    if periods and not window.endswith("m"):
+        return None
     every = format_as_typed(round(every_s * SECOND))
     advice = "give --backup-keep a longer time, such as 7d"
     if window.endswith("m") and (days := in_days(f"{window}o")):

@@ -8,6 +8,7 @@ import pytest
 
 import pykvd.backup
 from pykvd.store.archive import StoreError
+from pykvd.store.archive.stores import DirectoryStore
 from tests.harness import wait_until
 from tests.harness.spoiling import spoil_snapshots
 from tests.integration.backup.site import Site
@@ -125,6 +126,27 @@ def test_prune_removes_nothing_if_a_download_fails_for_another_reason(bucket):
     assert not bucket.deletion_requests
 
 
+def test_prune_goes_on_with_other_timelines_if_one_cannot_be_read(site, monkeypatch):
+    unreadable = {*site.objects("*")}
+    folder = snapshots(site)[0].parent.name
+    fill(site, "another")
+    read = DirectoryStore.read
+
+    def read_or_fail(self, path):
+        if path.startswith(folder):
+            raise StoreError("input/output error")
+        return read(self, path)
+
+    monkeypatch.setattr(DirectoryStore, "read", read_or_fail)
+    before = {*site.objects("*")}
+
+    words = ["backup", "prune", site.place, "--keep=1ms"]
+    _, said, status = run_cli(words, {})
+
+    assert (status, b"input/output error" in said) == (1, True)
+    assert unreadable <= {*site.objects("*")} < before
+
+
 def test_prune_fails_if_every_deletion_is_refused(bucket):
     bucket.locked = {*bucket.objects}
     status, removed, said = prune(BUCKET)
@@ -152,7 +174,9 @@ def test_the_log_and_the_doctor_say_why_pruning_is_held_back(tmp_path, monkeypat
         assert f"warning\tbackups\t{held}" in doctor(site)
 
 
-@pytest.mark.parametrize(("keep", "warns"), [("6m", True), ("6m,daily=3", True), ("1h", False)])
+@pytest.mark.parametrize(
+    ("keep", "warns"), [("6m", True), ("6m,daily=3", True), ("1h", False), ("0.5h,daily=14", False)]
+)
 def test_the_start_and_the_doctor_warn_of_a_window_below_the_interval_of_snapshots(
     tmp_path, caplog, keep, warns
 ):
