@@ -28,7 +28,7 @@ class Pod(SelfJoining):
     """It is found at a fixed address, and advertises one that changes."""
 
     def move(self):
-        advertised = f"http://127.0.0.1:{free_port()}"
+        self.advertised = advertised = f"http://127.0.0.1:{free_port()}"
         self.flags = (
             *QUICK,
             "--on-damage=rejoin",
@@ -62,6 +62,17 @@ class Life:
         for pod in self.pods:
             if not pod.running:
                 pod.spawn()
+            elif any(pod.data.glob("member*/was-removed")):
+                self.remove_namesake(pod)
+
+    def remove_namesake(self, pod):
+        """Do what a removed pod advises if a member at another address has its name."""
+        for other in self.pods:
+            reply = other.ask(MEMBER_LIST, rpc.MemberListRequest(linearizable=True))
+            for member in () if isinstance(reply, Failure) else reply.members:
+                if member.name == pod.name and pod.advertised not in member.peerURLs:
+                    remove(other, member.ID)
+                    return
 
     def is_whole(self):
         self.supervise()
