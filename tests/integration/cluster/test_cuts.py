@@ -6,6 +6,7 @@ import os
 import random
 import re
 from typing import TYPE_CHECKING
+from urllib.error import HTTPError
 
 import pytest
 
@@ -92,6 +93,15 @@ def force_behind_cut_link(member: NamespacedMember) -> None:
     member.start()
 
 
+def health(member) -> str:
+    """The page also if its status is 503, as just after a start."""
+    try:
+        return page(member, "/health")
+    except HTTPError as error:
+        with error:
+            return error.read().decode()
+
+
 def test_a_majority_that_kept_acknowledging_writes_goes_on_beside_a_forced_member(cluster) -> None:
     forced, *majority = members(cluster)
     force_behind_cut_link(forced)
@@ -108,7 +118,7 @@ def test_a_majority_that_kept_acknowledging_writes_goes_on_beside_a_forced_membe
     majority[1].start()
     forced.rejoin()
     for member in majority:
-        wait_until(lambda m=member: forced.peer_url in page(m, "/health"), "the warning", 60)
+        wait_until(lambda m=member: forced.peer_url in health(m), "the warning", 60)
         put(member, b"key", b"majority")
     assert get(forced, b"key") is None
 
