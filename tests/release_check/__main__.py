@@ -25,18 +25,19 @@ VIRTUAL_TIME = ("tests/simulation", "tests/unit")
 def steps_of(folder: Path) -> dict[str, list[str]]:
     """The command of each step; the long tests record their cases in `folder`."""
 
-    def long_tests(name: str, workers: int, *paths: str) -> list[str]:
+    def long_tests(name: str, workers: int, *choice: str) -> list[str]:
         return [
             *(sys.executable, "-m", "pytest", "-p", "tests.release_check.plugin"),
             *(f"--record={folder / name}.cases", "--hypothesis-profile=release", "--timeout=1800"),
-            *(f"-n{workers}", "--dist=worksteal", *paths),
+            *(f"-n{workers}", "--dist=worksteal", *choice),
         ]
 
     others = [f"--ignore={path}" for path in VIRTUAL_TIME]
     return {
         # They take the CPU that the other steps leave idle, and no clock can fail them.
         "simulations": ["nice", "-n", "19", *long_tests("simulations", 2, *VIRTUAL_TIME)],
-        "processes": long_tests("processes", 8, "tests", *others),
+        "processes": long_tests("processes", 8, "-m", "not needs_cpu", "tests", *others),
+        "demanding": long_tests("demanding", 2, "-m", "needs_cpu", "tests", *others),
         "released": ["make", "released"],
         "unpinned": ["make", "unpinned"],
     }

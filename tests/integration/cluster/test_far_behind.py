@@ -50,6 +50,7 @@ def write_many(through: Member, count: int) -> None:
             answer.result()
 
 
+@pytest.mark.needs_cpu
 def test_a_member_that_was_down_for_a_million_writes_catches_up() -> None:
     with clustered(flags=()) as cluster:
         cluster.start()

@@ -19,7 +19,7 @@ from tests.integration.console.browser import console
 if TYPE_CHECKING:
     from playwright.sync_api import Browser, Page
 
-pytestmark = pytest.mark.long
+pytestmark = [pytest.mark.long, pytest.mark.needs_cpu]
 
 PAGE = Path(__file__).parents[3] / "docs" / "console.md"
 SIZE = {"width": 1200, "height": 600}

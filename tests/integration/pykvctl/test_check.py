@@ -243,6 +243,7 @@ def test_the_load_generator_fails_with_the_reason_if_an_endpoint_has_an_invalid_
 
 
 @pytest.mark.long
+@pytest.mark.needs_cpu
 def test_a_full_check_perf_run_passes_and_leaves_no_keys(server: Server) -> None:
     out, err, status = run_cli(["check", "perf"], environment(server))
     lines = out.decode().splitlines()

@@ -21,6 +21,7 @@ PUTS, TTL = 400, 5
 
 pytestmark = [
     pytest.mark.long,
+    pytest.mark.needs_cpu,
     pytest.mark.skipif(not shutil.which("strace"), reason="strace slows the disk down"),
 ]
 
