@@ -7,7 +7,7 @@ from typing import NamedTuple
 from pykvd.config.backup import Keep
 from pykvd.store.archive import DeniedError, StoreError
 from pykvd.store.archive.catalog import Catalog
-from pykvd.store.archive.names import Name
+from pykvd.store.archive.names import Name, Timeline
 from pykvd.store.archive.objects import Archive
 from pykvd.store.archive.retention import IsSound, assume_sound, to_remove
 from pykvd.store.archive.timeline import Archived, Lineage
@@ -32,12 +32,17 @@ class _Checks:
         self._archive = archive
         #: The problem of each snapshot that was checked; empty if it has passed.
         self.problems: dict[Name, str] = {}
+        #: The timelines of which the store has failed to deliver a snapshot.
+        self.failures: dict[Timeline, StoreError] = {}
         self.denial = ""
 
     def is_sound(self, snapshot: Archived, _later: Iterable[Archived]) -> bool:
-        if snapshot.name not in self.problems:
-            self.problems[snapshot.name] = self._problem(snapshot.name)
-        return not self.problems[snapshot.name]
+        name = snapshot.name
+        if name.timeline in self.failures:
+            return False
+        if name not in self.problems:
+            self.problems[name] = self._problem(name)
+        return not self.problems[name]
 
     def _problem(self, name: Name) -> str:
         try:
@@ -47,6 +52,9 @@ class _Checks:
         except DeniedError as error:
             self.denial = str(error)
             return ""
+        except StoreError as error:
+            self.failures[name.timeline] = error
+            return str(error)
         return finding.problem
 
 
@@ -66,17 +74,12 @@ def prune_archive(
     checks = _Checks(archive)
     due: set[Archived] = set()
     needless: dict[Archived, None] = {}
-    failures: list[StoreError] = []
     for lineage in _lineages(catalog, timeline):
         if found := expired(lineage):
             due.update(found)
-            # A snapshot that the store fails to deliver holds back only its own timelines.
-            try:
-                needless |= dict.fromkeys(expired(lineage, checks.is_sound))
-            except StoreError as error:
-                failures.append(error)
-    if failures and not needless:
-        raise failures[0]
+            needless |= dict.fromkeys(expired(lineage, checks.is_sound))
+    if checks.failures and not needless:
+        raise next(iter(checks.failures.values()))
     removed = [*needless] if dry_run else archive.remove([*needless])
     kept = due - needless.keys()
     if kept or len(removed) < len(needless):
@@ -87,7 +90,7 @@ def prune_archive(
         removed = [each for each in needless if dry_run or each not in present]
     held = unchecked = ""
     if kept:
-        problem = next(filter(None, [*map(str, failures), *checks.problems.values()]))
+        problem = next(filter(None, checks.problems.values()))
         held = f"{len(kept)} expired objects are kept, because a snapshot cannot be read: {problem}"
     if checks.denial:
         unchecked = f"the snapshot that restores will need was not checked: {checks.denial}"

@@ -40,6 +40,6 @@ class Site:
         wait_until(lambda: archive.catalog().timelines[-1].newest.last >= revision, "the archive")
         return revision
 
-    def restore(self, name: str, member: dict[str, str] | None = None, **moment: Any) -> Restored:
+    def restore(self, name: str, member: dict[str, Any] | None = None, **moment: Any) -> Restored:
         target = Target(data_dir=self.home / name, **member or {})
         return pykvd.backup.restore(self.place, target, **moment)

@@ -126,10 +126,13 @@ def test_prune_removes_nothing_if_a_download_fails_for_another_reason(bucket):
     assert not bucket.deletion_requests
 
 
-def test_prune_goes_on_with_other_timelines_if_one_cannot_be_read(site, monkeypatch):
+@pytest.mark.parametrize("is_replaced", [False, True], ids=["unrelated", "replaced"])
+def test_prune_goes_on_with_other_timelines_if_one_cannot_be_read(site, monkeypatch, is_replaced):
     unreadable = {*site.objects("*")}
     folder = snapshots(site)[0].parent.name
-    fill(site, "another")
+    if is_replaced:
+        site.restore("one", {"replaces": True})
+    fill(site, "one" if is_replaced else "another")
     read = DirectoryStore.read
 
     def read_or_fail(self, path):
