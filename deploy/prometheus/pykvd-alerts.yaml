@@ -35,12 +35,17 @@ groups:
           description: If nobody restarted it, it crashes or is killed. Read its log, and look for the OOM killer or a failing liveness probe.
 
       # A learner has no election timeout, so it reports its last leader throughout an outage.
-      # It counts as leaderless if it reaches too few members for a majority.
+      # It counts as leaderless if it reaches too few members for a majority; other learners do not count.
       - alert: PykvdNoLeader
         expr: >-
           (
             etcd_server_has_leader == 0
-            or (etcd_server_is_learner == 1 and sum without (Local, Remote) (etcd_network_active_peers) <= pykvd_cluster_voters / 2)
+            or etcd_server_is_learner == 1 and sum without (Local, Remote) (
+              etcd_network_active_peers unless on (job, Remote) label_replace(
+                max by (job, Local) (etcd_network_active_peers and on (job, instance) etcd_server_is_learner == 1),
+                "Remote", "$1", "Local", "(.*)"
+              )
+            ) <= pykvd_cluster_voters / 2
           )
           unless on (job) (etcd_server_has_leader == 1 unless etcd_server_is_learner == 1)
         for: 1m

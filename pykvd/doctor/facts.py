@@ -1,7 +1,7 @@
 """What the doctor has collected about a cluster and its members. Any part may be missing."""
 
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Container, Mapping, Sequence
 from dataclasses import dataclass, field
 
 from pykvd.doctor.listeners import Listeners
@@ -59,13 +59,13 @@ class MemberFacts:
         """Whether the member list or the member's own metrics say that it has no vote."""
         return self.member.isLearner or bool(self.metrics.value("etcd_server_is_learner"))
 
-    @property
-    def is_cut_off_learner(self) -> bool:
-        """Whether it is a learner with too few connected peers for a majority of the voters."""
+    def is_cut_off_learner(self, learners: Container[str | None]) -> bool:
+        """Whether it is a learner that reaches no majority, not counting the IDs in `learners`."""
         if not self.is_learner:
             return False
         voters = self.metrics.value("pykvd_cluster_voters")
-        connected = [is_up for _, is_up in self.metrics.each("etcd_network_active_peers")]
+        links = self.metrics.each("etcd_network_active_peers")
+        connected = [is_up for labels, is_up in links if labels.get("Remote") not in learners]
         return bool(voters and connected and sum(connected) <= voters / 2)
 
     @property
@@ -240,7 +240,8 @@ def leader_witnesses(members: Sequence[MemberFacts]) -> list[MemberFacts]:
     A learner has no election timeout, so it names its last leader throughout an outage. It is
     believed only while it may reach a majority.
     """
-    answering = [each for each in members if each.answers and not each.is_cut_off_learner]
+    learners = {each.id for each in members if each.is_learner}
+    answering = [each for each in members if each.answers and not each.is_cut_off_learner(learners)]
     return [each for each in answering if not each.is_learner] or answering
 
 

@@ -44,7 +44,7 @@ def leader(facts: Facts) -> Iterator[Finding]:
         yield Finding(Severity.CRITICAL, "no member answers", advice)
         return
     lost = [each for each in asked if not each.has_leader]
-    is_leaderless = not any(each.has_leader for each in leader_witnesses(asked))
+    is_leaderless = not any(each.has_leader for each in leader_witnesses(facts.members))
     if waiting := [each for each in lost if OTHER_DATA in str(each.health.get("detail"))]:
         severity = Severity.CRITICAL if is_leaderless else Severity.WARNING
         for each in waiting:

@@ -61,10 +61,14 @@ def one_of_three(gauges="", counted=""):
     return [member(), member(gauges, counted), member()]
 
 
-def learner(*connected):
-    """A learner of three voters that names a leader; 1 or 0 for each connection to a peer."""
-    links = (f'etcd_network_active_peers{{Remote="{n}"}} {up}' for n, up in enumerate(connected, 1))
-    return member("\n".join([LEARNER, "pykvd_cluster_voters 3", *links]))
+def learner(*connected, number=4, voters=3):
+    """A learner that names a leader; 1 or 0 for each connection to a peer."""
+    peers = (each for each in range(1, len(connected) + 2) if each != number)
+    links = (
+        f'etcd_network_active_peers{{Local="{number}",Remote="{peer}"}} {is_up}'
+        for peer, is_up in zip(peers, connected, strict=True)
+    )
+    return member("\n".join([LEARNER, f"pykvd_cluster_voters {voters}", *links]))
 
 
 def stopping(scrapes):
@@ -98,7 +102,10 @@ INCIDENTS = {
     "NoLeader at the last member": [member(NO_LEADER), DOWN, DOWN],
     "NoLeader beside a learner that remembers one": [member(NO_LEADER), DOWN, member(LEARNER)],
     "NoLeader with only a learner left": [DOWN, DOWN, DOWN, learner(0, 0, 0)],
-    "NoLeader with only two learners left": [DOWN, DOWN, DOWN, *[learner(0, 0, 0, 1)] * 2],
+    "NoLeader with only two learners left": [
+        DOWN,
+        *(learner(0, 1, number=number, voters=1) for number in (2, 3)),
+    ],
     "MemberHasNoLeader at a learner": one_of_three(f"{NO_LEADER}\n{LEARNER}"),
     "MemberHasNoLeader": one_of_three(NO_LEADER),
     "ManyLeaderChanges": one_of_three(NO_HANDOVERS, f"{ELECTED} 2"),
@@ -193,7 +200,8 @@ QUIET = {
         + f"etcd_debugging_mvcc_compact_revision 1\nprocess_start_time_seconds {NOW - 8 * DAY}"
     ),
     "a member that does not report a setting": one_of_three(SETTING.format("backup-log", "true")),
-    "a learner in a job of its own": [learner(1, 1, 1)],
+    "a learner in a job of its own": [learner(1, 1, 1, number=1)],
+    "learners in a job of their own": [learner(1, 1, 1, number=n, voters=1) for n in (1, 2, 3)],
     "backups": alone(ARCHIVING),
 }
 
