@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from typing import Final
 
 from pykvd.client import errors
@@ -32,9 +33,17 @@ def needs_login(failure: RpcError | errors.EtcdError) -> bool:
     return failure.message in _NO_LOGIN
 
 
-def interrupt_behind(error: BaseException) -> KeyboardInterrupt | SystemExit | None:
-    """Return the Ctrl-C or `sys.exit` during whose cleanup `error` was raised, if any."""
+def interrupt_behind(error: BaseException) -> BaseException | None:
+    """Return the interrupt during whose cleanup `error` was raised, if any.
+
+    Examples are Ctrl-C, `sys.exit` and the kill of a greenlet. A task's cancellation is none,
+    because timeouts and the end of a term work by it.
+    """
+    ordinary: tuple[type[BaseException], ...] = (Exception, GeneratorExit)
+    # Do not import asyncio, which would slow the start of the synchronous client.
+    if cancelled := getattr(sys.modules.get("asyncio"), "CancelledError", None):
+        ordinary += (cancelled,)
     earlier = error.__context__
-    while earlier is not None and not isinstance(earlier, KeyboardInterrupt | SystemExit):
+    while isinstance(earlier, ordinary):
         earlier = earlier.__context__
     return earlier

@@ -82,7 +82,11 @@ def test_lead_passes_on_any_other_exception_also_after_the_term(world, kind, fai
     as_actor(world, kind, scenario)
 
 
-@pytest.mark.parametrize("interrupt", [KeyboardInterrupt, SystemExit])
+class Killed(BaseException):
+    """Like the GreenletExit with which gevent kills a greenlet."""
+
+
+@pytest.mark.parametrize("interrupt", [KeyboardInterrupt, SystemExit, Killed])
 def test_an_interrupt_ends_lead_although_an_outage_fails_the_cleanup_of_the_work(interrupt):
     with pykvd.serve() as server, pykvd.Client(server.endpoint) as client:
         terms = []
