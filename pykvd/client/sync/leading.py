@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import inspect
 from functools import partial
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import TYPE_CHECKING, Final, TypeVar, cast
 
 from pykvd.client.recipes import leading
 from pykvd.client.sync.acquisition import Acquisition
@@ -49,27 +49,26 @@ def lead(runner: Runner, leadership: leading.Leadership[Lease], work: Callable[[
         runner.spawn(leadership.watch_key(), stop)
         return term
 
-    def resign() -> None:
-        if not runner.closed:
-            acquisition.run(leadership.abandon())
+    def serve(term: Term) -> T:
+        try:
+            return work(term)
+        except Exception as failure:
+            if not leadership.outlasts(failure, term):
+                raise
+            return cast("T", None)  # the term has ended, so nobody gets this
 
     try:
         while True:
             term = acquisition.run(begin())
-            try:
-                result = work(term)
-            except Exception as failure:
-                if not leadership.outlasts(failure, term):
-                    raise
-                resign()
-                continue
+            result = serve(term)
             # A plain function, such as a lambda, can return a coroutine too.
             if inspect.iscoroutine(result) and not is_lazy:
                 warn_caller(_RUNS_TOO_LATE)
             if acquisition.inherited:
                 return result
             has_led = term.leading
-            resign()
+            if not runner.closed:
+                acquisition.run(leadership.abandon())
             if has_led:
                 return result
     except BaseException:
