@@ -12,7 +12,7 @@ from pykvctl.connection.endpoints import parse_endpoint
 from pykvctl.connection.transport import FlagStream
 from pykvctl.errors import RequestError, UnreachedError
 from pykvd.client.core.failures import kind_of
-from pykvd.client.core.steps import Detach, Finish, Open, Plan, Receive, Send, Step
+from pykvd.client.core.steps import Open, Plan, Receive, Send, Step, continues_call
 from pykvd.client.errors import EtcdError, NoLeader
 from pykvd.client.transport import CallError
 from pykvd.common.status import DEADLINE, Code
@@ -99,7 +99,7 @@ class Attempts:
             except StopIteration as done:
                 return cast("T", done.value)
             self._begin(step)
-            if isinstance(step, Finish) or (isinstance(step, Detach) and step.is_attempt):
+            if continues_call(step):
                 step = step._replace(plan=self.follow(step.plan))
             try:
                 result = yield step

@@ -9,7 +9,7 @@ reads from top to bottom, and is tested without a socket.
 from __future__ import annotations
 
 from collections.abc import Generator
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol, TypeGuard, TypeVar
 
 from pykvd.client.transport import CallError
 from pykvd.common.status import DEADLINE, Code
@@ -134,6 +134,11 @@ class Detach(NamedTuple):
 
 Step = Send | Open | Receive | Await | Pause | Finish | Detach
 Plan = Generator[Step, Any, T]
+
+
+def continues_call(step: Step) -> TypeGuard[Finish | Detach]:
+    """Whether a step has a plan that is part of the caller's own call."""
+    return isinstance(step, Finish) or (isinstance(step, Detach) and step.is_attempt)
 
 
 def mapped(plan: Plan[T], convert: Callable[[T], U]) -> Plan[U]:

@@ -13,7 +13,7 @@ from contextvars import ContextVar
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar, cast
 
 from pykvd.client.core.engine import Engine
-from pykvd.client.core.steps import Await, Finish, Open, Pause, Receive, Send
+from pykvd.client.core.steps import Await, Open, Pause, Receive, Send, continues_call
 from pykvd.client.errors import EtcdError
 from pykvd.client.wire.endpoint import IN_PROCESS, Endpoint
 from pykvd.common import clocks
@@ -100,7 +100,7 @@ class _Call:
             while True:
                 if isinstance(step, Await | Pause | Receive):
                     self.round += 1
-                elif isinstance(step, Finish):
+                elif continues_call(step):
                     step = step._replace(plan=self.run(step.plan))
                 try:
                     result = yield step
@@ -196,7 +196,7 @@ def _as_parent(span: trace.Span, plan: Plan[T], step: Step) -> Plan[T]:
             if isinstance(step, Send | Open):
                 step = step._replace(metadata=(*step.metadata, *headers.items()))
                 _note_server(span, step.endpoint)
-            elif isinstance(step, Finish):
+            elif continues_call(step):
                 step = step._replace(plan=_as_parent(span, step.plan, next(step.plan)))
             try:
                 result = yield step
