@@ -19,6 +19,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.harness import skips
 from tests.harness.releases import FIRST, LAST, REPOSITORY, released
 from tests.released.differences import INSERTED, RENAMED
 
@@ -83,7 +84,9 @@ def run(version: str, tree: Path, arguments: list[str]) -> int:
     command += ["-o", f"testpaths={TESTS[version]}", "--continue-on-collection-errors"]
     command += [f"--deselect={NO_SAMPLE}", *arguments]
     path = f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"
-    status = subprocess.call(command, cwd=tree, env=os.environ | {"PATH": path})
+    # The unpacked tree has no history, so its tests beside still older releases skip.
+    variables = {name: value for name, value in os.environ.items() if name != skips.VARIABLE}
+    status = subprocess.call(command, cwd=tree, env=variables | {"PATH": path})
     if status:
         print(ADVICE.format(version))
     return status

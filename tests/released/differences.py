@@ -88,6 +88,8 @@ ACCEPTED: dict[str, str] = {
 INSERTED: list[tuple[str, str, str]] = [
     # A module of constants that `directories` now takes its names from.
     ("tests/integration/pykvctl/test_imports.py", '"pykvd.common.files": "directories', " layout"),
+    # `prune` has a new parameter.
+    ("tests/integration/pykvctl/test_tilde.py", '"retire.place",', ' "prune.key_file",'),
     # `user add eve:` warns of the empty password, which etcdctl does not.
     (
         "tests/integration/pykvctl/normalise.py",

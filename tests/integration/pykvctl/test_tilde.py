@@ -121,11 +121,11 @@ def test_the_tilde_tests_cover_every_path_parameter_of_the_python_api():
         *("open.path", "open_async.path", "serve.data_dir", "Server.data_dir", "open_log.outputs"),
         *("serve_cluster.data_dir", "BackgroundCluster.data_dir", "Config.from_file.path"),
         *("TLS.ca", "TLS.cert", "TLS.key", "Target.data_dir", "Target.wal_dir"),
-        *("Maintenance.save_snapshot.path", "restore_snapshot.path", "list.place", "prune.place"),
+        *("Maintenance.save_snapshot.path", "restore_snapshot.path", "list.place"),
         "retire.place",
         *(
             f"{call}.{name}"
-            for call in ("read", "restore", "verify")
+            for call in ("prune", "read", "restore", "verify")
             for name in ("place", "key_file")
         ),
     }
@@ -174,7 +174,7 @@ def test_backup_paths_expand_a_tilde_in_python_and_on_the_command_line(home):
             assert status == 0, err
     assert backup.verify("~/archive", key_file="~/key").problems == ()
     assert backup.read("~/archive", key_file="~/key")[0].revision
-    assert backup.prune("~/archive", "7d", dry_run=True) == []
+    assert backup.prune("~/archive", "7d", dry_run=True, key_file="~/key") == []
     with pytest.raises(backup.ArchiveError, match="no timeline 'x'; it has: "):
         backup.retire("~/archive", "x", successor="y")
     backup.restore("~/archive", backup.Target(data_dir=Path("~/one")), key_file="~/key")
