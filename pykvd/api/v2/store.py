@@ -306,9 +306,11 @@ class V2Store:
             self.tasks.start(self._expire_orphan(lease))
 
     async def _expire_orphan(self, lease: int) -> None:
-        """Expire a node after its TTL, unless it gets its lease meanwhile."""
+        """Expire a key after its TTL, unless it gets its lease meanwhile."""
         node = self.state.tree.leased.get(lease)
-        if node and node.expiry:
+        # Leave a directory alone. A mirror's first copy brings the leases last, and the source's
+        # next refresh would bring back the directory without its children.
+        if node and node.expiry and not node.is_dir:
             await asyncio.sleep(node.expiry.deadline - self.now)
             if self.state.tree.leased.get(lease) is node and lease not in self.state.live_leases:
                 await self._expire(lease)

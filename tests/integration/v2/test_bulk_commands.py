@@ -110,6 +110,21 @@ def test_a_copy_with_the_keys_of_its_leases_leaves_the_expiry_to_its_source(serv
     wait_until(lambda: not exists(server, "services"), "the source's expiry to count")
 
 
+def test_a_directory_keeps_its_children_while_a_slow_copy_has_not_reached_the_leases(
+    server, client
+):
+    write(server, "services", "dir=true&ttl=3600")
+    write(server, "services/web")
+    found = client.range("/_etcd/v2/keys/", prefix=True)
+    client.delete("/", prefix=True)
+
+    copies = [put(each.key, re.sub(rb'"ttl":\d+', b'"ttl":1', each.value)) for each in found]
+    client.txn().then(*copies).commit()
+    wait_for_expiry(server)
+
+    assert exists(server, "services/web")
+
+
 def test_an_import_with_roles_neither_lowers_the_index_nor_repeats_events(server, client, tmp_path):
     assert ask(server, "PUT", "/v2/auth/roles/app", '{"role": "app"}').status == 201
     first = write(server, "heartbeat")
