@@ -116,7 +116,8 @@ def test_the_documented_root_password_reset_works_on_a_store_created_by_pykvd_op
     run(f'python -c "{opened}; db.close(); db.wait_stopped()"')
     steps = re.sub(".*chown.*\n", "", one_host.PREPARE)
     run(re.sub("_CLIENT_URLS=.*", "_CLIENT_URLS=https://127.0.0.1:2389", steps))
-    start = re.search("`(pykvd --data-dir app.*?)`", (ROOT / "docs/recovery.md").read_text())[1]
+    page = (ROOT / "docs/reference/recovery-details.md").read_text()
+    start = re.search("`(pykvd --data-dir app.*?)`", page)[1]
     run(
         f"(set -a; . ./pykvd.conf; exec {start}) &\ntrap 'kill $!; wait' EXIT\n"
         f"export ETCDCTL_COMMAND_TIMEOUT=60s\n{one_host.TYPE_PASSWORD}"

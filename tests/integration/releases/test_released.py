@@ -34,17 +34,17 @@ def tree(tmp_path, monkeypatch):
     released(LAST, tmp_path / "release")
     monkeypatch.delenv("PYTHONPATH", raising=False)  # that of the compiled build
     monkeypatch.setitem(command.RENAMED, "def free_port", "def  free_port")
-    command.unpack(tmp_path / "tree")
+    command.unpack(LAST, tmp_path / "tree")
     return tmp_path / "tree"
 
 
 def test_running_an_old_releases_test_suite_fails_on_new_failures_and_on_stale_xfails(tree, capfd):
     assert "def  free_port" in (tree / "tests/harness/ports.py").read_text()
-    assert [each for each in command.TESTS.split() if not (tree / each).exists()] == []
+    assert [each for each in command.TESTS[LAST].split() if not (tree / each).exists()] == []
     (tree / "old").mkdir()
     for name, text in FILES.items():
         (tree / "old" / name).write_text(text)
-    assert command.run(tree, ["old", "-rA", f"--basetemp={tree / 'tmp'}"]) == 1
+    assert command.run(LAST, tree, ["old", "-rA", f"--basetemp={tree / 'tmp'}"]) == 1
     assert set(re.findall(r"(?m)^([A-Z]+) (?:\[1] )?old/(\S+)", capfd.readouterr().out)) == {
         ("PASSED", "test_a.py::test_today"),
         ("FAILED", "test_a.py::test_broken"),
@@ -61,4 +61,4 @@ def test_runner_of_old_releases_test_suites_exits_if_pythonpath_points_to_anothe
 ):
     monkeypatch.setenv("PYTHONPATH", str(tree.with_name("release")))
     with pytest.raises(SystemExit, match=r"would get pykvd from .*/release/pykvd"):
-        command.run(tree, ["--version"])
+        command.run(LAST, tree, ["--version"])
