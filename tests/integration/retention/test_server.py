@@ -109,7 +109,7 @@ class Calls:
             front,
             kinds,
             id="-".join([front, *(each.__name__ for each in kinds)]),
-            marks=[pytest.mark.long] if number else [],
+            marks=[pytest.mark.long, pytest.mark.needs_cpu] if number else [],
         )
         for number, (front, kinds) in enumerate(WAYS)
     ],
