@@ -34,7 +34,7 @@ def steps_of(folder: Path) -> dict[str, list[str]]:
 
     others = [f"--ignore={path}" for path in VIRTUAL_TIME]
     return {
-        # They take the CPU that the other steps leave idle, and no clock can fail them.
+        # Simulations take the CPU that other steps leave idle; virtual time makes that safe.
         "simulations": ["nice", "-n", "19", *long_tests("simulations", 2, *VIRTUAL_TIME)],
         "processes": long_tests("processes", 8, "-m", "not needs_cpu", "tests", *others),
         "demanding": long_tests("demanding", 2, "-m", "needs_cpu", "tests", *others),

@@ -35,7 +35,7 @@ TESTS = {
     FIRST: "tests/integration/docs/test_samples.py tests/integration/plugin",
     LAST: _OF_THE_LAST,
 }
-#: It builds the first release's manual, with a plugin of MkDocs that the project no longer uses.
+#: This test builds the first release's manual, with a MkDocs plugin that is no longer installed.
 NO_SAMPLE = "tests/integration/docs/test_samples.py::test_the_site_builds"
 PACKAGES = ("pykvd", "pykvctl")
 ADVICE = """\

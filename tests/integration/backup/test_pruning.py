@@ -54,7 +54,7 @@ def encrypted(tmp_path):
 
 @pytest.fixture
 def bucket(site, monkeypatch):
-    """It has a copy of the site's archive."""
+    """A bucket with a copy of the site's archive."""
     with serving(monkeypatch) as server:
         paths = [*snapshots(site), *site.objects("log")]
         server.objects = {f"c/{e.relative_to(site.place)}": e.read_bytes() for e in paths}

@@ -310,7 +310,7 @@ class ArchiveWorld(worlds.World):
         self._for_a_while("full", self.store, "capacity", self.store.size, math.inf)
 
     def _draw_bad_uploads(self, *, keeps_objects: bool) -> None:
-        """They last long enough for a short retention to pass the last good snapshot."""
+        """Each trouble lasts long enough for a short retention to pass the last good snapshot."""
         rng = self.rng_for("bad uploads")
         # What happens to an object after its only download stays unnoticed.
         self.is_remote = keeps_objects and rng.random() < 0.5
