@@ -82,7 +82,7 @@ class RemovedWhileConnectedError(RemovedError):
 
 
 class OthersLostError(Exception):
-    """Makes the member restart and obey a leftover --force-new-cluster, as no peer responds."""
+    """Makes the member restart and obey a leftover --force-new-cluster, as its peers are gone."""
 
 
 class RunningMember:
@@ -167,14 +167,14 @@ class RunningMember:
         self._refusing.callback(guard.stop)
         await self._listen_to_peers()
         # If --force-new-cluster was merely left in the settings after an earlier start, obey it
-        # only if no peer responds. The peer port is open by now, because peers with the same
+        # only if all peers are gone. The peer port is open by now, because peers with the same
         # leftover flag may be asking this member too.
         if has_leftover_force:
             if not storage.fresh and await guard.has_lost_others(logged_urls):
                 raise OthersLostError
             _log.warn(
                 "ignoring --force-new-cluster, which the last start had too: remove it from the "
-                "settings. To expel members that answer, make this empty file and restart",
+                "settings. To force a new cluster, make this empty file and restart",
                 file=self.directory.member.parent / layout.FORCE_ONCE,
             )
         await self._join(node, maintenance, guard)

@@ -147,12 +147,14 @@ class SplitBrainGuard:
         peers.serve("meet", self._serve)
 
     async def has_lost_others(self, logged_urls: Sequence[str]) -> bool:
-        """Return whether there are other members and none is reachable; call before `confirm`."""
-        if not (logged_urls or self._recorded_urls()):
+        """Return whether there are other members and all are gone; call before `confirm`."""
+        urls = {*logged_urls, *self._recorded_urls()}
+        if not urls:
             return False
         # Wait a while: members that restart together do not listen at the same moment.
         timeout = self._local.config.request_timeout
-        _log.warn("forcing a new cluster unless another member answers", within=f"{timeout:g}s")
+        text = "forcing a new cluster unless another member answers or is unreachable"
+        _log.warn(text, within=f"{timeout:g}s")
         deadline = self._now() + timeout
         own = self._own_state()
         while True:
@@ -163,9 +165,22 @@ class SplitBrainGuard:
             reports = self._contacts.reports().states
             if any(relations.would_expel(own, each) for _, each in reports):
                 return False
+            if not all(self._is_gone(own, url) for url in urls):
+                return False
             if self._now() >= deadline:
                 return True
             await asyncio.sleep(INTERVAL)
+
+    def _is_gone(self, own: MemberState, url: str) -> bool:
+        """Return whether the last poll proves that no member with this cluster's data is at `url`.
+
+        Silence proves nothing: this machine's network may be down, while a majority serves.
+        """
+        response = self._contacts.responses.get(url)
+        if isinstance(response, MemberState):
+            return not response.has_data or relations.is_another_cluster(own, response)
+        is_newcomer = response is not None
+        return is_newcomer or bool(self._survey and url in self._survey.refused)
 
     async def confirm(self) -> None:
         """Wait until the member may vote. Raises ForgottenError, BootstrapError, RpcError."""

@@ -1,4 +1,4 @@
-"""A --force-new-cluster that the last start had too acts only if no other member answers."""
+"""A --force-new-cluster that the last start had too acts only if the other members are gone."""
 
 from pykvd.pb import rpc_pb2 as rpc
 from tests.harness import wait_until

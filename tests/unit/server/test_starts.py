@@ -1,10 +1,16 @@
 """Starts that must not go on as they were asked to."""
 
+import errno
+import socket
+from copy import copy
+
 import pytest
 
 import pykvd
 from pykvd import Config, Server
 from pykvd.cluster.node.config import NodeConfig
+from pykvd.cluster.peer.channel import PeerChannel
+from pykvd.common.sockets.racing import PartlyRefusedError
 from tests.harness import free_port
 
 
@@ -43,6 +49,47 @@ async def test_a_second_start_with_force_new_cluster_keeps_a_running_peer_but_dr
     monkeypatch.setattr(NodeConfig, "request_timeout", 1.0)  # how long it asks
     async with forced() as first, first.client() as client:
         assert len(await client.cluster.members()) == 1
+
+
+@pytest.fixture
+def silent_url():
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        yield f"http://127.0.0.1:{listener.getsockname()[1]}"
+
+
+@pytest.mark.parametrize(
+    ("fault", "members"),
+    [
+        ("silence", 3),
+        (OSError(errno.ENETUNREACH, "Network is unreachable"), 3),
+        (socket.gaierror(socket.EAI_NONAME, "Name or service not known"), 3),
+        (PartlyRefusedError("another address is silent"), 3),
+        ("removed", 1),
+    ],
+    ids=["silence", "unreachable", "unknown name", "partly refused", "silent, but removed"],
+)
+async def test_a_leftover_force_flag_acts_only_if_every_other_member_refuses_connections(
+    tmp_path, urls, silent_url, monkeypatch, caplog, fault, members
+):
+    def forced():
+        return member(tmp_path, "a", {"a": urls["a"]}, force_new_cluster=True, max_learners=2)
+
+    async def connect(url, *rest, real=PeerChannel.connect, **options):
+        if url == silent_url and isinstance(fault, OSError):
+            raise copy(fault)
+        return await real(url, *rest, **options)
+
+    monkeypatch.setattr(PeerChannel, "connect", connect)
+    async with forced() as first, first.client() as client:
+        await client.cluster.add([urls["b"]], learner=True)
+        await client.cluster.add([silent_url], learner=True)
+        if fault == "removed":
+            (silent,) = (x for x in await client.cluster.members() if silent_url in x.peer_urls)
+            await client.cluster.remove(silent.id)
+    monkeypatch.setattr(NodeConfig, "request_timeout", 1.0)  # how long it asks
+    async with forced() as first, first.client() as client:
+        assert len(await client.cluster.members()) == members
+    assert ("make this empty file and restart" in caplog.text) == (members == 3)
 
 
 async def test_starting_without_a_quorum_times_out_with_an_error_that_gives_the_reason(
