@@ -113,6 +113,7 @@ class Connection:
         self._keepalive = keepalive
         self._last_received = self._expecting_since = clocks.monotonic()
         self._interrupt, self._interrupted = socket.socketpair()
+        self.sockets = sock, self._interrupt, self._interrupted
         self._interrupt.setblocking(False)
         self._interrupted.setblocking(False)
         self._poll = new_poll()
@@ -431,5 +432,5 @@ class Connection:
         """Close the sockets of a lost connection once no call needs them."""
         if self._core.lost and not self._core.calls and not self._leading:
             self._core.close(self._core.lost)
-            for sock in (self._sock, self._interrupt, self._interrupted):
+            for sock in self.sockets:
                 sock.close()
