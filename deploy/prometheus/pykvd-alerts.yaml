@@ -1,5 +1,6 @@
 # Alert rules for pykvd. The rules that are published for etcd work too; these add what only exists
 # here, and say what to do. `check` names the check of `pykvctl doctor` that finds the same trouble.
+# A critical alert is an emergency, for which a person must get up. A warning can wait for the morning.
 # Rules on metrics that other services have too (grpc_*, process_*) tell members by pykvd_version.
 groups:
   - name: pykvd
@@ -13,8 +14,9 @@ groups:
           summary: "{{ $labels.instance }} cannot be scraped."
           description: A cluster serves as long as a majority of its members does. Look at the member's log.
 
+      # A job that is named only for etcd may be another cluster, such as that of Kubernetes.
       - alert: PykvdAllMembersDown
-        expr: max by (job) (up{job=~".*(pykvd|etcd).*"}) == 0
+        expr: max by (job) (up{job=~".*pykvd.*"} or up and on (job) last_over_time(pykvd_version[3d])) == 0
         for: 3m
         labels: { severity: critical }
         annotations:
@@ -36,6 +38,7 @@ groups:
 
       # A learner has no election timeout, so it reports its last leader throughout an outage.
       # It counts as leaderless if it reaches too few members for a majority; other learners do not count.
+      # During a migration an etcd may share the job; its leader is not that of pykvd.
       - alert: PykvdNoLeader
         expr: >-
           (
@@ -47,7 +50,8 @@ groups:
               )
             ) <= pykvd_cluster_voters / 2
           )
-          unless on (job) (etcd_server_has_leader == 1 unless etcd_server_is_learner == 1)
+          and on (job, instance) pykvd_version
+          unless on (job) (etcd_server_has_leader == 1 and on (job, instance) pykvd_version unless etcd_server_is_learner == 1)
         for: 1m
         labels: { severity: critical }
         annotations:
@@ -56,7 +60,9 @@ groups:
           description: Writes and linearizable reads fail there. Check that a majority runs and that members reach each other's peer URLs.
 
       - alert: PykvdMemberHasNoLeader
-        expr: etcd_server_has_leader == 0 and on (job) (etcd_server_has_leader == 1 unless etcd_server_is_learner == 1)
+        expr: >-
+          etcd_server_has_leader == 0
+          and on (job) (etcd_server_has_leader == 1 and on (job, instance) pykvd_version unless etcd_server_is_learner == 1)
         for: 1m
         labels: { severity: warning }
         annotations:
@@ -299,6 +305,26 @@ groups:
           summary: "{{ $value | humanizePercentage }} of {{ $labels.grpc_method }} calls fail on {{ $labels.instance }}."
           description: The panel of failed calls shows the codes.
 
+      # Each method is judged alone, so that transactions that only read hide no failing Put.
+      # A member without a leader has its own alerts. Under --require-auth a member refuses calls until its set-up:
+      # a cluster of pykvctl init reports that state, and any other is at auth revision 1 until it has a user or role.
+      - alert: PykvdWritesFail
+        expr: >-
+          (sum by (job, instance, grpc_method) (increase(grpc_server_handled_total{grpc_method=~"Put|Txn|DeleteRange", grpc_code=~"Unavailable|Internal|Unknown|DataLoss"}[5m])) >= 3)
+          / sum by (job, instance, grpc_method) (increase(grpc_server_handled_total{grpc_method=~"Put|Txn|DeleteRange"}[5m])) > 0.5
+          and on (job, instance) pykvd_version
+          unless on (job, instance) (
+            etcd_server_has_leader == 0
+            or (pykvd_setup_unfinished > 0 unless on (job, instance) pykvd_setting_info{flag="require-auth", value="false"})
+            or (etcd_debugging_auth_revision == 1 and on (job, instance) pykvd_setting_info{flag="require-auth", value="true"})
+          )
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          check: requests
+          summary: "{{ $value | humanizePercentage }} of {{ $labels.grpc_method }} calls fail on {{ $labels.instance }}."
+          description: The clients' errors say why, and pykvctl doctor looks for the cause, such as a stalled audit log, a hung disk or too much load.
+
       - alert: PykvdManyFailedProposals
         expr: rate(etcd_server_proposals_failed_total[5m]) > 5
         for: 15m
@@ -524,10 +550,11 @@ groups:
           description: Its log says why. Correct the file; it is read again without a restart.
 
       # A leader that knows of no backup reports the time since 1970, which is above 1e9 seconds.
+      # The hour leaves time for a slow first upload, and for a new leader to list the archive.
       - alert: PykvdBackupOld
         expr: pykvd_backup_snapshot_age_seconds > 2 * pykvd_backup_interval_seconds + 600
-        for: 5m
-        labels: { severity: warning }
+        for: 1h
+        labels: { severity: critical }
         annotations:
           check: backups
           summary: >-

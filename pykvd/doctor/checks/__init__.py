@@ -1,8 +1,8 @@
 """The checks: each takes the facts and yields findings. Read `CHECKS`, then `consensus`.
 
-Each rule in deploy/prometheus/pykvd-alerts.yaml names its check, and has the same thresholds and
-severity. `tests/unit/doctor/test_alerts.py` and `tests/integration/doctor/test_alert_rules.py` keep
-the two in step.
+Each rule in deploy/prometheus/pykvd-alerts.yaml names its check, and has the same thresholds. The
+severities may differ: a check judges a moment, and an alert knows how long a trouble has lasted.
+`tests/unit/doctor/test_alerts.py` and `tests/integration/doctor/test_alert_rules.py` compare them.
 """
 
 from collections.abc import Callable, Iterator

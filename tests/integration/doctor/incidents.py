@@ -26,6 +26,10 @@ process_start_time_seconds -1
 DOWN = [None for _ in MINUTES]
 NO_LEADER = "etcd_server_has_leader 0"
 LEARNER = "etcd_server_is_learner 1"
+ETCD = "etcd_server_id 9\netcd_server_has_leader 1"
+REFUSING = calls(Unavailable=600)
+#: The age of the last snapshot according to a leader that knows of none.
+UNKNOWN_AGE = 1.8e9
 NO_HANDOVERS = "pykvd_leader_handovers_seen_total 0"
 ALARM = 'etcd_debugging_server_alarms{{alarm_type="{}",server_id="2"}} 1'
 QUOTA = "etcd_server_quota_backend_bytes 100\netcd_mvcc_db_total_size_in_bytes "
@@ -93,9 +97,28 @@ def of_cluster(identity):
     return member(f'pykvd_cluster_info{{cluster_id="c",identity="{identity}"}} 1')
 
 
-#: The alert that each incident must raise, and words that tell its incidents apart.
-INCIDENTS = {
-    "MemberDown": [member(), stopping(member()), member()],
+def snapshot_ages(ages):
+    """A leader whose last snapshot has these ages, one for each minute."""
+    pairs = zip(member(ARCHIVING), ages, strict=True)
+    return [scrape | {"pykvd_backup_snapshot_age_seconds": age} for scrape, age in pairs]
+
+
+def require_auth(value, *, unfinished, revision):
+    """The metrics that tell whether a member waits for its set-up."""
+    state = f"pykvd_setup_unfinished {unfinished}\netcd_debugging_auth_revision {revision}\n"
+    return state + SETTING.format("require-auth", value)
+
+
+def refusing_until(minute, gauges=""):
+    """A member that has these metrics and refuses all writes until a minute, and then gets none."""
+    total = member(counted=REFUSING)[minute]
+    return member(gauges, REFUSING)[:minute] + [total for _ in MINUTES[minute:]]
+
+
+# An incident's name begins with the alert that the incident must raise.
+
+#: Incidents for which a person must get up.
+EMERGENCIES = {
     "AllMembersDown": [stopping(member())] * 3,
     "AllMembersDown of a single server": [stopping(member())],
     "NoLeader": [member(NO_LEADER)] * 3,
@@ -106,10 +129,46 @@ INCIDENTS = {
         DOWN,
         *(learner(0, 1, number=number, voters=1) for number in (2, 3)),
     ],
+    "SeveralClusters": [of_cluster("aa"), of_cluster("aa"), of_cluster("bb")],
+    "Corrupt": alone(ALARM.format("CORRUPT")),
+    "MembersDiffer": one_of_three(
+        ALARM.format("CORRUPT"), 'pykvd_consistency_checks_total{outcome="different"} 1'
+    ),
+    "TableDiffers": one_of_three('pykvd_consistency_table_differs{To="3",table="users"} 1'),
+    "StoreCorrupt": one_of_three("pykvd_store_corrupt 1"),
+    "NoSpace": alone(ALARM.format("NOSPACE")),
+    "QuotaFull": alone(QUOTA + "96"),
+    "DiskHangs": alone('pykvd_disk_outstanding_write_seconds{file="log"} 6'),
+    "DiskFull": alone(FREE.format("data", 1000)),
+    "MemoryFull": alone(MEMORY + "95"),
+    "CertificateExpired": alone(f"{CERTIFICATE}1"),
+    "RevocationListUnusable": alone('pykvd_tls_reload_failed{flag="peer-crl-file"} 1'),
+    "BackupOld": alone(ARCHIVING + "pykvd_backup_snapshot_age_seconds 7801"),
+    "BackupOld for a week": [snapshot_ages(7 * DAY + 60 * minute for minute in MINUTES)],
+    "BackupOld without any snapshot": [snapshot_ages(UNKNOWN_AGE for _ in MINUTES)],
+    **{
+        f"WritesFail for {method} with {code}": alone(
+            counted=calls(OK=40, **{code: 60}).replace("Put", method)
+        )
+        for method in ("Put", "Txn", "DeleteRange")
+        for code in ("Unavailable", "Internal", "Unknown", "DataLoss")
+    },
+    "WritesFail at one member": one_of_three(counted=REFUSING),
+    "WritesFail beside transactions that only read": alone(
+        counted=REFUSING + calls(OK=9000).replace("Put", "Txn")
+    ),
+    "WritesFail after the set-up": alone(require_auth("true", unfinished=0, revision=5), REFUSING),
+    "WritesFail before a set-up that is not required": alone(
+        require_auth("false", unfinished=1, revision=1), REFUSING
+    ),
+}
+
+#: Incidents that can wait for the morning.
+CAN_WAIT = {
+    "MemberDown": [member(), stopping(member()), member()],
     "MemberHasNoLeader at a learner": one_of_three(f"{NO_LEADER}\n{LEARNER}"),
     "MemberHasNoLeader": one_of_three(NO_LEADER),
     "ManyLeaderChanges": one_of_three(NO_HANDOVERS, f"{ELECTED} 2"),
-    "SeveralClusters": [of_cluster("aa"), of_cluster("aa"), of_cluster("bb")],
     "JoinsOtherCluster": alone('pykvd_join_other_cluster{address="http://n3:2380"} 1'),
     "EvenVoters": [member("pykvd_cluster_voters 2")] * 2,
     "MemberLags": one_of_three(
@@ -124,24 +183,15 @@ INCIDENTS = {
     "SetupUnfinished": alone("pykvd_setup_unfinished 1"),
     "NoSyncs": alone("pykvd_unsafe_no_fsync 1"),
     "ClockWrong": alone("pykvd_clock_seconds 11", "pykvd_clock_seconds 300"),
-    "Corrupt": alone(ALARM.format("CORRUPT")),
-    "MembersDiffer": one_of_three(
-        ALARM.format("CORRUPT"), 'pykvd_consistency_checks_total{outcome="different"} 1'
-    ),
-    "TableDiffers": one_of_three('pykvd_consistency_table_differs{To="3",table="users"} 1'),
-    "StoreCorrupt": one_of_three("pykvd_store_corrupt 1"),
     "NotCompared": [member("pykvd_consistency_last_pass_timestamp_seconds 1")] * 3,
     "MemberNotCompared": one_of_three('pykvd_consistency_uncompared_seconds{To="3"} 600'),
     "NotScrubbed": alone("pykvd_scrub_last_pass_timestamp_seconds 1"),
-    "NoSpace": alone(ALARM.format("NOSPACE")),
     "QuotaLow": alone(QUOTA + "81"),
-    "QuotaFull": alone(QUOTA + "96"),
     "PrefixQuotaLow": alone(prefix(800)),
     "PrefixQuotaRefuses": alone(prefix(1000), REFUSED + calls(OK=600, ResourceExhausted=600)),
     "NotCompacted": alone(HISTORY + SETTING.format("auto-compaction-retention", "0")),
     "ManyFailedCalls": alone(counted=calls(OK=380, Unavailable=25)),
     "ManyFailedProposals": alone(counted="etcd_server_proposals_failed_total 1600"),
-    "DiskHangs": alone('pykvd_disk_outstanding_write_seconds{file="log"} 6'),
     "SlowDisk": alone(counted=histogram(SYNC, 60, 0.064)),
     "SlowSync": alone(counted=histogram(SYNC, 3, 0.512)),
     "SlowCommit": alone(counted=histogram(COMMIT, 3, 1.024)),
@@ -160,27 +210,52 @@ INCIDENTS = {
     ),
     "FewDescriptors without a budget": alone(DESCRIPTORS),
     "DiskLow": alone(FREE.format("data", 200 << 20)),
-    "DiskFull": alone(FREE.format("data", 1000)),
     "MemoryLow": alone(MEMORY + "80"),
-    "MemoryFull": alone(MEMORY + "95"),
     "ClientCertificateExpires": alone(f"{CLIENT}{DAY}"),
     "CertificateExpires": alone(f"{CERTIFICATE}{DAY}"),
-    "CertificateExpired": alone(f"{CERTIFICATE}1"),
     "TlsReloadFailed": alone('pykvd_tls_reload_failed{flag="key-file"} 1'),
-    "RevocationListUnusable": alone('pykvd_tls_reload_failed{flag="peer-crl-file"} 1'),
-    "BackupOld": alone(ARCHIVING + "pykvd_backup_snapshot_age_seconds 7801"),
     "BackupLags": alone(ARCHIVING + "pykvd_backup_restorable_age_seconds 311"),
     "BackupFails": alone(ARCHIVING + "pykvd_backup_failing 1"),
     "BackupKeyMissing": alone(ARCHIVING + "pykvd_backup_key_missing 1"),
     "StoreBehindBackup": alone(ARCHIVING + "pykvd_backup_store_behind 1"),
     "BackupNotOnAll": one_of_three(ARCHIVING),
+    "MemberHasNoLeader and refuses writes": one_of_three(NO_LEADER, REFUSING),
+    "ManyFailedCalls that are fewer than half": alone(counted=calls(OK=60, Unavailable=40)),
+    "ManyFailedCalls that only read": alone(counted=REFUSING.replace("Put", "Range")),
+    "ManyFailedCalls of a tenant at its quota": alone(
+        prefix(1000), REFUSED + calls(ResourceExhausted=600)
+    ),
+    "ManyFailedCalls before the set-up of a cluster made by hand": alone(
+        require_auth("true", unfinished=0, revision=1), REFUSING
+    ),
+    "SetupUnfinished refuses writes": alone(
+        require_auth("true", unfinished=1, revision=3), REFUSING
+    ),
+    "SetupUnfinished refuses writes, in a release that reports no --require-auth": alone(
+        "pykvd_setup_unfinished 1", REFUSING
+    ),
 }
 
-#: Incidents of which the doctor sees too little, because it knows nothing of earlier processes.
-OF_THE_PAST = {
+#: Emergencies that the doctor cannot judge, because it sees only the present of one cluster.
+UNSEEN_EMERGENCIES = {
+    "DiskFull that has stopped the members": [stopping(member(FREE.format("data", 1000)))] * 3,
+    "AllMembersDown since before Prometheus began": [DOWN] * 3,
+    "NoLeader beside an etcd": [member(NO_LEADER), DOWN, DOWN, target(ETCD)],
+    "WritesFail once a minute": alone(counted=calls(Unavailable=5)),
+}
+
+#: Incidents that the doctor cannot judge either, and that can wait.
+UNSEEN_CAN_WAIT = {
     "MemberRestarts": [restarting(MINUTES[1::2])],
     "MemberRestarts every ten minutes": [member(), restarting(MINUTES[5::10]), member()],
-    "DiskFull that has stopped the members": [stopping(member(FREE.format("data", 1000)))] * 3,
+    "MemberDown of an etcd without a majority": [member(), target(NO_LEADER), DOWN],
+    "MemberDown of an etcd before pykvd has started": [target(NO_LEADER), DOWN],
+}
+
+#: Incidents that could wait, and whose failed writes are still in the rules' window at their end.
+OVER = {
+    "SetupUnfinished is over": [refusing_until(50, require_auth("true", unfinished=1, revision=1))],
+    "MemberHasNoLeader is over": [member(), refusing_until(50, NO_LEADER)],
 }
 
 #: Healthy clusters, which must raise nothing at any time.
@@ -203,6 +278,12 @@ QUIET = {
     "a learner in a job of its own": [learner(1, 1, 1, number=1)],
     "learners in a job of their own": [learner(1, 1, 1, number=n, voters=1) for n in (1, 2, 3)],
     "backups": alone(ARCHIVING),
+    "a slow first upload": [snapshot_ages(UNKNOWN_AGE if n < 55 else 3300 for n in MINUTES)],
+    "a new leader that lists the archive": [
+        snapshot_ages(UNKNOWN_AGE if minute % 20 == 1 else 1 for minute in MINUTES)
+    ],
+    "a minute of refused writes": [refusing_until(1)],
+    "a rare write that fails": alone(counted=calls(Unavailable=2)),
 }
 
 #: What must end an alert.

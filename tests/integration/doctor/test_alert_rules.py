@@ -1,4 +1,4 @@
-"""Prometheus evaluates the alert rules: they fire for incidents, and agree with the doctor."""
+"""Prometheus evaluates the alert rules: an emergency pages, and nothing else does."""
 
 import shutil
 
@@ -6,11 +6,15 @@ import pytest
 
 from tests.integration.doctor.incidents import (
     ARCHIVING,
-    INCIDENTS,
-    OF_THE_PAST,
+    CAN_WAIT,
+    DOWN,
+    EMERGENCIES,
+    OVER,
     QUIET,
     RESOLVED,
     SHOP,
+    UNSEEN_CAN_WAIT,
+    UNSEEN_EMERGENCIES,
     alone,
 )
 from tests.integration.doctor.replay import RULES, alerts, findings, summaries
@@ -20,13 +24,20 @@ pytestmark = [
     pytest.mark.skipif(not shutil.which("promtool"), reason="no promtool on the PATH"),
 ]
 
+MUST_GET_UP = EMERGENCIES | UNSEEN_EMERGENCIES
+MAY_SLEEP = CAN_WAIT | UNSEEN_CAN_WAIT
+SEEN_BY_THE_DOCTOR = EMERGENCIES | CAN_WAIT
+#: The doctor judges a moment, and so only warns of what these alerts page for.
+CRITICAL_BY_DURATION = {"PykvdBackupOld", "PykvdWritesFail"}
+
 
 @pytest.fixture(scope="module")
 def replayed(tmp_path_factory):
     """One Prometheus watches all clusters, each as a job."""
-    clusters = INCIDENTS | OF_THE_PAST | QUIET | RESOLVED
+    clusters = MUST_GET_UP | MAY_SLEEP | OVER | QUIET | RESOLVED
     jobs = {f"pykvd {name}": targets for name, targets in clusters.items()}
-    jobs |= {"shop": SHOP, "store": INCIDENTS["ManyFailedCalls"]}
+    jobs |= {"shop": SHOP, "store": CAN_WAIT["ManyFailedCalls"]}
+    jobs |= {"kube-etcd": [DOWN], "etcd": EMERGENCIES["AllMembersDown"]}
     return alerts(jobs, tmp_path_factory.mktemp("replay"))
 
 
@@ -44,30 +55,55 @@ def alert_of(incident):
     return f"Pykvd{incident.split()[0]}"
 
 
-def check_and_severity(alert):
-    return RULES[alert]["annotations"]["check"], RULES[alert]["labels"]["severity"]
-
-
-def critical(pairs):
-    return {check for check, severity in pairs if severity == "critical"}
+def critical(names):
+    return {name for name in names if RULES[name]["labels"]["severity"] == "critical"}
 
 
 def test_each_alert_rule_has_an_incident():
-    assert set(map(alert_of, INCIDENTS | OF_THE_PAST)) == set(RULES)
+    assert set(map(alert_of, MUST_GET_UP | MAY_SLEEP)) == set(RULES)
 
 
-@pytest.mark.parametrize("incident", INCIDENTS)
-def test_an_incident_raises_its_alert_and_a_finding_of_the_same_severity(incident, firing):
-    raised = firing[f"pykvd {incident}"]
-    found = findings(INCIDENTS[incident])
-    assert alert_of(incident) in raised
-    assert check_and_severity(alert_of(incident)) in found
-    assert critical(map(check_and_severity, raised)) == critical(found)
+@pytest.mark.parametrize("incident", MUST_GET_UP)
+def test_an_emergency_raises_its_critical_alert(incident, firing):
+    assert alert_of(incident) in critical(firing[f"pykvd {incident}"])
 
 
-@pytest.mark.parametrize("incident", OF_THE_PAST)
-def test_an_alert_fires_for_what_happened_to_earlier_processes(incident, firing):
-    assert alert_of(incident) in firing[f"pykvd {incident}"]
+@pytest.mark.parametrize("incident", MAY_SLEEP)
+def test_an_incident_that_can_wait_warns_and_never_pages(incident, firing, ever_fired):
+    job = f"pykvd {incident}"
+    assert alert_of(incident) in firing[job]
+    assert critical(ever_fired[job]) == set()
+
+
+@pytest.mark.parametrize("incident", OVER)
+def test_the_end_of_an_incident_that_could_wait_does_not_page(incident, ever_fired):
+    assert alert_of(incident) in ever_fired[f"pykvd {incident}"]
+    assert critical(ever_fired[f"pykvd {incident}"]) == set()
+
+
+@pytest.mark.parametrize("incident", SEEN_BY_THE_DOCTOR)
+def test_the_check_that_an_alert_names_finds_its_incident(incident):
+    alert = alert_of(incident)
+    rule = RULES[alert]
+    severity = "warning" if alert in CRITICAL_BY_DURATION else rule["labels"]["severity"]
+    assert (rule["annotations"]["check"], severity) in findings(SEEN_BY_THE_DOCTOR[incident])
+
+
+@pytest.mark.parametrize("incident", SEEN_BY_THE_DOCTOR)
+def test_an_alert_pages_only_for_a_critical_finding_or_for_its_duration(incident, firing):
+    names = critical(firing[f"pykvd {incident}"]) - CRITICAL_BY_DURATION
+    paged = {RULES[name]["annotations"]["check"] for name in names}
+    found = findings(SEEN_BY_THE_DOCTOR[incident])
+    assert {check for check, severity in found if severity == "critical"} == paged
+
+
+def test_a_job_that_is_not_named_for_pykvd_pages_when_down_only_if_it_has_run_pykvd(ever_fired):
+    assert ever_fired["kube-etcd"] == {"PykvdMemberDown"}
+    assert ever_fired["etcd"] == {"PykvdMemberDown", "PykvdAllMembersDown"}
+
+
+def test_members_without_a_leader_are_not_told_that_an_etcd_has_one(ever_fired):
+    assert "PykvdMemberHasNoLeader" not in ever_fired["pykvd NoLeader beside an etcd"]
 
 
 @pytest.mark.parametrize("cluster", QUIET)

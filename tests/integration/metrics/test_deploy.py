@@ -88,6 +88,7 @@ BY_DOCTOR = {
     "pykvd_tls_reload_failed",
     "pykvd_leader_handovers_seen_total",
     "etcd_server_is_learner",
+    "etcd_debugging_auth_revision",
 }
 #: What exists only with certificates in use or with keys, as in tests/integration/doctor.
 WITH_CREDENTIALS = {

@@ -26,8 +26,10 @@ FOR_TEXTS = {
     "pykvd_store_compacting",
     "pykvd_store_keys_with_history",
 }
-#: A difference raises the alarm CORRUPT, which is what the doctor looks at.
-FOR_ALERTS = {"pykvd_consistency_checks_total"}
+FOR_ALERTS = {
+    "pykvd_consistency_checks_total",  # the doctor looks at the alarm that a difference raises
+    "etcd_debugging_auth_revision",  # only keeps a member before its set-up from paging
+}
 #: The numbers in each rule's expression, but for 0 and 1.
 LIMITS = {
     "MemberRestarts": [5],  # the doctor knows nothing of earlier processes
@@ -44,6 +46,7 @@ LIMITS = {
     "PrefixQuotaLow": [data.FILLING],
     "NotCompacted": [2, data.HISTORY, data.UNCOMPACTED_S],
     "ManyFailedCalls": [clients.FAILURES, clients.FAILING],
+    "WritesFail": [3, 0.5],  # to the doctor these are failed calls like any other
     "ManyFailedProposals": [clients.FAILED_PROPOSALS],
     "SlowApplies": [clients.SLOW_APPLIES],
     "Overloaded": [clients.OVERLOADED, round(clients.OVERLOADED / 10, 9), clients.WAITING],
@@ -105,6 +108,12 @@ def test_each_critical_doctor_finding_has_a_critical_prometheus_alert():
     critical = {case.split()[1] for case in SICK if case.startswith("critical")}
     alerted = (rule for rule in RULES.values() if rule["labels"]["severity"] == "critical")
     assert critical <= {rule["annotations"]["check"] for rule in alerted}
+
+
+def test_the_guide_to_monitoring_lists_each_critical_alert_and_no_other():
+    listed = re.findall(r"`Pykvd(\w+)`", (ROOT / "docs/monitoring.md").read_text())
+    critical = {name for name, rule in RULES.items() if rule["labels"]["severity"] == "critical"}
+    assert set(listed) == critical
 
 
 def test_each_doctor_check_is_documented_and_has_an_integration_test():
