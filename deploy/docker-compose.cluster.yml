@@ -2,9 +2,12 @@
 #
 #   docker compose -f deploy/docker-compose.cluster.yml up --detach --build
 #   docker compose -f deploy/docker-compose.cluster.yml exec n1 pykvctl member list -w table
+#   docker compose -f deploy/docker-compose.cluster.yml exec n1 pykvctl doctor --accept exposure
 #
-# They find each other, and take their place again after a restart, also with an empty volume. A fourth
-# one is a copy of n3 under another name. On several machines: docs/deploying.md.
+# The doctor warns of exposure, because it cannot see that the ports are published on loopback only.
+#
+# The members find each other, and take their place again after a restart, also with an empty volume.
+# A fourth one is a copy of n3 under another name. On several machines: docs/deploying.md.
 name: pykvd-cluster
 
 x-member: &member

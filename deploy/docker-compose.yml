@@ -2,7 +2,9 @@
 #
 #   docker compose -f deploy/docker-compose.yml up --detach --build
 #   docker compose -f deploy/docker-compose.yml exec pykvd pykvctl put greeting hello
+#   docker compose -f deploy/docker-compose.yml exec pykvd pykvctl doctor --accept exposure
 #
+# The doctor warns of exposure, because it cannot see that the port is published on loopback only.
 # Three members: docker-compose.cluster.yml. More about both: docs/deploying.md.
 name: pykvd
 

@@ -10,9 +10,10 @@ from pykvctl.session import Session
 from pykvctl.tasks.examination import Examination
 from pykvctl.terminal.fancy import present
 from pykvctl.terminal.hints import hint_about
-from pykvd.common.flags.values import DURATION
+from pykvd.common.flags.values import DURATION, LIST
 from pykvd.common.gotext.durations import SECOND
-from pykvd.common.gotext.quoting import visible
+from pykvd.common.gotext.quoting import quote, visible
+from pykvd.doctor.checks import CHECKS
 from pykvd.doctor.findings import Severity
 from pykvd.doctor.verdict import Verdict, judge
 from pykvd.doctor.windows import WINDOW_S
@@ -43,12 +44,22 @@ STATUSES = {Severity.WARNING: ExitCode.ERROR, Severity.CRITICAL: ExitCode.BAD_CO
     default=int(WINDOW_S * SECOND),
     help="Time window for latencies and failures; tripled for elections",
 )
-def doctor(session: Session, args: list[str], window: int) -> None:
+@flag(
+    "--accept",
+    type=LIST,
+    default=[],
+    help="Check whose warnings do not count for the exit status; repeatable",
+)
+def doctor(session: Session, args: list[str], window: int, accept: list[str]) -> None:
     """Examine all members and print the verdict."""
     if args:
         raise BadArgumentsError("doctor command accepts no arguments")
     if not SECOND <= window <= WINDOW_S * SECOND:
         raise BadArgumentsError("--window must be between 1s and 5m")
+    checks = sorted(check.__name__ for check in CHECKS)
+    for name in accept:
+        if name not in checks:
+            raise BadArgumentsError(f"--accept: {quote(name)} is none of {', '.join(checks)}")
     examination = Examination(session.anonymous_client, session.flags, window_s=window / SECOND)
     verdict = judge(examination.collect(session.credentials))
     present(
@@ -58,7 +69,8 @@ def doctor(session: Session, args: list[str], window: int) -> None:
         draw=lambda console: _draw(console, verdict),
     )
     hint_about(session.streams, (finding.text for _, finding in verdict.findings))
-    if verdict.status in STATUSES:
+    warned = {check for check, finding in verdict.findings if finding.severity == Severity.WARNING}
+    if verdict.status == Severity.CRITICAL or warned.difference(accept):
         raise ReportedError(STATUSES[verdict.status])
 
 
