@@ -32,7 +32,8 @@ def send(machine, request, sequence=1, user=None, leases=(), **fields):
     write.leases.extend(rpc.LeaseGrantRequest(ID=each, TTL=60) for each in leases)
     data = encode_batch(BatchId(1, 1), 0, [(command | ENVELOPED, write.SerializeToString())])
     ((command, request, _, write),) = decode_commands(data)
-    applier, caller = machine.applier, user and Identity(user, 1)
+    applier = machine.applier
+    caller = user and Identity(user, applier.auth.revision)
     try:
         outcome = start_identified(applier, applier.start, write, command, request, caller)
         return outcome if isinstance(outcome, bytes) else finish(outcome)

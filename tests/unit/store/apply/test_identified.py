@@ -72,6 +72,21 @@ def test_retrying_an_anonymous_write_after_auth_is_enabled_is_refused(machine):
     assert add(machine) == Failure.USER_EMPTY.text
 
 
+def test_a_logged_in_users_write_is_applied_once_and_with_that_users_permissions(machine):
+    auth = machine.applier.auth
+    for user in ("root", "alice"):
+        auth.add_user(user, "", no_password=True)
+    auth.grant_role("root", "root")
+    auth.enable()
+    first = add(machine, user="root")
+    assert rpc.PutResponse.FromString(first).header.revision == 2
+    assert add(machine, user="root", doubted=True) == first
+    assert add(machine, 2, user="alice") == Failure.PERMISSION_DENIED.text
+    put = rpc.PutRequest(key=b"n", value=b"7")
+    assert send(machine, put, 3, user="alice") == Failure.PERMISSION_DENIED.text
+    assert machine.applier.store.revision == 2
+
+
 def test_a_write_with_a_deduplication_id_is_refused_after_the_cluster_identity_changed(machine):
     assert add(machine, since=1) == FORGOTTEN
     machine.apply(Command.PUBLISH, identity_request("2" * 32, replaces=True))

@@ -125,6 +125,14 @@ def test_a_transaction_with_a_compare_but_no_operations_is_not_accepted_as_a_job
     assert not picking.is_template(decoded(rpc.TxnRequest(compare=[FREE])))
 
 
+@pytest.mark.parametrize("option", [{"keys_only": True}, {"count_only": True}, {"revision": 1}])
+def test_a_transaction_whose_read_has_options_is_not_accepted_as_a_job_queue_claim(option):
+    """The pick builds a plain read, which would drop the option."""
+    read = rpc.RequestOp(request_range=rpc.RangeRequest(key=b"q/", **option))
+    template = rpc.TxnRequest(compare=[FREE], success=[read, put_op(b"c/")])
+    assert not picking.is_template(decoded(template))
+
+
 def test_a_job_is_taken_from_its_queue_although_a_key_outside_the_queue_has_the_same_name(machine):
     machine.put(b"q/name")
     machine.put(b"name")
