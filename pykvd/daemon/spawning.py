@@ -9,6 +9,7 @@ import signal
 import socket
 import sys
 from contextlib import suppress
+from itertools import takewhile
 
 from pykvd.client.runtime.threads import make_thread
 from pykvd.common.interpreter import NoPythonError, python_executable
@@ -24,7 +25,7 @@ def spawn(directory: str) -> tuple[int, socket.socket]:
     The socket is connected to that process's standard streams.
     """
     command = [_python(), "-P", "-m", "pykvd.daemon", directory]
-    environment = {**os.environ, "PYTHONPATH": os.pathsep.join(_import_path())}
+    environment = {**os.environ, "PYTHONPATH": os.pathsep.join(_library_first(_import_path()))}
     # Keep the daemon from notifying systemd, which would take its state for that of the program
     # that has launched it.
     environment.pop("NOTIFY_SOCKET", None)
@@ -61,6 +62,16 @@ def _import_path() -> list[str]:
     application = {_real(""), os.path.dirname(_real(script)) if script else "", ""}
     application.discard(_real(os.path.join(os.path.dirname(__file__), "..", "..")))
     return [path for path in map(_real, sys.path) if path not in application]
+
+
+def _library_first(paths: list[str]) -> list[str]:
+    """Put the standard library before `paths`, whose `types.py` or `queue.py` would hide it."""
+    library = _real(os.path.dirname(os.__file__))
+    extensions = [path for path in paths if os.path.basename(path) == "lib-dynload"]
+    # Debian's library has a `sitecustomize` too, which must not hide that of the application.
+    earlier = takewhile(lambda path: path != library, paths)
+    customizing = [path for path in earlier if os.path.isfile(f"{path}/sitecustomize.py")]
+    return [*customizing, library, *extensions, *paths]
 
 
 def _real(path: str) -> str:

@@ -92,6 +92,20 @@ def test_an_applications_module_does_not_shadow_the_daemons_imports(path):
     output(*python("pykvd.open(path).put('k', 'v')", path), cwd=path.parent)
 
 
+def test_a_folder_early_on_sys_path_does_not_hide_the_standard_library_from_the_daemon(path):
+    (early := path.with_name("early")).mkdir()
+    for name in ("types", "secrets", "queue", "mmap"):
+        (early / f"{name}.py").write_text("raise SystemExit")
+    program = f"""
+import mmap, psutil, queue, secrets
+sys.path[:0] = {str(early)!r}, "/second"
+with pykvd.open(path) as db, open(f"{{path}}/daemon/pid") as pid:
+    db.put("k", "v")
+    print(psutil.Process(int(pid.read())).environ()["PYTHONPATH"])
+"""
+    assert f":{early}:/second:" in output(*python(program, path))
+
+
 def test_subreaper_process_that_opens_a_store_has_no_zombie_after_the_daemon_exits(path):
     """As the first process of a container does."""
     program = """
