@@ -1,8 +1,10 @@
-"""Keeps a server's lock, ports and connections from forks of its process.
+"""What a forked child does with the descriptors that it inherits.
 
-A child that outlives the server would otherwise hold them, and no new server could start.
+A child must not hold a server's lock, ports and connections, or no new server could start. A child
+that becomes a daemon closes all descriptors, and its own files then get their numbers.
 """
 
+import atexit
 import os
 from typing import Any
 
@@ -10,6 +12,37 @@ from pykvd.common.platforms import after_fork
 from pykvd.common.weak import WeakValues
 
 _holders: WeakValues[int, Any] = WeakValues()
+_kept: WeakValues[int, Any] = WeakValues()
+
+
+class OpenFile:
+    """An open descriptor, with the `stat` result by which a forked child recognizes its file."""
+
+    def __init__(self, descriptor: int, status: os.stat_result) -> None:
+        self.descriptor = descriptor
+        self._status = status
+        self._pid = os.getpid()
+
+    def is_open(self) -> bool:
+        """Whether the descriptor still refers to the recorded file."""
+        if os.getpid() == self._pid:
+            return self.descriptor >= 0
+        try:
+            return os.path.samestat(os.fstat(self.descriptor), self._status)
+        except OSError:
+            return False
+
+    def close(self) -> None:
+        """Close the descriptor, unless its number now belongs to another file."""
+        if self.is_open():
+            descriptor, self.descriptor = self.descriptor, -1
+            os.close(descriptor)
+
+
+def keep_in_forks(*sockets: object) -> None:
+    """Arrange that a forked child does not close these sockets when it frees them, or exits."""
+    for each in sockets:
+        _kept[id(each)] = each
 
 
 def close_in_forks(holder: object) -> None:
@@ -38,4 +71,11 @@ def _close_inherited() -> None:
                 os.dup2(null.fileno(), number, inheritable=False)
 
 
+def _keep_inherited() -> None:
+    for each in _kept.values():
+        atexit.register(each.detach)  # the registration also keeps the socket alive
+    _kept.clear()
+
+
 after_fork(_close_inherited)
+after_fork(_keep_inherited)

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import math
 import os
+import posix  # the tests of an application may patch `os.fstat`
 import select
 import socket
 import sys
 import weakref
-from contextlib import ExitStack, suppress
+from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple, TypeAlias
 
@@ -20,6 +21,7 @@ from pykvd.common.caller_warnings import warn_caller, warn_of_cluster_folder, wa
 from pykvd.common.files import layout
 from pykvd.common.files.directories import holds_only_a_cluster
 from pykvd.common.files.pinned_paths import Pins
+from pykvd.common.forks import OpenFile
 from pykvd.common.formats import WRITTEN_BY_NEWER
 from pykvd.common.hints import with_hint
 from pykvd.common.sockets.unix_sockets import connect_unix
@@ -97,7 +99,7 @@ class Attachment:
         self.files = Files(os.path.realpath(directory))
         self.endpoint = f"unix://{self.files.socket}"
         self._hello = hello._replace(step="return", directory=self.files.directory)
-        self._connections: list[socket.socket] = []
+        self._connections: list[OpenFile] = []
         self._closed = self._was_alone = False
         #: The background thread that connects to a new daemon after the old daemon has ended. It
         #: goes on even if the client call that started it has timed out.
@@ -359,17 +361,17 @@ class Attachment:
             connection = connect_unix(self.files.control, CHECK_S)
         except (FileNotFoundError, ConnectionError, BlockingIOError):
             return None
-        with ExitStack() as stack:
-            stack.enter_context(connection)
+        with connection:
             for response in self._ask(connection, hello, deadline):
                 match response:
                     case Restart(optional):
                         return self._restart(connection, deadline, optional=optional)
                     case Ready():
                         _close_all(self._connections)
-                        self._connections.append(connection)
-                        if not self._closed:
-                            stack.pop_all()
+                        status = posix.fstat(connection.fileno())
+                        self._connections.append(OpenFile(connection.detach(), status))
+                        if self._closed:
+                            _close_all(self._connections)
                         return response
                     case Failed() if not _concerns(hello, response):
                         # The daemon that failed to start was of another release, so retry: once it
@@ -492,7 +494,7 @@ def _parse(line: bytes) -> Response | str | None:
         return line.decode(errors="replace").strip()
 
 
-def _is_open(connection: socket.socket) -> bool:
+def _is_open(connection: OpenFile) -> bool:
     """Return whether a control connection still leads to a running daemon.
 
     After `Ready`, a connection becomes readable only when its daemon ends or hands over.
@@ -502,20 +504,20 @@ def _is_open(connection: socket.socket) -> bool:
     patcher = sys.modules.get("eventlet.patcher")
     poll = patcher.original("select").poll() if patcher else select.poll()
     try:
-        poll.register(connection, select.POLLIN)
+        poll.register(connection.descriptor, select.POLLIN)
     # If another thread has closed the connection, it counts as not open.
     except ValueError:
         return False
-    return not poll.poll(0)
+    return connection.is_open() and not poll.poll(0)
 
 
-def _release(connections: list[socket.socket], *pins: Pins) -> None:
+def _release(connections: list[OpenFile], *pins: Pins) -> None:
     _close_all(connections)
     for each in pins:
         each.close()
 
 
-def _close_all(connections: list[socket.socket]) -> None:
+def _close_all(connections: list[OpenFile]) -> None:
     with suppress(IndexError):
         while True:
             connections.pop().close()

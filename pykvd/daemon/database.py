@@ -9,6 +9,7 @@ from pykvd.client.inputs import arguments
 from pykvd.client.services.read_cache import ReadCache
 from pykvd.client.wire.blocking import BlockingTransport
 from pykvd.client.wire.endpoint import Endpoint
+from pykvd.common.forks import keep_in_forks
 from pykvd.daemon.attachment import START_TIMEOUT_S, Attachment
 from pykvd.daemon.protocol import stored_settings
 
@@ -101,4 +102,6 @@ class _Transport(BlockingTransport):
 
     def _connect(self, deadline: float) -> Connection:
         self._attachment.ensure(deadline)
-        return super()._connect(deadline)
+        connection = super()._connect(deadline)
+        keep_in_forks(*connection.sockets)
+        return connection

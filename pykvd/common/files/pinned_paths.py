@@ -20,6 +20,7 @@ from pathlib import Path, PosixPath
 from threading import Event, Lock, Thread
 from typing import TYPE_CHECKING, Any, ClassVar, NamedTuple, Self
 
+from pykvd.common.forks import OpenFile
 from pykvd.common.platforms import open_descriptor
 
 if TYPE_CHECKING:
@@ -45,7 +46,7 @@ class _Pin(NamedTuple):
     """A descriptor that keeps a file or directory open, with its `stat` result at opening."""
 
     status: os.stat_result
-    descriptor: int
+    file: OpenFile
     """The open descriptor, which keeps the inode's number from reuse; -1 if opening failed."""
     alias: str
     """The file's path below /proc/self/fd; empty without /proc."""
@@ -60,7 +61,7 @@ class _Pin(NamedTuple):
             status = os.fstat(descriptor)
             link = f"{DESCRIPTORS}/{descriptor}{'/.' if stat.S_ISDIR(status.st_mode) else ''}"
             alias = link if os.path.samestat(os.stat(link), status) else ""
-        return cls(status, descriptor, alias)
+        return cls(status, OpenFile(descriptor, status), alias)
 
     def loss(self, name: Path) -> LostError | None:
         """Return an error if the pinned file was moved, removed or replaced; else None."""
@@ -81,7 +82,7 @@ class _Pin(NamedTuple):
 
     def _present(self) -> os.stat_result:
         with suppress(OSError):
-            return posix.fstat(self.descriptor)
+            return posix.fstat(self.file.descriptor)
         return self.status
 
 
@@ -159,8 +160,8 @@ class Pins:
 
     def _release(self, top: Path | None) -> None:
         for name, _ in self._below(top):
-            if (pinned := self._pinned.pop(name, None)) and pinned.descriptor >= 0:
-                os.close(pinned.descriptor)
+            if pinned := self._pinned.pop(name, None):
+                pinned.file.close()
 
     def _locate(self, name: Path) -> str:
         """Return the path that system calls must use for `name`. Raises LostError."""
@@ -174,9 +175,11 @@ class Pins:
                 pinned = self._pinned[name] = _Pin.open(path)
             except OSError:
                 return path
-        if not pinned.alias and (error := pinned.loss(name)):
+        if pinned.alias and pinned.file.is_open():
+            return pinned.alias
+        if error := pinned.loss(name):
             raise error
-        return pinned.alias or str(name)
+        return str(name)
 
 
 class _SystemPath(str):  # noqa: SLOT000

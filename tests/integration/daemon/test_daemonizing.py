@@ -1,0 +1,62 @@
+"""A program opens its store, and then forks and closes all descriptors to become a daemon."""
+
+import pytest
+
+from tests.integration.daemon.processes import output, python
+
+FILES = 16
+#: The parent waits, so that the test learns how the child has ended.
+DAEMONIZE = """
+import gc, socket
+db = pykvd.open(path, timeout=60)
+db.put("k", "before")
+with db.lock("lock"):
+    db.get("k")
+if child := os.fork():
+    db.close()
+    sys.exit(os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]))
+os.closerange(3, 1024)
+"""
+#: The lines stay in the files' buffers until the interpreter ends.
+WRITE = """
+files = [open(f"{{number}}.log", "w") for number in range({files})]
+{use}
+for file in files:
+    file.write("a line")
+"""
+USES = {
+    "none": "",
+    "calls": "with db.lock('lock'): db.put('k', 'after'); assert db.get_text('k') == 'after'",
+    "close": "db.close()",
+    "collection": "del db; gc.collect()",
+    "calls and collection": "db.put('k', 'after'); db.close(); del db; gc.collect()",
+}
+
+
+@pytest.mark.parametrize("use", USES)
+def test_an_inherited_client_leaves_the_files_of_a_daemonized_program_alone(path, use):
+    program = DAEMONIZE + WRITE.format(files=FILES, use=USES[use])
+    output(*python(program, path), cwd=path.parent)
+    assert [each.read_text() for each in path.parent.glob("*.log")] == ["a line"] * FILES
+
+
+def test_a_daemonized_program_keeps_its_server_running_and_its_locks_listed(path):
+    """Its own quiet sockets have the numbers of the client's descriptors."""
+    program = f"""{DAEMONIZE}
+sockets = [socket.socketpair() for _ in range({FILES})]
+db.put("k", "after")
+try:
+    pykvd.open(path).wait_stopped(0.5)
+except TimeoutError:
+    print("in use")
+db.lock("held", ttl=600).acquire()
+sys.stdout.flush()
+os._exit(0)
+"""
+    assert output(*python(program, path)) == "in use\n"
+    output(*python("with pykvd.open(path) as db, db.lock('held', timeout=30): pass", path))
+
+
+def test_a_forked_child_that_closes_its_inherited_client_lets_the_server_stop(path):
+    program = DAEMONIZE.replace("os.closerange(3, 1024)", "db.wait_stopped(30)")
+    output(*python(program, path))
