@@ -98,9 +98,12 @@ class BaseQueue:
         """Return advice for a user who lacks permission for the queue's items or `prefixes`."""
         outer = prefix_of(self.engine)
         names = ", ".join(quoted(outer + each) for each in (self.prefix, *prefixes))
+        grants = ", ".join(quoted(outer + each) for each in (self.claims, self.delays, self.aside))
         return (
-            f"this call uses the keys below {names}; a user with one prefix makes its queues from "
-            "client.namespace(PREFIX), which keeps all their keys inside it"
+            f"this call uses the keys below {names}. To keep the queue under this name, its user "
+            f"also needs readwrite on the prefixes {grants}. Make a new queue from "
+            "client.namespace(PREFIX), which keeps all its keys inside PREFIX; a namespace misses "
+            "the delays and dead letters of an existing queue, and runs its delayed jobs at once"
         )
 
     def next_keys(self, lane: bytes, many: int, deadline: float) -> Plan[list[bytes]]:

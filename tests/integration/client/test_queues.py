@@ -1,6 +1,7 @@
 """Queues with failing items on real servers: with auth, in a namespace, beside earlier releases."""
 
 import importlib
+import re
 import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
@@ -202,6 +203,27 @@ def test_queue_calls_denied_to_a_prefix_restricted_user_suggest_using_a_client_n
         assert raised.value.message == PermissionDenied.text
     results = [call() for _, call in calls(getattr(app.namespace(f"app/{name}"), which)("q"))]
     assert results[4:] == [(0, 0, 2, 1), False, 2]
+
+
+def test_the_grants_that_a_refused_claim_names_keep_a_queues_delays_and_dead_letters(own_server):
+    with pykvd.Client(own_server.endpoint) as root:
+        queue = root.queue("app/q")
+        queue.put("next week", delay=7 * 86_400)
+        queue.put("dead")
+        fail(queue, attempts=1)
+        lock_up(root, "app/")
+    with (
+        pykvd.Client(own_server.endpoint, user="root", password="secret") as root,
+        pykvd.Client(own_server.endpoint, user="app", password="secret") as app,
+    ):
+        queue = app.queue("app/q")
+        with pytest.raises(PermissionDenied, match=r"namespace .* delayed jobs at once") as raised:
+            fail(queue)
+        for prefix in re.findall("'(.*?)'", str(raised.value).partition("readwrite")[2]):
+            root.auth.grant_permission("app", "readwrite", prefix, prefix=True)
+        assert queue.counts() == (0, 0, 1, 1)
+        with pytest.raises(pykvd.client.QueueEmpty):
+            queue.get(blocking=False)
 
 
 def test_queue_get_honours_item_delays_when_the_client_has_credentials_but_auth_is_off(own_server):
