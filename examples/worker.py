@@ -1,4 +1,4 @@
-"""A queue worker that outlasts outages, stops at SIGTERM, and records why a job failed.
+"""A queue worker that outlasts outages and a full store, stops at SIGTERM, and records failures.
 
 python worker.py                         # any number; they read the ETCDCTL_ variables
 pykvctl put /shop/queues/print/flyer 20  # a job of 20 pages
@@ -22,6 +22,22 @@ class JobError(Exception):
     """The work has failed, and not the store."""
 
 
+def record(db: pykvd.Client, key: bytes, outcome: str) -> bool:
+    """Write a job's outcome, and wait for the store if need be. False after SIGTERM."""
+    while True:
+        try:
+            db.put(key, outcome, ttl=timedelta(days=30))  # a job may run twice: this does no harm
+        except errors.PermanentlyUnavailable:
+            raise
+        except (errors.NoSpace, errors.Unavailable) as error:
+            log.warning("waiting for the store: %s", error)
+            if stopping.is_set():
+                return False
+            time.sleep(1)
+        else:
+            return True
+
+
 def do_one_job(db: pykvd.Client) -> None:
     # The timeout lets an idle worker notice SIGTERM.
     claim = db.queue("queues/print").claim(
@@ -36,9 +52,12 @@ def do_one_job(db: pykvd.Client) -> None:
                     return
                 time.sleep(0.1)  # a step of the work
         except Exception as error:
-            db.put(b"errors/" + claim.key, repr(error), ttl=timedelta(days=30))
-            raise JobError from error
-        db.put(b"results/" + claim.key, "done")  # a job may run twice, so this must do no harm
+            if record(db, b"errors/" + claim.key, repr(error)):
+                raise JobError from error
+            claim.give_back()
+        else:
+            if not record(db, b"results/" + claim.key, "done"):
+                claim.give_back()
 
 
 logging.basicConfig(level=logging.INFO)
@@ -51,7 +70,7 @@ with pykvd.Client.from_env() as client:
             log.exception("a job has failed")
         except errors.PermanentlyUnavailable:
             raise
-        except errors.Unavailable as error:
+        except (errors.NoSpace, errors.Unavailable) as error:
             log.warning("waiting for the store: %s", error)
             time.sleep(1)
         except TimeoutError:

@@ -138,6 +138,29 @@ def test_the_worker_example_records_why_a_job_failed_and_goes_on(db, workers):
     assert db.get("results/queues/print/bad") is None
 
 
+@pytest.mark.parametrize(("pages", "outcome"), [("1", "results/"), ("many", "errors/")])
+def test_the_worker_example_keeps_its_job_at_a_full_quota_and_retries_only_the_write(
+    server, db, workers, pages, outcome
+):
+    db.put("queues/print/flyer", pages)
+    with server.client() as client:
+        client.quotas.set("/shop/", max_keys=1)
+        wait_until(lambda: not client.quotas.list()[0].counting, "the quota", PATIENCE)
+        stopped = workers.start(EXAMPLES / "worker.py")
+        workers.wait_for("waiting for the store")
+        stopped.send_signal(signal.SIGTERM)
+        assert stopped.wait(PATIENCE) == 0
+
+        process = workers.start(EXAMPLES / "worker.py")
+        wait_until(lambda: process in workers.having_logged("waiting for"), "a wait", PATIENCE)
+        assert db.queue("queues/print").counts().claimed == 1
+        client.quotas.delete("/shop/")
+    wait_until(lambda: db.get(f"{outcome}queues/print/flyer"), "the outcome", PATIENCE)
+    assert db.get(f"{outcome}queues/print/flyer").lease
+    assert workers.having_logged("attempt 1 at") == workers.having_logged("attempt ")
+    assert workers.having_logged("attempt ") == [stopped, process]
+
+
 def test_the_nightly_example_records_one_run_a_night_through_a_kill_and_an_outage(
     server, db, workers, tmp_path
 ):
