@@ -56,6 +56,7 @@ nav:
       - Queues: queues.md
       - Connections and errors: connections.md
       - Embedding: embedding.md
+      - Embedding on several hosts: several-hosts.md
       - From a directory to a cluster: moving.md
       - Testing: testing.md
       - Examples: examples.md

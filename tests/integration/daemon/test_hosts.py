@@ -28,7 +28,7 @@ def open_all(stack, hosts, configs):
 def secured(folder):
     """The options of the manual's secured cluster."""
     assert pykvctl("init", "--dir", folder, "127.0.0.1").returncode == 0
-    page = (REPOSITORY / "docs" / "embedding.md").read_text()
+    page = (REPOSITORY / "docs" / "several-hosts.md").read_text()
     page = page.replace("/etc/app", f"{folder}/hosts/127.0.0.1")
     return dict(re.findall(r'^ +(peer_\w+)="?([^",]+)', page, re.MULTILINE))
 
@@ -65,7 +65,7 @@ def test_reconfiguring_a_daemon_to_join_a_cluster_works_if_empty_and_raises_if_i
 
 def test_the_manuals_commands_shrink_a_three_host_cluster_to_one_working_host(path):
     hosts, three = [path / name for name in "abc"], configs(3)
-    page = (REPOSITORY / "docs" / "embedding.md").read_text()
+    page = (REPOSITORY / "docs" / "several-hosts.md").read_text()
     listing, *removals = re.findall(r"(?m)^ +pykvctl --endpoints app.pykvd (member [^#\n]*)", page)
     with ExitStack() as stack:
         dbs = open_all(stack, hosts, three)

@@ -17,7 +17,7 @@ from tests.integration.docs.samples import ROOT, sample, samples
 #: Runs a script that must succeed on the host, and returns its output.
 Shell = Callable[[str], str]
 
-INSTALL, COMPACT, BACK_UP, VERIFY, RESTORE, SECURE, CONNECT, UPGRADE, FINISH = (
+INSTALL, COMPACT, BACK_UP, VERIFY, RESTORE, SET_ASIDE, SECURE, CONNECT, UPGRADE, FINISH = (
     each.text for each in samples(ROOT / "docs" / "single-server.md")
 )
 LIST = VERIFY.replace("verify", "list")
@@ -63,8 +63,9 @@ def back_up_and_restore(run: Shell) -> None:
 
 def restore_on_a_new_machine(run: Shell) -> None:
     """Step 1 is done, and the archive is that of `back_up_and_restore`."""
-    assert run(RESTORE).endswith("greeting\nlater\n")
-    run(BACK_UP + VERIFY)
+    run(COMPACT + SET_ASIDE + BACK_UP)
+    assert run("pykvctl get greeting") == "greeting\nlater\n"
+    run(VERIFY)
 
 
 def restore_after_an_empty_start(run: Shell) -> None:

@@ -59,6 +59,19 @@ def test_the_manuals_sample_programs_run_and_print_what_is_shown(
         assert done.stdout == printed(page)
 
 
+def test_the_sample_of_lead_ends_without_an_error_while_another_program_leads(
+    tmp_path: Path, server: pykvd.BackgroundServer
+) -> None:
+    page = ROOT / "docs" / "coordination.md"
+    script = tmp_path / module(page)
+    text = DEFAULT_ENDPOINT.sub(server.endpoint, program(page))
+    script.write_text(f"{text}\nassert not leader.is_alive()")
+    with server.client() as other, other.election("elections/status"):
+        done = run([sys.executable, "-W", "error", str(script)], tmp_path)
+        assert (done.returncode, done.stderr) == (0, "")
+        assert other.count("elections/status/", prefix=True) == 1
+
+
 def test_the_tutorial_can_be_pasted_into_the_prompt(tmp_path: Path) -> None:
     """A `print` separates the outputs. It is a SyntaxError if a block needs a second Enter."""
     typed, shown = "", []
