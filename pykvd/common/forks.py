@@ -20,7 +20,7 @@ class OpenFile:
 
     def __init__(self, descriptor: int, status: os.stat_result) -> None:
         self.descriptor = descriptor
-        self._status = status
+        self.status = status
         self._pid = os.getpid()
 
     def is_open(self) -> bool:
@@ -28,7 +28,7 @@ class OpenFile:
         if os.getpid() == self._pid:
             return self.descriptor >= 0
         try:
-            return os.path.samestat(os.fstat(self.descriptor), self._status)
+            return os.path.samestat(os.fstat(self.descriptor), self.status)
         except OSError:
             return False
 
@@ -74,7 +74,6 @@ def _close_inherited() -> None:
 def _keep_inherited() -> None:
     for each in _kept.values():
         atexit.register(each.detach)  # the registration also keeps the socket alive
-    _kept.clear()
 
 
 after_fork(_close_inherited)

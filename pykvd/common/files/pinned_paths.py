@@ -45,7 +45,6 @@ class LostError(OSError):
 class _Pin(NamedTuple):
     """A descriptor that keeps a file or directory open, with its `stat` result at opening."""
 
-    status: os.stat_result
     file: OpenFile
     """The open descriptor, which keeps the inode's number from reuse; -1 if opening failed."""
     alias: str
@@ -61,7 +60,7 @@ class _Pin(NamedTuple):
             status = os.fstat(descriptor)
             link = f"{DESCRIPTORS}/{descriptor}{'/.' if stat.S_ISDIR(status.st_mode) else ''}"
             alias = link if os.path.samestat(os.stat(link), status) else ""
-        return cls(status, OpenFile(descriptor, status), alias)
+        return cls(OpenFile(descriptor, status), alias)
 
     def loss(self, name: Path) -> LostError | None:
         """Return an error if the pinned file was moved, removed or replaced; else None."""
@@ -75,7 +74,7 @@ class _Pin(NamedTuple):
         else:
             # Compare with the current status too: an overlay file system may give a file another
             # inode number at its first change.
-            if os.path.samestat(found, self.status) or os.path.samestat(found, self._present()):
+            if any(os.path.samestat(found, each) for each in (self.file.status, self._present())):
                 return None
             change = "replaced"
         return LostError(f"{name} was {change} while it was in use")
@@ -83,7 +82,7 @@ class _Pin(NamedTuple):
     def _present(self) -> os.stat_result:
         with suppress(OSError):
             return posix.fstat(self.file.descriptor)
-        return self.status
+        return self.file.status
 
 
 class Pins:
@@ -175,11 +174,10 @@ class Pins:
                 pinned = self._pinned[name] = _Pin.open(path)
             except OSError:
                 return path
-        if pinned.alias and pinned.file.is_open():
-            return pinned.alias
-        if error := pinned.loss(name):
+        alias = pinned.alias if pinned.file.is_open() else ""
+        if not alias and (error := pinned.loss(name)):
             raise error
-        return str(name)
+        return alias or str(name)
 
 
 class _SystemPath(str):  # noqa: SLOT000
