@@ -16,6 +16,7 @@ from pykvctl.provisioning.hosts import DIRECTORY, SSH_USER, parse_hosts
 from pykvctl.provisioning.release import read_release
 from pykvctl.session import Session
 from pykvctl.tasks.timeline import read_time
+from pykvctl.terminal.interrupts import ending_by_signal
 from pykvctl.terminal.prompt import read_line, read_password
 from pykvd.common.files import durable
 from pykvd.common.files.directories import path_meant
@@ -180,7 +181,11 @@ def restore(
             if read_line(session.streams).strip() != "yes":
                 raise CommandError("nothing was changed" if abort else "nothing was restored")
 
-    with _rollout(session, **common, restores=True) as rollout:
+    with (
+        ending_by_signal(),
+        _rollout(session, **common, restores=True) as rollout,
+        _telling_how_to_finish(session, rollout, aborts=abort),
+    ):
         if abort:
             restoring.abort(rollout, confirm)
             rollout.say("The cluster has its old data. Check it with `pykvctl doctor`.")
@@ -247,6 +252,20 @@ def recover(session: Session, args: list[str], directory: str) -> None:
             f"skipped {', '.join(skipped)}, whose own settings and certificate may differ: if that "
             "can be fixed, rerun the command before you continue"
         )
+
+
+@contextmanager
+def _telling_how_to_finish(session: Session, rollout: "Rollout", *, aborts: bool) -> Iterator[None]:
+    """Say in one line how to finish a restore, or its abort, if the block is interrupted."""
+    try:
+        yield
+    except KeyboardInterrupt:
+        folder = rollout.folder
+        step = "repeat the command"
+        if aborts and not folder.restoring.exists():
+            step = f"run `{folder.command('hosts', 'apply')}`"
+        session.warn(f"the {'abort' if aborts else 'restore'} was interrupted; to finish, {step}")
+        raise
 
 
 def _chosen(rollout: "Rollout", words: list[str]) -> list[str]:

@@ -3,8 +3,8 @@
 Without a connection: `folder` has the layout and what changes it, `authority` the CA, `expiry`
 checks dates, `hosts` has the first settings, `settings` reads and checks them, `history` tells a
 stale copy, and `release` reads a wheel or a checkout. `remote` runs the scripts of `files/` over
-ssh, and `health` asks the members. `inspection` compares the hosts with the folder, and
-`mismatches` has its warnings. `rollout` and `restoring` decide the order of the steps, and when to
-stop. `recovering` goes the other way, from the hosts to the folder. `disk` writes the folder's
-files, and `environment` each `env`.
+ssh, and `health` asks the members. `inspection` compares the hosts with the folder,
+`belonging` tells whose they are, and `mismatches` has the warnings. `rollout` and `restoring`
+decide the order of the steps, and when to stop. `recovering` goes the other way, from the hosts to
+the folder. `disk` writes the folder's files, and `environment` each `env`.
 """

@@ -294,6 +294,13 @@ class ClusterFolder:
         disk.write(self.shared, os.fsencode(f"{text}\n"))
         self.refresh()
 
+    def limit_bootstrap(self) -> None:
+        """Lower each host's ETCD_BOOTSTRAP_EXPECT to the number of hosts, if it is higher."""
+        size = len(self.hosts)
+        for file in (each / "pykvd.conf" for each in self._folders("hosts")):
+            disk.update(file, settings.expecting_at_most(file.read_bytes(), size))
+        self.refresh()
+
     def refresh(self) -> None:
         """Copy shared.conf, the list of hosts and the backup key into each host's folder."""
         self.update_environments()

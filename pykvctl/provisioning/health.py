@@ -39,6 +39,8 @@ class Health(NamedTuple):
     """Bytes of the largest store."""
     alarms: frozenset[tuple[str, int]] = frozenset()
     """Each alarm's kind and member ID. A store that has reached its quota counts as NOSPACE."""
+    clusters: dict[str, int] = {}  # noqa: RUF012
+    """The cluster ID of each host that answers, even without a quorum."""
 
     def can_spare(self, host: str) -> bool:
         """Whether the host's member can be restarted without losing the quorum.
@@ -64,15 +66,16 @@ class Members:
         """Ask all members for their health; if they form several clusters, use the largest."""
         responses = {}
         faults = {}
+        answering: dict[str, int] = {}
         with ThreadPoolExecutor() as pool:
-            asked = {host: pool.submit(self._ask, host) for host in self._folder.hosts}
+            asked = {host: pool.submit(self._ask, host, answering) for host in self._folder.hosts}
         for host, future in asked.items():
             try:
                 responses[host] = future.result()
             except RequestError as error:
                 faults[host] = error.details
         if not responses:
-            return Health(frozenset(), faults)
+            return Health(frozenset(), faults, clusters=answering)
         clusters = [status.header.cluster_id for status, _ in responses.values()]
         largest = max(clusters, key=clusters.count)
         ours = {
@@ -89,10 +92,16 @@ class Members:
         size = max(each.dbSize for each, _ in ours.values())
         alarms = frozenset(alarm for each, _ in ours.values() for alarm in _alarms(each))
         healthy = frozenset(own.values())
-        return Health(healthy, faults, ids, voters, leader, status.header.revision, size, alarms)
+        revision = status.header.revision
+        return Health(healthy, faults, ids, voters, leader, revision, size, alarms, answering)
 
-    def _ask(self, host: str) -> tuple[rpc.StatusResponse, list[rpc.Member]]:
+    def _ask(
+        self, host: str, clusters: dict[str, int]
+    ) -> tuple[rpc.StatusResponse, list[rpc.Member]]:
+        """Note the host's cluster ID in `clusters`, and then ask what needs a quorum."""
         with self._client(host) as client:
+            early = client.ask_once(methods.STATUS, rpc.StatusRequest(), TIMEOUT_S)
+            clusters[host] = early.header.cluster_id
             request = rpc.MemberListRequest(linearizable=True)
             members = client.ask_once(methods.MEMBER_LIST, request, TIMEOUT_S).members
             return client.ask_once(methods.STATUS, rpc.StatusRequest(), TIMEOUT_S), list(members)

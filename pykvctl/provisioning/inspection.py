@@ -7,7 +7,7 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 
 from pykvctl.errors import CommandError, RequestError
-from pykvctl.provisioning import mismatches, settings
+from pykvctl.provisioning import belonging, mismatches, settings
 from pykvctl.provisioning.folder import ClusterFolder
 from pykvctl.provisioning.health import Members
 from pykvctl.provisioning.remote import Files, HostError, HostState, Remote
@@ -38,8 +38,13 @@ class Inspection:
     skipped: list[str] = field(default_factory=list)
     _has_compared_users: bool = False
 
-    def inspect(self, hosts: Sequence[str], *, needs_pykvd: bool = True) -> dict[str, HostState]:
-        """Read and return the hosts' states; raise if the local cluster folder is outdated."""
+    def inspect(
+        self, hosts: Sequence[str], *, needs_pykvd: bool = True, leaving: str = ""
+    ) -> dict[str, HostState]:
+        """Read and return the hosts' states; raise if the local cluster folder is outdated.
+
+        A host of another cluster is refused too, unless it is `leaving` the folder.
+        """
         for host in hosts:
             with self._skipping(host):
                 self.states[host] = self.remote.inspect(host, "version", *_CERTIFICATES)
@@ -52,17 +57,46 @@ class Inspection:
         if any(state.service != "running" for state in self.states.values()):
             for other in sorted(set(self.folder.hosts) - {*hosts, *self.skipped}):
                 with suppress(CommandError):
-                    witnesses[other] = self.remote.inspect(other, "version")
+                    witnesses[other] = self.remote.inspect(other, "version", "ca.crt")
         known = self.folder.history
         for host, state in witnesses.items():
-            if state.history and state.history[-1] not in known:
+            if not state.history or state.history[-1] in known:
+                continue
+            if belonging.has_proof(self.folder, state):
                 raise CommandError(
                     f"{host} has changes that {self.folder.path} has missed, so no host was "
                     "changed. Use the folder that was applied last, or update this one: `pykvctl "
-                    f"hosts recover {host} --dir {shlex.quote(str(self.folder.path))}`. A host "
-                    "that comes from another cluster first needs its /etc/pykvd moved away"
+                    f"hosts recover {host} --dir {shlex.quote(str(self.folder.path))}`"
                 )
+            if host != leaving:
+                raise self._foreign_error(host, state)
         return witnesses
+
+    def _foreign_error(self, host: str, state: HostState) -> CommandError:
+        text = f"{host} belongs to another cluster than {self.folder.path}, so no host was changed"
+        # Without a host of its own, the folder may be a new one for a production cluster whose
+        # folder was lost. The data must then stay in place.
+        if belonging.has_proven_host(self.folder, self.remote):
+            text += (
+                ". To let it join without its data, run `sudo systemctl disable --now pykvd` "
+                "there, and move away both /etc/pykvd and the data in "
+                + settings.data_directories(state.present)
+            )
+        return CommandError(f"{text}. {belonging.recovery_advice(host)}")
+
+    def refuse_second_names(self) -> None:
+        """Raise if a host's name leads to the machine of another host."""
+        for host, state in self.states.items():
+            if first := belonging.first_name(self.folder, host, state):
+                raise CommandError(
+                    f"{host} has the ETCD_NAME of {first}, so no host was changed. If both are one "
+                    f"machine, `{self.folder.command('hosts', 'remove', host)}` drops the second "
+                    "name. A cloned machine must not keep its original's /etc/pykvd and data"
+                )
+
+    def is_unused(self, host: str) -> bool:
+        """Whether a host has never had data, nor heard of a cluster that has."""
+        return bool(self.step(host, "is_unused"))
 
     def compare_users(self) -> None:
         """Warn of the cluster's users whose certificates this folder does not renew.
@@ -85,6 +119,7 @@ class Inspection:
 
     def check(self, release: str = "") -> dict[str, int]:
         """Validate the settings on each host, and print the changes; return each host's quota."""
+        self.refuse_second_names()
         quotas = {}
         for host, state in self.states.items():
             wanted = self.folder.settings(host)

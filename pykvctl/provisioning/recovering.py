@@ -3,10 +3,11 @@
 import os
 import re
 from collections.abc import Callable, Mapping, Sequence
+from itertools import chain
 from statistics import mode
 
 from pykvctl.errors import CommandError
-from pykvctl.provisioning import history, settings
+from pykvctl.provisioning import belonging, history, settings
 from pykvctl.provisioning.folder import HOST_FILES, ClusterFolder
 from pykvctl.provisioning.hosts import parse_hosts
 from pykvctl.provisioning.remote import HostError, HostState, Remote
@@ -35,6 +36,8 @@ def recover(
     found = _read_hosts(remote, named, say)
     if not found:
         raise CommandError("no host has given its files: name another host of the cluster")
+    if not set(folder.hosts).isdisjoint(chain(found, *map(_hosts_of, found.values()))):
+        found = _without_foreign(folder, remote, found, say)
     newest = max(found.values(), key=lambda each: len(each.history))
     hosts = _hosts_of(newest) or list(named)
     if folder.hosts and set(hosts).isdisjoint(folder.hosts):
@@ -81,6 +84,21 @@ def _read_hosts(
         else:
             found[host] = state
     return found
+
+
+def _without_foreign(
+    folder: ClusterFolder, remote: Remote, found: dict[str, HostState], say: Callable[[str], None]
+) -> dict[str, HostState]:
+    """Leave out the hosts of other clusters, unless the folder has no host of its own."""
+    foreign = [host for host, state in found.items() if not belonging.has_proof(folder, state)]
+    if not (foreign and belonging.has_proven_host(folder, remote)):
+        return found
+    text = f"{', '.join(foreign)}: of another cluster than {folder.path}"
+    advice = belonging.recovery_advice(foreign[0])
+    if len(foreign) == len(found):
+        raise CommandError(f"{text}, so the folder was not changed. {advice}")
+    say(f"Ignoring {text}. {advice}.")
+    return {host: state for host, state in found.items() if host not in foreign}
 
 
 def _hosts_of(state: HostState) -> list[str]:

@@ -6,14 +6,15 @@ CommandError; a host that cannot be reached is left out, and noted in `skipped`.
 
 import time
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from contextlib import suppress
 
 from pykvctl.errors import CommandError, RequestError
-from pykvctl.provisioning import expiry, mismatches
+from pykvctl.provisioning import belonging, expiry, mismatches
 from pykvctl.provisioning.health import OTHER_CLUSTER, Health, Members
 from pykvctl.provisioning.inspection import FORCE, Inspection
 from pykvctl.provisioning.release import Release
 from pykvctl.provisioning.remote import HostState, Remote
-from pykvctl.provisioning.settings import WITHOUT_RESTART
+from pykvctl.provisioning.settings import WITHOUT_RESTART, data_directories
 from pykvd.common.files import durable
 
 #: Seconds between two polls of the members' health.
@@ -118,6 +119,7 @@ class Rollout(Inspection):
     def install(self, hosts: Sequence[str], release: Release) -> None:
         """Build a release beside the present one, then restart the members on it."""
         self.inspect(hosts, needs_pykvd=False)
+        self.refuse_second_names()
         if with_member := [host for host, state in self.states.items() if state.present]:
             expiry.refuse_invalid(self.folder, with_member)
         self.refuse_edits()
@@ -156,9 +158,42 @@ class Rollout(Inspection):
         """Take a host out of the cluster, of systemd and of the folder, in this order."""
         if self.folder.hosts == [host]:
             raise CommandError(f"{host} is the only host of the cluster")
-        self.inspect([each for each in self.folder.hosts if each != host])
+        self.inspect([each for each in self.folder.hosts if each != host], leaving=host)
         expiry.refuse_invalid(self.folder, list(self.states))
-        self._remove_member(host)
+        first = ""
+        is_deployed = False
+        with suppress(CommandError):
+            state = self.remote.inspect(host, "ca.crt")
+            first = belonging.first_name(self.folder, host, state)
+            is_deployed = belonging.has_proof(self.folder, state)
+        if first:
+            # The name may also be that of a dead member, and now lead to another machine.
+            ids = self.members.health().ids
+            if ids.get(host) not in {None, ids.get(first)}:
+                self._remove_member(host)
+            self.say(f"{host}: is a second name of {first}, whose member stays as it is")
+        elif not self._is_unformed() or (is_deployed and not self.is_unused(host)):
+            self._remove_member(host)
+            self._retire(host)
+        elif is_deployed:
+            self._retire(host)
+        else:
+            self.say(
+                f"{host}: is dropped, as no cluster has formed yet. If it has this folder's files, "
+                "run `sudo systemctl disable --now pykvd` there, and delete /etc/pykvd"
+            )
+        self.folder.remove_host(host)
+        for each in [each for each, state in self.states.items() if state.present]:
+            is_quiet = self._changes(each) <= WITHOUT_RESTART and not self._edits(each)
+            self.step(each, "configure" if is_quiet and each != host else "record")
+
+    def _is_unformed(self) -> bool:
+        """Whether no member serves, and all hosts of this command answer and are unused."""
+        if self.skipped or self.members.health().healthy:
+            return False
+        return all(map(self.is_unused, self.states))
+
+    def _retire(self, host: str) -> None:
         with self._skipping(host):
             self.states[host] = self.remote.inspect(host)
             self.step(host, "retire", time.strftime("%Y%m%d-%H%M%S"))
@@ -177,10 +212,6 @@ class Rollout(Inspection):
         if host in self.skipped:
             secrets += "; and tls.key, which admits it as a member until you rotate the CA"
         self.say(secrets)
-        self.folder.remove_host(host)
-        for each in [each for each, state in self.states.items() if state.present]:
-            is_quiet = self._changes(each) <= WITHOUT_RESTART and not self._edits(each)
-            self.step(each, "configure" if is_quiet and each != host else "record")
 
     def _remove_member(self, host: str) -> None:
         for _ in self._attempts():
@@ -212,13 +243,17 @@ class Rollout(Inspection):
         self._refuse_lockout(health)
         for host in self.states:
             self._follow_restore(host, health)
-        due = {host for host in self.states if self._is_due(host, release)}
+        unused = set(filter(self.is_unused, sorted(self.states.keys() - health.healthy)))
+        if unused == set(self.folder.hosts):
+            self.folder.limit_bootstrap()
+        # A member that still waits for its cluster needs a restart to learn of other hosts.
+        due = unused | {host for host in self.states if self._is_due(host, release)}
         for host in sorted(self.states.keys() - due):
             self.step(host, "configure")
             self.say(f"{host}: is up to date")
         trials = Trials(self.states, self.remote, self.members, self.wait_healthy)
         try:
-            self._restart(due, release, health, trials)
+            self._restart(due, unused, release, health, trials)
         except CommandError as error:
             raise CommandError("\n".join([str(error), *trials.put_back(due)])) from None
         trials.end()
@@ -227,7 +262,9 @@ class Rollout(Inspection):
         # certificates.
         self._compare_users_if_renewing()
 
-    def _restart(self, due: set[str], release: str, health: Health, trials: Trials) -> None:
+    def _restart(
+        self, due: set[str], unused: set[str], release: str, health: Health, trials: Trials
+    ) -> None:
         """Start or restart the hosts in `due`, and remove each from that set."""
 
         def start(host: str) -> None:
@@ -239,14 +276,16 @@ class Rollout(Inspection):
             due.remove(host)
             self.start(host, release)
 
-        # Start all stopped members at once: that cannot cost the quorum, and they may need each
-        # other to form one.
-        for host in sorted(x for x in due - health.healthy if self.states[x].service != "running"):
+        # Start all stopped and unused members at once: that cannot cost the quorum, and they may
+        # need each other to form one.
+        stopped = {x for x in due - health.healthy if self.states[x].service != "running"}
+        for host in sorted(stopped | unused):
             start(host)
+        new = {host for host, state in self.states.items() if not state.present}
         while True:
             # Also wait for the members that an earlier run has restarted, so that a bad change
             # spreads no further.
-            health = self.wait_healthy(self.states.keys() - due)
+            health = self.wait_healthy(self.states.keys() - due, new)
             if alarms := trials.new_alarms(health, due):
                 kind = min(alarms)[0]
                 raise CommandError(f"the alarm {kind} is new, so no further member was restarted")
@@ -338,19 +377,53 @@ class Rollout(Inspection):
         self.say(f"{host}: {verb}")
         self.step(host, "restart", release)
 
-    def wait_healthy(self, hosts: Collection[str]) -> Health:
-        """Wait until the hosts' members are healthy; else raise CommandError with one's log."""
+    def wait_healthy(self, hosts: Collection[str], new: Collection[str] = ()) -> Health:
+        """Wait until the hosts' members are healthy; else raise CommandError with one's log.
+
+        The `new` hosts, which this command adds, must join the cluster of the other hosts.
+        """
         for _ in self._attempts():
             health = self.members.health()
+            self._withdraw_foreign(hosts, new, health)
             if not (waiting := set(hosts) - health.healthy):
                 return health
             host = min(waiting)
             if self.remote.inspect(host).service in {"auto-restart", "failed"}:
                 break
+        else:
+            self._blame_missing(health)
         raise CommandError(
             f"{host} is not healthy, so no further member was restarted{_faults(health)}\n"
             f"The end of its log:\n{self.remote.run(host, {}, 'log')}"
         )
+
+    def _withdraw_foreign(
+        self, started: Collection[str], new: Collection[str], health: Health
+    ) -> None:
+        """Stop the new hosts that have started on another cluster's data, and then raise."""
+        known = {cluster for host, cluster in health.clusters.items() if host not in new}
+        answering = sorted(health.clusters.keys() & new & set(started))
+        lines = []
+        for host in (x for x in answering if known and health.clusters[x] not in known):
+            self.step(host, "withdraw")
+            lines.append(
+                f"{host} answers as another cluster, so its service was stopped again. To let it "
+                f"join, move away its data in {data_directories(self.folder.settings(host))}, and "
+                "rerun the command"
+            )
+        if lines:
+            raise CommandError("\n".join(lines))
+
+    def _blame_missing(self, health: Health) -> None:
+        """Raise if the members have no cluster yet, and this command has left a host out."""
+        missing = [host for host in self.folder.hosts if host not in self.states]
+        if missing and not health.healthy and all(map(self.is_unused, self.states)):
+            raise CommandError(
+                f"no cluster has formed without {', '.join(missing)}{_faults(health)}\n"
+                f"If a name is mistyped, run `{self.folder.command('init', '--add', 'HOST')}` with "
+                f"the right one, and `{self.folder.command('hosts', 'remove', missing[0])}`. Then "
+                "rerun the command"
+            )
 
     def _attempts(self) -> Iterator[None]:
         deadline = time.monotonic() + self.wait_s

@@ -142,6 +142,12 @@ def with_shared(data: bytes, shared: str, source: object) -> bytes:
     return os.fsencode(_BEGIN + shared + _END.format(_checksum(shared)) + own)
 
 
+def expecting_at_most(data: bytes, size: int) -> bytes:
+    """Return a host's pykvd.conf in which its own ETCD_BOOTSTRAP_EXPECT is at most `size`."""
+    line = rb"(?m)^(ETCD_BOOTSTRAP_EXPECT=)(\d+)$(?![\s\S]*^# END of the copy)"
+    return re.sub(line, lambda found: b"%s%d" % (found[1], min(int(found[2]), size)), data)
+
+
 def shared_of(text: str) -> str:
     """The copy of shared.conf inside a host's file; empty for a file of 0.4.0."""
     found = _COPY.search(text)
@@ -215,3 +221,9 @@ def drops_backup_key(old: Settings, new: Settings) -> bool:
     """Whether the new settings lack the key with which the old ones encrypt backups."""
     had, has = (backup_keys(each.get("backup.key", "")) for each in (old, new))
     return bool(old.get("ETCD_BACKUP_TO") and had and had[0] not in has)
+
+
+def data_directories(settings: Settings) -> str:
+    """Name the directories that have a member's data, for a message."""
+    data = settings.get("ETCD_DATA_DIR", "its data directory")
+    return f"{data} and {log}" if (log := settings.get("ETCD_WAL_DIR")) else data

@@ -16,15 +16,26 @@ fail() { echo "install.sh: $*" >&2; exit 1; }
 [ "$mode" != start ] || { exec 9>>/run/pykvd-steps.lock && flock 9; }
 
 # A certificate is recognised by its last full lines, which are its signature.
-if [ -e /etc/pykvd/ca.crt ]; then
-  grep -B 2 -e -----END ca.crt | grep -Ex '.{64}' | grep -qFf - /etc/pykvd/ca.crt ||
-    fail "/etc/pykvd/ca.crt has no CA of this folder, so nothing was changed. If the cluster's own
-folder is lost, run pykvctl hosts recover. Remove that file only if this host has missed a step
-of a rotation. A host that comes from another cluster first needs its /etc/pykvd moved away."
+shares_ca() { grep -B 2 -e -----END ca.crt | grep -Ex '.{64}' | grep -qsFf - /etc/pykvd/ca.crt; }
+keys() { sed 's/#.*//' "$1" | grep -aoE '[[:alnum:]+/]+'; }
+shares_key() { keys backup.key | grep -qsFf - /etc/pykvd/backup.key; }
+shares_history() { sed 1d history | grep -qsxFf - /etc/pykvd/history; }
+if shares_history || { shares_ca && shares_key; }; then
+  advice="Use the folder that was applied last, or update this one with pykvctl hosts recover."
+else
+  advice="This host may belong to another cluster. If that cluster's folder is lost, rebuild it with
+pykvctl hosts recover HOST --dir NEW. Only if other hosts already run this folder's cluster, and
+this host is to join them without its data: run systemctl disable --now pykvd, and move away both
+/etc/pykvd and the data (ETCD_DATA_DIR and ETCD_WAL_DIR in /etc/pykvd/pykvd.conf)."
+fi
+if [ -e /etc/pykvd/ca.crt ] && ! shares_ca; then
+  fail "/etc/pykvd/ca.crt has no CA of this folder, so nothing was changed. Remove that file only
+if this host has missed a step of a rotation.
+$advice"
 fi
 if [ -s /etc/pykvd/history ] && ! grep -qsF "$(tail -n 1 /etc/pykvd/history)" history; then
-  fail "this host has changes that the folder has missed, so nothing was changed. Use the folder
-that was applied last, or update this one with pykvctl hosts recover."
+  fail "this host has changes that the folder has missed, so nothing was changed.
+$advice"
 fi
 [ "$mode" != check ] || exit 0
 
@@ -58,7 +69,6 @@ if [ -e /etc/pykvd/ca.crt ] && grep -qvxFf ca.crt /etc/pykvd/ca.crt; then needs_
 put ca.crt /etc/pykvd root 644
 put tls.key /etc/pykvd pykvd 640
 put tls.crt /etc/pykvd root 644
-keys() { sed 's/#.*//' "$1" | grep -aoE '[[:alnum:]+/]+'; }
 if [ "$mode" = replace ] && [ -e /etc/pykvd/backup.key ] &&
   keys backup.key | { keys /etc/pykvd/backup.key | grep -qvxFf /dev/fd/3; } 3<&0; then
   echo "Warning: a backup key is dropped. Backups made with it need its copy in /etc/pykvd/replaced." >&2

@@ -27,6 +27,7 @@ DATA_STEPS = {
     "prepare_snapshot",
     "prepare_archive",
     "is_prepared",
+    "is_unused",
     "revision",
     "set_aside",
     "use_prepared",
@@ -47,7 +48,6 @@ class Site(Model):
     """One host, whose paths lie below `root`."""
 
     def __init__(self, root: Path) -> None:
-        super().__init__(root / "folder", "a")
         self.root, self.bin = root, root / "opt/pykvd/bin"
         self.data = root / "var/lib/pykvd/default.etcd"
         for directory in (self.bin, self.data, root / "etc/pykvd"):
@@ -55,6 +55,7 @@ class Site(Model):
         for name, script in PROGRAMS.items():
             (self.bin / name).write_text(f"#!/bin/sh\n{script}\n")
             (self.bin / name).chmod(0o700)
+        super().__init__(root / "folder", "a")
 
     def health(self):
         return super().health()._replace(revision=REVISION)

@@ -32,6 +32,8 @@ class Host:
     trial: str | None = None
     previous: tuple = ()
     aside: dict = field(default_factory=dict)
+    #: The ID of the cluster to which the host's data belong.
+    cluster: int = 1
 
 
 class Model:
@@ -90,6 +92,8 @@ class Model:
         self._take_files(host, files, step)
         self._change_trial(host, step, word)
         self._change_prepared(host, step, word)
+        if step == "is_unused":
+            return "yes" * (not host.data and not host.aside)
         match step:
             case "check" | "log":
                 return settings.of_files(files, name).get("ETCD_QUOTA_BACKEND_BYTES", "0")
@@ -117,6 +121,8 @@ class Model:
     def _take_files(self, host: Host, files, step: str) -> None:
         if step in {"certify", "configure", "restart"}:
             host.certificate = files["tls.crt"]
+        if step == "withdraw":
+            host.service, host.present = "dead", {}
         if step in {"certify", "record"}:
             host.files = host.files | {"history": files.get("history")}
         if step in {"configure", "restart"}:
@@ -160,7 +166,8 @@ class Model:
         ids = {name: ord(name) for name in self.voters}
         self.alarms |= {("NOSPACE", ord(x)) for x in up if "NOSPACE" in self.hosts[x].running_with}
         alarms = frozenset(self.alarms)
-        return Health(healthy, faults, ids, len(ids), self.leader, self.revision, 20480, alarms)
+        health = Health(healthy, faults, ids, len(ids), self.leader, self.revision, 20480, alarms)
+        return health._replace(clusters={name: self.hosts[name].cluster for name in running})
 
     def users(self, _: str) -> list[str]:
         return self.user_names

@@ -86,3 +86,13 @@ def test_an_aborted_restore_puts_the_previous_data_back(site, old):
     abort(site.rollout(), str)
     assert list(site.data.glob("member/*")) == [site.data / name for name in old]
     assert len(list(site.data.glob("member.*-aborted/wal"))) == 1
+
+
+def test_a_host_is_unused_until_it_has_had_data_or_has_heard_of_a_cluster(site):
+    (site.data / "member").mkdir()
+    (site.data / "member/left").touch()
+    assert site.rollout().is_unused("a")
+    for name in ("member/db", "member/wal", "member/cluster-seen", "member.set-aside-1"):
+        (site.data / name).touch()
+        assert not site.rollout().is_unused("a")
+        (site.data / name).unlink()

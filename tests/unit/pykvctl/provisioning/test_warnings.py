@@ -101,3 +101,22 @@ def test_hosts_restore_warns_that_custom_client_endpoints_are_kept(three, warnin
     assert warnings("restore", "/archive", "--latest", "--yes") == ""
     (three.folder.admin / "env").write_text("export ETCDCTL_ENDPOINTS=https://balancer:2379\n")
     assert "keep https://balancer:2379" in warnings("restore", "/archive", "--latest", "--yes")
+
+
+def test_an_interrupted_restore_says_in_one_line_how_to_finish(three, run_hosts):
+    def interrupted(*words):
+        def interrupt():
+            three.meanwhile.clear()
+            raise KeyboardInterrupt
+
+        three.meanwhile["restart"] = interrupt
+        _, err, status = run_hosts("restore", "--yes", *words)
+        assert (status, err.count(b"\n")) == (130, 1)
+        return err.decode()
+
+    assert "to finish, repeat the command" in interrupted("/archive", "--latest")
+    assert run_hosts("restore", "--yes", "/archive", "--latest")[2] == 0
+    interrupted("/other", "--latest")
+    assert "to finish, run `pykvctl hosts apply " in interrupted("--abort")
+    assert run_hosts("apply")[2] == 0
+    assert three.health().healthy == set("abc")

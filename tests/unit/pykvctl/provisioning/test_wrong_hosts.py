@@ -1,0 +1,204 @@
+"""Hosts that do not belong in a folder: of another cluster, mistyped, or named twice."""
+
+import re
+import shutil
+import subprocess
+
+import pytest
+
+from pykvctl.errors import CommandError
+from pykvctl.provisioning import recovering
+from pykvctl.provisioning.authority import Authority
+from pykvctl.provisioning.disk import packaged
+from pykvctl.provisioning.folder import ClusterFolder
+from pykvctl.provisioning.hosts import shared_settings
+from tests.harness.files import contents
+from tests.unit.pykvctl.provisioning.model import Host, Model
+from tests.unit.pykvctl.provisioning.operator import install, restore_latest
+
+pytestmark = pytest.mark.slow
+
+DATA = "/var/lib/pykvd/default.etcd"
+EXPECT = "ETCD_BOOTSTRAP_EXPECT"
+
+
+def add_foreign(model, *, shares_ca=False):
+    """Add the host `t`, whose test cluster has a longer history than the model's."""
+    other = Model(model.folder.path.with_name("test"), "t")
+    for days in range(1, 9):
+        other.apply(f"ETCD_BACKUP_KEEP={days}d")
+    host = model.hosts["t"] = other.hosts["t"]
+    host.cluster = 2
+    if shares_ca:
+        host.files["ca.crt"] = model.folder.files("a")["ca.crt"]
+    model.folder.add_hosts("t")
+
+
+def refusal(command, *words):
+    with pytest.raises(CommandError) as raised:
+        command(*words)
+    return str(raised.value)
+
+
+def init_again(model):
+    shutil.rmtree(model.folder.path)
+    model.folder.create("abc", shared_settings(""), Authority.new())
+
+
+@pytest.mark.parametrize("shares_ca", [False, True])
+@pytest.mark.parametrize("hosts", ["abct", "t"])
+def test_a_host_of_another_cluster_is_advised_to_stop_and_to_move_its_data(three, hosts, shares_ca):
+    add_foreign(three, shares_ca=shares_ca)
+    text = refusal(three.rollout().apply, hosts)
+    assert all(each in text for each in ("systemctl disable --now", "/etc/pykvd", DATA))
+    assert re.findall("hosts recover [^`]*", text) == ["hosts recover t --dir NEW"]
+    assert three.steps == []
+
+
+def test_hosts_whose_folder_was_lost_are_only_advised_to_recover_into_a_new_folder(three):
+    init_again(three)
+    text = refusal(three.apply)
+    assert re.findall("`(.*?)`", text) == ["pykvctl hosts recover a --dir NEW"]
+    assert "move" not in text
+
+
+def test_a_folder_without_history_is_stale_if_it_has_the_hosts_ca_and_backup_key(three):
+    (three.folder.admin / "history").unlink()
+    three.folder.shared.write_text(f"{three.folder.shared.read_text()}A=b\n")
+    text = refusal(three.apply)
+    assert f"recover a --dir {three.folder.path}`" in text
+    assert "move" not in text
+
+
+@pytest.mark.parametrize("shared", ["", "ca.crt", "ca.crt backup.key"])
+def test_install_script_advises_recovering_in_place_only_with_proof(three, home, shared):
+    given, etc = three.folder.home("a"), home / "etc/pykvd"
+    script = packaged("install.sh").decode().replace(" /etc/", f" {home}/etc/")
+    (given / "install.sh").write_text(script.replace("$(id -u)", "0"))
+    shutil.copytree(Model(home / "test", "t").folder.home("t"), etc)
+    for name in shared.split():
+        shutil.copy(given / name, etc)
+    command = ["sh", given / "install.sh", "check"]
+    done = subprocess.run(command, capture_output=True, text=True, check=False)
+    has_proof = "backup.key" in shared
+    assert (done.returncode, "update this one" in done.stderr) == (1, has_proof)
+    for advice in ("--dir NEW", "systemctl disable --now", "ETCD_DATA_DIR"):
+        assert (advice in done.stderr) != has_proof
+
+
+def test_an_added_host_that_answers_as_another_cluster_is_stopped_at_every_run(three):
+    three.folder.add_hosts("t")
+    host = three.hosts["t"] = Host("running", data="test", cluster=2)
+    for _ in range(2):
+        assert re.match(f"t answers as another cluster.*{DATA}", refusal(three.apply))
+        assert (host.service, host.data, three.health().healthy) == ("dead", "test", set("abc"))
+
+
+@pytest.mark.parametrize("new", ["c", "abc"])
+def test_hosts_with_the_clusters_data_but_without_its_settings_are_adopted(three, new):
+    three.hosts |= {name: Host("running", data="old") for name in new}
+    three.apply()
+    assert three.health().healthy == set("abc")
+
+
+@pytest.mark.parametrize("named", ["abct", "ta"])
+def test_hosts_recover_ignores_a_host_of_another_cluster(three, named):
+    add_foreign(three)
+    secrets = [three.folder.admin / name for name in ("ca.crt", "ca.key", "backup.key")]
+    before = [each.read_bytes() for each in secrets]
+    recovering.recover(three.folder, three, named, three.said.append)
+    assert ([each.read_bytes() for each in secrets], three.folder.hosts) == (before, [*"abc"])
+    assert "Ignoring t" in "".join(three.said)
+
+
+def test_hosts_recover_takes_a_host_of_another_cluster_only_into_an_empty_folder(three, home):
+    add_foreign(three)
+    before = contents(three.folder.path)
+    assert "--dir NEW" in refusal(recovering.recover, three.folder, three, "t", str)
+    assert contents(three.folder.path) == before
+    new = ClusterFolder(home / "new", input, 1)
+    recovering.recover(new, three, "t", str)
+    assert new.hosts == ["t"]
+
+
+@pytest.fixture
+def mistyped(three):
+    """A new cluster whose members wait for `c`, which does not exist."""
+
+    def restart(host, _):
+        host.service, host.running_with = "running", dict(host.present)
+        up = {name: x for name, x in three.hosts.items() if x.service == "running"}
+        is_current = all("//c:" not in x.running_with["ETCD_JOIN"] for x in up.values())
+        if is_current and len(up) >= int(three.hosts["a"].running_with[EXPECT]):
+            three.voters = set(up)
+
+    three.hosts = {name: Host() for name in "abcd"}
+    three.voters, three._restart = set(), restart
+    three.lose("c")
+    text = refusal(three.apply)
+    assert text.startswith("no cluster has formed without c\n")
+    assert "hosts remove c" in text
+    return three
+
+
+@pytest.mark.parametrize("added", ["", "d"])
+def test_a_host_that_was_mistyped_at_init_is_dropped_and_the_others_form_a_cluster(
+    mistyped, run_hosts, added
+):
+    assert run_hosts("remove", "c")[2] == 0
+    mistyped.folder.add_hosts(added)
+    mistyped.apply()
+    assert mistyped.health().healthy == {"a", "b", *added}
+    assert mistyped.hosts["a"].running_with[EXPECT] == str(2 + len(added))
+
+
+def test_a_mistyped_name_that_leads_to_another_clusters_host_is_dropped_untouched(mistyped, home):
+    host = mistyped.hosts["c"] = Model(home / "test", "c").hosts["c"]
+    mistyped.hosts["a"].service = "start"
+    mistyped.rollout().remove("c")
+    assert (mistyped.folder.hosts, host.service, host.data) == (["a", "b"], "running", "old")
+
+
+@pytest.mark.parametrize("doubt", ["silent", "data", "set aside", "its own data"])
+def test_no_host_is_dropped_without_a_quorum_if_a_cluster_may_have_formed(mistyped, doubt):
+    other = mistyped.hosts["b"]
+    other.is_reachable = doubt != "silent"
+    other.data = "old" if doubt == "data" else ""
+    other.aside = {"1": "old"} if doubt == "set aside" else {}
+    if doubt == "its own data":
+        mistyped.hosts["c"] = Host(data="old", files=mistyped.folder.files("c"))
+    assert "quorum would be lost" in refusal(mistyped.rollout().remove, "c")
+    assert mistyped.folder.hosts == ["a", "b", "c"]
+
+
+def test_a_cluster_that_has_shrunk_keeps_its_bootstrap_expect(three):
+    three.rollout().remove("c")
+    three.apply()
+    assert three.folder.settings("a")[EXPECT] == "3"
+
+
+def test_a_second_name_is_refused_and_then_dropped_without_touching_the_member(three):
+    three.folder.add_hosts("x")
+    machine = three.hosts["x"] = three.hosts["b"]
+    for command in (Model.apply, install, restore_latest):
+        assert "`pykvctl hosts remove x " in refusal(command, three)
+    assert three.steps == []
+    three.lose("c")
+    for _ in range(2):
+        three.rollout().remove("x")
+        assert (three.folder.hosts, three.voters) == ([*"abc"], {*"abc"})
+        assert (machine.service, machine.data) == ("running", "old")
+
+
+def test_a_dead_member_whose_name_now_leads_to_another_member_is_removed_alone(three):
+    three.hosts["c"] = three.hosts["b"]
+    three.rollout().remove("c")
+    assert (three.voters, three.hosts["b"].service) == ({"a", "b"}, "running")
+
+
+def test_hosts_that_the_folder_gives_one_name_are_no_second_names(three):
+    for name in "ab":
+        with (three.folder.home(name) / "pykvd.conf").open("a") as own:
+            own.write("ETCD_NAME=default\n")
+    three.apply()
+    assert not three.apply().skipped
