@@ -436,7 +436,9 @@ class Site:
             return False
         machine.start(forced=True)
         self.wait(10.0, lambda: machine.serving)
-        if not machine.serving or machine.node.local.identity in self.checks.forked:
+        node = machine.node
+        # A survivor of a fork may have the alarm CORRUPT, and then takes no writes.
+        if not machine.serving or node.local.identity in self.checks.forked or node.applier.alarms:
             machine.stop()
         return machine.serving
 

@@ -94,7 +94,9 @@ class SiteChecks:
     def _check_comparisons(self, machine: Machine, node: Node) -> None:
         if node.local.identity in self.forked:
             return
-        if any(kind == rpc.CORRUPT for _, kind in node.applier.alarms):
+        # The members of a fork do differ, and a forced survivor keeps the alarm that says so.
+        was_forked = any(each in self.forked for each in node.local.former)
+        if not was_forked and any(kind == rpc.CORRUPT for _, kind in node.applier.alarms):
             raise Violation(f"m{machine.number} has the alarm CORRUPT, though no data were damaged")
         if kinds := [kind for kind, outcome in machine.monitor.outcomes if outcome == "different"]:
             raise Violation(f"m{machine.number} finds healthy members different by {kinds}")
