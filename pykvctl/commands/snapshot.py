@@ -99,12 +99,12 @@ def _save_file(session: Session, path: str, wanted: str) -> str:
     # Import late, so that printing the help does not load the client library.
     from pykvd.client.services.saving import SnapshotFile  # noqa: PLC0415
 
-    with closing(SnapshotFile(path)) as output:
+    with interruptible(), closing(SnapshotFile(path)) as output:
         # Error messages name the temporary file as etcdctl does, whatever its real name is.
         shown = f"{output.target}.part"
         with _worded(lambda why: f"could not open {shown} (open {shown}: {why})"):
             file = output.open()
-        with interruptible(), _worded(lambda why: f"write {shown}: {why}"):
+        with _worded(lambda why: f"write {shown}: {why}"):
             with file:
                 _log(session, "created temporary db file", path=str(output.part))
                 version = fetch(session, session.client, output)

@@ -68,6 +68,7 @@ class SnapshotFile:
             # file must still be removed.
             with suppress(OSError):
                 self._file.close()
-            if self.part:
-                with suppress(OSError):
-                    self.part.unlink()
+        # The file may exist although it is not open, if a signal has interrupted `open`.
+        if self.part:
+            with suppress(OSError):
+                self.part.unlink()

@@ -123,8 +123,9 @@ def _is_idle(part: Path) -> bool:
 def scratch(target: Path) -> Iterator[Path]:
     """Yield a hidden, private directory beside `target`, and remove it after the block."""
     path = part_for(target.parent / f".{target.name}")
-    path.mkdir(0o700)
     try:
+        # Create the directory inside the `try`, because a signal may come as soon as it exists.
+        path.mkdir(0o700)
         yield path
     finally:
         shutil.rmtree(path, ignore_errors=True)
@@ -134,12 +135,14 @@ def scratch(target: Path) -> Iterator[Path]:
 def atomic_write(target: Path, mode: int = 0o666, part: Path | None = None) -> Iterator[BinaryIO]:
     """Yield a temporary file that durably replaces `target` if the block succeeds.
 
-    The file is `part`, by default `part_for(target)`.
+    The file is `part`, by default `part_for(target)`. No other writer may use that name.
     """
     part = part or part_for(target)
-    descriptor = open_descriptor(part, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode)
-    with publishing(part, target), open(descriptor, "wb") as file:
-        yield file
+    # Begin the cleanup before the file exists, because a signal may come right after its creation.
+    with publishing(part, target):
+        descriptor = open_descriptor(part, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode)
+        with open(descriptor, "wb") as file:
+            yield file
 
 
 def write_file(

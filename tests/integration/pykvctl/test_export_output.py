@@ -120,6 +120,33 @@ def test_sighup_during_an_export_leaves_the_existing_output_file_unchanged(serve
     assert contents(good.parent) == {"app.yaml": GOOD}
 
 
+#: pykvctl, which gets the signal of its first argument as soon as it has created a temporary file.
+SIGNALLED_AT_CREATION = """
+import os, runpy, signal, sys
+
+def create(path, *arguments, real=os.open, number=signal.Signals[sys.argv.pop(1)], **options):
+    descriptor = real(path, *arguments, **options)
+    if str(path).endswith(".part"):
+        signal.raise_signal(number)
+    return descriptor
+
+os.open = create
+runpy.run_module("pykvctl", run_name="__main__")
+"""
+
+
+@pytest.mark.parametrize(
+    ("line", "status"), [("SIGHUP export /app/", -signal.SIGHUP), ("SIGTERM snapshot save", 130)]
+)
+def test_a_signal_at_the_creation_of_the_temporary_file_leaves_only_the_existing_file(
+    server, good, line, status
+):
+    words = [sys.executable, "-c", SIGNALLED_AT_CREATION, *line.split(), good]
+    done = subprocess.run(words, env=environment(server), capture_output=True, check=False)
+    assert contents(good.parent) == {"app.yaml": GOOD}
+    assert done.returncode == status
+
+
 def test_an_export_failing_before_its_first_key_writes_a_failure_line_to_its_fifo(cli, tmp_path):
     fifo = tmp_path / "fifo"
     os.mkfifo(fifo)
