@@ -4,7 +4,7 @@ A transaction of the source stays one transaction. All writes put or delete give
 keys, in the order of the source, so any of them may be sent again when its outcome is unknown: the
 mirror outlives failures of both clusters. With a bookmark it also outlives its own process.
 
-A mirror deletes a key only when it sees the source delete it, or when the user asks it to prune.
+A mirror deletes a key only when the source's history shows its deletion, or when asked to prune.
 """
 
 import os
@@ -23,7 +23,12 @@ from pykvctl.tasks.mirror_bookmark import (
     Origin,
     is_origin,
 )
-from pykvctl.tasks.mirror_leftovers import delete_if_unchanged, leftovers, warning_of_leftovers
+from pykvctl.tasks.mirror_leftovers import (
+    delete_if_unchanged,
+    deleted_between,
+    prunable,
+    warning_of_leftovers,
+)
 from pykvctl.tasks.mirror_route import Route
 from pykvd.client.errors import Compacted
 from pykvd.common.gotext.quoting import quote
@@ -120,6 +125,8 @@ class Mirror:
             pages = self._pages_as_reached(bookmark, own, sample.header.revision)
         if mismatch:
             self.warn(f"the bookmark {name} {mismatch}; {_action(pages, revision)}")
+            if pages:
+                pages = self._skip_to_present(bookmark, pages.revision)
         if not bookmark.keeps_origin:
             self.warn(
                 f"without permission to read and write {quote(bookmark.origin_key)}, the mirror "
@@ -137,9 +144,9 @@ class Mirror:
     def _pages_as_reached(self, bookmark: Bookmark, own: Origin, newest: int) -> Pages | None:
         """Return the source's pairs at the revision that an earlier run of these prefixes reached.
 
-        That run was interrupted in its copy, or its source had another cluster ID. Following from
-        its revision shows the mirror all deletions since. Returns None if there was no such run, or
-        if the source, which is at the revision `newest`, cannot serve that revision.
+        That run was interrupted in its copy, or its source had another cluster ID. Its revision
+        lets the mirror find all deletions since. Returns None if there was no such run, or if the
+        source, which is at the revision `newest`, cannot serve that revision.
         """
         earlier = bookmark.origin
         if not (earlier and earlier.prefixes == own.prefixes and 0 < bookmark.reached <= newest):
@@ -152,6 +159,25 @@ class Mirror:
         if earlier.cluster_id == own.cluster_id:
             self.warn("the source has compacted the revision of the unfinished copy; copying anew")
         return None
+
+    def _skip_to_present(self, bookmark: Bookmark, reached: int) -> Pages:
+        """Delete the keys that a new source has deleted since `reached`; return its present pairs.
+
+        The source may have been moved by a snapshot, or may have a history of its own. So its old
+        values must not be replayed into the destination.
+        """
+        pages = self._pages()
+        deleted = map(self.route.new_key, deleted_between(self.route, reached, pages.revision))
+        keys = [key for key in deleted if key not in self._own_keys]
+        for key in keys:
+            self.route.check_outside_source(key)
+        # The copy is no longer whole. Keep the earlier origin and its revision until the deletions
+        # are done, so that an interrupted run can continue with either source.
+        assert bookmark.origin
+        bookmark.record(replace(bookmark.origin, copy_revision=reached), MirrorPosition())
+        for batch in _batches(map(_delete, keys), self.ops_max):
+            self._write(batch, MirrorPosition())
+        return pages
 
     def _pages(self, revision: int = 0) -> Pages:
         bounds = key_range(self.route.prefix, prefix=True)
@@ -183,13 +209,14 @@ class Mirror:
         return (self.bookmark.key, self.bookmark.origin_key) if self.bookmark else ()
 
     def _prune(self, revision: int) -> None:
-        """Delete the destination's keys that the source lacks at `revision`."""
-        found = list(leftovers(self.route, revision, self._own_keys))
-        if not found:
-            return
-        self.warn(
-            f"deleting keys that the source lacks ({len(found)}, such as {quote(found[0].key)})"
-        )
+        """Delete the destination's keys that the source lacks at `revision`, if `prunable`."""
+        found, warning = prunable(self.route, revision, self._own_keys)
+        if found:
+            self.warn(
+                f"deleting keys that the source lacks ({len(found)}, such as {quote(found[0].key)})"
+            )
+        if warning:
+            self.warn(warning)
         position = self.bookmark.position if self.bookmark else MirrorPosition()
         # Keep each batch of deletions one below the server's limit of operations per transaction,
         # because each deletion is a nested transaction, whose inner operation counts against that
@@ -255,8 +282,7 @@ class Mirror:
     def _op(self, event: kvpb.Event) -> rpc.RequestOp:
         if event.type == kvpb.Event.PUT:
             return self._put(event.kv)
-        delete = rpc.DeleteRangeRequest(key=self._target(event.kv.key))
-        return rpc.RequestOp(request_delete_range=delete)
+        return _delete(self._target(event.kv.key))
 
     def _put(self, pair: kvpb.KeyValue) -> rpc.RequestOp:
         put = rpc.PutRequest(key=self._target(pair.key), value=pair.value)
@@ -272,6 +298,10 @@ class Mirror:
                 hint="choose another --bookmark",
             )
         return target
+
+
+def _delete(key: bytes) -> rpc.RequestOp:
+    return rpc.RequestOp(request_delete_range=rpc.DeleteRangeRequest(key=key))
 
 
 def _batches(ops: Iterable[rpc.RequestOp], ops_max: int) -> Iterator[list[rpc.RequestOp]]:
@@ -304,5 +334,6 @@ def _mismatch(bookmark: Bookmark, own: Origin, source_revision: int) -> str:
 def _action(pages: Pages | None, revision: int) -> str:
     """Say how a mirror starts whose bookmark does not fit: with `pages`, at `revision`, or anew."""
     if pages:
-        return f"copying all keys at its revision {pages.revision}, and following from there"
+        since = f"since revision {pages.revision}"
+        return f"copying all keys anew, and deleting those that the source has deleted {since}"
     return f"starting at revision {revision}" if revision else "copying all keys anew"

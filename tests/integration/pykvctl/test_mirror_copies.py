@@ -12,6 +12,7 @@ import pytest
 
 from pykvctl.connection import paging
 from pykvctl.dispatch import run
+from pykvctl.errors import CommandError
 from pykvctl.tasks import mirror as mirror_task
 from pykvctl.tasks import mirror_leftovers
 from pykvctl.terminal.streams import Streams
@@ -169,6 +170,7 @@ def test_make_mirror_finding_a_bookmark_of_another_source_recopies_and_deletes_n
     source, destination
 ):
     source.put("/app/first")
+    source.put("/app/first")  # puts the bookmark ahead of the other source
     catch_up(source, destination)
     with side() as other:
         other.put("/app/second")
@@ -268,9 +270,50 @@ def test_a_mirror_whose_source_has_moved_repeats_the_deletions_since_its_bookmar
         new.client.delete("/app/b")
         new.client.compact(reached)
         (warning,) = catch_up(new, destination, words)
-        assert f"copying all keys at its revision {reached}, and following" in warning
+        assert f"deleting those that the source has deleted since revision {reached}" in warning
         assert destination.pairs("/app/") == new.pairs("/app/")
         assert catch_up(new, destination, words) == []
+
+
+def test_a_mirror_that_is_pointed_at_another_source_writes_none_of_its_old_values(destination):
+    with side() as first, side() as second:
+        first.put("/app/release", "/app/only-first", "/app/short-lived", value="30")
+        catch_up(first, destination)
+        second.put("/app/dropped")
+        for release in range(1, 31):
+            second.put("/app/release", value=str(release))
+        second.put("/app/short-lived")
+        second.client.delete("/app/short-lived")
+        second.client.delete("/app/dropped")
+        destination.put("/app/dropped")
+        before = destination.revision
+        _, kept = catch_up(second, destination)
+    changes = destination.client.history("/app/release")
+    assert [each.after.value for each in changes if each.revision > before] == [b"30"]
+    assert kept == leftovers(2, "/app/only-first")
+    left = {"/app/release", "/app/only-first", "/app/short-lived", "/app/last"}
+    assert destination.pairs("/app/").keys() == left
+
+
+@pytest.mark.parametrize("goes_back", [False, True])
+def test_a_mirror_that_fails_amid_the_deletions_of_a_moved_source_recovers_with_either_source(
+    source, destination, tmp_path, monkeypatch, goes_back
+):
+    def fail_after_one(ops, _):
+        yield [next(iter(ops))]
+        raise CommandError("the destination has gone")
+
+    source.put("/app/a", "/app/b", "/app/c")
+    catch_up(source, destination)
+    with moved(source, tmp_path) as new:
+        new.client.delete("/app/a", "/app/c")
+        with monkeypatch.context() as patch:
+            patch.setattr(mirror_task, "_batches", fail_after_one)
+            failure(new, destination.endpoint)
+        assert destination.pairs().keys() == {"/app/b", "/app/c", "/app/last", ORIGIN}
+        chosen = source if goes_back else new
+        catch_up(chosen, destination)
+        assert destination.pairs("/app/") == chosen.pairs("/app/")
 
 
 def test_a_mirror_whose_source_has_moved_and_compacted_counts_the_keys_that_it_keeps(
@@ -484,13 +527,76 @@ def test_prune_deletes_only_unleased_keys_below_the_destinations_prefix_that_the
     assert warning.endswith('(1, such as "/mold")')
 
 
+def prune(source, destination, monkeypatch, *words):
+    """Prune and copy; returns the warnings."""
+    followed = []
+    monkeypatch.setattr(mirror_task.Mirror, "_follow", lambda _, start: followed.append(start))
+    words = ["make-mirror", "--prune", *words, destination.endpoint]
+    _, error, status = run_cli(words, environment(source.server))
+    assert (status, len(followed)) == (0, 1)
+    return error.decode().splitlines()
+
+
+def spared(count, first, reason):
+    """The warning of keys that --prune leaves."""
+    return (
+        f"Warning: keys that the source lacks stay in the destination ({count}, such as "
+        f'"{first}"), because {reason}'
+    )
+
+
+@pytest.mark.parametrize("has_revision", [False, True])
+@pytest.mark.parametrize("word", ["--dest-prefix=/app/", "--no-dest-prefix"])
+def test_prune_deletes_nothing_if_the_source_has_no_key_under_the_prefix(
+    source, destination, monkeypatch, word, has_revision
+):
+    source.put("/app/1")
+    destination.put("/app/1", "/app/2")
+    words = ["--prefix=/typo/", word, f"--rev={source.revision + 1 if has_revision else 0}"]
+    assert prune(source, destination, monkeypatch, *words) == [
+        spared(2, "/app/1", 'the source has no key below "/typo/"')
+    ]
+    assert destination.pairs().keys() == {"/app/1", "/app/2"}
+
+
+@pytest.mark.parametrize("keys", [["/app/1"], ["/app", "/app/1"]])
+@pytest.mark.parametrize("target", ["/app", "/copy"])
+def test_prune_spares_the_neighbours_of_a_folder_that_has_all_keys_of_the_source(
+    source, destination, monkeypatch, target, keys
+):
+    source.put(*keys)
+    neighbours = {f"{target}-prod/1", f"{target}le"}
+    destination.put(target, f"{target}/old", *neighbours)
+    deleting, kept = prune(
+        source, destination, monkeypatch, "--prefix=/app", f"--dest-prefix={target}"
+    )
+    assert f"deleting keys that the source lacks ({3 - len(keys)}, " in deleting
+    assert kept == spared(2, f"{target}-prod/1", 'the source has only the path "/app"')
+    assert destination.pairs().keys() == {key.replace("/app", target) for key in keys} | neighbours
+
+
+@pytest.mark.parametrize(
+    ("prefix", "keys"),
+    [("/app", ["/app/1", "/app-1"]), ("/app/", ["/app/"]), ("", ["/app/1"]), ("", [])],
+)
+def test_prune_covers_the_whole_prefix_if_that_is_empty_or_not_a_folder_without_its_slash(
+    source, destination, monkeypatch, prefix, keys
+):
+    source.put(*keys)
+    destination.put(f"{prefix}-old", f"{prefix}/old")
+    (warning,) = prune(source, destination, monkeypatch, f"--prefix={prefix}")
+    assert "deleting keys that the source lacks (2, " in warning
+    assert destination.pairs().keys() == set(keys)
+
+
 def test_prune_keeps_a_key_that_is_written_after_it_was_listed(source, destination, monkeypatch):
+    source.put("/app/1")
     destination.put("/app/old", "/app/rewritten")
     fail_before(monkeypatch, mirror_task, "_batches", lambda: destination.put("/app/rewritten"))
     monkeypatch.setattr(mirror_task.Mirror, "_follow", lambda *_: None)
     words = ["make-mirror", *PRUNE, destination.endpoint]
     assert run_cli(words, environment(source.server))[2] == 0
-    assert destination.pairs("/app/").keys() == {"/app/rewritten"}
+    assert destination.pairs("/app/").keys() == {"/app/1", "/app/rewritten"}
 
 
 class Terminal(io.BytesIO):
