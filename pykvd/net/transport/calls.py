@@ -148,6 +148,9 @@ class GrpcStream(Http2Stream):
                 code = ErrorCode.CANCEL if known else ErrorCode.INTERNAL_ERROR
                 self.connection.reset_stream(self, code)
             return
+        # Drop the unsent messages: the status would wait behind them for as long as the client does
+        # not read, and no later deadline would free them.
+        self.drop_queue()
         self._end_with(*self.head.overdue)
         self._abandoned()
 

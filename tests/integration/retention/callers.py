@@ -108,6 +108,12 @@ class Grpc:
         self._flush()
         return not call.code
 
+    def wait_for_end(self, started):
+        """Read the socket until the server has ended a call, but take none of its messages."""
+        while started[0].code is None:
+            self._h2.receive(self._link.recv(1 << 20))
+            self._flush()
+
     def cancel(self, started):
         self._h2.cancel(started[0])
         self._flush()

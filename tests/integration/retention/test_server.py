@@ -98,6 +98,10 @@ class Calls:
             elif ending == "connection lost" or self._kind is not Grpc:
                 caller.drop()  # only gRPC's deadlines also limit sending and reading
                 return
+            else:
+                # The calls that change auth can have `last` refused before any deadline has passed.
+                for each in started:
+                    caller.wait_for_end(each)
             # Read the frames that are in the socket's buffer: they cannot be taken back.
             assert not caller.outcome(caller.start(last))
 

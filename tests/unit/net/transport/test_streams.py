@@ -117,6 +117,21 @@ def test_a_stream_past_its_deadline_fails_with_deadline_exceeded_and_its_handler
     assert peer.recorders[0].events == ["closed"]
 
 
+def test_a_stream_whose_client_does_not_read_drops_its_queue_and_ends_at_its_deadline() -> None:
+    peer = Peer()
+    peer.send(frames.settings_frame({frames.SETTINGS_INITIAL_WINDOW_SIZE: 0}))
+    stream_id, head = peer.start_call(CHAT, [("grpc-timeout", "1S")])
+    peer.send(head)
+    peer.recorders[0].stream.send(b"behind closed windows")
+    peer.advance(0.9)
+    assert peer.connection.queued_bytes > 0
+    peer.advance(0.2)
+    assert peer.connection.queued_bytes == 0
+    assert not peer.connection.streams
+    assert peer.status(stream_id)[0] == Code.DEADLINE_EXCEEDED
+    assert peer.recorders[0].events == ["closed"]
+
+
 def test_an_oversized_stream_message_fails_with_resource_exhausted_and_closes_the_handler() -> None:
     peer = Peer(Limits(max_message_bytes=10))
     stream_id, head = peer.start_call(CHAT)
