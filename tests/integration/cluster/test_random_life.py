@@ -67,10 +67,12 @@ class Life:
 
     def remove_namesake(self, pod):
         """Do what a removed pod advises if a member at another address has its name."""
+        log = pod.log_text()
         for other in self.pods:
             reply = other.ask(MEMBER_LIST, rpc.MemberListRequest(linearizable=True))
             for member in () if isinstance(reply, Failure) else reply.members:
-                if member.name == pod.name and pod.advertised not in member.peerURLs:
+                is_namesake = member.name == pod.name and pod.advertised not in member.peerURLs
+                if is_namesake and f"run `pykvctl member remove {member.ID:x}`" in log:
                     remove(other, member.ID)
                     return
 
