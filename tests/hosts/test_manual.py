@@ -244,7 +244,8 @@ def test_the_manuals_recovery_steps_undo_operator_mistakes(site: Site) -> None:
     site.run("mv pykvd-cluster lost; sed -i s/pykvd-cluster/lost/ lost/users/shop/env")
     assert "hosts recover" in site.run(START, status=1)
     site.run("rm -r pykvd-cluster")
-    assert not restarted(site.run(recover + sample("recovery.md", "--user-cert shop\n")))
+    finish = sample("reference/recovery-details.md", "--user-cert shop\n")
+    assert not restarted(site.run(recover + finish))
     assert "newest" in site.run(GREETING.replace("pykvd-cluster", "lost"))
     with writing(site):
         site.run(RENEW + sample("certificates.md", "--drop-old-ca"))

@@ -112,6 +112,38 @@ def test_a_member_dropped_by_force_new_cluster_exits_with_two_remedies_that_both
         assert get(others[0], b"key0") == b"value"
 
 
+@pytest.mark.long
+def test_members_that_woke_beside_a_survivor_stay_out_and_can_go_back_to_their_data(site):
+    """The steps are those of "Going back to the old members" in recovery-details.md."""
+    site.found()
+    survivor, waiting, joined = site
+    put(waiting, b"owner", b"old")
+    for host in (waiting, joined):
+        host.pause()
+    survivor.kill()
+    force(survivor)
+    put(survivor, b"owner", b"new")
+    for host in (waiting, joined):
+        host.resume()
+    for host in (waiting, joined):
+        assert host.wait_exit() == 0
+        (host.data / "member/left").touch()  # missing if it had lost its leader by then
+        host.spawn()
+        host.says("stays out")
+    (joined.data / "member/left").unlink()
+    joined.wait_ready()
+
+    for host in site:
+        host.stop()
+    survivor.wipe()
+    shutil.rmtree(joined.data / "member")
+    (joined.data / "member.set-aside-1").rename(joined.data / "member")
+    site.run(waiting, joined)
+    survivor.start()
+    site.assert_works()
+    assert [get(host, b"owner") for host in site] == [b"old"] * 3
+
+
 def test_removing_a_stopped_member_warns_and_names_the_file_that_prevents_its_rejoining(site):
     site.found(1)
     site.add(site["n2"])

@@ -26,7 +26,9 @@ sudo sed -i /ExecStartPre/d /etc/systemd/system/pykvd.service.d/backups.conf
 sudo systemctl daemon-reload
 """
 CERTIFY, TRUST, RESET = (
-    each.text for each in samples(ROOT / "docs" / "recovery.md") if "rescue.key" in each.text
+    each.text
+    for each in samples(ROOT / "docs/reference/recovery-details.md")
+    if "rescue.key" in each.text
 )
 NEW_PASSWORD = "sesame"
 PREPARE = f"{CERTIFY.rstrip()} <<<{NEW_PASSWORD}\n{TRUST}"
