@@ -96,6 +96,10 @@ class Inspection:
 
     def is_unused(self, host: str) -> bool:
         """Whether a host has never had data, nor heard of a cluster that has."""
+        state = self.states.get(host)
+        if state and state.service == "running" and not state.present:
+            # A member that was set up by hand may have its data anywhere.
+            return False
         return bool(self.step(host, "is_unused"))
 
     def compare_users(self) -> None:

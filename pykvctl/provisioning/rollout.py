@@ -419,7 +419,7 @@ class Rollout(Inspection):
         missing = [host for host in self.folder.hosts if host not in self.states]
         if missing and not health.healthy and all(map(self.is_unused, self.states)):
             raise CommandError(
-                f"no cluster has formed without {', '.join(missing)}{_faults(health)}\n"
+                f"no cluster has formed without {', '.join(missing)}\n"
                 f"If a name is mistyped, run `{self.folder.command('init', '--add', 'HOST')}` with "
                 f"the right one, and `{self.folder.command('hosts', 'remove', missing[0])}`. Then "
                 "rerun the command"

@@ -101,6 +101,13 @@ def test_hosts_with_the_clusters_data_but_without_its_settings_are_adopted(three
     assert three.health().healthy == set("abc")
 
 
+def test_running_members_with_their_data_elsewhere_are_not_restarted_as_unused(three):
+    three.hosts = {name: Host("running") for name in "abc"}
+    three.voters = set()
+    assert "quorum would be lost" in refusal(three.apply)
+    assert three.did("restart") == ""
+
+
 @pytest.mark.parametrize("named", ["abct", "ta"])
 def test_hosts_recover_ignores_a_host_of_another_cluster(three, named):
     add_foreign(three)
