@@ -264,6 +264,13 @@ class Lessor:
                 self.emptied.append(lease_id)
 
     def renew(self, lease_id: int, now: float) -> int:
+        """As `extend`, and count a renewal if the lease is alive."""
+        ttl = self.extend(lease_id, now)
+        if ttl:
+            self.renewed += 1
+        return ttl
+
+    def extend(self, lease_id: int, now: float) -> int:
         """Restart a lease's clock; returns its TTL, or 0 if it does not exist or has expired.
 
         The recorded remaining time stays, and the next leader would use that shorter time.
@@ -272,7 +279,6 @@ class Lessor:
         if lease is None or (lease.expiry <= now and lease.expiry <= self.time(now)):
             return 0
         self._restart(lease, now)
-        self.renewed += 1
         return lease.ttl
 
     def checkpoint(self, lease_id: int, remaining: int, now: float) -> None:

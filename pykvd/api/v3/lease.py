@@ -191,6 +191,7 @@ class LeaseService:
         """Renew a lease for a peer's LeaseKeepAliveRequest; return the new TTL in decimal."""
         self._check_leads()
         lease_id = decode(rpc.LeaseKeepAliveRequest, payload).ID
+        self.renewals.extend_on_arrival(lease_id)
         await self._catch_up_if_unsure(lease_id)
         # Check leadership again after the wait: only the leader's lease clocks are valid.
         self._check_leads()
@@ -208,7 +209,7 @@ class LeaseService:
             # The response must wait until the renewal would survive a restart, and the disk is
             # stalled. Renew the lease again meanwhile, so that it does not expire while its client
             # waits.
-            ttl = self._lessor.renew(lease_id, self._now())
+            ttl = self._lessor.extend(lease_id, self._now())
         lease = self._lessor.leases.get(lease_id)
         if not ttl or lease is None or not (lease.recorded or self._lessor.frozen):
             return ttl

@@ -59,8 +59,19 @@ class Renewals:
         now = self._loop.time()
         lease = lessor.leases.get(lease_id) if self._local.renews_leases(now) else None
         if lease is None or lease.recorded or lessor.frozen or self._local.covers_renewal:
+            self.extend_on_arrival(lease_id)
             return None
         return lessor.renew(lease_id, now)
+
+    def extend_on_arrival(self, lease_id: int) -> None:
+        """On the leader, restart the clock of a lease whose renewal has to wait.
+
+        The renewal has come in time, so the lease must not expire during a wait for the followers.
+        Only the response promises anything to the client.
+        """
+        lessor = self._applier.lessor
+        if lessor.primary:
+            lessor.extend(lease_id, self._loop.time())
 
     async def forward(self, lease_id: int, caller: Caller) -> int | None:
         """Ask the leader, if it is another member, to renew a lease from its memory.
