@@ -88,7 +88,8 @@ class RenewalAttempts:
             return seconds
         # On a slow link every renewal would be retried, and ask for a new connection. So give the
         # first attempt twice the time of recent renewals, within half of the time that is left.
-        usual = max(self._engine.renewal_durations.copy(), default=0.0)
+        # The shortest one counts: a single late response shows a stalled member, not a slow link.
+        usual = min(self._engine.renewal_durations.copy(), default=0.0)
         return max(seconds, min(2 * usual, left / 2, patience / 2))
 
     def end(self) -> None:

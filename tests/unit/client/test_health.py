@@ -164,3 +164,25 @@ def test_an_unanswered_renewal_of_a_long_lease_does_not_delay_a_short_lease():
     short = keeper.add(2, 3, pytest.fail, clock.now)
     play(keeper.renew_due(), silent, clock)
     assert clock.now <= short.due
+
+
+@pytest.mark.parametrize(
+    ("durations", "retry_after"), [([0.01, 0.01, 2.5], 10 * 2 / 3 / 8), ([1.2, 1.0, 1.1], 2.0)]
+)
+def test_a_renewal_waits_longer_for_its_first_attempt_only_if_all_recent_ones_were_slow(
+    durations, retry_after
+):
+    """One member that has stalled says nothing about the link, or about the other members."""
+    clock = Clock()
+    engine = Engine(Pool("abc"), clock=clock)
+    engine.renewal_durations += durations
+    keeper = Keeper(engine)
+    renewal = keeper.add(1, 10, pytest.fail, clock.now)
+    clock.now = due = renewal.due
+
+    def silent(step):
+        clock.now = step.deadline
+        return TimeoutError()
+
+    play(keeper.renew_due(), silent, clock)
+    assert clock.now - due == pytest.approx(retry_after)
