@@ -17,6 +17,7 @@ from pykvd.client.wire.limits import (
     REPLACED,
     SILENT,
     Times,
+    seems_congested,
     with_fewer_pings,
 )
 from pykvd.client.wire.reasons import dial_failure, reason
@@ -56,6 +57,8 @@ class AsyncioTransport:
         self._connection: ClientDriver | None = None
         self._outdated: ClientDriver | None = None
         """The connection that the next call tries to replace."""
+        self._answered_start = 0.0
+        """When the unary call began that was answered last."""
         self._connections: set[ClientDriver] = set()
         """All open connections, also those that take no new calls but still have some running."""
         self._dialling: asyncio.Future[ClientDriver] | None = None
@@ -94,10 +97,13 @@ class AsyncioTransport:
             if isinstance(deadline, SoftDeadline) and call.opened:
                 raise Overdue(AsyncioStream(connection, call)) from None
             connection.cancel(call)
+            if connection is self._connection and seems_congested(started, self._answered_start):
+                self._outdated = connection
             raise CallError(Code.DEADLINE_EXCEEDED, DEADLINE, sent=call.opened) from None
         except BaseException:  # the caller was cancelled
             connection.cancel(call)
             raise
+        self._answered_start = started
         if call.code or not call.messages:
             text = call.text or "no reply"
             raise CallError(call.code or Code.INTERNAL, text, sent=not call.refused)

@@ -7,7 +7,14 @@ from typing import TYPE_CHECKING
 
 from pykvd.client.core.steps import Overdue, SoftDeadline, StillArriving
 from pykvd.client.transport import CallError
-from pykvd.client.wire.limits import CLOSED, READ_BYTES, REPLACED, Times, with_fewer_pings
+from pykvd.client.wire.limits import (
+    CLOSED,
+    READ_BYTES,
+    REPLACED,
+    Times,
+    seems_congested,
+    with_fewer_pings,
+)
 from pykvd.client.wire.reasons import dial_failure
 from pykvd.client.wire.shared import Connection, opened, over
 from pykvd.common import clocks
@@ -38,6 +45,8 @@ class BlockingTransport:
         self._connection: Connection | None = None
         self._outdated: Connection | None = None
         """The connection that the next call tries to replace."""
+        self._answered_start = 0.0
+        """When the unary call began that was answered last."""
         self._draining: list[Connection] = []
         """Connections that take no new calls, but may still have some running."""
         self._dialling = threading.Lock()
@@ -57,10 +66,13 @@ class BlockingTransport:
             if isinstance(deadline, SoftDeadline) and call.opened:
                 raise Overdue(BlockingStream(connection, call)) from None
             connection.cancel(call)
+            if connection is self._connection and seems_congested(started, self._answered_start):
+                self._outdated = connection
             raise CallError(Code.DEADLINE_EXCEEDED, DEADLINE, sent=call.opened) from None
         except BaseException:  # a KeyboardInterrupt must not leave the call behind
             connection.cancel(call)
             raise
+        self._answered_start = started
         if call.code or not call.messages:
             raise CallError(
                 call.code or Code.INTERNAL, call.text or "no reply", sent=not call.refused

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Final, NamedTuple
 
 from pykvd.client.runtime.log import logger
+from pykvd.common import clocks
 from pykvd.common.clocks import Duration, in_seconds
 from pykvd.common.status import Code
 from pykvd.net.transport.keepalive import KeepAlive
@@ -20,9 +21,9 @@ NO_RESPONSE: Final = (Code.UNAVAILABLE, Code.DEADLINE_EXCEEDED, Code.CANCELLED)
 KEEPALIVE_PAUSE: Final = 1.0
 """Seconds between keepalive checks."""
 DOUBT_AFTER: Final = 0.25
-"""After a call has timed out in a silence of this many seconds, the next call dials anew.
+"""A call that times out within this many seconds says nothing about its connection.
 
-The old connection is used again as soon as anything arrives on it.
+After a longer silence, calls dial anew until anything arrives on the old connection.
 """
 READ_BYTES: Final = 1 << 18
 """The most bytes that are read at once."""
@@ -54,6 +55,16 @@ class Times(NamedTuple):
                 keepalive_timeout=in_seconds(self.keepalive_timeout),
             )
         )
+
+
+def seems_congested(started: float, answered_start: float) -> bool:
+    """Whether a new connection is worth one dial, after the call begun at `started` has timed out.
+
+    Behind a load balancer a new connection may take another path. Late bytes do not clear the old
+    one, because a congested path delivers them too. Only the response to a later call does;
+    `answered_start` is when the call began that was answered last.
+    """
+    return answered_start < started < clocks.monotonic() - DOUBT_AFTER
 
 
 def with_fewer_pings(times: Times, endpoint: str) -> Times:

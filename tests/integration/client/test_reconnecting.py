@@ -4,9 +4,11 @@ import asyncio
 import inspect
 import time
 from contextlib import ExitStack, asynccontextmanager, suppress
+from types import SimpleNamespace
 
 import pytest
 
+from pykvd.client.core.steps import Overdue, SoftDeadline
 from pykvd.client.transport import CallError
 from pykvd.client.wire.asynchronous import AsyncioTransport
 from pykvd.client.wire.blocking import BlockingTransport
@@ -14,12 +16,14 @@ from pykvd.client.wire.endpoint import Endpoint
 from pykvd.client.wire.grpcio import GrpcioTransport
 from pykvd.client.wire.limits import Times
 from pykvd.common.etcd.methods import LEASE_KEEP_ALIVE, STATUS
+from pykvd.net.transport import Server as Listener
 from tests.harness import PYKVD, running
 
 TIMEOUT = 60
 SERVED = "served"
 REFUSED = "refused"
 HUNG = "hung"
+WAITS = "/test.Service/Wait"
 OWN_TRANSPORTS = [BlockingTransport, AsyncioTransport]
 all_transports = pytest.mark.parametrize("kind", [*OWN_TRANSPORTS, GrpcioTransport])
 
@@ -149,3 +153,44 @@ async def test_later_calls_do_not_wait_for_a_hung_dial_that_followed_a_timeout(k
         assert not waiting.done()
     with pytest.raises(CallError):
         await waiting
+
+
+@asynccontextmanager
+async def stand_in():
+    """A server that answers `STATUS`, and a queue of its calls to `WAITS`, which get no answer."""
+    waiting = asyncio.Queue()
+    handlers = {STATUS.path: lambda *_: b"status", WAITS: lambda call, _: waiting.put_nowait(call)}
+    listener = Listener(unary=handlers, streams={})
+    _, port = await listener.listen_tcp("127.0.0.1", 0)
+    try:
+        yield SimpleNamespace(endpoint=f"127.0.0.1:{port}"), waiting
+    finally:
+        await listener.close()
+
+
+@pytest.mark.parametrize("kind", OWN_TRANSPORTS)
+async def test_a_timeout_causes_no_dial_if_a_later_call_was_answered_meanwhile(kind):
+    """Behind a proxy, one client's wait for a lock times out amid the calls of others."""
+    async with stand_in() as (server, waiting), balanced(kind, server) as (transport, connections):
+        await status(transport)
+        wait = asyncio.ensure_future(call(transport.unary, WAITS, b"", time.monotonic() + 2, ()))
+        await waiting.get()
+        await status(transport)
+        with pytest.raises(CallError):
+            await wait
+        await status(transport)
+        assert connections.qsize() == 1
+
+
+@pytest.mark.parametrize("kind", OWN_TRANSPORTS)
+async def test_an_overdue_call_causes_no_dial_once_its_response_has_arrived(kind):
+    async with stand_in() as (server, waiting), balanced(kind, server) as (transport, connections):
+        await status(transport)
+        deadline = SoftDeadline(time.monotonic() + 0.5)
+        deadline.final = deadline + TIMEOUT
+        with pytest.raises(Overdue) as overdue:
+            await call(transport.unary, WAITS, b"", deadline, ())
+        (await waiting.get()).reply(b"late")
+        assert await call(overdue.value.stream.receive, deadline.final) == b"late"
+        await status(transport)
+        assert connections.qsize() == 1
