@@ -53,6 +53,11 @@ class SlowLink:
         self._flowing.set()
         self._accepting = Event()
         self._accepting.set()
+        self._clients: list[socket.socket] = []
+
+    def cut(self) -> None:
+        """End the connections that are open."""
+        shut_down(*self._clients)
 
     @contextmanager
     def hung_dials(self) -> Iterator[None]:
@@ -75,6 +80,7 @@ class SlowLink:
     def relay(self, client: socket.socket) -> None:
         """Serve one connection until either side ends it."""
         self.connections += 1
+        self._clients.append(client)
         if not self.accepts:
             return
         self._accepting.wait()

@@ -2,7 +2,8 @@
 
 Nothing reads that stream in the background. Of the callers that wait for a watch one *leads*: it
 reads for all, and the others sleep until they have a message or have to lead. While no caller
-waits, nothing is read, and the server stops sending. Only a poll has its watch resumed for it.
+waits, nothing is read, and the server stops sending. Only a poll has its watch resumed for it, and
+only a timed wait has the stream opened for it.
 
 Messages for a watch whose consumer is busy are kept, up to `BACKLOG_BYTES` and one message. Above
 that the watch is *parked*: cancelled at the server, and resumed from its position after its
@@ -17,6 +18,7 @@ from __future__ import annotations
 
 import contextlib
 import threading
+from copy import copy
 from typing import TYPE_CHECKING, Final
 
 from pykvd.client import errors
@@ -105,7 +107,9 @@ class Watches:
         """When the cluster behind etcd's grpc-proxy was last checked."""
         self._doubts = Doubts(engine, self.lock)
         self._leader: AnyWatcher | Watches | None = None
-        """The watch whose consumer leads; this object while `_resume` does."""
+        """The watch whose consumer leads; this object while a background plan does."""
+        self._refused_login: errors.EtcdError | None = None
+        """The error of `_open_in_background`, for the next timed wait to raise."""
         self._sleepers: dict[AnyWatcher, None] = {}
         self._stream: Stream | AsyncStream | None = None
         self._progress_due = False
@@ -169,6 +173,52 @@ class Watches:
                     yield Await(watcher.signal, deadline)
         finally:
             self._leave(watcher)
+
+    def timed_wait(
+        self, watcher: AnyWatcher, ready: Callable[[], bool], deadline: float
+    ) -> Plan[None]:
+        """As `wait`, for a caller whose every wait may be shorter than a dial and a login.
+
+        A lost stream is opened in the background, where the deadline does not cancel that.
+        """
+
+        def is_ready_or_must_open() -> bool:
+            return ready() or (self._leader in {None, watcher} and self._is_due_to_open())
+
+        while True:
+            yield from self.wait(watcher, is_ready_or_must_open, deadline)
+            if watcher.over or ready():
+                return
+            if self._refused_login:
+                try:
+                    raise self._refused_login
+                finally:
+                    self._refused_login = None
+            has_begun = self.signal()
+            if not (yield Detach(self._open_in_background(watcher, has_begun), expendable=True)):
+                break
+            yield Await(has_begun, deadline)
+        # No thread can start, so the caller has to dial.
+        yield from self.wait(watcher, ready, deadline)
+
+    def _is_due_to_open(self) -> bool:
+        return self._stream is None and self._engine.clock() >= self._rests_until
+
+    def _open_in_background(self, watcher: AnyWatcher, has_begun: Signal) -> Plan[None]:
+        """Make one attempt to open the stream, unless a caller leads by now."""
+        with self.lock:
+            has_begun.set()
+            if self._leader or watcher.over:
+                return
+            self._attach(watcher)
+            self._leader = self
+        try:
+            yield from self._lead(watcher, lambda: not self._is_due_to_open(), None)
+        except errors.EtcdError as refused_login:
+            self._refused_login = copy(refused_login)
+        finally:
+            with self.lock:
+                self._pass_lead(self)
 
     def poll(self, watcher: AnyWatcher, ready: Callable[[], bool]) -> Plan[None]:
         """Read what has arrived for a watch without waiting; raises TimeoutError if nothing has.
@@ -350,6 +400,7 @@ class Watches:
         until = self._until(deadline)
         self._endpoint = ""
         self._metadata = ()
+        self._refused_login = None
         try:
             self._metadata = yield from engine.metadata(until)
         except errors.Unavailable as error:

@@ -350,6 +350,8 @@ class ProgramWatcher(Watcher):
         self._owner.check("watch")
         if polls:
             yield from self._watches.poll(self, self._has_events)
+        elif deadline is not None:
+            yield from self._watches.timed_wait(self, self._has_events, deadline)
         else:
             yield from self._watches.wait(self, self._has_events, deadline)
         with self._watches.lock:

@@ -3,17 +3,18 @@
 import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, closing
+from contextlib import ExitStack, closing, suppress
 
 import pytest
 
-from pykvd.client import Client, DeadlineExceeded, FutureRevision, Times
+from pykvd.client import AuthFailed, Client, DeadlineExceeded, FutureRevision, Times
 from pykvd.client.aio import runner as aio
 from pykvd.client.core.watch_multiplexer import OPEN_TIMEOUT
 from pykvd.client.runtime.threads import Job
 from pykvd.client.services import renewal_attempts
 from pykvd.client.sync import runner as sync
 from tests.harness import PYKVD, running, wait_until
+from tests.harness.listener import listening
 from tests.harness.slow_link import slow_link
 from tests.integration.client.blocked import Making
 
@@ -111,6 +112,88 @@ def test_a_connection_is_used_again_after_a_call_has_timed_out_in_a_stall(link, 
     with link.stalled(), pytest.raises(DeadlineExceeded):
         client.get(name, timeout=0.5)
     assert client.get(name, timeout=20).value == b"value"
+
+
+def test_calls_leave_a_congested_connection_although_late_responses_arrive_on_it(
+    links, make, direct, name
+):
+    """A load balancer gives the first connection one path, and later ones another."""
+    congested, healthy, _ = links
+    paths = iter([congested])
+    with listening(lambda connection: next(paths, healthy).relay(connection)) as port:
+        client = make(f"127.0.0.1:{port}", timeout=TIMEOUT)
+        client.put(name, "value")
+        congested.round_trip = 1.5
+        with pytest.raises(DeadlineExceeded):
+            client.get(name, timeout=0.5)
+        outlive(direct, 1)  # the late response arrives
+        assert client.get(name).value == b"value"
+        assert healthy.connections == 1
+        client.close()
+
+
+def poll(watch):
+    """The next event, or None after a time that is too short for a dial on a slow link."""
+    with suppress(TimeoutError):
+        return watch.get(timeout=0.3)
+
+
+def polled(watch):
+    """The next event, from a loop of such short waits."""
+    return next(filter(None, (poll(watch) for _ in range(60))))
+
+
+def test_a_watch_resumes_although_each_get_ends_before_a_dial_could(link, make, direct, name):
+    link.round_trip = 0
+    with make(link.endpoint, timeout=TIMEOUT).watch(name) as watch:
+        link.round_trip = 0.4
+        link.cut()
+        direct.put(name, "value")
+        assert polled(watch).value == b"value"
+    assert link.connections == 2
+
+
+def test_a_get_keeps_its_timeout_while_its_watch_waits_for_a_dial(link, make, direct, name):
+    link.round_trip = 0
+    client = make(link.endpoint, timeout=TIMEOUT, times=Times(dial=3600))
+    with client.watch(name) as watch:
+        with link.hung_dials():
+            link.cut()
+            wait_until(lambda: poll(watch) or link.connections > 1, "the dial")
+            assert poll(watch) is None
+        direct.put(name, "value")
+        assert watch.get(timeout=TIMEOUT).value == b"value"
+
+
+def test_a_watch_resumes_within_a_get_if_no_thread_can_start(link, direct, name, monkeypatch):
+    link.round_trip = 0
+    monkeypatch.setattr(Job, "start", lambda _: False)
+    with Client(link.endpoint, timeout=TIMEOUT) as client, client.watch(name) as watch:
+        link.cut()
+        direct.put(name, "value")
+        assert polled(watch).value == b"value"
+
+
+def test_a_get_raises_a_refused_login_and_its_watch_goes_on_once_the_password_fits(make):
+    with (
+        running(PYKVD, ["--bcrypt-cost=4"]) as server,
+        slow_link(server.endpoint, 0) as link,
+        Client(server.endpoint, user="root", password="password", timeout=TIMEOUT) as admin,
+    ):
+        for user in "root", "app":
+            admin.auth.add_user(user, "password")
+            admin.auth.grant_role(user, "root")
+        admin.auth.enable()
+        client = make(link.endpoint, user="app", password="password", timeout=TIMEOUT)
+        watch = client.watch("key")
+        admin.auth.change_password("app", "another")
+        link.cut()
+        with pytest.raises(AuthFailed):
+            polled(watch)
+        admin.auth.change_password("app", "password")
+        admin.put("key", "value")
+        assert polled(watch).value == b"value"
+        client.close()
 
 
 def test_refresh_succeeds_by_its_first_attempt_if_a_retry_would_come_too_late(link, make):
