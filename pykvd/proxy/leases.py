@@ -7,13 +7,14 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter
-from contextlib import closing
+from contextlib import ExitStack, closing
 from itertools import compress
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from pykvd.api.v3.decode import decode
 from pykvd.client.core import retry
 from pykvd.client.transport import CallError
+from pykvd.client.wire.limits import SILENT
 from pykvd.common import clocks
 from pykvd.common.etcd.errors import Code, RpcError
 from pykvd.common.etcd.methods import (
@@ -52,6 +53,12 @@ SILENCE_S: Final = 0.5
 #: A response that took more seconds than this counts as that many, so that one long stall does not
 #: use up a lease's time at the next.
 LONGEST_ROUND_TRIP: Final = 2.0
+#: Seconds of silence from all members, besides twice the patience, after which a renewal fails.
+#: etcd's client turns to another proxy only after an error.
+OUTAGE_S: Final = 2.0
+#: Seconds for which the attempts go on after that failure. The members may only be slow, and a
+#: client without another proxy returns within a second.
+LINGER_S: Final = 2.0
 
 _Outcome = bytes | RpcError
 
@@ -62,10 +69,29 @@ class _RoundTrip:
     def __init__(self, upstream: Upstream) -> None:
         self._upstream = upstream
         self._seconds: float | None = None
+        self._heard_at = 0.0
 
     def measure(self, sent_at: float) -> None:
         """Record that the response to a request of that time has just arrived."""
-        self._seconds = clocks.monotonic() - sent_at
+        self.note_progress()
+        self._seconds = self._heard_at - sent_at
+
+    def note_progress(self) -> None:
+        """Record that a response has arrived, or is under way."""
+        self._heard_at = clocks.monotonic()
+
+    async def wait(self, renewal: asyncio.Task[_Outcome]) -> bool:
+        """Wait for a renewal; False if the members have sent nothing about any lease for too long.
+
+        Responses about other leases count, because in a burst the renewal may only be queued.
+        """
+        began = clocks.monotonic()
+        while not renewal.done():
+            until = max(began, self._heard_at) + OUTAGE_S + 2 * self.patience
+            if (left := until - clocks.monotonic()) <= 0:
+                return False
+            await asyncio.wait([renewal], timeout=left)
+        return True
 
     @property
     def patience(self) -> float:
@@ -82,6 +108,8 @@ class Leases:
         self._prefix = namespace.prefix
         self._renewers: dict[Metadata, _Renewer] = {}
         self._streams: Counter[Metadata] = Counter()
+        self._recently_checked: set[int] = set()
+        """The checked leases of streams that have just failed for the members' silence."""
         self._round_trip = _RoundTrip(upstream)
         self._renewals = asyncio.Semaphore(ALL_RENEWALS_AT_ONCE)
         self._checks = asyncio.Semaphore(CHECKS_AT_ONCE)
@@ -103,25 +131,40 @@ class Leases:
             await renewals.put(None)
 
         self._streams[metadata] += 1
-        tasks.start(start_renewals())
-        try:
+        with ExitStack() as cleanup:
+            cleanup.callback(self._leave, metadata)
+            cleanup.callback(tasks.cancel)
+            reading = tasks.start(start_renewals())
             while renewal := await renewals.get():
-                await stream.send(_response(await renewal))
-        finally:
-            tasks.cancel()
-            self._streams[metadata] -= 1
-            if not self._streams[metadata]:
-                del self._streams[metadata]
-                if renewer := self._renewers.pop(metadata, None):
-                    renewer.close()
+                if not await self._round_trip.wait(renewal):
+                    reading.cancel()
+                    self._linger(cleanup.pop_all(), checked)
+                    raise unreachable(SILENT)
+                await stream.send(_response(renewal.result()))
+
+    def _linger(self, cleanup: ExitStack, checked: set[int]) -> None:
+        """Delay a failed stream's `cleanup`, so that its client can return for a late response."""
+        # On a link that slow, another lookup would cost the time that the leases have left.
+        self._recently_checked |= checked
+        cleanup.callback(self._recently_checked.difference_update, checked)
+        self._tasks.start(asyncio.sleep(LINGER_S)).add_done_callback(lambda _: cleanup.close())
+
+    def _leave(self, metadata: Metadata) -> None:
+        """Count a client's stream as ended; the last one of a login closes their renewer."""
+        self._streams[metadata] -= 1
+        if not self._streams[metadata]:
+            del self._streams[metadata]
+            if renewer := self._renewers.pop(metadata, None):
+                renewer.close()
 
     async def _serve(self, message: bytes, metadata: Metadata, checked: set[int]) -> _Outcome:
         """Serve one renewal. `checked` has the leases known to be inside the namespace."""
         try:
             lease = decode(rpc.LeaseKeepAliveRequest, message).ID
             if self._prefix and lease not in checked:
-                async with self._checks:
-                    await self._require_inside_soon(lease, metadata)
+                if lease not in self._recently_checked:
+                    async with self._checks:
+                        await self._require_inside_soon(lease, metadata)
                 checked.add(lease)
         except RpcError as error:
             return _for_client(error)
@@ -197,7 +240,9 @@ class Leases:
         """
         request = _lookup(lease)
         patience = self._round_trip.patience
-        with closing(Race(self._upstream, LEASE_TIME_TO_LIVE.path, metadata)) as race:
+        on_progress = self._round_trip.note_progress
+        race = Race(self._upstream, LEASE_TIME_TO_LIVE.path, metadata, on_progress=on_progress)
+        with closing(race):
             answer = await race.run(lambda stream: stream.send(request, last=True), patience)
         self._round_trip.measure(race.opened_at)
         if not self._are_inside(answer):
@@ -225,7 +270,8 @@ class _Renewer:
         self, upstream: Upstream, metadata: Metadata, round_trip: _RoundTrip, tasks: Tasks
     ) -> None:
         self._round_trip = round_trip
-        self._race = Race(upstream, LEASE_KEEP_ALIVE.path, metadata)
+        on_progress = round_trip.note_progress
+        self._race = Race(upstream, LEASE_KEEP_ALIVE.path, metadata, on_progress=on_progress)
         self._waiting: dict[int, _Renewal] = {}
         self._is_idle = False
         """Whether the stream is being read without a deadline, because no renewal waits."""

@@ -17,7 +17,7 @@ from pykvd.common.etcd.errors import Code, Failure
 from pykvd.proxy.upstream import copy_error, most_telling
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable
+    from collections.abc import Callable, Container, Iterable
 
     from pykvd.client.transport import AsyncStream, Metadata
     from pykvd.client.wire.asynchronous import AsyncioStream
@@ -51,13 +51,23 @@ class Race:
     stream: AsyncStream
 
     def __init__(
-        self, upstream: Upstream, path: str, metadata: Metadata, *, needs_leader: bool = False
+        self,
+        upstream: Upstream,
+        path: str,
+        metadata: Metadata,
+        *,
+        needs_leader: bool = False,
+        on_progress: Callable[[], None] = lambda: None,
     ) -> None:
-        """With `needs_leader`, the first member that reports no leader ends the race."""
+        """With `needs_leader`, the first member that reports no leader ends the race.
+
+        `on_progress` is called while a response is arriving, or may be behind a large message.
+        """
         self._upstream = upstream
         self._path = path
         self._metadata = metadata
         self._needs_leader = needs_leader
+        self._on_progress = on_progress
         self._attempts: list[_Attempt] = []
         #: The endpoint whose response or error has ended the race.
         self.endpoint = ""
@@ -103,6 +113,8 @@ class Race:
                         return outcome
                     self._fail(attempt, outcome, failed)
                 advancing = [each for each in self._attempts if each.has_advanced()]
+                if advancing or self._is_behind_large_message(patience, failed):
+                    self._on_progress()
                 is_overdue = not done and not advancing
                 has_untried = len(tried) < len(self._upstream)
                 is_due = is_overdue or not pending or (has_untried and not advancing)
@@ -144,6 +156,15 @@ class Race:
         except CallError as error:
             return copy_error(error)
         return CallError(Code.UNAVAILABLE, STREAM_ENDED) if message is None else message
+
+    def _is_behind_large_message(self, silence: float, failed: Container[str]) -> bool:
+        """Whether a member that was asked has sent parts of a large message during the silence.
+
+        Members in `failed` do not count: one without a leader still sends such messages.
+        """
+        since = clocks.monotonic() - silence
+        asked = (each.endpoint for each in self._attempts if each.stream)
+        return any(self._upstream.is_sending(each, since) for each in asked if each not in failed)
 
     def _suspect(self, attempt: _Attempt, silence: float) -> None:
         """Avoid a silent attempt's member, unless its response may be behind a large message."""

@@ -188,9 +188,9 @@ def test_renewals_watches_and_probes_wait_behind_a_large_response(stack, member,
 
 
 @asynccontextmanager
-async def stand_in(path, handle, *others):
+async def stand_in(path, handle, *others, unary=None):
     """The connection to a stand-in for a member, which passes each stream to `handle`."""
-    listener = Listener(unary={}, streams={path: async_stream(handle)})
+    listener = Listener(unary=unary or {}, streams={path: async_stream(handle)})
     _, port = await listener.listen_tcp("127.0.0.1", 0)
     upstream = Upstream([f"127.0.0.1:{port}", *others])
     try:
@@ -355,3 +355,117 @@ async def test_a_long_silence_keeps_the_first_attempt_and_a_bounded_number_of_ot
             await streams[0].send(b"late")
             assert await response == b"late"
             await eventually(has_only_the_winner, "the other attempts to end")
+
+
+async def renewal_stream(client, lease=1):
+    stream = await client.stream(methods.LEASE_KEEP_ALIVE.path)
+    stream.send(rpc.LeaseKeepAliveRequest(ID=lease).SerializeToString())
+    return stream
+
+
+async def assert_fails_as_unavailable(stream):
+    with pytest.raises(RpcError, match="no member of the cluster can be reached") as failure:
+        await stream.receive(clocks.monotonic() + 15)
+    assert failure.value.code == Code.UNAVAILABLE
+
+
+@asynccontextmanager
+async def client_of_a_proxy(upstream, **options):
+    async with GrpcProxy(upstream, **options) as proxy:
+        client = Upstream([f"127.0.0.1:{await proxy.listen('127.0.0.1', 0)}"])
+        try:
+            yield client
+        finally:
+            await client.close()
+
+
+@pytest.mark.parametrize(
+    ("path", "namespace"),
+    [(methods.LEASE_KEEP_ALIVE.path, b""), (methods.LEASE_TIME_TO_LIVE.path, b"site/")],
+    ids=["renewal", "lookup"],
+)
+async def test_a_renewal_fails_while_all_members_are_silent_and_its_attempts_end_later(
+    path, namespace
+):
+    """Only an error sends etcd's client to another proxy."""
+    waiting = set()
+
+    async def stay_silent(stream):
+        waiting.add(stream)
+        try:
+            await asyncio.Event().wait()
+        finally:
+            waiting.remove(stream)
+
+    async def have_all_ended():
+        return not waiting
+
+    async with (
+        stand_in(path, stay_silent) as upstream,
+        client_of_a_proxy(upstream, namespace=namespace) as client,
+    ):
+        await assert_fails_as_unavailable(await renewal_stream(client))
+        await eventually(have_all_ended, "the attempts to end")
+
+
+@pytest.mark.parametrize("namespace", [b"", b"site/"], ids=["whole", "namespace"])
+async def test_a_client_that_returns_after_that_failure_gets_the_late_response(namespace):
+    """The member is only slow, so neither a new attempt nor a new lookup would come in time."""
+    streams = []
+    lookups = [rpc.LeaseTimeToLiveResponse(ID=1, TTL=7).SerializeToString()]
+    response = rpc.LeaseKeepAliveResponse(ID=1, TTL=7).SerializeToString()
+
+    async def stay_silent(stream):
+        streams.append(stream)
+        await asyncio.Event().wait()
+
+    unary = {methods.LEASE_TIME_TO_LIVE.path: lambda *_: lookups.pop() if lookups else None}
+    async with (
+        stand_in(methods.LEASE_KEEP_ALIVE.path, stay_silent, unary=unary) as upstream,
+        client_of_a_proxy(upstream, namespace=namespace) as client,
+    ):
+        await assert_fails_as_unavailable(await renewal_stream(client))
+        stream = await renewal_stream(client)
+        with pytest.raises(TimeoutError):
+            await stream.receive(clocks.monotonic() + 0.5)
+        await streams[0].send(response)
+        assert await stream.receive(clocks.monotonic() + 15) == response
+
+
+async def test_a_renewal_fails_at_a_member_that_has_refused_it_and_sends_large_responses():
+    """A member without a leader does that: it still serves serializable reads."""
+    streams = []
+
+    async def handle(stream):
+        if not await stream.recv():
+            while True:
+                await stream.send(bytes(MEGABYTE))
+                await asyncio.sleep(0.05)
+        streams.append(stream)
+        if len(streams) == 2:
+            raise RpcError(Code.UNAVAILABLE, "etcdserver: no leader")
+        await asyncio.Event().wait()
+
+    async def drain(stream):
+        while await stream.receive():
+            pass
+
+    path = methods.LEASE_KEEP_ALIVE.path
+    async with stand_in(path, handle) as upstream, client_of_a_proxy(upstream) as client:
+        with closing(await upstream.stream(path)) as other:
+            other.send(b"")
+            draining = asyncio.create_task(drain(other))
+            try:
+                await assert_fails_as_unavailable(await renewal_stream(client))
+            finally:
+                draining.cancel()
+
+
+@pytest.mark.long
+def test_a_renewal_waits_as_long_as_the_keys_of_its_lease_are_arriving(stack, member, direct):
+    lease = direct.lease(600).id
+    for number in range(20):
+        direct.put(f"site/{number}".ljust(MEGABYTE // 10, "-"), "", lease=lease)
+    site = Site(stack, member, 1, "--namespace=site/", round_trip=0.0, bits_per_second=2e6)
+
+    assert [each.TTL for each in site.client.keep_alive(renewals([lease]))] == [600]
