@@ -37,7 +37,7 @@ COMPILED_LONG := $(if $(filter compiled,$(BUILD)),$(COMPILED_PYTEST))
 LONG := -p tests.harness.long -n 3 --dist worksteal --hypothesis-profile=long --timeout 1800
 
 .PHONY: help run cluster test integration interop long lint format check generate protos twins conformance bench crash sim sim-many fuzz soak audit \
-	recipes recipes-many hosts full-size released release-check lowest unpinned dist compiled docs clean
+	recipes recipes-many links hosts full-size released release-check lowest unpinned dist compiled docs clean
 .PHONY: windows arm64 mutants
 
 help:
@@ -68,6 +68,7 @@ help:
 	@echo "make sim-many     run N seeds of the simulation, from FIRST on, on all cores"
 	@echo "make recipes      show the run of SEED in the model of the client's recipes, line by line"
 	@echo "make recipes-many run N seeds of that model, from FIRST on, on all cores"
+	@echo "make links        compare with the last release on random histories of slow and dead links"
 	@echo "make mutants      plant small faults in FILES, and list those that the quick tests, or TESTS, miss"
 	@echo "make fuzz         fuzz each of our parsers, or TARGETS, for FUZZ_SECONDS"
 	@echo "make soak         ROUNDS of each kind of use, then a cluster for MINUTES; fails if they keep growing"
@@ -108,7 +109,7 @@ cluster: $(VENV)/.run
 	@exec $(BIN)/python -m pykvd.embedded --log-level warn $(FLAGS)
 
 # Without compiled modules every process that a test starts would compile pykvd anew.
-test integration interop long full-size released release-check unpinned dist compiled bench windows arm64: export PYTHONDONTWRITEBYTECODE =
+test integration interop long links full-size released release-check unpinned dist compiled bench windows arm64: export PYTHONDONTWRITEBYTECODE =
 
 # Without a path or -m, pytest runs the quick tests (tests/harness/plain_run.py).
 test: $(VENV)/.test
@@ -202,6 +203,9 @@ recipes: $(VENV)/.test
 
 recipes-many: $(VENV)/.test
 	$(BIN)/python -m tests.unit.client.simulated --first $(FIRST) --many $(N) $(FLAGS)
+
+links: $(VENV)/.test
+	$(BIN)/python -m tests.links $(FLAGS)
 
 mutants: $(VENV)/.test
 	$(BIN)/python -m tests.mutants $(FILES) --tests $(filter-out tests,$(TESTS)) $(FLAGS)

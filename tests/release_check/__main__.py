@@ -40,6 +40,8 @@ def steps_of(folder: Path) -> dict[str, list[str]]:
         "demanding": long_tests("demanding", 2, "-m", "needs_cpu", "tests", *others),
         "released": ["make", "released"],
         "unpinned": ["make", "unpinned"],
+        # Last, because it needs an idle machine, and the simulations have usually ended by then.
+        "links": ["make", "links"],
     }
 
 
