@@ -153,3 +153,4 @@ nav:
           - Reads from memory: adr/0021-reads-from-memory.md
           - Succession of timelines: adr/0022-succession-of-timelines.md
           - Tricks that stay: adr/0023-tricks-that-stay.md
+          - Four races: adr/0024-four-races.md

@@ -91,7 +91,12 @@ def test_architecture_and_contributor_docs_name_only_python_files_that_exist() -
         for each in (ROOT / top).rglob("*.py")
     ]
     files.append(str(ROOT / "setup.py"))
-    pages = "architecture.md", "changing.md", "adr/0023-tricks-that-stay.md"
+    pages = (
+        "architecture.md",
+        "changing.md",
+        "adr/0023-tricks-that-stay.md",
+        "adr/0024-four-races.md",
+    )
     text = "".join((ROOT / "docs" / page).read_text() for page in pages)
     named = set(re.findall(r"`([\w/]+\.py)`", text))
     assert len(named) > 100
