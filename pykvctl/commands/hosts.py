@@ -261,10 +261,11 @@ def _telling_how_to_finish(session: Session, rollout: "Rollout", *, aborts: bool
         yield
     except KeyboardInterrupt:
         folder = rollout.folder
-        step = "repeat the command"
-        if aborts and not folder.restoring.exists():
-            step = f"run `{folder.command('hosts', 'apply')}`"
-        session.warn(f"the {'abort' if aborts else 'restore'} was interrupted; to finish, {step}")
+        text = f"the {'abort' if aborts else 'restore'} was interrupted; to finish,"
+        if folder.restoring.exists():
+            session.warn(f"{text} repeat the command")
+        elif aborts:
+            session.warn(f"{text} run `{folder.command('hosts', 'apply')}`")
         raise
 
 

@@ -120,3 +120,14 @@ def test_an_interrupted_restore_says_in_one_line_how_to_finish(three, run_hosts)
     assert "to finish, run `pykvctl hosts apply " in interrupted("--abort")
     assert run_hosts("apply")[2] == 0
     assert three.health().healthy == set("abc")
+
+
+def test_a_restore_that_is_interrupted_before_it_begins_does_not_ask_to_be_finished(
+    three, run_hosts
+):
+    def interrupt():
+        raise KeyboardInterrupt
+
+    three.meanwhile["prepare_archive"] = interrupt
+    _, err, status = run_hosts("restore", "/archive", "--latest")
+    assert (status, err) == (130, b"")
