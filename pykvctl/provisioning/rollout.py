@@ -158,8 +158,14 @@ class Rollout(Inspection):
         """Take a host out of the cluster, of systemd and of the folder, in this order."""
         if self.folder.hosts == [host]:
             raise CommandError(f"{host} is the only host of the cluster")
-        self.inspect([each for each in self.folder.hosts if each != host], leaving=host)
+        others = [each for each in self.folder.hosts if each != host]
+        self.inspect(others, needs_pykvd=False, leaving=host)
         expiry.refuse_invalid(self.folder, list(self.states))
+        # Remove a member that no other host shares before asking its host, where ssh may hang.
+        ids = self.members.health().ids
+        has_own_member = host in ids and ids[host] not in map(ids.get, others)
+        if has_own_member:
+            self._remove_member(host)
         first = ""
         is_deployed = False
         with suppress(CommandError):
@@ -167,11 +173,9 @@ class Rollout(Inspection):
             first = belonging.first_name(self.folder, host, state)
             is_deployed = belonging.has_proof(self.folder, state)
         if first:
-            # The name may also be that of a dead member, and now lead to another machine.
-            ids = self.members.health().ids
-            if ids.get(host) not in {None, ids.get(first)}:
-                self._remove_member(host)
             self.say(f"{host}: is a second name of {first}, whose member stays as it is")
+        elif has_own_member:
+            self._retire(host)
         elif not self._is_unformed() or (is_deployed and not self.is_unused(host)):
             self._remove_member(host)
             self._retire(host)
@@ -415,9 +419,12 @@ class Rollout(Inspection):
             raise CommandError("\n".join(lines))
 
     def _blame_missing(self, health: Health) -> None:
-        """Raise if the members have no cluster yet, and this command has left a host out."""
-        missing = [host for host in self.folder.hosts if host not in self.states]
-        if missing and not health.healthy and all(map(self.is_unused, self.states)):
+        """Raise if the members have no cluster yet, and this command has skipped a host."""
+        missing = self.skipped
+        # A host that the command was not given may have the cluster's data.
+        has_tried_all = {*self.states, *missing} == set(self.folder.hosts)
+        is_waiting = missing and has_tried_all and not health.healthy
+        if is_waiting and all(map(self.is_unused, self.states)):
             raise CommandError(
                 f"no cluster has formed without {', '.join(missing)}\n"
                 f"If a name is mistyped, run `{self.folder.command('init', '--add', 'HOST')}` with "

@@ -13,7 +13,7 @@ from pykvctl.provisioning.disk import packaged
 from pykvctl.provisioning.folder import ClusterFolder
 from pykvctl.provisioning.hosts import shared_settings
 from tests.harness.files import contents
-from tests.unit.pykvctl.provisioning.model import Host, Model
+from tests.unit.pykvctl.provisioning.model import Host, Killed, Model
 from tests.unit.pykvctl.provisioning.operator import install, restore_latest
 
 pytestmark = pytest.mark.slow
@@ -159,6 +159,24 @@ def test_a_host_that_was_mistyped_at_init_is_dropped_and_the_others_form_a_clust
     assert mistyped.hosts["a"].running_with[EXPECT] == str(2 + len(added))
 
 
+def test_a_mistyped_host_is_dropped_before_pykvd_is_installed(mistyped, run_hosts):
+    mistyped.hosts |= {name: Host(release="") for name in "ab"}
+    assert run_hosts("remove", "c")[2] == 0
+    assert mistyped.folder.hosts == ["a", "b"]
+
+
+def test_stopped_members_that_a_command_does_not_name_are_not_called_mistyped(three):
+    for host in three.hosts.values():
+        host.service = "dead"
+    three.folder.add_hosts("d")
+    three.hosts["d"] = Host()
+    three._restart = lambda *_: None
+    text = refusal(three.rollout().apply, "d")
+    assert text.startswith("d is not healthy")
+    assert "a: no answer" in text
+    assert "hosts remove" not in text
+
+
 def test_a_mistyped_name_that_leads_to_another_clusters_host_is_dropped_untouched(mistyped, home):
     host = mistyped.hosts["c"] = Model(home / "test", "c").hosts["c"]
     mistyped.hosts["a"].service = "start"
@@ -201,6 +219,27 @@ def test_a_dead_member_whose_name_now_leads_to_another_member_is_removed_alone(t
     three.hosts["c"] = three.hosts["b"]
     three.rollout().remove("c")
     assert (three.voters, three.hosts["b"].service) == ({"a", "b"}, "running")
+
+
+def test_a_second_name_at_which_the_member_answers_is_dropped_alone(three):
+    three.folder.add_hosts("x")
+    three.hosts["x"] = three.hosts["b"]
+    health = three.health()
+    three.health = lambda: health._replace(ids=health.ids | {"x": health.ids["b"]})
+    three.rollout().remove("x")
+    assert (three.folder.hosts, three.voters) == ([*"abc"], {*"abc"})
+
+
+def test_a_member_is_removed_although_ssh_to_its_host_hangs(three):
+    def inspect(name, *more, real=three.inspect):
+        if name == "c":
+            raise Killed
+        return real(name, *more)
+
+    three.inspect = inspect
+    with pytest.raises(Killed):
+        three.rollout().remove("c")
+    assert three.voters == {"a", "b"}
 
 
 def test_hosts_that_the_folder_gives_one_name_are_no_second_names(three):
