@@ -108,6 +108,7 @@ class Leases:
         self._prefix = namespace.prefix
         self._renewers: dict[Metadata, _Renewer] = {}
         self._streams: Counter[Metadata] = Counter()
+        self._running_checks: dict[Metadata, dict[int, asyncio.Task[RpcError | None]]] = {}
         self._recently_checked: set[int] = set()
         """The checked leases of streams that have just failed for the members' silence."""
         self._round_trip = _RoundTrip(upstream)
@@ -150,25 +151,44 @@ class Leases:
         self._tasks.start(asyncio.sleep(LINGER_S)).add_done_callback(lambda _: cleanup.close())
 
     def _leave(self, metadata: Metadata) -> None:
-        """Count a client's stream as ended; the last one of a login closes their renewer."""
+        """Count a client's stream as ended; a login's last one ends its renewer and its checks."""
         self._streams[metadata] -= 1
         if not self._streams[metadata]:
             del self._streams[metadata]
             if renewer := self._renewers.pop(metadata, None):
                 renewer.close()
+            for check in self._running_checks.pop(metadata, {}).values():
+                check.cancel()
 
     async def _serve(self, message: bytes, metadata: Metadata, checked: set[int]) -> _Outcome:
         """Serve one renewal. `checked` has the leases known to be inside the namespace."""
         try:
             lease = decode(rpc.LeaseKeepAliveRequest, message).ID
-            if self._prefix and lease not in checked:
-                if lease not in self._recently_checked:
-                    async with self._checks:
-                        await self._require_inside_soon(lease, metadata)
-                checked.add(lease)
         except RpcError as error:
             return _for_client(error)
+        if self._prefix and lease not in checked:
+            is_known = lease in self._recently_checked
+            if not is_known and (refusal := await shield(self._shared_check(lease, metadata))):
+                return refusal
+            checked.add(lease)
         return await self._renew(lease, metadata)
+
+    def _shared_check(self, lease: int, metadata: Metadata) -> asyncio.Task[RpcError | None]:
+        """Join or start a check of a lease. On a slow link it outlasts several failed streams."""
+        checks = self._running_checks.setdefault(metadata, {})
+        if lease not in checks:
+            checks[lease] = self._tasks.start(self._check(lease, metadata))
+            checks[lease].add_done_callback(lambda _: checks.pop(lease))
+        return checks[lease]
+
+    async def _check(self, lease: int, metadata: Metadata) -> RpcError | None:
+        """The reason why a lease cannot be renewed inside the namespace, if there is one."""
+        try:
+            async with self._checks:
+                await self._require_inside_soon(lease, metadata)
+        except RpcError as error:
+            return _for_client(error)
+        return None
 
     async def _renew(self, lease: int, metadata: Metadata) -> _Outcome:
         shared = self._renewers.get(metadata)

@@ -432,6 +432,29 @@ async def test_a_client_that_returns_after_that_failure_gets_the_late_response(n
         assert await stream.receive(clocks.monotonic() + 15) == response
 
 
+async def test_a_lookup_goes_on_as_long_as_its_client_returns():
+    """Otherwise no lease could be renewed in a namespace once a round trip takes over 5 s."""
+    lookups = []
+    response = rpc.LeaseKeepAliveResponse(ID=1, TTL=7).SerializeToString()
+
+    async def renew(stream):
+        async for _ in stream:
+            await stream.send(response)
+
+    unary = {methods.LEASE_TIME_TO_LIVE.path: lambda call, _: lookups.append(call)}
+    async with (
+        stand_in(methods.LEASE_KEEP_ALIVE.path, renew, unary=unary) as upstream,
+        client_of_a_proxy(upstream, namespace=b"site/") as client,
+    ):
+        for _ in range(2):
+            await assert_fails_as_unavailable(await renewal_stream(client))
+        stream = await renewal_stream(client)
+        with pytest.raises(TimeoutError):
+            await stream.receive(clocks.monotonic() + 0.5)
+        lookups[0].reply(rpc.LeaseTimeToLiveResponse(ID=1, TTL=7).SerializeToString())
+        assert await stream.receive(clocks.monotonic() + 15) == response
+
+
 async def test_a_renewal_fails_at_a_member_that_has_refused_it_and_sends_large_responses():
     """A member without a leader does that: it still serves serializable reads."""
     streams = []
