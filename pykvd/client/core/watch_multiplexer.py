@@ -18,11 +18,11 @@ from __future__ import annotations
 
 import contextlib
 import threading
-from copy import copy
 from typing import TYPE_CHECKING, Final
 
 from pykvd.client import errors
 from pykvd.client.core import methods
+from pykvd.client.core.background_dials import may_dial_in_background
 from pykvd.client.core.failures import kind_of, needs_login
 from pykvd.client.core.login import Refusals
 from pykvd.client.core.markers import PROGRESS_REQUEST, Markers, may_have_more
@@ -108,7 +108,7 @@ class Watches:
         self._doubts = Doubts(engine, self.lock)
         self._leader: AnyWatcher | Watches | None = None
         """The watch whose consumer leads; this object while a background plan does."""
-        self._refused_login: errors.EtcdError | None = None
+        self._opening_error: Exception | None = None
         """The error of `_open_in_background`, for the next timed wait to raise."""
         self._sleepers: dict[AnyWatcher, None] = {}
         self._stream: Stream | AsyncStream | None = None
@@ -185,20 +185,20 @@ class Watches:
         def is_ready_or_must_open() -> bool:
             return ready() or (self._leader in {None, watcher} and self._is_due_to_open())
 
-        while True:
+        while may_dial_in_background():
             yield from self.wait(watcher, is_ready_or_must_open, deadline)
             if watcher.over or ready():
                 return
-            if self._refused_login:
+            if self._opening_error:
                 try:
-                    raise self._refused_login
+                    raise self._opening_error
                 finally:
-                    self._refused_login = None
+                    self._opening_error = None
             has_begun = self.signal()
             if not (yield Detach(self._open_in_background(watcher, has_begun), expendable=True)):
                 break
             yield Await(has_begun, deadline)
-        # No thread can start, so the caller has to dial.
+        # No other thread can dial, so the caller has to.
         yield from self.wait(watcher, ready, deadline)
 
     def _is_due_to_open(self) -> bool:
@@ -214,8 +214,9 @@ class Watches:
             self._leader = self
         try:
             yield from self._lead(watcher, lambda: not self._is_due_to_open(), None)
-        except errors.EtcdError as refused_login:
-            self._refused_login = copy(refused_login)
+        except Exception as error:  # noqa: BLE001 - such as a refused login; a caller raises it
+            # The traceback would form a reference cycle with this object.
+            self._opening_error = error.with_traceback(None)
         finally:
             with self.lock:
                 self._pass_lead(self)
@@ -400,7 +401,7 @@ class Watches:
         until = self._until(deadline)
         self._endpoint = ""
         self._metadata = ()
-        self._refused_login = None
+        self._opening_error = None
         try:
             self._metadata = yield from engine.metadata(until)
         except errors.Unavailable as error:

@@ -1,5 +1,6 @@
 """Slow is not dead: a connection or an attempt is kept until its replacement has answered."""
 
+import importlib.util
 import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
@@ -13,6 +14,7 @@ from pykvd.client.core.watch_multiplexer import OPEN_TIMEOUT
 from pykvd.client.runtime.threads import Job
 from pykvd.client.services import renewal_attempts
 from pykvd.client.sync import runner as sync
+from pykvd.client.wire.blocking import BlockingTransport
 from tests.harness import PYKVD, running, wait_until
 from tests.harness.listener import listening
 from tests.harness.slow_link import slow_link
@@ -172,6 +174,58 @@ def test_a_watch_resumes_within_a_get_if_no_thread_can_start(link, direct, name,
         link.cut()
         direct.put(name, "value")
         assert polled(watch).value == b"value"
+
+
+def test_a_get_raises_an_unexpected_error_of_its_transport(link, direct, name, monkeypatch):
+    def fail(*_):
+        raise ValueError("a transport's own error")
+
+    link.round_trip = 0
+    with Client(link.endpoint, timeout=TIMEOUT) as client, client.watch(name) as watch:
+        monkeypatch.setattr(BlockingTransport, "stream", fail)
+        link.cut()
+        with pytest.raises(ValueError, match="own error"):
+            watch.get(timeout=5)
+        monkeypatch.undo()
+        direct.put(name, "value")
+        assert polled(watch).value == b"value"
+
+
+WITH_REAL_THREADS = """
+from gevent import monkey
+monkey.patch_all(thread=False)
+import sys, pykvd
+with pykvd.Client(sys.argv[1]) as client, client.watch(sys.argv[2]) as watch:
+    print(flush=True)
+    input()
+    try:
+        client.get("key", timeout=0.5)
+    except TimeoutError:
+        print(flush=True)
+    input()
+    client.get("key")
+    print(flush=True)
+    print(watch.get(timeout=10).value.decode())
+"""
+
+
+@pytest.mark.skipif(not importlib.util.find_spec("gevent"), reason="gevent is not installed")
+def test_calls_and_watches_reconnect_if_gevent_has_left_the_threads_real(link, direct, name):
+    """There a socket serves only the thread that has made it."""
+    link.round_trip = 0
+    command = [sys.executable, "-c", WITH_REAL_THREADS, link.endpoint, name]
+    pipe = subprocess.PIPE
+    with subprocess.Popen(command, stdin=pipe, stdout=pipe, text=True) as program:
+        program.stdout.readline()
+        with link.stalled():
+            print(file=program.stdin, flush=True)
+            program.stdout.readline()
+        outlive(direct, 1)  # time for a dial
+        print(file=program.stdin, flush=True)
+        program.stdout.readline()
+        link.cut()
+        direct.put(name, "value")
+        assert program.communicate(timeout=TIMEOUT)[0] == "value\n"
 
 
 def test_a_get_raises_a_refused_login_and_its_watch_goes_on_once_the_password_fits(make):
