@@ -98,7 +98,7 @@ class AsyncioTransport:
                 raise Overdue(AsyncioStream(connection, call)) from None
             connection.cancel(call)
             if connection is self._connection and seems_congested(started, self._answered_start):
-                self._outdated = connection
+                self._begin_dial()
             raise CallError(Code.DEADLINE_EXCEEDED, DEADLINE, sent=call.opened) from None
         except BaseException:  # the caller was cancelled
             connection.cancel(call)
@@ -170,11 +170,7 @@ class AsyncioTransport:
         """Dial one new connection for all calls that wait for one; raises CallError."""
         if self._closed:
             raise CallError(Code.CANCELLED, CLOSED, sent=False)
-        if self._dialling is None or self._dialling.done():
-            self._dialling = asyncio.ensure_future(self._connect())
-            self._dials.add(self._dialling)
-            self._dialling.add_done_callback(self._dials.discard)
-        awaited = self._dialling
+        awaited = self._begin_dial()
         try:
             async with asyncio.timeout(max(0.0, deadline - clocks.monotonic())):
                 return await shield(awaited)
@@ -192,6 +188,20 @@ class AsyncioTransport:
         finally:
             # Avoid a reference cycle: the traceback of the dial's error refers to this frame.
             del awaited
+
+    def _begin_dial(self) -> asyncio.Future[ClientDriver]:
+        """Return the dial that is under way, or start one."""
+        if self._dialling is None or self._dialling.done():
+            self._dialling = asyncio.ensure_future(self._connect())
+            self._dials.add(self._dialling)
+            self._dialling.add_done_callback(self._dial_ended)
+        return self._dialling
+
+    def _dial_ended(self, ended: asyncio.Future[ClientDriver]) -> None:
+        self._dials.discard(ended)
+        # No call may have waited for this dial, and asyncio logs an error that is never retrieved.
+        if not ended.cancelled():
+            ended.exception()
 
     async def _connect(self) -> ClientDriver:
         """Dial, and return the connection to use: the new one, unless another dial was faster."""

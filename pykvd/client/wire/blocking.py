@@ -3,9 +3,12 @@
 from __future__ import annotations
 
 import threading
+from contextlib import suppress
 from typing import TYPE_CHECKING
 
+from pykvd.client.core.background_dials import may_dial_in_background
 from pykvd.client.core.steps import Overdue, SoftDeadline, StillArriving
+from pykvd.client.runtime.threads import Job
 from pykvd.client.transport import CallError
 from pykvd.client.wire.limits import (
     CLOSED,
@@ -67,7 +70,7 @@ class BlockingTransport:
                 raise Overdue(BlockingStream(connection, call)) from None
             connection.cancel(call)
             if connection is self._connection and seems_congested(started, self._answered_start):
-                self._outdated = connection
+                self._replace_in_background(connection, clocks.monotonic() - started)
             raise CallError(Code.DEADLINE_EXCEEDED, DEADLINE, sent=call.opened) from None
         except BaseException:  # a KeyboardInterrupt must not leave the call behind
             connection.cancel(call)
@@ -127,6 +130,21 @@ class BlockingTransport:
         if connection is not None and connection is not outdated and connection.is_trusted:
             return connection
         self._outdated = None
+        return self._replace(outdated, deadline)
+
+    def _replace_in_background(self, old: Connection, seconds: float) -> None:
+        """Dial for at most that time, unless a dial is under way; calls go on using `old`."""
+        deadline = clocks.monotonic() + seconds
+
+        def replace() -> None:
+            with suppress(CallError):
+                self._replace(old, deadline)
+
+        if may_dial_in_background() and not self._dialling.locked():
+            Job(replace).start()
+
+    def _replace(self, outdated: Connection | None, deadline: float) -> Connection:
+        """Return a new connection, or the old one if the dial fails; raises CallError."""
         left = min(max(0.0, deadline - clocks.monotonic()), threading.TIMEOUT_MAX)
         dialling = self._dialling
         taken: list[bool] = []

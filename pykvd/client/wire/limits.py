@@ -63,6 +63,9 @@ def seems_congested(started: float, answered_start: float) -> bool:
     Behind a load balancer a new connection may take another path. Late bytes do not clear the old
     one, because a congested path delivers them too. Only the response to a later call does;
     `answered_start` is when the call began that was answered last.
+
+    No call should wait for that dial while the old connection works. On a slow link the wait would
+    use up the call's time, and its timeout would cause the next dial.
     """
     return answered_start < started < clocks.monotonic() - DOUBT_AFTER
 

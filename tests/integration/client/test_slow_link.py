@@ -134,6 +134,20 @@ def test_calls_leave_a_congested_connection_although_late_responses_arrive_on_it
         client.close()
 
 
+def test_no_call_waits_for_the_dial_after_a_timeout_while_the_old_connection_works(
+    link, make, direct, name
+):
+    """On a slow link that wait would use up the call's time, and cause the next dial."""
+    link.round_trip = 0
+    client = make(link.endpoint, timeout=TIMEOUT, times=Times(dial=3600))
+    client.put(name, "value")
+    with link.hung_dials():
+        with link.stalled(), pytest.raises(DeadlineExceeded):
+            client.get(name, timeout=0.5)
+        outlive(direct, 1)  # the late response arrives
+        assert client.get(name, timeout=10).value == b"value"
+
+
 def poll(watch):
     """The next event, or None after a time that is too short for a dial on a slow link."""
     with suppress(TimeoutError):
