@@ -103,6 +103,16 @@ def snapshot_ages(ages):
     return [scrape | {"pykvd_backup_snapshot_age_seconds": age} for scrape, age in pairs]
 
 
+def taking_turns(ages, minutes):
+    """Three members that lead in turn, for some minutes each; only a leader reports the age."""
+    leading = snapshot_ages(ages)
+    following = member("pykvd_backup_failures_total 0\npykvd_backup_interval_seconds 3600")
+    return [
+        [(leading if minute // minutes % 3 == turn else following)[minute] for minute in MINUTES]
+        for turn in range(3)
+    ]
+
+
 def require_auth(value, *, unfinished, revision):
     """The metrics that tell whether a member waits for its set-up."""
     state = f"pykvd_setup_unfinished {unfinished}\netcd_debugging_auth_revision {revision}\n"
@@ -146,6 +156,10 @@ EMERGENCIES = {
     "BackupOld": alone(ARCHIVING + "pykvd_backup_snapshot_age_seconds 7801"),
     "BackupOld for a week": [snapshot_ages(7 * DAY + 60 * minute for minute in MINUTES)],
     "BackupOld without any snapshot": [snapshot_ages(UNKNOWN_AGE for _ in MINUTES)],
+    "BackupOld under changing leaders": taking_turns([7 * DAY for _ in MINUTES], minutes=40),
+    "BackupOld with a failed scrape": [
+        [None if n == 40 else each for n, each in enumerate(snapshot_ages([DAY] * len(MINUTES)))]
+    ],
     **{
         f"WritesFail for {method} with {code}": alone(
             counted=calls(OK=40, **{code: 60}).replace("Put", method)
@@ -282,6 +296,9 @@ QUIET = {
     "a new leader that lists the archive": [
         snapshot_ages(UNKNOWN_AGE if minute % 20 == 1 else 1 for minute in MINUTES)
     ],
+    "leaders that list the archive in turn": taking_turns(
+        [UNKNOWN_AGE if minute % 8 == 0 else 1 for minute in MINUTES], minutes=8
+    ),
     "a minute of refused writes": [refusing_until(1)],
     "a rare write that fails": alone(counted=calls(Unavailable=2)),
 }
