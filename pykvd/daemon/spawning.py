@@ -9,6 +9,7 @@ import signal
 import socket
 import sys
 from contextlib import suppress
+from importlib.machinery import PathFinder
 from itertools import takewhile
 
 from pykvd.client.runtime.threads import make_thread
@@ -70,7 +71,7 @@ def _library_first(paths: list[str]) -> list[str]:
     extensions = [path for path in paths if os.path.basename(path) == "lib-dynload"]
     # Debian's library has a `sitecustomize` too, which must not hide that of the application.
     earlier = takewhile(lambda path: path != library, paths)
-    customizing = [path for path in earlier if os.path.isfile(f"{path}/sitecustomize.py")]
+    customizing = [path for path in earlier if PathFinder.find_spec("sitecustomize", [path])]
     return [*customizing, library, *extensions, *paths]
 
 

@@ -106,6 +106,17 @@ with pykvd.open(path) as db, open(f"{{path}}/daemon/pid") as pid:
     assert f":{early}:/second:" in output(*python(program, path))
 
 
+@pytest.mark.parametrize("form", ["package", "zip"])
+def test_the_daemon_runs_the_applications_sitecustomize_and_not_that_of_the_library(path, form):
+    early = path.with_name("early")
+    (early / "sitecustomize").mkdir(parents=True)
+    ran = path.with_name("ran")
+    (early / "sitecustomize/__init__.py").write_text(f"open({str(ran)!r}, 'w').close()")
+    entry = shutil.make_archive(early, "zip", early) if form == "zip" else str(early)
+    output(*python(f"sys.path.insert(0, {entry!r}); pykvd.open(path).wait_stopped()", path))
+    assert ran.exists()
+
+
 def test_subreaper_process_that_opens_a_store_has_no_zombie_after_the_daemon_exits(path):
     """As the first process of a container does."""
     program = """
