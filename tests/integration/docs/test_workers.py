@@ -129,6 +129,32 @@ def test_the_worker_example_uses_up_no_attempt_at_sigterm(db, workers):
     assert db.queue("queues/print").counts() == (1, 0, 0, 0)
 
 
+def changed_worker(old, new):
+    """The arguments that run the example as a user has adapted it."""
+    source = (EXAMPLES / "worker.py").read_text()
+    assert old in source
+    return "-c", f"import os, pykvd\n{source.replace(old, new)}"
+
+
+def test_the_worker_example_finishes_a_job_whose_last_step_meets_sigterm(db, workers):
+    db.put("queues/print/flyer", "1")
+    step = "os.kill(os.getpid(), signal.SIGTERM)"
+    process = workers.start(*changed_worker("time.sleep(0.1)", step))
+    assert process.wait(PATIENCE) == 0
+    assert db.queue("queues/print").counts() == (0, 0, 0, 0)
+    assert db.get_text("results/queues/print/flyer") == "done"
+
+
+def test_the_worker_example_ends_if_its_embedded_store_is_gone(workers, tmp_path):
+    with pykvd.open(tmp_path / "app.pykvd") as client:
+        client.put("/shop/queues/print/flyer", "1")
+        process = workers.start(*changed_worker("Client.from_env()", "pykvd.open('app.pykvd')"))
+        workers.wait_for("attempt 1 at")
+    (tmp_path / "app.pykvd").rename(tmp_path / "gone")
+    workers.wait_for("PermanentlyUnavailable")
+    assert process.wait(PATIENCE) == 1
+
+
 def test_the_worker_example_records_why_a_job_failed_and_goes_on(db, workers):
     db.put("queues/print/bad", "many")
     db.put("queues/print/good", "1")
