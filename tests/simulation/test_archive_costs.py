@@ -5,10 +5,12 @@ docs/reference/archives.md has the counts, which `pytest -s -m long` prints.
 
 import shutil
 import time
+from datetime import timedelta
 
 import pytest
 
 from pykvd import Config, backup
+from pykvd.store.archive import object_store
 from pykvd.store.archive.links import Link, LinkKind
 from pykvd.store.archive.names import Name, ObjectKind
 from pykvd.store.archive.object_store import LOCKED_MAX
@@ -135,6 +137,34 @@ def test_requests_and_bytes_to_a_bucket_with_a_week_of_backups_stay_within_bound
         assert hour["DELETE"] <= 1 + has_locks * (1 + LOCKED_MAX)
         assert size < hour["down"] <= 2 * hour["up"]
     assert [stop[each] for each in ("PUT", "LIST", "GET", "DELETE")] == [1, 1, 0, 0]
+
+
+@pytest.mark.parametrize(
+    ("status", "code", "is_full"),
+    [
+        (403, "QuotaExceeded", True),
+        (400, "XMinioAdminBucketQuotaExceeded", True),
+        (507, "XMinioStorageFull", True),
+        (403, "AccessDenied", False),
+    ],
+)
+def test_snapshots_resume_in_a_bucket_at_its_quota_and_a_denial_keeps_the_backups(
+    customer, monkeypatch, status, code, is_full
+):
+    # The library's own retries take real time.
+    monkeypatch.setattr(object_store, "RETRY_TIMEOUT", timedelta(0))
+    server, bucket = customer.server, customer.bucket
+    server.config = Config(backup_to=PLACE, backup_every=10.0, backup_keep="120s")
+    server.start()
+    server.put(customer.site.rng.randbytes(20_000))
+    customer.site.wait(150)
+    before = {*customer.paths("snapshot")}
+    server.put(customer.site.rng.randbytes(100_000))
+    bucket.quota, bucket.refusal = bucket.size, (status, code)
+    assert customer.bill(customer.site.wait, 240)["refused"]
+    after = {*customer.paths("snapshot")}
+    assert bool(after - before) == is_full
+    assert is_full or len(before - after) <= 2
 
 
 @pytest.mark.parametrize("has_disk", [True, False])

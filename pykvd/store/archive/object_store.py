@@ -11,7 +11,7 @@ from typing import Any
 
 from pykvd.common.files.oserrors import reason
 from pykvd.common.gotext.durations import SECOND, parse_duration
-from pykvd.store.archive import ArchiveError, DeniedError, MissingError, StoreError
+from pykvd.store.archive import ArchiveError, DeniedError, FullError, MissingError, StoreError
 from pykvd.store.archive.credentials import hide_credentials
 from pykvd.store.archive.names import Timeline
 from pykvd.store.archive.stores import Data
@@ -62,6 +62,8 @@ _LOCKED = re.compile(
 #: Matches a request that is not permitted. S3 also responds with 403 to the download of an object
 #: in cold storage; Azure has a code for that.
 _DENIED = re.compile(r"403 Forbidden|401 Unauthorized|BlobArchived")
+#: Matches the error codes of Ceph and MinIO for a bucket that is full. Ceph's comes with a 403.
+_FULL = re.compile(r": (?:QuotaExceeded|XMinioAdminBucketQuotaExceeded|XMinioStorageFull)\b")
 #: This text in an error shows that the object store supports batch deletion, and that one object
 #: failed.
 _ERROR_OF_A_KEY = "request failed for key"
@@ -282,6 +284,8 @@ class ObjectStore:
             yield
         except self._errors as error:
             text = _explain(error)
+            if _FULL.search(text):
+                raise FullError(f"{what} {self._url}: {text}") from None
             kind = DeniedError if _DENIED.search(text) else StoreError
             raise kind(f"{what} {self._url}: {text}") from None
         except BaseException as error:

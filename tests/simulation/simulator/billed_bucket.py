@@ -6,6 +6,7 @@ from bisect import bisect_right, insort
 from collections import Counter
 from contextlib import contextmanager
 from http.server import BaseHTTPRequestHandler, HTTPServer
+from math import inf
 from urllib.parse import parse_qsl, unquote, urlsplit
 
 PLACE, PREFIX = "s3://bucket/a", "a/"
@@ -18,8 +19,14 @@ class Bucket(HTTPServer):
         self.objects = {}
         self._keys = []
         self.refuses_deletions = False
+        #: The most bytes of all objects, and the status and error code of an upload beyond them.
+        self.quota, self.refusal = inf, (403, "QuotaExceeded")
         #: Requests by kind, `whole` listings, listed `names`, and object bytes `up` and `down`.
         self.bill = Counter()
+
+    @property
+    def size(self):
+        return sum(map(len, self.objects.values()))
 
     def sorted_keys(self):
         """Sorting a week for each request would take most of a test's time."""
@@ -74,8 +81,13 @@ class _Handler(BaseHTTPRequestHandler):
         self._answer(200, body, LIST=1, names=len(rows), whole=int(prefix == PREFIX and not token))
 
     def do_PUT(self):
-        insort(self.server.sorted_keys(), self._key)
-        data = self.server.objects[self._key] = self._body()
+        bucket, data = self.server, self._body()
+        if bucket.quota < inf and bucket.size + len(data) > bucket.quota:
+            status, code = bucket.refusal
+            self._answer(status, f"<Error><Code>{code}</Code></Error>".encode(), refused=1)
+            return
+        insort(bucket.sorted_keys(), self._key)
+        bucket.objects[self._key] = data
         self._answer(200, PUT=1, up=len(data))
 
     def do_POST(self):
