@@ -1,6 +1,7 @@
 """A leader prunes only what a checked snapshot makes needless; a healthy archive stays level."""
 
 import errno
+import gc
 import os
 from collections import Counter
 from dataclasses import replace
@@ -9,12 +10,12 @@ import pytest
 
 from pykvd import backup
 from pykvd.cluster.archiver import archive_check
-from pykvd.cluster.archiver.snapshot_checks import SnapshotChecks
 from pykvd.common.files import durable
-from pykvd.store.archive import DeniedError, StoreError
-from pykvd.store.archive.objects import Archive
+from pykvd.store.archive import DeniedError, StoreError, container
+from pykvd.store.archive.objects import Archive, Finding
 from pykvd.store.archive.stores import DirectoryStore
-from tests.harness.spoiling import spoil_snapshots
+from pykvd.store.archive.timeline import Archived
+from tests.harness.spoiling import alter_snapshots, spoil_snapshots
 from tests.simulation.simulator.archive_accidents import EVERY, site_of
 from tests.simulation.simulator.archive_world import CALM, ArchiveWorld, archiving
 from tests.simulation.simulator.run import SeedFailed, run_world
@@ -77,14 +78,79 @@ def test_the_last_good_snapshot_stays_until_a_later_one_can_be_read(site, restar
     assert len(snapshots(site)) <= LEVEL
 
 
-def test_a_large_snapshot_that_is_stored_cut_short_does_not_replace_a_good_one(site, monkeypatch):
+@pytest.fixture
+def small_limits(monkeypatch):
     monkeypatch.setattr(archive_check, "BYTES_MAX", 1)
-    site.production.stop()
-    site.production.start()
-    good = snapshots(site)[-1]
+    monkeypatch.setattr(container, "BLOCK_BYTES", 4096)
+
+
+@pytest.fixture
+def large(small_limits, site):
+    """Snapshots have several blocks, of which the periodic check reads only the first."""
+    return site
+
+
+@pytest.mark.parametrize("restarts", [False, True], ids=["running", "restarting"])
+@pytest.mark.parametrize("damage", ["cut", "altered"])
+def test_a_large_snapshot_that_is_damaged_near_its_end_does_not_replace_a_good_one(
+    large, monkeypatch, damage, restarts
+):
+    good = snapshots(large)[-1]
+    if damage == "cut":
+        spoil_snapshots(monkeypatch, lambda size: size - 1)
+    else:
+        alter_snapshots(monkeypatch)
+    run(large, 2 * KEEP, restarts=restarts)
+    assert snapshots(large)[0] == good
+    assert newest_value(large) == b"newest"
+
+
+def test_a_large_snapshot_of_an_unexpected_size_is_reported_by_the_next_check(large, monkeypatch):
     spoil_snapshots(monkeypatch, lambda size: size - 1)
-    run(site, 2 * KEEP)
-    assert snapshots(site)[0] == good
+    state = large.production.archiver.state
+    run(large, 1.5 * EVERY)
+    assert state.failures
+    assert not state.pruning_held
+
+
+def test_a_store_that_lists_other_sizes_than_it_was_sent_raises_no_alarm(large, monkeypatch):
+    write = DirectoryStore.write
+    monkeypatch.setattr(DirectoryStore, "write", lambda *arguments: write(*arguments) + 1)
+    run(large, 2 * KEEP)
+    assert not large.production.archiver.state.failures
+    assert len(snapshots(large)) <= LEVEL
+
+
+def test_large_snapshots_are_read_whole_once_a_window_in_a_bucket(large, monkeypatch):
+    def read(store, path):
+        yield from download(store, path)
+        if "-snapshot-" in path:
+            whole.append(path)
+
+    whole, download = [], DirectoryStore.read
+    run(large, EVERY)
+    monkeypatch.setattr(DirectoryStore, "read", read)
+    run(large, 3 * (KEEP + EVERY))
+    assert len(snapshots(large)) <= LEVEL
+    assert len(whole) == len({*whole})
+    assert len(whole) == (3 if Archive.is_remote else 3 * (KEEP / EVERY + 1))
+
+
+def test_the_verdicts_on_snapshots_are_freed_once_the_snapshots_are_pruned(site):
+    def remembered():
+        gc.collect()
+        return Counter(type(e) for e in gc.get_objects() if type(e) in (Finding, Archived))
+
+    run(site, KEEP)
+    before = remembered()
+    with pytest.MonkeyPatch.context() as patch:
+        spoil_snapshots(patch, lambda _: 0)
+        run(site, KEEP)
+    assert remembered()[Finding] > before[Finding]
+    run(site, 3 * KEEP)
+    after = remembered()
+    assert after[Finding] == before[Finding]
+    assert after[Archived] < before[Archived] + 2 * LEVEL
 
 
 def test_the_window_keeps_its_start_if_the_snapshots_there_are_empty(site):
@@ -245,6 +311,26 @@ def test_a_bucket_stays_level_through_leader_changes_and_no_snapshot_is_read_twi
 
 
 @pytest.mark.parametrize("is_checked", [True, False], ids=["as it is", "planted"])
+def test_the_simulation_detects_pruning_that_relies_on_a_first_block(is_checked, monkeypatch):
+    def first_block(archive, name, **_):
+        return check(archive, name, whole=False)
+
+    check = Archive.check
+    with archiving():
+        world = short_window(size=1, seconds=20.0)
+        world.is_remote = world.is_large = True
+        world.scheduler.at(4.0, lambda: world.spoil("altered", until=20.0))
+        world.scheduler.at(10.0, lambda: world.restart_leader(is_graceful=True))
+        if is_checked:
+            run_world(world)
+            assert world.counts["leader restarted"]
+            return
+        monkeypatch.setattr(Archive, "check", first_block)
+        with pytest.raises(SeedFailed, match="took the newest restorable moment"):
+            run_world(world)
+
+
+@pytest.mark.parametrize("is_checked", [True, False], ids=["as it is", "planted"])
 def test_the_simulation_detects_pruning_that_relies_on_an_unreadable_snapshot(
     is_checked, monkeypatch
 ):
@@ -254,6 +340,6 @@ def test_the_simulation_detects_pruning_that_relies_on_an_unreadable_snapshot(
         if is_checked:
             run_world(world)
             return
-        monkeypatch.setattr(SnapshotChecks, "objection", lambda *_: "")
+        monkeypatch.setattr(Archive, "check", lambda *_, **__: Finding())
         with pytest.raises(SeedFailed, match="took the newest restorable moment"):
             run_world(world)

@@ -9,8 +9,8 @@ It also tries the keys on one older snapshot, because a new snapshot hides that 
 from collections.abc import Sequence
 from typing import NamedTuple
 
-from pykvd.cluster.archiver.snapshot_checks import SnapshotChecks
 from pykvd.store.archive.catalog import Catalog
+from pykvd.store.archive.judge import SnapshotReads
 from pykvd.store.archive.names import Name, ObjectKind
 from pykvd.store.archive.objects import Archive
 from pykvd.store.archive.timeline import Archived, RestorableTimeline
@@ -47,7 +47,9 @@ class Inspector:
     def __init__(self, archive: Archive, interval_s: float) -> None:
         self._archive = archive
         self._budget = min(BYTES_MAX, interval_s * BYTES_PER_SECOND)
-        self.snapshots = SnapshotChecks(archive, self._budget)
+        self.snapshots = SnapshotReads(archive)
+        #: This member's last snapshot, with the size that it has sent.
+        self.uploaded: Archived | None = None
         self._sizes: dict[Name, int] = {}
         #: For each object, the number of the check that last read it.
         self._read_at: dict[Name, int] = {}
@@ -132,10 +134,25 @@ class Inspector:
             if not self._read_at[name] or (whole and not self._archive.is_remote):
                 self._read(name, whole=whole)
                 left -= max(REQUEST_BYTES, sizes[name] if whole else 0)
+        if plan:
+            self._check_suspect(Archived(plan.snapshot, sizes[plan.snapshot]))
+
+    def _check_suspect(self, snapshot: Archived) -> None:
+        """Report a snapshot that has failed a pruning's read, or fails one for its odd size.
+
+        The size alone proves nothing: a gateway may list other sizes than it was sent.
+        """
+        sent = self.uploaded
+        is_resized = sent and sent.name == snapshot.name and sent.size != snapshot.size
+        is_judged = is_resized or snapshot in self.snapshots.findings
+        if is_judged and (problem := self.snapshots.check(snapshot).problem):
+            self._bad[snapshot.name] = problem
 
     def _read(self, name: Name, *, whole: bool) -> None:
         if name.kind is ObjectKind.SNAPSHOT:
-            finding = self.snapshots.check(Archived(name, self._sizes[name]))
+            snapshot = Archived(name, self._sizes[name])
+            again = whole and not self._archive.is_remote
+            finding = self.snapshots.check(snapshot, whole=whole, again=again)
         else:
             finding = self._archive.check(name, whole=whole)
         if finding.problem:

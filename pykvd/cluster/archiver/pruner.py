@@ -4,10 +4,10 @@ A leader that continues a timeline may be a clone. So it prunes only once the or
 to notice what it wrote. If it stops before that, a link passes the wait on to the next leader.
 The same holds for a leader that absorbs a timeline, because it may be a rehearsal.
 
-Old backups go only if `snapshot_checks` has no objection to the snapshot that takes their place.
+Old backups go only if the `Judge` has no objection to the snapshot that takes their place.
 """
 
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
 from itertools import pairwise
@@ -16,16 +16,16 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from pykvd.cluster.archiver.parts import Parts
 from pykvd.cluster.archiver.schedule import CHECK_MAX_S
-from pykvd.cluster.archiver.snapshot_checks import SnapshotChecks
 from pykvd.common.logs import get_logger
 from pykvd.config.backup import Keep
 from pykvd.store.archive import FullError, StoreError, notices
 from pykvd.store.archive.catalog import Catalog
+from pykvd.store.archive.judge import Judge, ReadEndedError, SnapshotReads
 from pykvd.store.archive.links import Link, LinkKind
 from pykvd.store.archive.names import Name, Timeline
 from pykvd.store.archive.retention import to_remove_by_store
 from pykvd.store.archive.spent_links import remove_spent_links
-from pykvd.store.archive.timeline import Archived, RestorableTimeline
+from pykvd.store.archive.timeline import RestorableTimeline
 
 if TYPE_CHECKING:
     from pykvd.config import Config
@@ -35,8 +35,11 @@ if TYPE_CHECKING:
 #: runs.
 RESPONSE_CHECKS = 2
 #: While uploads fail, old backups go on expiring for this many intervals between snapshots. That
-#: makes room in a bucket at its quota, and leaves the rest if the cause is another one.
+#: may make room in a store that does not say that it is full, and leaves the rest otherwise.
 REFUSED_INTERVALS = 2
+#: A stopping member reads no larger snapshot than this, until pruning has waited for OVERDUE_S.
+STOP_READ_BYTES = 8 << 20
+OVERDUE_S = 86_400
 _NS = 10**9
 
 _log = get_logger("backup")
@@ -73,12 +76,12 @@ class Pruner:
     """
 
     def __init__(
-        self, parts: Parts, config: "Config", check_s: float, checks: SnapshotChecks
+        self, parts: Parts, config: "Config", check_s: float, reads: SnapshotReads
     ) -> None:
         _, self._archive, _, self._state, self._run, _ = parts
         self._config = config
-        self._checks = checks
-        #: Whether the last upload failed because the archive's directory is full.
+        self._reads = reads
+        #: Whether the last upload failed because the directory or bucket is full.
         self._is_full = False
         self._response_s = RESPONSE_CHECKS * check_s
         self.start_over(is_new_timeline=False)
@@ -97,6 +100,8 @@ class Pruner:
         self._due = inf
         #: The wall-clock time since which this leader or an earlier one has waited to prune.
         self._waiting_since_ns: int | None = None
+        #: The same for the pruning that is running.
+        self._wanted_since_ns: int | None = None
         #: The archive's records of postponed pruning that this leader has removed, and those that
         #: it could not remove.
         self._removed: set[Link] = set()
@@ -118,6 +123,16 @@ class Pruner:
     def is_due(self) -> bool:
         """Whether old backups should be deleted now: any clone has had time to show itself."""
         return self._state.clock() >= self._due
+
+    def end_long_reads(self) -> None:
+        """At a stop, leave the read of a large snapshot to the next start.
+
+        The exception is for a server that always runs only briefly, which would never prune.
+        """
+        now_ns = self._state.time_ns()
+        since_ns = self._wanted_since_ns or self._waiting_since_ns or now_ns
+        if now_ns - since_ns < OVERDUE_S * _NS:
+            self._reads.size_max = STOP_READ_BYTES
 
     async def postpone(self, timeline: Timeline) -> bool:
         """Record in the archive since when pruning has waited, so the next leader waits less.
@@ -172,6 +187,7 @@ class Pruner:
         `listing` also gives the catalog's age in seconds. `base` is the store's newest snapshot.
         """
         self._due = inf
+        self._wanted_since_ns = self._waiting_since_ns
         self._waiting_since_ns = None
         if not self._is_full:
             base_age_s = min(base_age_s, REFUSED_INTERVALS * self._config.backup_every)
@@ -181,11 +197,16 @@ class Pruner:
             if catalog is None:
                 return 0
             outcome: _Outcome = await self._run(partial(work, catalog, catalog_age_s))
+        except ReadEndedError:
+            self._waiting_since_ns = self._wanted_since_ns
+            return 0
         # Pruning is tried again after the next snapshot.
         except Exception as error:  # noqa: BLE001
             if not any(each.failing for each in self._state.troubles):
                 _log.warn("failed to remove old backups", error=str(error))
             return 0
+        finally:
+            self._wanted_since_ns = None
         if outcome.removed:
             # Try again to remove the records of postponed pruning that the object store had locked:
             # their locks may have expired too.
@@ -221,41 +242,10 @@ class Pruner:
             every_ns=int(self._config.backup_every * _NS),
             waited_ns=age_ns if timeline.snapshots[-1].name == base else 0,
         )
-        self._checks.forget_removed(catalog, base)
-        old, objection = self._needless(expired, catalog, timeline.id)
+        self._reads.forget_removed(catalog, base)
+        judge = Judge(self._reads, catalog, timeline.id)
+        due = expired()
+        old = expired(is_sound=judge.is_sound) if due else []
         removed = self._archive.remove(old)
         remove_spent_links(self._archive, catalog, timeline)
-        return _Outcome(len(old), len(removed), objection)
-
-    def _needless(
-        self, expired: Callable[..., list[Archived]], catalog: Catalog, own: Timeline
-    ) -> tuple[list[Archived], str]:
-        """Return the `expired` objects that a sound snapshot replaces, and why others stay."""
-        objections: list[str] = []
-        unreadable: set[Timeline] = set()
-        has_sound = False
-
-        def is_sound(snapshot: Archived, later: Iterable[Archived]) -> bool:
-            nonlocal has_sound
-            if snapshot.name.timeline in unreadable:
-                return False
-            try:
-                objection = self._checks.objection(snapshot, later, catalog, own)
-            except StoreError as error:
-                if not has_sound:
-                    raise
-                # The store works, so only this earlier timeline stays. Its error may never end.
-                unreadable.add(snapshot.name.timeline)
-                objection = str(error)
-            if objection:
-                objections.append(objection)
-            else:
-                has_sound = True
-            return not objection
-
-        due = expired()
-        try:
-            needless = expired(is_sound=is_sound) if due else []
-        except StoreError as error:
-            return [], str(error)
-        return needless, objections[0] if len(needless) < len(due) else ""
+        return _Outcome(len(old), len(removed), judge.objection if len(old) < len(due) else "")

@@ -1,8 +1,8 @@
 """The archive of a cluster: its objects, their names and their format.
 
 Start reading at `names`, `timeline` and `catalog`: what a listing can restore. Then
-`timestamps` (at which times), `replay` and `retention`. `succession` relates timelines by their
-`links`, `spent_links` removes old ones, and `notices` tells the user;
+`timestamps` (at which times), `replay`, `retention` and its `judge` of snapshots. `succession`
+relates timelines by their `links`, `spent_links` removes old ones, and `notices` tells the user;
 `format_1` has the old format's exceptions. `container` and `changes` are the formats of objects;
 `objects` keeps them in `stores` or an `object_store`. This package does not use a server:
 `pykvd.cluster.archiver.archiver` fills an archive, `pykvd.backup` lists and restores.
@@ -55,7 +55,7 @@ class DeniedError(StoreError):
 
 
 class FullError(StoreError):
-    """The archive's directory has no space left, so deleting files makes room."""
+    """The directory is full or the bucket at its quota, so deleting objects makes room."""
 
 
 class WrongKeyError(ArchiveError):

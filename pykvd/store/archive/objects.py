@@ -38,6 +38,9 @@ class Finding(NamedTuple):
     """Whether no key fits the first block, so that the object may well be intact."""
 
 
+PASSED = Finding()
+
+
 class Archive:
     """Lists, reads, writes and removes backups in a directory or an object store.
 
@@ -84,8 +87,11 @@ class Archive:
         """The bytes of unfinished uploads, which may still be on their way."""
         return sum(self._uploading.copy().values())
 
-    def _progressing(self, items: Iterable[T]) -> Iterator[T]:
+    def _progressing(
+        self, items: Iterable[T], on_item: Callable[[], None] = lambda: None
+    ) -> Iterator[T]:
         for item in items:
+            on_item()
             self.progress += 1
             yield item
         self.progress += 1
@@ -131,12 +137,17 @@ class Archive:
         except ArchiveError as error:
             raise BadObjectError(name, str(error)) from None
 
-    def check(self, name: Name, *, whole: bool = True) -> Finding:
-        """Read an object back, or only its first block. Raises StoreError, NewerArchiveError."""
+    def check(
+        self, name: Name, *, whole: bool = True, on_piece: Callable[[], None] = lambda: None
+    ) -> Finding:
+        """Read an object back, or only its first block. Raises StoreError, NewerArchiveError.
+
+        `on_piece` is called as the bytes arrive, and may end the read with an exception.
+        """
         path = str(name)
         has_begun = False
         try:
-            for _ in unpack(self._progressing(self._store.read(path)), path, self._keys):
+            for _ in unpack(self._progressing(self._store.read(path), on_piece), path, self._keys):
                 has_begun = True
                 if not whole:
                     break
@@ -144,7 +155,7 @@ class Archive:
             raise
         except ArchiveError as error:
             return Finding(str(error), isinstance(error, WrongKeyError) and not has_begun)
-        return Finding()
+        return PASSED
 
     def check_encrypted(self, name: Name) -> Finding:
         """Check an encrypted object as far as possible without its key. Raises as `check` does."""
@@ -155,7 +166,7 @@ class Archive:
             raise
         except ArchiveError as error:
             return Finding(str(error))
-        return Finding()
+        return PASSED
 
     def lacks_key(self, name: Name) -> bool:
         """Return whether no encryption key fits an object's first block. Raises StoreError."""

@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 import pytest
 
 from pykvd.cluster.archiver import (
+    archive_check,
     archive_formats,
     archive_tip,
     archive_writer,
@@ -26,7 +27,7 @@ from pykvd.cluster.archiver import (
 )
 from pykvd.config import Config
 from pykvd.server.wiring import source_of
-from pykvd.store.archive import StoreError
+from pykvd.store.archive import StoreError, container
 from pykvd.store.archive.catalog import Catalog
 from pykvd.store.archive.links import Link
 from pykvd.store.archive.names import Name, ObjectKind, Timeline
@@ -35,7 +36,7 @@ from pykvd.store.mvcc.backend import export_spill, spool
 from pykvd.store.mvcc.timeline import TOLERANCE_NS
 from tests.simulation.simulator import world as worlds
 from tests.simulation.simulator.archive_accidents import run_accidents
-from tests.simulation.simulator.archive_checks import Restores, revisions
+from tests.simulation.simulator.archive_checks import SETTLE_SECONDS, Restores, revisions
 from tests.simulation.simulator.archive_clocks import SECOND, JumpingClocks
 from tests.simulation.simulator.archive_model import Model
 from tests.simulation.simulator.archive_stops import draw_stop, run_stop
@@ -53,12 +54,16 @@ if TYPE_CHECKING:
     from tests.simulation.simulator.loop import ProcessLoop
 
 TROUBLES = ("outage", "full", "lose", "lose_all", "damage")
-#: How a store may keep a snapshot that it has acknowledged.
+#: How a store may keep a snapshot that it has acknowledged, given the place of the damage.
 SPOILINGS = {
-    "empty": lambda _: b"",
-    "cut": lambda data: data[: len(data) // 2],
-    "altered": lambda data: data[:-2] + bytes([data[-2] ^ 1]) + data[-1:],
+    "empty": lambda *_: b"",
+    "cut": lambda data, at: data[:at],
+    "altered": lambda data, at: data[:at] + bytes([data[at] ^ 1]) + data[at + 1 :],
 }
+#: Damage spares the format's number, because a higher one means a newer release and no damage.
+INTACT_BYTES = len(container.MAGIC) + 1
+#: Snapshots are written in blocks of this size, so that these small stores have several.
+BLOCK_BYTES = 8192
 LAG_SECONDS = 1.5
 CALM = Plan(seconds=4.0, quiet_seconds=6.0, watchers=0)
 KEY = bytes(range(32))
@@ -77,7 +82,10 @@ class SlowArchive(Archive):
         process, world = self.process, self.process.world
         await world.upload(name)
         world.store.life = process.id, process.life
-        return super().write(name, content, **options)
+        with pytest.MonkeyPatch.context() as patch:
+            if name.kind is ObjectKind.SNAPSHOT:
+                patch.setattr(container, "BLOCK_BYTES", BLOCK_BYTES)
+            return super().write(name, content, **options)
 
 
 class ArchivingProcess(Process):
@@ -104,7 +112,10 @@ class ArchivingProcess(Process):
         world.model.watch(self)
         archive = SlowArchive(world.store, world.keys, time_ns=node.local.machine.time_ns)
         archive.process = self
-        self.archiver = archiver.Archiver(source_of(node), world.config, archive, run=run)
+        with pytest.MonkeyPatch.context() as patch:
+            if world.is_large:
+                patch.setattr(archive_check, "BYTES_MAX", 1)
+            self.archiver = archiver.Archiver(source_of(node), world.config, archive, run=run)
         await super()._serve()
         if self.serving:
             self.archiver.start()
@@ -144,6 +155,7 @@ class WatchedStore(MemoryStore):
         #: One of SPOILINGS, for as long as new snapshots are spoilt.
         self.spoiling = ""
         self._spoilt: set[str] = set()
+        self._places = world.rng_for("places of damage")
         #: Since when uploads are refused, while listings, downloads and deletions work.
         self.refuses_since_ns: float = math.inf
 
@@ -166,7 +178,8 @@ class WatchedStore(MemoryStore):
         name, now_ns = Name.parse(path), self._world.now_ns
         self.written[path] = Written(now_ns, name.last, self.life, name.until - now_ns)
         if self.spoiling and name.kind is ObjectKind.SNAPSHOT:
-            self.objects[path] = SPOILINGS[self.spoiling](self.objects[path])
+            at = self._places.randrange(INTACT_BYTES, size)
+            self.objects[path] = SPOILINGS[self.spoiling](self.objects[path], at)
             self._spoilt.add(path)
         return size
 
@@ -260,6 +273,8 @@ class ArchiveWorld(worlds.World):
         self.stops = [draw_stop(stopping) for _ in range(0 if calm else stopping.randrange(3))]
         #: Whether the members take the store for a bucket, whose objects they read only once.
         self.is_remote = False
+        #: Whether each object is too large for the periodic check, which reads its first block.
+        self.is_large = False
         if not calm:
             kinds = [each for each in TROUBLES if rng.random() < 0.4]
             for _ in range(rng.choice((1, 2, 4)) if kinds else 0):
@@ -269,6 +284,7 @@ class ArchiveWorld(worlds.World):
                 self.foreign = other_cluster()
                 self.store.objects.update(self.foreign)
             self._draw_bad_uploads(keeps_objects={*kinds} <= {"outage", "full"})
+            self._draw_restarts_and_quota()
 
     @property
     def now_ns(self) -> int:
@@ -314,11 +330,54 @@ class ArchiveWorld(worlds.World):
         rng = self.rng_for("bad uploads")
         # What happens to an object after its only download stays unnoticed.
         self.is_remote = keeps_objects and rng.random() < 0.5
+        # Only the next regular snapshot replaces a large one whose damage is unnoticed.
+        is_replaced = self.config.backup_every < self.plan.quiet_seconds - SETTLE_SECONDS
+        self.is_large = keeps_objects and is_replaced and rng.random() < 0.7
+        if self.is_large:
+            self.count("archive has large objects")
         for trouble in (partial(self.spoil, rng.choice([*SPOILINGS])), self.refuse):
-            if rng.random() < 0.3:
+            if rng.random() < (0.7 if self.is_large else 0.3):
                 begin = rng.uniform(2.0, self.plan.seconds / 2)
                 end = min(begin + rng.uniform(1.0, 20.0), self.plan.seconds)
                 self.scheduler.at(begin, partial(trouble, until=end))
+
+    def _draw_restarts_and_quota(self) -> None:
+        rng = self.rng_for("restarts and quota")
+        for _ in range(rng.choice((0, 0, 1, 3))):
+            when = rng.uniform(2.0, self.plan.seconds - 1.0)
+            self.scheduler.at(when, partial(self.restart_leader, is_graceful=rng.random() < 0.7))
+        if rng.random() < 0.25:
+            when = rng.uniform(2.0, self.plan.seconds / 2)
+            self.scheduler.at(when, partial(self._set_quota, rng.uniform(0.8, 1.5)))
+
+    def restart_leader(self, *, is_graceful: bool) -> None:
+        """Have the leader forget what it has read."""
+
+        def start() -> None:
+            if leader.running and leader.stopping and not self.healed:
+                self.scheduler.after(0.2, start)
+            elif not self.healed:
+                leader.start()
+
+        leader = self.leader()
+        if leader is None or not leader.serving:
+            return
+        self.note("m%d, the leader, is restarted", leader.id)
+        self.count("leader restarted")
+        self.faults.note_trouble()
+        if is_graceful:
+            leader.stop()
+        else:
+            leader.kill()
+        self.scheduler.after(0.2, start)
+
+    def _set_quota(self, share: float) -> None:
+        """Limit the store to a share of its present size, until all troubles end."""
+        self.note("the archive: has a quota")
+        self.count("archive full")
+        self.count("archive has a quota")
+        self.store.capacity = share * self.store.size
+        self.scheduler.at(self.plan.seconds, lambda: setattr(self.store, "capacity", math.inf))
 
     def spoil(self, how: str, *, until: float) -> None:
         """Acknowledge snapshots, but keep them unreadable."""

@@ -1,0 +1,157 @@
+"""The whole read of a snapshot before pruning holds nothing up, and ends with the server."""
+
+import asyncio
+import threading
+
+import pytest
+
+from pykvd.cluster.archiver import archive_check, pruner, upload_deadline
+from pykvd.store.archive import container
+from pykvd.store.archive.names import Name
+from pykvd.store.archive.objects import Archive
+from tests.harness import eventually
+from tests.unit.store.archive.archived import HOUR, put
+from tests.unit.store.archive.cluster import Member, MemoryStore
+
+
+class SlowDownloads(MemoryStore):
+    """The last bytes of each snapshot wait for `answers`."""
+
+    def __init__(self):
+        super().__init__()
+        self.answers = threading.Event()
+        #: The downloads that wait or go on, and the number of those that were read to their end.
+        self.open = []
+        self.completed = 0
+
+    def read(self, path):
+        (data,) = super().read(path)
+        if "-snapshot-" not in path:
+            yield data
+            return
+        yield data[:-2]
+        self.open.append(path)
+        try:
+            self.answers.wait()
+            yield data[-2:-1]
+            yield data[-1:]
+            self.completed += 1
+        finally:
+            self.open.remove(path)
+
+
+async def take_snapshot(member):
+    before = {*member.store.paths("snapshot")}
+    await put(member, 1)
+    member.skip(HOUR)
+    await eventually(lambda: {*member.store.paths("snapshot")} - before)
+    await member.archived()
+
+
+@pytest.fixture(params=["directory", "bucket"])
+async def reading(request, tmp_path, monkeypatch):
+    """A leader whose first snapshot has expired, and that is reading a later one."""
+    monkeypatch.setattr(Archive, "is_remote", request.param == "bucket")
+    monkeypatch.setattr(archive_check, "BYTES_MAX", 1)
+    monkeypatch.setattr(container, "BLOCK_BYTES", 4096)
+    monkeypatch.setattr(upload_deadline, "STALL_S", 600)
+    monkeypatch.setattr(pruner, "STOP_READ_BYTES", 1)
+    store = SlowDownloads()
+    async with Member(tmp_path / "member", store, backup_keep="30m") as member:
+        for _ in range(2):
+            await take_snapshot(member)
+        await eventually(lambda: store.open)
+        yield member
+        store.answers.set()
+
+
+async def stopping(member):
+    """Begin a stop; return its task once it has only the pruning left to wait for."""
+    end_long_reads, waits = pruner.Pruner.end_long_reads, asyncio.Event()
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(pruner.Pruner, "end_long_reads", lambda e: (end_long_reads(e), waits.set()))
+        stop = asyncio.create_task(member.archiver.finish())
+        await waits.wait()
+    return stop
+
+
+async def test_uploads_and_checks_go_on_while_a_snapshot_is_read(reading):
+    store = reading.store
+    oldest = store.paths("snapshot")[0]
+    await take_snapshot(reading)
+    del store.objects[store.paths("snapshot")[-1]]
+    reading.skip(2)
+    await eventually(lambda: reading.archiver.state.failures)
+    assert oldest in store.objects
+    store.answers.set()
+    await eventually(lambda: oldest not in store.objects)
+
+
+async def test_a_stop_ends_the_read_and_leaves_the_pruning_to_the_next_start(reading):
+    store = reading.store
+    oldest = store.paths("snapshot")[0]
+    stop = await stopping(reading)
+    store.answers.set()
+    assert await stop == ""
+    await eventually(lambda: not store.open)
+    assert (store.completed, oldest in store.objects) == (0, True)
+    reading.skip(60)
+    reading.hand_over()
+    await eventually(lambda: oldest not in store.objects)
+
+
+async def test_a_stop_without_grace_ends_the_read_and_deletes_nothing(reading):
+    store = reading.store
+    oldest = store.paths("snapshot")[0]
+    reading.archiver.stop()
+    store.answers.set()
+    await eventually(lambda: not store.open)
+    assert (store.completed, oldest in store.objects) == (0, True)
+
+
+async def test_a_stop_waits_for_the_read_once_stops_have_put_pruning_off_for_a_day(reading):
+    store = reading.store
+    oldest = store.paths("snapshot")[0]
+    stop = await stopping(reading)
+    store.answers.set()
+    await stop
+    store.answers.clear()
+    reading.skip(25 * HOUR)
+    reading.hand_over()
+    await eventually(lambda: store.open)
+    stop = await stopping(reading)
+    store.answers.set()
+    await stop
+    assert oldest not in store.objects
+
+
+async def test_a_large_snapshot_that_was_checked_during_its_upload_is_still_reported(
+    tmp_path, monkeypatch
+):
+    def cut_and_wait(path, pieces):
+        if "-snapshot-" not in path:
+            return write(path, pieces)
+        data = b"".join(pieces)
+        write(path, [data[:-1]])
+        acknowledges.wait()
+        return len(data)
+
+    def note(path):
+        read.add(Name.parse(path))
+        return download(path)
+
+    monkeypatch.setattr(Archive, "is_remote", True)
+    monkeypatch.setattr(archive_check, "BYTES_MAX", 1)
+    monkeypatch.setattr(container, "BLOCK_BYTES", 4096)
+    store, acknowledges, read = MemoryStore(), threading.Event(), set()
+    write, download = store.write, store.read
+    async with Member(tmp_path / "member", store) as member:
+        store.write, store.read = cut_and_wait, note
+        await put(member, 1)
+        member.skip(HOUR)
+        await eventually(lambda: len(store.paths("snapshot")) == 2)
+        member.skip(2)
+        await eventually(lambda: Name.parse(store.paths("snapshot")[-1]) in read)
+        store.write = write
+        acknowledges.set()
+        await eventually(lambda: member.archiver.state.failures)
