@@ -1,10 +1,14 @@
 """Finds the later changes of users, roles and passwords that a restore undoes.
 
-Only the newest snapshot and the logs after it are read. The result is advice: nothing that goes
-wrong here fails the restore.
+Those are the changes in the rest of the restored timeline, and within each later one. What an
+earlier restore has undone is no change. The result is advice: nothing here fails the restore.
 """
 
-from collections.abc import Iterator, Sequence
+from collections import defaultdict
+from collections.abc import Callable, Iterator, Sequence
+from copy import deepcopy
+from functools import lru_cache, partial
+from itertools import dropwhile, pairwise
 from pathlib import Path
 from shutil import disk_usage
 from tempfile import TemporaryDirectory
@@ -16,17 +20,20 @@ from pykvd.common.gotext.quoting import quote
 from pykvd.offline.restore import RestoreError
 from pykvd.offline.snapshot_file import opened
 from pykvd.pb.auth_pb2 import Role, User
-from pykvd.store.archive import ArchiveError
+from pykvd.store.archive import PARENT_END_KEY, ArchiveError
+from pykvd.store.archive.catalog import Catalog, is_one_store
 from pykvd.store.archive.changes import Changes
 from pykvd.store.archive.names import Name
 from pykvd.store.archive.objects import Archive, decode_log
-from pykvd.store.archive.timeline import RestorableTimeline
+from pykvd.store.archive.timeline import Lineage, RestorableTimeline
 from pykvd.store.auth.store import ENABLED
 from pykvd.store.mvcc.backend.environment import Environment
-from pykvd.store.mvcc.tables import AUTH_TABLE, ROLE_TABLE, USER_TABLE
+from pykvd.store.mvcc.tables import AUTH_TABLE, META_TABLE, ROLE_TABLE, USER_TABLE
 
 #: The most users or roles that are named for one kind of change.
 _NAMED = 20
+_AUTH_OFF = "auth is off, so every client has full access"
+_AUTH_ON = "auth is on again"
 
 
 class AuthTables:
@@ -36,6 +43,8 @@ class AuthTables:
         self._rows = {
             table: dict(store.table(table)) for table in (AUTH_TABLE, USER_TABLE, ROLE_TABLE)
         }
+        #: If the store was restored from a timeline's newest state: that timeline's last object.
+        self.parent_end = dict(store.table(META_TABLE)).get(PARENT_END_KEY, b"").decode()
 
     def apply(self, changes: Changes) -> None:
         """Apply a log's changes. Each replaces a whole row, so logs may overlap."""
@@ -65,31 +74,42 @@ class AuthTables:
 
 
 def undone_auth(
-    archive: Archive, timeline: RestorableTimeline, done: Restored, store: Environment, near: Path
+    archive: Archive,
+    catalog: Catalog,
+    head: RestorableTimeline,
+    done: Restored,
+    store: Environment,
+    *,
+    near: Path,
 ) -> list[str]:
-    """Return warnings if auth in the restored `store` differs from the newest in `timeline`.
+    """Return warnings of the changes of auth, up to the end of `head`, that `store` lacks.
 
-    A snapshot that is needed for that is downloaded to a temporary directory in `near`.
+    The snapshots that are needed for that are downloaded to a temporary directory in `near`.
     """
     restored = AuthTables(store)
-    newest = AuthTables(store)
+    timelines = [*dropwhile(lambda each: each.id != done.history, catalog.lineage(head))]
+    download = lru_cache(maxsize=1)(partial(_auth_of_snapshot, archive, near=near))
+    periods = []
     unchecked = []
     try:
-        snapshot = _newest_snapshot(timeline)
-        logs = [each.name for each in timeline.logs if each.name.order > snapshot.order]
-        if timeline.id == done.history and snapshot.last < done.revision:
-            # The restored store already has this snapshot and the first logs.
-            logs = [each for each in logs if each.last >= done.revision]
-        else:
-            newest = _auth_of_snapshot(archive, snapshot, near)
-        for name, content in read_ahead(archive, logs):
-            newest.apply(decode_log(name, content))
+        for start, timeline in _series(catalog, timelines, restored, download):
+            snapshot = _snapshots(timeline)[-1]
+            logs = [each.name for each in timeline.logs if each.name.order > snapshot.order]
+            if timeline.id == done.history and snapshot.last < done.revision:
+                # The restored store already has this snapshot and the first logs.
+                logs = [each for each in logs if each.last >= done.revision]
+                end = deepcopy(restored)
+            else:
+                end = deepcopy(download(snapshot))
+            periods.append((start, end))
+            for name, content in read_ahead(archive, logs):
+                end.apply(decode_log(name, content))
     except (ArchiveError, RestoreError, OSError) as error:
         unchecked.append(
             f"could not check the archive for later changes of auth, which a restore undoes "
             f"({error}): check `pykvctl auth status` and `pykvctl user list` before clients connect"
         )
-    differences = "; ".join(_differences(restored, newest))
+    differences = "; ".join(_describe(restored, periods))
     if not differences:
         return unchecked
     undone = (
@@ -100,10 +120,26 @@ def undone_auth(
     return [undone, *unchecked]
 
 
-def _newest_snapshot(timeline: RestorableTimeline) -> Name:
+def _series(
+    catalog: Catalog, timelines: Lineage, start: AuthTables, download: Callable[[Name], AuthTables]
+) -> Iterator[tuple[AuthTables, RestorableTimeline]]:
+    """Split timelines where a restore went back; yield each part's first auth and last timeline."""
+    absorbed = catalog.succession.absorbed()
+    for earlier, later in pairwise(timelines):
+        is_deployed = earlier in absorbed and catalog.succession.is_deployment(later)
+        if is_deployed or is_one_store(earlier.id, later.id):
+            continue
+        oldest = download(_snapshots(later)[0])
+        if oldest.parent_end != str(earlier.newest):
+            yield start, earlier
+            start = oldest
+    yield start, timelines[-1]
+
+
+def _snapshots(timeline: RestorableTimeline) -> list[Name]:
     if not timeline.snapshots:
         raise ArchiveError(f"timeline {timeline.id.short} has no snapshot")
-    return timeline.snapshots[-1].name
+    return [each.name for each in timeline.snapshots]
 
 
 def _auth_of_snapshot(archive: Archive, snapshot: Name, near: Path) -> AuthTables:
@@ -115,25 +151,36 @@ def _auth_of_snapshot(archive: Archive, snapshot: Name, near: Path) -> AuthTable
         with file.open("xb") as copy:
             for block in archive.read(snapshot):
                 if copy.tell() + len(block) > allowed:
-                    raise ArchiveError("too little disk space for the newest snapshot")
+                    raise ArchiveError("too little disk space for a later snapshot")
                 copy.write(block)
         with opened(file, file.stat().st_size, readonly=True) as environment:
             return AuthTables(environment)
 
 
-def _differences(restored: AuthTables, newest: AuthTables) -> Iterator[str]:
-    """Describe how the restored auth differs, by names only."""
-    if newest.is_enabled and not restored.is_enabled:
-        yield "auth is off, so every client has full access"
-    if restored.is_enabled and not newest.is_enabled:
-        yield "auth is on again"
+def _describe(restored: AuthTables, periods: list[tuple[AuthTables, AuthTables]]) -> Iterator[str]:
+    """Describe what has changed from the start to the end of a period, and `restored` lacks."""
+    undone = defaultdict[str, set[bytes]](set)
+    for start, end in periods:
+        lacking = _differences(restored, end)
+        for change, names in _differences(start, end).items():
+            undone[change] |= names & lacking[change]
+    for change, names in undone.items():
+        if names:
+            is_switch = change in (_AUTH_OFF, _AUTH_ON)
+            yield change if is_switch else f"{change}: {_listed(sorted(names))}"
+
+
+def _differences(restored: AuthTables, newest: AuthTables) -> dict[str, set[bytes]]:
+    """Return the names of the rows that differ, for each kind of difference."""
     old_users = restored.users()
     new_users = newest.users()
     old_roles = restored.roles()
     new_roles = newest.roles()
     users = old_users.keys() & new_users.keys()
     roles = old_roles.keys() & new_roles.keys()
-    names = {
+    return {
+        _AUTH_OFF: {ENABLED} if newest.is_enabled and not restored.is_enabled else set(),
+        _AUTH_ON: {ENABLED} if restored.is_enabled and not newest.is_enabled else set(),
         "deleted users are back": old_users.keys() - users,
         "users have their old passwords": {
             each for each in users if old_users[each].password != new_users[each].password
@@ -148,9 +195,6 @@ def _differences(restored: AuthTables, newest: AuthTables) -> Iterator[str]:
         },
         "newer roles are missing": new_roles.keys() - roles,
     }
-    for change, affected in names.items():
-        if affected:
-            yield f"{change}: {_listed(sorted(affected))}"
 
 
 def _listed(names: Sequence[bytes]) -> str:

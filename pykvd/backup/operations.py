@@ -201,7 +201,7 @@ def restore_moment(
             }
             environment.write([], [], {(META_TABLE, key): value for key, value in origin.items()})
             if not is_newest:
-                undone = undone_auth(archive, parent, done, environment, near=store)
+                undone = undone_auth(archive, catalog, parent, done, environment, near=store)
                 done = replace(done, warnings=(*done.warnings, *undone))
         bump = 0 if exact else bump_revision or _bump(catalog, done.revision)
         found.append(replace(done, bumped_to=done.revision + bump))

@@ -135,7 +135,7 @@ class Catalog:
             listed.update(each.id for each in timelines)
             own = list(stretches_of(timelines, periods_of(lineage, self.now_ns)))
             for before, each in zip([None, *own], own, strict=False):
-                is_first = not (before and _is_one_store(before.history, each.history))
+                is_first = not (before and is_one_store(before.history, each.history))
                 if past or not (is_first and each.keys_only):
                     found.append(each)
         return found
@@ -330,7 +330,7 @@ def stretches_of(timelines: Lineage, periods: dict[Name, Period]) -> Iterator[St
         # because users and roles may have changed meanwhile without a new revision.
         is_seam = after.history != before.history and not (before.gap or after.gap)
         is_apart = after.first > before.last or (is_seam and after.since > before.until)
-        if is_apart and _is_one_store(before.history, after.history):
+        if is_apart and is_one_store(before.history, after.history):
             yield Stretch(
                 after.history,
                 before.last,
@@ -342,7 +342,7 @@ def stretches_of(timelines: Lineage, periods: dict[Name, Period]) -> Iterator[St
         yield after
 
 
-def _is_one_store(earlier: Timeline, later: Timeline) -> bool:
+def is_one_store(earlier: Timeline, later: Timeline) -> bool:
     """Return whether one store wrote both timelines, with no restore between them.
 
     The revisions that a restore skips are no gap, because nothing was written there.

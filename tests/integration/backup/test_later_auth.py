@@ -95,6 +95,71 @@ def test_a_restore_sees_the_changes_of_a_cluster_that_was_restored_since(site: S
     assert warning.startswith(f'{UNDOES}deleted users are back: "leaver". ')
 
 
+def abandoned_restore(site: Site) -> int:
+    """Restore too far back, to before auth was set up; return the revision that was meant."""
+    with site.serving("one", bcrypt_cost=4) as client:
+        for name in ("leaver", "late leaver"):
+            client.auth.add_user(name, "old secret")
+        too_early = client.put("key", "early").revision
+        client.put("key", "next")
+        for name in ("root", "newcomer"):
+            client.auth.add_user(name, "old secret")
+        client.auth.grant_role("root", "root")
+        client.auth.enable()
+        with pykvd.Client(site.endpoint, user="root", password="old secret") as root:
+            meant = root.put("key", "good").revision
+            root.put("key", "bad")
+            root.auth.delete_user("leaver")
+    site.restore("two", revision=too_early)
+    return meant
+
+
+def test_a_second_restore_is_not_compared_with_the_abandoned_first(site: Site) -> None:
+    meant = abandoned_restore(site)
+    with site.serving("two") as client:
+        client.put("key", "abandoned")
+    (warning,) = site.restore("three", revision=meant).warnings
+    assert warning.startswith(f'{UNDOES}deleted users are back: "leaver". ')
+
+
+def test_a_second_restore_also_names_what_changed_in_the_abandoned_first(site: Site) -> None:
+    meant = abandoned_restore(site)
+    with site.serving("two", bcrypt_cost=4) as client:
+        client.auth.delete_user("late leaver")
+        # The restored state has this user too, so nothing of that is undone.
+        client.auth.add_user("newcomer", "old secret")
+    (warning,) = site.restore("three", revision=meant).warnings
+    assert warning.startswith(f'{UNDOES}deleted users are back: "late leaver", "leaver". ')
+
+
+def test_a_restore_sees_changes_from_before_a_later_timelines_oldest_snapshot(site: Site) -> None:
+    with site.serving("one", bcrypt_cost=4) as client:
+        good = add_accounts(client)
+    site.restore("two")
+    with site.serving("two", backup_to="") as client:
+        client.auth.delete_user("leaver")
+    with site.serving("two"):
+        pass
+    (warning,) = site.restore("three", revision=good).warnings
+    assert warning.startswith(f'{UNDOES}deleted users are back: "leaver". ')
+
+
+def test_a_restore_reads_only_the_last_of_a_series_of_deployments(site: Site) -> None:
+    with site.serving("one", bcrypt_cost=4) as client:
+        good = add_accounts(client)
+    first = {*site.objects("snapshot")}
+    site.restore("two", if_missing=True)
+    with site.serving("two") as client:
+        client.auth.delete_user("leaver")
+    (between,) = {*site.objects("snapshot")} - first
+    site.restore("three", if_missing=True)
+    with site.serving("three"):
+        pass
+    between.write_bytes(b"damaged")
+    (warning,) = site.restore("four", revision=good).warnings
+    assert warning.startswith(f'{UNDOES}deleted users are back: "leaver". ')
+
+
 def test_an_unreadable_later_snapshot_does_not_fail_a_restore(site: Site) -> None:
     good = archive_with_a_later_snapshot(site)
     newest = site.objects("snapshot")[-1]
