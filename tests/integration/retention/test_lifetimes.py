@@ -43,7 +43,7 @@ REMEMBERED = (
     *(".EventLine", ".SlowRequest", ".CompactionHash"),
     *(".TableChange", ".Lease", ".Entry", ".RequestHead", ".link.Head"),
     # What the archive held when the member last led:
-    *(".names.Name", ".names.Timeline", ".timeline.Archived", ".objects.Finding"),
+    *(".names.Name", ".names.Timeline", ".timeline.Archived"),
     # The last report of each member that there has been:
     *(".MemberState", ".Member"),
 )
