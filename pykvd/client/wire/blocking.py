@@ -123,28 +123,13 @@ class BlockingTransport:
             if call is not None:
                 return connection, call
 
-    def _ready(self, deadline: float) -> Connection:
-        """Return a usable connection, dialling one if necessary; raises CallError."""
+    def _ready(self, deadline: float, outdated: Connection | None = None) -> Connection:
+        """Return a usable connection; dials if it has none, or `outdated`. Raises CallError."""
         connection = self._connection
-        outdated = self._outdated
+        outdated = outdated or self._outdated
         if connection is not None and connection is not outdated and connection.is_trusted:
             return connection
         self._outdated = None
-        return self._replace(outdated, deadline)
-
-    def _replace_in_background(self, old: Connection, seconds: float) -> None:
-        """Dial for at most that time, unless a dial is under way; calls go on using `old`."""
-        deadline = clocks.monotonic() + seconds
-
-        def replace() -> None:
-            with suppress(CallError):
-                self._replace(old, deadline)
-
-        if may_dial_in_background() and not self._dialling.locked():
-            Job(replace).start()
-
-    def _replace(self, outdated: Connection | None, deadline: float) -> Connection:
-        """Return a new connection, or the old one if the dial fails; raises CallError."""
         left = min(max(0.0, deadline - clocks.monotonic()), threading.TIMEOUT_MAX)
         dialling = self._dialling
         taken: list[bool] = []
@@ -171,6 +156,17 @@ class BlockingTransport:
         finally:
             if taken:
                 dialling.release()
+
+    def _replace_in_background(self, old: Connection, seconds: float) -> None:
+        """Dial for at most that time, unless a dial is under way; calls go on using `old`."""
+        deadline = clocks.monotonic() + seconds
+
+        def replace() -> None:
+            with suppress(CallError):
+                self._ready(deadline, old)
+
+        if may_dial_in_background() and not self._dialling.locked():
+            Job(replace).start()
 
     def _fall_back(self, deadline: float) -> Connection | None:
         """The old connection after a failed dial, if a call can still use it."""
