@@ -145,8 +145,10 @@ async def test_later_calls_do_not_wait_for_a_hung_dial_that_followed_a_timeout(k
         await status(transport)
         (await connections.get()).transport.pause_reading()
         with pytest.raises(CallError):
-            await call(transport.unary, STATUS.path, b"", time.monotonic() + 1, ())
+            await call(transport.unary, STATUS.path, b"", time.monotonic() + 3, ())
         waiting = asyncio.ensure_future(status(transport))
+        # The timeout has begun the dial, so nothing shows when this call has joined it.
+        await asyncio.wait([waiting], timeout=0.3)
         await connections.get()
         transport.reconnect()
         assert await status(transport)
