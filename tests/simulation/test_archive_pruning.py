@@ -113,6 +113,24 @@ def test_a_large_snapshot_of_an_unexpected_size_is_reported_by_the_next_check(la
     assert not state.pruning_held
 
 
+@pytest.mark.parametrize("site", ["bucket"], indirect=True)
+def test_damage_that_a_pruning_finds_in_the_newest_snapshot_is_reported_although_it_prunes(
+    large, monkeypatch
+):
+    """A new leader prunes late, when its checks have already passed the first block."""
+    alter_snapshots(monkeypatch)
+    large.production.stop()
+    large.production.config = replace(large.production.config, backup_every=4 * EVERY)
+    oldest = snapshots(large)[0]
+    large.wait(4 * EVERY)
+    large.production.start()
+    state = large.production.archiver.state
+    assert not state.failures
+    large.wait(EVERY)
+    assert not oldest.exists()
+    assert state.failures
+
+
 def test_a_store_that_lists_other_sizes_than_it_was_sent_raises_no_alarm(large, monkeypatch):
     write = DirectoryStore.write
     monkeypatch.setattr(DirectoryStore, "write", lambda *arguments: write(*arguments) + 1)
