@@ -551,20 +551,22 @@ groups:
 
       # A leader that knows of no backup reports the time since 1970, which is above 1e9 seconds.
       # The hour leaves time for a slow first upload, and for a new leader to list the archive.
-      # It must not begin anew at a failed scrape or a leader change, hence last_over_time and max.
+      # With `for` that hour would begin anew at a failed scrape or a leader change, so the rule counts the job's minutes.
       - alert: PykvdBackupOld
         expr: >-
-          max by (job) (
-            last_over_time(pykvd_backup_snapshot_age_seconds[5m]) > 2 * last_over_time(pykvd_backup_interval_seconds[5m]) + 600
-          )
-        for: 1h
+          last_over_time(pykvd_backup_snapshot_age_seconds[5m]) > 2 * last_over_time(pykvd_backup_interval_seconds[5m]) + 600
+          and on (job) count_over_time(
+            max by (job) (
+              last_over_time(pykvd_backup_snapshot_age_seconds[5m]) > 2 * last_over_time(pykvd_backup_interval_seconds[5m]) + 600
+            )[1h:1m]
+          ) >= 60
         labels: { severity: critical }
         annotations:
           check: backups
           summary: >-
-            {{ if gt $value 1e9 }}The leader of {{ $labels.job }} knows of no snapshot: it cannot list its archive, or has not written one yet.
-            {{- else }}The last snapshot in the archive of {{ $labels.job }} is {{ $value | humanizeDuration }} old.{{ end }}
-          description: The leader's log says why; its /health?verbose has the last error.
+            {{ if gt $value 1e9 }}{{ $labels.instance }} knows of no snapshot: it cannot list its archive, or has not written one yet.
+            {{- else }}The last snapshot in the archive of {{ $labels.instance }} is {{ $value | humanizeDuration }} old.{{ end }}
+          description: The member's log says why; /health?verbose has the last error.
 
       - alert: PykvdBackupLags
         expr: pykvd_backup_restorable_age_seconds > pykvd_backup_allowed_age_seconds + 300

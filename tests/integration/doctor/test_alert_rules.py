@@ -123,7 +123,9 @@ def test_rules_tell_pykvd_from_other_services_by_its_metrics_and_not_by_the_job(
     assert ever_fired["store"] == {"PykvdManyFailedCalls"}
 
 
-@pytest.mark.parametrize(("age", "words"), [(1.8e9, " knows of no "), (9000, " is 2h 30m 0s old.")])
+@pytest.mark.parametrize(
+    ("age", "words"), [(1.8e9, "n1 knows of no "), (9000, " is 2h 30m 0s old.")]
+)
 def test_backup_alerts_state_an_age_only_if_the_member_knows_it(age, words, tmp_path):
     ages = (f"pykvd_backup_{kind}_age_seconds {age}\n" for kind in ("snapshot", "restorable"))
     names = ["PykvdBackupOld", "PykvdBackupLags"]

@@ -66,7 +66,7 @@ LIMITS = {
     "DiskFull": [machines.SPACE_FULL],
     "MemoryLow": [machines.MEMORY_LOW],
     "MemoryFull": [machines.MEMORY_FULL],
-    "BackupOld": [2, data.SNAPSHOT_GRACE_S],
+    "BackupOld": [2, data.SNAPSHOT_GRACE_S, 60],  # only the alert waits for 60 minutes
     "BackupLags": [data.BACKUP_GRACE_S],
 }
 
