@@ -60,3 +60,22 @@ os._exit(0)
 def test_a_forked_child_that_closes_its_inherited_client_lets_the_server_stop(path):
     program = DAEMONIZE.replace("os.closerange(3, 1024)", "db.wait_stopped(30)")
     output(*python(program, path))
+
+
+def test_a_forked_child_that_frees_its_client_holds_no_connection_to_the_server(path):
+    """A stopping server waits a while for each open connection."""
+    program = """
+import gc, pathlib
+db = pykvd.open(path, timeout=60)
+db.put("k", "before")
+if not os.fork():
+    db.close()
+    del db
+    gc.collect()
+    numbers = [each for each in pathlib.Path("/proc/self/fd").iterdir() if int(each.name) > 2]
+    print([each for each in numbers if each.is_socket()], flush=True)
+    os._exit(0)
+os.wait()
+db.put("k", "after")
+"""
+    assert output(*python(program, path)) == "[]\n"
