@@ -21,10 +21,15 @@ ACCEPTED: dict[str, str] = {
 #: For a difference in one step of a test whose other steps should run: a file, a text in it, and
 #: what to put behind that text.
 INSERTED: list[tuple[str, str, str]] = [
-    # A timeout now begins the dial, so the new connection no longer shows that the next call waits.
+    # A timeout now begins a dial in the background, so there is one more dial to hang and to await.
+    (
+        "tests/integration/client/test_reconnecting.py",
+        'after a timeout."""\n    async with balanced(kind, server, SERVED, HUNG',
+        ", HUNG",
+    ),
     (
         "tests/integration/client/test_reconnecting.py",
         "time.monotonic() + 1, ())\n        waiting = asyncio.ensure_future(status(transport))\n",
-        "        await asyncio.wait([waiting], timeout=0.2)\n",
+        "        await connections.get()\n",
     ),
 ]

@@ -97,7 +97,8 @@ class AsyncioTransport:
             if isinstance(deadline, SoftDeadline) and call.opened:
                 raise Overdue(AsyncioStream(connection, call)) from None
             connection.cancel(call)
-            if connection is self._connection and seems_congested(started, self._answered_start):
+            may_dial = connection is self._connection and not (self._dials or self._closed)
+            if may_dial and seems_congested(started, self._answered_start):
                 self._begin_dial()
             raise CallError(Code.DEADLINE_EXCEEDED, DEADLINE, sent=call.opened) from None
         except BaseException:  # the caller was cancelled
@@ -170,7 +171,9 @@ class AsyncioTransport:
         """Dial one new connection for all calls that wait for one; raises CallError."""
         if self._closed:
             raise CallError(Code.CANCELLED, CLOSED, sent=False)
-        awaited = self._begin_dial()
+        if self._dialling is None or self._dialling.done():
+            self._dialling = self._begin_dial()
+        awaited = self._dialling
         try:
             async with asyncio.timeout(max(0.0, deadline - clocks.monotonic())):
                 return await shield(awaited)
@@ -190,12 +193,10 @@ class AsyncioTransport:
             del awaited
 
     def _begin_dial(self) -> asyncio.Future[ClientDriver]:
-        """Return the dial that is under way, or start one."""
-        if self._dialling is None or self._dialling.done():
-            self._dialling = asyncio.ensure_future(self._connect())
-            self._dials.add(self._dialling)
-            self._dialling.add_done_callback(self._dial_ended)
-        return self._dialling
+        begun = asyncio.ensure_future(self._connect())
+        self._dials.add(begun)
+        begun.add_done_callback(self._dial_ended)
+        return begun
 
     def _dial_ended(self, ended: asyncio.Future[ClientDriver]) -> None:
         self._dials.discard(ended)

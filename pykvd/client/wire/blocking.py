@@ -54,6 +54,7 @@ class BlockingTransport:
         """Connections that take no new calls, but may still have some running."""
         self._dialling = threading.Lock()
         """Held by the thread that dials for all. `reconnect` replaces it, so dials may overlap."""
+        self._dialling_in_background = threading.Lock()
         self._replacing = threading.Lock()
         """Held while `_connection` changes."""
         self._closed = False
@@ -123,10 +124,10 @@ class BlockingTransport:
             if call is not None:
                 return connection, call
 
-    def _ready(self, deadline: float, outdated: Connection | None = None) -> Connection:
-        """Return a usable connection; dials if it has none, or `outdated`. Raises CallError."""
+    def _ready(self, deadline: float) -> Connection:
+        """Return a usable connection, dialling one if necessary; raises CallError."""
         connection = self._connection
-        outdated = outdated or self._outdated
+        outdated = self._outdated
         if connection is not None and connection is not outdated and connection.is_trusted:
             return connection
         self._outdated = None
@@ -158,12 +159,19 @@ class BlockingTransport:
                 dialling.release()
 
     def _replace_in_background(self, old: Connection, seconds: float) -> None:
-        """Dial for at most that time, unless a dial is under way; calls go on using `old`."""
+        """Dial for at most that time, unless a dial is under way; no call waits for this one."""
         deadline = clocks.monotonic() + seconds
 
         def replace() -> None:
-            with suppress(CallError):
-                self._ready(deadline, old)
+            if not self._dialling_in_background.acquire(blocking=False):
+                return
+            try:
+                with suppress(OSError):
+                    connection = self._adopt(self._connect(deadline), old)
+                    if self._closed:
+                        connection.close(CLOSED)
+            finally:
+                self._dialling_in_background.release()
 
         if may_dial_in_background() and not self._dialling.locked():
             Job(replace).start()

@@ -64,8 +64,8 @@ def seems_congested(started: float, answered_start: float) -> bool:
     one, because a congested path delivers them too. Only the response to a later call does;
     `answered_start` is when the call began that was answered last.
 
-    No call should wait for that dial while the old connection works. On a slow link the wait would
-    use up the call's time, and its timeout would cause the next dial.
+    No call should wait for that dial. On a slow link the wait would use up the call's time, and its
+    timeout would cause the next dial. A dial from an outage may still hang when the outage is over.
     """
     return answered_start < started < clocks.monotonic() - DOUBT_AFTER
 

@@ -141,20 +141,47 @@ async def test_other_calls_use_the_old_connection_while_its_replacement_is_diall
 @pytest.mark.parametrize("kind", OWN_TRANSPORTS)
 async def test_later_calls_do_not_wait_for_a_hung_dial_that_followed_a_timeout(kind, server):
     """grpcio does not dial after a timeout."""
-    async with balanced(kind, server, SERVED, HUNG) as (transport, connections):
+    async with balanced(kind, server, SERVED, HUNG, HUNG) as (transport, connections):
         await status(transport)
         (await connections.get()).transport.pause_reading()
         with pytest.raises(CallError):
-            await call(transport.unary, STATUS.path, b"", time.monotonic() + 3, ())
+            await call(transport.unary, STATUS.path, b"", time.monotonic() + 1, ())
         waiting = asyncio.ensure_future(status(transport))
-        # The timeout has begun the dial, so nothing shows when this call has joined it.
-        await asyncio.wait([waiting], timeout=0.3)
+        await connections.get()  # the timeout's dial in the background
         await connections.get()
         transport.reconnect()
         assert await status(transport)
         assert not waiting.done()
     with pytest.raises(CallError):
         await waiting
+
+
+@pytest.mark.parametrize("kind", OWN_TRANSPORTS)
+async def test_a_call_after_an_outage_does_not_wait_for_a_dial_from_the_outage(kind, server):
+    async with balanced(kind, server, SERVED, HUNG) as (transport, connections):
+        await status(transport)
+        (await connections.get()).transport.pause_reading()
+        with pytest.raises(CallError):
+            await call(transport.unary, STATUS.path, b"", time.monotonic() + 3, ())
+        await connections.get()
+        assert await call(transport.unary, STATUS.path, b"", time.monotonic() + 2, ())
+
+
+async def test_a_call_that_times_out_while_its_transport_closes_dials_nothing(server):
+    async with balanced(AsyncioTransport, server) as (transport, connections):
+        await status(transport)
+        (await connections.get()).transport.pause_reading()
+        deadline = time.monotonic() + 0.5
+        waiting = asyncio.ensure_future(transport.unary(STATUS.path, b"", deadline, ()))
+        await asyncio.sleep(0)
+        time.sleep(0.6)  # noqa: ASYNC251 - a busy loop
+        for _ in range(2):  # the call's timer fires, but the call has not gone on yet
+            await asyncio.sleep(0)
+        await transport.close()
+        with pytest.raises(CallError):
+            await waiting
+        with pytest.raises(TimeoutError):
+            await asyncio.wait_for(connections.get(), 0.2)
 
 
 @asynccontextmanager
