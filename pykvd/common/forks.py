@@ -9,10 +9,11 @@ import os
 from typing import Any
 
 from pykvd.common.platforms import after_fork
-from pykvd.common.weak import WeakValues
+from pykvd.common.weak import WeakKeys, WeakValues
 
 _holders: WeakValues[int, Any] = WeakValues()
 _kept: WeakValues[int, Any] = WeakValues()
+_kept_files: "WeakKeys[object, OpenFile]" = WeakKeys()
 
 
 class OpenFile:
@@ -39,10 +40,10 @@ class OpenFile:
             os.close(descriptor)
 
 
-def keep_in_forks(*sockets: object) -> None:
-    """Arrange that a forked child does not close these sockets when it frees them, or exits."""
-    for each in sockets:
-        _kept[id(each)] = each
+def keep_in_forks(sock: object, file: OpenFile) -> None:
+    """Arrange that a forked child gives up this socket at once, but never closes its number."""
+    _kept_files[sock] = file
+    _kept[id(sock)] = sock
 
 
 def close_in_forks(holder: object) -> None:
@@ -63,6 +64,8 @@ def _close_inherited() -> None:
     holders = _holders.values()
     numbers = {file.fileno() for holder in holders for file in _files(holder) if file} - {-1}
     _holders.clear()
+    kept = map(_kept_files.get, _kept.values())
+    numbers |= {file.descriptor for file in kept if file and file.is_open()}
     if numbers:
         # Point the descriptors at /dev/null instead of closing them: their owners may still close
         # them, so the numbers must stay taken.

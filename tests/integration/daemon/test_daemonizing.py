@@ -79,3 +79,21 @@ os.wait()
 db.put("k", "after")
 """
     assert output(*python(program, path)) == "[]\n"
+
+
+def test_a_child_keeps_the_files_of_a_program_that_closed_all_descriptors_without_a_fork(path):
+    """A daemon under systemd does not detach, and may fork workers later."""
+    program = f"""
+db = pykvd.open(path, timeout=60)
+db.put("k", "before")
+os.closerange(3, 1024)
+files = [open(f"{{number}}.log", "wb", buffering=0) for number in range({FILES})]
+if os.fork():
+    os.wait()
+else:
+    for file in files:
+        file.write(b"a line")
+os._exit(0)
+"""
+    output(*python(program, path), cwd=path.parent)
+    assert [each.read_text() for each in path.parent.glob("*.log")] == ["a line"] * FILES
