@@ -37,9 +37,8 @@ RESPONSE_CHECKS = 2
 #: While uploads fail, old backups go on expiring for this many intervals between snapshots. That
 #: may make room in a store that does not say that it is full, and leaves the rest otherwise.
 REFUSED_INTERVALS = 2
-#: A stopping member reads no larger snapshot than this, until pruning has waited for OVERDUE_S.
+#: A stop may end the read of a snapshot that is larger than this.
 STOP_READ_BYTES = 8 << 20
-OVERDUE_S = 86_400
 _NS = 10**9
 
 _log = get_logger("backup")
@@ -100,8 +99,8 @@ class Pruner:
         self._due = inf
         #: The wall-clock time since which this leader or an earlier one has waited to prune.
         self._waiting_since_ns: int | None = None
-        #: The same for the pruning that is running.
-        self._wanted_since_ns: int | None = None
+        #: Whether an earlier leader has put off the pruning that waits or is running.
+        self._is_resumed = False
         #: The archive's records of postponed pruning that this leader has removed, and those that
         #: it could not remove.
         self._removed: set[Link] = set()
@@ -127,11 +126,10 @@ class Pruner:
     def end_long_reads(self) -> None:
         """At a stop, leave the read of a large snapshot to the next start.
 
-        The exception is for a server that always runs only briefly, which would never prune.
+        That happens only once, or a server that always runs briefly would never prune. Nor does it
+        happen while backups fail: they may need the room, and no note may reach the next start.
         """
-        now_ns = self._state.time_ns()
-        since_ns = self._wanted_since_ns or self._waiting_since_ns or now_ns
-        if now_ns - since_ns < OVERDUE_S * _NS:
+        if not (self._is_resumed or self._state.error):
             self._reads.size_max = STOP_READ_BYTES
 
     async def postpone(self, timeline: Timeline) -> bool:
@@ -172,6 +170,7 @@ class Pruner:
 
     def _has_waited_since(self, time_ns: int) -> None:
         now_ns = self._state.time_ns()
+        self._is_resumed = True
         self._waiting_since_ns = min(time_ns, self._waiting_since_ns or now_ns)
         if now_ns - time_ns >= self._response_s * _NS:
             self._due = self._state.clock()
@@ -187,7 +186,7 @@ class Pruner:
         `listing` also gives the catalog's age in seconds. `base` is the store's newest snapshot.
         """
         self._due = inf
-        self._wanted_since_ns = self._waiting_since_ns
+        wanted_since_ns = self._waiting_since_ns
         self._waiting_since_ns = None
         if not self._is_full:
             base_age_s = min(base_age_s, REFUSED_INTERVALS * self._config.backup_every)
@@ -198,7 +197,7 @@ class Pruner:
                 return 0
             outcome: _Outcome = await self._run(partial(work, catalog, catalog_age_s))
         except ReadEndedError:
-            self._waiting_since_ns = self._wanted_since_ns
+            self._waiting_since_ns = wanted_since_ns
             return 0
         # Pruning is tried again after the next snapshot.
         except Exception as error:  # noqa: BLE001
@@ -206,7 +205,7 @@ class Pruner:
                 _log.warn("failed to remove old backups", error=str(error))
             return 0
         finally:
-            self._wanted_since_ns = None
+            self._is_resumed = False
         if outcome.removed:
             # Try again to remove the records of postponed pruning that the object store had locked:
             # their locks may have expired too.

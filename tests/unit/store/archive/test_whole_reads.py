@@ -109,16 +109,30 @@ async def test_a_stop_without_grace_ends_the_read_and_deletes_nothing(reading):
     assert (store.completed, oldest in store.objects) == (0, True)
 
 
-async def test_a_stop_waits_for_the_read_once_stops_have_put_pruning_off_for_a_day(reading):
+async def test_a_stop_waits_for_the_read_if_an_earlier_stop_has_put_the_pruning_off(reading):
+    """Otherwise a job would begin the download at each start, and never prune."""
     store = reading.store
     oldest = store.paths("snapshot")[0]
     stop = await stopping(reading)
     store.answers.set()
     await stop
     store.answers.clear()
-    reading.skip(25 * HOUR)
+    reading.skip(60)
     reading.hand_over()
     await eventually(lambda: store.open)
+    stop = await stopping(reading)
+    store.answers.set()
+    await stop
+    assert oldest not in store.objects
+
+
+async def test_a_stop_waits_for_the_read_if_the_archive_is_full(reading):
+    """It takes no note for the next start, and no backup until it is pruned."""
+    store = reading.store
+    oldest = store.paths("snapshot")[0]
+    store.capacity = store.size
+    await put(reading, 1)
+    await eventually(lambda: reading.archiver.state.failures)
     stop = await stopping(reading)
     store.answers.set()
     await stop
