@@ -121,10 +121,14 @@ def undone_auth(
 
 
 def _series(
-    catalog: Catalog, timelines: Lineage, start: AuthTables, download: Callable[[Name], AuthTables]
+    catalog: Catalog,
+    timelines: Lineage,
+    restored: AuthTables,
+    download: Callable[[Name], AuthTables],
 ) -> Iterator[tuple[AuthTables, RestorableTimeline]]:
     """Split timelines where a restore went back; yield each part's first auth and last timeline."""
     absorbed = catalog.succession.absorbed()
+    start = restored
     for earlier, later in pairwise(timelines):
         is_deployed = earlier in absorbed and catalog.succession.is_deployment(later)
         if is_deployed or is_one_store(earlier.id, later.id):
@@ -132,8 +136,15 @@ def _series(
         oldest = download(_snapshots(later)[0])
         if oldest.parent_end != str(earlier.newest):
             yield start, earlier
-            start = oldest
+            # If the first auth is unknown, any difference may be a change within the timeline.
+            start = oldest if _has_first_snapshot(catalog, later) else restored
     yield start, timelines[-1]
+
+
+def _has_first_snapshot(catalog: Catalog, timeline: RestorableTimeline) -> bool:
+    """Return whether a timeline still has the snapshot that was begun before its first link."""
+    times = (each.time_ns for each in catalog.links if each.later == timeline.id.number)
+    return _snapshots(timeline)[0].until <= min(times, default=0)
 
 
 def _snapshots(timeline: RestorableTimeline) -> list[Name]:

@@ -144,6 +144,20 @@ def test_a_restore_sees_changes_from_before_a_later_timelines_oldest_snapshot(si
     assert warning.startswith(f'{UNDOES}deleted users are back: "leaver". ')
 
 
+def test_a_restore_sees_changes_in_the_pruned_part_of_a_later_timeline(site: Site) -> None:
+    with site.serving("one", bcrypt_cost=4) as client:
+        good = add_accounts(client)
+    first = {*site.objects("snapshot")}
+    site.restore("two", revision=good)
+    with site.serving("two") as client:
+        client.auth.delete_user("leaver")
+    (expired,) = {*site.objects("snapshot")} - first
+    with site.serving("two", backup_every=0.2, backup_keep="1s"):
+        wait_until(lambda: not expired.exists(), "the pruning")
+    (warning,) = site.restore("three", revision=good).warnings
+    assert warning.startswith(f'{UNDOES}deleted users are back: "leaver". ')
+
+
 def test_a_restore_reads_only_the_last_of_a_series_of_deployments(site: Site) -> None:
     with site.serving("one", bcrypt_cost=4) as client:
         good = add_accounts(client)
