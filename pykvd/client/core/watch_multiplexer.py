@@ -109,7 +109,7 @@ class Watches:
         self._leader: AnyWatcher | Watches | None = None
         """The watch whose consumer leads; this object while a background plan does."""
         self._opening_error: Exception | None = None
-        """The error of `_open_in_background`, for the next timed wait to raise."""
+        """The error of `_open_in_background`, for a timed wait that is under way to raise."""
         self._sleepers: dict[AnyWatcher, None] = {}
         self._stream: Stream | AsyncStream | None = None
         self._progress_due = False
@@ -185,6 +185,7 @@ class Watches:
         def is_ready_or_must_open() -> bool:
             return ready() or (self._leader in {None, watcher} and self._is_due_to_open())
 
+        self._opening_error = None  # one from before this wait may no longer be true
         while may_dial_in_background():
             yield from self.wait(watcher, is_ready_or_must_open, deadline)
             if watcher.over or ready():

@@ -258,6 +258,10 @@ def test_a_get_raises_a_refused_login_and_its_watch_goes_on_once_the_password_fi
         link.cut()
         with pytest.raises(AuthFailed):
             polled(watch)
+        # A refusal that arrives between two calls may be out of date at the second.
+        with link.stalled():
+            assert poll(watch) is None
+        outlive(admin, 1)
         admin.auth.change_password("app", "password")
         admin.put("key", "value")
         assert polled(watch).value == b"value"
