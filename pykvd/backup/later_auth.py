@@ -34,6 +34,7 @@ from pykvd.store.mvcc.tables import AUTH_TABLE, META_TABLE, ROLE_TABLE, USER_TAB
 _NAMED = 20
 _AUTH_OFF = "auth is off, so every client has full access"
 _AUTH_ON = "auth is on again"
+_UNREADABLE = (ArchiveError, RestoreError, OSError)
 
 
 class AuthTables:
@@ -91,8 +92,8 @@ def undone_auth(
     download = lru_cache(maxsize=1)(partial(_auth_of_snapshot, archive, near=near))
     periods = []
     unchecked = []
-    try:
-        for start, timeline in _series(catalog, timelines, restored, download):
+    for start, timeline in _series(catalog, timelines, restored, download):
+        try:
             snapshot = _snapshots(timeline)[-1]
             logs = [each.name for each in timeline.logs if each.name.order > snapshot.order]
             if timeline.id == done.history and snapshot.last < done.revision:
@@ -104,20 +105,21 @@ def undone_auth(
             periods.append((start, end))
             for name, content in read_ahead(archive, logs):
                 end.apply(decode_log(name, content))
-    except (ArchiveError, RestoreError, OSError) as error:
-        unchecked.append(
-            f"could not check the archive for later changes of auth, which a restore undoes "
-            f"({error}): check `pykvctl auth status` and `pykvctl user list` before clients connect"
-        )
+        except _UNREADABLE as error:
+            unchecked.append(
+                "could not check the archive for later changes of auth, which a restore undoes "
+                f"({error}): check `pykvctl auth status` and `pykvctl user list` before clients "
+                "connect"
+            )
     differences = "; ".join(_describe(restored, periods))
     if not differences:
-        return unchecked
+        return unchecked[:1]
     undone = (
         f"the archive has later changes of auth, which this restore undoes: {differences}. Before "
         "clients connect, repeat these changes with `pykvctl user`, `pykvctl role` and "
         "`pykvctl auth`"
     )
-    return [undone, *unchecked]
+    return [undone, *unchecked[:1]]
 
 
 def _series(
@@ -133,7 +135,12 @@ def _series(
         is_deployed = earlier in absorbed and catalog.succession.is_deployment(later)
         if is_deployed or is_one_store(earlier.id, later.id):
             continue
-        oldest = download(_snapshots(later)[0])
+        try:
+            oldest = download(_snapshots(later)[0])
+        except _UNREADABLE:
+            yield start, earlier
+            start = restored
+            continue
         if oldest.parent_end != str(earlier.newest):
             yield start, earlier
             # If the first auth is unknown, any difference may be a change within the timeline.

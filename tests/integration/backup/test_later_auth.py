@@ -158,6 +158,23 @@ def test_a_restore_sees_changes_in_the_pruned_part_of_a_later_timeline(site: Sit
     assert warning.startswith(f'{UNDOES}deleted users are back: "leaver". ')
 
 
+def test_unreadable_snapshots_in_between_do_not_hide_what_the_newest_shows(site: Site) -> None:
+    """They may be in cold storage, from which only the restored one was fetched."""
+    good = archive_with_a_later_snapshot(site, deletes=False)
+    needed, *_ = site.objects("snapshot")
+    site.restore("two", revision=good)
+    with site.serving("two") as client:
+        client.auth.delete_user("leaver")
+    cold = {*site.objects("snapshot")} - {needed}
+    before = len(cold) + 1
+    with site.serving("two", backup_every=0.2):
+        wait_until(lambda: len(site.objects("snapshot")) > before, "another snapshot")
+    for each in cold:
+        each.write_bytes(b"damaged")
+    found, *_ = site.restore("three", revision=good).warnings
+    assert found.startswith(f'{UNDOES}deleted users are back: "leaver". ')
+
+
 def test_a_restore_reads_only_the_last_of_a_series_of_deployments(site: Site) -> None:
     with site.serving("one", bcrypt_cost=4) as client:
         good = add_accounts(client)
