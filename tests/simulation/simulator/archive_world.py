@@ -342,6 +342,9 @@ class ArchiveWorld(worlds.World):
                 self.scheduler.at(begin, partial(trouble, until=end))
 
     def _draw_restarts_and_quota(self) -> None:
+        """Both are there to mislead pruning, so only worlds in which backups expire get them."""
+        if self.keep_seconds > self.plan.seconds + self.plan.quiet_seconds:
+            return
         rng = self.rng_for("restarts and quota")
         for _ in range(rng.choice((0, 0, 1, 3))):
             when = rng.uniform(2.0, self.plan.seconds - 1.0)
