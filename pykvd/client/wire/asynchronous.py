@@ -174,8 +174,15 @@ class AsyncioTransport:
         if self._dialling is None or self._dialling.done():
             self._dialling = self._begin_dial()
         awaited = self._dialling
+        old = self._connection
         try:
             async with asyncio.timeout(max(0.0, deadline - clocks.monotonic())):
+                # A load balancer may send this dial to a frozen member, and an earlier one, such as
+                # that in the background, to a healthy one.
+                await asyncio.wait(self._dials, return_when=asyncio.FIRST_COMPLETED)
+                new = self._connection
+                if new is not None and new is not old and not new.lost:
+                    return new
                 return await shield(awaited)
         # OSError includes TimeoutError and ssl.SSLError.
         except OSError as error:

@@ -167,6 +167,16 @@ async def test_a_call_after_an_outage_does_not_wait_for_a_dial_from_the_outage(k
         assert await call(transport.unary, STATUS.path, b"", time.monotonic() + 2, ())
 
 
+async def test_a_call_whose_dial_hangs_takes_the_connection_from_the_background(server):
+    """A load balancer takes turns between a frozen member and a healthy one."""
+    async with balanced(AsyncioTransport, server, SERVED, SERVED, HUNG) as (transport, connections):
+        await status(transport)
+        (await connections.get()).transport.pause_reading()
+        with pytest.raises(CallError):
+            await transport.unary(STATUS.path, b"", time.monotonic() + 0.5, ())
+        assert await transport.unary(STATUS.path, b"", time.monotonic() + 10, ())
+
+
 async def test_a_call_that_times_out_while_its_transport_closes_dials_nothing(server):
     async with balanced(AsyncioTransport, server) as (transport, connections):
         await status(transport)
