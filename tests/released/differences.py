@@ -20,16 +20,4 @@ ACCEPTED: dict[str, str] = {
 
 #: For a difference in one step of a test whose other steps should run: a file, a text in it, and
 #: what to put behind that text.
-INSERTED: list[tuple[str, str, str]] = [
-    # A timeout now begins a dial in the background, so there is one more dial to hang and to await.
-    (
-        "tests/integration/client/test_reconnecting.py",
-        'after a timeout."""\n    async with balanced(kind, server, SERVED, HUNG',
-        ", HUNG",
-    ),
-    (
-        "tests/integration/client/test_reconnecting.py",
-        "time.monotonic() + 1, ())\n        waiting = asyncio.ensure_future(status(transport))\n",
-        "        await connections.get()\n",
-    ),
-]
+INSERTED: list[tuple[str, str, str]] = []

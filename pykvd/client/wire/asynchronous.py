@@ -57,6 +57,8 @@ class AsyncioTransport:
         self._connection: ClientDriver | None = None
         self._outdated: ClientDriver | None = None
         """The connection that the next call tries to replace."""
+        self._congested: ClientDriver | None = None
+        """The connection that is replaced in the background, if the next call still uses it."""
         self._answered_start = 0.0
         """When the unary call began that was answered last."""
         self._connections: set[ClientDriver] = set()
@@ -82,6 +84,10 @@ class AsyncioTransport:
         connection = self._connection
         if connection is None or connection is self._outdated or not connection.is_trusted:
             connection = await self._replace(deadline)
+        if self._congested is not None:
+            if connection is self._congested and not self._dials:
+                self._begin_dial()
+            self._congested = None
         final = deadline.final if isinstance(deadline, SoftDeadline) else deadline
         call = connection.start(path, metadata, timeout_text(final - clocks.monotonic()))
         connection.send(call, request, last=True)
@@ -97,9 +103,8 @@ class AsyncioTransport:
             if isinstance(deadline, SoftDeadline) and call.opened:
                 raise Overdue(AsyncioStream(connection, call)) from None
             connection.cancel(call)
-            may_dial = connection is self._connection and not (self._dials or self._closed)
-            if may_dial and seems_congested(started, self._answered_start):
-                self._begin_dial()
+            if seems_congested(started, self._answered_start):
+                self._congested = connection
             raise CallError(Code.DEADLINE_EXCEEDED, DEADLINE, sent=call.opened) from None
         except BaseException:  # the caller was cancelled
             connection.cancel(call)
@@ -174,15 +179,8 @@ class AsyncioTransport:
         if self._dialling is None or self._dialling.done():
             self._dialling = self._begin_dial()
         awaited = self._dialling
-        old = self._connection
         try:
             async with asyncio.timeout(max(0.0, deadline - clocks.monotonic())):
-                # A load balancer may send this dial to a frozen member, and an earlier one, such as
-                # that in the background, to a healthy one.
-                await asyncio.wait(self._dials, return_when=asyncio.FIRST_COMPLETED)
-                new = self._connection
-                if new is not None and new is not old and not new.lost:
-                    return new
                 return await shield(awaited)
         # OSError includes TimeoutError and ssl.SSLError.
         except OSError as error:

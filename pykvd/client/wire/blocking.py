@@ -48,6 +48,8 @@ class BlockingTransport:
         self._connection: Connection | None = None
         self._outdated: Connection | None = None
         """The connection that the next call tries to replace."""
+        self._congested: Connection | None = None
+        """The connection that is replaced in the background, if the next call still uses it."""
         self._answered_start = 0.0
         """When the unary call began that was answered last."""
         self._draining: list[Connection] = []
@@ -64,14 +66,18 @@ class BlockingTransport:
         connection, call = self._start(path, deadline, metadata, request)
         started = clocks.monotonic()
         try:
+            if self._congested is not None:
+                if connection is self._congested:
+                    self._replace_in_background(connection, deadline)
+                self._congested = None
             connection.wait(call, deadline, over)
         except TimeoutError:
             connection.doubt(started)
             if isinstance(deadline, SoftDeadline) and call.opened:
                 raise Overdue(BlockingStream(connection, call)) from None
             connection.cancel(call)
-            if connection is self._connection and seems_congested(started, self._answered_start):
-                self._replace_in_background(connection, clocks.monotonic() - started)
+            if seems_congested(started, self._answered_start):
+                self._congested = connection
             raise CallError(Code.DEADLINE_EXCEEDED, DEADLINE, sent=call.opened) from None
         except BaseException:  # a KeyboardInterrupt must not leave the call behind
             connection.cancel(call)
@@ -158,9 +164,8 @@ class BlockingTransport:
             if taken:
                 dialling.release()
 
-    def _replace_in_background(self, old: Connection, seconds: float) -> None:
-        """Dial for at most that time, unless a dial is under way; no call waits for this one."""
-        deadline = clocks.monotonic() + seconds
+    def _replace_in_background(self, old: Connection, deadline: float) -> None:
+        """Dial until the deadline, unless a dial is under way; no call waits for this one."""
 
         def replace() -> None:
             if not self._dialling_in_background.acquire(blocking=False):

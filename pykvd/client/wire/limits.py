@@ -65,7 +65,8 @@ def seems_congested(started: float, answered_start: float) -> bool:
     `answered_start` is when the call began that was answered last.
 
     No call should wait for that dial. On a slow link the wait would use up the call's time, and its
-    timeout would cause the next dial. A dial from an outage may still hang when the outage is over.
+    timeout would cause the next dial. The dial begins with the next call. If the connection is
+    still silent then, that call dials anyway.
     """
     return answered_start < started < clocks.monotonic() - DOUBT_AFTER
 

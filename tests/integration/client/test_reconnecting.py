@@ -141,13 +141,12 @@ async def test_other_calls_use_the_old_connection_while_its_replacement_is_diall
 @pytest.mark.parametrize("kind", OWN_TRANSPORTS)
 async def test_later_calls_do_not_wait_for_a_hung_dial_that_followed_a_timeout(kind, server):
     """grpcio does not dial after a timeout."""
-    async with balanced(kind, server, SERVED, HUNG, HUNG) as (transport, connections):
+    async with balanced(kind, server, SERVED, HUNG) as (transport, connections):
         await status(transport)
         (await connections.get()).transport.pause_reading()
         with pytest.raises(CallError):
             await call(transport.unary, STATUS.path, b"", time.monotonic() + 1, ())
         waiting = asyncio.ensure_future(status(transport))
-        await connections.get()  # the timeout's dial in the background
         await connections.get()
         transport.reconnect()
         assert await status(transport)
@@ -157,24 +156,17 @@ async def test_later_calls_do_not_wait_for_a_hung_dial_that_followed_a_timeout(k
 
 
 @pytest.mark.parametrize("kind", OWN_TRANSPORTS)
-async def test_a_call_after_an_outage_does_not_wait_for_a_dial_from_the_outage(kind, server):
-    async with balanced(kind, server, SERVED, HUNG) as (transport, connections):
+async def test_after_a_timeout_in_silence_only_the_next_call_dials(kind, server):
+    """A second dial would take a load balancer's turn, or still hang after an outage."""
+    async with balanced(kind, server, SERVED, SERVED, HUNG) as (transport, connections):
         await status(transport)
         (await connections.get()).transport.pause_reading()
         with pytest.raises(CallError):
-            await call(transport.unary, STATUS.path, b"", time.monotonic() + 3, ())
-        await connections.get()
-        assert await call(transport.unary, STATUS.path, b"", time.monotonic() + 2, ())
-
-
-async def test_a_call_whose_dial_hangs_takes_the_connection_from_the_background(server):
-    """A load balancer takes turns between a frozen member and a healthy one."""
-    async with balanced(AsyncioTransport, server, SERVED, SERVED, HUNG) as (transport, connections):
-        await status(transport)
-        (await connections.get()).transport.pause_reading()
-        with pytest.raises(CallError):
-            await transport.unary(STATUS.path, b"", time.monotonic() + 0.5, ())
-        assert await transport.unary(STATUS.path, b"", time.monotonic() + 10, ())
+            await call(transport.unary, STATUS.path, b"", time.monotonic() + 0.5, ())
+        with pytest.raises(TimeoutError):
+            await asyncio.wait_for(connections.get(), 0.2)
+        assert await status(transport)
+        assert connections.qsize() == 1
 
 
 async def test_a_call_that_times_out_while_its_transport_closes_dials_nothing(server):

@@ -121,6 +121,7 @@ def test_calls_leave_a_congested_connection_although_late_responses_arrive_on_it
 ):
     """A load balancer gives the first connection one path, and later ones another."""
     congested, healthy, _ = links
+    healthy.round_trip = 0
     paths = iter([congested])
     with listening(lambda connection: next(paths, healthy).relay(connection)) as port:
         client = make(f"127.0.0.1:{port}", timeout=TIMEOUT)
@@ -130,6 +131,8 @@ def test_calls_leave_a_congested_connection_although_late_responses_arrive_on_it
             client.get(name, timeout=0.5)
         outlive(direct, 1)  # the late response arrives
         assert client.get(name).value == b"value"
+        with congested.stalled():
+            assert client.get(name, timeout=10).value == b"value"
         assert healthy.connections == 1
         client.close()
 
