@@ -374,6 +374,9 @@ class ArchiveWriter:
         try:
             begun = self._journal.index
             confirmed = await self._confirmed()
+            if confirmed is not None and self._journal.jumps == self._jumps:
+                # A log that is encoded during the waits below must not be dated before this time.
+                self._last_snapshot = Tip(begun, 0, 0, self._timestamp(confirmed, 0, ()))
             await self._source.committer.flush()
             async with self._store.backend.export(Receiver("upload", self._spool)) as export:
                 first, end = self._describe(export, begun, confirmed)

@@ -1,5 +1,6 @@
 """Archives that simulated runs have left, written out so that they outlast the generator."""
 
+from contextlib import asynccontextmanager
 from pathlib import Path
 from unittest import mock
 
@@ -339,3 +340,32 @@ async def test_a_rolled_back_store_resumes_an_archive_timeline_only_if_it_has_it
     with mock.patch.object(own_timeline, "had_state", had_state):
         found = await own_timeline.find_own(None, catalog(*names).timelines)
     assert (found and found.newest.last) == continued
+
+
+async def test_a_log_from_during_a_snapshots_commit_is_not_dated_before_the_snapshot(tmp_path):
+    """The majority is lost after it has confirmed the snapshot; all clocks are right."""
+    store = MemoryStore()
+    async with Member(tmp_path / "member", store) as member:
+        await archive(member, put())
+        writer = member.archiver._writer
+        export = writer._store.backend.export
+        proposed = member.time_ns()
+        member.skip(3)
+
+        @asynccontextmanager
+        async def export_beside_a_log(receiver):
+            async with export(receiver) as pinned:
+                member.skip(0.1)
+                member.node.writes.proposals._time_ns = lambda: proposed
+                await member.do(put())
+                member.node.reads.read_barrier = no_majority
+                await writer.write_log()
+                yield pinned
+
+        with (
+            mock.patch.multiple(ArchiveWriter, has_news=False, is_behind=False),
+            mock.patch.object(writer._store.backend, "export", export_beside_a_log),
+        ):
+            async with writer.exporting() as write:
+                await write()
+            assert restore(member.archive, Moment(at=proposed - SECOND), tmp_path).revision == 2
