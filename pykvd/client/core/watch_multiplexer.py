@@ -22,7 +22,6 @@ from typing import TYPE_CHECKING, Final
 
 from pykvd.client import errors
 from pykvd.client.core import methods
-from pykvd.client.core.background_dials import may_dial_in_background
 from pykvd.client.core.failures import kind_of, needs_login
 from pykvd.client.core.login import Refusals
 from pykvd.client.core.markers import PROGRESS_REQUEST, Markers, may_have_more
@@ -38,6 +37,7 @@ from pykvd.client.core.steps import (
 )
 from pykvd.client.core.watch_creations import Creations
 from pykvd.client.core.watch_doubts import Doubts
+from pykvd.client.runtime.threads import may_dial_in_background
 from pykvd.client.transport import CallError, decode
 from pykvd.common import platforms
 from pykvd.common.hints import WAIT_FOR_SERVER

@@ -13,6 +13,7 @@ import os
 import sys
 import threading
 from functools import partial
+from types import BuiltinFunctionType
 from typing import TYPE_CHECKING, Generic, TypeVar
 
 from pykvd.common import clocks
@@ -51,6 +52,11 @@ def _is_patched() -> bool:
 def in_greenlet() -> bool:
     """Whether the caller runs in a greenlet of gevent or eventlet, not in a real thread."""
     return _is_patched() and threading.get_native_id() not in _real_threads
+
+
+def may_dial_in_background() -> bool:
+    """False after gevent's `patch_all(thread=False)`: a socket then serves only its own thread."""
+    return not (in_greenlet() and isinstance(_thread.start_new_thread, BuiltinFunctionType))
 
 
 def in_hub() -> bool:

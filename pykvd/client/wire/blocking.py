@@ -6,9 +6,8 @@ import threading
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
-from pykvd.client.core.background_dials import may_dial_in_background
 from pykvd.client.core.steps import Overdue, SoftDeadline, StillArriving
-from pykvd.client.runtime.threads import Job
+from pykvd.client.runtime.threads import Job, may_dial_in_background
 from pykvd.client.transport import CallError
 from pykvd.client.wire.limits import (
     CLOSED,
