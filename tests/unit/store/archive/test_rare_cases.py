@@ -348,13 +348,14 @@ async def test_a_log_from_during_a_snapshots_commit_is_not_dated_before_the_snap
     async with Member(tmp_path / "member", store) as member:
         await archive(member, put())
         writer = member.archiver._writer
-        export = writer._store.backend.export
+        live_store = writer._store
         proposed = member.time_ns()
         member.skip(3)
 
         @asynccontextmanager
         async def export_beside_a_log(receiver):
-            async with export(receiver) as pinned:
+            writer._store = live_store
+            async with live_store.backend.export(receiver) as pinned:
                 member.skip(0.1)
                 member.node.writes.proposals._time_ns = lambda: proposed
                 await member.do(put())
@@ -362,10 +363,9 @@ async def test_a_log_from_during_a_snapshots_commit_is_not_dated_before_the_snap
                 await writer.write_log()
                 yield pinned
 
-        with (
-            mock.patch.multiple(ArchiveWriter, has_news=False, is_behind=False),
-            mock.patch.object(writer._store.backend, "export", export_beside_a_log),
-        ):
+        # A stand-in for the whole store, because a compiled backend cannot be patched.
+        writer._store = mock.Mock(backend=mock.Mock(export=export_beside_a_log))
+        with mock.patch.multiple(ArchiveWriter, has_news=False, is_behind=False):
             async with writer.exporting() as write:
                 await write()
             assert restore(member.archive, Moment(at=proposed - SECOND), tmp_path).revision == 2
