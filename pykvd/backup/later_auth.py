@@ -102,7 +102,8 @@ def undone_auth(
                 end = deepcopy(restored)
             else:
                 end = deepcopy(download(snapshot))
-            periods.append((start, end))
+            # Any difference may date from an earlier period that could not be read.
+            periods.append((restored if unchecked else start, end))
             for name, content in read_ahead(archive, logs):
                 end.apply(decode_log(name, content))
         except _UNREADABLE as error:

@@ -175,6 +175,24 @@ def test_unreadable_snapshots_in_between_do_not_hide_what_the_newest_shows(site:
     assert found.startswith(f'{UNDOES}deleted users are back: "leaver". ')
 
 
+def test_a_later_timeline_shows_what_the_restored_ones_unreadable_snapshots_hide(
+    site: Site,
+) -> None:
+    good = archive_with_a_later_snapshot(site)
+    with site.serving("one") as client:
+        later = client.put("key", "after the deletion").revision
+        client.put("key", "bad")
+    needed, *cold = site.objects("snapshot")
+    site.restore("two", revision=later)
+    with site.serving("two"):
+        wait_until(lambda: {*site.objects("snapshot")} - {needed, *cold}, "another snapshot")
+    for each in cold:
+        each.write_bytes(b"damaged")
+    found, unchecked = site.restore("three", revision=good).warnings
+    assert found.startswith(f'{UNDOES}deleted users are back: "leaver". ')
+    assert unchecked.startswith(UNCHECKED)
+
+
 def test_a_restore_reads_only_the_last_of_a_series_of_deployments(site: Site) -> None:
     with site.serving("one", bcrypt_cost=4) as client:
         good = add_accounts(client)
