@@ -127,9 +127,9 @@ class Pruner:
         """At a stop, leave the read of a large snapshot to the next start.
 
         That happens only once, or a server that always runs briefly would never prune. Nor does it
-        happen while backups fail: they may need the room, and no note may reach the next start.
+        happen at a full archive: backups need the room, and no note would reach the next start.
         """
-        if not (self._is_resumed or self._state.error):
+        if not (self._is_resumed or self._is_full):
             self._reads.size_max = STOP_READ_BYTES
 
     async def postpone(self, timeline: Timeline) -> bool:

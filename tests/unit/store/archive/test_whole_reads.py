@@ -6,7 +6,7 @@ import threading
 import pytest
 
 from pykvd.cluster.archiver import archive_check, pruner, upload_deadline
-from pykvd.store.archive import container
+from pykvd.store.archive import DeniedError, StoreError, container
 from pykvd.store.archive.names import Name
 from pykvd.store.archive.objects import Archive
 from tests.harness import eventually
@@ -75,6 +75,18 @@ async def stopping(member):
     return stop
 
 
+async def put_off_and_resume(member):
+    """Stop during the read, and start again; return once the read has begun anew."""
+    store = member.store
+    stop = await stopping(member)
+    store.answers.set()
+    await stop
+    store.answers.clear()
+    member.skip(60)
+    member.hand_over()
+    await eventually(lambda: store.open)
+
+
 async def test_uploads_and_checks_go_on_while_a_snapshot_is_read(reading):
     store = reading.store
     oldest = store.paths("snapshot")[0]
@@ -113,13 +125,7 @@ async def test_a_stop_waits_for_the_read_if_an_earlier_stop_has_put_the_pruning_
     """Otherwise a job would begin the download at each start, and never prune."""
     store = reading.store
     oldest = store.paths("snapshot")[0]
-    stop = await stopping(reading)
-    store.answers.set()
-    await stop
-    store.answers.clear()
-    reading.skip(60)
-    reading.hand_over()
-    await eventually(lambda: store.open)
+    await put_off_and_resume(reading)
     stop = await stopping(reading)
     store.answers.set()
     await stop
@@ -137,6 +143,47 @@ async def test_a_stop_waits_for_the_read_if_the_archive_is_full(reading):
     store.answers.set()
     await stop
     assert oldest not in store.objects
+
+
+async def test_a_stop_ends_the_read_if_uploads_are_denied(reading, monkeypatch):
+    """The operator restarts the server with other credentials, and no room is needed."""
+
+    def deny(path, pieces):
+        raise DeniedError("access denied")
+
+    store = reading.store
+    monkeypatch.setattr(store, "write", deny)
+    await put(reading, 1)
+    await eventually(lambda: reading.archiver.state.failures)
+    stop = await stopping(reading)
+    store.answers.set()
+    await stop
+    await eventually(lambda: not store.open)
+    assert store.completed == 0
+
+
+async def test_a_stop_waits_for_no_second_read_after_the_one_that_was_put_off(reading):
+    store = reading.store
+    await put_off_and_resume(reading)
+    for _ in range(2):
+        await take_snapshot(reading)
+    stop = await stopping(reading)
+    store.answers.set()
+    await stop
+    await eventually(lambda: not store.open)
+    assert store.completed == 1
+
+
+@pytest.mark.parametrize("is_down", [False, True])
+async def test_a_stop_warns_if_its_time_ends_before_the_read(reading, is_down, monkeypatch, caplog):
+    await put_off_and_resume(reading)
+    if is_down:
+        reading.store.failure = StoreError("connection refused")
+        await put(reading, 1)
+        await eventually(lambda: reading.archiver.state.failures)
+    monkeypatch.setattr(upload_deadline, "STOP_S", 0.5)
+    await reading.archiver.finish()
+    assert ("could not remove old backups before the stop" in caplog.text) != is_down
 
 
 async def test_a_large_snapshot_that_was_checked_during_its_upload_is_still_reported(
