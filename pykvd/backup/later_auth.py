@@ -102,8 +102,9 @@ def undone_auth(
                 end = deepcopy(restored)
             else:
                 end = deepcopy(download(snapshot))
-            # Any difference may date from an earlier period that could not be read.
-            periods.append((restored if unchecked else start, end))
+            # Any difference in the newest state may date from a period that could not be read.
+            covers_gap = unchecked and timeline is timelines[-1]
+            periods.append((restored if covers_gap else start, end))
             for name, content in read_ahead(archive, logs):
                 end.apply(decode_log(name, content))
         except _UNREADABLE as error:

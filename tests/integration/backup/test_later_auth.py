@@ -108,7 +108,8 @@ def abandoned_restore(site: Site) -> int:
         client.auth.enable()
         with pykvd.Client(site.endpoint, user="root", password="old secret") as root:
             meant = root.put("key", "good").revision
-            root.put("key", "bad")
+            site.archived(root.put("key", "bad").revision)
+            root.put("key", "worse")
             root.auth.delete_user("leaver")
     site.restore("two", revision=too_early)
     return meant
@@ -190,6 +191,20 @@ def test_a_later_timeline_shows_what_the_restored_ones_unreadable_snapshots_hide
         each.write_bytes(b"damaged")
     found, unchecked = site.restore("three", revision=good).warnings
     assert found.startswith(f'{UNDOES}deleted users are back: "leaver". ')
+    assert unchecked.startswith(UNCHECKED)
+
+
+def test_an_unreadable_log_does_not_make_an_abandoned_restore_count(site: Site) -> None:
+    meant = abandoned_restore(site)
+    last_log = site.objects("log")[-1]
+    with site.serving("two") as client:
+        client.put("key", "abandoned")
+    site.restore("three", revision=meant)
+    with site.serving("three"):
+        pass
+    last_log.write_bytes(b"damaged")
+    *found, unchecked = site.restore("four", revision=meant).warnings
+    assert "auth is on again" not in "".join(found)
     assert unchecked.startswith(UNCHECKED)
 
 
