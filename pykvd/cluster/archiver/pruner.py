@@ -82,6 +82,8 @@ class Pruner:
         self._reads = reads
         #: Whether the last upload failed because the directory or bucket is full.
         self._is_full = False
+        #: Whether a pruning has found expired backups, and has not come to its end.
+        self.is_unfinished = False
         self._response_s = RESPONSE_CHECKS * check_s
         self.start_over(is_new_timeline=False)
 
@@ -129,7 +131,9 @@ class Pruner:
         That happens only once, or a server that always runs briefly would never prune. Nor does it
         happen at a full archive: backups need the room, and no note would reach the next start.
         """
-        if not (self._is_resumed or self._is_full):
+        # Not every object store names its limit in a way that we know.
+        may_be_full = self._is_full or (self._state.error and not self._is_announced)
+        if not (self._is_resumed or may_be_full):
             self._reads.size_max = STOP_READ_BYTES
 
     async def postpone(self, timeline: Timeline) -> bool:
@@ -244,7 +248,9 @@ class Pruner:
         self._reads.forget_removed(catalog, base)
         judge = Judge(self._reads, catalog, timeline.id)
         due = expired()
+        self.is_unfinished = bool(due)
         old = expired(is_sound=judge.is_sound) if due else []
         removed = self._archive.remove(old)
+        self.is_unfinished = False
         remove_spent_links(self._archive, catalog, timeline)
         return _Outcome(len(old), len(removed), judge.objection if len(old) < len(due) else "")

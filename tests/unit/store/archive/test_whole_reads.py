@@ -6,12 +6,14 @@ import threading
 import pytest
 
 from pykvd.cluster.archiver import archive_check, pruner, upload_deadline
-from pykvd.store.archive import DeniedError, StoreError, container
+from pykvd.store.archive import DeniedError, container
 from pykvd.store.archive.names import Name
 from pykvd.store.archive.objects import Archive
 from tests.harness import eventually
 from tests.unit.store.archive.archived import HOUR, put
 from tests.unit.store.archive.cluster import Member, MemoryStore
+
+NOT_REMOVED = "could not remove old backups before the stop"
 
 
 class SlowDownloads(MemoryStore):
@@ -145,6 +147,26 @@ async def test_a_stop_waits_for_the_read_if_the_archive_is_full(reading):
     assert oldest not in store.objects
 
 
+async def test_a_stop_waits_for_the_read_if_no_upload_has_worked_since_the_start(
+    reading, monkeypatch
+):
+    """A job meets its bucket's limit, whose error does not say that the bucket is full."""
+
+    def refuse(path, pieces):
+        raise DeniedError("storage cap exceeded")
+
+    store = reading.store
+    oldest = store.paths("snapshot")[0]
+    monkeypatch.setattr(store, "write", refuse)
+    reading.hand_over()
+    store.answers.set()
+    await eventually(lambda: not store.open)
+    await put(reading, 1)
+    await eventually(lambda: reading.archiver.state.failures)
+    await reading.archiver.finish()
+    assert oldest not in store.objects
+
+
 async def test_a_stop_ends_the_read_if_uploads_are_denied(reading, monkeypatch):
     """The operator restarts the server with other credentials, and no room is needed."""
 
@@ -174,16 +196,29 @@ async def test_a_stop_waits_for_no_second_read_after_the_one_that_was_put_off(re
     assert store.completed == 1
 
 
-@pytest.mark.parametrize("is_down", [False, True])
-async def test_a_stop_warns_if_its_time_ends_before_the_read(reading, is_down, monkeypatch, caplog):
+@pytest.mark.parametrize("is_full", [False, True])
+async def test_a_stop_warns_if_its_time_ends_before_the_read(reading, is_full, monkeypatch, caplog):
     await put_off_and_resume(reading)
-    if is_down:
-        reading.store.failure = StoreError("connection refused")
+    if is_full:
+        reading.store.capacity = reading.store.size
         await put(reading, 1)
         await eventually(lambda: reading.archiver.state.failures)
     monkeypatch.setattr(upload_deadline, "STOP_S", 0.5)
     await reading.archiver.finish()
-    assert ("could not remove old backups before the stop" in caplog.text) != is_down
+    assert NOT_REMOVED in caplog.text
+
+
+async def test_a_stop_that_runs_out_of_time_is_quiet_if_nothing_has_expired(
+    tmp_path, monkeypatch, caplog
+):
+    async def hang(*_):
+        await asyncio.Event().wait()
+
+    monkeypatch.setattr(upload_deadline, "STOP_S", 0.5)
+    monkeypatch.setattr(pruner.Pruner, "postpone", hang)
+    async with Member(tmp_path / "member", MemoryStore()) as member:
+        await member.archiver.finish()
+    assert NOT_REMOVED not in caplog.text
 
 
 async def test_a_large_snapshot_that_was_checked_during_its_upload_is_still_reported(
