@@ -92,7 +92,9 @@ def undone_auth(
     download = lru_cache(maxsize=1)(partial(_auth_of_snapshot, archive, near=near))
     periods = []
     unchecked = []
+    has_gap = False
     for start, timeline in _series(catalog, timelines, restored, download):
+        has_gap = has_gap or start is None
         try:
             snapshot = _snapshots(timeline)[-1]
             logs = [each.name for each in timeline.logs if each.name.order > snapshot.order]
@@ -102,12 +104,15 @@ def undone_auth(
                 end = deepcopy(restored)
             else:
                 end = deepcopy(download(snapshot))
-            # Any difference in the newest state may date from a period that could not be read.
-            covers_gap = unchecked and timeline is timelines[-1]
-            periods.append((restored if covers_gap else start, end))
+            if has_gap and timeline is timelines[-1]:
+                # Any difference in the newest state may date from a period that is unknown.
+                periods.append((restored, end))
+            else:
+                periods.append((start or deepcopy(end), end))
             for name, content in read_ahead(archive, logs):
                 end.apply(decode_log(name, content))
         except _UNREADABLE as error:
+            has_gap = True
             unchecked.append(
                 "could not check the archive for later changes of auth, which a restore undoes "
                 f"({error}): check `pykvctl auth status` and `pykvctl user list` before clients "
@@ -129,10 +134,13 @@ def _series(
     timelines: Lineage,
     restored: AuthTables,
     download: Callable[[Name], AuthTables],
-) -> Iterator[tuple[AuthTables, RestorableTimeline]]:
-    """Split timelines where a restore went back; yield each part's first auth and last timeline."""
+) -> Iterator[tuple[AuthTables | None, RestorableTimeline]]:
+    """Split timelines where a restore went back; yield each part's first auth and last timeline.
+
+    The first auth is None if the snapshot that had it is gone or cannot be read.
+    """
     absorbed = catalog.succession.absorbed()
-    start = restored
+    start: AuthTables | None = restored
     for earlier, later in pairwise(timelines):
         is_deployed = earlier in absorbed and catalog.succession.is_deployment(later)
         if is_deployed or is_one_store(earlier.id, later.id):
@@ -141,12 +149,11 @@ def _series(
             oldest = download(_snapshots(later)[0])
         except _UNREADABLE:
             yield start, earlier
-            start = restored
+            start = None
             continue
         if oldest.parent_end != str(earlier.newest):
             yield start, earlier
-            # If the first auth is unknown, any difference may be a change within the timeline.
-            start = oldest if _has_first_snapshot(catalog, later) else restored
+            start = oldest if _has_first_snapshot(catalog, later) else None
     yield start, timelines[-1]
 
 

@@ -208,6 +208,28 @@ def test_an_unreadable_log_does_not_make_an_abandoned_restore_count(site: Site) 
     assert unchecked.startswith(UNCHECKED)
 
 
+@pytest.mark.parametrize("is_pruned", [True, False])
+def test_an_abandoned_restore_does_not_count_once_its_first_snapshot_is_lost(
+    site: Site, is_pruned: bool
+) -> None:
+    meant = abandoned_restore(site)
+    before = {*site.objects("snapshot")}
+    with site.serving("two"):
+        (first,) = {*site.objects("snapshot")} - before
+    with site.serving("two", backup_every=0.2) as client:
+        client.put("key", "abandoned")
+        wait_until(lambda: {*site.objects("snapshot")} - before - {first}, "another snapshot")
+    site.restore("three", revision=meant)
+    with site.serving("three"):
+        pass
+    if is_pruned:
+        first.unlink()
+    else:
+        first.write_bytes(b"damaged")
+    (warning,) = site.restore("four", revision=meant).warnings
+    assert warning.startswith(f'{UNDOES}deleted users are back: "leaver". ')
+
+
 def test_a_restore_reads_only_the_last_of_a_series_of_deployments(site: Site) -> None:
     with site.serving("one", bcrypt_cost=4) as client:
         good = add_accounts(client)
