@@ -82,8 +82,6 @@ class Pruner:
         self._reads = reads
         #: Whether the last upload failed because the directory or bucket is full.
         self._is_full = False
-        #: Whether a pruning has found expired backups, and has not come to its end.
-        self.is_unfinished = False
         self._response_s = RESPONSE_CHECKS * check_s
         self.start_over(is_new_timeline=False)
 
@@ -103,6 +101,8 @@ class Pruner:
         self._waiting_since_ns: int | None = None
         #: Whether an earlier leader has put off the pruning that waits or is running.
         self._is_resumed = False
+        #: Whether a pruning has found expired backups, and has neither removed them nor failed.
+        self.is_unfinished = False
         #: The archive's records of postponed pruning that this leader has removed, and those that
         #: it could not remove.
         self._removed: set[Link] = set()
@@ -125,14 +125,14 @@ class Pruner:
         """Whether old backups should be deleted now: any clone has had time to show itself."""
         return self._state.clock() >= self._due
 
-    def end_long_reads(self) -> None:
+    def end_long_reads(self, *, uploads_fail: bool) -> None:
         """At a stop, leave the read of a large snapshot to the next start.
 
         That happens only once, or a server that always runs briefly would never prune. Nor does it
         happen at a full archive: backups need the room, and no note would reach the next start.
         """
         # Not every object store names its limit in a way that we know.
-        may_be_full = self._is_full or (self._state.error and not self._is_announced)
+        may_be_full = self._is_full or (uploads_fail and not self._is_announced)
         if not (self._is_resumed or may_be_full):
             self._reads.size_max = STOP_READ_BYTES
 
@@ -205,6 +205,7 @@ class Pruner:
             return 0
         # Pruning is tried again after the next snapshot.
         except Exception as error:  # noqa: BLE001
+            self.is_unfinished = False
             if not any(each.failing for each in self._state.troubles):
                 _log.warn("failed to remove old backups", error=str(error))
             return 0

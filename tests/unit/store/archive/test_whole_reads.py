@@ -6,7 +6,7 @@ import threading
 import pytest
 
 from pykvd.cluster.archiver import archive_check, pruner, upload_deadline
-from pykvd.store.archive import DeniedError, container
+from pykvd.store.archive import DeniedError, StoreError, container
 from pykvd.store.archive.names import Name
 from pykvd.store.archive.objects import Archive
 from tests.harness import eventually
@@ -70,8 +70,13 @@ async def reading(request, tmp_path, monkeypatch):
 async def stopping(member):
     """Begin a stop; return its task once it has only the pruning left to wait for."""
     end_long_reads, waits = pruner.Pruner.end_long_reads, asyncio.Event()
+
+    def end_and_tell(self, **state):
+        end_long_reads(self, **state)
+        waits.set()
+
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(pruner.Pruner, "end_long_reads", lambda e: (end_long_reads(e), waits.set()))
+        patch.setattr(pruner.Pruner, "end_long_reads", end_and_tell)
         stop = asyncio.create_task(member.archiver.finish())
         await waits.wait()
     return stop
@@ -167,6 +172,32 @@ async def test_a_stop_waits_for_the_read_if_no_upload_has_worked_since_the_start
     assert oldest not in store.objects
 
 
+async def test_a_stop_ends_the_read_if_only_the_check_fails_since_the_start(reading, monkeypatch):
+    def refuse(*_):
+        raise StoreError("connection reset")
+
+    store = reading.store
+    reading.hand_over()
+    store.answers.set()
+    await eventually(lambda: not store.open)
+    store.answers.clear()
+    with monkeypatch.context() as patch:
+        patch.setattr(store, "write", refuse)
+        await put(reading, 1)
+        await eventually(lambda: reading.archiver.state.failures)
+    reading.skip(60)
+    await eventually(lambda: store.open)
+    await reading.archived()
+    monkeypatch.setattr(store, "list", refuse)
+    reading.skip(2)
+    await eventually(lambda: reading.archiver.state.error)
+    stop = await stopping(reading)
+    store.answers.set()
+    await stop
+    await eventually(lambda: not store.open)
+    assert store.completed == 0
+
+
 async def test_a_stop_ends_the_read_if_uploads_are_denied(reading, monkeypatch):
     """The operator restarts the server with other credentials, and no room is needed."""
 
@@ -208,15 +239,25 @@ async def test_a_stop_warns_if_its_time_ends_before_the_read(reading, is_full, m
     assert NOT_REMOVED in caplog.text
 
 
-async def test_a_stop_that_runs_out_of_time_is_quiet_if_nothing_has_expired(
-    tmp_path, monkeypatch, caplog
+@pytest.mark.parametrize("has_failed", [False, True])
+async def test_a_stop_that_runs_out_of_time_is_quiet_if_no_pruning_runs(
+    has_failed, tmp_path, monkeypatch, caplog
 ):
     async def hang(*_):
         await asyncio.Event().wait()
 
+    def deny(paths):
+        raise DeniedError("access denied")
+
     monkeypatch.setattr(upload_deadline, "STOP_S", 0.5)
     monkeypatch.setattr(pruner.Pruner, "postpone", hang)
-    async with Member(tmp_path / "member", MemoryStore()) as member:
+    store = MemoryStore()
+    async with Member(tmp_path / "member", store, backup_keep="30m") as member:
+        if has_failed:
+            store.delete = deny
+            for _ in range(2):
+                await take_snapshot(member)
+            await eventually(lambda: "failed to remove old backups" in caplog.text)
         await member.archiver.finish()
     assert NOT_REMOVED not in caplog.text
 
