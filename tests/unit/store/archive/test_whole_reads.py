@@ -157,12 +157,12 @@ async def test_a_stop_waits_for_the_read_if_no_upload_has_worked_since_the_start
 ):
     """A job meets its bucket's limit, whose error does not say that the bucket is full."""
 
-    def refuse(path, pieces):
+    def exceed(path, pieces):
         raise DeniedError("storage cap exceeded")
 
     store = reading.store
     oldest = store.paths("snapshot")[0]
-    monkeypatch.setattr(store, "write", refuse)
+    monkeypatch.setattr(store, "write", exceed)
     reading.hand_over()
     store.answers.set()
     await eventually(lambda: not store.open)
@@ -172,22 +172,29 @@ async def test_a_stop_waits_for_the_read_if_no_upload_has_worked_since_the_start
     assert oldest not in store.objects
 
 
-async def test_a_stop_ends_the_read_if_only_the_check_fails_since_the_start(reading, monkeypatch):
-    def refuse(*_):
-        raise StoreError("connection reset")
+def refuse(*_):
+    raise StoreError("connection reset")
 
-    store = reading.store
-    reading.hand_over()
+
+async def restart_and_read_after_an_outage(member):
+    """Have a new run begin the read, although it has archived no snapshot."""
+    store = member.store
+    member.hand_over()
     store.answers.set()
     await eventually(lambda: not store.open)
     store.answers.clear()
-    with monkeypatch.context() as patch:
+    with pytest.MonkeyPatch.context() as patch:
         patch.setattr(store, "write", refuse)
-        await put(reading, 1)
-        await eventually(lambda: reading.archiver.state.failures)
-    reading.skip(60)
+        await put(member, 1)
+        await eventually(lambda: member.archiver.state.failures)
+    member.skip(60)
     await eventually(lambda: store.open)
-    await reading.archived()
+    await member.archived()
+
+
+async def test_a_stop_ends_the_read_if_only_the_check_fails_since_the_start(reading, monkeypatch):
+    store = reading.store
+    await restart_and_read_after_an_outage(reading)
     monkeypatch.setattr(store, "list", refuse)
     reading.skip(2)
     await eventually(lambda: reading.archiver.state.error)
@@ -196,6 +203,20 @@ async def test_a_stop_ends_the_read_if_only_the_check_fails_since_the_start(read
     await stop
     await eventually(lambda: not store.open)
     assert store.completed == 0
+
+
+async def test_a_stop_waits_for_the_read_if_only_its_own_upload_is_refused(reading, monkeypatch):
+    store = reading.store
+    oldest = store.paths("snapshot")[0]
+    await restart_and_read_after_an_outage(reading)
+    # No regular upload may find the refusal first.
+    monkeypatch.setattr(reading.archiver, "_lead", lambda: None)
+    monkeypatch.setattr(store, "write", refuse)
+    await put(reading, 1)
+    stop = await stopping(reading)
+    store.answers.set()
+    await stop
+    assert oldest not in store.objects
 
 
 async def test_a_stop_ends_the_read_if_uploads_are_denied(reading, monkeypatch):
