@@ -1,3 +1,6 @@
+import os
+from pathlib import Path
+
 import pytest
 
 from pykvd.daemon.attachment import Attachment
@@ -10,8 +13,10 @@ def path(tmp_path):
     """A directory to open. After the test all daemons must end, and have logged no traceback."""
     yield tmp_path / "app.pykvd"
     try:
-        for control in list(tmp_path.rglob("daemon/control")):
-            Attachment.of(control.parents[1], None).wait_stopped(30)
+        # Python 3.11's `rglob` raises if a daemon removes a folder meanwhile; `os.walk` does not.
+        for folder, _, files in list(os.walk(tmp_path)):
+            if Path(folder).name == "daemon" and "control" in files:
+                Attachment.of(Path(folder).parent, None).wait_stopped(30)
         wait_until(lambda: not daemons(tmp_path), "the daemons' end", pause=0.05)
     finally:
         for each in daemons(tmp_path):

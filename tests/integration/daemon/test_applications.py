@@ -127,9 +127,13 @@ def test_uvicorn_workers_keep_counting_after_the_daemon_is_killed(path):
 
 
 def test_a_uvicorn_reload_applies_a_new_daemon_config_and_keeps_the_data(path):
-    module = path.with_name("web.py")
+    # Under Python 3.11 the reloader crashes if a folder vanishes while it searches for sources,
+    # and a store renames one of its folders at its first start. So only the sources are watched.
+    module = path.with_name("src") / "web.py"
+    module.parent.mkdir()
     module.write_text(ASGI)
-    with site(path, BIN / "uvicorn", "--reload", "--port=PORT", "web:app") as web:
+    command = ("--reload", "--reload-dir=src", "--app-dir=src", "--port=PORT", "web:app")
+    with site(path, BIN / "uvicorn", *command) as web:
         first = web.wait_for(1)
         visits = web.get()["visits"]
         web.wait_for(1, besides=first, nudge=edit(path, module, "ops=100", "ops=1000"))
