@@ -12,6 +12,7 @@ from itertools import dropwhile, pairwise
 from pathlib import Path
 from shutil import disk_usage
 from tempfile import TemporaryDirectory
+from typing import NamedTuple
 
 from pykvd.backup.read_ahead import read_ahead
 from pykvd.backup.rebuilding import DATA_FILE
@@ -74,6 +75,15 @@ class AuthTables:
         return {each.name: each for each in map(Role.FromString, self._rows[ROLE_TABLE].values())}
 
 
+class _Start(NamedTuple):
+    """The auth with which a series of timelines began."""
+
+    auth: AuthTables | None
+    """None if the snapshot that had it is gone or cannot be read."""
+    error: Exception | None = None
+    """Why that snapshot cannot be read."""
+
+
 def undone_auth(
     archive: Archive,
     catalog: Catalog,
@@ -91,10 +101,13 @@ def undone_auth(
     timelines = [*dropwhile(lambda each: each.id != done.history, catalog.lineage(head))]
     download = lru_cache(maxsize=1)(partial(_auth_of_snapshot, archive, near=near))
     periods = []
-    unchecked = []
+    errors: list[Exception] = []
     has_gap = False
-    for start, timeline in _series(catalog, timelines, restored, download):
+    for (start, start_error), timeline in _series(catalog, timelines, restored, download):
         has_gap = has_gap or start is None
+        # The newest state makes up for the unknown start of its own series, but of no other.
+        if start_error and timeline is not timelines[-1]:
+            errors.append(start_error)
         try:
             snapshot = _snapshots(timeline)[-1]
             logs = [each.name for each in timeline.logs if each.name.order > snapshot.order]
@@ -113,20 +126,21 @@ def undone_auth(
                 end.apply(decode_log(name, content))
         except _UNREADABLE as error:
             has_gap = True
-            unchecked.append(
-                "could not check the archive for later changes of auth, which a restore undoes "
-                f"({error}): check `pykvctl auth status` and `pykvctl user list` before clients "
-                "connect"
-            )
+            errors.append(error)
+    unchecked = [
+        "could not check the archive for later changes of auth, which a restore undoes "
+        f"({error}): check `pykvctl auth status` and `pykvctl user list` before clients connect"
+        for error in errors[:1]
+    ]
     differences = "; ".join(_describe(restored, periods))
     if not differences:
-        return unchecked[:1]
+        return unchecked
     undone = (
         f"the archive has later changes of auth, which this restore undoes: {differences}. Before "
         "clients connect, repeat these changes with `pykvctl user`, `pykvctl role` and "
         "`pykvctl auth`"
     )
-    return [undone, *unchecked[:1]]
+    return [undone, *unchecked]
 
 
 def _series(
@@ -134,26 +148,23 @@ def _series(
     timelines: Lineage,
     restored: AuthTables,
     download: Callable[[Name], AuthTables],
-) -> Iterator[tuple[AuthTables | None, RestorableTimeline]]:
-    """Split timelines where a restore went back; yield each part's first auth and last timeline.
-
-    The first auth is None if the snapshot that had it is gone or cannot be read.
-    """
+) -> Iterator[tuple[_Start, RestorableTimeline]]:
+    """Split timelines where a restore went back; yield each series' start and last timeline."""
     absorbed = catalog.succession.absorbed()
-    start: AuthTables | None = restored
+    start = _Start(restored)
     for earlier, later in pairwise(timelines):
         is_deployed = earlier in absorbed and catalog.succession.is_deployment(later)
         if is_deployed or is_one_store(earlier.id, later.id):
             continue
         try:
             oldest = download(_snapshots(later)[0])
-        except _UNREADABLE:
+        except _UNREADABLE as error:
             yield start, earlier
-            start = None
+            start = _Start(None, error)
             continue
         if oldest.parent_end != str(earlier.newest):
             yield start, earlier
-            start = oldest if _has_first_snapshot(catalog, later) else None
+            start = _Start(oldest if _has_first_snapshot(catalog, later) else None)
     yield start, timelines[-1]
 
 

@@ -226,8 +226,9 @@ def test_an_abandoned_restore_does_not_count_once_its_first_snapshot_is_lost(
         first.unlink()
     else:
         first.write_bytes(b"damaged")
-    (warning,) = site.restore("four", revision=meant).warnings
-    assert warning.startswith(f'{UNDOES}deleted users are back: "leaver". ')
+    found, *unchecked = site.restore("four", revision=meant).warnings
+    assert found.startswith(f'{UNDOES}deleted users are back: "leaver". ')
+    assert [each.startswith(UNCHECKED) for each in unchecked] == ([] if is_pruned else [True])
 
 
 def test_a_restore_reads_only_the_last_of_a_series_of_deployments(site: Site) -> None:
