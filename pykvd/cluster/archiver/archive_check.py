@@ -48,8 +48,6 @@ class Inspector:
         self._archive = archive
         self._budget = min(BYTES_MAX, interval_s * BYTES_PER_SECOND)
         self.snapshots = SnapshotReads(archive)
-        #: This member's last snapshot, with the size that it has sent.
-        self.uploaded: Archived | None = None
         self._sizes: dict[Name, int] = {}
         #: For each object, the number of the check that last read it.
         self._read_at: dict[Name, int] = {}
@@ -142,9 +140,7 @@ class Inspector:
 
         The size alone proves nothing: a gateway may list other sizes than it was sent.
         """
-        sent = self.uploaded
-        is_resized = sent and sent.name == snapshot.name and sent.size != snapshot.size
-        is_judged = is_resized or snapshot in self.snapshots.findings
+        is_judged = self.snapshots.is_resized(snapshot) or snapshot in self.snapshots.findings
         if is_judged and (problem := self.snapshots.check(snapshot).problem):
             self._bad[snapshot.name] = problem
 

@@ -136,11 +136,22 @@ class Pruner:
         if not (self._is_resumed or may_be_full):
             self._reads.size_max = STOP_READ_BYTES
 
+    def shorten_reads(self) -> None:
+        """Near the end of a stop, let a large snapshot's first block stand in for a whole read.
+
+        A bucket at its quota is left out: its pruning may leave a single snapshot.
+        """
+        if not (self._is_full and self._archive.is_remote):
+            self._reads.first_block_above = STOP_READ_BYTES
+
     async def postpone(self, timeline: Timeline) -> bool:
         """Record in the archive since when pruning has waited, so the next leader waits less.
 
         Returns False if the object store takes no write and may be full.
         """
+        # After a record, a second stop could delete by a first block what a whole read has saved.
+        if self._state.pruning_held:
+            return True
         # Write no further record of postponed pruning while an earlier record cannot be deleted:
         # the earlier record suffices, and new ones would pile up.
         if self._waiting_since_ns and not self._locked:
@@ -218,6 +229,11 @@ class Pruner:
         if outcome.tried:
             locked = outcome.tried - outcome.removed
             _log.info("removed old backups", objects=outcome.removed, locked=locked)
+        if outcome.removed and self._reads.has_cut_short:
+            _log.warn(
+                "the stop left no time to read a snapshot whole before pruning",
+                advice="run `pykvctl backup verify` regularly",
+            )
         self._report(outcome.objection)
         return outcome.removed
 

@@ -3,6 +3,9 @@
 Only a whole read counts. If something is due, and no snapshot that stays has passed one, the leader
 reads the newest, which will stay longest: downloads cost money. In a directory, and for the
 command, the snapshot with which the window begins is read instead.
+
+Two users can never have a whole read, and their archives must not grow for ever: one that may not
+read, and a job whose downloads outlast its stop. The first block has to do for that job.
 """
 
 from collections.abc import Iterable
@@ -20,6 +23,10 @@ class ReadEndedError(Exception):
     """The read of a snapshot was given up, because the server stops."""
 
 
+class _OutOfTimeError(Exception):
+    """A whole read cannot end before the server has to stop."""
+
+
 class SnapshotReads:
     """Reads snapshots back, and remembers what it has found. Threads may share it."""
 
@@ -29,20 +36,42 @@ class SnapshotReads:
         self.findings: dict[Archived, Finding] = {}
         #: The read of a larger snapshot raises ReadEndedError, also one that has begun.
         self.size_max = inf
+        #: A larger snapshot is judged by its first block, unless there is a sign of damage.
+        self.first_block_above = inf
+        #: Whether a first block has taken the place of a whole read.
+        self.has_cut_short = False
+        #: This member's last snapshot, with the size that it has sent.
+        self.uploaded: Archived | None = None
 
     def check(self, snapshot: Archived, *, whole: bool = True, again: bool = False) -> Finding:
         """Read a snapshot unless it has a finding; `again` doubts a pass. Raises StoreError."""
         finding = self.findings.get(snapshot)
         if finding is None or (again and finding == PASSED):
-            on_piece = partial(self._end_if_too_large, snapshot)
-            finding = self.archive.check(snapshot.name, whole=whole, on_piece=on_piece)
+            on_piece = partial(self._end_if_too_late, snapshot, whole=whole)
+            try:
+                finding = self.archive.check(snapshot.name, whole=whole, on_piece=on_piece)
+            except _OutOfTimeError:
+                self.has_cut_short = True
+                return self.check(snapshot, whole=False, again=again)
             if whole or finding.problem:
                 self.findings[snapshot] = finding
         return finding
 
-    def _end_if_too_large(self, snapshot: Archived) -> None:
+    def is_resized(self, snapshot: Archived) -> bool:
+        """Return whether a snapshot is listed with another size than this member has sent."""
+        sent = self.uploaded
+        return sent is not None and sent.name == snapshot.name and sent.size != snapshot.size
+
+    def _end_if_too_late(self, snapshot: Archived, *, whole: bool) -> None:
         if snapshot.size > self.size_max:
             raise ReadEndedError
+        if whole and snapshot.size > self.first_block_above and not self._is_suspect(snapshot):
+            raise _OutOfTimeError
+
+    def _is_suspect(self, snapshot: Archived) -> bool:
+        # What has damaged one snapshot may have damaged them all.
+        findings = self.findings.copy().values()
+        return self.is_resized(snapshot) or any(e.problem and not e.lacks_key for e in findings)
 
     def forget_removed(self, catalog: Catalog, newest: Name) -> None:
         """Forget the snapshots before `newest` that a listing of the whole archive lacks."""

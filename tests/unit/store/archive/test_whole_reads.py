@@ -5,7 +5,7 @@ import threading
 
 import pytest
 
-from pykvd.cluster.archiver import archive_check, pruner, upload_deadline
+from pykvd.cluster.archiver import archive_check, archiver, pruner, upload_deadline
 from pykvd.store.archive import DeniedError, StoreError, container
 from pykvd.store.archive.names import Name
 from pykvd.store.archive.objects import Archive
@@ -14,6 +14,7 @@ from tests.unit.store.archive.archived import HOUR, put
 from tests.unit.store.archive.cluster import Member, MemoryStore
 
 NOT_REMOVED = "could not remove old backups before the stop"
+NOT_READ = "the stop left no time to read a snapshot whole"
 
 
 class SlowDownloads(MemoryStore):
@@ -25,6 +26,8 @@ class SlowDownloads(MemoryStore):
         #: The downloads that wait or go on, and the number of those that were read to their end.
         self.open = []
         self.completed = 0
+        #: The number of further downloads that do not wait.
+        self.quick = 0
 
     def read(self, path):
         (data,) = super().read(path)
@@ -32,6 +35,10 @@ class SlowDownloads(MemoryStore):
             yield data
             return
         yield data[:-2]
+        if self.quick:
+            self.quick -= 1
+            yield data[-2:]
+            return
         self.open.append(path)
         try:
             self.answers.wait()
@@ -82,16 +89,25 @@ async def stopping(member):
     return stop
 
 
-async def put_off_and_resume(member):
-    """Stop during the read, and start again; return once the read has begun anew."""
+async def put_off(member):
+    """Stop during the read."""
     store = member.store
     stop = await stopping(member)
     store.answers.set()
     await stop
     store.answers.clear()
+
+
+async def resume(member):
+    """Start again; return once the read has begun anew."""
     member.skip(60)
     member.hand_over()
-    await eventually(lambda: store.open)
+    await eventually(lambda: member.store.open)
+
+
+async def put_off_and_resume(member):
+    await put_off(member)
+    await resume(member)
 
 
 async def test_uploads_and_checks_go_on_while_a_snapshot_is_read(reading):
@@ -258,6 +274,120 @@ async def test_a_stop_warns_if_its_time_ends_before_the_read(reading, is_full, m
     monkeypatch.setattr(upload_deadline, "STOP_S", 0.5)
     await reading.archiver.finish()
     assert NOT_REMOVED in caplog.text
+
+
+async def stop_without_time_for_the_read(member):
+    """Stop with a read that goes on only after the time for whole reads has passed."""
+    shorten_reads, is_late = pruner.Pruner.shorten_reads, asyncio.Event()
+
+    def shorten_and_tell(self):
+        shorten_reads(self)
+        is_late.set()
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(archiver, "LAST_PRUNING_S", upload_deadline.STOP_S)
+        patch.setattr(pruner.Pruner, "shorten_reads", shorten_and_tell)
+        stop = asyncio.create_task(member.archiver.finish())
+        await eventually(lambda: is_late.is_set() or stop.done())
+    member.store.answers.set()
+    await stop
+    await eventually(lambda: not member.store.open)
+
+
+async def test_a_job_whose_downloads_outlast_a_stop_prunes_by_the_first_block(reading, caplog):
+    store = reading.store
+    oldest = store.paths("snapshot")[0]
+    await put_off_and_resume(reading)
+    await stop_without_time_for_the_read(reading)
+    assert (store.completed, oldest in store.objects) == (0, False)
+    assert NOT_READ in caplog.text
+
+
+async def test_a_first_stop_whose_uploads_took_all_its_time_deletes_nothing(reading, caplog):
+    store = reading.store
+    oldest = store.paths("snapshot")[0]
+    await stop_without_time_for_the_read(reading)
+    assert oldest in store.objects
+    assert NOT_READ not in caplog.text
+
+
+async def test_only_a_whole_read_makes_room_in_a_bucket_at_its_quota(reading):
+    """There the pruning goes on down to one snapshot, which has no second to fall back on."""
+    store = reading.store
+    oldest = store.paths("snapshot")[0]
+    store.capacity = store.size
+    await put(reading, 1)
+    await eventually(lambda: reading.archiver.state.failures)
+    await stop_without_time_for_the_read(reading)
+    assert oldest not in store.objects
+    assert bool(store.completed) == Archive.is_remote
+
+
+async def test_a_first_block_does_not_suffice_once_a_snapshot_was_found_damaged(reading):
+    store = reading.store
+    await take_snapshot(reading)
+    await put_off(reading)
+    last_good, *later = store.paths("snapshot")
+    for each in later:
+        store.damage(each)
+    store.quick = 1
+    await resume(reading)
+    await stop_without_time_for_the_read(reading)
+    assert last_good in store.objects
+
+
+@pytest.mark.parametrize("reading", ["bucket"], indirect=True)
+async def test_a_first_block_does_not_suffice_for_an_upload_that_was_cut(reading, caplog):
+    def cut(path, pieces):
+        data = b"".join(pieces)
+        write(path, [data[:-1] if "-snapshot-" in path else data])
+        return len(data)
+
+    store = reading.store
+    await put_off(reading)
+    write, store.write = store.write, cut
+    reading.skip(HOUR)
+    # The pruning lists the archive only after the upload of the snapshot that is now due.
+    uploaded, prune = asyncio.Event(), archiver.Archiver._prune
+
+    async def prune_later(self, writer):
+        await uploaded.wait()
+        await prune(self, writer)
+
+    before = {*store.paths("snapshot")}
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(archiver.Archiver, "_prune", prune_later)
+        patch.setattr(archiver.Archiver, "_check", lambda *_: asyncio.sleep(0))
+        reading.hand_over()
+        await eventually(lambda: {*store.paths("snapshot")} - before)
+        await reading.archived()
+        await eventually(lambda: reading.archiver._inspector.snapshots.uploaded)
+        uploaded.set()
+        await eventually(lambda: store.open)
+        await stop_without_time_for_the_read(reading)
+    assert NOT_READ not in caplog.text
+
+
+async def test_two_restarts_do_not_delete_the_last_good_snapshot_of_a_held_pruning(reading):
+    """An operator who reads the warning may well restart the server, and then once more."""
+    store = reading.store
+    await put_off(reading)
+    last_good, *later = store.paths("snapshot")
+    for each in later:
+        store.damage(each)
+    store.quick = 3
+    reading.skip(60)
+    reading.hand_over()
+    await eventually(lambda: reading.archiver.state.pruning_held)
+    store.quick = 0
+    await take_snapshot(reading)
+    store.damage(store.paths("snapshot")[-1])
+    await put_off(reading)
+    reading.skip(60)
+    reading.hand_over()
+    await reading.archived()
+    await stop_without_time_for_the_read(reading)
+    assert last_good in store.objects
 
 
 @pytest.mark.parametrize("has_failed", [False, True])
