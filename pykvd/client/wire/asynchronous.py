@@ -109,6 +109,8 @@ class AsyncioTransport:
         except BaseException:  # the caller was cancelled
             connection.cancel(call)
             raise
+        if _was_left_waiting(call):
+            return await self.unary(path, request, deadline, metadata, on_start)
         self._answered_start = started
         if call.code or not call.messages:
             text = call.text or "no reply"
@@ -130,6 +132,8 @@ class AsyncioTransport:
         except BaseException:  # the caller was cancelled
             connection.cancel(call)
             raise
+        if _was_left_waiting(call):
+            return await self.stream(path, deadline, metadata)
         return AsyncioStream(connection, call)
 
     def reconnect(self) -> None:
@@ -145,7 +149,7 @@ class AsyncioTransport:
 
     def is_receiving(self, since: float) -> bool:
         """Whether parts of a large message have arrived since that time."""
-        return self._connection is not None and self._connection.amid_message_at >= since
+        return any(each.amid_message_at >= since for each in self._connections)
 
     async def close(self) -> None:
         """End all calls and close the socket."""
@@ -277,6 +281,11 @@ class AsyncioStream:
     def close(self) -> None:
         """Cancel the call and wake its reader."""
         self._connection.cancel(self._call)
+
+
+def _was_left_waiting(call: Call) -> bool:
+    """Whether a call still waited for a free stream when its connection was replaced."""
+    return not call.opened and call.text == REPLACED
 
 
 async def _wait(connection: ClientDriver, call: Call, deadline: float | None) -> None:

@@ -16,6 +16,7 @@ from pykvd.client.wire.endpoint import Endpoint
 from pykvd.client.wire.grpcio import GrpcioTransport
 from pykvd.client.wire.limits import Times
 from pykvd.common.etcd.methods import LEASE_KEEP_ALIVE, STATUS
+from pykvd.net.transport import Limits
 from pykvd.net.transport import Server as Listener
 from tests.harness import PYKVD, running
 
@@ -187,11 +188,11 @@ async def test_a_call_that_times_out_while_its_transport_closes_dials_nothing(se
 
 
 @asynccontextmanager
-async def stand_in():
+async def stand_in(**options):
     """A server that answers `STATUS`, and a queue of its calls to `WAITS`, which get no answer."""
     waiting = asyncio.Queue()
     handlers = {STATUS.path: lambda *_: b"status", WAITS: lambda call, _: waiting.put_nowait(call)}
-    listener = Listener(unary=handlers, streams={})
+    listener = Listener(unary=handlers, streams={}, **options)
     _, port = await listener.listen_tcp("127.0.0.1", 0)
     try:
         yield SimpleNamespace(endpoint=f"127.0.0.1:{port}"), waiting
@@ -225,3 +226,44 @@ async def test_an_overdue_call_causes_no_dial_once_its_response_has_arrived(kind
         assert await call(overdue.value.stream.receive, deadline.final) == b"late"
         await status(transport)
         assert connections.qsize() == 1
+
+
+@pytest.mark.parametrize("is_stream", [False, True])
+async def test_a_call_that_waits_for_a_free_stream_moves_to_the_new_connection(is_stream):
+    """A proxy tries each member once, so one client's timeout would fail the others' writes."""
+    async with (
+        stand_in(limits=Limits(max_concurrent_streams=2)) as (server, _),
+        balanced(AsyncioTransport, server) as (transport, _),
+    ):
+        deadline = time.monotonic() + TIMEOUT
+        await status(transport)
+        held = [await transport.stream(WAITS, deadline, ()) for _ in range(2)]
+        begin = transport.stream(STATUS.path, deadline, ()) if is_stream else status(transport)
+        queued = asyncio.ensure_future(begin)
+        await asyncio.sleep(0)
+        transport.reconnect()
+        await status(transport)
+        response = await queued
+        if is_stream:
+            response.send(b"", last=True)
+            response = await response.receive(deadline)
+        assert response == b"status"
+        for each in held:
+            each.close()
+
+
+async def test_a_large_response_counts_as_arriving_after_its_connection_was_replaced():
+    async with (
+        stand_in() as (server, waiting),
+        balanced(AsyncioTransport, server) as (transport, _),
+    ):
+        began = time.monotonic()
+        stream = await transport.stream(WAITS, began + TIMEOUT, ())
+        stream.send(b"", last=True)
+        large = await waiting.get()
+        transport.reconnect()
+        await status(transport)
+        assert not transport.is_receiving(began)
+        large.reply(bytes(2 << 20))
+        assert await stream.receive(began + TIMEOUT)
+        assert transport.is_receiving(began)
