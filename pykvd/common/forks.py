@@ -6,6 +6,7 @@ that becomes a daemon closes all descriptors, and its own files then get their n
 
 import atexit
 import os
+from contextlib import suppress
 from typing import Any
 
 from pykvd.common.platforms import after_fork
@@ -68,8 +69,8 @@ def _close_inherited() -> None:
     numbers |= {file.descriptor for file in kept if file and file.is_open()}
     if numbers:
         # Point the descriptors at /dev/null instead of closing them: their owners may still close
-        # them, so the numbers must stay taken.
-        with open(os.devnull, "rb", buffering=0) as null:
+        # them, so the numbers must stay taken. A child without a free descriptor keeps them.
+        with suppress(OSError), open(os.devnull, "rb", buffering=0) as null:
             for number in numbers:
                 os.dup2(null.fileno(), number, inheritable=False)
 

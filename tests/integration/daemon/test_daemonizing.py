@@ -97,3 +97,21 @@ os._exit(0)
 """
     output(*python(program, path), cwd=path.parent)
     assert [each.read_text() for each in path.parent.glob("*.log")] == ["a line"] * FILES
+
+
+def test_a_fork_without_a_free_descriptor_prints_nothing(path):
+    program = """
+import contextlib, resource
+db = pykvd.open(path, timeout=60)
+db.put("k", "before")
+sys.stderr = sys.stdout
+resource.setrlimit(resource.RLIMIT_NOFILE, (64, 64))
+with contextlib.suppress(OSError):
+    while True:
+        os.dup(0)
+if os.fork():
+    os.wait()
+sys.stdout.flush()
+os._exit(0)
+"""
+    assert output(*python(program, path)) == ""
