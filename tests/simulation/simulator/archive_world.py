@@ -19,6 +19,7 @@ import pytest
 from pykvd.cluster.archiver import (
     archive_check,
     archive_formats,
+    archive_state,
     archive_tip,
     archive_writer,
     archiver,
@@ -440,6 +441,8 @@ def archiving(*, old_format: bool = False) -> Iterator[None]:
     """Have the members of new worlds archive; in format 1, as below feature level 2."""
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(worlds, "Process", ArchivingProcess)
+        # So that the retry after a long series of failures falls into the quiet time.
+        patch.setattr(archive_state, "PAUSE_MAX_S", 8.0)
         # So that these short runs spill.
         patch.setattr(change_journal, "CROWDED", 15 / change_journal.STEPS_MAX)
         patch.setattr(change_journal, "TABLE_CHANGES_MAX", change_journal.STEPS_MAX)
