@@ -47,7 +47,7 @@ class Inspector:
     def __init__(self, archive: Archive, interval_s: float) -> None:
         self._archive = archive
         self._budget = min(BYTES_MAX, interval_s * BYTES_PER_SECOND)
-        self.snapshots = SnapshotReads(archive)
+        self.snapshots = SnapshotReads(archive, self._budget)
         self._sizes: dict[Name, int] = {}
         #: For each object, the number of the check that last read it.
         self._read_at: dict[Name, int] = {}

@@ -137,12 +137,12 @@ class Pruner:
             self._reads.size_max = STOP_READ_BYTES
 
     def shorten_reads(self) -> None:
-        """Near the end of a stop, let a large snapshot's first block stand in for a whole read.
+        """In a stop that has waited long enough, let a first block stand in for a whole read.
 
         A bucket at its quota is left out: its pruning may leave a single snapshot.
         """
         if not (self._is_full and self._archive.is_remote):
-            self._reads.first_block_above = STOP_READ_BYTES
+            self._reads.is_late = True
 
     async def postpone(self, timeline: Timeline) -> bool:
         """Record in the archive since when pruning has waited, so the next leader waits less.
@@ -230,6 +230,7 @@ class Pruner:
             locked = outcome.tried - outcome.removed
             _log.info("removed old backups", objects=outcome.removed, locked=locked)
         if outcome.removed and self._reads.has_cut_short:
+            self._reads.has_cut_short = False
             _log.warn(
                 "the stop left no time to read a snapshot whole before pruning",
                 advice="run `pykvctl backup verify` regularly",

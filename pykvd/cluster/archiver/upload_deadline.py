@@ -1,7 +1,7 @@
 """Limits how long a member that stops, or stops leading, waits for its archive."""
 
 import asyncio
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
 from pykvd.store.archive.objects import Archive
@@ -27,10 +27,6 @@ class UploadDeadline:
         self._archive = archive
         self._loop = asyncio.get_running_loop()
         self._deadline = self._loop.time() + (seconds or STOP_S)
-
-    def call_before(self, seconds: float, callback: Callable[[], None]) -> asyncio.TimerHandle:
-        """Schedule a call for when only `seconds` are left."""
-        return self._loop.call_at(self._deadline - seconds, callback)
 
     @asynccontextmanager
     async def while_progressing(self) -> AsyncIterator[None]:

@@ -5,10 +5,11 @@ reads the newest, which will stay longest: downloads cost money. In a directory,
 command, the snapshot with which the window begins is read instead.
 
 Two users can never have a whole read, and their archives must not grow for ever: one that may not
-read, and a job whose downloads outlast its stop. The first block has to do for that job.
+read, and a job whose downloads outlast its run. The first block has to do for that job.
 """
 
 from collections.abc import Iterable
+from contextlib import suppress
 from functools import partial
 from math import inf
 
@@ -24,54 +25,59 @@ class ReadEndedError(Exception):
 
 
 class _OutOfTimeError(Exception):
-    """A whole read cannot end before the server has to stop."""
+    """A snapshot's first block has passed, and a stop has no time for the rest."""
 
 
 class SnapshotReads:
-    """Reads snapshots back, and remembers what it has found. Threads may share it."""
+    """Reads snapshots back, and remembers what it has found. Threads may share it.
 
-    def __init__(self, archive: Archive) -> None:
+    A snapshot above `large_bytes` is large.
+    """
+
+    def __init__(self, archive: Archive, large_bytes: float = inf) -> None:
         self.archive = archive
+        self._large_bytes = large_bytes
         #: The failures, and the passes of whole reads. A finding lapses if its snapshot is resized.
         self.findings: dict[Archived, Finding] = {}
+        #: The size that each snapshot had at its upload, or else at its first check.
+        self.sizes: dict[Name, int] = {}
         #: The read of a larger snapshot raises ReadEndedError, also one that has begun.
         self.size_max = inf
-        #: A larger snapshot is judged by its first block, unless there is a sign of damage.
-        self.first_block_above = inf
-        #: Whether a first block has taken the place of a whole read.
+        #: Whether a large snapshot's first block stands in for a whole read, and whether one has.
+        self.is_late = False
         self.has_cut_short = False
-        #: This member's last snapshot, with the size that it has sent.
-        self.uploaded: Archived | None = None
 
     def check(self, snapshot: Archived, *, whole: bool = True, again: bool = False) -> Finding:
         """Read a snapshot unless it has a finding; `again` doubts a pass. Raises StoreError."""
+        self.sizes.setdefault(snapshot.name, snapshot.size)
         finding = self.findings.get(snapshot)
-        if finding is None or (again and finding == PASSED):
-            on_piece = partial(self._end_if_too_late, snapshot, whole=whole)
-            try:
-                finding = self.archive.check(snapshot.name, whole=whole, on_piece=on_piece)
-            except _OutOfTimeError:
-                self.has_cut_short = True
-                return self.check(snapshot, whole=False, again=again)
+        if finding is not None and not (again and finding == PASSED):
+            return finding
+        on_piece = partial(self._end_if_stopping, snapshot)
+        with suppress(_OutOfTimeError):
+            finding = self.archive.check(snapshot.name, whole=whole, on_piece=on_piece)
             if whole or finding.problem:
                 self.findings[snapshot] = finding
-        return finding
+            return finding
+        return self._by_first_block(snapshot)
 
     def is_resized(self, snapshot: Archived) -> bool:
-        """Return whether a snapshot is listed with another size than this member has sent."""
-        sent = self.uploaded
-        return sent is not None and sent.name == snapshot.name and sent.size != snapshot.size
+        """Return whether a snapshot is listed with another size than it had."""
+        return self.sizes.get(snapshot.name, snapshot.size) != snapshot.size
 
-    def _end_if_too_late(self, snapshot: Archived, *, whole: bool) -> None:
+    def _end_if_stopping(self, snapshot: Archived, has_begun: bool) -> None:
         if snapshot.size > self.size_max:
             raise ReadEndedError
-        if whole and snapshot.size > self.first_block_above and not self._is_suspect(snapshot):
+        is_large = snapshot.size > self._large_bytes
+        if self.is_late and is_large and has_begun and not self.is_resized(snapshot):
             raise _OutOfTimeError
 
-    def _is_suspect(self, snapshot: Archived) -> bool:
+    def _by_first_block(self, snapshot: Archived) -> Finding:
         # What has damaged one snapshot may have damaged them all.
-        findings = self.findings.copy().values()
-        return self.is_resized(snapshot) or any(e.problem and not e.lacks_key for e in findings)
+        if any(each.problem and not each.lacks_key for each in self.findings.copy().values()):
+            raise StoreError(f"a snapshot is damaged, and the stop cannot wait for {snapshot.name}")
+        self.has_cut_short = True
+        return PASSED
 
     def forget_removed(self, catalog: Catalog, newest: Name) -> None:
         """Forget the snapshots before `newest` that a listing of the whole archive lacks."""
@@ -79,6 +85,9 @@ class SnapshotReads:
         for each in self.findings.copy().keys() - listed:
             if each.name.until < newest.until:
                 self.findings.pop(each, None)
+        for name in self.sizes.copy().keys() - {each.name for each in listed}:
+            if name.until < newest.until:
+                self.sizes.pop(name, None)
 
 
 class Judge:
@@ -134,8 +143,9 @@ class Judge:
     def _for_leader(self, snapshot: Archived, later: Iterable[Archived]) -> Finding:
         """Pass a snapshot that is not known to be damaged, if it or a later one has passed."""
         findings = self._reads.findings
-        is_free = not self._archive.is_remote or not snapshot.size or snapshot in findings
-        if is_free and not (finding := self._read(snapshot)).lacks_key:
+        is_free = not self._archive.is_remote or snapshot in findings
+        is_suspect = not snapshot.size or self._reads.is_resized(snapshot)
+        if (is_free or is_suspect) and not (finding := self._read(snapshot)).lacks_key:
             return finding
         staying = [snapshot, *later]
         if PASSED in map(findings.get, staying) or self._read(staying[-1]) == PASSED:

@@ -28,12 +28,14 @@ class SlowDownloads(MemoryStore):
         self.completed = 0
         #: The number of further downloads that do not wait.
         self.quick = 0
+        self.begun = []
 
     def read(self, path):
         (data,) = super().read(path)
         if "-snapshot-" not in path:
             yield data
             return
+        self.begun.append(path)
         yield data[:-2]
         if self.quick:
             self.quick -= 1
@@ -65,6 +67,7 @@ async def reading(request, tmp_path, monkeypatch):
     monkeypatch.setattr(container, "BLOCK_BYTES", 4096)
     monkeypatch.setattr(upload_deadline, "STALL_S", 600)
     monkeypatch.setattr(pruner, "STOP_READ_BYTES", 1)
+    monkeypatch.setattr(archiver, "READ_WAIT_S", 600)
     store = SlowDownloads()
     async with Member(tmp_path / "member", store, backup_keep="30m") as member:
         for _ in range(2):
@@ -285,7 +288,7 @@ async def stop_without_time_for_the_read(member):
         is_late.set()
 
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(archiver, "LAST_PRUNING_S", upload_deadline.STOP_S)
+        patch.setattr(archiver, "READ_WAIT_S", 0)
         patch.setattr(pruner.Pruner, "shorten_reads", shorten_and_tell)
         stop = asyncio.create_task(member.archiver.finish())
         await eventually(lambda: is_late.is_set() or stop.done())
@@ -294,16 +297,33 @@ async def stop_without_time_for_the_read(member):
     await eventually(lambda: not member.store.open)
 
 
-async def test_a_job_whose_downloads_outlast_a_stop_prunes_by_the_first_block(reading, caplog):
+async def test_a_job_whose_downloads_outlast_a_stop_prunes_by_the_first_block(
+    reading, caplog, monkeypatch
+):
+    """It does not download that block again, for which its link may be too slow."""
     store = reading.store
     oldest = store.paths("snapshot")[0]
-    await put_off_and_resume(reading)
+    await put_off(reading)
+    monkeypatch.setattr(archiver.Archiver, "_check", lambda *_: asyncio.sleep(0))
+    await resume(reading)
+    read = store.open[0]
+    downloads = store.begun.count(read)
     await stop_without_time_for_the_read(reading)
     assert (store.completed, oldest in store.objects) == (0, False)
-    assert NOT_READ in caplog.text
+    assert caplog.text.count(NOT_READ) == 1
+    assert store.begun.count(read) == downloads
 
 
-async def test_a_first_stop_whose_uploads_took_all_its_time_deletes_nothing(reading, caplog):
+async def test_a_late_stop_also_cuts_short_a_read_that_no_stop_ends(reading, monkeypatch):
+    """With a short --backup-lag the check takes a snapshot for large that a stop does not."""
+    store = reading.store
+    oldest = store.paths("snapshot")[0]
+    monkeypatch.setattr(pruner, "STOP_READ_BYTES", 1 << 30)
+    await stop_without_time_for_the_read(reading)
+    assert (store.completed, oldest in store.objects) == (0, False)
+
+
+async def test_a_first_stop_deletes_nothing_by_a_first_block(reading, caplog):
     store = reading.store
     oldest = store.paths("snapshot")[0]
     await stop_without_time_for_the_read(reading)
@@ -323,7 +343,7 @@ async def test_only_a_whole_read_makes_room_in_a_bucket_at_its_quota(reading):
     assert bool(store.completed) == Archive.is_remote
 
 
-async def test_a_first_block_does_not_suffice_once_a_snapshot_was_found_damaged(reading):
+async def test_a_first_block_does_not_suffice_once_a_snapshot_was_found_damaged(reading, caplog):
     store = reading.store
     await take_snapshot(reading)
     await put_off(reading)
@@ -333,7 +353,8 @@ async def test_a_first_block_does_not_suffice_once_a_snapshot_was_found_damaged(
     store.quick = 1
     await resume(reading)
     await stop_without_time_for_the_read(reading)
-    assert last_good in store.objects
+    assert (store.completed, last_good in store.objects) == (0, True)
+    assert "pruning is held back" in caplog.text
 
 
 @pytest.mark.parametrize("reading", ["bucket"], indirect=True)
@@ -345,6 +366,8 @@ async def test_a_first_block_does_not_suffice_for_an_upload_that_was_cut(reading
 
     store = reading.store
     await put_off(reading)
+    caplog.set_level("INFO", "pykvd.backup")
+    caplog.clear()
     write, store.write = store.write, cut
     reading.skip(HOUR)
     # The pruning lists the archive only after the upload of the snapshot that is now due.
@@ -361,11 +384,11 @@ async def test_a_first_block_does_not_suffice_for_an_upload_that_was_cut(reading
         reading.hand_over()
         await eventually(lambda: {*store.paths("snapshot")} - before)
         await reading.archived()
-        await eventually(lambda: reading.archiver._inspector.snapshots.uploaded)
+        await eventually(lambda: "archived a snapshot" in caplog.text)
         uploaded.set()
         await eventually(lambda: store.open)
         await stop_without_time_for_the_read(reading)
-    assert NOT_READ not in caplog.text
+    assert (store.completed, before <= store.objects.keys()) == (1, True)
 
 
 async def test_two_restarts_do_not_delete_the_last_good_snapshot_of_a_held_pruning(reading):
@@ -443,3 +466,20 @@ async def test_a_large_snapshot_that_was_checked_during_its_upload_is_still_repo
         store.write = write
         acknowledges.set()
         await eventually(lambda: member.archiver.state.failures)
+
+
+async def test_a_bucket_keeps_the_snapshot_before_one_that_was_cut_after_its_upload(
+    tmp_path, monkeypatch
+):
+    """The moments after the cut snapshot can then be restored only from the earlier one."""
+    monkeypatch.setattr(Archive, "is_remote", True)
+    monkeypatch.setattr(archive_check, "BYTES_MAX", 1)
+    store = MemoryStore()
+    async with Member(tmp_path / "member", store, backup_keep="90m") as member:
+        for _ in range(2):
+            await take_snapshot(member)
+        first, second, _ = store.paths("snapshot")
+        store.objects[second] = store.objects[second][:-1]
+        await take_snapshot(member)
+        await eventually(lambda: member.archiver.state.pruning_held or first not in store.objects)
+        assert first in store.objects
