@@ -169,7 +169,7 @@ class Race:
     def _suspect(self, attempt: _Attempt, silence: float) -> None:
         """Avoid a silent attempt's member, unless its response may be behind a large message."""
         since = clocks.monotonic() - silence
-        if attempt.stream is None or not self._upstream.is_sending(attempt.endpoint, since):
+        if attempt.stream is None or not attempt.stream.is_behind_message(since):
             self._upstream.avoid(attempt.endpoint)
 
     def _fail(self, attempt: _Attempt, error: CallError, failed: dict[str, CallError]) -> None:

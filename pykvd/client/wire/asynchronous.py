@@ -18,6 +18,7 @@ from pykvd.client.wire.limits import (
     SILENT,
     Times,
     seems_congested,
+    was_left_waiting,
     with_fewer_pings,
 )
 from pykvd.client.wire.reasons import dial_failure, reason
@@ -109,7 +110,7 @@ class AsyncioTransport:
         except BaseException:  # the caller was cancelled
             connection.cancel(call)
             raise
-        if _was_left_waiting(call):
+        if was_left_waiting(call):
             return await self.unary(path, request, deadline, metadata, on_start)
         self._answered_start = started
         if call.code or not call.messages:
@@ -132,7 +133,7 @@ class AsyncioTransport:
         except BaseException:  # the caller was cancelled
             connection.cancel(call)
             raise
-        if _was_left_waiting(call):
+        if was_left_waiting(call):
             return await self.stream(path, deadline, metadata)
         return AsyncioStream(connection, call)
 
@@ -248,6 +249,10 @@ class AsyncioStream:
         """How many bytes of an unfinished message have arrived."""
         return len(self._call.partial)
 
+    def is_behind_message(self, since: float) -> bool:
+        """Whether parts of a large message have arrived on its connection since that time."""
+        return self._connection.amid_message_at >= since
+
     def send(self, message: bytes, *, last: bool = False) -> None:
         """Queue a message."""
         self._connection.send(self._call, message, last=last)
@@ -281,11 +286,6 @@ class AsyncioStream:
     def close(self) -> None:
         """Cancel the call and wake its reader."""
         self._connection.cancel(self._call)
-
-
-def _was_left_waiting(call: Call) -> bool:
-    """Whether a call still waited for a free stream when its connection was replaced."""
-    return not call.opened and call.text == REPLACED
 
 
 async def _wait(connection: ClientDriver, call: Call, deadline: float | None) -> None:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Final, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from pykvd.client.runtime.log import logger
 from pykvd.common import clocks
@@ -10,6 +10,9 @@ from pykvd.common.clocks import Duration, in_seconds
 from pykvd.common.status import Code
 from pykvd.net.transport.keepalive import KeepAlive
 from pykvd.net.transport.limits import Limits
+
+if TYPE_CHECKING:
+    from pykvd.net.transport.client_call import Call
 
 CLOSED: Final = "the client is closed"
 GONE: Final = "the connection was lost"
@@ -69,6 +72,11 @@ def seems_congested(started: float, answered_start: float) -> bool:
     still silent then, that call dials anyway.
     """
     return answered_start < started < clocks.monotonic() - DOUBT_AFTER
+
+
+def was_left_waiting(call: Call) -> bool:
+    """Whether a call still waited for a free stream when its connection was replaced."""
+    return not call.opened and call.text == REPLACED
 
 
 def with_fewer_pings(times: Times, endpoint: str) -> Times:

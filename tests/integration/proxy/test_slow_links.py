@@ -228,6 +228,38 @@ async def test_a_read_leaves_a_silent_member_that_sends_large_responses_to_other
                 draining.cancel()
 
 
+async def test_large_messages_on_a_replaced_connection_do_not_excuse_the_new_ones_silence():
+    """Behind a load balancer the two connections may lead to different members."""
+    path = methods.WATCH.path
+    suspicions = []
+
+    async def handle(stream):
+        if await stream.recv() == b"large":
+            while True:
+                await stream.send(bytes(MEGABYTE))
+                await asyncio.sleep(0.02)
+        await asyncio.Event().wait()
+
+    async def drain(stream):
+        while await stream.receive():
+            pass
+
+    async with stand_in(path, handle) as upstream:
+        endpoint = upstream.pick(())
+        with closing(await upstream.stream_at(endpoint, path, ())) as large:
+            large.send(b"large")
+            draining = asyncio.create_task(drain(large))
+            upstream.avoid(endpoint)
+            upstream.avoid = suspicions.append
+            with closing(Race(upstream, path, ())) as race:
+                response = asyncio.create_task(race.run(lambda stream: stream.send(b""), 1.0))
+                try:
+                    await eventually(lambda: suspicions, "the member to be avoided")
+                finally:
+                    response.cancel()
+                    draining.cancel()
+
+
 async def test_a_burst_of_renewals_on_many_streams_is_taken_up_in_bounded_parts(monkeypatch):
     monkeypatch.setattr("pykvd.proxy.leases.ALL_RENEWALS_AT_ONCE", 3)
     path = methods.LEASE_KEEP_ALIVE.path
