@@ -15,6 +15,7 @@ from pykvd.client.wire.limits import (
     REPLACED,
     Times,
     seems_congested,
+    was_left_waiting,
     with_fewer_pings,
 )
 from pykvd.client.wire.reasons import dial_failure
@@ -81,6 +82,8 @@ class BlockingTransport:
         except BaseException:  # a KeyboardInterrupt must not leave the call behind
             connection.cancel(call)
             raise
+        if was_left_waiting(call):
+            return self.unary(path, request, deadline, metadata)
         self._answered_start = started
         if call.code or not call.messages:
             raise CallError(
@@ -99,6 +102,8 @@ class BlockingTransport:
         except BaseException:  # a KeyboardInterrupt must not leave the call behind
             connection.cancel(call)
             raise
+        if was_left_waiting(call):
+            return self.stream(path, deadline, metadata)
         return BlockingStream(connection, call)
 
     def reconnect(self) -> None:

@@ -228,6 +228,8 @@ class Connection:
         """Start no more calls on this connection, and close it when the open ones have ended."""
         with self._lock:
             self._core.retire(reason)
+            # The thread that reads the socket may be one of those whose calls are refused.
+            self._wake_leader()
             self._settle()
 
     def close(self, reason: str) -> None:

@@ -228,25 +228,28 @@ async def test_an_overdue_call_causes_no_dial_once_its_response_has_arrived(kind
         assert connections.qsize() == 1
 
 
+@pytest.mark.parametrize("kind", OWN_TRANSPORTS)
 @pytest.mark.parametrize("is_stream", [False, True])
-async def test_a_call_that_waits_for_a_free_stream_moves_to_the_new_connection(is_stream):
-    """A proxy tries each member once, so one client's timeout would fail the others' writes."""
+async def test_a_call_that_waits_for_a_free_stream_moves_to_the_new_connection(kind, is_stream):
+    """Otherwise one caller's timeouts would fail the writes of the others."""
     async with (
         stand_in(limits=Limits(max_concurrent_streams=2)) as (server, _),
-        balanced(AsyncioTransport, server) as (transport, _),
+        balanced(kind, server) as (transport, _),
     ):
         deadline = time.monotonic() + TIMEOUT
         await status(transport)
-        held = [await transport.stream(WAITS, deadline, ()) for _ in range(2)]
-        begin = transport.stream(STATUS.path, deadline, ()) if is_stream else status(transport)
-        queued = asyncio.ensure_future(begin)
-        await asyncio.sleep(0)
+        held = [await call(transport.stream, WAITS, deadline, ()) for _ in range(2)]
+        queued = asyncio.ensure_future(
+            call(transport.stream, STATUS.path, deadline, ()) if is_stream else status(transport)
+        )
+        await asyncio.wait([queued], timeout=0.2)
+        assert not queued.done()
         transport.reconnect()
         await status(transport)
         response = await queued
         if is_stream:
             response.send(b"", last=True)
-            response = await response.receive(deadline)
+            response = await call(response.receive, deadline)
         assert response == b"status"
         for each in held:
             each.close()
