@@ -168,19 +168,24 @@ class Rollout(Inspection):
             self._remove_member(host)
         first = ""
         is_deployed = False
-        with suppress(CommandError):
+        failure = None
+        try:
             state = self.remote.inspect(host, "ca.crt")
-            first = belonging.first_name(self.folder, host, state)
-            is_deployed = belonging.has_proof(self.folder, state)
+        except CommandError as error:
+            failure = error
+        else:
+            with suppress(CommandError):
+                first = belonging.first_name(self.folder, host, state)
+                is_deployed = belonging.has_proof(self.folder, state)
         if first:
             self.say(f"{host}: is a second name of {first}, whose member stays as it is")
         elif has_own_member:
-            self._retire(host)
+            self._retire(host, failure)
         elif not self._is_unformed() or (is_deployed and not self.is_unused(host)):
             self._remove_member(host)
-            self._retire(host)
+            self._retire(host, failure)
         elif is_deployed:
-            self._retire(host)
+            self._retire(host, failure)
         else:
             self.say(
                 f"{host}: is dropped, as no cluster has formed yet. If it has this folder's files, "
@@ -197,8 +202,11 @@ class Rollout(Inspection):
             return False
         return all(map(self.is_unused, self.states))
 
-    def _retire(self, host: str) -> None:
+    def _retire(self, host: str, failure: CommandError | None) -> None:
+        """Stop a host's service and set its data aside, unless its inspection had a `failure`."""
         with self._skipping(host):
+            if failure:
+                raise failure
             self.states[host] = self.remote.inspect(host)
             self.step(host, "retire", time.strftime("%Y%m%d-%H%M%S"))
             self.say(f"{host}: the service is disabled, and the data are set aside")

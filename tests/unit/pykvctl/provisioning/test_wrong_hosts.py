@@ -242,6 +242,18 @@ def test_a_member_is_removed_although_ssh_to_its_host_hangs(three):
     assert three.voters == {"a", "b"}
 
 
+def test_a_removal_waits_for_a_dead_host_only_once(three):
+    def inspect(name, *more, real=three.inspect):
+        asked.append(name)
+        return real(name, *more)
+
+    asked = []
+    three.lose("c")
+    three.inspect = inspect
+    three.rollout().remove("c")
+    assert (asked.count("c"), three.folder.hosts) == (1, ["a", "b"])
+
+
 def test_hosts_that_the_folder_gives_one_name_are_no_second_names(three):
     for name in "ab":
         with (three.folder.home(name) / "pykvd.conf").open("a") as own:
