@@ -83,6 +83,7 @@ class Pruner:
         #: Whether the last upload failed because the directory or bucket is full.
         self._is_full = False
         self._response_s = RESPONSE_CHECKS * check_s
+        self._refused_s = REFUSED_INTERVALS * config.backup_every
         self.start_over(is_new_timeline=False)
 
     def start_over(
@@ -137,12 +138,8 @@ class Pruner:
             self._reads.size_max = STOP_READ_BYTES
 
     def shorten_reads(self) -> None:
-        """In a stop that has waited long enough, let a first block stand in for a whole read.
-
-        A bucket at its quota is left out: its pruning may leave a single snapshot.
-        """
-        if not (self._is_full and self._archive.is_remote):
-            self._reads.is_late = True
+        """In a stop that has waited long enough, let a first block stand in for a whole read."""
+        self._reads.is_late = True
 
     async def postpone(self, timeline: Timeline) -> bool:
         """Record in the archive since when pruning has waited, so the next leader waits less.
@@ -204,7 +201,7 @@ class Pruner:
         wanted_since_ns = self._waiting_since_ns
         self._waiting_since_ns = None
         if not self._is_full:
-            base_age_s = min(base_age_s, REFUSED_INTERVALS * self._config.backup_every)
+            base_age_s = min(base_age_s, self._refused_s)
         work = partial(self._remove, base, int(base_age_s * _NS), self._state.time_ns())
         try:
             catalog, catalog_age_s = await listing()
@@ -230,7 +227,6 @@ class Pruner:
             locked = outcome.tried - outcome.removed
             _log.info("removed old backups", objects=outcome.removed, locked=locked)
         if outcome.removed and self._reads.has_cut_short:
-            self._reads.has_cut_short = False
             _log.warn(
                 "the stop left no time to read a snapshot whole before pruning",
                 advice="run `pykvctl backup verify` regularly",
@@ -253,6 +249,7 @@ class Pruner:
         timeline = catalog.timeline(base.timeline)
         if timeline is None or not timeline.snapshots:
             return _Outcome()
+        waited_ns = age_ns if timeline.snapshots[-1].name == base else 0
         expired = partial(
             to_remove_by_store,
             catalog.succession,
@@ -261,14 +258,20 @@ class Pruner:
             now_ns,
             response_ns=int((self._response_s + catalog_age_s) * _NS),
             every_ns=int(self._config.backup_every * _NS),
-            waited_ns=age_ns if timeline.snapshots[-1].name == base else 0,
+            waited_ns=waited_ns,
         )
         self._reads.forget_removed(catalog, base)
+        self._reads.has_cut_short = False
         judge = Judge(self._reads, catalog, timeline.id)
         due = expired()
         self.is_unfinished = bool(due)
         old = expired(is_sound=judge.is_sound) if due else []
+        objection = judge.objection if len(old) < len(due) else ""
+        if self._reads.has_cut_short:
+            # Only a whole read lets a full archive shrink to its last snapshot.
+            allowed = {*expired(waited_ns=min(waited_ns, int(self._refused_s * _NS)))}
+            old = [each for each in old if each in allowed]
         removed = self._archive.remove(old)
         self.is_unfinished = False
         remove_spent_links(self._archive, catalog, timeline)
-        return _Outcome(len(old), len(removed), judge.objection if len(old) < len(due) else "")
+        return _Outcome(len(old), len(removed), objection)

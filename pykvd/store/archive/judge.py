@@ -43,8 +43,9 @@ class SnapshotReads:
         self.sizes: dict[Name, int] = {}
         #: The read of a larger snapshot raises ReadEndedError, also one that has begun.
         self.size_max = inf
-        #: Whether a large snapshot's first block stands in for a whole read, and whether one has.
+        #: Whether a large snapshot's first block stands in for a whole read.
         self.is_late = False
+        #: Whether that has happened in the present pruning.
         self.has_cut_short = False
 
     def check(self, snapshot: Archived, *, whole: bool = True, again: bool = False) -> Finding:
@@ -73,8 +74,14 @@ class SnapshotReads:
             raise _OutOfTimeError
 
     def _by_first_block(self, snapshot: Archived) -> Finding:
-        # What has damaged one snapshot may have damaged them all.
-        if any(each.problem and not each.lacks_key for each in self.findings.copy().values()):
+        damaged = {
+            each.name.timeline
+            for each, finding in self.findings.copy().items()
+            if finding.problem and not finding.lacks_key
+        }
+        # What has damaged one snapshot may have damaged them all. Once a pruning relies on a
+        # snapshot, only retired timelines are left, and damage in one says nothing of another.
+        if snapshot.name.timeline in damaged or (damaged and not self.has_cut_short):
             raise StoreError(f"a snapshot is damaged, and the stop cannot wait for {snapshot.name}")
         self.has_cut_short = True
         return PASSED

@@ -7,8 +7,10 @@ import pytest
 
 from pykvd.cluster.archiver import archive_check, archiver, pruner, upload_deadline
 from pykvd.store.archive import DeniedError, StoreError, container
-from pykvd.store.archive.names import Name
-from pykvd.store.archive.objects import Archive
+from pykvd.store.archive.judge import SnapshotReads
+from pykvd.store.archive.names import Name, ObjectKind, Timeline
+from pykvd.store.archive.objects import PASSED, Archive
+from pykvd.store.archive.timeline import Archived
 from tests.harness import eventually
 from tests.unit.store.archive.archived import HOUR, put
 from tests.unit.store.archive.cluster import Member, MemoryStore
@@ -331,16 +333,54 @@ async def test_a_first_stop_deletes_nothing_by_a_first_block(reading, caplog):
     assert NOT_READ not in caplog.text
 
 
-async def test_only_a_whole_read_makes_room_in_a_bucket_at_its_quota(reading):
-    """There the pruning goes on down to one snapshot, which has no second to fall back on."""
+async def test_a_first_block_makes_room_in_a_full_archive(reading):
     store = reading.store
     oldest = store.paths("snapshot")[0]
     store.capacity = store.size
     await put(reading, 1)
     await eventually(lambda: reading.archiver.state.failures)
     await stop_without_time_for_the_read(reading)
-    assert oldest not in store.objects
-    assert bool(store.completed) == Archive.is_remote
+    assert (store.completed, oldest in store.objects) == (0, False)
+
+
+async def test_only_a_whole_read_lets_a_full_archive_shrink_to_one_snapshot(tmp_path, monkeypatch):
+    monkeypatch.setattr(Archive, "is_remote", True)
+    monkeypatch.setattr(archive_check, "BYTES_MAX", 1)
+    monkeypatch.setattr(container, "BLOCK_BYTES", 4096)
+    monkeypatch.setattr(upload_deadline, "STALL_S", 600)
+    store = SlowDownloads()
+    async with Member(tmp_path / "member", store, backup_keep="210m") as member:
+        for _ in range(3):
+            await take_snapshot(member)
+        snapshots = store.paths("snapshot")
+        store.capacity = store.size
+        member.skip(24 * HOUR)
+        await eventually(lambda: store.open)
+        await stop_without_time_for_the_read(member)
+    # Two intervals have counted, as for uploads that fail for another reason.
+    assert store.paths("snapshot") == snapshots[1:]
+
+
+def test_damage_in_one_retired_timeline_does_not_hold_back_a_late_stop_in_another(monkeypatch):
+    monkeypatch.setattr(container, "BLOCK_BYTES", 4096)
+    store = SlowDownloads()
+    store.answers.set()
+    archive = Archive(store)
+    reads = SnapshotReads(archive, large_bytes=1)
+
+    def snapshot(timeline, revision):
+        name = Name(Timeline(timeline, 0, 1), ObjectKind.SNAPSHOT, 1, revision, 0, revision, 0, 0)
+        return Archived(name, archive.write(name, [bytes(10_000)]))
+
+    own, intact = snapshot(1, 9), snapshot(2, 5)
+    earlier, damaged = snapshot(3, 1), snapshot(3, 2)
+    store.damage(str(damaged.name))
+    reads.is_late = True
+    assert reads.check(own) == PASSED
+    reads.findings[damaged] = archive.check(damaged.name)
+    assert reads.check(intact) == PASSED
+    with pytest.raises(StoreError, match="a snapshot is damaged"):
+        reads.check(earlier)
 
 
 async def test_a_first_block_does_not_suffice_once_a_snapshot_was_found_damaged(reading, caplog):
