@@ -272,9 +272,10 @@ class Process:
 
     async def _serve(self) -> None:
         prober = Prober(self.node.local, self.node.peers, self.node.clock)
-        if self.world.plan.autopilot:
-            await make_split_brain_guard(self.node, self.host.config, None, is_fresh=True).confirm()
         try:
+            if self.world.plan.autopilot:
+                guard = make_split_brain_guard(self.node, self.host.config, None, is_fresh=True)
+                await guard.confirm()
             await self.node.start()
         except RpcError as error:
             # It may meet its error in what the log held already, or be removed meanwhile.
