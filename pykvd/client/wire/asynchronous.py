@@ -104,7 +104,7 @@ class AsyncioTransport:
             if isinstance(deadline, SoftDeadline) and call.opened:
                 raise Overdue(AsyncioStream(connection, call)) from None
             connection.cancel(call)
-            if seems_congested(started, self._answered_start):
+            if seems_congested(started, self._answered_start) and not connection.has_queue:
                 self._congested = connection
             raise CallError(Code.DEADLINE_EXCEEDED, DEADLINE, sent=call.opened) from None
         except BaseException:  # the caller was cancelled
@@ -224,7 +224,8 @@ class AsyncioTransport:
         old = self._connection
         connection = await dial(self._endpoint, self._tls, self._times, self._limits)
         if old is not None:
-            old.retire(REPLACED)
+            # Calls that wait behind a silent connection fail, so that they can go elsewhere.
+            old.retire(REPLACED if old.is_trusted else SILENT)
         self._connections.add(connection)
         connection.gone.add_done_callback(lambda _: self._connections.discard(connection))
         if self._connection is None or self._connection.lost:

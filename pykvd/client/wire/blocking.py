@@ -13,6 +13,7 @@ from pykvd.client.wire.limits import (
     CLOSED,
     READ_BYTES,
     REPLACED,
+    SILENT,
     Times,
     seems_congested,
     was_left_waiting,
@@ -76,7 +77,7 @@ class BlockingTransport:
             if isinstance(deadline, SoftDeadline) and call.opened:
                 raise Overdue(BlockingStream(connection, call)) from None
             connection.cancel(call)
-            if seems_congested(started, self._answered_start):
+            if seems_congested(started, self._answered_start) and not connection.has_queue:
                 self._congested = connection
             raise CallError(Code.DEADLINE_EXCEEDED, DEADLINE, sent=call.opened) from None
         except BaseException:  # a KeyboardInterrupt must not leave the call behind
@@ -208,7 +209,8 @@ class BlockingTransport:
     def _adopt(self, new: Connection, old: Connection | None) -> Connection:
         """The connection to use instead of `old`: the new one, unless another dial was faster."""
         if old is not None:
-            old.retire(REPLACED)
+            # Calls that wait behind a silent connection fail, so that they can go elsewhere.
+            old.retire(REPLACED if old.is_trusted else SILENT)
         self._set_aside_lost()
         with self._replacing:
             if self._connection is None:

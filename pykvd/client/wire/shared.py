@@ -224,6 +224,11 @@ class Connection:
             self._core.probe()
             self._flush()
 
+    @property
+    def has_queue(self) -> bool:
+        """Whether calls wait for a free stream."""
+        return self._core.has_queue
+
     def retire(self, reason: str) -> None:
         """Start no more calls on this connection, and close it when the open ones have ended."""
         with self._lock:

@@ -167,6 +167,11 @@ class ClientConnection:
         if writable:
             self._resume_sending_all()
 
+    @property
+    def has_queue(self) -> bool:
+        """Whether calls wait for a free stream."""
+        return bool(self._waiting)
+
     def retire(self, reason: str) -> None:
         """Accept no new calls, and refuse those that wait for a stream; open calls continue."""
         self.lost = self.lost or reason

@@ -111,6 +111,11 @@ class ClientDriver(asyncio.Protocol):
         self._connection.probe()
         self._flush_soon()
 
+    @property
+    def has_queue(self) -> bool:
+        """Whether calls wait for a free stream."""
+        return self._connection.has_queue
+
     def retire(self, reason: str) -> None:
         """Start no more calls, and close when the open ones have ended."""
         self._connection.retire(reason)

@@ -270,3 +270,47 @@ async def test_a_large_response_counts_as_arriving_after_its_connection_was_repl
         large.reply(bytes(2 << 20))
         assert await stream.receive(began + TIMEOUT)
         assert transport.is_receiving(began)
+
+
+@pytest.mark.parametrize("kind", OWN_TRANSPORTS)
+async def test_a_call_that_waits_behind_a_silent_connection_is_refused_as_unsent(kind):
+    """Its caller may then send it to another endpoint."""
+    async with (
+        stand_in(limits=Limits(max_concurrent_streams=1)) as (server, _),
+        balanced(kind, server) as (transport, connections),
+    ):
+        await status(transport)
+        held = await call(transport.stream, WAITS, time.monotonic() + TIMEOUT, ())
+        (await connections.get()).transport.pause_reading()
+        queued = asyncio.ensure_future(status(transport))
+        await asyncio.wait([queued], timeout=0.2)
+        with pytest.raises(CallError):
+            await call(transport.unary, STATUS.path, b"", time.monotonic() + 1, ())
+        await status(transport)
+        with pytest.raises(CallError) as refusal:
+            await queued
+        assert not refusal.value.sent
+        held.close()
+
+
+@pytest.mark.parametrize("kind", OWN_TRANSPORTS)
+async def test_a_timeout_causes_no_dial_while_calls_wait_for_a_free_stream(kind):
+    """The queue explains the timeout, and a new connection would only reorder it."""
+    async with (
+        stand_in(limits=Limits(max_concurrent_streams=1)) as (server, waiting),
+        balanced(kind, server) as (transport, connections),
+    ):
+        await status(transport)
+        await connections.get()
+        deadline = time.monotonic() + TIMEOUT
+        slow = asyncio.ensure_future(call(transport.unary, WAITS, b"", deadline, ()))
+        served = await waiting.get()
+        queued = asyncio.ensure_future(status(transport))
+        await asyncio.wait([queued], timeout=0.2)
+        with pytest.raises(CallError):
+            await call(transport.unary, STATUS.path, b"", time.monotonic() + 1, ())
+        served.reply(b"late")
+        await asyncio.gather(slow, queued)
+        await status(transport)
+        with pytest.raises(TimeoutError):
+            await asyncio.wait_for(connections.get(), 0.2)
