@@ -261,17 +261,16 @@ class Pruner:
             waited_ns=waited_ns,
         )
         self._reads.forget_removed(catalog, base)
-        self._reads.has_cut_short = False
         judge = Judge(self._reads, catalog, timeline.id)
         due = expired()
         self.is_unfinished = bool(due)
         old = expired(is_sound=judge.is_sound) if due else []
-        objection = judge.objection if len(old) < len(due) else ""
-        if self._reads.has_cut_short:
-            # Only a whole read lets a full archive shrink to its last snapshot.
-            allowed = {*expired(waited_ns=min(waited_ns, int(self._refused_s * _NS)))}
-            old = [each for each in old if each in allowed]
+        refused_ns = int(self._refused_s * _NS)
+        # Only a whole read lets a full bucket shrink to its last snapshot.
+        if self._reads.has_cut_short and self._archive.is_remote and waited_ns > refused_ns:
+            due = expired(waited_ns=refused_ns)
+            old = expired(waited_ns=refused_ns, is_sound=judge.is_sound)
         removed = self._archive.remove(old)
         self.is_unfinished = False
         remove_spent_links(self._archive, catalog, timeline)
-        return _Outcome(len(old), len(removed), objection)
+        return _Outcome(len(old), len(removed), judge.objection if len(old) < len(due) else "")

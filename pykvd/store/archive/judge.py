@@ -45,7 +45,7 @@ class SnapshotReads:
         self.size_max = inf
         #: Whether a large snapshot's first block stands in for a whole read.
         self.is_late = False
-        #: Whether that has happened in the present pruning.
+        #: Whether that has happened.
         self.has_cut_short = False
 
     def check(self, snapshot: Archived, *, whole: bool = True, again: bool = False) -> Finding:
@@ -74,14 +74,13 @@ class SnapshotReads:
             raise _OutOfTimeError
 
     def _by_first_block(self, snapshot: Archived) -> Finding:
-        damaged = {
-            each.name.timeline
-            for each, finding in self.findings.copy().items()
-            if finding.problem and not finding.lacks_key
-        }
-        # What has damaged one snapshot may have damaged them all. Once a pruning relies on a
-        # snapshot, only retired timelines are left, and damage in one says nothing of another.
-        if snapshot.name.timeline in damaged or (damaged and not self.has_cut_short):
+        findings = self.findings.copy().items()
+        damaged = [each.name for each, found in findings if found.problem and not found.lacks_key]
+        # What has damaged one snapshot may have damaged its whole timeline, and those just before.
+        # Once a pruning relies on a snapshot, only retired timelines are left to judge.
+        is_beside = any(each.timeline == snapshot.name.timeline for each in damaged)
+        is_before = any(each.until > snapshot.name.until for each in damaged)
+        if is_beside or (is_before and not self.has_cut_short):
             raise StoreError(f"a snapshot is damaged, and the stop cannot wait for {snapshot.name}")
         self.has_cut_short = True
         return PASSED

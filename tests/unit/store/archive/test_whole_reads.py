@@ -343,7 +343,10 @@ async def test_a_first_block_makes_room_in_a_full_archive(reading):
     assert (store.completed, oldest in store.objects) == (0, False)
 
 
-async def test_only_a_whole_read_lets_a_full_archive_shrink_to_one_snapshot(tmp_path, monkeypatch):
+@pytest.mark.parametrize("is_empty", [False, True])
+async def test_only_a_whole_read_lets_a_full_bucket_shrink_to_one_snapshot(
+    is_empty, tmp_path, monkeypatch
+):
     monkeypatch.setattr(Archive, "is_remote", True)
     monkeypatch.setattr(archive_check, "BYTES_MAX", 1)
     monkeypatch.setattr(container, "BLOCK_BYTES", 4096)
@@ -353,12 +356,14 @@ async def test_only_a_whole_read_lets_a_full_archive_shrink_to_one_snapshot(tmp_
         for _ in range(3):
             await take_snapshot(member)
         snapshots = store.paths("snapshot")
+        if is_empty:
+            store.objects[snapshots[1]] = b""
         store.capacity = store.size
         member.skip(24 * HOUR)
         await eventually(lambda: store.open)
         await stop_without_time_for_the_read(member)
     # Two intervals have counted, as for uploads that fail for another reason.
-    assert store.paths("snapshot") == snapshots[1:]
+    assert store.paths("snapshot") == (snapshots if is_empty else snapshots[1:])
 
 
 def test_damage_in_one_retired_timeline_does_not_hold_back_a_late_stop_in_another(monkeypatch):
@@ -372,12 +377,15 @@ def test_damage_in_one_retired_timeline_does_not_hold_back_a_late_stop_in_anothe
         name = Name(Timeline(timeline, 0, 1), ObjectKind.SNAPSHOT, 1, revision, 0, revision, 0, 0)
         return Archived(name, archive.write(name, [bytes(10_000)]))
 
-    own, intact = snapshot(1, 9), snapshot(2, 5)
-    earlier, damaged = snapshot(3, 1), snapshot(3, 2)
+    own, intact = snapshot(1, 9), snapshot(2, 1)
+    earlier, damaged = snapshot(3, 4), snapshot(3, 5)
     store.damage(str(damaged.name))
+    reads.check(damaged)
     reads.is_late = True
+    # Each run of a job with --if-missing has a timeline of its own, so later damage counts.
+    with pytest.raises(StoreError, match="a snapshot is damaged"):
+        reads.check(intact)
     assert reads.check(own) == PASSED
-    reads.findings[damaged] = archive.check(damaged.name)
     assert reads.check(intact) == PASSED
     with pytest.raises(StoreError, match="a snapshot is damaged"):
         reads.check(earlier)
