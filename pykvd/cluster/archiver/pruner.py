@@ -226,7 +226,7 @@ class Pruner:
         if outcome.tried:
             locked = outcome.tried - outcome.removed
             _log.info("removed old backups", objects=outcome.removed, locked=locked)
-        if outcome.removed and self._reads.has_cut_short:
+        if outcome.removed and self._reads.cut_short:
             _log.warn(
                 "the stop left no time to read a snapshot whole before pruning",
                 advice="run `pykvctl backup verify` regularly",
@@ -267,7 +267,7 @@ class Pruner:
         old = expired(is_sound=judge.is_sound) if due else []
         refused_ns = int(self._refused_s * _NS)
         # Only a whole read lets a full bucket shrink to its last snapshot.
-        if self._reads.has_cut_short and self._archive.is_remote and waited_ns > refused_ns:
+        if self._reads.cut_short and self._archive.is_remote and waited_ns > refused_ns:
             due = expired(waited_ns=refused_ns)
             old = expired(waited_ns=refused_ns, is_sound=judge.is_sound)
         removed = self._archive.remove(old)

@@ -45,12 +45,14 @@ class SnapshotReads:
         self.size_max = inf
         #: Whether a large snapshot's first block stands in for a whole read.
         self.is_late = False
-        #: Whether that has happened.
-        self.has_cut_short = False
+        #: The snapshots that have passed in that way.
+        self.cut_short: set[Archived] = set()
 
     def check(self, snapshot: Archived, *, whole: bool = True, again: bool = False) -> Finding:
         """Read a snapshot unless it has a finding; `again` doubts a pass. Raises StoreError."""
         self.sizes.setdefault(snapshot.name, snapshot.size)
+        if snapshot in self.cut_short:
+            return PASSED
         finding = self.findings.get(snapshot)
         if finding is not None and not (again and finding == PASSED):
             return finding
@@ -80,9 +82,9 @@ class SnapshotReads:
         # Once a pruning relies on a snapshot, only retired timelines are left to judge.
         is_beside = any(each.timeline == snapshot.name.timeline for each in damaged)
         is_before = any(each.until > snapshot.name.until for each in damaged)
-        if is_beside or (is_before and not self.has_cut_short):
+        if is_beside or (is_before and not self.cut_short):
             raise StoreError(f"a snapshot is damaged, and the stop cannot wait for {snapshot.name}")
-        self.has_cut_short = True
+        self.cut_short.add(snapshot)
         return PASSED
 
     def forget_removed(self, catalog: Catalog, newest: Name) -> None:

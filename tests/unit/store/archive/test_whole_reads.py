@@ -391,6 +391,20 @@ def test_damage_in_one_retired_timeline_does_not_hold_back_a_late_stop_in_anothe
         reads.check(earlier)
 
 
+def test_a_first_block_that_has_passed_is_not_read_again(monkeypatch):
+    """On a slow link that would use up the stop's time."""
+    monkeypatch.setattr(container, "BLOCK_BYTES", 4096)
+    store = SlowDownloads()
+    store.answers.set()
+    archive = Archive(store)
+    name = Name(Timeline(1, 0, 1), ObjectKind.SNAPSHOT, 1, 1, 0, 1, 0, 0)
+    snapshot = Archived(name, archive.write(name, [bytes(10_000)]))
+    reads = SnapshotReads(archive, large_bytes=1)
+    reads.is_late = True
+    assert [reads.check(snapshot), reads.check(snapshot, again=True)] == [PASSED, PASSED]
+    assert (len(store.begun), store.completed) == (1, 0)
+
+
 async def test_a_first_block_does_not_suffice_once_a_snapshot_was_found_damaged(reading, caplog):
     store = reading.store
     await take_snapshot(reading)
