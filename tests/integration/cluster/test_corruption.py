@@ -121,9 +121,11 @@ def test_the_initial_corrupt_check_stops_a_member_whose_data_differs_from_its_pe
         victim = stopped(cluster["n3"])
         cluster["n3"].start()
         assert "initial corruption checking passed; no corruption" in victim.messages()
+        victim_id = victim.id
         stopped(victim)
         forge_value(victim)
         victim.spawn()
         assert victim.wait_exit() == 1
         assert "found data inconsistency with peers" in victim.messages()
-        assert alarms(cluster["n1"]) == []
+        # The leader's own comparison may reach the victim during its start, and rightly blame it.
+        assert alarms(cluster["n1"]) in ([], [(victim_id, rpc_pb2.CORRUPT)])
