@@ -4,17 +4,21 @@ from __future__ import annotations
 
 import shutil
 from contextlib import contextmanager
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 import pytest
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Callable, Iterator
 
-    from playwright.sync_api import Browser, Page
+    from playwright.sync_api import Browser, Page, Request
 
 PROGRAM = shutil.which("chromium") or shutil.which("google-chrome")
 TIMEOUT_MS = 30_000
+LOAD_TRIES = 5
+ERROR_PAGE_MS = 2_000
+NETWORK_CHANGED = "net::ERR_NETWORK_CHANGED"
 
 
 @contextmanager
@@ -31,6 +35,46 @@ def browsing() -> Iterator[Browser]:
             yield browser
         finally:
             browser.close()
+
+
+def reload(page: Page) -> None:
+    """Load a page of the console anew."""
+    _load(page, page.reload)
+
+
+def _load(page: Page, navigate: Callable[[], object]) -> None:
+    """Navigate until the document and its first script have arrived.
+
+    Chromium drops its requests when the machine gets or loses a network interface, and other tests
+    make those. `start.js` asks again for the rest of the page, but nothing does so for these two.
+    """
+    from playwright.sync_api import Error
+
+    failed: list[Request] = []
+
+    def note_failure(request: Request) -> None:
+        failed.append(request)
+
+    page.on("requestfailed", note_failure)
+    try:
+        for _ in range(LOAD_TRIES):
+            failed.clear()
+            try:
+                navigate()
+            except Error as error:
+                if NETWORK_CHANGED not in str(error):
+                    raise
+                # Chromium's error page is still to come, and would interrupt the next navigation.
+                page.wait_for_timeout(ERROR_PAGE_MS)
+                continue
+            lost = [each.url for each in failed if each.failure == NETWORK_CHANGED]
+            if not any(url.endswith("/start.js") for url in lost):
+                return
+            # Going to the page's own address would load nothing.
+            navigate = page.reload
+        pytest.fail(f"the network has changed during {LOAD_TRIES} loads of {page.url}")
+    finally:
+        page.remove_listener("requestfailed", note_failure)
 
 
 class Console:
@@ -58,20 +102,8 @@ class Console:
             self.complaints.append(message.text)
 
     def open(self, address: str = "") -> Page:
-        """Show an address of the console.
-
-        The page loads its parts again when the machine gets or loses a network interface, as other
-        tests make them; for the document itself that is the browser's task, or here ours.
-        """
-        from playwright.sync_api import Error
-
-        for left in reversed(range(5)):
-            try:
-                self.page.goto(self.url + address)
-                break
-            except Error as error:
-                if not left or "ERR_NETWORK_CHANGED" not in str(error):
-                    raise
+        """Show an address of the console."""
+        _load(self.page, partial(self.page.goto, self.url + address))
         self.page.locator("header nav a[aria-current]").wait_for()
         return self.page
 

@@ -9,7 +9,7 @@ import pytest
 from pykvd import Client
 from pykvd.client import put
 from tests.harness import PYKVD, running
-from tests.integration.console.browser import console
+from tests.integration.console.browser import console, reload
 from tests.integration.pykvctl.runner import run_cli
 
 if TYPE_CHECKING:
@@ -55,7 +55,7 @@ def press(place: Page | Locator, name: str) -> None:
 def review(tab: Console, address: str, action: str, given: Any) -> Locator:
     """Open the dialog of an action, give it a name or files, and ask for the plan."""
     page = tab.open(address)
-    page.reload()
+    reload(page)
     press(page, f"{action} …")
     dialog = page.get_by_role("dialog")
     if isinstance(given, str):
@@ -88,7 +88,7 @@ def test_a_folder_is_shown_as_a_paged_searchable_table(tab: Console, client: Cli
         press(page, button)
         page.get_by_text(f"{shown} of 120").wait_for()
     assert page.get_by_role("button", name="Next").is_disabled()
-    page.reload()
+    reload(page)
     press(page, "Previous")
     page.get_by_text("51\u2013100 of 120").wait_for()
     assert page.locator("tbody .name").all_inner_texts() == [f"{n:03}" for n in range(50, 100)]

@@ -7,6 +7,8 @@ from typing import TYPE_CHECKING
 
 import pytest
 
+from tests.integration.console.browser import reload
+
 if TYPE_CHECKING:
     from pykvd import Client
     from tests.integration.console.browser import Console
@@ -44,14 +46,14 @@ def test_a_deep_link_selects_its_key_and_can_load_the_earlier_keys(
     for number in range(120):
         client.put(f"/deep/100/{number}", "x")
     page = tab.open("#/key//deep/240")
-    page.reload()  # closes the folders of other tests
+    reload(page)  # closes the folders of other tests
     page.get_by_role("treeitem", name="240", selected=True).wait_for()
     for first in ("140", "041", "000"):
         page.get_by_text("Earlier keys").click()
         page.get_by_role("treeitem", name=first, exact=True).wait_for()
     assert page.locator("[role=group] .name").all_inner_texts() == sorted([*names, "100/"])
     assert page.get_by_text("Earlier keys").count() == 0
-    page.reload()
+    reload(page)
     page.get_by_role("treeitem", name="240", selected=True).wait_for()
     tab.open("#/key//deep/005").get_by_role("treeitem", name="005", selected=True).wait_for()
 
@@ -129,7 +131,7 @@ def test_a_key_search_matches_substrings_regardless_of_case(tab: Console, client
     page = tab.open("#/keys//find/")
     page.get_by_label("Search keys").fill("needle")
     page.get_by_role("link", name="/find/the/Needle/here").wait_for()
-    page.reload()  # the search has an address too
+    reload(page)  # the search has an address too
     page.get_by_role("link", name="/find/the/Needle/here").click()
     page.get_by_role("heading", name="/find/the/Needle/here").wait_for()
 

@@ -9,7 +9,7 @@ import pytest
 from pykvd import Client
 from pykvd.client import put
 from tests.integration.cluster.cluster import clustered
-from tests.integration.console.browser import console
+from tests.integration.console.browser import console, reload
 from tests.integration.console.outages import refuse_websockets
 from tests.integration.console.routes import Route, console_url
 
@@ -197,7 +197,7 @@ def test_an_open_folder_that_grows_shows_at_most_200_rows_until_more_are_request
     folder = f"/grows{order}{len(rest)}/"
     client.put(f"{folder}a", "x")
     page = tab.open(f"#/keys/{folder}")
-    page.reload()
+    reload(page)
     rows = page.locator("[role=treeitem][aria-level='2'][aria-label]")
     rows.wait_for()
     names = [f"b{n:03}" for n in range(450)]

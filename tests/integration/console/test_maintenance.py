@@ -14,7 +14,7 @@ from pykvd import Client
 from pykvd.client.errors import NoSpace
 from tests.harness import PYKVD, free_port, running
 from tests.integration.cluster.cluster import clustered
-from tests.integration.console.browser import console
+from tests.integration.console.browser import console, reload
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -64,7 +64,7 @@ def test_the_console_downloads_a_snapshot_that_pykvctl_can_read(
     # The window in which a file is picked is out of reach here; without it the browser downloads.
     tab.page.add_init_script("delete window.showSaveFilePicker")
     page = tab.open("#/cluster")
-    page.reload()
+    reload(page)
     page.get_by_role("button", name="Take a snapshot").click()
     with page.expect_download() as download:
         page.get_by_role("button", name="Save to a file").click()
@@ -83,7 +83,7 @@ def test_downloading_a_snapshot_from_a_leaderless_member_warns_that_it_may_be_st
         cluster.start()
         tab.page.add_init_script("delete window.showSaveFilePicker")
         page = tab.open("#/cluster")
-        page.reload()
+        reload(page)
         page.get_by_role("button", name="Take a snapshot").click()
         cluster["n2"].kill()
         cluster["n3"].kill()

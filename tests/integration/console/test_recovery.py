@@ -11,7 +11,7 @@ import pytest
 from pykvd import Client
 from tests.harness import PYKVD, running, wait_until
 from tests.harness.freezing import frozen
-from tests.integration.console.browser import console
+from tests.integration.console.browser import console, reload
 from tests.integration.console.outages import (
     copy_directory,
     in_background,
@@ -122,7 +122,7 @@ class Tabs:
         """Let all views show a state that no backup has."""
         name = self.write_state()
         for address in {address for address, _ in OTHER_VIEWS.values()}:
-            self.pages[address].reload()
+            reload(self.pages[address])
         self.expect(name, LIVE_VIEWS | OTHER_VIEWS)
         self.watch.get_by_role("cell", name=name, exact=True).wait_for()
 
