@@ -87,12 +87,24 @@ class Inspection:
     def refuse_second_names(self) -> None:
         """Raise if a host's name leads to the machine of another host."""
         for host, state in self.states.items():
-            if first := belonging.first_name(self.folder, host, state):
+            first = belonging.first_name(self.folder, host, state)
+            # A machine that is no longer found at its first name has only moved.
+            if first and self._deployed_name(first) == state.present["ETCD_NAME"]:
                 raise CommandError(
                     f"{host} has the ETCD_NAME of {first}, so no host was changed. If both are one "
                     f"machine, `{self.folder.command('hosts', 'remove', host)}` drops the second "
                     "name. A cloned machine must not keep its original's /etc/pykvd and data"
                 )
+
+    def _deployed_name(self, host: str) -> str | None:
+        """Return the ETCD_NAME on the machine at `host`; None without one, or if ssh fails."""
+        if host in self.skipped:
+            return None
+        try:
+            state = self.states.get(host) or self.remote.inspect(host)
+        except CommandError:
+            return None
+        return state.present.get("ETCD_NAME")
 
     def is_unused(self, host: str) -> bool:
         """Whether a host has never had data, nor heard of a cluster that has."""

@@ -215,6 +215,28 @@ def test_a_second_name_is_refused_and_then_dropped_without_touching_the_member(t
         assert (machine.service, machine.data) == ("running", "old")
 
 
+def test_a_second_name_is_refused_also_if_a_command_names_it_alone(three):
+    three.folder.add_hosts("x")
+    three.hosts["x"] = three.hosts["b"]
+    assert "`pykvctl hosts remove x " in refusal(three.rollout().apply, "x")
+
+
+@pytest.mark.parametrize("named", ["abcx", "x"])
+def test_a_machine_that_has_moved_to_a_new_address_is_no_second_name(three, named):
+    three.folder.add_hosts("x")
+    machine = three.hosts["x"] = three.hosts["b"]
+    three.hosts["b"] = Host(is_reachable=False)
+    three.voters = {*"acx"}
+    three.rollout().apply(named)
+    assert machine.running_with["ETCD_NAME"] == three.folder.settings("x")["ETCD_NAME"]
+
+
+def test_machines_that_have_swapped_their_addresses_are_no_second_names(three):
+    three.hosts["b"], three.hosts["c"] = three.hosts["c"], three.hosts["b"]
+    three.apply()
+    assert three.hosts["b"].running_with["ETCD_NAME"] == three.folder.settings("b")["ETCD_NAME"]
+
+
 def test_a_dead_member_whose_name_now_leads_to_another_member_is_removed_alone(three):
     three.hosts["c"] = three.hosts["b"]
     three.rollout().remove("c")
