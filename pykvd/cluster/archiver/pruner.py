@@ -267,7 +267,8 @@ class Pruner:
         old = expired(is_sound=judge.is_sound) if due else []
         refused_ns = int(self._refused_s * _NS)
         # Only a whole read lets a full bucket shrink to its last snapshot.
-        if self._reads.cut_short and self._archive.is_remote and waited_ns > refused_ns:
+        is_unread = bool(self._reads.cut_short or judge.denial)
+        if is_unread and self._archive.is_remote and waited_ns > refused_ns:
             due = expired(waited_ns=refused_ns)
             old = expired(waited_ns=refused_ns, is_sound=judge.is_sound)
         removed = self._archive.remove(old)

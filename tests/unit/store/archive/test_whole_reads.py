@@ -366,6 +366,27 @@ async def test_only_a_whole_read_lets_a_full_bucket_shrink_to_one_snapshot(
     assert store.paths("snapshot") == (snapshots if is_empty else snapshots[1:])
 
 
+async def test_a_full_bucket_that_denies_reads_does_not_shrink_to_one_snapshot(
+    tmp_path, monkeypatch
+):
+    """With write-only credentials nothing shows whether the newest snapshot is intact."""
+
+    def deny(path):
+        raise DeniedError("access denied")
+
+    monkeypatch.setattr(Archive, "is_remote", True)
+    store = MemoryStore()
+    store.read = deny
+    async with Member(tmp_path / "member", store, backup_keep="210m") as member:
+        for _ in range(3):
+            await take_snapshot(member)
+        snapshots = store.paths("snapshot")
+        store.capacity = 0
+        member.skip(24 * HOUR)
+        await eventually(lambda: snapshots[0] not in store.objects)
+    assert store.paths("snapshot") == snapshots[1:]
+
+
 def test_damage_in_one_retired_timeline_does_not_hold_back_a_late_stop_in_another(monkeypatch):
     monkeypatch.setattr(container, "BLOCK_BYTES", 4096)
     store = SlowDownloads()
