@@ -308,6 +308,7 @@ groups:
       # Each method is judged alone, so that transactions that only read hide no failing Put.
       # A member without a leader has its own alerts. Under --require-auth a member refuses calls until its set-up:
       # a cluster of pykvctl init reports that state, and any other is at auth revision 1 until it has a user or role.
+      # A burst of failures stays in the window for five minutes, so ten minutes mean five of failures.
       - alert: PykvdWritesFail
         expr: >-
           (sum by (job, instance, grpc_method) (increase(grpc_server_handled_total{grpc_method=~"Put|Txn|DeleteRange", grpc_code=~"Unavailable|Internal|Unknown|DataLoss"}[5m])) >= 3)
@@ -318,7 +319,7 @@ groups:
             or (pykvd_setup_unfinished > 0 unless on (job, instance) pykvd_setting_info{flag="require-auth", value="false"})
             or (etcd_debugging_auth_revision == 1 and on (job, instance) pykvd_setting_info{flag="require-auth", value="true"})
           )
-        for: 5m
+        for: 10m
         labels: { severity: critical }
         annotations:
           check: requests

@@ -1,6 +1,6 @@
 """Made-up scrapes of clusters: an incident for each alert, and healthy ones that look alike."""
 
-from tests.integration.doctor.replay import MINUTES, NOW, target
+from tests.integration.doctor.replay import MINUTES, NOW, parse, target
 from tests.unit.doctor.cases import (
     COMMIT,
     DAY,
@@ -86,6 +86,15 @@ def restarting(minutes, down=1):
     for stop in minutes:
         started = member(f"process_start_time_seconds {60 * (stop + down)}")
         scrapes[stop:] = DOWN[stop : stop + down] + started[stop + down :]
+    return scrapes
+
+
+def retried_during(stall):
+    """A member with one write a minute, which is retried each second in the minutes of `stall`."""
+    scrapes = member()
+    for minute in MINUTES:
+        refused = 60 * sum(each < minute for each in stall)
+        scrapes[minute] |= parse(calls(OK=minute, Unavailable=refused))
     return scrapes
 
 
@@ -269,6 +278,7 @@ UNSEEN_CAN_WAIT = {
 #: Incidents that could wait, and whose failed writes are still in the rules' window at their end.
 OVER = {
     "SetupUnfinished is over": [refusing_until(50, require_auth("true", unfinished=1, revision=1))],
+    "ManyFailedCalls of a client that retried during a stall": [retried_during(range(50, 53))],
     "MemberHasNoLeader is over": [member(), refusing_until(50, NO_LEADER)],
 }
 
