@@ -88,23 +88,24 @@ class Inspection:
         """Raise if a host's name leads to the machine of another host."""
         for host, state in self.states.items():
             first = belonging.first_name(self.folder, host, state)
-            # A machine that is no longer found at its first name has only moved.
-            if first and self._deployed_name(first) == state.present["ETCD_NAME"]:
+            if first and self.is_second_name(host, first):
                 raise CommandError(
                     f"{host} has the ETCD_NAME of {first}, so no host was changed. If both are one "
                     f"machine, `{self.folder.command('hosts', 'remove', host)}` drops the second "
                     "name. A cloned machine must not keep its original's /etc/pykvd and data"
                 )
 
-    def _deployed_name(self, host: str) -> str | None:
-        """Return the ETCD_NAME on the machine at `host`; None without one, or if ssh fails."""
-        if host in self.skipped:
-            return None
-        try:
-            state = self.states.get(host) or self.remote.inspect(host)
-        except CommandError:
-            return None
-        return state.present.get("ETCD_NAME")
+    def is_second_name(self, host: str, first: str) -> bool | None:
+        """Whether `host` leads to the machine at `first`, whose ETCD_NAME it has; None if unknown.
+
+        That name alone proves nothing: a machine keeps it when it moves to another address.
+        """
+        if first not in self.skipped:
+            with suppress(CommandError):
+                fingerprints = {self.remote.run(each, {}, "fingerprint") for each in (host, first)}
+                return len(fingerprints) == 1
+        # A member that still serves at its first name has not moved.
+        return True if first in self.members.health().healthy else None
 
     def is_unused(self, host: str) -> bool:
         """Whether a host has never had data, nor heard of a cluster that has."""

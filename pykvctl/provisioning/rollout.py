@@ -177,7 +177,8 @@ class Rollout(Inspection):
             with suppress(CommandError):
                 first = belonging.first_name(self.folder, host, state)
                 is_deployed = belonging.has_proof(self.folder, state)
-        if first:
+        # In doubt leave the machine alone, because it may run the other host's member.
+        if first and self.is_second_name(host, first) is not False:
             self.say(f"{host}: is a second name of {first}, whose member stays as it is")
         elif has_own_member:
             self._retire(host, failure)

@@ -86,6 +86,8 @@ class Model:
 
     def run(self, name: str, files, step: str, word: str = "", *more: str) -> str:
         host = self._reach(name)
+        if step == "fingerprint":
+            return str(id(host))
         self.steps.append((name, step))
         if step in self.meanwhile:
             self.meanwhile[step]()

@@ -11,6 +11,7 @@ from pykvctl.provisioning import recovering
 from pykvctl.provisioning.authority import Authority
 from pykvctl.provisioning.disk import packaged
 from pykvctl.provisioning.folder import ClusterFolder
+from pykvctl.provisioning.health import Health
 from pykvctl.provisioning.hosts import shared_settings
 from tests.harness.files import contents
 from tests.unit.pykvctl.provisioning.model import Host, Killed, Model
@@ -235,6 +236,31 @@ def test_machines_that_have_swapped_their_addresses_are_no_second_names(three):
     three.hosts["b"], three.hosts["c"] = three.hosts["c"], three.hosts["b"]
     three.apply()
     assert three.hosts["b"].running_with["ETCD_NAME"] == three.folder.settings("b")["ETCD_NAME"]
+
+
+def test_swapped_machines_can_be_applied_one_after_the_other(three):
+    three.hosts["b"], three.hosts["c"] = three.hosts["c"], three.hosts["b"]
+    for host in "bc":
+        three.rollout().apply(host)
+        assert three.hosts[host].running_with["ETCD_NAME"] == host
+
+
+def test_a_swapped_machine_is_not_dropped_without_a_quorum(three):
+    three.hosts["b"], three.hosts["c"] = three.hosts["c"], three.hosts["b"]
+    three.health = lambda: Health(frozenset(), dict.fromkeys("abc", "no answer"))
+    assert "quorum would be lost" in refusal(three.rollout().remove, "c")
+    assert three.folder.hosts == [*"abc"]
+
+
+def test_a_second_name_is_known_while_only_the_member_answers_at_the_first(three):
+    three.folder.add_hosts("x")
+    machine = three.hosts["x"] = three.hosts["b"]
+    health = three.health()
+    three.health = lambda: health
+    three.hosts["b"] = Host(is_reachable=False)
+    assert "`pykvctl hosts remove x " in refusal(three.apply)
+    three.rollout().remove("x")
+    assert (three.folder.hosts, machine.service) == ([*"abc"], "running")
 
 
 def test_a_dead_member_whose_name_now_leads_to_another_member_is_removed_alone(three):
