@@ -92,7 +92,8 @@ class Inspection:
                 raise CommandError(
                     f"{host} has the ETCD_NAME of {first}, so no host was changed. If both are one "
                     f"machine, `{self.folder.command('hosts', 'remove', host)}` drops the second "
-                    "name. A cloned machine must not keep its original's /etc/pykvd and data"
+                    "name. If they are two, rerun the command once ssh reaches both. A cloned "
+                    "machine must not keep its original's /etc/pykvd and data"
                 )
 
     def is_second_name(self, host: str, first: str) -> bool | None:

@@ -177,8 +177,7 @@ class Rollout(Inspection):
             with suppress(CommandError):
                 first = belonging.first_name(self.folder, host, state)
                 is_deployed = belonging.has_proof(self.folder, state)
-        # In doubt leave the machine alone, because it may run the other host's member.
-        if first and self.is_second_name(host, first) is not False:
+        if first and self._may_drop_as_second_name(host, first):
             self.say(f"{host}: is a second name of {first}, whose member stays as it is")
         elif has_own_member:
             self._retire(host, failure)
@@ -196,6 +195,17 @@ class Rollout(Inspection):
         for each in [each for each, state in self.states.items() if state.present]:
             is_quiet = self._changes(each) <= WITHOUT_RESTART and not self._edits(each)
             self.step(each, "configure" if is_quiet and each != host else "record")
+
+    def _may_drop_as_second_name(self, host: str, first: str) -> bool:
+        """Whether to leave the machine at `host` alone, because it may run `first`'s member."""
+        is_second = self.is_second_name(host, first)
+        # The name may as well be that of a voter, which can only be removed with a quorum.
+        if is_second is None and not self.members.health().healthy:
+            raise CommandError(
+                f"quorum would be lost without {host}, unless it is a second name of {first}: "
+                "rerun the command once ssh reaches both"
+            )
+        return is_second is not False
 
     def _is_unformed(self) -> bool:
         """Whether no member serves, and all hosts of this command answer and are unused."""

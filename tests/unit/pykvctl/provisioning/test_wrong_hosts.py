@@ -245,8 +245,10 @@ def test_swapped_machines_can_be_applied_one_after_the_other(three):
         assert three.hosts[host].running_with["ETCD_NAME"] == host
 
 
-def test_a_swapped_machine_is_not_dropped_without_a_quorum(three):
+@pytest.mark.parametrize("is_partner_reachable", [True, False])
+def test_a_swapped_machine_is_not_dropped_without_a_quorum(three, is_partner_reachable):
     three.hosts["b"], three.hosts["c"] = three.hosts["c"], three.hosts["b"]
+    three.hosts["b"].is_reachable = is_partner_reachable
     three.health = lambda: Health(frozenset(), dict.fromkeys("abc", "no answer"))
     assert "quorum would be lost" in refusal(three.rollout().remove, "c")
     assert three.folder.hosts == [*"abc"]
@@ -258,7 +260,7 @@ def test_a_second_name_is_known_while_only_the_member_answers_at_the_first(three
     health = three.health()
     three.health = lambda: health
     three.hosts["b"] = Host(is_reachable=False)
-    assert "`pykvctl hosts remove x " in refusal(three.apply)
+    assert re.search("`pykvctl hosts remove x .*once ssh reaches both", refusal(three.apply))
     three.rollout().remove("x")
     assert (three.folder.hosts, machine.service) == ([*"abc"], "running")
 
