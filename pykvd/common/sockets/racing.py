@@ -26,6 +26,17 @@ class PartlyRefusedError(ConnectionRefusedError):
     """One address of a host refused, but another one or DNS was silent, so it may still be up."""
 
 
+class FamilyRefusedError(ConnectionRefusedError):
+    """A host's addresses of one IP family all refused, and those of the other are unreachable."""
+
+    unreachable = socket.AF_UNSPEC
+
+
+def family_of(address: str) -> socket.AddressFamily:
+    """Return the IP family of an address."""
+    return socket.AF_INET6 if ":" in address else socket.AF_INET
+
+
 class Race:
     """Tries a host's addresses with staggered starts, until one accepts a connection.
 
@@ -90,7 +101,7 @@ class Race:
 
     def _begin(self, address: str) -> None:
         host, _, zone = address.partition("%")
-        sock = socket.socket(socket.AF_INET6 if ":" in host else socket.AF_INET)
+        sock = socket.socket(family_of(host))
         self.pending[sock.fileno()] = sock, address
         sock.setblocking(False)
         code = sock.connect_ex((host, self._port, 0, int(zone)) if zone else (host, self._port))
@@ -119,9 +130,17 @@ class Race:
         text = ", ".join(reasons)
         if dns:
             text = f"{dns}, and its last addresses fail: {text}"
-        if any(isinstance(each, ConnectionRefusedError) for each in errors.values()):
-            return PartlyRefusedError(text) if self.pending or dns else ConnectionRefusedError(text)
-        return TimeoutError(text) if self.pending else OSError(text)
+        refusing = {at for at, each in errors.items() if isinstance(each, ConnectionRefusedError)}
+        if not refusing:
+            return TimeoutError(text) if self.pending else OSError(text)
+        if self.pending or dns:
+            return PartlyRefusedError(text)
+        unreachable = {family_of(each) for each in errors.keys() - refusing}
+        if len(unreachable) != 1 or unreachable & set(map(family_of, refusing)):
+            return ConnectionRefusedError(text)
+        error = FamilyRefusedError(text)
+        (error.unreachable,) = unreachable
+        return error
 
 
 def _interleaved(addresses: list[str]) -> list[str]:

@@ -10,7 +10,8 @@ import pykvd
 from pykvd import Config, Server
 from pykvd.cluster.node.config import NodeConfig
 from pykvd.cluster.peer.channel import PeerChannel
-from pykvd.common.sockets.racing import PartlyRefusedError
+from pykvd.common.platforms import socket_error
+from pykvd.common.sockets.racing import PartlyRefusedError, Race, race
 from tests.harness import free_port
 
 
@@ -90,6 +91,45 @@ async def test_a_leftover_force_flag_acts_only_if_every_other_member_refuses_con
     async with forced() as first, first.client() as client:
         assert len(await client.cluster.members()) == members
     assert ("make this empty file and restart" in caplog.text) == (members == 3)
+
+
+@pytest.mark.parametrize(
+    ("listening", "refusing", "unreachable", "members"),
+    [
+        ("127.0.0.1", "127.0.0.1", "2001:db8::1", 1),
+        ("0.0.0.0", "127.0.0.1", "2001:db8::1", 1),
+        # The others may serve at the address that this machine cannot reach yet.
+        ("127.0.0.1", "::1", "127.0.0.2", 2),
+        ("0.0.0.0", "::1", "127.0.0.2", 2),
+        ("0.0.0.0", "127.0.0.1", "127.0.0.2", 2),
+    ],
+)
+async def test_a_leftover_force_flag_disregards_an_unreachable_ip_family_that_no_member_needs(
+    tmp_path, monkeypatch, listening, refusing, unreachable, members
+):
+    port = free_port()
+    url = f"http://127.0.0.1:{port}"
+    config = Config(
+        listen_peer_urls=f"http://{listening}:{port}",
+        initial_advertise_peer_urls=url,
+        initial_cluster=f"default={url}",
+        force_new_cluster=True,
+        unsafe_no_fsync=True,
+    )
+
+    def fail(_race, address):
+        raise socket_error(errno.ECONNREFUSED if address == refusing else errno.ENETUNREACH)
+
+    async def connect(*_, **__):
+        race("peer.test", port, [unreachable, refusing], 60)
+
+    monkeypatch.setattr(Race, "_begin", fail)
+    monkeypatch.setattr(PeerChannel, "connect", connect)
+    async with Server(config, data_dir=tmp_path, port=None) as first, first.client() as client:
+        await client.cluster.add(["http://peer.test:2380"], learner=True)
+    monkeypatch.setattr(NodeConfig, "request_timeout", 1.0)  # how long it asks
+    async with Server(config, data_dir=tmp_path, port=None) as first, first.client() as client:
+        assert len(await client.cluster.members()) == members
 
 
 async def test_starting_without_a_quorum_times_out_with_an_error_that_gives_the_reason(
