@@ -7,6 +7,7 @@ import pytest
 
 import pykvd
 import pykvd.backup
+from pykvd.store.archive.objects import Archive
 from tests.harness import wait_until
 from tests.integration.backup.site import Site
 from tests.integration.pykvctl.runner import run_cli
@@ -142,6 +143,52 @@ def test_a_restore_sees_changes_from_before_a_later_timelines_oldest_snapshot(si
     with site.serving("two"):
         pass
     (warning,) = site.restore("three", revision=good).warnings
+    assert warning.startswith(f'{UNDOES}deleted users are back: "leaver". ')
+
+
+def test_a_restore_sees_what_changed_without_backups_after_a_restore_that_went_back(
+    site: Site,
+) -> None:
+    with site.serving("one", bcrypt_cost=4) as client:
+        good = add_accounts(client)
+    site.restore("two", revision=good)
+    with site.serving("two", backup_to="") as client:
+        client.auth.delete_user("leaver")
+    with site.serving("two"):
+        pass
+    (warning,) = site.restore("three", revision=good).warnings
+    assert warning.startswith(f'{UNDOES}deleted users are back: "leaver". ')
+
+
+def test_a_restore_to_just_before_auth_was_enabled_has_not_disabled_it(site: Site) -> None:
+    """Enabling auth does not raise the auth revision."""
+    with site.serving("one", bcrypt_cost=4) as client:
+        too_early = add_accounts(client)
+        client.auth.enable()
+        with pykvd.Client(site.endpoint, user="root", password="old secret") as root:
+            meant = root.put("key", "good").revision
+            root.put("key", "bad")
+    site.restore("two", revision=too_early)
+    with site.serving("two"):
+        pass
+    assert site.restore("three", revision=meant).warnings == ()
+
+
+def test_a_restore_of_the_abandoned_first_does_not_count_despite_a_higher_auth_revision(
+    site: Site,
+) -> None:
+    meant = abandoned_restore(site)
+    with site.serving("two") as client:
+        for _ in range(3):
+            client.auth.add_role("brief")
+            client.auth.delete_role("brief")
+        abandoned = client.put("key", "abandoned").revision
+        client.put("key", "bad")
+    first, second = Archive.open(site.place).catalog().timelines
+    site.restore("three", revision=abandoned, history=second.id.short)
+    with site.serving("three"):
+        pass
+    (warning,) = site.restore("four", revision=meant, history=first.id.short).warnings
     assert warning.startswith(f'{UNDOES}deleted users are back: "leaver". ')
 
 
