@@ -134,6 +134,7 @@ class Pruner:
         """
         # Not every object store names its limit in a way that we know.
         may_be_full = self._is_full or (uploads_fail and not self._is_announced)
+        self._reads.needs_room = self._is_full
         if not (self._is_resumed or may_be_full):
             self._reads.size_max = STOP_READ_BYTES
 

@@ -45,7 +45,9 @@ class SnapshotReads:
         self.size_max = inf
         #: Whether a large snapshot's first block stands in for a whole read.
         self.is_late = False
-        #: The snapshots that have passed in that way.
+        #: Whether a read goes on even then if its first block cannot stand in.
+        self.needs_room = False
+        #: The snapshots that have passed by their first block.
         self.cut_short: set[Archived] = set()
 
     def check(self, snapshot: Archived, *, whole: bool = True, again: bool = False) -> Finding:
@@ -72,20 +74,25 @@ class SnapshotReads:
         if snapshot.size > self.size_max:
             raise ReadEndedError
         is_large = snapshot.size > self._large_bytes
-        if self.is_late and is_large and has_begun and not self.is_resized(snapshot):
+        if not (self.is_late and is_large and has_begun) or self.is_resized(snapshot):
+            return
+        if not (self.needs_room and self._is_near_damage(snapshot)):
             raise _OutOfTimeError
 
     def _by_first_block(self, snapshot: Archived) -> Finding:
+        if self._is_near_damage(snapshot):
+            raise StoreError(f"a snapshot is damaged, and the stop cannot wait for {snapshot.name}")
+        self.cut_short.add(snapshot)
+        return PASSED
+
+    def _is_near_damage(self, snapshot: Archived) -> bool:
         findings = self.findings.copy().items()
         damaged = [each.name for each, found in findings if found.problem and not found.lacks_key]
         # What has damaged one snapshot may have damaged its whole timeline, and those just before.
         # Once a pruning relies on a snapshot, only retired timelines are left to judge.
         is_beside = any(each.timeline == snapshot.name.timeline for each in damaged)
         is_before = any(each.until > snapshot.name.until for each in damaged)
-        if is_beside or (is_before and not self.cut_short):
-            raise StoreError(f"a snapshot is damaged, and the stop cannot wait for {snapshot.name}")
-        self.cut_short.add(snapshot)
-        return PASSED
+        return is_beside or (is_before and not self.cut_short)
 
     def forget_removed(self, catalog: Catalog, newest: Name) -> None:
         """Forget the snapshots before `newest` that a listing of the whole archive lacks."""

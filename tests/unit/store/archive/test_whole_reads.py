@@ -566,3 +566,28 @@ async def test_a_bucket_keeps_the_snapshot_before_one_that_was_cut_after_its_upl
         await take_snapshot(member)
         await eventually(lambda: member.archiver.state.pruning_held or first not in store.objects)
         assert first in store.objects
+
+
+@pytest.mark.parametrize("is_base_intact", [True, False])
+async def test_a_stop_reads_on_beside_a_damaged_snapshot_if_the_archive_is_full(
+    is_base_intact, tmp_path, monkeypatch
+):
+    """No backup fits until it is pruned, and only a whole read allows that."""
+    monkeypatch.setattr(Archive, "is_remote", True)
+    monkeypatch.setattr(archive_check, "BYTES_MAX", 1)
+    monkeypatch.setattr(container, "BLOCK_BYTES", 4096)
+    monkeypatch.setattr(upload_deadline, "STALL_S", 600)
+    store = SlowDownloads()
+    async with Member(tmp_path / "member", store, backup_keep="210m") as member:
+        for _ in range(3):
+            await take_snapshot(member)
+        *older, base, newest = store.paths("snapshot")
+        store.objects[newest] = b""
+        if not is_base_intact:
+            store.damage(base)
+        store.capacity = 0
+        member.skip(24 * HOUR)
+        await eventually(lambda: store.open)
+        await stop_without_time_for_the_read(member)
+    kept = [] if is_base_intact else older[-1:]
+    assert store.paths("snapshot") == [*kept, base, newest]
