@@ -177,8 +177,11 @@ class Rollout(Inspection):
             with suppress(CommandError):
                 first = belonging.first_name(self.folder, host, state)
                 is_deployed = belonging.has_proof(self.folder, state)
-        if first and self._may_drop_as_second_name(host, first):
+        is_second = self.is_second_name(host, first) if first else False
+        if is_second:
             self.say(f"{host}: is a second name of {first}, whose member stays as it is")
+        elif is_second is None:
+            self._leave_alone(host, first)
         elif has_own_member:
             self._retire(host, failure)
         elif not self._is_unformed() or (is_deployed and not self.is_unused(host)):
@@ -196,16 +199,20 @@ class Rollout(Inspection):
             is_quiet = self._changes(each) <= WITHOUT_RESTART and not self._edits(each)
             self.step(each, "configure" if is_quiet and each != host else "record")
 
-    def _may_drop_as_second_name(self, host: str, first: str) -> bool:
-        """Whether to leave the machine at `host` alone, because it may run `first`'s member."""
-        is_second = self.is_second_name(host, first)
+    def _leave_alone(self, host: str, first: str) -> None:
+        """Warn that the machine at `host` keeps its data, because it may run `first`'s member."""
         # The name may as well be that of a voter, which can only be removed with a quorum.
-        if is_second is None and not self.members.health().healthy:
+        if not self.members.health().healthy:
             raise CommandError(
                 f"quorum would be lost without {host}, unless it is a second name of {first}: "
                 "rerun the command once ssh reaches both"
             )
-        return is_second is not False
+        self.warn(
+            f"{host}: its service, data and keys stay, because it has the ETCD_NAME of {first}, "
+            "which ssh does not reach. If it is to leave the cluster, run `sudo systemctl disable "
+            f"--now pykvd` there. If {first} was only its former address, also run "
+            f"`{self.folder.command('hosts', 'remove', first)}`"
+        )
 
     def _is_unformed(self) -> bool:
         """Whether no member serves, and all hosts of this command answer and are unused."""

@@ -28,6 +28,7 @@ DATA_STEPS = {
     "prepare_archive",
     "is_prepared",
     "is_unused",
+    "fingerprint",
     "revision",
     "set_aside",
     "use_prepared",

@@ -96,3 +96,17 @@ def test_a_host_is_unused_until_it_has_had_data_or_has_heard_of_a_cluster(site):
         (site.data / name).touch()
         assert not site.rollout().is_unused("a")
         (site.data / name).unlink()
+
+
+def test_a_fingerprint_is_stable_and_differs_for_a_copy_of_the_settings(site):
+    def fingerprint():
+        return site.run("a", {"env": b"ETCD_DATA_DIR=/data"}, "fingerprint").strip()
+
+    assert fingerprint() == ""
+    settings = site.root / "etc/pykvd/pykvd.conf"
+    settings.write_text("ETCD_NAME=a\n")
+    original = fingerprint()
+    assert original
+    assert fingerprint() == original
+    shutil.copy2(settings.rename(site.root / "original"), settings)
+    assert fingerprint() != original

@@ -245,6 +245,25 @@ def test_swapped_machines_can_be_applied_one_after_the_other(three):
         assert three.hosts[host].running_with["ETCD_NAME"] == host
 
 
+def test_a_half_applied_swap_is_finished_while_ssh_fails_at_the_applied_machine(three):
+    three.hosts["b"], three.hosts["c"] = three.hosts["c"], three.hosts["b"]
+    three.rollout().apply("b")
+    three.hosts["b"].is_reachable = False
+    three.rollout().apply("c")
+    assert three.hosts["c"].running_with["ETCD_NAME"] == "c"
+
+
+def test_dropping_a_name_to_which_a_machine_may_have_moved_says_what_is_left(three):
+    three.folder.add_hosts("x")
+    machine = three.hosts["x"] = three.hosts["b"]
+    three.hosts["b"] = Host(is_reachable=False)
+    three.rollout().remove("x")
+    assert (three.folder.hosts, machine.data) == ([*"abc"], "old")
+    assert "second name" not in "".join(three.said)
+    advice = "x: .*systemctl disable --now pykvd.*`pykvctl hosts remove b "
+    assert re.search(advice, "".join(three.warned))
+
+
 @pytest.mark.parametrize("is_partner_reachable", [True, False])
 def test_a_swapped_machine_is_not_dropped_without_a_quorum(three, is_partner_reachable):
     three.hosts["b"], three.hosts["c"] = three.hosts["c"], three.hosts["b"]
