@@ -27,7 +27,7 @@ from pykvd.store.archive.changes import Changes
 from pykvd.store.archive.names import Name
 from pykvd.store.archive.objects import Archive, decode_log
 from pykvd.store.archive.timeline import Lineage, RestorableTimeline
-from pykvd.store.auth.store import ENABLED, REVISION
+from pykvd.store.auth.store import ENABLED
 from pykvd.store.mvcc.backend.environment import Environment
 from pykvd.store.mvcc.tables import AUTH_TABLE, META_TABLE, ROLE_TABLE, USER_TABLE
 
@@ -66,18 +66,6 @@ class AuthTables:
         """Whether auth is on."""
         return self._rows[AUTH_TABLE].get(ENABLED) == b"1"
 
-    @property
-    def revision(self) -> int:
-        """The auth revision, which each change of a user or role raises."""
-        return int(self._rows[AUTH_TABLE].get(REVISION, b"1"))
-
-    def with_status_of(self, other: "AuthTables") -> "AuthTables":
-        """Return a copy in which auth is on only if it is on in `other` too."""
-        copy = deepcopy(self)
-        if not other.is_enabled:
-            copy._rows[AUTH_TABLE].pop(ENABLED, None)
-        return copy
-
     def users(self) -> dict[bytes, User]:
         """The users by name."""
         return {each.name: each for each in map(User.FromString, self._rows[USER_TABLE].values())}
@@ -115,8 +103,6 @@ def undone_auth(
     periods = []
     errors: list[Exception] = []
     has_gap = False
-    # A series that begins with this auth revision or a higher one has undone nothing of `restored`.
-    intact_from = restored.revision
     for (start, start_error), timeline in _series(catalog, timelines, restored, download):
         has_gap = has_gap or start is None
         # The newest state makes up for the unknown start of its own series, but of no other.
@@ -134,17 +120,10 @@ def undone_auth(
             if has_gap and timeline is timelines[-1]:
                 # Any difference in the newest state may date from a period that is unknown.
                 periods.append((restored, end))
-            elif start and start.revision >= intact_from:
-                # Its differences are changes, also those from before its first snapshot. Only the
-                # status may date from earlier, because enabling auth raises no revision.
-                periods.append((restored.with_status_of(start), end))
             else:
                 periods.append((start or deepcopy(end), end))
             for name, content in read_ahead(archive, logs):
                 end.apply(decode_log(name, content))
-            if not start or start.revision < intact_from:
-                # A later series may continue this one, which has gone back.
-                intact_from = max(intact_from, end.revision + 1)
         except _UNREADABLE as error:
             has_gap = True
             errors.append(error)

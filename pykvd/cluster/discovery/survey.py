@@ -65,9 +65,11 @@ class Survey:
         """
         self._config = config if config and config.join else None
         hosts = {each.host for each in config.listen_peer_urls} if config else set()
-        #: The IP families in which this member listens for peers. A wildcard counts as IPv4,
-        #: because a container's host often publishes a port only there.
-        self._own_families = {socket.AF_INET if x in _WILDCARDS else family_of(x) for x in hosts}
+        # A wildcard accepts both IP families, and a firewall may reject either.
+        if not hosts.isdisjoint(_WILDCARDS):
+            hosts.update(_WILDCARDS)
+        #: The IP families in which this member listens for peers.
+        self._own_families = {family_of(each) for each in hosts}
         self._tls = tls
         self._itself = itself
         self._timeout = timeout

@@ -97,11 +97,11 @@ async def test_a_leftover_force_flag_acts_only_if_every_other_member_refuses_con
     ("listening", "refusing", "unreachable", "members"),
     [
         ("127.0.0.1", "127.0.0.1", "2001:db8::1", 1),
-        ("0.0.0.0", "127.0.0.1", "2001:db8::1", 1),
         # The others may serve at the address that this machine cannot reach yet.
         ("127.0.0.1", "::1", "127.0.0.2", 2),
         ("0.0.0.0", "::1", "127.0.0.2", 2),
-        ("0.0.0.0", "127.0.0.1", "127.0.0.2", 2),
+        ("0.0.0.0", "127.0.0.1", "2001:db8::1", 2),
+        ("127.0.0.1", "127.0.0.1", "127.0.0.2", 2),
     ],
 )
 async def test_a_leftover_force_flag_disregards_an_unreachable_ip_family_that_no_member_needs(
