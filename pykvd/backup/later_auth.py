@@ -27,7 +27,7 @@ from pykvd.store.archive.changes import Changes
 from pykvd.store.archive.names import Name
 from pykvd.store.archive.objects import Archive, decode_log
 from pykvd.store.archive.timeline import Lineage, RestorableTimeline
-from pykvd.store.auth.store import ENABLED
+from pykvd.store.auth.store import ENABLED, REVISION
 from pykvd.store.mvcc.backend.environment import Environment
 from pykvd.store.mvcc.tables import AUTH_TABLE, META_TABLE, ROLE_TABLE, USER_TABLE
 
@@ -35,6 +35,7 @@ from pykvd.store.mvcc.tables import AUTH_TABLE, META_TABLE, ROLE_TABLE, USER_TAB
 _NAMED = 20
 _AUTH_OFF = "auth is off, so every client has full access"
 _AUTH_ON = "auth is on again"
+_SWITCHES = {_AUTH_OFF, _AUTH_ON}
 _UNREADABLE = (ArchiveError, RestoreError, OSError)
 
 
@@ -66,6 +67,11 @@ class AuthTables:
         """Whether auth is on."""
         return self._rows[AUTH_TABLE].get(ENABLED) == b"1"
 
+    @property
+    def revision(self) -> int:
+        """The auth revision, which each change of a user or role raises."""
+        return int(self._rows[AUTH_TABLE].get(REVISION, b"1"))
+
     def users(self) -> dict[bytes, User]:
         """The users by name."""
         return {each.name: each for each in map(User.FromString, self._rows[USER_TABLE].values())}
@@ -73,6 +79,10 @@ class AuthTables:
     def roles(self) -> dict[bytes, Role]:
         """The roles by name."""
         return {each.name: each for each in map(Role.FromString, self._rows[ROLE_TABLE].values())}
+
+
+#: The auth at the start and at the end of each series of timelines.
+_Periods = list[tuple[AuthTables, AuthTables]]
 
 
 class _Start(NamedTuple):
@@ -132,15 +142,7 @@ def undone_auth(
         f"({error}): check `pykvctl auth status` and `pykvctl user list` before clients connect"
         for error in errors[:1]
     ]
-    differences = "; ".join(_describe(restored, periods))
-    if not differences:
-        return unchecked
-    undone = (
-        f"the archive has later changes of auth, which this restore undoes: {differences}. Before "
-        "clients connect, repeat these changes with `pykvctl user`, `pykvctl role` and "
-        "`pykvctl auth`"
-    )
-    return [undone, *unchecked]
+    return [*_warn_of_changes(restored, periods), *_warn_of_starts(restored, periods), *unchecked]
 
 
 def _series(
@@ -195,17 +197,52 @@ def _auth_of_snapshot(archive: Archive, snapshot: Name, near: Path) -> AuthTable
             return AuthTables(environment)
 
 
-def _describe(restored: AuthTables, periods: list[tuple[AuthTables, AuthTables]]) -> Iterator[str]:
-    """Describe what has changed from the start to the end of a period, and `restored` lacks."""
+def _warn_of_changes(restored: AuthTables, periods: _Periods) -> Iterator[str]:
+    """Warn of the changes that the archive proves."""
+    changes = [
+        change if change in _SWITCHES else f"{change}: {_listed(sorted(names))}"
+        for change, names in _undone(restored, periods).items()
+        if names
+    ]
+    if changes:
+        yield (
+            "the archive has later changes of auth, which this restore undoes: "
+            f"{'; '.join(changes)}. Before clients connect, repeat these changes with "
+            "`pykvctl user`, `pykvctl role` and `pykvctl auth`"
+        )
+
+
+def _warn_of_starts(restored: AuthTables, periods: _Periods) -> Iterator[str]:
+    """Warn of the differences with which a later series began, and that no known change explains.
+
+    They may be changes that were made while backups were off. They may as well come from another
+    branch of the archive, so this warning does not advise to repeat them.
+    """
+    # A lower auth revision shows that a restore went back too far, which explains the differences.
+    suspect = [(restored, end) for start, end in periods if start.revision >= restored.revision]
+    known = _undone(restored, periods)
+    doubts = {change: names - known[change] for change, names in _undone(restored, suspect).items()}
+    # Enabling auth raises no revision, so auth that was off is no sign of a change.
+    details = ["auth was on"] if doubts.get(_AUTH_OFF) else []
+    names = {name for change in doubts.keys() - _SWITCHES for name in doubts[change]}
+    if names:
+        details.append(f"other users or roles: {_listed(sorted(names))}")
+    if details:
+        yield (
+            f"a later timeline began with other auth than this restore has ({'; '.join(details)}). "
+            "It was restored from another moment, or changed while backups were off. Before "
+            "clients connect, check these with `pykvctl user`, `pykvctl role` and `pykvctl auth`"
+        )
+
+
+def _undone(restored: AuthTables, periods: _Periods) -> defaultdict[str, set[bytes]]:
+    """Return what has changed from the start to the end of a period, and `restored` lacks."""
     undone = defaultdict[str, set[bytes]](set)
     for start, end in periods:
         lacking = _differences(restored, end)
         for change, names in _differences(start, end).items():
             undone[change] |= names & lacking[change]
-    for change, names in undone.items():
-        if names:
-            is_switch = change in (_AUTH_OFF, _AUTH_ON)
-            yield change if is_switch else f"{change}: {_listed(sorted(names))}"
+    return undone
 
 
 def _differences(restored: AuthTables, newest: AuthTables) -> dict[str, set[bytes]]:

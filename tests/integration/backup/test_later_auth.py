@@ -13,6 +13,7 @@ from tests.integration.backup.site import Site
 from tests.integration.pykvctl.runner import run_cli
 
 UNDOES = "the archive has later changes of auth, which this restore undoes: "
+DOUBTED = "a later timeline began with other auth than this restore has"
 UNCHECKED = "could not check the archive for later changes of auth"
 
 
@@ -157,6 +158,31 @@ def test_a_restore_sees_what_changed_without_backups_after_a_restore_that_went_b
     with site.serving("two"):
         pass
     (warning,) = site.restore("three", revision=good).warnings
+    assert warning.startswith(f'{DOUBTED} (other users or roles: "leaver"). ')
+
+
+def test_a_restore_says_that_auth_was_on_when_a_later_timeline_began(site: Site) -> None:
+    with site.serving("one", bcrypt_cost=4) as client:
+        good = add_accounts(client)
+    site.restore("two", revision=good)
+    with site.serving("two", backup_to="") as client:
+        client.auth.enable()
+    with site.serving("two"):
+        pass
+    (warning,) = site.restore("three", revision=good).warnings
+    assert warning.startswith(f"{DOUBTED} (auth was on). ")
+
+
+def test_a_change_that_the_restored_timeline_shows_is_named_only_once(site: Site) -> None:
+    with site.serving("one", bcrypt_cost=4) as client:
+        good = add_accounts(client)
+        client.auth.delete_user("leaver")
+        later = client.put("key", "after the deletion").revision
+        client.put("key", "bad")
+    site.restore("two", revision=later)
+    with site.serving("two"):
+        pass
+    (warning,) = site.restore("three", revision=good).warnings
     assert warning.startswith(f'{UNDOES}deleted users are back: "leaver". ')
 
 
@@ -174,9 +200,7 @@ def test_a_restore_to_just_before_auth_was_enabled_has_not_disabled_it(site: Sit
     assert site.restore("three", revision=meant).warnings == ()
 
 
-def test_a_restore_of_the_abandoned_first_does_not_count_despite_a_higher_auth_revision(
-    site: Site,
-) -> None:
+def test_a_higher_auth_revision_of_another_branch_leads_to_no_false_advice(site: Site) -> None:
     meant = abandoned_restore(site)
     with site.serving("two") as client:
         for _ in range(3):
@@ -188,8 +212,10 @@ def test_a_restore_of_the_abandoned_first_does_not_count_despite_a_higher_auth_r
     site.restore("three", revision=abandoned, history=second.id.short)
     with site.serving("three"):
         pass
-    (warning,) = site.restore("four", revision=meant, history=first.id.short).warnings
-    assert warning.startswith(f'{UNDOES}deleted users are back: "leaver". ')
+    found, doubted = site.restore("four", revision=meant, history=first.id.short).warnings
+    assert found.startswith(f'{UNDOES}deleted users are back: "leaver". ')
+    assert doubted.startswith(f'{DOUBTED} (other users or roles: "newcomer", "root"). ')
+    assert "repeat" not in doubted
 
 
 def test_a_restore_sees_changes_in_the_pruned_part_of_a_later_timeline(site: Site) -> None:
