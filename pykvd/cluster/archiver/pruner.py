@@ -126,15 +126,15 @@ class Pruner:
         """Whether old backups should be deleted now: any clone has had time to show itself."""
         return self._state.clock() >= self._due
 
-    def end_long_reads(self, *, uploads_fail: bool) -> None:
+    def end_long_reads(self, *, timeline: Timeline, uploads_fail: bool) -> None:
         """At a stop, leave the read of a large snapshot to the next start.
 
         That happens only once, or a server that always runs briefly would never prune. Nor does it
         happen at a full archive: backups need the room, and no note would reach the next start.
         """
+        self._reads.full_timeline = timeline if self._is_full else None
         # Not every object store names its limit in a way that we know.
         may_be_full = self._is_full or (uploads_fail and not self._is_announced)
-        self._reads.needs_room = self._is_full
         if not (self._is_resumed or may_be_full):
             self._reads.size_max = STOP_READ_BYTES
 

@@ -45,10 +45,11 @@ class SnapshotReads:
         self.size_max = inf
         #: Whether a large snapshot's first block stands in for a whole read.
         self.is_late = False
-        #: Whether a read goes on even then if its first block cannot stand in.
-        self.needs_room = False
-        #: The snapshots that have passed by their first block.
+        #: The snapshots that have passed in that way.
         self.cut_short: set[Archived] = set()
+        #: The leader's timeline, if the archive is full. Its backups need the room, so a late read
+        #: there goes on if a first block cannot stand in.
+        self.full_timeline: Timeline | None = None
 
     def check(self, snapshot: Archived, *, whole: bool = True, again: bool = False) -> Finding:
         """Read a snapshot unless it has a finding; `again` doubts a pass. Raises StoreError."""
@@ -76,7 +77,7 @@ class SnapshotReads:
         is_large = snapshot.size > self._large_bytes
         if not (self.is_late and is_large and has_begun) or self.is_resized(snapshot):
             return
-        if not (self.needs_room and self._is_near_damage(snapshot)):
+        if not (snapshot.name.timeline == self.full_timeline and self._is_near_damage(snapshot)):
             raise _OutOfTimeError
 
     def _by_first_block(self, snapshot: Archived) -> Finding:

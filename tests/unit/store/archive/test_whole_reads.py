@@ -403,6 +403,8 @@ def test_damage_in_one_retired_timeline_does_not_hold_back_a_late_stop_in_anothe
     store.damage(str(damaged.name))
     reads.check(damaged)
     reads.is_late = True
+    # A retired timeline's read would use up the time in which the own one can make room.
+    reads.full_timeline = own.name.timeline
     # Each run of a job with --if-missing has a timeline of its own, so later damage counts.
     with pytest.raises(StoreError, match="a snapshot is damaged"):
         reads.check(intact)
