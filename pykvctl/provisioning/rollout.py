@@ -209,8 +209,8 @@ class Rollout(Inspection):
             )
         self.warn(
             f"{host}: its service, data and keys stay, because it has the ETCD_NAME of {first}, "
-            "which ssh does not reach. If it is to leave the cluster, run `sudo systemctl disable "
-            f"--now pykvd` there. If {first} was only its former address, also run "
+            "which ssh does not reach. If this machine is to leave the cluster, run `sudo "
+            f"systemctl disable --now pykvd` on {host}. If no machine is at {first} any more, run "
             f"`{self.folder.command('hosts', 'remove', first)}`"
         )
 

@@ -260,7 +260,7 @@ def test_dropping_a_name_to_which_a_machine_may_have_moved_says_what_is_left(thr
     three.rollout().remove("x")
     assert (three.folder.hosts, machine.data) == ([*"abc"], "old")
     assert "second name" not in "".join(three.said)
-    advice = "x: .*systemctl disable --now pykvd.*`pykvctl hosts remove b "
+    advice = "x: .*disable --now pykvd.*no machine is at b any more, .*`pykvctl hosts remove b "
     assert re.search(advice, "".join(three.warned))
 
 
