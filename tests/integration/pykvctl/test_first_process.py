@@ -18,6 +18,7 @@ FIRST = ["unshare", "--user", "--map-root-user", "--pid", "--fork", "--kill-chil
 #: A member that runs out of memory, and then cannot stop or run a handler of Python.
 STUCK = """
 from pykvd import cli
+from pykvd.common.logs import background
 from pykvd.server import member, process
 
 async def start(self, **_):
@@ -27,6 +28,8 @@ async def stop(self):
     sum(range(1 << 62))
 
 member.Server.start, member.Server.stop, process.STUCK_S = start, stop, 1
+# The log's thread cannot run once `stop` is stuck, so wait for it however busy the machine is.
+background.WAIT_S = 60
 cli.main([])
 """
 
