@@ -19,6 +19,8 @@ ADDED_NONE = {
     "0.11.0": {"name", "flag", "route"},
     "0.11.1": {"name", "parameter", "default", "flag", "route"},
     "0.12.0": {"name", "route"},
+    "0.14.0": {"name", "parameter", "route"},
+    "0.14.1": {"name", "parameter", "default", "flag", "route"},
 }
 
 
