@@ -37,6 +37,7 @@ def greedy(server, token):
             each.result()
 
 
+@pytest.mark.needs_cpu
 def test_doctor_names_an_overloading_client_only_to_root():
     with running(PYKVD, ["--bcrypt-cost=4"]) as server:
         with Client(server.endpoint) as client:
