@@ -103,7 +103,7 @@ class Pruner:
         #: Whether an earlier leader has put off the pruning that waits or is running.
         self._is_resumed = False
         #: Whether a pruning has found expired backups, and has neither removed them nor failed.
-        self.is_unfinished = False
+        self._is_unfinished = False
         #: The archive's records of postponed pruning that this leader has removed, and those that
         #: it could not remove.
         self._removed: set[Link] = set()
@@ -141,6 +141,17 @@ class Pruner:
     def shorten_reads(self) -> None:
         """In a stop that has waited long enough, let a first block stand in for a whole read."""
         self._reads.is_late = True
+
+    def warn_if_unfinished(self) -> None:
+        """At a stop whose time has ended, warn of a pruning that still waits for a read."""
+        if not self._is_unfinished:
+            return
+        damaged = ", ".join(map(str, self._reads.damaged()))
+        _log.warn(
+            "could not remove old backups before the stop",
+            **({"damaged": damaged} if damaged else {}),
+            advice="if that happens again, run `pykvctl backup prune`",
+        )
 
     async def postpone(self, timeline: Timeline) -> bool:
         """Record in the archive since when pruning has waited, so the next leader waits less.
@@ -214,7 +225,7 @@ class Pruner:
             return 0
         # Pruning is tried again after the next snapshot.
         except Exception as error:  # noqa: BLE001
-            self.is_unfinished = False
+            self._is_unfinished = False
             if not any(each.failing for each in self._state.troubles):
                 _log.warn("failed to remove old backups", error=str(error))
             return 0
@@ -264,7 +275,7 @@ class Pruner:
         self._reads.forget_removed(catalog, base)
         judge = Judge(self._reads, catalog, timeline.id)
         due = expired()
-        self.is_unfinished = bool(due)
+        self._is_unfinished = bool(due)
         old = expired(is_sound=judge.is_sound) if due else []
         refused_ns = int(self._refused_s * _NS)
         # Only a whole read lets a full bucket shrink to its last snapshot.
@@ -273,6 +284,6 @@ class Pruner:
             due = expired(waited_ns=refused_ns)
             old = expired(waited_ns=refused_ns, is_sound=judge.is_sound)
         removed = self._archive.remove(old)
-        self.is_unfinished = False
+        self._is_unfinished = False
         remove_spent_links(self._archive, catalog, timeline)
         return _Outcome(len(old), len(removed), judge.objection if len(old) < len(due) else "")

@@ -71,6 +71,11 @@ class SnapshotReads:
         """Return whether a snapshot is listed with another size than it had."""
         return self.sizes.get(snapshot.name, snapshot.size) != snapshot.size
 
+    def damaged(self) -> list[Name]:
+        """Return the snapshots in which a read has found damage."""
+        findings = self.findings.copy().items()
+        return [each.name for each, found in findings if found.problem and not found.lacks_key]
+
     def _end_if_stopping(self, snapshot: Archived, has_begun: bool) -> None:
         if snapshot.size > self.size_max:
             raise ReadEndedError
@@ -87,8 +92,7 @@ class SnapshotReads:
         return PASSED
 
     def _is_near_damage(self, snapshot: Archived) -> bool:
-        findings = self.findings.copy().items()
-        damaged = [each.name for each, found in findings if found.problem and not found.lacks_key]
+        damaged = self.damaged()
         # What has damaged one snapshot may have damaged its whole timeline, and those just before.
         # Once a pruning relies on a snapshot, only retired timelines are left to judge.
         is_beside = any(each.timeline == snapshot.name.timeline for each in damaged)

@@ -570,11 +570,9 @@ async def test_a_bucket_keeps_the_snapshot_before_one_that_was_cut_after_its_upl
         assert first in store.objects
 
 
-@pytest.mark.parametrize("is_base_intact", [True, False])
-async def test_a_stop_reads_on_beside_a_damaged_snapshot_if_the_archive_is_full(
-    is_base_intact, tmp_path, monkeypatch
-):
-    """No backup fits until it is pruned, and only a whole read allows that."""
+@pytest.fixture
+async def full_and_damaged(tmp_path, monkeypatch):
+    """A leader whose bucket is full, and whose newest snapshot is damaged."""
     monkeypatch.setattr(Archive, "is_remote", True)
     monkeypatch.setattr(archive_check, "BYTES_MAX", 1)
     monkeypatch.setattr(container, "BLOCK_BYTES", 4096)
@@ -583,13 +581,38 @@ async def test_a_stop_reads_on_beside_a_damaged_snapshot_if_the_archive_is_full(
     async with Member(tmp_path / "member", store, backup_keep="210m") as member:
         for _ in range(3):
             await take_snapshot(member)
-        *older, base, newest = store.paths("snapshot")
-        store.objects[newest] = b""
-        if not is_base_intact:
-            store.damage(base)
+        store.objects[store.paths("snapshot")[-1]] = b""
         store.capacity = 0
-        member.skip(24 * HOUR)
-        await eventually(lambda: store.open)
-        await stop_without_time_for_the_read(member)
+        yield member
+        store.answers.set()
+
+
+@pytest.mark.parametrize("is_base_intact", [True, False])
+async def test_a_stop_reads_on_beside_a_damaged_snapshot_if_the_archive_is_full(
+    full_and_damaged, is_base_intact
+):
+    """No backup fits until it is pruned, and only a whole read allows that."""
+    store = full_and_damaged.store
+    *older, base, newest = store.paths("snapshot")
+    if not is_base_intact:
+        store.damage(base)
+    full_and_damaged.skip(24 * HOUR)
+    await eventually(lambda: store.open)
+    await stop_without_time_for_the_read(full_and_damaged)
     kept = [] if is_base_intact else older[-1:]
     assert store.paths("snapshot") == [*kept, base, newest]
+
+
+async def test_a_stop_whose_time_ends_beside_a_damaged_snapshot_names_it(
+    full_and_damaged, monkeypatch, caplog
+):
+    store = full_and_damaged.store
+    snapshots = store.paths("snapshot")
+    store.quick = 1  # the read that finds the damage
+    full_and_damaged.skip(24 * HOUR)
+    await eventually(lambda: snapshots[-2] in store.open)
+    monkeypatch.setattr(upload_deadline, "STOP_S", 0.5)
+    await full_and_damaged.archiver.finish()
+    (warning,) = (each for each in caplog.messages if NOT_REMOVED in each)
+    assert snapshots[-1].rpartition("/")[2] in warning
+    assert store.paths("snapshot") == snapshots
