@@ -83,6 +83,8 @@ class AuthTables:
 
 #: The auth at the start and at the end of each series of timelines.
 _Periods = list[tuple[AuthTables, AuthTables]]
+#: The names of users or roles for each kind of change that a restore undoes.
+_Undone = defaultdict[str, set[bytes]]
 
 
 class _Start(NamedTuple):
@@ -142,7 +144,9 @@ def undone_auth(
         f"({error}): check `pykvctl auth status` and `pykvctl user list` before clients connect"
         for error in errors[:1]
     ]
-    return [*_warn_of_changes(restored, periods), *_warn_of_starts(restored, periods), *unchecked]
+    known = _undone(restored, periods)
+    findings = ". Also, ".join([*_tell_changes(known), *_tell_doubts(restored, periods, known)])
+    return [findings, *unchecked] if findings else unchecked
 
 
 def _series(
@@ -197,11 +201,11 @@ def _auth_of_snapshot(archive: Archive, snapshot: Name, near: Path) -> AuthTable
             return AuthTables(environment)
 
 
-def _warn_of_changes(restored: AuthTables, periods: _Periods) -> Iterator[str]:
-    """Warn of the changes that the archive proves."""
+def _tell_changes(known: _Undone) -> Iterator[str]:
+    """Describe the changes that the archive proves."""
     changes = [
         change if change in _SWITCHES else f"{change}: {_listed(sorted(names))}"
-        for change, names in _undone(restored, periods).items()
+        for change, names in known.items()
         if names
     ]
     if changes:
@@ -212,32 +216,33 @@ def _warn_of_changes(restored: AuthTables, periods: _Periods) -> Iterator[str]:
         )
 
 
-def _warn_of_starts(restored: AuthTables, periods: _Periods) -> Iterator[str]:
-    """Warn of the differences with which a later series began, and that no known change explains.
+def _tell_doubts(restored: AuthTables, periods: _Periods, known: _Undone) -> Iterator[str]:
+    """Describe the differences with which a later series began, and that no known change explains.
 
     They may be changes that were made while backups were off. They may as well come from another
-    branch of the archive, so this warning does not advise to repeat them.
+    branch of the archive, so this text does not advise to repeat them.
     """
-    # A lower auth revision shows that a restore went back too far, which explains the differences.
+    # A series with a lower auth revision lacks users who were never deleted, so it names nobody.
     suspect = [(restored, end) for start, end in periods if start.revision >= restored.revision]
-    known = _undone(restored, periods)
     doubts = {change: names - known[change] for change, names in _undone(restored, suspect).items()}
     # Enabling auth raises no revision, so auth that was off is no sign of a change.
     details = ["auth was on"] if doubts.get(_AUTH_OFF) else []
     names = {name for change in doubts.keys() - _SWITCHES for name in doubts[change]}
     if names:
         details.append(f"other users or roles: {_listed(sorted(names))}")
+    if len(suspect) < len(periods):
+        details.append("a lower auth revision")
     if details:
         yield (
             f"a later timeline began with other auth than this restore has ({'; '.join(details)}). "
             "It was restored from another moment, or changed while backups were off. Before "
-            "clients connect, check these with `pykvctl user`, `pykvctl role` and `pykvctl auth`"
+            "clients connect, check auth with `pykvctl user`, `pykvctl role` and `pykvctl auth`"
         )
 
 
-def _undone(restored: AuthTables, periods: _Periods) -> defaultdict[str, set[bytes]]:
+def _undone(restored: AuthTables, periods: _Periods) -> _Undone:
     """Return what has changed from the start to the end of a period, and `restored` lacks."""
-    undone = defaultdict[str, set[bytes]](set)
+    undone = _Undone(set)
     for start, end in periods:
         lacking = _differences(restored, end)
         for change, names in _differences(start, end).items():

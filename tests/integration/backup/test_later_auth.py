@@ -161,6 +161,28 @@ def test_a_restore_sees_what_changed_without_backups_after_a_restore_that_went_b
     assert warning.startswith(f'{DOUBTED} (other users or roles: "leaver"). ')
 
 
+@pytest.mark.parametrize("deletes", [True, False])
+def test_a_restore_says_that_a_timeline_with_older_auth_may_hide_changes(
+    site: Site, deletes: bool
+) -> None:
+    """Both users give the same evidence, so neither is told a name or a change to repeat."""
+    with site.serving("one", bcrypt_cost=4) as client:
+        too_early = add_accounts(client)
+        for name in ("newcomer", "second newcomer"):
+            client.auth.add_user(name, "old secret")
+        meant = client.put("key", "meant").revision
+        client.put("key", "bad")
+    site.restore("two", revision=too_early)
+    with site.serving("two", backup_to="") as client:
+        if deletes:
+            client.auth.delete_user("leaver")
+    with site.serving("two"):
+        pass
+    (warning,) = site.restore("three", revision=meant).warnings
+    assert warning.startswith(f"{DOUBTED} (a lower auth revision). ")
+    assert "repeat" not in warning
+
+
 def test_a_restore_says_that_auth_was_on_when_a_later_timeline_began(site: Site) -> None:
     with site.serving("one", bcrypt_cost=4) as client:
         good = add_accounts(client)
@@ -212,9 +234,11 @@ def test_a_higher_auth_revision_of_another_branch_leads_to_no_false_advice(site:
     site.restore("three", revision=abandoned, history=second.id.short)
     with site.serving("three"):
         pass
-    found, doubted = site.restore("four", revision=meant, history=first.id.short).warnings
+    (warning,) = site.restore("four", revision=meant, history=first.id.short).warnings
+    found, doubted = warning.split(". Also, ")
     assert found.startswith(f'{UNDOES}deleted users are back: "leaver". ')
-    assert doubted.startswith(f'{DOUBTED} (other users or roles: "newcomer", "root"). ')
+    details = 'other users or roles: "newcomer", "root"; a lower auth revision'
+    assert doubted.startswith(f"{DOUBTED} ({details}). ")
     assert "repeat" not in doubted
 
 
