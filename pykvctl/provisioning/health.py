@@ -95,8 +95,10 @@ class Members:
         alarms = frozenset(alarm for each, _ in ours.values() for alarm in _alarms(each))
         healthy = frozenset(own.values())
         revision = status.header.revision
-        health = Health(healthy, faults, ids, voters, leader, revision, size, alarms, answering)
-        return health._replace(names=tuple(each.name for each in members))
+        names = tuple(each.name for each in members)
+        return Health(
+            healthy, faults, ids, voters, leader, revision, size, alarms, answering, names
+        )
 
     def _ask(
         self, host: str, clusters: dict[str, int]

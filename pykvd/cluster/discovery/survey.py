@@ -22,7 +22,8 @@ from pykvd.cluster.peer import ask, wire
 from pykvd.common.etcd import methods
 from pykvd.common.etcd.errors import Code, RpcError
 from pykvd.common.files.oserrors import reason as system_reason
-from pykvd.common.sockets.racing import FamilyRefusedError, family_of
+from pykvd.common.sockets.racing import FamilyRefusedError
+from pykvd.common.sockets.resolving import family_of
 from pykvd.common.threads import in_thread
 from pykvd.config.urls import URL, parse_address
 from pykvd.pb import rpc_pb2 as rpc

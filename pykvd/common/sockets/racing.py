@@ -13,7 +13,7 @@ from itertools import chain, zip_longest
 
 from pykvd.common import clocks
 from pykvd.common.platforms import POLLOUT, new_poll, socket_error
-from pykvd.common.sockets.resolving import forward
+from pykvd.common.sockets.resolving import family_of, forward
 from pykvd.common.sockets.tcp import set_tcp_options
 
 #: Seconds that an address has to itself before the next one is tried too (RFC 8305, section 5).
@@ -30,11 +30,6 @@ class FamilyRefusedError(ConnectionRefusedError):
     """A host's addresses of one IP family all refused, and those of the other are unreachable."""
 
     unreachable = socket.AF_UNSPEC
-
-
-def family_of(address: str) -> socket.AddressFamily:
-    """Return the IP family of an address."""
-    return socket.AF_INET6 if ":" in address else socket.AF_INET
 
 
 class Race:
