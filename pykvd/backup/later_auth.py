@@ -222,15 +222,21 @@ def _tell_doubts(restored: AuthTables, periods: _Periods, known: _Undone) -> Ite
     They may be changes that were made while backups were off. They may as well come from another
     branch of the archive, so this text does not advise to repeat them.
     """
-    # A series with a lower auth revision lacks users who were never deleted, so it names nobody.
-    suspect = [(restored, end) for start, end in periods if start.revision >= restored.revision]
-    doubts = {change: names - known[change] for change, names in _undone(restored, suspect).items()}
+
+    def unexplained(ends: list[AuthTables]) -> dict[str, set[bytes]]:
+        found = _undone(restored, [(restored, end) for end in ends])
+        return {change: names - known[change] for change, names in found.items()}
+
+    older = [end for start, end in periods if start.revision < restored.revision]
+    others = [end for start, end in periods if start.revision >= restored.revision]
+    doubts = unexplained(others)
     # Enabling auth raises no revision, so auth that was off is no sign of a change.
     details = ["auth was on"] if doubts.get(_AUTH_OFF) else []
     names = {name for change in doubts.keys() - _SWITCHES for name in doubts[change]}
     if names:
         details.append(f"other users or roles: {_listed(sorted(names))}")
-    if len(suspect) < len(periods):
+    # A series with a lower auth revision may lack users who were never deleted, so it names nobody.
+    if any(unexplained(older).values()):
         details.append("a lower auth revision")
     if details:
         yield (

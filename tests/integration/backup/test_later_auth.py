@@ -183,6 +183,18 @@ def test_a_restore_says_that_a_timeline_with_older_auth_may_hide_changes(
     assert "repeat" not in warning
 
 
+def test_a_lower_auth_revision_alone_is_no_reason_to_warn(site: Site) -> None:
+    with site.serving("one", bcrypt_cost=4) as client:
+        too_early = add_accounts(client)
+        client.auth.grant_permission("shop", "read", "/shop/", prefix=True)
+        meant = client.put("key", "meant").revision
+        client.put("key", "bad")
+    site.restore("two", revision=too_early)
+    with site.serving("two"):
+        pass
+    assert site.restore("three", revision=meant).warnings == ()
+
+
 def test_a_restore_says_that_auth_was_on_when_a_later_timeline_began(site: Site) -> None:
     with site.serving("one", bcrypt_cost=4) as client:
         good = add_accounts(client)
