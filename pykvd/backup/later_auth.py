@@ -35,7 +35,6 @@ from pykvd.store.mvcc.tables import AUTH_TABLE, META_TABLE, ROLE_TABLE, USER_TAB
 _NAMED = 20
 _AUTH_OFF = "auth is off, so every client has full access"
 _AUTH_ON = "auth is on again"
-_SWITCHES = {_AUTH_OFF, _AUTH_ON}
 _UNREADABLE = (ArchiveError, RestoreError, OSError)
 
 
@@ -204,7 +203,7 @@ def _auth_of_snapshot(archive: Archive, snapshot: Name, near: Path) -> AuthTable
 def _tell_changes(known: _Undone) -> Iterator[str]:
     """Describe the changes that the archive proves."""
     changes = [
-        change if change in _SWITCHES else f"{change}: {_listed(sorted(names))}"
+        change if change in (_AUTH_OFF, _AUTH_ON) else f"{change}: {_listed(sorted(names))}"
         for change, names in known.items()
         if names
     ]
@@ -222,22 +221,25 @@ def _tell_doubts(restored: AuthTables, periods: _Periods, known: _Undone) -> Ite
     They may be changes that were made while backups were off. They may as well come from another
     branch of the archive, so this text does not advise to repeat them.
     """
-
-    def unexplained(ends: list[AuthTables]) -> dict[str, set[bytes]]:
-        found = _undone(restored, [(restored, end) for end in ends])
-        return {change: names - known[change] for change, names in found.items()}
-
-    older = [end for start, end in periods if start.revision < restored.revision]
-    others = [end for start, end in periods if start.revision >= restored.revision]
-    doubts = unexplained(others)
-    # Enabling auth raises no revision, so auth that was off is no sign of a change.
-    details = ["auth was on"] if doubts.get(_AUTH_OFF) else []
-    names = {name for change in doubts.keys() - _SWITCHES for name in doubts[change]}
+    signs = set[str]()
+    names = set[bytes]()
+    for start, end in periods:
+        found = _differences(restored, end)
+        doubts = {change: found[change] - known[change] for change in found}
+        if doubts.pop(_AUTH_OFF):
+            signs.add("auth was on")
+        if start.revision < restored.revision:
+            # This series may lack users who were never deleted, so it names nobody.
+            if any(doubts.values()):
+                signs.add("a lower auth revision")
+            continue
+        # Enabling auth raises no revision, so at an equal one auth may never have been on.
+        if doubts.pop(_AUTH_ON) and start.revision > restored.revision:
+            signs.add("auth was off")
+        names.update(*doubts.values())
+    details = sorted(signs)
     if names:
         details.append(f"other users or roles: {_listed(sorted(names))}")
-    # A series with a lower auth revision may lack users who were never deleted, so it names nobody.
-    if any(unexplained(older).values()):
-        details.append("a lower auth revision")
     if details:
         yield (
             f"a later timeline began with other auth than this restore has ({'; '.join(details)}). "

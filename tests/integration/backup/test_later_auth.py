@@ -195,10 +195,33 @@ def test_a_lower_auth_revision_alone_is_no_reason_to_warn(site: Site) -> None:
     assert site.restore("three", revision=meant).warnings == ()
 
 
-def test_a_restore_says_that_auth_was_on_when_a_later_timeline_began(site: Site) -> None:
+def test_a_restore_says_that_auth_was_off_when_a_later_timeline_began(site: Site) -> None:
+    login = {"user": "root", "password": "old secret"}
     with site.serving("one", bcrypt_cost=4) as client:
-        good = add_accounts(client)
+        add_accounts(client)
+        client.auth.enable()
+        with pykvd.Client(site.endpoint, **login) as root:
+            good = root.put("key", "good").revision
+            root.put("key", "bad")
     site.restore("two", revision=good)
+    with site.serving("two", backup_to=""), pykvd.Client(site.endpoint, **login) as root:
+        root.auth.disable()
+    with site.serving("two"):
+        pass
+    (warning,) = site.restore("three", revision=good).warnings
+    assert warning.startswith(f"{DOUBTED} (auth was off). ")
+
+
+@pytest.mark.parametrize("has_lower_revision", [False, True])
+def test_a_restore_says_that_auth_was_on_when_a_later_timeline_began(
+    site: Site, has_lower_revision: bool
+) -> None:
+    with site.serving("one", bcrypt_cost=4) as client:
+        too_early = add_accounts(client)
+        client.auth.grant_permission("shop", "read", "/shop/", prefix=True)
+        good = client.put("key", "good").revision
+        client.put("key", "bad")
+    site.restore("two", revision=too_early if has_lower_revision else good)
     with site.serving("two", backup_to="") as client:
         client.auth.enable()
     with site.serving("two"):
@@ -249,7 +272,7 @@ def test_a_higher_auth_revision_of_another_branch_leads_to_no_false_advice(site:
     (warning,) = site.restore("four", revision=meant, history=first.id.short).warnings
     found, doubted = warning.split(". Also, ")
     assert found.startswith(f'{UNDOES}deleted users are back: "leaver". ')
-    details = 'other users or roles: "newcomer", "root"; a lower auth revision'
+    details = 'a lower auth revision; auth was off; other users or roles: "newcomer", "root"'
     assert doubted.startswith(f"{DOUBTED} ({details}). ")
     assert "repeat" not in doubted
 
