@@ -216,7 +216,7 @@ def _tell_changes(known: _Undone) -> Iterator[str]:
 
 
 def _tell_doubts(restored: AuthTables, periods: _Periods, known: _Undone) -> Iterator[str]:
-    """Describe the differences with which a later series began, and that no known change explains.
+    """Describe the differences from a later series that no known change explains.
 
     They may be changes that were made while backups were off. They may as well come from another
     branch of the archive, so this text does not advise to repeat them.
@@ -242,8 +242,8 @@ def _tell_doubts(restored: AuthTables, periods: _Periods, known: _Undone) -> Ite
         details.append(f"other users or roles: {_listed(sorted(names))}")
     if details:
         yield (
-            f"a later timeline began with other auth than this restore has ({'; '.join(details)}). "
-            "It was restored from another moment, or changed while backups were off. Before "
+            f"a later timeline had other auth than this restore has ({'; '.join(details)}). "
+            "It may come from another moment, or have changed while backups were off. Before "
             "clients connect, check auth with `pykvctl user`, `pykvctl role` and `pykvctl auth`"
         )
 

@@ -13,7 +13,7 @@ from tests.integration.backup.site import Site
 from tests.integration.pykvctl.runner import run_cli
 
 UNDOES = "the archive has later changes of auth, which this restore undoes: "
-DOUBTED = "a later timeline began with other auth than this restore has"
+DOUBTED = "a later timeline had other auth than this restore has"
 UNCHECKED = "could not check the archive for later changes of auth"
 
 
