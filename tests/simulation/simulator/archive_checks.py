@@ -269,6 +269,10 @@ class Restores:
             if not name.since and (is_old or timeline.id.format == 1 or self._lost_times(name)):
                 first = sum(each.span[1] < name.span[0] for each in names)
                 labels = [each.until for each in names[max(first - 1, 0) : position + 2]]
+                # An old label also disputes the period in which it lies, back to that one's start.
+                if name.until == min(labels):
+                    earlier = (each.until for each in names[:position] if each.until <= name.until)
+                    labels.append(max(earlier, default=name.until))
                 yield range(min(labels), max(labels) + 1)
 
     def _lost_times(self, name: Name) -> bool:
