@@ -133,6 +133,11 @@ def test_with_correct_clocks_every_time_within_the_archived_range_can_be_restore
     assert sum(each.counts["covered time"] for each in worlds)
 
 
+def test_restore_by_time_is_refused_where_a_leader_without_a_majority_disputes_the_time() -> None:
+    """The leader labels its snapshot with a time that lies in an earlier period."""
+    assert run_archive(15280336).counts["covered time that its writer could not date"]
+
+
 @pytest.mark.long
 def test_the_backup_simulation_skips_few_of_its_restore_checks_because_of_clock_skew() -> None:
     runs = [run_archive(seed).counts for seed in range(100, 160)]
