@@ -186,6 +186,7 @@ def test_key_history_and_undo_find_recent_changes_on_etcd_after_a_million_other_
 
 @pytest.mark.long
 @pytest.mark.etcd
+@pytest.mark.needs_cpu
 def test_history_of_a_very_large_deletion_can_be_read_from_etcd(monkeypatch):
     """In fragments, etcd is silent for minutes."""
     monkeypatch.setattr("pykvd.client.history.replaying.LONGEST_SILENCE_S", 60)
