@@ -22,8 +22,6 @@ from pykvd.cluster.peer import ask, wire
 from pykvd.common.etcd import methods
 from pykvd.common.etcd.errors import Code, RpcError
 from pykvd.common.files.oserrors import reason as system_reason
-from pykvd.common.sockets.racing import FamilyRefusedError
-from pykvd.common.sockets.resolving import family_of
 from pykvd.common.threads import in_thread
 from pykvd.config.urls import URL, parse_address
 from pykvd.pb import rpc_pb2 as rpc
@@ -37,8 +35,6 @@ if TYPE_CHECKING:
 
 #: Seconds that the process at a peer address may take to respond to a call.
 TIMEOUT = 2.0
-
-_WILDCARDS = ("0.0.0.0", "::")  # noqa: S104 - only compared
 
 T = TypeVar("T")
 
@@ -65,18 +61,12 @@ class Survey:
         `itself` handles `Meet` at this member's own addresses.
         """
         self._config = config if config and config.join else None
-        hosts = {each.host for each in config.listen_peer_urls} if config else set()
-        # A wildcard accepts both IP families, and a firewall may reject either.
-        if not hosts.isdisjoint(_WILDCARDS):
-            hosts.update(_WILDCARDS)
-        #: The IP families in which this member listens for peers.
-        self._own_families = {family_of(each) for each in hosts}
         self._tls = tls
         self._itself = itself
         self._timeout = timeout
         self._addresses: dict[str, JoinAddress] = {}
         self.reasons: dict[str, str] = {}
-        #: The URLs that refused the connection in the last round.
+        #: The URLs at which every address refused the connection in the last round.
         self.refused: set[str] = set()
         #: The URLs to which the addresses of --join resolved in the last round.
         self.listed: list[str] = []
@@ -134,19 +124,11 @@ class Survey:
             self.reasons[url] = error.message
         except OSError as error:
             self.reasons[url] = system_reason(error) or "no answer"
-            if self._is_refusal(error):
+            if error.errno == errno.ECONNREFUSED:
                 self.refused.add(url)
         except (ValueError, KeyError, TypeError) as error:
             self.reasons[url] = str(error) or "no answer"
         return None
-
-    def _is_refusal(self, error: OSError) -> bool:
-        """Return whether an error shows that no member listens at a peer's name."""
-        if isinstance(error, FamilyRefusedError):
-            # Many names have an address of a family that this machine never reaches. But if this
-            # member listens in that family, its peers may be serving there, and only there.
-            return error.unreachable not in self._own_families
-        return error.errno == errno.ECONNREFUSED
 
 
 class MeetCaller(NamedTuple):
@@ -286,11 +268,12 @@ def _listens_at(config: Config, host: str, port: int | None) -> bool:
     hosts = {each.host for each in config.listen_peer_urls if each.port == port}
     try:
         address = ip_address(host)
-        if host in hosts or hosts.isdisjoint(_WILDCARDS):
+        if host in hosts or hosts.isdisjoint(("0.0.0.0", "::")):  # noqa: S104 - only compared
             return host in hosts
         # Connecting a UDP socket sends nothing, and shows whether the address is this machine's:
         # the route to a local address has that same address as its source.
-        with socket.socket(family_of(host), socket.SOCK_DGRAM) as probe:
+        family = socket.AF_INET6 if ":" in host else socket.AF_INET
+        with socket.socket(family, socket.SOCK_DGRAM) as probe:
             probe.connect((host, port))
             return address.is_loopback or probe.getsockname()[0] == host
     except (OSError, ValueError):

@@ -13,7 +13,7 @@ from itertools import chain, zip_longest
 
 from pykvd.common import clocks
 from pykvd.common.platforms import POLLOUT, new_poll, socket_error
-from pykvd.common.sockets.resolving import family_of, forward
+from pykvd.common.sockets.resolving import forward
 from pykvd.common.sockets.tcp import set_tcp_options
 
 #: Seconds that an address has to itself before the next one is tried too (RFC 8305, section 5).
@@ -24,12 +24,6 @@ _LONGEST_WAIT_S = 3600.0
 
 class PartlyRefusedError(ConnectionRefusedError):
     """One address of a host refused, but another one or DNS was silent, so it may still be up."""
-
-
-class FamilyRefusedError(ConnectionRefusedError):
-    """A host's addresses of one IP family all refused, and those of the other are unreachable."""
-
-    unreachable = socket.AF_UNSPEC
 
 
 class Race:
@@ -96,7 +90,7 @@ class Race:
 
     def _begin(self, address: str) -> None:
         host, _, zone = address.partition("%")
-        sock = socket.socket(family_of(host))
+        sock = socket.socket(socket.AF_INET6 if ":" in host else socket.AF_INET)
         self.pending[sock.fileno()] = sock, address
         sock.setblocking(False)
         code = sock.connect_ex((host, self._port, 0, int(zone)) if zone else (host, self._port))
@@ -125,17 +119,9 @@ class Race:
         text = ", ".join(reasons)
         if dns:
             text = f"{dns}, and its last addresses fail: {text}"
-        refusing = {at for at, each in errors.items() if isinstance(each, ConnectionRefusedError)}
-        if not refusing:
-            return TimeoutError(text) if self.pending else OSError(text)
-        if self.pending or dns:
-            return PartlyRefusedError(text)
-        unreachable = {family_of(each) for each in errors.keys() - refusing}
-        if len(unreachable) != 1 or unreachable & set(map(family_of, refusing)):
-            return ConnectionRefusedError(text)
-        error = FamilyRefusedError(text)
-        (error.unreachable,) = unreachable
-        return error
+        if any(isinstance(each, ConnectionRefusedError) for each in errors.values()):
+            return PartlyRefusedError(text) if self.pending or dns else ConnectionRefusedError(text)
+        return TimeoutError(text) if self.pending else OSError(text)
 
 
 def _interleaved(addresses: list[str]) -> list[str]:

@@ -141,14 +141,9 @@ def reverse(address: str) -> Name:
     return Name(address, _host_names)
 
 
-def family_of(address: str) -> socket.AddressFamily:
-    """Return the IP family of an address."""
-    return socket.AF_INET6 if ":" in address else socket.AF_INET
-
-
 def _is_address(host: str) -> bool:
     try:
-        socket.inet_pton(family_of(host), host)
+        socket.inet_pton(socket.AF_INET6 if ":" in host else socket.AF_INET, host)
     except (OSError, ValueError):
         return False
     return True

@@ -94,23 +94,17 @@ async def test_a_leftover_force_flag_acts_only_if_every_other_member_refuses_con
 
 
 @pytest.mark.parametrize(
-    ("listening", "refusing", "unreachable", "members"),
-    [
-        ("127.0.0.1", "127.0.0.1", "2001:db8::1", 1),
-        # The others may serve at the address that this machine cannot reach yet.
-        ("127.0.0.1", "::1", "127.0.0.2", 2),
-        ("0.0.0.0", "::1", "127.0.0.2", 2),
-        ("0.0.0.0", "127.0.0.1", "2001:db8::1", 2),
-        ("127.0.0.1", "127.0.0.1", "127.0.0.2", 2),
-    ],
+    ("refusing", "unreachable"),
+    [("127.0.0.1", "2001:db8::1"), ("::1", "127.0.0.2"), ("127.0.0.1", "127.0.0.2")],
 )
-async def test_a_leftover_force_flag_disregards_an_unreachable_ip_family_that_no_member_needs(
-    tmp_path, monkeypatch, listening, refusing, unreachable, members
+async def test_a_leftover_force_flag_expels_no_peer_that_has_an_unreachable_address(
+    tmp_path, monkeypatch, refusing, unreachable
 ):
+    """The peer may serve at just that address, whichever IP family this member listens in."""
     port = free_port()
     url = f"http://127.0.0.1:{port}"
     config = Config(
-        listen_peer_urls=f"http://{listening}:{port}",
+        listen_peer_urls=url,
         initial_advertise_peer_urls=url,
         initial_cluster=f"default={url}",
         force_new_cluster=True,
@@ -129,7 +123,7 @@ async def test_a_leftover_force_flag_disregards_an_unreachable_ip_family_that_no
         await client.cluster.add(["http://peer.test:2380"], learner=True)
     monkeypatch.setattr(NodeConfig, "request_timeout", 1.0)  # how long it asks
     async with Server(config, data_dir=tmp_path, port=None) as first, first.client() as client:
-        assert len(await client.cluster.members()) == members
+        assert len(await client.cluster.members()) == 2
 
 
 async def test_starting_without_a_quorum_times_out_with_an_error_that_gives_the_reason(
