@@ -41,8 +41,6 @@ class Health(NamedTuple):
     """Each alarm's kind and member ID. A store that has reached its quota counts as NOSPACE."""
     clusters: dict[str, int] = {}  # noqa: RUF012
     """The cluster ID of each host that answers, even without a quorum."""
-    names: tuple[str, ...] = ()
-    """The name of each member. Two members have the same while a swap of addresses is applied."""
 
     def can_spare(self, host: str) -> bool:
         """Whether the host's member can be restarted without losing the quorum.
@@ -95,10 +93,7 @@ class Members:
         alarms = frozenset(alarm for each, _ in ours.values() for alarm in _alarms(each))
         healthy = frozenset(own.values())
         revision = status.header.revision
-        names = tuple(each.name for each in members)
-        return Health(
-            healthy, faults, ids, voters, leader, revision, size, alarms, answering, names
-        )
+        return Health(healthy, faults, ids, voters, leader, revision, size, alarms, answering)
 
     def _ask(
         self, host: str, clusters: dict[str, int]

@@ -105,10 +105,8 @@ class Inspection:
             with suppress(CommandError):
                 fingerprints = {self.remote.run(each, {}, "fingerprint") for each in (host, first)}
                 return len(fingerprints) == 1
-        # A member that still serves at its first name has not moved, unless it has a namesake.
-        health = self.members.health()
-        has_namesake = health.names.count(self.folder.settings(first)["ETCD_NAME"]) > 1
-        return True if first in health.healthy and not has_namesake else None
+        # A member that still serves at its first name has not moved.
+        return True if first in self.members.health().healthy else None
 
     def is_unused(self, host: str) -> bool:
         """Whether a host has never had data, nor heard of a cluster that has."""

@@ -169,9 +169,7 @@ class Model:
         self.alarms |= {("NOSPACE", ord(x)) for x in up if "NOSPACE" in self.hosts[x].running_with}
         alarms = frozenset(self.alarms)
         health = Health(healthy, faults, ids, len(ids), self.leader, self.revision, 20480, alarms)
-        clusters = {name: self.hosts[name].cluster for name in running}
-        names = tuple(self.hosts[x].running_with.get("ETCD_NAME", x) for x in self.voters)
-        return health._replace(clusters=clusters, names=names)
+        return health._replace(clusters={name: self.hosts[name].cluster for name in running})
 
     def users(self, _: str) -> list[str]:
         return self.user_names

@@ -245,10 +245,13 @@ def test_swapped_machines_can_be_applied_one_after_the_other(three):
         assert three.hosts[host].running_with["ETCD_NAME"] == host
 
 
-def test_a_half_applied_swap_is_finished_while_ssh_fails_at_the_applied_machine(three):
+def test_a_half_applied_swap_is_finished_once_ssh_reaches_the_applied_machine(three):
+    """Until then the other machine looks like a second name of the applied one."""
     three.hosts["b"], three.hosts["c"] = three.hosts["c"], three.hosts["b"]
     three.rollout().apply("b")
     three.hosts["b"].is_reachable = False
+    assert "once ssh reaches both" in refusal(three.rollout().apply, "c")
+    three.hosts["b"].is_reachable = True
     three.rollout().apply("c")
     assert three.hosts["c"].running_with["ETCD_NAME"] == "c"
 
