@@ -20,16 +20,20 @@ from tests.release_check.plugin import read_record
 
 SLOWEST_FILES = 20
 VIRTUAL_TIME = ("tests/simulation", "tests/unit")
+CASE_TIMEOUT_S = 1800
+#: A simulation gets hardly any CPU until the step `processes` ends, which may take an hour.
+SIMULATION_TIMEOUT_S = CASE_TIMEOUT_S + 3600
 
 
 def steps_of(folder: Path) -> dict[str, list[str]]:
     """The command of each step; the long tests record their cases in `folder`."""
 
     def long_tests(name: str, workers: int, *choice: str) -> list[str]:
+        timeout_s = SIMULATION_TIMEOUT_S if name == "simulations" else CASE_TIMEOUT_S
         return [
             *(sys.executable, "-m", "pytest", "-p", "tests.release_check.plugin"),
-            *(f"--record={folder / name}.cases", "--hypothesis-profile=release", "--timeout=1800"),
-            *(f"-n{workers}", "--dist=worksteal", *choice),
+            *(f"--record={folder / name}.cases", "--hypothesis-profile=release"),
+            *(f"--timeout={timeout_s}", f"-n{workers}", "--dist=worksteal", *choice),
         ]
 
     others = [f"--ignore={path}" for path in VIRTUAL_TIME]
