@@ -55,6 +55,12 @@ def test_a_feature_level_upgrade_under_faults_reports_no_false_lease_mismatch(up
     upgrade_under_faults(range(3), upgrade, disputes)
 
 
+def test_the_feature_level_rises_although_a_member_is_removed_while_leases_are_compared(
+    upgrade, disputes
+):
+    upgrade_under_faults([1170823163], upgrade, disputes)
+
+
 @pytest.mark.long
 @pytest.mark.parametrize("block", range(5))
 def test_a_feature_level_upgrade_reports_no_false_lease_mismatch_for_fresh_seeds(

@@ -240,6 +240,9 @@ class World:
         if asked is not None and not self.plan.autopilot:
             self.operator.start_missing(asked)
         self.scheduler.run(end)
+        if seconds := self._seconds_for_lease_comparison():
+            end += seconds
+            self.scheduler.run(end)
         # Leases go on being recorded, and ending: what was begun just now may yet be done.
         commit = self.checks.raft.commit
         reached, revisions = self._scan_positions(), self._revisions_before(commit)
@@ -253,6 +256,18 @@ class World:
             if new := self._revisions_before(commit) - revisions:
                 revisions |= new
                 end = self.scheduler.now
+
+    def _seconds_for_lease_comparison(self) -> float:
+        """The time that the leader's comparison of leases may still take; 0 if there is none.
+
+        Its call to a member that has just been removed times out, and then it begins anew.
+        """
+        leader = self.leader()
+        task = leader.node.feature_level.comparison._task if leader else None
+        if task is None or task.done():
+            return 0.0
+        config = leader.node.local.config
+        return config.request_timeout + 2 * config.election_timeout
 
     def _revisions_before(self, index: int) -> set[tuple[int, int]]:
         """Each member that has not applied that index yet, and the revision of its store."""
