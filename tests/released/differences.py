@@ -10,4 +10,11 @@ ACCEPTED: dict[str, str] = {}
 
 #: For a difference in one step of a test whose other steps should run: a file, a text in it, and
 #: what to put behind that text.
-INSERTED: list[tuple[str, str, str]] = []
+INSERTED: list[tuple[str, str, str]] = [
+    # As in today's test: on a busy machine the stuck member would lose its last log line.
+    (
+        "tests/integration/pykvctl/test_first_process.py",
+        "process.STUCK_S = start, stop, 1",
+        "; from pykvd.common.logs import background; background.WAIT_S = 60",
+    ),
+]
