@@ -9,6 +9,7 @@ import pytest
 
 from pykvd.raft import MessageKind
 from tests.simulation.simulator.peers import SimulatedPeers
+from tests.simulation.simulator.plan import ENOUGH_LOG_BYTES
 from tests.simulation.simulator.script import Script
 
 if TYPE_CHECKING:
@@ -47,7 +48,7 @@ def test_a_follower_that_caught_up_during_a_snapshot_transfer_can_get_a_second_s
     pause, sent
 ) -> None:
     """Late acknowledgements overtake a slow snapshot; the log is kept only until its end."""
-    settings = {"snapshot_count": 5, "snapshot_catchup": 0, "spare_log_bytes": 1 << 20}
+    settings = {"snapshot_count": 5, "snapshot_catchup": 0, "spare_log_bytes": ENOUGH_LOG_BYTES}
     with Script(**settings, snapshot_seconds=2.0) as script:
         leader, behind = script.leader, script.followers[0]
         counts, send, held = script.world.counts, behind.peers.send, []

@@ -28,6 +28,11 @@ def test_cluster_invariants_hold_under_random_faults_for_fixed_seeds(seed: int) 
     run_seed(seed)
 
 
+def test_one_snapshot_is_enough_although_large_batches_follow_it() -> None:
+    """Over 1 MiB is written during the transfer."""
+    run_seed(255790740)
+
+
 @pytest.mark.slow
 @pytest.mark.timeout(900)
 def test_each_invariant_check_is_skipped_in_only_a_small_share_of_simulated_runs() -> None:

@@ -20,7 +20,7 @@ from tests.simulation.simulator.client import Client
 from tests.simulation.simulator.disk import DiskSpeed
 from tests.simulation.simulator.lasting import break_for_good
 from tests.simulation.simulator.operation import Method, Operation, Outcome
-from tests.simulation.simulator.plan import FAULTS, LINK_FAULTS, Plan, draw_plan
+from tests.simulation.simulator.plan import ENOUGH_LOG_BYTES, FAULTS, LINK_FAULTS, Plan, draw_plan
 from tests.simulation.simulator.raft_checks import Violation
 from tests.simulation.simulator.world import ELECTION_SECONDS, HEARTBEAT_SECONDS, World
 
@@ -63,7 +63,7 @@ def _draw_plan(rng: Random) -> Plan:
         disk=DiskSpeed(sync=(0.001, 0.01), at_once=usual.disk.at_once),
         snapshot_count=usual.snapshot_count,
         snapshot_catchup=50,
-        spare_log_bytes=1 << 20,
+        spare_log_bytes=ENOUGH_LOG_BYTES,
         checkpoint_seconds=10.0,
         clients=0,
         watchers=1,

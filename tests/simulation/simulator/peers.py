@@ -12,6 +12,7 @@ from pykvd.cluster.peer.batching import Batcher, dispatch
 from pykvd.common.etcd.errors import Failure, RpcError
 from pykvd.raft import MessageKind, decode_message, encode_message
 from pykvd.store.announcement import Announcement, is_foreign, refusal
+from tests.simulation.simulator.plan import ENOUGH_LOG_BYTES
 from tests.simulation.simulator.raft_checks import Violation
 from tests.simulation.simulator.rollout import Release
 from tests.simulation.simulator.rot import WRONG
@@ -23,8 +24,6 @@ if TYPE_CHECKING:
     from pykvd.store.mvcc.backend.export import Export
     from tests.simulation.simulator.member import Process
 
-ENOUGH_LOG_BYTES = 1 << 20
-"""More than a run writes."""
 SNAPSHOT_TIMEOUT_SECONDS = 3.0
 """After which a transfer without an answer has failed."""
 RESET_SECONDS = 0.05

@@ -17,6 +17,8 @@ from tests.simulation.simulator.network import NetworkConditions
 if TYPE_CHECKING:
     from random import Random
 
+ENOUGH_LOG_BYTES = 128 << 20
+"""More than a run writes, also with large batches."""
 FAULTS = (
     "partition",
     "one-way partition",
@@ -191,7 +193,7 @@ def draw_plan(rng: Random) -> Plan:
         clock_skew=rng.choice((0.0, 0.02, 0.2 if pre_vote else 0.02)),
         snapshot_count=rng.choice((5, 20, 1000)),
         snapshot_catchup=rng.choice((0, 5, 50)),
-        spare_log_bytes=rng.choice((0, 1000, 1 << 20)),
+        spare_log_bytes=rng.choice((0, 1000, ENOUGH_LOG_BYTES)),
         pre_vote=pre_vote,
         clients=rng.choice((2, 3, 5)),
         think_seconds=rng.choice((0.02, 0.1, 0.3)),
@@ -307,7 +309,7 @@ def _leave_to_itself(plan: Plan, rng: Random) -> None:
     plan.min_members = rng.choice((1, 3))
     if rng.random() < 0.5:
         # The log behind a snapshot has to be there when it arrives at last.
-        plan.snapshot_seconds, plan.spare_log_bytes = 2.5, 1 << 20
+        plan.snapshot_seconds, plan.spare_log_bytes = 2.5, ENOUGH_LOG_BYTES
 
 
 def _draw_weights(rng: Random) -> dict[str, float]:
