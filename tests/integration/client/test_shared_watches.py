@@ -14,6 +14,7 @@ from pykvd.client import AsyncClient, Client, Compacted, PermissionDenied, put
 from pykvd.client.core.watch_multiplexer import BACKLOG_BYTES
 from pykvd.client.errors import EtcdError
 from tests.harness import Server, frozen, wait_until
+from tests.harness.intermediaries import Intermediary
 
 if TYPE_CHECKING:
     from tests.integration.client.blocked import Making
@@ -54,8 +55,9 @@ def test_watches_share_one_stream_that_closes_with_the_last_watch(
 
 @pytest.mark.in_ci("pykvd-*")
 def test_all_watches_of_a_shared_stream_resume_after_a_restart(
-    make: Making, own_server: Server, name: str
+    make: Making, own_server: Server, name: str, request: pytest.FixtureRequest
 ) -> None:
+    is_behind_etcds_proxy = Intermediary.ETCD_PROXY in request.node.callspec.params.values()
     client, writer = make(own_server.endpoint), make(own_server.endpoint)
     keys = [f"{name}{index}" for index in range(30)]
     watches = [client.watch(key) for key in keys]
@@ -64,6 +66,12 @@ def test_all_watches_of_a_shared_stream_resume_after_a_restart(
             writer.put(key, f"{life} before", timeout=20)
         # Half of them have seen that, half of them have not.
         assert [w.get(timeout=10).value for w in watches[:15]] == [b"%d before" % life] * 15
+        if is_behind_etcds_proxy:
+            # There the client creates watches anew after their events, and the proxy refuses one
+            # whose creation meets the member's death. Creations are confirmed in turn: the first
+            # further watch takes in the other events, and the second follows their creations.
+            for _ in range(2):
+                client.watch(f"{name}further").close()
         own_server.kill()
         own_server.start()
         for key in keys:
