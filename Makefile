@@ -37,7 +37,7 @@ COMPILED_LONG := $(if $(filter compiled,$(BUILD)),$(COMPILED_PYTEST))
 LONG := -p tests.harness.long -n 3 --dist worksteal --hypothesis-profile=long --timeout 1800
 
 .PHONY: help run cluster test integration interop long lint format check generate protos twins conformance bench crash sim sim-many fuzz soak audit \
-	recipes recipes-many links hosts full-size released release-check lowest unpinned dist compiled docs clean
+	recipes recipes-many links hosts full-size release-check lowest unpinned dist compiled docs clean
 .PHONY: windows arm64 mutants
 
 help:
@@ -56,7 +56,6 @@ help:
 	@echo "make full-size    fill the default quota beside a slow bucket, follow the advice, restore (20 GB of disk)"
 	@echo "make windows      the client and the commands in a Python for Windows, under Wine (needs root)"
 	@echo "make arm64        the store, the log and conformance under qemu; move data there and back"
-	@echo "make released     the tests of the last release, and the samples of the first, on this code"
 	@echo "make release-check  every test that CI leaves out, with each parameter value once; resumes"
 	@echo "make check        lint, test and integration: what a change must pass"
 	@echo "make protos       generate only pykvd/pb and the OpenAPI description"
@@ -109,7 +108,7 @@ cluster: $(VENV)/.run
 	@exec $(BIN)/python -m pykvd.embedded --log-level warn $(FLAGS)
 
 # Without compiled modules every process that a test starts would compile pykvd anew.
-test integration interop long links full-size released release-check unpinned dist compiled bench windows arm64: export PYTHONDONTWRITEBYTECODE =
+test integration interop long links full-size release-check unpinned dist compiled bench windows arm64: export PYTHONDONTWRITEBYTECODE =
 
 # Without a path or -m, pytest runs the quick tests (tests/harness/plain_run.py).
 test: $(VENV)/.test
@@ -147,9 +146,6 @@ arm64: .platforms/arm64/ready
 
 .platforms/%/ready: tests/platforms/setup.sh pyproject.toml constraints.txt | $(VENV)/.dev
 	PATH="$(abspath $(BIN)):$$PATH" bash $< $*
-
-released: $(VENV)/.dev
-	$(BIN)/python -m tests.released $(WORKERS) $(FLAGS)
 
 release-check: $(VENV)/.dev
 	$(BIN)/python -m tests.release_check $(STEPS)

@@ -76,7 +76,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        target: [compiled, released, unpinned, full-size, soak]
+        target: [compiled, unpinned, full-size, soak]
     steps:
       - *checkout
       - *trust

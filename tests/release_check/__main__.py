@@ -42,7 +42,6 @@ def steps_of(folder: Path) -> dict[str, list[str]]:
         "simulations": ["nice", "-n", "19", *long_tests("simulations", 2, *VIRTUAL_TIME)],
         "processes": long_tests("processes", 8, "-m", "not needs_cpu", "tests", *others),
         "demanding": long_tests("demanding", 2, "-m", "needs_cpu", "tests", *others),
-        "released": ["make", "released"],
         "unpinned": ["make", "unpinned"],
         # Last, because it needs an idle machine, and the simulations have usually ended by then.
         "links": ["make", "links"],

@@ -82,3 +82,8 @@ def commands(page: Path) -> list[Command]:
                 words, _, output = part.partition("\n")
                 found.append(Command(words, output))
     return found
+
+
+def has_tests(page: Path) -> bool:
+    """Whether the page has files for pytest."""
+    return any(title.startswith("test_") for title in files(page))

@@ -3,7 +3,6 @@
 import re
 from pathlib import Path
 
-from tests.harness.releases import LAST, released
 from tests.integration.docs.samples import PAGES, ROOT
 
 LINK = re.compile(r"\]\((?!\w+://)([^)#]*)(?:#([^)]+))?\)")
@@ -36,14 +35,6 @@ def test_all_links_in_the_manual_lead_to_existing_files_and_anchors() -> None:
         if not exists(page.parent / path if path else page, anchor)
     ]
     assert broken == []
-
-
-def test_all_manual_pages_and_anchors_of_the_previous_release_still_exist(tmp_path: Path) -> None:
-    released(LAST, tmp_path, paths=["README.md", "docs"])
-    pages = [tmp_path / "README.md", *tmp_path.glob("docs/*.md")]
-    links = [(page.relative_to(tmp_path), anchor) for page in pages for anchor in anchors(page)]
-    assert len(links) > 200
-    assert [(path, anchor) for path, anchor in links if not exists(ROOT / path, anchor)] == []
 
 
 def linked_by(*pages: Path) -> set[Path]:

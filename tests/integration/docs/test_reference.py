@@ -1,15 +1,16 @@
 """The Python reference is current, and has every public name that the running code has."""
 
+import inspect
 import re
 from dataclasses import fields
 
 import pytest
 
 import pykvd
-from scripts import surface
 from scripts.python_docs.contents import PAGES
 from scripts.python_docs.entries import find_entries, is_shown
 from scripts.python_docs.pages import ENTRY_NOTES, pages
+from tests.harness.public_names import members_of, public_objects
 from tests.integration.docs.samples import ROOT
 
 TEXTS = {name: (ROOT / "docs/reference" / name).read_text() for name in PAGES}
@@ -33,9 +34,9 @@ def test_the_generated_reference_pages_are_up_to_date() -> None:
 
 
 def test_every_public_python_name_is_in_the_api_reference() -> None:
-    facts = [each.split() for each in (*surface._python(), *surface._returned())]
-    names = {path.rpartition(".")[2] for kind, path, *_ in facts if kind == "name"}
-    members = {path for kind, path, *_ in facts if kind == "member"}
+    names = dict(public_objects())
+    classes = {kind: name for name, kind in reversed(names.items()) if inspect.isclass(kind)}
+    members = {f"{name}.{each}" for kind, name in classes.items() for each in members_of(kind)}
     members |= {f"Config.{each.name}" for each in fields(pykvd.Config)}
     assert {*filter(is_shown, names), *pykvd.client.__all__} - SECTIONS.keys() == set()
     assert [each for each in filter(is_shown, members) if not has_member(*each.split("."))] == []

@@ -2,7 +2,6 @@
 
 import os
 import re
-import signal
 import subprocess
 import sys
 import time
@@ -13,12 +12,17 @@ import pytest
 
 import pykvd
 from pykvd.config.support import NO_EFFECT
-from tests.integration.docs.running import NO_ASYNCIO, PYTEST, TIMEOUT_S, run
-from tests.integration.docs.samples import PAGES, ROOT, commands, files, printed, program, samples
+from tests.integration.docs.running import (
+    DEFAULT_ENDPOINT,
+    TIMEOUT_S,
+    check_commands,
+    check_program,
+    check_test_files,
+    run,
+)
+from tests.integration.docs.samples import PAGES, ROOT, commands, files, has_tests, program, samples
 
 TUTORIAL = ROOT / "docs" / "tutorial.md"
-#: How a sample that needs a server says where it is.
-DEFAULT_ENDPOINT = re.compile(r"\b(127\.0\.0\.1|localhost):2379\b")
 
 
 def name(page: Path) -> str:
@@ -37,10 +41,6 @@ def pages_with(has: Callable[[Path], object]) -> list[object]:
     ]
 
 
-def has_tests(page: Path) -> bool:
-    return any(title.startswith("test_") for title in files(page))
-
-
 @pytest.fixture
 def server() -> Iterator[pykvd.BackgroundServer]:
     with pykvd.serve() as server:
@@ -51,12 +51,7 @@ def server() -> Iterator[pykvd.BackgroundServer]:
 def test_the_manuals_sample_programs_run_and_print_what_is_shown(
     page: Path, tmp_path: Path, server: pykvd.BackgroundServer
 ) -> None:
-    script = tmp_path / module(page)
-    script.write_text(DEFAULT_ENDPOINT.sub(server.endpoint, program(page)))
-    done = run([sys.executable, "-W", "error", str(script)], tmp_path)
-    assert done.returncode == 0, done.stderr
-    if printed(page) and page != TUTORIAL:  # the prompt prints more than a program does
-        assert done.stdout == printed(page)
+    check_program(page, tmp_path, server)
 
 
 def test_the_sample_of_lead_ends_without_an_error_while_another_program_leads(
@@ -141,51 +136,14 @@ def test_the_manual_names_only_existing_test_paths_and_make_targets() -> None:
 
 @pytest.mark.parametrize("page", pages_with(has_tests), ids=name)
 def test_the_manuals_sample_test_files_pass_under_pytest(page: Path, tmp_path: Path) -> None:
-    for title, text in files(page).items():
-        (tmp_path / title).write_text(text)
-    tests = sorted(tmp_path.glob("test_*.py"))
-    assert tests
-    done = run([sys.executable, *PYTEST, *NO_ASYNCIO, *map(str, tests)], tmp_path)
-    assert done.returncode == 0, done.stdout
-
-
-def until_interrupted(words: str, lines: int, **environment: str) -> str:
-    """What a command prints if it gets Ctrl-C after so many lines."""
-    with subprocess.Popen(
-        ["bash", "-c", f"exec {words}"],
-        stdout=subprocess.PIPE,
-        text=True,
-        env={**os.environ, "PYTHONPATH": str(ROOT), **environment},
-    ) as process:
-        try:
-            output = "".join(process.stdout.readline() for _ in range(lines))
-        finally:
-            process.send_signal(signal.SIGINT)
-        return output + process.stdout.read()
-
-
-def without_addresses(output: str) -> str:
-    """The test's server has free ports, and a member's ID follows from its address."""
-    output = re.sub(r"\t\d{4}-[\d-]+T[\d:]+Z\t", "\tTIME\t", output)  # in the rows of a history
-    return re.sub(r"http://[\w.]+:\d+", "URL", re.sub(r"(?m)^[0-9a-f]+(?=, started)", "ID", output))
+    check_test_files(page, tmp_path)
 
 
 @pytest.mark.parametrize("page", pages_with(commands), ids=name)
 def test_the_manuals_shell_commands_print_the_output_shown(
     page: Path, tmp_path: Path, server: pykvd.BackgroundServer
 ) -> None:
-    path = f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"
-    environment = {"PATH": path, "ETCDCTL_ENDPOINTS": server.endpoint}
-    for command in commands(page):
-        if command.output.endswith("^C\n"):
-            shown = command.output.removesuffix("^C\n")
-            assert until_interrupted(command.words, shown.count("\n"), **environment) == shown
-            continue
-        done = run(["bash", "-c", command.words], tmp_path, **environment)
-        assert done.returncode == 0, done
-        expected = re.escape(without_addresses(command.output))
-        expected = expected.replace(re.escape("...\n"), "(?s:.*)")
-        assert re.fullmatch(expected, without_addresses(done.stdout)), done
+    check_commands(page, tmp_path, server)
 
 
 def test_the_sample_collector_finds_every_python_block_of_the_manual() -> None:

@@ -7,7 +7,6 @@ import re
 import subprocess
 import sys
 from dataclasses import fields
-from importlib import import_module
 from pathlib import Path
 
 import pytest
@@ -24,8 +23,8 @@ from pykvd.config.paths import with_absolute_paths, with_home_expanded
 from pykvd.logs import open_log
 from pykvd.proxy.commands import gateway, grpc_proxy
 from pykvd.proxy.front import FrontOptions
-from scripts.surface import MODULES, NAMES
 from tests.harness import free_port, wait_until
+from tests.harness.public_names import public_objects
 from tests.integration.daemon.disks import has_backup
 from tests.integration.pykvctl.runner import run_cli
 
@@ -99,21 +98,16 @@ def test_every_path_flag_of_the_proxies_expands_a_tilde(home):
 
 def python_parameters():
     """`function.parameter` of all public paths, except the options of `Config`."""
-    wanted = [(name, "") for name in MODULES] + [each.split(":") for each in NAMES]
-    wanted += [(f"pykvd.client.{kind}.admin", "Maintenance") for kind in ("sync", "aio")]
-    for path, only in wanted:
-        module = import_module(path)
-        for name in [only] if only else getattr(module, "__all__", ()):
-            found = getattr(module, name)
-            members = vars(found).values() if inspect.isclass(found) else [found]
-            for function in (getattr(each, "__func__", each) for each in members):
-                if not inspect.isfunction(function) or re.match("_(?!_init)", function.__name__):
-                    continue
-                for each in inspect.signature(function).parameters.values():
-                    if "Path" in str(each.annotation) or re.fullmatch(
-                        r"path|place|\w+_(dir|file)", each.name
-                    ):
-                        yield f"{function.__qualname__.removesuffix('.__init__')}.{each.name}"
+    for _, found in public_objects():
+        members = vars(found).values() if inspect.isclass(found) else [found]
+        for function in (getattr(each, "__func__", each) for each in members):
+            if not inspect.isfunction(function) or re.match("_(?!_init)", function.__name__):
+                continue
+            for each in inspect.signature(function).parameters.values():
+                if "Path" in str(each.annotation) or re.fullmatch(
+                    r"path|place|\w+_(dir|file)", each.name
+                ):
+                    yield f"{function.__qualname__.removesuffix('.__init__')}.{each.name}"
 
 
 def test_the_tilde_tests_cover_every_path_parameter_of_the_python_api():
@@ -133,7 +127,7 @@ def test_the_tilde_tests_cover_every_path_parameter_of_the_python_api():
         *("DataDirLockedError.path", "URL.path", "Upstream.stream_at.path"),
         *(
             f"{name}.{call}.path"
-            for name in ("GrpcioTransport", "Upstream")
+            for name in ("Transport", "AsyncTransport", "GrpcioTransport", "Upstream")
             for call in ("stream", "unary")
         ),
     }
