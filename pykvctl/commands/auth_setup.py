@@ -11,7 +11,7 @@ from functools import partial
 from pathlib import Path
 
 from pykvctl.commands.init import cluster_folder
-from pykvctl.connection.ranges import prefix_end
+from pykvctl.connection.ranges import check_whole_name, prefix_end
 from pykvctl.errors import BadArgumentsError, CommandError
 from pykvctl.options.command import command, flag
 from pykvctl.provisioning.hosts import check_user
@@ -20,7 +20,7 @@ from pykvctl.tasks.remaining_access import warn_of_root_password
 from pykvd.common.etcd import methods
 from pykvd.common.files import durable, owners
 from pykvd.common.files.oserrors import opening
-from pykvd.common.flags.values import STRING
+from pykvd.common.flags.values import BOOL, STRING
 from pykvd.common.gotext.quoting import quote
 from pykvd.common.platforms import open_descriptor, require_unix
 from pykvd.pb import auth_pb2 as authpb
@@ -72,12 +72,15 @@ def init(session: Session, args: list[str]) -> None:
     "application a new name, and pass the old one to --replace.",
 )
 @flag("--replace", type=STRING, default=None, help="Take over this user's roles, and delete it")
-def app(session: Session, args: list[str], replace: str | None) -> None:
+@flag("--any-prefix", type=BOOL, default=False, help="Allow a prefix that ends within a name")
+def app(session: Session, args: list[str], replace: str | None, any_prefix: bool) -> None:
     """Create an application's user, with a role that may read and write below a prefix."""
     if len(args) != 2 or not args[1]:
         raise BadArgumentsError("auth app command requires a name and a prefix that is not empty")
     name, prefix = args
     check_user(name)
+    if not any_prefix:
+        check_whole_name(prefix, "a permission for {} also covers {}")
     if name == replace:
         raise BadArgumentsError("--replace needs a new name: a lost certificate has the old one")
     if "root" in {name, replace}:
@@ -250,8 +253,6 @@ def _grant(session: Session, role: str, prefix: str) -> bool:
         client.unary(methods.ROLE_GRANT_PERMISSION, request, timeout)
     if any(each.key != wanted.key or each.range_end != wanted.range_end for each in granted):
         session.warn(f"role {role} has further permissions: see `pykvctl role get {role}`")
-    if prefix[-1].isalnum():
-        session.warn(f"{quote(prefix)} also covers keys such as {quote(prefix + '-other/key')}")
     return wanted not in granted
 
 

@@ -2,7 +2,7 @@
 
 import os
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from functools import partial
 from typing import TypeVar
 
@@ -32,7 +32,6 @@ from pykvd.client.history.reverting import Revert, oldest_revision
 from pykvd.client.values import RevertResult
 from pykvd.common.etcd.keyrange import FROM_KEY, ends_within_name
 from pykvd.common.flags.values import BOOL, INT, STRING
-from pykvd.common.terminals import is_fancy
 
 T = TypeVar("T")
 
@@ -55,7 +54,7 @@ T = TypeVar("T")
     "--any-prefix",
     type=BOOL,
     default=False,
-    help="Allow an empty prefix, or one that does not end with a separator, without asking",
+    help="Allow an empty prefix, and let /app change /app-prod/ too",
 )
 def revert(
     session: Session,
@@ -78,27 +77,27 @@ def revert(
     client = session.client
     timeout_s = session.full_timeout_s
     client.check_readable(prefix or FROM_KEY, timeout_s)
-    new_job = partial(Revert, client.engine, prefix, rev, seconds(timeout_s), prune=prune)
-    if ends_within_name(prefix) and not (any_prefix or dry_run) and can_ask(session.streams):
-        any_prefix = _confirm_neighbours(session, new_job(dry_run=True))
-    job = new_job(dry_run=dry_run)
+    job = Revert(client.engine, prefix, rev, seconds(timeout_s), prune=prune, dry_run=dry_run)
     client.run(_explained(session, job.begin()))
+    if ends_within_name(prefix) and not (any_prefix or dry_run):
+        any_prefix = _check_neighbours(session, job.trial())
+    spell = partial(_command, session, any_prefix=any_prefix)
     with ending_by_signal():
         try:
-            _run(session, job, dry_run=dry_run, keys_only=keys_only)
+            _run(session, job, spell, dry_run=dry_run, keys_only=keys_only)
         except (CommandError, RequestError, KeyboardInterrupt, OSError):
             if job.may_have_written:
-                advice = job.how_to_go_on(partial(_command, session))
+                advice = job.how_to_go_on(spell)
                 session.streams.error_line(f"Warning: the revert has stopped: {advice}")
             raise
         finally:
             warn_of_freed(session, job.result().freed_early, dry_run=dry_run)
-            if job.neighbours.count and not any_prefix:
-                session.warn(job.neighbours.warning("--any-prefix"))
+    if dry_run and job.neighbours.count and not any_prefix:
+        session.warn(job.neighbours.explain("--any-prefix"))
     for text in job.shortfalls(*session.cluster_flags):
         session.warn(text)
     if job.result().skipped:
-        again = _command(session, prefix, rev, prune=prune)
+        again = spell(prefix, rev, prune=prune)
         raise CommandError(
             "not all keys are reverted",
             hint=f"only if their writer's changes are wrong too, stop it and run `{again}`, "
@@ -106,18 +105,20 @@ def revert(
         )
 
 
-def _confirm_neighbours(session: Session, trial: Revert) -> bool:
-    """Ask the user before a revert of a prefix such as /app also changes keys like /app-prod/.
+def _check_neighbours(session: Session, trial: Revert) -> bool:
+    """Refuse a revert of a prefix such as /app if it would also change keys like /app-prod/.
 
-    Returns whether a dry run finds such keys. Raises CommandError unless the user then agrees.
+    A user at a terminal is asked instead. Returns whether the user has allowed such changes.
     """
-    session.client.run(_explained(session, trial.begin()))
     with ProgressLine(session, "comparing") as progress:
         for _ in _steps(session, trial, progress):
             pass
     if not trial.neighbours.count:
         return False
-    session.warn(trial.neighbours.warning("--any-prefix"))
+    text = trial.neighbours.explain("--any-prefix")
+    if not can_ask(session.streams):
+        raise BadArgumentsError(text)
+    session.warn(text)
     confirm(session.streams, "Revert them too?")
     return True
 
@@ -162,14 +163,19 @@ def _steps(session: Session, job: Revert, progress: ProgressLine) -> Iterator[Di
         progress.reach(job.compared)
 
 
-def _run(session: Session, job: Revert, *, dry_run: bool, keys_only: bool) -> None:
-    """Carry out a revert, printing each changed key once it is written, and then a summary."""
+def _run(
+    session: Session, job: Revert, spell: Callable[..., str], *, dry_run: bool, keys_only: bool
+) -> None:
+    """Carry out a revert, printing each changed key once it is written, and then a summary.
+
+    `spell` returns the command line of another revert.
+    """
 
     def take_back() -> str | None:
         done = job.result()
         if dry_run or not (done.added or done.changed or done.deleted):
             return None
-        return _command(session, job.written_prefix, done.previous_revision, prune=bool(done.added))
+        return spell(job.written_prefix, done.previous_revision, prune=bool(done.added))
 
     with ProgressLine(session, "reverting") as progress:
         begun = job.result()
@@ -182,7 +188,7 @@ def _run(session: Session, job: Revert, *, dry_run: bool, keys_only: bool) -> No
             totals=lambda: _fields(job.result()) | {"take_back": take_back()},
         )
     if session.printer.name == "simple":
-        for line in _summary(session, job.result(), dry_run=dry_run):
+        for line in _summary(job.result(), dry_run=dry_run):
             session.streams.line(line)
         if back := take_back():
             prunes = job.result().added
@@ -190,30 +196,19 @@ def _run(session: Session, job: Revert, *, dry_run: bool, keys_only: bool) -> No
             session.streams.line(f"`{back}` undoes this{rest}")
 
 
-def _command(session: Session, prefix: bytes, revision: int, *, prune: bool) -> str:
-    return revert_command(prefix, revision, *session.cluster_flags, prune=prune)
+def _command(session: Session, prefix: bytes, revision: int, **options: bool) -> str:
+    return revert_command(prefix, revision, *session.cluster_flags, **options)
 
 
-def _summary(session: Session, done: RevertResult, *, dry_run: bool) -> Iterator[str]:
+def _summary(done: RevertResult, *, dry_run: bool) -> Iterator[str]:
     yield (
         f"{'would revert' if dry_run else 'reverted'} to revision {done.revision}: {done.added} "
         f"added, {done.changed} changed, {done.deleted} deleted, {done.unchanged} unchanged"
     )
-    # The summary of a revert has two wordings. A terminal gets the one that is easier to read;
-    # piped output keeps that of earlier releases, because scripts may parse it.
-    is_for_people = is_fancy(session.streams.stdout, session.environ)
     if kept := done.newer - done.deleted:
-        yield (
-            f"kept {counted(kept, 'newer key')}, which --prune deletes"
-            if is_for_people
-            else f"newer keys that stay: {kept}; --prune deletes them"
-        )
+        yield f"kept {counted(kept, 'newer key')}, which --prune deletes"
     if done.leased:
-        yield (
-            f"skipped {counted(done.leased)} with a TTL or lease"
-            if is_for_people
-            else f"keys that have or had a lease, neither changed nor put back: {done.leased}"
-        )
+        yield f"skipped {counted(done.leased)} with a TTL or lease"
 
 
 def _fields(done: RevertResult) -> dict[str, object]:

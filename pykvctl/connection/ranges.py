@@ -1,10 +1,12 @@
 """Key ranges of the API: everything with a prefix, everything from a key on."""
 
+import os
+
 from pykvctl.errors import BadArgumentsError
-from pykvd.common.etcd.keyrange import FROM_KEY, is_beside, prefix_end
+from pykvd.common.etcd.keyrange import FROM_KEY, ends_within_name, is_beside, prefix_end
 from pykvd.common.gotext.quoting import quote
 
-__all__ = ["ZERO", "check_bounded", "is_beside", "key_range", "prefix_end"]
+__all__ = ["ZERO", "check_bounded", "check_whole_name", "is_beside", "key_range", "prefix_end"]
 
 #: The zero byte. As a range end it means no upper bound; as both key and range end, all keys.
 ZERO = FROM_KEY
@@ -30,8 +32,16 @@ def check_bounded(prefix: str) -> None:
         raise BadArgumentsError(
             "--prune with an empty prefix deletes from the whole store; --any-prefix allows that"
         )
-    if prefix[-1].isalnum():
+    check_whole_name(prefix, "--prune below {} also deletes below {}")
+
+
+def check_whole_name(prefix: str, harm: str) -> None:
+    """Refuse a prefix that ends within a name, as `/app` does in `/app-other/`.
+
+    `harm` begins the error; its two `{}` become the prefix and such a longer name.
+    """
+    if ends_within_name(os.fsencode(prefix)):
         raise BadArgumentsError(
-            f"--prune below {quote(prefix)} also deletes below {quote(prefix + '-other/')}: "
+            f"{harm.format(quote(prefix), quote(prefix + '-other/'))}: "
             f"write {quote(prefix + '/')}, or add --any-prefix"
         )

@@ -567,7 +567,7 @@ class AsyncClient:
             revision: the one before the first bad entry of `history` with `prefix`.
             at: instead, a time as for `revision_at`.
             prune: also delete the keys that did not exist then.
-            any_prefix: do not warn if `/tenants/1` also changes keys of `/tenants/10/`.
+            any_prefix: let `/tenants/1` also change keys of `/tenants/10/`.
             dry_run: only return what would be done.
             timeout: for each request.
 
@@ -575,6 +575,7 @@ class AsyncClient:
             Compacted: the target is compacted; `compact_revision` is the oldest available one.
             FutureRevision: the store has not reached the revision.
             Unimplemented: `at` was given, and the server is etcd.
+            ValueError: the revert needs `any_prefix`, and has changed nothing. A dry run warns.
 
         """
         from pykvd.client.history.reverting import revert  # noqa: PLC0415 - starts sooner

@@ -24,8 +24,8 @@ class Neighbours:
             if len(self._names) <= NAMED:
                 self._names.add(key[: key.find(b"/", len(self._prefix)) + 1] or key)
 
-    def warning(self, option: str) -> str:
-        """Return the warning that a revert of a prefix like `app` also changes `apple/x`.
+    def explain(self, option: str) -> str:
+        """Return the text which says that a revert of a prefix like `app` also changes `apple/x`.
 
         `option` is the flag or argument with which the user allows that.
         """
@@ -33,7 +33,7 @@ class Neighbours:
         if len(self._names) > NAMED:
             names += " and more"
         return (
-            f"the revert includes keys of other paths that start with {quote(self._prefix)}: "
+            f"the revert would change keys of other paths that start with {quote(self._prefix)}: "
             f"{self.count}, in {names}; "
             f"{quote(self._prefix + b'/')} leaves them out, and {option} allows them"
         )

@@ -42,25 +42,30 @@ def command_line(name: str, key: bytes, *flags: str) -> str:
     return " ".join(["pykvctl", name, *words])
 
 
-def revert_command(prefix: bytes, revision: int | str, *flags: str, prune: bool = False) -> str:
+def revert_command(
+    prefix: bytes, revision: int | str, *flags: str, prune: bool = False, any_prefix: bool = False
+) -> str:
     """The command that takes a prefix back to a revision."""
     # Suggest a Python call for a prefix with a NUL byte: a shell would cut the argument there, and
     # so widen the prefix.
     if b"\0" in prefix:
-        return f"Client.{revert_call(prefix, revision, prune=prune)}"
-    is_wide = not prefix or (prune and ends_within_name(prefix))
+        return f"Client.{revert_call(prefix, revision, prune=prune, any_prefix=any_prefix)}"
     options = f"--rev {revision}"
     if prune:
         options += " --prune"
-    if is_wide:
+    if not prefix or ((prune or any_prefix) and ends_within_name(prefix)):
         options += " --any-prefix"
     return command_line("revert", prefix, options, *flags)
 
 
-def revert_call(prefix: bytes, revision: int | str, *, prune: bool = False) -> str:
+def revert_call(
+    prefix: bytes, revision: int | str, *, prune: bool = False, any_prefix: bool = False
+) -> str:
     """Return the Python call that takes a prefix back to a revision."""
-    pruning = ", prune=True" if prune else ""
-    return f"revert({prefix!r}, revision={revision}{pruning})"
+    options = ", prune=True" if prune else ""
+    if any_prefix and ends_within_name(prefix):
+        options += ", any_prefix=True"
+    return f"revert({prefix!r}, revision={revision}{options})"
 
 
 def after_compaction(oldest: int) -> str:

@@ -75,17 +75,20 @@ def revert(
         )
     revision = arguments.integer("revision", revision, 1)
     job = Revert(engine, name, revision, timeout, prune=prune, dry_run=dry_run)
+    yield from job.begin()
+    if ends_within_name(name) and not (any_prefix or dry_run):
+        trial = job.trial()
+        yield from trial.finish()
+        if trial.neighbours.count:
+            raise ValueError(f"prefix: {trial.neighbours.explain('any_prefix=True')}")
     try:
-        yield from job.begin()
-        while not job.done:
-            yield from job.step()
+        yield from job.finish()
     except BaseException as error:
         if job.may_have_written:
-            error.add_note(job.how_to_go_on(revert_call))
+            error.add_note(job.how_to_go_on(partial(revert_call, any_prefix=any_prefix)))
         raise
-    finally:
-        if job.neighbours.count and not any_prefix:
-            warn_caller(job.neighbours.warning("any_prefix=True"), may_raise=False)
+    if dry_run and job.neighbours.count and not any_prefix:
+        warn_caller(job.neighbours.explain("any_prefix=True"), may_raise=False)
     if text := "\n".join(job.shortfalls("--endpoints=...")):
         warn_caller(text, may_raise=False)
     return job.result()
@@ -184,6 +187,24 @@ class Revert:
         count.revision = self._revision
         found = yield from self._reading(calls.range_(self._engine, count, self._timeout))
         self.total = found.count
+        self._plan_passes()
+
+    def trial(self) -> Revert:
+        """Return a dry run of this revert, which has begun and compares the same two revisions."""
+        trial = Revert(
+            self._engine,
+            self._prefix,
+            self._revision,
+            self._timeout,
+            prune=self._prune,
+            dry_run=True,
+        )
+        trial._start = self._start
+        trial.total = self.total
+        trial._plan_passes()
+        return trial
+
+    def _plan_passes(self) -> None:
         # With `prune`, write the changes that free space in a first pass: the writes being reverted
         # may have used up the prefix's quota, which would block restoring the old values.
         selectors = [_frees_space, self._must_restore] if self._prune else [self._must_restore]
@@ -194,6 +215,11 @@ class Revert:
     def done(self) -> bool:
         """Whether all keys are compared and written."""
         return not (self._passes or self._writer.pending)
+
+    def finish(self) -> Plan[None]:
+        """Take all remaining steps."""
+        while not self.done:
+            yield from self.step()
 
     def step(self) -> Plan[list[Difference]]:
         """Compare a page or write a batch; returns what is written, or in a dry run would be."""

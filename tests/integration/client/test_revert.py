@@ -88,11 +88,16 @@ def test_revert_counts_changed_and_missing_leased_keys_separately(app, name):
     assert (done.leased_changed, done.leased_missing) == (2, 1)
 
 
-def test_revert_warns_of_sibling_keys_that_its_prefix_also_matches(app):
+def test_revert_refuses_to_change_sibling_keys_that_its_prefix_also_matches(app):
     good = spoil(app)
+    spoilt = values(app)
+    with pytest.raises(ValueError, match=r'100, in "100", .*"109" and more;.*any_prefix=True'):
+        app.revert("1", revision=good)
+    with pytest.warns(RuntimeWarning, match="any_prefix=True"):
+        assert app.revert("1", revision=good, dry_run=True).changed == 100
+    assert values(app) == spoilt
+    assert app.revert("100", revision=good).changed == 1
     assert app.revert("0", revision=good, any_prefix=True).changed == 100
-    with pytest.warns(RuntimeWarning, match='100, in "100", .*"109" and more;'):
-        assert app.revert("1", revision=good).changed == 100
 
 
 def test_revert_to_a_compacted_revision_raises_and_names_the_oldest_available_revision(

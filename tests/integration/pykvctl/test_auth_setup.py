@@ -75,9 +75,8 @@ def test_auth_app_with_certificates_confines_an_application_to_its_prefix() -> N
         assert ctl(root, "auth", "status") == status
         assert (home / "users/shop/tls.key").read_bytes() == key
 
-        warnings = ctl(root, "auth", "app", "shop", "/cart")[1]
+        warnings = ctl(root, "auth", "app", "shop", "/cart", "--any-prefix")[1]
         assert "further permissions" in warnings
-        assert '"/cart-other/key"' in warnings
         shop = exported(printed[0]) | here
         assert "permission denied" in ctl(shop, "auth", "app", "other", "/o/", status=1)[1]
         assert not (home / "users/other").exists()
@@ -169,6 +168,7 @@ def test_auth_init_sets_up_passwords_and_can_be_rerun_after_an_interruption() ->
     [
         ("shop",),
         ("shop", ""),
+        ("t1", "/tenants/1"),
         ("root", "/a/"),
         ("pykvd-member", "/a/"),
         ("../x", "/a/"),

@@ -47,8 +47,8 @@ def test_revert_restores_a_prefix_and_reports_each_kind_of_change(client, cli):
     report = f"""~ "/a/changed"
 + "/a/gone"
 reverted to revision {good}: 1 added, 1 changed, 0 deleted, 1 unchanged
-newer keys that stay: 1; --prune deletes them
-keys that have or had a lease, neither changed nor put back: 1
+kept 1 newer key, which --prune deletes
+skipped 1 key with a TTL or lease
 """
     assert cli(*words, "--dry-run") == report.replace("reverted", "would revert")
     back = f"`pykvctl revert /a/ --rev {start} --prune` undoes this and all later writes\n"
@@ -129,12 +129,30 @@ TENANTS = dict.fromkeys([b"/t/1", b"/t/1/plan", b"/t/10/a", b"/t/10/b", b"/t/11/
 NEIGHBOURS = '3, in "/t/10/", "/t/11/"; "/t/1/" leaves them out'
 
 
-@pytest.mark.parametrize("flags", [[], ["--dry-run"], ["--any-prefix"]], ids=str)
-def test_revert_in_a_script_warns_when_the_prefix_also_matches_sibling_prefixes(client, cli, flags):
+@pytest.mark.parametrize(("flags", "status"), [([], 128), (["--dry-run"], 0)], ids=str)
+def test_revert_in_a_script_changes_nothing_if_sibling_prefixes_would_change(
+    client, cli, flags, status
+):
     good = spoil(client, TENANTS)
-    _, err, status = warned(cli, "revert", "/t/1", f"--rev={good}", *flags)
-    assert (status, NEIGHBOURS in err) == (0, "--any-prefix" not in flags)
-    assert (values(client) == TENANTS) == ("--dry-run" not in flags)
+    newest = now(client)
+    _, err, code = warned(cli, "revert", "/t/1", f"--rev={good}", *flags)
+    assert (code, NEIGHBOURS in err, now(client)) == (status, True, newest)
+
+
+def test_revert_in_a_script_accepts_a_prefix_whose_siblings_would_not_change(client, cli):
+    client.put_many(TENANTS)
+    good = now(client)
+    client.put_many({"/t/1": "bad", "/t/1/plan": "bad", "/t/10/newer": "good"})
+    assert warned(cli, "revert", "/t/1", f"--rev={good}")[1:] == ("", 0)
+    assert values(client) == TENANTS | {b"/t/10/newer": b"good"}
+
+
+def test_any_prefix_reverts_sibling_prefixes_and_is_passed_on_to_the_undo_command(client, cli):
+    good = spoil(client, TENANTS)
+    out, err, status = warned(cli, "revert", "/t/1", f"--rev={good}", "--any-prefix")
+    assert (err, status, values(client)) == ("", 0, TENANTS)
+    cli(*named(out, " undoes this"))
+    assert set(values(client).values()) == {b"bad"}
 
 
 @pytest.mark.parametrize(("typed", "status"), [(b"yes\n", 0), (b"\n", 1), (b"\x04", 1)])
@@ -161,7 +179,7 @@ def test_the_undo_command_printed_by_revert_covers_sibling_prefixes_only_if_the_
 ):
     client.put_many(TENANTS)
     good = client.delete(lost).revision - 1
-    out, _, _ = warned(cli, "revert", "/t/1", f"--rev={good}")
+    out, _, _ = warned(cli, "revert", "/t/1", f"--rev={good}", "--any-prefix")
     client.put("/t/10/order", "new")
     cli(*named(out, " undoes"))
     assert (client.get(lost), bool(client.get("/t/10/order"))) == (None, lost == b"/t/1/plan")
