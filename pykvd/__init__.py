@@ -23,6 +23,7 @@ import sys
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
+    from pykvd.api.v3.in_process import ForkedError
     from pykvd.client import AsyncClient, Client, EtcdError
     from pykvd.config import URL, Config
     from pykvd.daemon.aio import AsyncDatabase, open_async
@@ -31,7 +32,6 @@ if TYPE_CHECKING:
     from pykvd.daemon.protocol import OpenError
     from pykvd.embedded.background import BackgroundServer, serve
     from pykvd.embedded.cluster import BackgroundCluster, serve_cluster
-    from pykvd.embedded.door import ForkedError
     from pykvd.server.member import Server
     from pykvd.store.wal.errors import DataDirLockedError
 
@@ -69,7 +69,7 @@ _HOMES = {
     "DataDirLockedError": "pykvd.store.wal.errors",
     "Database": "pykvd.daemon.database",
     "EtcdError": "pykvd.client",
-    "ForkedError": "pykvd.embedded.door",
+    "ForkedError": "pykvd.api.v3.in_process",
     "OpenError": "pykvd.daemon.protocol",
     "Server": "pykvd.server.member",
     "open": "pykvd.daemon.opening",

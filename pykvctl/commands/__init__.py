@@ -76,6 +76,4 @@ ROOT = Group(
         "rmdir": f"{_PACKAGE}.retired:rmdir",
         "exec-watch": f"{_PACKAGE}.retired:exec_watch",
     },
-    # Scripts may abbreviate `quota` to `q` or `qu`, which were unambiguous up to 0.8.0.
-    aliases={"q": "quota", "qu": "quota"},
 )

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from dataclasses import fields
 
-from pykvd.common.caller_warnings import warn_caller
 from pykvd.common.logs import get_logger
 from pykvd.config.backup import BackupOptions
 from pykvd.config.catalog import OPTIONS
@@ -102,12 +101,6 @@ class AllOptions(
             and not any(url.is_secure for url in urls)
             and all(getattr(self, each.name) == each.default for each in options)
         )
-
-    @property
-    def is_plain(self) -> bool:
-        """Deprecated: the name of `needs_no_tls` in 0.1.0."""
-        warn_caller("is_plain is deprecated: use needs_no_tls", DeprecationWarning)
-        return self.needs_no_tls
 
     @property
     def initial_members(self) -> dict[str, tuple[URL, ...]]:

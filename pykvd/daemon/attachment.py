@@ -31,7 +31,6 @@ from pykvd.daemon.changes import in_cluster
 from pykvd.daemon.location import check_owner, directory_named, make_home
 from pykvd.daemon.owned_locks import OwnedLocks
 from pykvd.daemon.protocol import (
-    LEGACY_RELEASE,
     LINGER_S,
     Failed,
     Files,
@@ -302,8 +301,6 @@ class Attachment:
             outcome = self._attempt(hello, deadline)
             if isinstance(outcome, Refused) and clocks.monotonic() < refused_from:
                 outcome = Retry()
-            elif isinstance(outcome, Refused) and outcome.release == LEGACY_RELEASE:
-                outcome = self._use_legacy(hello, deadline)
             match outcome:
                 case Ready(has_port, table, warning):
                     self._check_store()
@@ -321,25 +318,6 @@ class Attachment:
                         deaths += 1
                     sleep(RETRY_S)
         raise OpenError(f"the server died {STARTS} times at its start: see {self.files.home}")
-
-    def _use_legacy(self, hello: Hello, deadline: float) -> Outcome:
-        """Attach to a pykvd 0.5 daemon as a "tool", since it refuses other releases' applications.
-
-        Such a daemon cannot hand over to a successor.
-        """
-        if hello.step == "return":
-            return self._connect(hello._replace(role="tool", settings=None), deadline) or Retry()
-        # Imported late, because it is only needed for a daemon of pykvd 0.5, which is rare.
-        from pykvd.daemon.legacy import callers_at  # noqa: PLC0415
-
-        callers = ", ".join(callers_at(self.files.control)) or "other processes"
-        reason = f"its server stays at pykvd 0.5 while it is open, now in {callers}"
-        outcome = self._connect(hello._replace(role="tool"), deadline) or Retry()
-        if isinstance(outcome, Refused):
-            return outcome._replace(reason=f"{outcome.reason}; {reason}")
-        if isinstance(outcome, Ready):
-            logger().warning("%s: %s", self.files.directory, reason)
-        return outcome
 
     def _attempt(self, hello: Hello, deadline: float) -> Outcome:
         """Make one attempt to attach: to the running daemon, or else to a newly launched one."""

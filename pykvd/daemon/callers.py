@@ -115,12 +115,11 @@ class Callers(Generic[T]):
     def _needs_restart(self, hello: Hello) -> bool:
         theirs = numbers(hello.release)
         ours = numbers(self._release)
-        if hello.step == "legacy" or theirs < ours or self._settings.get("leave_on_stop"):
+        if theirs < ours or self._settings.get("leave_on_stop"):
             return False
         return theirs > ours or self.has_lost_code or bool(self._differences(hello))
 
     def _refusal(self, hello: Hello) -> str:
-        admitted = [self.hellos[each] for each in self.admitted]
         wanted = self._settings if hello.settings is None else hello.settings
         is_behind = numbers(hello.release) < numbers(self._release)
         if names := self._differences(hello):
@@ -129,19 +128,15 @@ class Callers(Generic[T]):
             conflict = f"pykvd {self._release}, and this is {hello.release}"
         else:
             return ""
-        if hello.step == "legacy":
-            reason = "this release cannot follow that"
-        elif is_behind:
+        if is_behind:
             reason = (lost := loss(wanted, self._settings)) and f"to use it would {lost}"
         elif lost := loss(self._settings, wanted):
             reason = f"this one would {lost}"
         elif self._settings.get("leave_on_stop"):
             reason = "a restart would leave the cluster (leave_on_stop)"
         else:
-            legacy = (each for each in admitted if each.step == "legacy")
-            admitted = [each for each in legacy if each.settings not in (None, wanted)]
-            reason = "pykvd 0.5 would bring its own back" if admitted else ""
-        processes = listed(each.process for each in admitted)
+            return ""
+        processes = listed(self.hellos[each].process for each in self.admitted)
         return reason and f"it is in use with {conflict}; {reason}: first close it in {processes}"
 
     def leave(self, caller: T, now: float) -> None:

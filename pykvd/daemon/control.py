@@ -15,7 +15,7 @@ from pykvd.common import clocks
 from pykvd.common.files import pinned_paths
 from pykvd.common.logs import get_logger
 from pykvd.common.version import VERSION
-from pykvd.daemon import handover, legacy
+from pykvd.daemon import handover
 from pykvd.daemon.callers import Arrival, Callers
 from pykvd.daemon.protocol import (
     Failed,
@@ -66,7 +66,7 @@ class Control:
         self._register(seat.listener)
         for caller, hello in seat.callers.items():
             self._register(caller)
-            self._callers.adopt(caller, self._completed(caller, hello))
+            self._callers.adopt(caller, self._relocated(hello))
         self.announce(Waiting("it is starting"))
         threading.Thread(target=self._run, name="pykvd-control", daemon=True).start()
 
@@ -171,7 +171,7 @@ class Control:
             # This daemon has failed or lost its directory. Do not send the new client an error
             # whose cause may be gone by now: the client sees this daemon end, and starts another.
             return
-        callers, hello = self._callers, self._completed(caller, hello)
+        callers, hello = self._callers, self._relocated(hello)
         callers.has_lost_code = bool(self._code.loss())
         match callers.arrive(caller, hello):
             case Refused() as refusal:
@@ -190,10 +190,9 @@ class Control:
                 # connection close at the exit.
                 pass
 
-    def _completed(self, caller: socket.socket, hello: Hello) -> Hello:
+    def _relocated(self, hello: Hello) -> Hello:
         origin = hello.directory or self._directory
         return hello._replace(
             settings=hello.settings and relocated(hello.settings, origin, self._directory),
-            process=hello.process or legacy.caller_of(caller),
             directory=self._directory,
         )

@@ -155,7 +155,7 @@ class _Daemon:
         self._control = control
         self._has_port = len(config.listen_urls) > 1
         #: The file with the Raft term and the time at which the daemon last stopped for lack of
-        #: callers. `_downtime` reads it, and so does release 0.5.
+        #: callers. `_downtime` reads it.
         self._stopped = pins.path(files.stopped)
         self._term = 0
         self._table = _make_table(config)

@@ -1,8 +1,7 @@
 """The daemon's files, and the messages on its control socket: one JSON object a line.
 
 A caller sends one `Hello`, gets `Response`s, and keeps the connection open while it uses the
-server. All releases must understand each other's messages; unknown keys are ignored. Those of 0.5
-lack some keys, which only this module knows.
+server. Releases from 0.9 on understand each other's messages; unknown keys are ignored.
 """
 
 from __future__ import annotations
@@ -25,9 +24,6 @@ Settings: TypeAlias = dict[str, Any]
 #: Seconds that a daemon keeps running after its last client has left, so that an application that
 #: is reloading finds it still running.
 LINGER_S = 3.0
-#: The pykvd release assumed for a daemon that refuses a client without naming its own release. A
-#: daemon that old cannot hand its clients over to a new daemon.
-LEGACY_RELEASE = "0.5"
 
 
 class OpenError(OSError):
@@ -63,11 +59,11 @@ class Hello(NamedTuple):
     role: Literal["application", "tool", "observer"]
     release: str
     settings: Settings | None = None
-    step: Literal["open", "return", "take over", "legacy"] = "open"
+    step: Literal["open", "return", "take over"] = "open"
     """Why the caller connects.
 
     `open`: a new caller, which may restart the server. `return`: a caller whose daemon has ended.
-    `take over`: the successor of a restart. `legacy`: a caller of 0.5, which cannot follow one.
+    `take over`: the successor of a restart.
     """
     process: str = ""
     """The caller's process, for messages."""
@@ -78,9 +74,13 @@ class Hello(NamedTuple):
     def parse(cls, line: bytes) -> Hello:
         """Parse a caller's first message from its JSON line. Raises ValueError."""
         match message := json.loads(line):
-            case {"role": role, "release": str(release), "settings": dict() | None as settings}:
+            case {
+                "role": role,
+                "release": str(release),
+                "settings": dict() | None as settings,
+                "step": step,
+            }:
                 process, directory = (str(message.get(key, "")) for key in ("process", "directory"))
-                step: Any = message.get("step") or "legacy"
                 return cls(role, release, settings, step, process, directory)
         raise ValueError("malformed hello")
 
@@ -108,7 +108,7 @@ class Ready(NamedTuple):
 
     has_port: bool
     table: ChangeTable | None = None
-    """The change table. It travels as a descriptor beside the line; 0.6 sends and takes none."""
+    """The change table. It travels as a descriptor beside the line."""
     warning: str = ""
     """A warning for a program that opens the directory; empty if there is none."""
 
@@ -133,7 +133,7 @@ class Refused(NamedTuple):
 class Failed(NamedTuple):
     """The daemon's message that its server cannot start.
 
-    `release` is the daemon's; it is empty before 0.8.
+    `release` is the daemon's.
     """
 
     reason: str
@@ -148,7 +148,7 @@ def encode(message: Hello | Response) -> bytes:
     fields: dict[str, object]
     match message:
         case Hello():
-            fields = message._asdict() | ({"step": ""} if message.step == "legacy" else {})
+            fields = message._asdict()
         case Launched(pid):
             fields = {"launched": pid}
         case Waiting(reason):
@@ -175,7 +175,7 @@ def parse_response(line: bytes) -> Response | None:
         case {"failed": reason}:
             response = Failed(reason, fields.get("release", ""))
         case {"refused": reason}:
-            response = Refused(reason, fields.get("release", LEGACY_RELEASE))
+            response = Refused(reason, fields.get("release", ""))
         case {"launched": pid}:
             response = Launched(pid)
         case {"waiting": reason}:

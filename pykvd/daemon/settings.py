@@ -23,7 +23,6 @@ from pykvd.config.options import Unset
 from pykvd.config.paths import with_absolute_paths
 from pykvd.config.urls import parse_address
 from pykvd.daemon.changes import CLUSTER
-from pykvd.daemon.older_durations import for_older_releases
 from pykvd.daemon.protocol import OpenError, compatible
 
 if TYPE_CHECKING:
@@ -46,12 +45,11 @@ def settings_of(config: Config) -> Settings:
             "force-new-cluster in the directory instead"
         )
     values = vars(with_absolute_paths(config))
-    settings = {
+    return {
         field.name: _to_json(values[field.name])
         for field in fields(config)
         if field.name != "data_dir" and _is_set(values[field.name], field.default)
     }
-    return for_older_releases(settings)
 
 
 def _is_set(value: object, default: object) -> bool:

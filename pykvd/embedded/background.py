@@ -11,7 +11,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Self, TypeAlias
 
 from pykvd.api.v3.in_process import ForkedError
-from pykvd.common.caller_warnings import warn_caller, warn_of_cluster_folder
+from pykvd.common.caller_warnings import warn_of_cluster_folder
 from pykvd.common.clocks import Duration, in_seconds
 from pykvd.common.files.directories import holds_only_a_cluster
 from pykvd.common.logs import get_logger
@@ -101,12 +101,6 @@ class BackgroundServer:
     def in_process(self) -> InProcessServices | None:
         """The entry point for calls from this process, while the server runs."""
         return self._server.in_process
-
-    @property
-    def door(self) -> InProcessServices | None:
-        """Deprecated: the name of `in_process` in 0.1.0."""
-        warn_caller("door is deprecated: use in_process", DeprecationWarning)
-        return self.in_process
 
     @property
     def closed(self) -> bool:

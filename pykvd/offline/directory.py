@@ -14,7 +14,7 @@ from pykvd.common.files.oserrors import opening
 from pykvd.offline.snapshot_file import RestoreError, opened
 from pykvd.store.etcdfiles.log import holds_log
 from pykvd.store.mvcc.backend.environment import latest
-from pykvd.store.wal import DataDirLock, DataDirLocked
+from pykvd.store.wal import DataDirLock, DataDirLockedError
 
 DATA_FILE = "data.mdb"
 
@@ -71,7 +71,7 @@ def stopped_member(data_dir: Path, wal_dir: Path | None = None) -> Iterator[Memb
         owner = owners.owner_for(member)
         check_links_in(member, owner)
         lock = DataDirLock(member, owner)
-    except DataDirLocked as error:
+    except DataDirLockedError as error:
         raise InUseError(f"{error}; stop the server first") from None
     except OSError as error:
         raise OfflineError(opening(error)) from None
@@ -107,7 +107,7 @@ def unused(path: Path) -> Iterator[Path]:
     owners.check_links((file, member / layout.LOCK), member.parent, owner)
     try:
         lock = DataDirLock(member, owner)
-    except DataDirLocked as error:
+    except DataDirLockedError as error:
         raise InUseError(f"{error}; stop the server first") from None
     with lock:
         yield file

@@ -53,7 +53,7 @@ from pykvd.store.mvcc.tables import (
     META_TABLE,
     REMOVED_TABLE,
 )
-from pykvd.store.wal import DataDirLocked, WalFailed
+from pykvd.store.wal import DataDirLockedError, WalFailed
 
 __all__ = [
     "RestoreError",
@@ -428,7 +428,7 @@ def _move_old_data(target: Target, report: RestoreReport) -> None:
         try:
             kept, _ = move_aside(directory, _owner_of(target.data_dir))
             report("set the old data aside", kept_as=str(kept))
-        except DataDirLocked as error:
+        except DataDirLockedError as error:
             if error.path == directory.wal:
                 raise RestoreError(
                     f"the log in {target.wal} is in use by a member with another data directory: "

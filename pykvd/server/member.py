@@ -162,12 +162,6 @@ class Server:
         return self.addresses[0]
 
     @property
-    def door(self) -> InProcessServices | None:
-        """Deprecated: the name of `in_process` in 0.1.0."""
-        warn_caller("door is deprecated: use in_process", DeprecationWarning)
-        return self.in_process
-
-    @property
     def closed(self) -> bool:
         """Whether `close` was called: the server cannot start again."""
         return self._settings.closed

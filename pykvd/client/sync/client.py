@@ -482,12 +482,17 @@ class Client:
         timeout: Duration | None = None,
     ) -> PutResult:
         """Write a value as JSON; the rest is as for `put`. With `ignore_value` it must be None."""
-        # Pass only the flags that are set: a subclass written for pykvd 0.7.0 may override `put`
-        # without these parameters.
-        flags = {"prev_kv": prev_kv, "ignore_value": ignore_value, "ignore_lease": ignore_lease}
-        given = {name: flag for name, flag in flags.items() if flag is not False}
         data = b"" if ignore_value and value is None else formats.as_json(value)
-        return self.put(key, data, lease=lease, ttl=ttl, timeout=timeout, **given)
+        return self.put(
+            key,
+            data,
+            lease=lease,
+            ttl=ttl,
+            prev_kv=prev_kv,
+            ignore_value=ignore_value,
+            ignore_lease=ignore_lease,
+            timeout=timeout,
+        )
 
     def delete(
         self,

@@ -160,7 +160,7 @@ class Group(Command, click.Group):
 
     A unique beginning of a command's name is enough. `lazy` maps names to `module:attribute`, which
     is imported when it is needed. `extra` is the same for commands that etcd does not have: they
-    never change what a shortened name means. `aliases` maps further words to names.
+    never change what a shortened name means.
     """
 
     allow_interspersed_args = True
@@ -171,13 +171,11 @@ class Group(Command, click.Group):
         *,
         lazy: dict[str, str] | None = None,
         extra: dict[str, str] | None = None,
-        aliases: dict[str, str] | None = None,
         **attributes: Any,
     ) -> None:
         super().__init__(name, **{"no_args_is_help": False} | attributes)
         self.lazy = lazy or {}
         self.extra = extra or {}
-        self._aliases = aliases or {}
 
     def names(self) -> list[str]:
         """The names of all commands, in the order of their declaration."""
@@ -196,7 +194,6 @@ class Group(Command, click.Group):
 
     def get_command(self, ctx: click.Context | None, cmd_name: str) -> click.Command | None:  # noqa: ARG002
         """Return the command with this name, or the only one whose name begins with it."""
-        cmd_name = self._aliases.get(cmd_name, cmd_name)
         if cmd_name in self.names():
             found = [cmd_name]
         else:

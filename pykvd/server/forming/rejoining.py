@@ -56,7 +56,7 @@ async def stay_out(directory: Directory) -> None:
 def move_aside(directory: Directory, owner: owners.Owner | None = None) -> tuple[Path, Path]:
     """Rename the member's directory, and its log if that is elsewhere, to the returned paths.
 
-    A tool names the `owner` of what this creates. Raises DataDirLocked if either is in use.
+    A tool names the `owner` of what this creates. Raises DataDirLockedError if either is in use.
     """
     pinned_paths.verify(directory.member.parent)
     pinned_paths.verify(directory.wal)

@@ -140,7 +140,7 @@ def open_storage(
     """Open the directory; `bootstrap` is written to an empty one first.
 
     The simulation passes its own disk and store thread as `log_files` and `make_backend`. Raises
-    DataDirLocked if another process uses the directory, WalDamaged or StoreDamagedError for a
+    DataDirLockedError if another process uses the directory, WalDamaged or StoreDamagedError for a
     corrupt log or store, StorageMismatchError if a part is missing or does not fit the other, and
     NewerFormatError. Nothing has been changed then.
     """

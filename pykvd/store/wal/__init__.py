@@ -6,7 +6,7 @@ directory.
 """
 
 from pykvd.store.wal.errors import (
-    DataDirLocked,
+    DataDirLockedError,
     WalDamaged,
     WalDiskFull,
     WalError,
@@ -24,7 +24,7 @@ from pykvd.store.wal.writer import WalWriter
 __all__ = [
     "SEGMENT_BYTES",
     "DataDirLock",
-    "DataDirLocked",
+    "DataDirLockedError",
     "EntryRecord",
     "HardState",
     "Metadata",

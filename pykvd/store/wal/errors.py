@@ -1,8 +1,8 @@
 """The errors of the log, by who has to act.
 
-`WalDamaged` needs an operator, `WalFailed` (and `WalDiskFull`) ends the process, `DataDirLocked`
-means that another process uses the directory, `WalNotFound` and `WalExists` are the caller's
-mistakes.
+`WalDamaged` needs an operator, `WalFailed` (and `WalDiskFull`) ends the process,
+`DataDirLockedError` means that another process uses the directory, `WalNotFound` and `WalExists`
+are the caller's mistakes.
 """
 
 from __future__ import annotations
@@ -13,7 +13,6 @@ from pykvd.common.corruption import DamagedError
 from pykvd.common.formats import NewerFormatError
 
 __all__ = [
-    "DataDirLocked",
     "DataDirLockedError",
     "WalDamaged",
     "WalDiskFull",
@@ -71,7 +70,3 @@ class DataDirLockedError(WalError):
         super().__init__(f"data directory is in use by another process: cannot lock {path}")
         self.path = Path(path)
         """What could not be locked."""
-
-
-#: The name of DataDirLockedError up to release 0.4.0, kept for compatibility.
-DataDirLocked = DataDirLockedError

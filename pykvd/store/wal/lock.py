@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Self
 
 from pykvd.common.files import durable, layout, owners, pinned_paths
 from pykvd.common.forks import close_in_forks
-from pykvd.store.wal.errors import DataDirLocked
+from pykvd.store.wal.errors import DataDirLockedError
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -30,7 +30,7 @@ class _Lock:
         except OSError as error:
             self._close()
             if isinstance(error, BlockingIOError):
-                raise DataDirLocked(path) from None
+                raise DataDirLockedError(path) from None
             raise
 
     def fileno(self) -> int:
@@ -60,7 +60,7 @@ class DataDirLock(_Lock):
     def __init__(self, data_dir: Path, owner: owners.Owner | None = None) -> None:
         """Lock the data directory, creating it (mode 0700) if need be.
 
-        A tool names the `owner` of a new file. Raises `DataDirLocked`, `OSError`.
+        A tool names the `owner` of a new file. Raises `DataDirLockedError`, `OSError`.
         """
         durable.make_directory(data_dir, 0o700)
         path = data_dir / layout.LOCK
@@ -75,7 +75,7 @@ class DataDirLock(_Lock):
         pinned_paths.pin(path)
 
     def extend_to(self, wal_dir: Path) -> None:
-        """Lock the log's directory too, if its file system has locks. Raises `DataDirLocked`.
+        """Lock the log's directory too, if its file system has locks. Raises `DataDirLockedError`.
 
         The lock is on the directory itself, because a file would need space and an owner.
         """

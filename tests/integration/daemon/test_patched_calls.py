@@ -121,6 +121,6 @@ def test_no_client_call_uses_a_function_that_applications_commonly_mock(path, pa
 
 def test_client_source_calls_no_function_that_applications_commonly_patch():
     call = re.compile(rf"(?<![\w.`])({'|'.join(map(re.escape, PATCHED))})\(")
-    in_callers = ("aio", "sync", "attachment", "owned_locks", "spawning", "location", "legacy")
+    in_callers = ("aio", "attachment", "owned_locks", "spawning", "location")
     files = [*PACKAGE.glob("client/**/*.py"), *(PACKAGE / f"daemon/{n}.py" for n in in_callers)]
     assert not [(file.name, found) for file in files for found in call.findall(file.read_text())]

@@ -1,14 +1,13 @@
 """Repeated reads come from the caller's memory, and are never stale."""
 
 import asyncio
-import json
 import os
 import re
 import shutil
 import subprocess
 import sys
 import tracemalloc
-from contextlib import ExitStack, suppress
+from contextlib import suppress
 from dataclasses import replace
 from enum import StrEnum
 from pathlib import Path
@@ -22,13 +21,11 @@ from pykvd.common.sockets.unix_sockets import connect_unix
 from pykvd.common.steps import STEP
 from tests.harness import free_port, wait_until
 from tests.harness.certificates import CertificateAuthority
-from tests.harness.releases import released
 from tests.integration.client import under_eventlet
 from tests.integration.daemon.counted_reads import ranges, remember, requests_for
 from tests.integration.daemon.disks import on_disk
 from tests.integration.daemon.pairs import named_pair
 from tests.integration.daemon.processes import (
-    HOLDER,
     daemon,
     kill,
     log_of,
@@ -452,32 +449,3 @@ def test_a_cached_read_sees_keys_imported_by_migrate_from(path):
             with pykvd.Client(db.endpoints) as other:
                 wait_until(lambda: other.get("k"), "the import")
             assert db.get_text("k") == "imported"
-
-
-@pytest.mark.interop
-@pytest.mark.filterwarnings("ignore:hold_level")
-def test_the_read_cache_serves_no_stale_value_when_a_client_or_the_daemon_is_release_0_6(
-    path, tmp_path
-):
-    released("0.6.0", tmp_path / "old")
-    old = {"cwd": tmp_path, "env": os.environ | {"PYTHONPATH": str(tmp_path / "old")}}
-    settings = path / "daemon" / "settings.json"
-    with ExitStack() as stack:
-        db = stack.enter_context(pykvd.open(path, pykvd.Config(hold_level=True), timeout=60))
-        user = stack.enter_context(
-            running(*python(HOLDER.format({"hold_level": True}), path), **old)
-        )
-        assert user.stdout.readline()
-        output(*python("pykvd.open(path).put('k', 'from an old client')", path), **old)
-        assert remember(db, "k").value == b"from an old client"
-
-        kill(path)
-        output(*python("pykvd.open(path).put('k', 'at an old server')", path), **old)
-        print(file=user.stdin, flush=True)
-        assert user.stdout.readline() == "at an old server\n"
-        assert (db.get_text("k"), requests_for(db, "k")) == ("at an old server", 3)
-        assert json.loads(settings.read_text())["release"] == "0.6.0"
-
-        pykvd.open(path).close()
-        assert remember(db, "k").value == b"at an old server"
-        assert user.communicate("\n")[0] == "at an old server\n"

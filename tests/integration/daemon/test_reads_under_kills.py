@@ -16,7 +16,7 @@ import pytest
 
 from tests.harness import wait_until
 from tests.harness.models import new_seed
-from tests.harness.releases import released
+from tests.harness.releases import LAST, released
 from tests.integration.daemon.processes import daemons, output, python, running, starts
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="the change table needs Linux")
@@ -127,7 +127,7 @@ def test_no_cached_read_is_stale_through_a_few_daemon_kills(path):
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("release", ["today", "0.6.0"])
+@pytest.mark.parametrize("release", ["today", LAST])
 def test_no_cached_read_is_stale_through_many_daemon_kills(path, tmp_path, release):
     options = {}
     if release != "today":

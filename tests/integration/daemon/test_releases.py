@@ -2,10 +2,8 @@
 
 import json
 import os
-import re
 import shutil
 import socket
-import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import nullcontext
@@ -31,27 +29,8 @@ from tests.integration.daemon.processes import (
 )
 
 RECORDED = REPOSITORY / "tests" / "data" / "daemon_1"
-WITH_HANDOVER = list(RELEASES)[list(RELEASES).index("0.6.0") :]
+SINCE_0_9 = list(RELEASES)[list(RELEASES).index("0.9.0") :]
 TTL = 3_000_000_000
-
-
-def facts(value, *keys):
-    """The leaves of a JSON value with their keys, but not which text, release or process it is."""
-    if isinstance(value, dict):
-        return {fact for key, each in value.items() for fact in facts(each, *keys, key)}
-    varies = keys[-1] in {"waiting", "refused", "failed", "launched", "release", "directory"}
-    return {(*keys, type(value) if varies and value else repr(value))}
-
-
-@pytest.mark.quick
-def test_the_daemons_control_messages_and_state_files_stay_compatible_with_release_0_5(tmp_path):
-    output(sys.executable, RECORDED / "make.py", tmp_path)
-    for name in ("messages.json", "daemon/settings.json"):
-        old, new = (facts(json.loads((each / name).read_text())) for each in (RECORDED, tmp_path))
-        assert old <= new
-    for name in ("daemon/pid", "daemon/stopped"):
-        old, new = (re.sub(r"\d+", "0", (each / name).read_text()) for each in (RECORDED, tmp_path))
-        assert old == new
 
 
 @pytest.mark.quick
@@ -68,42 +47,8 @@ def test_the_daemon_reads_the_settings_and_stop_time_written_by_release_0_5(path
             db.txn().then(*(put(key, "") for key in "12345678")).commit()
 
 
-@pytest.mark.in_ci("up")
 @pytest.mark.interop
-@pytest.mark.parametrize("direction", ["up", "back"])
-def test_a_daemon_directory_keeps_data_and_settings_between_release_0_5_and_this_release(
-    path, tmp_path, direction, monkeypatch
-):
-    release = "0.5.0"
-    monkeypatch.setattr("pykvd.daemon.attachment.LINGER_S", 0)
-    released(release, tmp_path / release)
-    first, second = (release, VERSION) if direction == "up" else (VERSION, release)
-    of = {
-        VERSION: {},
-        release: {"cwd": tmp_path, "env": os.environ | {"PYTHONPATH": str(tmp_path / release)}},
-    }
-    # The old release cannot restart a store at a higher level.
-    settings = {"max_txn_ops": 7} | ({"hold_level": True} if direction == "back" else {})
-    holder = python(HOLDER.format(settings), path)
-    with running(*holder, **of[first]) as user:
-        assert user.stdout.readline()
-        tool = sys.executable, "-m", "pykvctl", f"--endpoints={path}", "--command-timeout=60s"
-        output(*tool, "put", "k", "v", **of[second])
-        with running(*holder, **of[second]) as other:
-            assert other.stdout.readline()
-            old = user if first == release else other
-            with pytest.raises(pykvd.OpenError, match=rf"max_txn_ops;.* 0\.5.* process {old.pid} "):
-                pykvd.open(path, pykvd.Config())
-            assert starts(path) == 1
-            kill(path)
-            print(file=other.stdin, flush=True)
-            assert other.stdout.readline() == user.communicate("\n")[0] == "v\n"
-    stored = json.loads((path / "daemon" / "settings.json").read_text())
-    assert (starts(path), stored["release"], stored["settings"]) == (2, second, settings)
-
-
-@pytest.mark.interop
-@pytest.mark.parametrize("release", newest_in_ci(WITH_HANDOVER))
+@pytest.mark.parametrize("release", newest_in_ci(SINCE_0_9))
 def test_open_replaces_an_older_releases_daemon_and_that_release_can_still_restart_it_later(
     path, tmp_path, release
 ):
@@ -126,20 +71,6 @@ def test_open_replaces_an_older_releases_daemon_and_that_release_can_still_resta
 
 
 @pytest.mark.interop
-def test_watch_of_a_release_0_5_client_survives_a_daemon_restart_with_a_new_config(path, tmp_path):
-    released("0.5.0", tmp_path / "old")
-    old = {"cwd": tmp_path, "env": os.environ | {"PYTHONPATH": str(tmp_path / "old")}}
-    code = (
-        "watch = pykvd.open(path).watch('k'); print(flush=True); print(watch.get(timeout=60).value)"
-    )
-    with pykvd.open(path), running(*python(code, path), **old) as user:
-        assert user.stdout.readline()
-        with pykvd.open(path, pykvd.Config(max_txn_ops=7)) as db:
-            db.put("k", "v")
-        assert (user.stdout.readline(), starts(path)) == ("b'v'\n", 2)
-
-
-@pytest.mark.interop
 def test_a_store_of_release_0_5_upgrades_to_the_highest_feature_level_with_its_data(path, tmp_path):
     released("0.5.0", tmp_path / "old")
     old = {"cwd": tmp_path, "env": os.environ | {"PYTHONPATH": str(tmp_path / "old")}}
@@ -154,12 +85,14 @@ def test_a_store_of_release_0_5_upgrades_to_the_highest_feature_level_with_its_d
     assert "written by a newer pykvd" in output(*python(code, path), **old)
 
 
-@pytest.mark.parametrize(("release", "is_tool"), [(None, False), ("0.1.0", True), (VERSION, False)])
+@pytest.mark.parametrize(
+    ("release", "is_tool"), [("0.9.0", False), ("0.9.0", True), (VERSION, False)]
+)
 def test_open_starts_its_own_daemon_if_a_daemon_of_another_release_reports_a_failed_start(
     path, release, is_tool
 ):
     """A stand-in for a daemon that fails, as one of an older release does at a higher level."""
-    answer = {"failed": "written by a newer pykvd"} | ({"release": release} if release else {})
+    answer = {"failed": "written by a newer pykvd", "release": release}
     (path / "daemon").mkdir(parents=True)
     (path / "daemon" / "pid").touch()
 

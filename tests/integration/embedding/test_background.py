@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 import pykvd
-from pykvd.store.wal import DataDirLocked, Wal
+from pykvd.store.wal import DataDirLockedError, Wal
 from tests.harness import free_port
 from tests.integration.embedding.held import held
 from tests.integration.embedding.requests import PUT, put, revision, soon
@@ -51,7 +51,7 @@ def test_failed_starts_of_an_embedded_server_leak_no_resources(tmp_path: Path) -
     with pykvd.serve(data_dir=tmp_path):
         before = held()
         for _ in range(3):
-            with pytest.raises(DataDirLocked), pykvd.serve(data_dir=tmp_path):
+            with pytest.raises(DataDirLockedError), pykvd.serve(data_dir=tmp_path):
                 pass
         assert held() == before
 

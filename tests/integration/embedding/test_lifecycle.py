@@ -11,7 +11,7 @@ import pytest
 import pykvd
 from pykvd.client import EtcdError
 from pykvd.embed import RemovedError
-from pykvd.store.wal import DataDirLocked
+from pykvd.store.wal import DataDirLockedError
 from tests.harness import free_port
 from tests.integration.store.descriptors import redirect
 
@@ -161,7 +161,7 @@ def test_serve_on_a_data_directory_in_use_raises_with_a_hint_to_use_pykvd_open(t
         pykvd.serve(data_dir=tmp_path),
     ):
         pass
-    assert isinstance(caught.value, DataDirLocked)
+    assert isinstance(caught.value, DataDirLockedError)
 
 
 @pytest.mark.parametrize(

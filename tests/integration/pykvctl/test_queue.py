@@ -280,8 +280,6 @@ def test_queue_status_against_an_unresponsive_server_fails_with_deadline_exceede
     assert (status, b"deadline exceeded" in told) == (1, True)
 
 
-def test_queue_subcommands_tab_complete_and_abbreviations_q_and_qu_still_resolve_to_quota():
+def test_queue_subcommands_tab_complete():
     offered = run_cli(["__complete", "queue", ""], {})[0].decode()
     assert [line.split("\t")[0] for line in offered.splitlines()] == ["status", "failed", "retry"]
-    for word in ("q", "qu"):
-        assert b"pykvctl quota list" in run_cli([word, "list", "--help"], {})[0]

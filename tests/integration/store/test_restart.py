@@ -12,7 +12,7 @@ from pykvd.config import Config
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.server.member import Server
 from pykvd.store.mvcc.backend.environment import Environment
-from pykvd.store.wal import DataDirLocked, WalDamaged
+from pykvd.store.wal import DataDirLockedError, WalDamaged
 from tests.harness import eventually, methods
 from tests.integration.store.serving import Client, config, connected, refused, serving
 
@@ -128,7 +128,7 @@ async def test_starting_a_directory_under_another_name_warns_and_renames_the_mem
 async def test_a_second_server_on_a_data_directory_in_use_fails_to_start(tmp_path: Path) -> None:
     async with Server(config(tmp_path)) as first, connected(first) as client:
         for _ in range(2):
-            with pytest.raises(DataDirLocked):
+            with pytest.raises(DataDirLockedError):
                 await Server(config(tmp_path)).start()
         await client.put(b"k")
     async with serving(tmp_path) as client:

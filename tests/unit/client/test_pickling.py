@@ -8,8 +8,7 @@ import pytest
 
 import pykvd
 import pykvd.pb
-from pykvd.client import LeaseNotFound, put
-from pykvd.server.forming.bootstrap import BootstrapError
+from pykvd.client import put
 
 MODULES = [
     each.name for each in pkgutil.iter_modules(pykvd.pb.__path__) if each.name.endswith("_pb2")
@@ -36,20 +35,3 @@ def test_an_unpickled_txn_condition_on_holding_a_lock_is_true_only_while_the_loc
         assert not client.txn().when(guard).then(put("page", "2")).commit()
         assert copied(client.get("page")).value == b"1"
         assert [each.value for each in copied(client.range("page"))] == [b"1"]
-
-
-def test_an_error_of_undo_that_release_0_12_pickled_can_be_loaded():
-    error = pickle.loads(b"cpykvd.client.services.undoing\nWouldNotExpireError\n(Vfor ever\ntR.")
-    assert isinstance(error, LeaseNotFound)
-    assert error.message == "for ever"
-
-
-@pytest.mark.parametrize("name", [b"BootstrapError", b"FullClusterError"])
-def test_an_error_of_a_start_that_release_0_12_pickled_can_be_loaded(name):
-    error = pickle.loads(b"cpykvd.server.bootstrap\n%s\n(Vrefused\ntR." % name)
-    assert isinstance(error, BootstrapError)
-
-
-@pytest.mark.parametrize("name", ["open", "Database"])
-def test_open_and_its_class_can_be_loaded_by_the_path_of_earlier_releases(name):
-    assert pickle.loads(f"cpykvd.daemon.sync\n{name}\n.".encode()) is getattr(pykvd, name)

@@ -1,7 +1,5 @@
 """Whom a daemon admits, and when it ends."""
 
-import json
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
@@ -9,16 +7,17 @@ from hypothesis import strategies as st
 from pykvd import Config
 from pykvd.daemon.callers import Arrival, Callers
 from pykvd.daemon.changes import CLUSTER, PROTECTIONS
-from pykvd.daemon.protocol import LINGER_S, Hello, Refused, encode
+from pykvd.daemon.protocol import LINGER_S, Hello, Refused
 from tests.harness.models import model_settings
 
-SETTINGS = {"discovery_password": "secret"}
+#: With `leave_on_stop`, no caller can restart the daemon beside others.
+SETTINGS = {"discovery_password": "secret", "leave_on_stop": True}
 HELLOS = st.builds(
     Hello,
     st.sampled_from(["application", "tool", "observer"]),
     st.sampled_from(["1.2.0", "1.2.1", "1.3.0"]),
     st.sampled_from([None, SETTINGS, {}, {"discovery_password": "other secret"}]),
-    step=st.just("legacy"),  # callers that cannot restart it
+    step=st.just("open"),
     process=st.just(""),
 )
 
@@ -69,8 +68,6 @@ TLS = {"listen_client_urls": ["https://a:1"]}
         ({"join": ["a"]}, "1.2.0", {"join": ["a", "b"]}, "open", "restarts"),
         ({}, "1.3.0", {"a": 1}, "return", "uses"),
         ({}, "1.1.0", {"a": 1}, "open", "uses"),
-        ({}, "0.5.0", {}, "legacy", "uses"),
-        ({}, "0.5.0", {"a": 1}, "legacy", "cannot follow that: first close it in process 1"),
         ({}, "1.1.0", {"join": ["a"]}, "open", "to use it would leave the cluster"),
         ({"join": ["a"]}, "1.2.0", {}, "open", "would leave the cluster"),
         ({"leave_on_stop": 1}, "1.3.0", None, "open", "would leave the cluster"),
@@ -135,14 +132,6 @@ def test_a_client_is_refused_if_its_settings_would_weaken_another_clients_safety
         assert_refused(runs, Hello("application", "1.2.0", runs, "open"), caller, f"would {loss}")
 
 
-def test_new_settings_are_refused_while_a_client_of_release_0_5_is_attached():
-    user, caller = (
-        Hello("application", "0.5.0", {}, "legacy"),
-        Hello("application", "1.2.0", {"a": 1}, "open"),
-    )
-    assert_refused({}, user, caller, "pykvd 0.5 would bring its own back")
-
-
 def test_a_daemon_restarted_with_a_new_config_exits_if_the_requesting_client_disconnects():
     callers = Callers("1.2.0", {"a": 1}, 0)
     callers.adopt(1, Hello("application", "1.2.0", {}, "open"))
@@ -162,12 +151,6 @@ def test_only_one_of_several_newer_clients_at_a_time_is_told_to_restart_the_daem
     callers.leave(2, 0)
     assert (callers.arrive(3, new), callers.admitted) == (Arrival.RESTARTER, {1})
     assert callers.arrive(4, new._replace(step="take over")) is Arrival.SUCCESSOR
-
-
-def test_a_handshake_message_of_release_0_5_is_parsed_as_legacy_and_round_trips():
-    hello = Hello.parse(b'{"role": "application", "release": "0.5.0", "settings": null}')
-    assert (hello.step, json.loads(encode(hello))["step"]) == ("legacy", "")
-    assert Hello.parse(encode(hello)) == hello
 
 
 def test_every_safety_option_that_the_daemon_protects_is_a_config_field_with_a_test_case():

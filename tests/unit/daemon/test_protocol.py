@@ -23,7 +23,7 @@ def test_each_daemon_handshake_response_keeps_its_exact_wire_format(line):
 
 
 def test_responses_of_other_daemon_releases_parse_but_non_protocol_output_raises():
-    assert protocol.parse_response(b'{"refused": "why"}').release == protocol.LEGACY_RELEASE
+    assert protocol.parse_response(b'{"refused": "why"}').release == ""
     assert protocol.parse_response(b'{"failed": "why"}') == protocol.Failed("why", "")
     assert protocol.parse_response(b'{"later": 1}') is None
     with pytest.raises(ValueError, match="malformed"):

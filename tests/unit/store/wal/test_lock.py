@@ -8,17 +8,17 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from pykvd.store.wal import DataDirLock, DataDirLocked
+from pykvd.store.wal import DataDirLock, DataDirLockedError
 
 if TYPE_CHECKING:
     from pathlib import Path
 
 TRY_LOCK = """
 import sys, pathlib
-from pykvd.store.wal import DataDirLock, DataDirLocked
+from pykvd.store.wal import DataDirLock, DataDirLockedError
 try:
     DataDirLock(pathlib.Path(sys.argv[1]))
-except DataDirLocked as error:
+except DataDirLockedError as error:
     sys.exit(str(error))
 """
 
@@ -44,7 +44,7 @@ def test_a_second_process_cannot_lock_the_data_directory_and_its_error_names_the
 
 def test_a_second_lock_in_the_same_process_is_refused(tmp_path: Path) -> None:
     lock = DataDirLock(tmp_path)
-    with pytest.raises(DataDirLocked) as caught:
+    with pytest.raises(DataDirLockedError) as caught:
         DataDirLock(tmp_path)
     assert caught.value.path == tmp_path / "LOCK"
     lock.release()
