@@ -58,7 +58,7 @@ class ClientSecurityOptions(Options):
     cipher_suites: Strings = option((), LIST, "Cipher suites of TLS 1.2, by Go's names.")
     tls_min_version: str = option("TLS1.2", TEXT, "Minimum TLS version: TLS1.2 or TLS1.3.")
     tls_max_version: str = option("", TEXT, "Maximum TLS version; empty means the newest known.")
-    cors: Strings = option(("*",), ORIGINS, "Origins allowed by CORS.")
+    cors: Strings = option((), ORIGINS, "Other origins whose web pages may call; * is all.")
     host_whitelist: Strings = option(
         ("*",), TEXT_SET, "Host names accepted in plain HTTP requests."
     )

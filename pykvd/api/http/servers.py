@@ -23,6 +23,7 @@ from pykvd.config.sizes import json_bytes, message_bytes
 from pykvd.net.http import Application, Exchange, Handler, HttpLimits, HttpServer, Response
 from pykvd.net.http.hosts import Hosts
 from pykvd.net.http.message import JSON, TEXT, method_not_allowed, text_response
+from pykvd.net.http.origins import Origins
 from pykvd.net.http.tasks import async_handler
 from pykvd.net.transport.statistics import Counters
 
@@ -109,7 +110,7 @@ class HttpServers:
         if config.enable_pprof or config.log_level == "debug":
             routes |= pprof_routes()
         hosts, other_hosts = _hosts(config)
-        clients = Application(routes, cors=config.cors, hosts=hosts, home=ROOT)
+        clients = Application(routes, origins=Origins(config.cors), hosts=hosts, home=ROOT)
         limits = HttpLimits(max_body_bytes=json_bytes(config.max_request_bytes))
         self.clients = HttpServer(clients, refusal, limits, budget, node.scheduler)
         self.metrics = HttpServer(Application(watching, hosts=other_hosts), refusal, None, budget)

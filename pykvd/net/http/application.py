@@ -1,34 +1,24 @@
 """Finds the handler of a request, after checking host names, CORS and the path."""
 
-from __future__ import annotations
-
 import html
 import posixpath
-from collections.abc import Callable, Mapping, Sequence
-from typing import Final
+from collections.abc import Callable, Mapping
 from urllib.parse import quote
 
 from pykvd.net.http.exchange import Exchange
-from pykvd.net.http.hosts import ANY, Hosts
-from pykvd.net.http.message import Head, Headers, Response, not_found, text_response
+from pykvd.net.http.hosts import Hosts
+from pykvd.net.http.message import Head, Headers, Response, not_found
+from pykvd.net.http.origins import Origins
 
 Handler = Callable[[Exchange], None]
 """Begins the response to an HTTP request; the response may be finished later."""
-
-_ALLOWED: Final = (
-    ("Access-Control-Allow-Headers", "accept, content-type, authorization"),
-    ("Access-Control-Allow-Methods", "POST, GET, OPTIONS, PUT, DELETE"),
-)
-
-_HARMLESS: Final = frozenset({"GET", "HEAD", "OPTIONS"})
-_FOREIGN: Final = "Pages of this origin may not call the server; --cors names those that may.\n"
 
 
 class Application:
     """The handlers of a listener, by path.
 
     `routes` maps whole paths, and prefixes that end in a slash, to handlers; the longest prefix
-    wins. `cors` are the origins that may read responses, or None for no CORS; `hosts`
+    wins. `origins` are those whose pages may call the server, or None for no CORS; `hosts`
     are the names by which plain HTTP may address the server (against DNS rebinding). Browsers
     that ask for `/` are redirected to `home`, if that is one of the routes.
     """
@@ -37,14 +27,14 @@ class Application:
         self,
         routes: Mapping[str, Handler],
         *,
-        cors: Sequence[str] | None = None,
+        origins: Origins | None = None,
         hosts: Hosts | None = None,
         home: str = "",
     ) -> None:
         self._home = home
         self._routes = dict(routes)
         self._prefixes = sorted((path for path in routes if path.endswith("/")), key=len)[::-1]
-        self._origins = None if cors is None else frozenset(cors or (ANY,))
+        self._origins = origins
         self._hosts = hosts or Hosts()
 
     def __call__(self, exchange: Exchange) -> None:
@@ -54,9 +44,9 @@ class Application:
             exchange.respond(refusal)
             return
         if self._origins is not None:
-            exchange.add_headers(self._cors_headers(head))
-            if self._is_foreign(head):
-                exchange.respond(text_response(403, _FOREIGN))
+            exchange.add_headers(self._origins.headers(head))
+            if refusal := self._origins.refusal(head):
+                exchange.respond(refusal)
                 return
             if head.method == "OPTIONS":
                 exchange.respond(Response(200))
@@ -66,28 +56,6 @@ class Application:
             handler(exchange)
         else:
             exchange.respond(self._redirect_or_not_found(head))
-
-    def _is_foreign(self, head: Head) -> bool:
-        """Whether this is a write or WebSocket from a web origin that CORS does not allow.
-
-        The server must refuse such a request itself. Browsers send some requests before they check
-        the CORS headers, which is too late for a write, and for a WebSocket they never check.
-        """
-        origin = head.headers.get("origin")
-        if origin is None or (head.method in _HARMLESS and "upgrade" not in head.headers):
-            return False
-        assert self._origins is not None
-        own = origin.partition("://")[2] == head.headers.get("host")
-        return not (own or ANY in self._origins or origin in self._origins)
-
-    def _cors_headers(self, head: Head) -> Headers:
-        assert self._origins is not None
-        if ANY in self._origins:
-            return _CORS_ANY
-        origin = head.headers.get("origin", "")
-        if origin not in self._origins:
-            return ()
-        return (*_ALLOWED, ("Access-Control-Allow-Origin", origin))
 
     def _find(self, path: str) -> Handler | None:
         """Return the handler of the path's longest prefix; None if the path is not normalized."""
@@ -109,9 +77,6 @@ class Application:
         if path + "/" in self._routes and path not in self._routes:
             path += "/"
         return _moved(head, path)
-
-
-_CORS_ANY: Final = (*_ALLOWED, ("Access-Control-Allow-Origin", ANY))
 
 
 def _clean(path: str) -> str:

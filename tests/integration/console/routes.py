@@ -21,7 +21,7 @@ class Route(StrEnum):
     DIRECT = auto()
     PYKVCTL_UI = auto()
     NGINX = auto()
-    """With a plain `proxy_pass`, which passes no WebSockets and buffers responses."""
+    """With a plain `proxy_pass` and the Host header; it passes no WebSockets, and buffers."""
 
 
 @contextmanager
@@ -39,12 +39,13 @@ def console_url(route: Route, server: Server) -> Iterator[str]:
 
 
 @contextmanager
-def plain_nginx(server: Server, *directives: str) -> Iterator[str]:
-    """The URL of an nginx that has only a `proxy_pass` to the server, and these directives."""
+def plain_nginx(server: Server, *directives: str, host: str = "$http_host") -> Iterator[str]:
+    """The URL of an nginx that has only a `proxy_pass`, a `host` header and these directives."""
 
     def plain_site(manual: str) -> str:
         address = manual.split("listen ")[1].split(maxsplit=1)[0]
-        location = f"location / {{ proxy_pass {server.url}; {' '.join(directives)} }}"
+        rules = [f"proxy_pass {server.url};", f"proxy_set_header Host {host};", *directives]
+        location = f"location / {{ {' '.join(rules)} }}"
         return f"server {{ listen {address}; {location} }}"
 
     with in_front_of([server.endpoint], Intermediary.NGINX, edit=plain_site) as front:

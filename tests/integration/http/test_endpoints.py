@@ -176,19 +176,17 @@ def test_a_wrong_method_on_a_plain_endpoint_gets_405(
         assert connection.request("GET", "/version").status == 200
 
 
-def test_every_http_response_begins_with_the_cors_headers(server: Server) -> None:
-    for path in ("/health", "/nope", "/v3/kv/range", "//health"):
-        headers = get(server.endpoint, path).headers
-        assert dict(list(headers.items())[:3]) == CORS
-
-
-def test_an_options_request_gets_200_with_cors_headers_on_any_path(server: Server) -> None:
-    for path in ("/health", "/nope", "/v3/kv/put", "*"):
-        with Connection(server.endpoint) as connection:
-            answer = connection.request("OPTIONS", path)
-        assert (answer.status, answer.body) == (200, b"")
-        assert answer.headers["content-length"] == "0"
-        assert answer.headers.items() >= CORS.items()
+def test_with_cors_for_all_every_response_and_preflight_has_etcds_cors_headers() -> None:
+    with running(PYKVD, ["--cors=*"]) as server:
+        for path in ("/health", "/nope", "/v3/kv/range", "//health"):
+            headers = get(server.endpoint, path).headers
+            assert dict(list(headers.items())[:3]) == CORS
+        for path in ("/health", "/nope", "/v3/kv/put", "*"):
+            with Connection(server.endpoint) as connection:
+                answer = connection.request("OPTIONS", path)
+            assert (answer.status, answer.body) == (200, b"")
+            assert answer.headers["content-length"] == "0"
+            assert answer.headers.items() >= CORS.items()
 
 
 def test_an_unknown_http_path_gets_a_plain_text_404(server: Server) -> None:

@@ -42,7 +42,7 @@ def test_plain_endpoints_work_over_tls_with_both_http_versions(
     answer = curl(server, ca, "/health", version, "-i")
     protocol = "HTTP/2" if version == "--http2" else "HTTP/1.1"
     assert answer.startswith(f"{protocol} 200")
-    assert "access-control-allow-origin: *" in answer.lower()
+    assert "access-control-allow-origin" not in answer.lower()
     assert answer.endswith('{"health":"true","reason":""}')
     assert "etcd_server_has_leader 1" in curl(server, ca, "/metrics", version)
     assert curl(server, ca, "/nope", version) == "404 page not found\n"

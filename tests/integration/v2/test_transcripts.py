@@ -50,7 +50,7 @@ INDEX = re.compile(r"(?<=[iI]ndex\":)\d+|(?<=Index: )\d+|(?<=_INDEX=)\d+|(?<=que
 def serving() -> Iterator[Server]:
     peer = "http://127.0.0.1:32380"
     flags = ("--name=v1", f"--initial-advertise-peer-urls={peer}", f"--initial-cluster=v1={peer}")
-    with running(PYKVD, ["--enable-v2", "--bcrypt-cost=4", *flags]) as server:
+    with running(PYKVD, ["--enable-v2", "--bcrypt-cost=4", "--cors=*", *flags]) as server:
         yield server
 
 

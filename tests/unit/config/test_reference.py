@@ -24,8 +24,12 @@ def reference() -> list[tuple[str, str, str]]:
     return [(flag, keys, default) for flag, keys, default in rows]
 
 
-#: etcd 3.6 can only exit; up to 3.5, which had the URLs of tokens, this was the default.
-OTHER_DEFAULTS = {"discovery-fallback": "proxy"}
+OTHER_DEFAULTS = {
+    # etcd 3.6 can only exit; up to 3.5, which had the URLs of tokens, this was the default.
+    "discovery-fallback": "proxy",
+    # etcd lets every web page call it.
+    "cors": "",
+}
 
 
 @pytest.mark.parametrize(("name", "keys", "default"), reference())
