@@ -60,7 +60,7 @@ def _overlap(one: tuple[bytes, bytes], other: tuple[bytes, bytes]) -> bool:
 def empty_password(user: str) -> str:
     """The warning for a user whose password is empty."""
     return (
-        f"{user} has an empty password, with which anyone can log in by the JSON gateway: "
+        f"{user} has an empty password, which pykvd refuses at a login: "
         f"run `pykvctl user passwd {shlex.quote(user)}`"
     )
 
@@ -79,11 +79,10 @@ def warn_of_root_password(session: Session) -> None:
                 f"root. If you have none, {_RESCUE}. With it, run `pykvctl user add admin` and "
                 "`pykvctl user grant-role admin root`"
             )
-    else:
-        session.warn(
-            f"{empty_password('root')}. pykvctl cannot log in with an empty password, so if you "
-            f"have no other login, {_RESCUE}"
-        )
+        # etcd accepts an empty password, and pykvd refuses it with these words.
+        if "has an empty password" not in error.details:
+            return
+    session.warn(f"{empty_password('root')}. If you have no other login, {_RESCUE}")
 
 
 def _is_locked_out(session: Session) -> bool:

@@ -257,6 +257,7 @@ class RunningMember:
         """Create the member's `Node` from the opened storage. Raises DamagedError."""
         alone = storage.conf_state.members() == (storage.identity.member_id,)
         has_peers = bool(self._config.listen_peer_urls) or not alone
+        tokens.bind(storage.identity.cluster_id)
         try:
             with reading(storage.scratch / layout.STORE):
                 return Node(

@@ -40,6 +40,8 @@ UNKNOWN = "who"
 NO_PASSWORD = "np"
 ROLES = ("r", "s", "t")
 PASSWORDS = ("p", "q", "")
+#: The passwords of logins. Unlike etcd, pykvd refuses an empty one also if it is right.
+LOGINS = ("p", "q", "wrong")
 #: One range a key: with more, 3.4 keeps two grants of one range beside each other.
 SPANS = (
     (b"\x00", b"\x01"),
@@ -98,7 +100,7 @@ def _step(dice: Dice) -> list[Step]:
     kinds: list[tuple[int, Callable[[], list[Step]]]] = [
         (60, lambda: [_request(dice)]),
         (25, lambda: [_management(dice)]),
-        (5, lambda: [LogIn(dice.pick((*KNOWN, NO_PASSWORD, UNKNOWN)), dice.pick(PASSWORDS))]),
+        (5, lambda: [LogIn(dice.pick((*KNOWN, NO_PASSWORD, UNKNOWN)), dice.pick(LOGINS))]),
         (4, lambda: [LogIn(name, "p") for name in USERS]),
         (1, lambda: _off_and_on(dice)),
     ]

@@ -9,6 +9,7 @@ import resource
 import sys
 import threading
 from functools import cache
+from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from pykvd.api.gateway.openapi import document
@@ -72,17 +73,9 @@ def metrics(render: Callable[[], bytes]) -> Handler:
     return handle
 
 
-def command_line() -> list[str]:
-    """The arguments of this process, without the value of a password flag."""
-    words = list(sys.orig_argv)
-    for number, word in enumerate(sys.orig_argv):
-        flag, equals, _ = word.partition("=")
-        if flag.startswith("-") and flag.endswith("password"):
-            if equals:
-                words[number] = f"{flag}=..."
-            elif number + 1 < len(words):
-                words[number + 1] = "..."
-    return words
+def program_name() -> str:
+    """The name of this program. Its arguments may hold secrets, so no page shows them."""
+    return Path(sys.argv[0]).name if sys.argv else ""
 
 
 def variables(raft: RawNode) -> Callable[[Exchange], Response]:
@@ -93,7 +86,7 @@ def variables(raft: RawNode) -> Callable[[Exchange], Response]:
 
     def answer(_exchange: Exchange) -> Response:
         values = {
-            "cmdline": command_line(),
+            "cmdline": [program_name()],
             "file_descriptor_limit": resource.getrlimit(resource.RLIMIT_NOFILE)[0],
             "memstats": _memory(),
             "raft.status": _raft_status(raft),

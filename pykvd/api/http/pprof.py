@@ -16,7 +16,7 @@ from collections import Counter
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from pykvd.api.http.about import command_line, get_only
+from pykvd.api.http.about import get_only, program_name
 from pykvd.common import clocks
 from pykvd.net.http.message import text_response
 from pykvd.net.http.tasks import async_handler
@@ -42,7 +42,7 @@ goroutine          the stacks of all threads and asyncio tasks as they are now
 threadcreate       the threads
 heap, allocs       the lines that hold most memory, when tracemalloc runs (PYTHONTRACEMALLOC=1);
                    with ?gc=1 after a collection
-cmdline            the command line
+cmdline            the program's name, without its arguments
 
 Missing, because Python has no equivalent: block, mutex, symbol, trace.
 """
@@ -52,7 +52,7 @@ def pprof_routes() -> dict[str, Handler]:
     """The profiles by path."""
     routes = {
         ROOT: get_only(_index),
-        ROOT + "cmdline": get_only(lambda _: text_response(200, "\0".join(command_line()))),
+        ROOT + "cmdline": get_only(lambda _: text_response(200, program_name())),
         ROOT + "goroutine": get_only(lambda _: text_response(200, _stacks())),
         ROOT + "threadcreate": get_only(lambda _: text_response(200, _threads())),
         ROOT + "heap": get_only(_heap),

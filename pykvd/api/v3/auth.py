@@ -39,6 +39,10 @@ _CERTIFICATE_ONLY = (
     "add another user with the same role: `pykvctl user add NAME`, "
     "`pykvctl user grant-role NAME ROLE`; then log in as NAME in `pykvctl ui`"
 )
+_EMPTY_LOGIN = (
+    "pykvd: authentication failed, the user has an empty password; an administrator can set one "
+    "with `pykvctl user passwd NAME`"
+)
 #: The Auth methods that change users, roles or settings; all need the root role.
 CHANGES = {
     "AuthEnable": Command.AUTH_ENABLE,
@@ -204,6 +208,9 @@ class AuthService:
         )
         if not right:
             raise Failure.AUTH_FAILED.error()
+        # To bcrypt, a password of zero bytes is the same as the empty one.
+        if not password.strip("\0"):
+            raise RpcError(Code.INVALID_ARGUMENT, _EMPTY_LOGIN)
         return revision
 
     def _read(

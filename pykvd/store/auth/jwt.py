@@ -2,6 +2,9 @@
 
 Claims, as etcd's: `username`, `revision` (of the auth store, at login), `exp`. The header's
 algorithm must be the configured one: a token cannot choose how it is checked.
+
+A further claim, `pykvd_cluster`, has the cluster's ID. A restore takes the auth revision back, so
+only the new ID tells that a token is from before it. Tokens of other issuers lack the claim.
 """
 
 import warnings
@@ -37,6 +40,7 @@ REMEMBERED = 4096
 HMAC_SECRET_BYTES = 32
 VERIFY_ONLY = Code.UNKNOWN, "auth: token signing attempted with verify-only key"
 
+_CLUSTER_CLAIM = "pykvd_cluster"
 _MAX_REVISION = (1 << 64) - 1
 # Turn off PyJWT's checks of the other registered claims: etcd checks only the expiry and "not
 # before".
@@ -83,7 +87,13 @@ class JwtTokens:
                 serialization.Encoding.DER, serialization.PublicFormat.SubjectPublicKeyInfo
             )
         self.setting = f"jwt,sign-method={method},ttl={ttl:g}s"
+        self._cluster = ""
         self._verified: dict[str, tuple[Identity, float]] = {}
+
+    def bind(self, cluster_id: int) -> None:
+        """Issue tokens for this cluster, and refuse those that name another."""
+        self._cluster = f"{cluster_id:x}"
+        self._verified.clear()
 
     def find(self, token: str, revision: int) -> Identity | None:  # noqa: ARG002
         """Return the user of the token and the auth revision at which it was made."""
@@ -109,6 +119,9 @@ class JwtTokens:
             # Log only the kind of error: its message may quote the token.
             _log.warn("failed to parse a JWT token", error=type(error).__name__)
             return None
+        if claims.get(_CLUSTER_CLAIM, self._cluster) != self._cluster:
+            _log.warn("refused a JWT token of another cluster, or from before a restore")
+            return None
         name = claims.get("username")
         revision = _revision(claims.get("revision"))
         if not isinstance(name, str) or not _is_text(name) or revision is None:
@@ -129,7 +142,12 @@ class JwtTokens:
         if self._signing is None:
             raise RpcError(*VERIFY_ONLY)
         expiry = int(self._clock() + self._ttl)
-        claims = {"username": user, "revision": revision, "exp": expiry}
+        claims = {
+            "username": user,
+            "revision": revision,
+            "exp": expiry,
+            _CLUSTER_CLAIM: self._cluster,
+        }
         return jwt.encode(claims, _for_pyjwt(self._signing, self._method), algorithm=self._method)
 
     def forget_user(self, user: str) -> None:

@@ -27,6 +27,9 @@ class Tokens(Protocol):
     #: The key that verifies token signatures, which may be a secret; empty for unsigned tokens.
     key: bytes
 
+    def bind(self, cluster_id: int) -> None:
+        """Name the cluster that the tokens are for, before any is issued or checked."""
+
     def find(self, token: str, revision: int) -> Identity | None:
         """Return a token's user, or None if it is invalid; `revision` is the auth revision."""
 
@@ -54,6 +57,9 @@ class NoTokens:
 
     setting = "none"
     key = b""
+
+    def bind(self, cluster_id: int) -> None:
+        """Do nothing: there are no tokens."""
 
     def find(self, token: str, revision: int) -> Identity | None:  # noqa: ARG002
         """Return None: no token is valid."""
@@ -111,6 +117,9 @@ class SimpleTokens:
         self._sweep_at = SWEEP_FROM
         #: How many times `forget_all` has dropped all tokens.
         self.resets = 0
+
+    def bind(self, cluster_id: int) -> None:
+        """Do nothing: only the members of one cluster know a simple token."""
 
     def find(self, token: str, revision: int) -> Identity | None:
         """Return the user of the token, and renew the token."""

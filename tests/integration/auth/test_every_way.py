@@ -194,15 +194,16 @@ def test_guarded_http_routes_refuse_callers_without_the_root_role(way_in: Entran
         assert set(statuses(login)) == {401}
 
 
-def test_debug_routes_hide_passwords_given_on_the_command_line(
+def test_debug_routes_show_the_programs_name_and_no_arguments(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
-    words = ["pykvd", "--discovery-password=secret", "-discovery-password", "secret", "--name=n"]
-    monkeypatch.setattr(sys, "orig_argv", words)
+    words = ["/opt/shop.py", "--database-url=postgres://app:secret@db", "secret"]
+    monkeypatch.setattr(sys, "argv", words)
+    monkeypatch.setattr(sys, "orig_argv", ["python", *words])
     with pykvd.serve(ALL_ROUTES, data_dir=tmp_path, port=0) as server:
         for path in ("/debug/vars", "/debug/pprof/cmdline"):
             text = ask(server, "GET", path).text
-            assert "--name=n" in text
+            assert "shop.py" in text
             assert "secret" not in text
 
 

@@ -53,7 +53,8 @@ def test_a_jwt_of_an_old_auth_revision_is_refused_for_writes(client: Client) -> 
     ann, root = as_ann(client), as_root(client)
     claims = jwt.decode(str(ann[0][1]), options={"verify_signature": False})
     assert (claims["username"], claims["revision"]) == (ANN, 8)
-    assert put(client, ann) is None
+    header = client.call(methods.PUT, rpc.PutRequest(key=OWN), ann).header
+    assert claims["pykvd_cluster"] == f"{header.cluster_id:x}"
     client.call(methods.ROLE_ADD, rpc.AuthRoleAddRequest(name="new"), root)
     assert put(client, ann) == OLD
     assert put(client, root) == OLD

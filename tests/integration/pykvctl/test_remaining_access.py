@@ -3,6 +3,7 @@
 import json
 from collections.abc import Iterator
 from pathlib import Path
+from urllib.error import HTTPError
 from urllib.request import urlopen
 
 import pytest
@@ -67,11 +68,15 @@ def test_user_add_warns_only_of_an_empty_password(operator: Operator) -> None:
         assert operator.plain(f"user add {healthy}") == ""
 
 
-def test_auth_init_warns_of_an_empty_root_password(operator: Operator) -> None:
+def test_auth_init_warns_of_an_empty_root_password_which_cannot_log_in(operator: Operator) -> None:
     operator.plain("user add root:")
     assert "root has an empty password" in operator.plain("auth init")
-    with urlopen(f"{operator.url}/v3/auth/authenticate", b'{"name": "root"}', 60) as response:
-        assert json.load(response)["token"]
+    for password in ("", "\0"):
+        login = json.dumps({"name": "root", "password": password}).encode()
+        with pytest.raises(HTTPError) as refused:
+            urlopen(f"{operator.url}/v3/auth/authenticate", login, 60)
+        with refused.value as response:
+            assert "has an empty password" in json.load(response)["message"]
     operator.certified("user passwd root")
     operator.plain("user list --user=root:typed")
 

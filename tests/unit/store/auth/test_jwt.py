@@ -30,10 +30,11 @@ def make(method: str = "HS256", **fields: Any) -> JwtTokens:
 @pytest.mark.parametrize("method", sorted(METHODS))
 def test_tokens_are_issued_and_verified_with_every_supported_algorithm(method: str) -> None:
     tokens = make(method)
+    tokens.bind(0xC1)
     token = tokens.issue("u", 7)
     assert tokens.find(token, 99) == Identity("u", 7)
     claims = jwt.decode(token, options={"verify_signature": False})
-    assert claims == {"username": "u", "revision": 7, "exp": claims["exp"]}
+    assert claims == {"username": "u", "revision": 7, "exp": claims["exp"], "pykvd_cluster": "c1"}
     assert 50 < claims["exp"] - time.time() <= 60
     assert jwt.get_unverified_header(token)["alg"] == method
 
@@ -51,6 +52,16 @@ def test_a_public_key_alone_verifies_tokens_but_cannot_sign(method: str) -> None
 def test_a_private_key_alone_can_both_sign_and_verify_tokens() -> None:
     tokens = make("EdDSA", public=b"")
     assert tokens.find(tokens.issue("u", 7), 1) == Identity("u", 7)
+
+
+def test_a_token_of_another_cluster_is_rejected_and_one_without_a_cluster_is_accepted() -> None:
+    tokens = make()
+    tokens.bind(1)
+    own, of_another_issuer = tokens.issue("u", 7), sign(GOOD)
+    assert tokens.find(own, 1)
+    tokens.bind(2)
+    assert tokens.find(own, 1) is None
+    assert tokens.find(of_another_issuer, 1)
 
 
 def test_an_expired_token_is_rejected() -> None:
@@ -118,10 +129,12 @@ def _part(content: str | bytes) -> str:
 
 def test_a_token_is_the_same_whatever_the_version_of_pyjwt() -> None:
     header = {"alg": "HS256", "typ": "JWT"}
-    claims = {"username": "u", "revision": 7, "exp": 160}
+    claims = {"username": "u", "revision": 7, "exp": 160, "pykvd_cluster": "1"}
     signed = ".".join(_part(json.dumps(each, separators=(",", ":"))) for each in (header, claims))
     signature = hmac.digest(HMAC_SECRET, signed.encode(), "sha256")
-    assert make(clock=lambda: 100).issue("u", 7) == f"{signed}.{_part(signature)}"
+    tokens = make(clock=lambda: 100)
+    tokens.bind(1)
+    assert tokens.issue("u", 7) == f"{signed}.{_part(signature)}"
 
 
 def test_a_token_signed_with_another_key_is_rejected() -> None:
