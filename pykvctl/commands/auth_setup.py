@@ -17,6 +17,7 @@ from pykvctl.options.command import command, flag
 from pykvctl.provisioning.hosts import check_user
 from pykvctl.session import Session
 from pykvctl.tasks.remaining_access import warn_of_root_password
+from pykvctl.terminal.prompt import user_text
 from pykvd.common.etcd import methods
 from pykvd.common.files import durable, owners
 from pykvd.common.files.oserrors import opening
@@ -218,7 +219,7 @@ def _password(file: Path) -> str:
                 print(os.urandom(16).hex(), file=new)
             durable.sync(file)
             durable.sync(file.parent)
-        password = os.fsdecode(file.read_bytes()).rstrip("\r\n")
+        password = user_text(file.read_bytes(), file).rstrip("\r\n")
     except OSError as error:
         raise CommandError(opening(error)) from None
     if not password:

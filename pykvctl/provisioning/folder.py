@@ -35,6 +35,7 @@ from pykvctl.provisioning.authority import (
 )
 from pykvctl.provisioning.hosts import DIRECTORY, MEMBER, REQUIRE_AUTH, own_settings, url
 from pykvctl.provisioning.settings import Settings
+from pykvctl.terminal.streams import encode
 from pykvd.common.files import durable, owners
 from pykvd.net.tls.issuing import certificate_pem
 
@@ -177,7 +178,7 @@ class ClusterFolder:
             first = {} if host in known else self._first_files(host, own_settings(host))
             folders[self.path / "hosts" / host] = {**first, **given, **common}
         if shared:
-            folders[self.path] = {"shared.conf": os.fsencode(shared)}
+            folders[self.path] = {"shared.conf": encode(shared)}
         for each in folders:
             self._make_directory(each)
         self._replace({at / name: data for at in folders for name, data in folders[at].items()})
@@ -224,7 +225,8 @@ class ClusterFolder:
         # Up to release 0.5.0 a cluster's folder had no `history` file, so also look for former
         # hosts in the ETCD_JOIN setting of each host, which lists its peers.
         for home in self._folders("hosts"):
-            ever |= settings.joined_hosts(settings.decode(disk.content(home / "pykvd.conf")))
+            file = home / "pykvd.conf"
+            ever |= settings.joined_hosts(settings.decode(disk.content(file), file))
         environment.update(self.path, environment.HostLists(self.hosts, before, ever), self._warn)
 
     def home(self, host: str) -> Path:
@@ -287,11 +289,11 @@ class ClusterFolder:
 
         The setting is in shared.conf.
         """
-        text = settings.decode(self.shared.read_bytes())
+        text = settings.decode(self.shared.read_bytes(), self.shared)
         text = re.sub(r"(?m)^[ \t]*ETCD_HOLD_LEVEL[ \t]*=.*\n?", "", text).removesuffix("\n")
         if is_held:
             text += "\nETCD_HOLD_LEVEL=true"
-        disk.write(self.shared, os.fsencode(f"{text}\n"))
+        disk.write(self.shared, encode(f"{text}\n"))
         self.refresh()
 
     def limit_bootstrap(self) -> None:
@@ -306,7 +308,7 @@ class ClusterFolder:
         self.update_environments()
         if not self.shared.exists():
             self._convert()
-        shared = settings.decode(self.shared.read_bytes())
+        shared = settings.decode(self.shared.read_bytes(), self.shared)
         settings.typed(shared, self.shared)
         shared = f"ETCD_JOIN={','.join(url(each, 2380) for each in self.hosts)}\n{shared}"
         homes = self._folders("hosts")
@@ -349,10 +351,10 @@ class ClusterFolder:
         for home in homes:
             unit = (home / "pykvd.service").read_bytes()
             new[home / "pykvd.service"] = unit.replace(b"RestrictSUIDSGID=yes\n", b"")
-            new[home / "pykvd.conf"] = os.fsencode(own[home.name])
+            new[home / "pykvd.conf"] = encode(own[home.name])
         if (self.admin / "root.password").exists():
             shared += f"\n{REQUIRE_AUTH}"
-        self._replace(new | {self.shared: os.fsencode(shared)})
+        self._replace(new | {self.shared: encode(shared)})
 
     def add_user(self, name: str) -> Path:
         """Return a user's folder, first creating it with a new certificate if it is missing."""
@@ -470,7 +472,7 @@ class ClusterFolder:
         disk.write_folder(self.path / "hosts" / host, content)
 
     def _first_files(self, host: str, configuration: str) -> dict[str, bytes]:
-        own = {"pykvd.conf": os.fsencode(configuration)} | self._issue(self.path / "hosts" / host)
+        own = {"pykvd.conf": encode(configuration)} | self._issue(self.path / "hosts" / host)
         return own | {name: disk.packaged(name) for name in ("pykvd.service", "install.sh")}
 
     def _make_directory(self, path: Path) -> None:
@@ -497,4 +499,4 @@ class ClusterFolder:
 
 
 def _typed(path: Path) -> dict[str, tuple[str, str]]:
-    return settings.typed(settings.decode(path.read_bytes()), path)
+    return settings.typed(settings.decode(path.read_bytes(), path), path)

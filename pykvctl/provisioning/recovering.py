@@ -1,6 +1,5 @@
 """Rebuilds a lost or stale folder from what the hosts have. No host is changed."""
 
-import os
 import re
 from collections.abc import Callable, Mapping, Sequence
 from itertools import chain
@@ -12,6 +11,7 @@ from pykvctl.provisioning.folder import HOST_FILES, ClusterFolder
 from pykvctl.provisioning.hosts import parse_hosts
 from pykvctl.provisioning.remote import HostError, HostState, Remote
 from pykvctl.provisioning.settings import backup_keys
+from pykvctl.terminal.streams import decode, encode
 
 _NEW_CA = """\
 The hosts cannot give back the key of the CA, nor the folders of users. The folder has a new CA
@@ -49,7 +49,7 @@ def recover(
     # Merge the histories of all hosts, so that each host accepts the new folder even if two copies
     # of the old folder were in use.
     states = dict.fromkeys(state for each in found.values() for state in each.history)
-    copies = {host: settings.shared_of(os.fsdecode(homes[host]["pykvd.conf"])) for host in homes}
+    copies = {host: settings.shared_of(decode(homes[host]["pykvd.conf"])) for host in homes}
     recent = [x for x in homes if len(found[x].history) == len(found[ordered[0]].history)]
     admin = {
         "ca.crt": homes[ordered[0]]["ca.crt"],
@@ -120,4 +120,4 @@ def _all_keys(files: list[str]) -> bytes:
     for key in backup_keys("\n".join(files)):
         if key not in backup_keys(text):
             text = f"{text.rstrip()}\n{key}\n"
-    return os.fsencode(text)
+    return encode(text)

@@ -3,14 +3,14 @@
 A host's file begins with a generated copy of shared.conf. Its own lines follow, and override it.
 """
 
-import codecs
 import hashlib
-import os
 import re
 from collections.abc import Iterator, Mapping
 from difflib import get_close_matches
 
 from pykvctl.errors import CommandError
+from pykvctl.terminal import streams
+from pykvctl.terminal.prompt import user_text
 from pykvd.config.catalog import FLAGS
 from pykvd.config.options import variable_of
 
@@ -53,14 +53,12 @@ _CAUSES = {
 _VARIABLES = frozenset(map(variable_of, FLAGS))
 
 
-def decode(data: bytes) -> str:
+def decode(data: bytes, source: object) -> str:
     """The text of a file as an editor saves it, without byte order mark, CR and `export`.
 
     Blanks that systemd does not know, such as no-break spaces, become spaces outside of values.
     """
-    if data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
-        data = data.decode("utf-16", errors="replace").encode()
-    lines = re.split(r"\r+\n?|\n", os.fsdecode(data.removeprefix(codecs.BOM_UTF8)))
+    lines = re.split(r"\r+\n?|\n", user_text(data, source))
     return _EXPORT.sub("", "\n".join(map(_with_plain_blanks, lines)))
 
 
@@ -107,8 +105,8 @@ def _lines(text: str, source: object) -> Iterator[tuple[str, str, str]]:
 
 def of_files(files: Mapping[str, bytes], source: object) -> Settings:
     """Return a member's settings, which are its variables and the contents of `FILES`."""
-    variables = parse(os.fsdecode(files.get("pykvd.conf", b"")), f"{source}/pykvd.conf")
-    return variables | {name: os.fsdecode(files[name]) for name in FILES if name in files}
+    variables = parse(streams.decode(files.get("pykvd.conf", b"")), f"{source}/pykvd.conf")
+    return variables | {name: streams.decode(files[name]) for name in FILES if name in files}
 
 
 def differing(one: Settings, other: Settings) -> set[str]:
@@ -125,10 +123,10 @@ def describe(name: str, old: Settings, new: Settings) -> str:
 
 def with_shared(data: bytes, shared: str, source: object) -> bytes:
     """Return a host's pykvd.conf with its copy of shared.conf updated; raise if it was edited."""
-    text = decode(data)
+    text = decode(data, source)
     # In 0.5.0 the checksum covered the original line ends of shared.conf, so also try the text
     # without normalising it.
-    copies = [found for each in (text, os.fsdecode(data)) if (found := _COPY.search(each))]
+    copies = [found for each in (text, streams.decode(data)) if (found := _COPY.search(each))]
     if copies and all(found[2] != _checksum(found[1]) for found in copies):
         raise CommandError(
             f"{source} was edited between BEGIN and END: make that change in shared.conf or "
@@ -139,7 +137,7 @@ def with_shared(data: bytes, shared: str, source: object) -> bytes:
     shared, own = (_COMMENT.sub(r"\2\n\1", each) for each in (shared, _COPY.sub("", text)))
     shared, own = (_CONTINUED.sub(r"\g<0> #", each) for each in (shared, own))
     shared = shared.removesuffix("\n") + "\n"
-    return os.fsencode(_BEGIN + shared + _END.format(_checksum(shared)) + own)
+    return streams.encode(_BEGIN + shared + _END.format(_checksum(shared)) + own)
 
 
 def expecting_at_most(data: bytes, size: int) -> bytes:
@@ -166,7 +164,7 @@ def has_copy(text: str) -> bool:
 
 
 def _checksum(text: str) -> str:
-    return hashlib.sha256(os.fsencode(text)).hexdigest()[:8]
+    return hashlib.sha256(streams.encode(text)).hexdigest()[:8]
 
 
 def split_old(texts: Mapping[str, str]) -> tuple[str, dict[str, str]]:

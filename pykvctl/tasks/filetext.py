@@ -4,11 +4,12 @@ import io
 import json
 import re
 from binascii import a2b_base64
-from codecs import BOM_UTF16_BE, BOM_UTF16_LE, getincrementaldecoder
 from collections.abc import Iterable, Iterator
+from functools import partial
 from typing import BinaryIO, NamedTuple
 
 from pykvctl.terminal.export_stream import FAILURE_LINE
+from pykvd.common.files.text import decode_text
 from pykvd.common.gotext.quoting import quote
 
 CHUNK_BYTES = 1 << 16
@@ -57,20 +58,12 @@ def from_base64(text: object, line: int) -> bytes:
 
 
 def pieces_of(file: BinaryIO) -> Iterator[str]:
-    """Yield a file's lines, long lines in parts.
-
-    The file is UTF-8, or UTF-16 with a byte order mark, as PowerShell writes it.
-    """
-    data = file.read(CHUNK_BYTES)
-    encoding = "utf-16" if data[:2] in {BOM_UTF16_LE, BOM_UTF16_BE} else "utf-8-sig"
-    decoder = io.IncrementalNewlineDecoder(
-        getincrementaldecoder(encoding)("surrogateescape"), translate=True
-    )
+    """Yield a file's lines, long lines in parts; raises KeyFileError."""
     number = 1
     begun = ""
     try:
-        while True:
-            for piece in io.StringIO(decoder.decode(data, final=not data)):
+        for text in _with_plain_line_ends(file):
+            for piece in io.StringIO(text):
                 piece.encode()
                 begun += piece
                 if begun == FAILURE_LINE:
@@ -80,13 +73,16 @@ def pieces_of(file: BinaryIO) -> Iterator[str]:
                     begun = ""
                     if piece.endswith("\n"):
                         number += 1
-            if not data:
-                break
-            data = file.read(CHUNK_BYTES)
     except UnicodeError:
         raise KeyFileError(number, "the file is not UTF-8") from None
     if begun:
         yield begun
+
+
+def _with_plain_line_ends(file: BinaryIO) -> Iterator[str]:
+    line_ends = io.IncrementalNewlineDecoder(None, translate=True)
+    yield from map(line_ends.decode, decode_text(iter(partial(file.read, CHUNK_BYTES), b"")))
+    yield line_ends.decode("", final=True)
 
 
 class Tokens:

@@ -7,11 +7,20 @@ from pykvctl.errors import CommandError
 from pykvctl.terminal.interrupts import interruptible
 from pykvctl.terminal.platforms import wait_for_line, without_echo
 from pykvctl.terminal.streams import Streams, encode
+from pykvd.common.files.text import text_of
+
+
+def user_text(data: bytes, source: object) -> str:
+    """The text of a file or line that a person has saved; `source` names it in an error."""
+    try:
+        return text_of(data)
+    except UnicodeDecodeError:
+        raise CommandError(f"{source} is not UTF-8: save it as UTF-8") from None
 
 
 def read_line(streams: Streams) -> str:
     """The next line of standard input with all its blanks."""
-    return streams.stdin.readline().rstrip(b"\r\n").decode("utf-8", "surrogateescape")
+    return user_text(streams.stdin.readline(), "standard input").rstrip("\r\n")
 
 
 def can_ask(streams: Streams) -> bool:

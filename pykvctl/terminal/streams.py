@@ -97,6 +97,11 @@ def encode(text: str) -> bytes:
     return text.encode("utf-8", "surrogateescape")
 
 
+def decode(data: bytes) -> str:
+    """The reverse of `encode`, which keeps every byte in any locale."""
+    return data.decode("utf-8", "surrogateescape")
+
+
 def standard_streams() -> Streams:
     """The standard streams of the process."""
     return Streams(_open(sys.stdin, "rb"), _open(sys.stdout, "wb"), _open(sys.stderr, "wb"))

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import codecs
 import difflib
 import re
 from typing import TYPE_CHECKING, Final, NamedTuple
@@ -11,6 +10,7 @@ import yaml
 
 from pykvd.common.files.directories import path_meant
 from pykvd.common.files.oserrors import reason
+from pykvd.common.files.text import text_of
 from pykvd.common.logs import get_logger
 from pykvd.config.catalog import FLAGS, Flag, Settings
 from pykvd.config.errors import ConfigError
@@ -32,12 +32,6 @@ _SECURITY: Final = re.compile(
     r"tls|ssl|cert|crl|cipher|secur|auth(?!ors?\b)|passw|bcrypt|jwt|(ca|key).?file|allowed|whitelist",
     re.IGNORECASE,
 )
-_ENCODINGS: Final = {
-    codecs.BOM_UTF32_LE: "utf-32",
-    codecs.BOM_UTF32_BE: "utf-32",
-    codecs.BOM_UTF16_LE: "utf-16",
-    codecs.BOM_UTF16_BE: "utf-16",
-}
 _PEER: Final = "peer-transport-security"
 
 
@@ -172,12 +166,15 @@ def _read_text(path: str) -> str:
         raise ConfigError(f"{verb} {path}: {reason(error)}") from None
     except ValueError as error:
         raise ConfigError(f"open {path!r}: {error}") from None
-    encoding = next((name for bom, name in _ENCODINGS.items() if data.startswith(bom)), "utf-8-sig")
     try:
-        return data.decode(encoding)
-    except UnicodeDecodeError as error:
-        line = data.count(b"\n", 0, error.start) + 1
+        text = text_of(data)
+        text.encode()
+    except UnicodeEncodeError as error:
+        line = text.count("\n", 0, error.start) + 1
         raise ConfigError(f"{path}, line {line}: unknown encoding: save it as UTF-8") from None
+    except UnicodeDecodeError:
+        raise ConfigError(f"{path}: unknown encoding: save it as UTF-8") from None
+    return text
 
 
 def _entries(loader: GoLoader, mapping: yaml.MappingNode, above: Keys) -> Iterator[_FileEntry]:

@@ -14,7 +14,6 @@ can be read at once.
 """
 
 import binascii
-import codecs
 import json
 import os
 import re
@@ -32,6 +31,7 @@ from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 
 from pykvd.common.files.oserrors import reason
+from pykvd.common.files.text import text_of
 from pykvd.store.archive import FORMAT, ArchiveError, NewerArchiveError, WrongKeyError
 from pykvd.store.archive.stores import Data
 
@@ -69,11 +69,13 @@ def read_keys(path: Path) -> tuple[bytes, ...]:
         raise ArchiveError(f"read the key file {shown}: {reason(error)}") from None
     if len(data) == KEY_BYTES:
         return (data,)
-    is_utf16 = data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
-    text = data.decode("utf-16" if is_utf16 else "utf-8-sig", errors="replace")
     advice = f"make one with `openssl rand -hex {KEY_BYTES}`"
+    try:
+        lines = text_of(data).splitlines()
+    except UnicodeDecodeError:
+        raise ArchiveError(f"{path} has an unknown encoding: save it as UTF-8") from None
     keys: list[bytes] = []
-    for number, line in enumerate(text.splitlines(), 1):
+    for number, line in enumerate(lines, 1):
         try:
             keys += map(_parse_key, line.partition("#")[0].encode().split())
         except ValueError:

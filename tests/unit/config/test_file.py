@@ -93,7 +93,7 @@ def test_urls_may_be_comma_separated_or_a_yaml_list(tmp_path: Path) -> None:
     assert load(tmp_path, listed) == config
 
 
-@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16", "utf-32"])
+@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
 def test_supported_encodings_are_read_and_latin_1_is_refused(tmp_path: Path, encoding: str) -> None:
     assert load(tmp_path, "name: ü\r\nmax-txn-ops: 5\r\n", encoding).name == "ü"
     with pytest.raises(ConfigError, match="line 2: unknown encoding"):

@@ -1,0 +1,20 @@
+"""Turns a file that a person has saved into text. Every reader of such a file uses this module."""
+
+from collections.abc import Iterable, Iterator
+
+import webencodings
+
+
+def decode_text(chunks: Iterable[bytes]) -> Iterator[str]:
+    """Decode a file piece by piece: as UTF-8, or as its byte order mark says, without that mark.
+
+    A byte that is not UTF-8 becomes a lone surrogate, so that each reader can keep or refuse it.
+    Raises UnicodeDecodeError for broken UTF-16.
+    """
+    pieces, _ = webencodings.iter_decode(chunks, "utf-8", errors="surrogateescape")
+    return pieces
+
+
+def text_of(data: bytes) -> str:
+    """Decode a whole file with `decode_text`."""
+    return "".join(decode_text([data]))
