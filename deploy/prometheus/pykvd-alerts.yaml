@@ -126,15 +126,6 @@ groups:
           summary: "The members of {{ $labels.job }} run different releases."
           description: Finish the upgrade, one member at a time.
 
-      - alert: PykvdLevelHeld
-        expr: pykvd_feature_level_held > 0 and pykvd_feature_level == 1
-        for: 1h
-        labels: { severity: warning }
-        annotations:
-          check: level
-          summary: "{{ $labels.instance }} holds its cluster at feature level 1, without checksums or quotas."
-          description: Remove --hold-level, unless you may return to pykvd 0.2.
-
       - alert: PykvdSettingsDiffer
         expr: count by (job, flag) (count by (job, flag, value) (pykvd_setting_info)) > 1
         for: 1h

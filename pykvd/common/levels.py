@@ -26,10 +26,6 @@ class Level(IntEnum):
 
 #: The highest feature level (numbered set of features and data formats) that this release supports.
 HIGHEST = max(Level)
-#: The warning that --hold-level keeps a store at feature level 1. It appears for a new data
-#: directory too, because every store begins at level 1.
-HELD_AT_BASE = (
-    "hold_level (--hold-level) keeps this store at feature level 1: records have no checksums, "
-    "quotas are refused, and a write that a restart interrupts fails; remove the option unless "
-    "you may return to pykvd 0.2"
-)
+#: The feature level that a leader proposes without waiting for absent members, and in spite of
+#: --hold-level. Every release that may run beside this one applies it.
+LOWEST = Level.V0_7

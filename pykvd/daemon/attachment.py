@@ -17,7 +17,7 @@ from pykvd.client.inputs import arguments
 from pykvd.client.runtime.log import logger
 from pykvd.client.runtime.threads import make_thread
 from pykvd.common import clocks
-from pykvd.common.caller_warnings import warn_caller, warn_of_cluster_folder, warn_of_unarchived
+from pykvd.common.caller_warnings import warn_of_cluster_folder, warn_of_unarchived
 from pykvd.common.files import layout
 from pykvd.common.files.directories import holds_only_a_cluster
 from pykvd.common.files.pinned_paths import Pins
@@ -302,14 +302,12 @@ class Attachment:
             if isinstance(outcome, Refused) and clocks.monotonic() < refused_from:
                 outcome = Retry()
             match outcome:
-                case Ready(has_port, table, warning):
+                case Ready(has_port, table):
                     self._check_store()
                     self._run_preparation()
                     self._follow(None if self._closed else table)
                     if has_port or self._hello.role == "tool":
                         self._supervise()
-                    if warning and (hello.role, hello.step) == ("application", "open"):
-                        warn_caller(warning, may_raise=False)
                     return
                 case Refused(reason) | Failed(reason):
                     raise OpenError(reason)

@@ -267,10 +267,10 @@ class _Daemon:
             # a crash would leave no chance to write it. An orderly stop replaces or removes the
             # file.
             self._record_unarchived("its server has failed or was killed")
-            self._finish_start(running.warning)
+            self._finish_start()
             await reaper.keep_reaping(server, home)
 
-    def _finish_start(self, warning: str) -> None:
+    def _finish_start(self) -> None:
         try:
             # Store the settings only after a successful start, so that a Config that fails does not
             # fail later callers without one.
@@ -281,7 +281,7 @@ class _Daemon:
             if not (is_full and stored_settings(self._files) == self._settings):
                 self._control.announce(Failed(str(error)))
                 return
-        self._control.announce(Ready(self._has_port, self._table, warning))
+        self._control.announce(Ready(self._has_port, self._table))
         self._ready.set()
 
     async def _report(self, server: Server) -> None:

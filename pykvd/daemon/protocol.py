@@ -109,8 +109,6 @@ class Ready(NamedTuple):
     has_port: bool
     table: ChangeTable | None = None
     """The change table. It travels as a descriptor beside the line."""
-    warning: str = ""
-    """A warning for a program that opens the directory; empty if there is none."""
 
 
 class Restart(NamedTuple):
@@ -153,8 +151,8 @@ def encode(message: Hello | Response) -> bytes:
             fields = {"launched": pid}
         case Waiting(reason):
             fields = {"waiting": reason}
-        case Ready(has_port, _, warning):
-            fields = {"ready": has_port, "warning": warning} if warning else {"ready": has_port}
+        case Ready(has_port):
+            fields = {"ready": has_port}
         case Restart(optional):
             fields = {"restart": True, "optional": optional}
         case Refused(reason, release):
@@ -171,7 +169,7 @@ def parse_response(line: bytes) -> Response | None:
         case {"restart": _}:
             response = Restart(fields.get("optional", False))
         case {"ready": has_port}:
-            response = Ready(has_port, warning=fields.get("warning", ""))
+            response = Ready(has_port)
         case {"failed": reason}:
             response = Failed(reason, fields.get("release", ""))
         case {"refused": reason}:

@@ -9,7 +9,7 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Self
 
 from pykvd.cluster.autopilot.changes import PAIRING_WAIT_PERIODS
-from pykvd.common.caller_warnings import warn_caller, warn_of_unarchived
+from pykvd.common.caller_warnings import warn_of_unarchived
 from pykvd.common.clocks import Duration, in_seconds
 from pykvd.common.files.directories import directory_meant
 from pykvd.common.hints import note_hint, with_hint
@@ -231,8 +231,6 @@ class Server:
                     allowed += delay
                 if not (as_learner and life.up.done()):
                     await self.wait_ready()
-            if self._embedded and life.member.warning:
-                warn_caller(life.member.warning, may_raise=False)
         except BaseException as error:
             if self._embedded and isinstance(error, DataDirLockedError):
                 error.args = (f"{error}; to share it, {embedding.USE_OPEN}",)

@@ -15,7 +15,6 @@ from pykvd.cluster.node.machine import THIS_MACHINE
 from pykvd.cluster.node.node import Node
 from pykvd.common.corruption import DamagedError
 from pykvd.common.files import layout, pinned_paths
-from pykvd.common.levels import HELD_AT_BASE, Level
 from pykvd.common.logs import get_logger
 from pykvd.common.open_files import connections
 from pykvd.common.optional import warn_of_fallbacks
@@ -119,8 +118,6 @@ class RunningMember:
         self.addresses: list[tuple[str, int]] = []
         #: What the start waits for while there is no node yet.
         self.waiting_for = "looking for the other members"
-        #: A warning for the program that has started the member; empty if there is none.
-        self.warning = ""
         #: After a stop: why the archive may lack the last changes.
         self.unarchived = ""
         #: The member's node; None before the data directory is open, and from the beginning of a
@@ -186,9 +183,6 @@ class RunningMember:
         else:
             await maintenance.resume()
         await self._listen_to_clients(node, maintenance)
-        if config.hold_level and node.local.level == Level.BASE:
-            self.warning = HELD_AT_BASE
-            _log.warn(self.warning)
         _log.info("enabled capabilities for version", cluster_version=API_VERSION[:3])
         _log.info("ready to serve client requests")
 

@@ -1,11 +1,16 @@
-"""The feature level and cluster identity that a member announces to its peers. Pure.
+"""The release, feature level and cluster identity that a member announces to its peers. Pure.
 
-Both decide whether two members may exchange Raft messages at all (docs/adr/0013-feature-levels.md).
+They decide whether two members may exchange Raft messages at all (docs/adr/0013-feature-levels.md).
 """
 
+import re
 from typing import NamedTuple
 
-from pykvd.common.levels import Level
+from pykvd.common.levels import LOWEST, Level
+from pykvd.common.version import VERSION
+
+#: The oldest release whose members may run beside this one.
+OLDEST_PEER = "0.14"
 
 _LEFT_OVER = (
     "one of the two has the data of an earlier cluster with the same IDs. Stop the member that is "
@@ -14,14 +19,11 @@ _LEFT_OVER = (
 
 
 class Announcement(NamedTuple):
-    """The feature level and cluster identity that a member tells a peer when it connects.
-
-    The defaults stand for releases 0.1.0 and 0.2.0, which announce nothing.
-    """
+    """What a member tells a peer about itself when it connects."""
 
     level: int = Level.BASE
     """The cluster's feature level at the member's applied index."""
-    highest: int = Level.BASE
+    highest: int = LOWEST
     """The highest feature level that the member's release can apply."""
     holds: bool = False
     """Whether the member runs with --hold-level."""
@@ -31,16 +33,13 @@ class Announcement(NamedTuple):
     """Whether the member's store on disk has its own name, which proves it was in a cluster."""
     peer_started: bool = False
     """Whether the peer has published its name in this member's cluster."""
-
-    @property
-    def is_silent(self) -> bool:
-        """Whether the member runs release 0.2.0 or older, which announces no feature level."""
-        return self.highest == Level.BASE
+    release: str = VERSION
+    """The member's release; if it names none, the newest release that it may be."""
 
     @property
     def has_data(self) -> bool:
         """Whether the member's cluster may have acknowledged a write."""
-        return bool(self.identity) or self.started or self.is_silent
+        return bool(self.identity) or self.started
 
 
 def is_foreign(own: Announcement, other: Announcement) -> bool:
@@ -54,6 +53,12 @@ def refusal(receiver: Announcement, sender: Announcement) -> str:
     The text is worded for the log output of both members.
     """
     for role, old, new in (("sender", sender, receiver), ("receiver", receiver, sender)):
+        if _numbers(old.release) < _numbers(OLDEST_PEER):
+            return (
+                f"pykvd: the {role} is too old for this cluster: it runs release {old.release} or "
+                f"earlier, and {VERSION} runs only beside {OLDEST_PEER} and later. Upgrade one "
+                "member at a time to 0.14.1 first; or stop all members, install, and start all"
+            )
         if old.highest < new.level:
             return (
                 f"pykvd: the {role} is too old for this cluster, which is at feature level "
@@ -69,9 +74,13 @@ def refusal(receiver: Announcement, sender: Announcement) -> str:
     return ""
 
 
+def _numbers(release: str) -> list[int]:
+    return [int(each) for each in re.findall(r"[0-9]{1,9}", release)]
+
+
 def _disagree(identified: Announcement, other: Announcement) -> bool:
     """Whether `other` lacks the cluster identity although replication lag cannot explain that."""
-    if not identified.identity or other.identity or other.is_silent:
+    if not identified.identity or other.identity:
         return False
     # A member publishes its name only after the cluster's identity is on its disk, at any feature
     # level. So if `other` lacks the identity only because it lags, both members agree on whether it
@@ -86,8 +95,6 @@ def holds_back(member: Announcement | None, level: int) -> str:
     """
     if member is None:
         return "not connected"
-    if member.is_silent:
-        return "release 0.2.0 or older"
     if member.highest < level:
         return f"its release can apply level {member.highest}"
     if member.holds:

@@ -48,6 +48,8 @@ HIGHEST_LEVELS = {
     "0.14.1": 5,
 }
 FIRST, *_, LAST = RELEASES
+#: The releases that may run in one cluster with today's.
+PEERS = list(RELEASES)[list(RELEASES).index("0.14.0") :]
 
 
 def newest_in_ci(versions) -> list[object]:

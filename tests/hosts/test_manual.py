@@ -10,7 +10,7 @@ import pytest
 
 from tests.harness.releases import LAST, released
 from tests.hosts.application import writing
-from tests.hosts.containers import FSTAB, N1, N2, N3, N4, Site, call, new_site
+from tests.hosts.containers import FSTAB, N1, N2, N3, N4, Site, new_site
 from tests.integration.docs import one_host
 from tests.integration.docs.samples import ROOT, sample
 
@@ -321,31 +321,23 @@ def test_commands_in_a_staging_or_copied_folder_leave_production_untouched(site:
     assert "users of the cluster: shop." in site.run(f"rm -r pykvd-cluster/users; {RENEW}")
 
 
-def test_a_cluster_of_0_4_0_is_upgraded_and_rolled_back(site: Site) -> None:
-    for version in ("0.3.0", "0.4.0"):
+def test_a_cluster_of_the_last_release_is_upgraded_and_rolled_back(site: Site) -> None:
+    for version in ("0.3.0", LAST):
         check_out(site, version, f"pykvd-{version}")
-    site.run("sudo chown -R op .; pip wheel -q --no-deps ./pykvd-0.4.0")
-    for host in THREE:
-        call("cp", *site.path("laptop").glob("pykvd-0.4.0-*.whl"), site.path(host))
-        site.run("sudo python3 -m venv /opt/pykvd; sudo /opt/pykvd/bin/pip install -q *.whl", host)
-    site.run(f"PYTHONPATH=pykvd-0.4.0 {START.splitlines()[0]}; sh pykvd-cluster/deploy.sh")
-    site.run(f"test ! -e {SHARED}; pykvctl auth init; {APPLICATION}")
-    site.run("pykvctl init --renew; sh pykvd-cluster/deploy.sh")
-    site.run("echo ETCD_BACKUP_KEEP=2d | sudo tee -a /etc/pykvd/pykvd.conf", N2)
+    site.run(f"sudo chown -R op .; {START.splitlines()[0]}")
+    site.run(f"pykvctl hosts install ./pykvd-{LAST}; {APPLY}; pykvctl auth init; {APPLICATION}")
 
     with writing(site):
         site.run(sample("upgrading.md", "snapshot save"))
-        assert f"host:\n  {N2}: ETCD_BACKUP_KEEP\nMake" in site.run(INSTALL, status=1)
-        site.interrupt(f"echo ETCD_BACKUP_KEEP=2d >>{SHARED}; {INSTALL}", f"{N2}: restarting")
+        site.interrupt(INSTALL, f"{N2}: restarting")
         site.run(INSTALL)
-        assert "0.4.0" not in metric(site, "pykvd_build_info")
+        assert LAST not in metric(site, "pykvd_build_info")
         assert float(metric(site, "pykvd_feature_level_held").split()[1]) == 1
-        site.run("! systemctl cat pykvd | grep -e RequiresMountsFor -e RestrictSUIDSGID", N1)
         assert "knows only 2" in site.run("pykvctl hosts install pykvd-0.3.0", status=1)
-        site.run(sample("upgrading.md", "pykvd-VERSION").replace("VERSION", "0.4.0"))
-        assert "0.4.0" in metric(site, "pykvd_build_info")
+        site.run(sample("upgrading.md", "pykvd-VERSION").replace("VERSION", LAST))
+        assert LAST in metric(site, "pykvd_build_info")
         site.run(f"pykvctl hosts install ./pykvd {N3}")
-        assert "different releases: 0.4.0" in site.run(f"{APPLY} --dry-run")
+        assert f"different releases: {LAST}" in site.run(f"{APPLY} --dry-run")
         site.run(INSTALL + sample("upgrading.md", "--raise-level"))
         assert float(metric(site, "pykvd_feature_level_held").split()[1]) == 0
 

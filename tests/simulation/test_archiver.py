@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections import Counter
 from contextlib import ExitStack
 from dataclasses import replace
@@ -12,7 +11,6 @@ import pytest
 
 from pykvd.cluster.archiver import archive_writer, change_journal
 from pykvd.cluster.archiver.archive_check import Inspector, Verdict
-from pykvd.cluster.archiver.archive_formats import Format1, Tables
 from pykvd.cluster.archiver.archiver import Archiver
 from pykvd.cluster.archiver.schedule import Schedule
 from pykvd.cluster.archiver.spilling import Spiller
@@ -59,36 +57,6 @@ def test_backup_restores_give_the_true_past_state_or_are_refused_for_fresh_seeds
 ) -> None:
     """A failure names its seed."""
     assert sum(run_archive(seed).counts["restored"] for seed in new_seeds(block, 25))
-
-
-@pytest.mark.parametrize("seed", seeds(40, short=1))
-def test_restores_from_format_1_backups_give_the_true_past_state_or_are_refused(seed: int) -> None:
-    assert run_archive(seed, old_format=True).counts["restored"]
-
-
-def test_backups_restore_correctly_if_old_and_new_leader_upload_at_the_same_revision() -> None:
-    """Format 1. Its first snapshot arrives late, while only leases change (seed 9951727)."""
-
-    async def upload(name):
-        uploads.append(name)
-        if len(uploads) == 1:
-            world.scheduler.after(0.0, lambda: world.faults.transfer(world.leader().id % 3 + 1))
-            await asyncio.sleep(3.0)
-
-    def put():
-        request = rpc.PutRequest(key=b"k0", value=b"%d" % world.next_number)
-        world.clients[0].start(world.leader(), Method.PUT, request)
-
-    weights, uploads = dict.fromkeys(("put", "delete", "txn", "compact"), 0.0), []
-    with archiving(old_format=True):
-        world = ArchiveWorld(0, calm=replace(CALM, seconds=8.0, weights=weights), old_format=True)
-        world.upload = upload
-        world.scheduler.at(6.0, put)
-        run_world(world)
-    ((deposed, successor),) = world.catalog().lineages()
-    assert successor.oldest.last == deposed.newest.last
-    assert successor.oldest.until < deposed.newest.until
-    assert world.counts["covered time"]
 
 
 def test_restore_by_time_stays_correct_if_compaction_drops_timestamps_not_yet_backed_up():
@@ -237,11 +205,6 @@ def _jumps_are_not_noticed(patch: pytest.MonkeyPatch) -> None:
         patch.setattr(module, "TOLERANCE_NS", 10**18)
 
 
-def _format_1_repeats_nothing(patch: pytest.MonkeyPatch) -> None:
-    log_is_head = Format1.log_is_head
-    patch.setattr(Format1, "log_is_head", lambda self, name, _: log_is_head(self, name, Tables([])))
-
-
 def _only_the_newest_snapshot_is_used(patch: pytest.MonkeyPatch) -> None:
     """Refusals are safe, but no backup."""
     patch.setattr(
@@ -259,7 +222,6 @@ def _right_clocks_are_doubted(patch: pytest.MonkeyPatch) -> None:
 PLANTED = (
     _right_clocks_are_doubted,
     _jumps_are_not_noticed,
-    _format_1_repeats_nothing,
     _only_the_newest_snapshot_is_used,
     _auth_is_lost,
     _holes_are_not_seen,

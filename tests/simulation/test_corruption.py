@@ -71,7 +71,7 @@ def test_a_member_with_a_damaged_data_directory_refuses_to_start_unless_no_loss_
             script.until(lambda: damaged.serving)
 
 
-@pytest.mark.parametrize("release", [Release.NEW, Release.HELD])
+@pytest.mark.parametrize("release", [Release.NEW, Release.OLD_HELD])
 def test_a_flipped_bit_in_the_stored_member_list_prevents_startup_from_feature_level_3_on(
     monkeypatch: pytest.MonkeyPatch, release: Release
 ) -> None:
@@ -81,7 +81,8 @@ def test_a_flipped_bit_in_the_stored_member_list_prevents_startup_from_feature_l
 
     monkeypatch.setitem(KINDS, "store with a flipped bit", flip)
     script = Script()
-    script.members[0].next_release = release
+    for process in script.members:
+        process.next_release = release
     with script:
         damaged = script.followers[0]
         script.run(1.0)

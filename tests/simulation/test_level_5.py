@@ -1,4 +1,4 @@
-"""The rise from level 4, for which members compare their leases, and what level 5 brings."""
+"""The rise to level 5, at once or after a comparison of leases, and what the level brings."""
 
 from contextlib import suppress
 
@@ -6,11 +6,12 @@ import pytest
 
 from pykvd.cluster.node import feature_level
 from pykvd.common.etcd.errors import RpcError
-from pykvd.common.levels import HIGHEST, Level
+from pykvd.common.levels import HIGHEST, LOWEST, Level
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.store.membership import Action, Member
 from tests.harness.models import new_seeds
 from tests.simulation.simulator.operation import Method
+from tests.simulation.simulator.rollout import Release
 from tests.simulation.simulator.run import run_world
 from tests.simulation.simulator.script import Script
 from tests.simulation.simulator.world import World
@@ -53,6 +54,33 @@ def upgrade_under_faults(seeds, upgrade, disputes):
 
 def test_a_feature_level_upgrade_under_faults_reports_no_false_lease_mismatch(upgrade, disputes):
     upgrade_under_faults(range(3), upgrade, disputes)
+
+
+@pytest.mark.parametrize("release", [Release.NEW, Release.HELD])
+def test_a_new_cluster_serves_at_level_5_although_a_member_has_never_run(release):
+    script = Script()
+    *early, late = script.members
+    for process in script.members:
+        process.next_release = release
+    seen = []
+
+    def start_late():
+        seen.extend(each.node.local.level for each in early)
+        del late.start
+        late.start()
+
+    def wait_for_clients():
+        if all(each.serving for each in early):
+            start_late()
+        else:
+            script.world.scheduler.after(0.001, wait_for_clients)
+
+    late.start = wait_for_clients
+    with script:
+        assert seen == [LOWEST] * 2
+        script.run(5)
+        expected = LOWEST if release is Release.HELD else HIGHEST
+        assert [each.node.local.level for each in script.members] == [expected] * 3
 
 
 def test_the_feature_level_rises_although_a_member_is_removed_while_leases_are_compared(

@@ -39,34 +39,18 @@ def test_no_leader_is_elected_until_an_added_voter_needed_for_the_majority_start
     assert script.world.members[3].node.store.revision == revision
 
 
-@pytest.mark.parametrize("release", [Release.OLD, Release.HELD])
-def test_a_new_member_that_crashed_at_first_start_is_refused_only_if_it_ran_an_old_release(
-    release: Release,
-) -> None:
+def test_a_new_member_that_crashed_at_its_first_start_is_accepted_again() -> None:
     """It loses power as soon as the others know its name (ADR 13, seed 700450)."""
-    script = Script()
-    for process in script.members:
-        process.next_release = Release.HELD
-    with script:
+    with Script() as script:
         world, leader = script.world, script.leader
         world.operator.ask(leader, Action.ADD, Member(4, "", (peer_url(4),)))
         script.until_exactly(lambda: 4 in world.members)
         member = world.members[4]
-        member.next_release = release
         script.until_exactly(lambda: leader.node.local.membership.members[4].started)
         member.crash()
-        member.next_release = Release.NEW
         member.start()
-        script.run(10.0)
-        assert member.serving == (release is Release.HELD)
-        assert bool(world.counts["peer refused"]) == (release is Release.OLD)
-        # The way out: it runs once more as what it was.
-        for each in (release, Release.NEW):
-            member.crash()
-            member.next_release = each
-            member.start()
-            script.until(lambda: member.serving)
-            script.run(1.0)
+        script.until(lambda: member.serving)
+        assert not world.counts["peer refused"]
         script.put(member, b"k")
 
 

@@ -21,7 +21,7 @@ def nobody_serves(site, seconds=12.0):
 
 
 def test_two_members_with_empty_logs_and_an_outdated_member_do_not_serve_as_a_majority():
-    """One initial member has never run, so the cluster is still at level 1 (seed 3067129222)."""
+    """One initial member has never run (seed 3067129222)."""
     with site_of(layout=Layout(joins=False, by_name=True)) as site:
         m0, m1, m2, m3, m4 = site.machines
         for machine in site.machines:

@@ -7,13 +7,11 @@ the functions that hold its gates, and says what its probe finds at each level.
 import ast
 import asyncio
 import re
-import warnings
 from collections import Counter
 from contextlib import asynccontextmanager, closing, contextmanager
 from functools import partial
 from inspect import iscoroutine
 from pathlib import Path
-from types import SimpleNamespace
 from unittest.mock import patch
 
 import pytest
@@ -21,12 +19,12 @@ import pytest
 import pykvd
 from pykvctl.commands import top
 from pykvctl.errors import CommandError
-from pykvd.cluster.archiver.archive_formats import timeline_of
+from pykvd.cluster.archiver.archiver import NEEDS_LEVEL
 from pykvd.cluster.maintenance.table_checksums import TableChecksums, TableComparison
 from pykvd.cluster.node import feature_level, publisher
 from pykvd.common.etcd.errors import Failure
 from pykvd.common.formats import NewerFormatError
-from pykvd.common.levels import HELD_AT_BASE, HIGHEST, Level
+from pykvd.common.levels import HIGHEST
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.pb.pykvd_pb2 import LevelRequest
 from pykvd.pb.writes_pb2 import WriteRequest
@@ -37,6 +35,7 @@ from pykvd.store.apply.migration import MIGRATION_FORMAT, MIGRATION_KEY
 from pykvd.store.apply.validate import STORE_REVISION
 from pykvd.store.auth.identity import ITSELF, UNMETERED
 from tests.harness import eventually, wait_until
+from tests.harness.levels import release_of
 from tests.harness.server import memory_directory
 from tests.integration.v2.exchanges import ask
 from tests.simulation.simulator.script import Script
@@ -48,6 +47,7 @@ from tests.unit.store.apply.envelopes import restart, send
 from tests.unit.store.apply.machine import Machine, put_op
 from tests.unit.store.apply.picks import picked
 from tests.unit.store.apply.quotas import NO_SPACE, grow, limit
+from tests.unit.store.archive import cluster as archiving
 
 ROOT = Path(__file__).parents[2]
 FULL = Failure.NO_SPACE.text
@@ -74,11 +74,6 @@ def machine_at(level):
     with closing(Machine()) as machine:
         rise(machine, level)
         yield machine
-
-
-def release_of(level):
-    """In this block, members know no higher level."""
-    return patch.object(feature_level, "HIGHEST", Level(level))
 
 
 @asynccontextmanager
@@ -299,9 +294,17 @@ def records_have_checksums(level):
         return machine.disk.backend.environment.contents.checked_from == 0
 
 
-@gate("timeline_of", outcomes={1: 1, 2: 2})
-def the_format_of_a_new_archive(level):
-    return timeline_of(SimpleNamespace(level=level, cluster_id=1, identity="1" * 32)).format
+@gate("Archiver._lacks_level", outcomes={1: (NEEDS_LEVEL, False), 2: ("", True)})
+async def the_failure_and_the_objects_of_an_archiver(level):
+    store = archiving.MemoryStore()
+    with (
+        release_of(level),
+        memory_directory() as home,
+        patch.object(archiving.Member, "archived"),
+    ):
+        async with archiving.Member(home / "member", store) as member:
+            await member.do(rpc.PutRequest(key=b"k"))
+            return await member.archiver.finish(), bool(store.objects)
 
 
 # Between members
@@ -324,16 +327,7 @@ async def a_restarted_member_offers_an_identity(level):
     return drawn.called
 
 
-@gate("RunningMember.start", outcomes={1: 1, 2: 0})
-async def the_warnings_of_a_member_that_holds_its_level(level):
-    with memory_directory() as home, warnings.catch_warnings(record=True, action="always") as said:
-        for holds in (False, True):
-            async with member_at(level, home, hold_level=holds):
-                pass
-    return sum(str(each.message) == HELD_AT_BASE for each in said)
-
-
-@gate("FeatureLevel._propose", outcomes={3: False, 4: True})
+@gate("FeatureLevel._propose", "FeatureLevel._propose", outcomes={3: False, 4: True})
 def members_compare_their_leases_before_they_rise_from(level):
     def have(wanted):
         return lambda: all(each.node.local.level == wanted for each in script.members)
@@ -353,11 +347,7 @@ def the_consistency_checks_report_other_leases(level):
     return TableComparison(own, own._replace(lease_ids=1), own).tables().get("leases")
 
 
-@gate(
-    "Announcement.is_silent",
-    "holds_back",
-    outcomes={1: "release 0.2.0 or older", 2: "its release can apply level 2", 3: ""},
-)
+@gate("holds_back", outcomes={2: "its release can apply level 2", 3: ""})
 def why_a_release_keeps_the_cluster_below_level_3(level):
     return holds_back(Announcement(highest=level, started=True), 3)
 

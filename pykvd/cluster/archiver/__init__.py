@@ -1,6 +1,6 @@
 """The leader's continuous backup; `pykvd.store.archive` has the formats and the storage.
 
-Start reading at `archiver` (when to write), `archive_writer` (what to write) and `archive_formats`.
+Start reading at `archiver` (when to write) and `archive_writer` (what to write).
 Changes come from the member (`source`) through `change_feed` (keys) and `change_journal` (users,
 roles and leases). They wait for their upload in `backlog`, and on disk (`spilling`) if the upload
 is slow.

@@ -34,8 +34,6 @@ class Verdict(NamedTuple):
 
     problem: str = ""
     until_ns: int = 0
-    timeline: RestorableTimeline | None = None
-    """The timeline as the check listed it, without the objects that cannot be read."""
 
 
 class Inspector:
@@ -104,9 +102,9 @@ class Inspector:
         # Report a problem if any archived object is unreadable. A restore might avoid that object,
         # but only by using other objects, which have not been checked.
         if end.span[1] >= reached and timeline.plan_newest() and not self._bad:
-            return Verdict(timeline=timeline)
+            return Verdict()
         missing = f"the object that follows {end} is missing"
-        return Verdict(next(reversed(self._bad.values()), missing), end.until, timeline)
+        return Verdict(next(reversed(self._bad.values()), missing), end.until)
 
     def _read_back(self, timeline: RestorableTimeline) -> None:
         plan = timeline.plan_newest()

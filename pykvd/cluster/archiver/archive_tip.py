@@ -4,9 +4,8 @@ A follower that never finds the timeline uses a different object store, and woul
 as leader.
 """
 
-from pykvd.cluster.archiver.archive_formats import timeline_of
 from pykvd.cluster.archiver.archive_state import Trouble
-from pykvd.cluster.archiver.own_timeline import own_timelines
+from pykvd.cluster.archiver.own_timeline import own_timelines, timeline_of
 from pykvd.cluster.archiver.parts import Parts
 from pykvd.common.etcd.errors import Code, RpcError
 from pykvd.common.logs import get_logger
@@ -47,7 +46,7 @@ class TipFinder:
         Also returns whether the listing is whole.
         """
         own = timeline_of(self._source.local)
-        if base and own.identity and base.timeline.identity == own.identity:
+        if base and base.timeline.identity == own.identity:
             end = await self._list(base)
             # If the archive records that this store was cloned, the snapshot `base` may have been
             # written by the clone. So list the whole archive, not only the objects after `base`.

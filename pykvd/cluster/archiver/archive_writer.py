@@ -13,13 +13,12 @@ from itertools import accumulate
 
 import google_crc32c
 
-from pykvd.cluster.archiver.archive_formats import Tip, format_of, timeline_of
 from pykvd.cluster.archiver.archive_position import NO_MAJORITY
-from pykvd.cluster.archiver.backlog import Backlog, Log
+from pykvd.cluster.archiver.backlog import Backlog, Log, Tip
 from pykvd.cluster.archiver.change_feed import ChangeFeed
 from pykvd.cluster.archiver.losses import find_continuable
 from pykvd.cluster.archiver.origin import Origin
-from pykvd.cluster.archiver.own_timeline import own_timelines
+from pykvd.cluster.archiver.own_timeline import own_timelines, timeline_of
 from pykvd.cluster.archiver.parts import Parts
 from pykvd.cluster.archiver.relations import write_links
 from pykvd.cluster.archiver.sole_writer import CONFIRM_S, SoleWriter
@@ -35,14 +34,11 @@ from pykvd.store.mvcc.backend.export_spill import Receiver
 from pykvd.store.mvcc.backend.spool import Chunk, Spool, SpoolError
 from pykvd.store.mvcc.integrity.running_crc import Digest
 from pykvd.store.mvcc.tables import APPLIED_KEY, COMPACT_KEY, DIGEST_KEY, META_TABLE
-from pykvd.store.mvcc.timeline import EMPTY, RESOLUTION_NS, TOLERANCE_NS
+from pykvd.store.mvcc.timeline import EMPTY, TOLERANCE_NS
 
 #: A log object is written once it has this many bytes of records. If that happens within
 #: --backup-lag, the load is high and the log is not compressed.
 LOG_BYTES = 8 << 20
-#: How many timelines of format 1 a new leader tries to continue. The object store may also have
-#: those of other clusters with the same ID.
-TIMELINES_TRIED = 3
 _FORGOTTEN = "the changes since the last backup are no longer known"
 
 
@@ -59,7 +55,6 @@ class ArchiveWriter:
         self._machine = self._source.local.machine
         self.feed = feed
         self.timeline = self._begun = timeline_of(self._source.local)
-        self.format = format_of(self.timeline, self._source, self._journal)
         self.joined = False
         #: Where the archive ends; None while only a snapshot can continue the timeline.
         self.tip: Tip | None = None
@@ -80,8 +75,8 @@ class ArchiveWriter:
 
     @property
     def is_current(self) -> bool:
-        """Whether this writer may go on: the cluster's identity and format have not changed."""
-        return timeline_of(self._source.local) == self._begun and not self.format.is_spent
+        """Whether this writer may go on: the cluster's identity has not changed."""
+        return timeline_of(self._source.local) == self._begun
 
     def drop(self) -> None:
         """Discard the unarchived changes; the archive has a gap until the next snapshot."""
@@ -102,16 +97,18 @@ class ArchiveWriter:
         always begins a new one.
         """
         timelines = own_timelines(catalog, self._source.local)
-        timelines = timelines if self.format.has_entries else timelines[:TIMELINES_TRIED]
         if not leads and not (timelines and timelines[0].newest.end < self._journal.index):
             return None
         found = None
         if not shared:
             found = await find_continuable(self._parts, timelines)
-        is_taken = bool(timelines or shared)
-        self.timeline = (
-            found.id if found else self.format.new_timeline(self._begun, is_taken=is_taken)
-        )
+        if found:
+            self.timeline = found.id
+        elif timelines or shared:
+            # The number that follows from the cluster's identity is taken.
+            self.timeline = self._begun._replace(number=self._machine.rng.getrandbits(32))
+        else:
+            self.timeline = self._begun
         origin = Origin(self._parts, catalog, self.timeline)
         if found:
             origin.continues(found)
@@ -123,14 +120,16 @@ class ArchiveWriter:
         self.absorbed = origin.absorbed
         if leads:
             await write_links(self._parts, self.timeline, origin.links, is_new=not found)
-        if self.format.has_entries and (found or leads):
+        if found or leads:
             has_majority = await self._positions.open(self.timeline, leads=leads)
             if not has_majority:
                 raise ArchiveError(NO_MAJORITY)
         if found:
             self.sole.begin_after(found)
-            for name in self.format.ends(found):
-                continues = await self._continue_from(name)
+            # Try the ends of the two newest gapless runs of objects. A change of leader can leave
+            # changes unarchived between the two, which this member may still be able to upload.
+            for run in found.runs[-2:]:
+                continues = await self._continue_from(run[-1].name)
                 if continues:
                     break
         self.joined = True
@@ -142,14 +141,14 @@ class ArchiveWriter:
         if feed is None or name.last < self._store.swept_revision:
             return False
         with self._store.pinning(name.last):
-            entry = await self.format.resume(name)
-            if entry is None:
+            is_covered = await self._journal.reach_back(name.end, name.last)
+            if not is_covered:
                 return False
             had_keys = await feed.leads_on_from(name.last, name.crc)
             if not had_keys:
                 return False
             feed.pin(name.last)
-        self.tip = self.head = Tip(entry, name.last, name.crc, name.until)
+        self.tip = self.head = Tip(name.end, name.last, name.crc, name.until)
         return True
 
     # The methods below compute the timestamps of archived objects.
@@ -201,15 +200,12 @@ class ArchiveWriter:
         if head is None or journal.revision > head.revision or not journal.covers(head.entry):
             return True
         steps = journal.steps(head.entry, journal.index)
-        return bool(self._backlog.logs or self.format.owes_log or steps)
+        return bool(self._backlog.logs or steps)
 
     @property
     def is_behind(self) -> bool:
-        """Whether Raft entries follow the archive's end, even ones that changed nothing.
-
-        Always False in format 1.
-        """
-        return self.format.has_entries and bool(self.tip and self.tip.entry < self._journal.index)
+        """Whether Raft entries follow the archive's end, even ones that changed nothing."""
+        return bool(self.tip and self.tip.entry < self._journal.index)
 
     async def write_log(self, reached: Callable[[float], None] = lambda _: None) -> None:
         """Archive all changes up to now. Raises ArchiveError.
@@ -301,7 +297,7 @@ class ArchiveWriter:
             size += len(piece.records)
             if size >= LOG_BYTES:
                 boundary = self._journal.boundary(revision_of(ids[-1]))
-                if boundary and boundary[0] >= max(head.entry, self.format.first_end):
+                if boundary and boundary[0] >= head.entry:
                     end = min(end, boundary)
                 break
         if size >= LOG_BYTES:
@@ -340,25 +336,14 @@ class ArchiveWriter:
         end = Tip(entry, revision, crc, self._timestamp(confirmed, head.time_ns, steps))
         times = [*steps[1::STEP], end.time_ns]
         dated = self._journal.doubted < head.entry and _ascend([head.time_ns, *times])
-        if self.format.owes_log and confirmed is None and not steps:
-            # Mark the log object as undated: the users, roles and other tables in it may have
-            # changed at any time since the previous archived object.
-            dated = False
         if confirmed is None:
             # This log object's end time becomes the start time of the next. So if a wrong clock has
             # dated its changes, use the present time as its end, to keep the error from spreading.
             end = self._raised(end) if dated else end._replace(time_ns=self._journal.now_ns())
-        since, until, tables = self.format.log(head, end, head.time_ns if dated else 0, min(times))
-        end = end._replace(time_ns=until)
-        name = self._name(ObjectKind.LOG, head._replace(time_ns=since), end)
-        changes = Changes(*content, *tables, steps)
-        self.format.log_is_head(name, tables)
+        name = self._name(ObjectKind.LOG, head if dated else head._replace(time_ns=0), end)
+        changes = Changes(*content, self._journal.tables(head.entry, entry), steps=steps)
         self.head = end
         return name, end, Chunk(b"".join(changes.encode(self.timeline.format)))
-
-    def note_quiet(self) -> None:
-        """Note that the store has not changed since the last archived object."""
-        self.format.quiet(self._journal.now_ns())
 
     # The methods below export and upload snapshots.
 
@@ -424,7 +409,7 @@ class ArchiveWriter:
     async def _write_snapshot(
         self, export: Export, first: Tip, end: Tip, jumps: int, confirmed: int | None
     ) -> tuple[Name, int]:
-        if not end.time_ns or (confirmed is None and end.revision <= self.format.listed_revision):
+        if not end.time_ns:
             raise ArchiveError("no majority confirms that this member is up to date")
         if confirmed is None and first.time_ns:
             # Make sure again that the snapshot's timestamp is not before that of the archive's last
@@ -434,16 +419,10 @@ class ArchiveWriter:
         journal = self._journal
         if head and journal.covers(head.entry) and not journal.steps(head.entry, end.entry):
             first = first._replace(entry=min(head.entry, end.entry))
-        until = self.format.snapshot_until(end)
-        if not -TOLERANCE_NS <= until - end.time_ns <= RESOLUTION_NS:
-            first = first._replace(time_ns=0)
-        end = end._replace(time_ns=until)
         name = self._name(ObjectKind.SNAPSHOT, first, end)
-        if head is None and self.feed:
-            self.format.snapshot_is_head(end, export)
-            if self.feed.pinned is not None:
-                self.head = end
-                self._release(end)
+        if head is None and self.feed and self.feed.pinned is not None:
+            self.head = end
+            self._release(end)
         size = await self._write(name, iter(partial(export.open().read, PIPE_BYTES), b""))
         self._jumps = jumps
         if self.feed is None:
@@ -460,9 +439,7 @@ class ArchiveWriter:
             self.timeline, kind, *revisions, *times, end.crc, self._machine.rng.getrandbits(32)
         )
         term = self._source.raft.term_of(end.entry) or 0
-        name = name._replace(start=first.entry, end=end.entry, term=term, parent=self._parent)
-        # Return the name as a listing would show it: format 1 has fewer fields and digits.
-        return Name.parse(str(name)) or name
+        return name._replace(start=first.entry, end=end.entry, term=term, parent=self._parent)
 
     async def _write(self, name: Name, content: Iterator[bytes], *, compress: bool = True) -> int:
         """Write an object; returns its size. Raises ArchiveError."""

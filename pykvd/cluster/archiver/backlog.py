@@ -7,7 +7,6 @@ or the journal cannot keep the changes until a slow upload ends.
 from collections import deque
 from typing import NamedTuple
 
-from pykvd.cluster.archiver.archive_formats import Tip
 from pykvd.store.archive.names import Name
 from pykvd.store.mvcc.backend.backend import Backend
 from pykvd.store.mvcc.backend.spool import Chunk, Spool, SpoolError
@@ -18,6 +17,15 @@ from pykvd.store.mvcc.backend.spool import Chunk, Spool, SpoolError
 SLACK_BYTES = 256 << 20
 #: A log counts as at least this size, because each takes a request and some memory.
 LEAST_BYTES = 1 << 20
+
+
+class Tip(NamedTuple):
+    """The last archived state of a store: its Raft index, revision, checksum and time."""
+
+    entry: int
+    revision: int
+    crc: int
+    time_ns: int
 
 
 class Log(NamedTuple):

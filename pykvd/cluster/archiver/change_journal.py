@@ -194,15 +194,6 @@ class Journal:
             else None
         )
 
-    def at_revision(self, revision: int) -> int | None:
-        """Return the first known Raft index at which the store had `revision`; None if too old."""
-        steps = self._steps
-        positions = range(0, len(steps), STEP)
-        if (steps[2] if steps else self.revision) > revision or not self.covers(self._start):
-            return None
-        count = bisect_right(positions, revision - 1, key=lambda at: steps[at + 2])
-        return steps[positions[count - 1]] if count else self._start
-
     @property
     def _fullness(self) -> float:
         return max(len(self._steps) / (STEP * STEPS_MAX), len(self._tables) / TABLE_CHANGES_MAX)

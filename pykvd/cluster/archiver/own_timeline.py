@@ -1,12 +1,16 @@
 """Finds this cluster's timeline among those of an archive."""
 
-from pykvd.cluster.archiver.archive_formats import timeline_of
 from pykvd.cluster.archiver.change_feed import ChangeFeed
 from pykvd.cluster.archiver.parts import Parts
 from pykvd.cluster.node.local_member import LocalMember
 from pykvd.store.archive.catalog import Catalog
 from pykvd.store.archive.names import Name, Timeline
 from pykvd.store.archive.timeline import RestorableTimeline
+
+
+def timeline_of(local: LocalMember) -> Timeline:
+    """Return the id of the timeline that this member's cluster would begin."""
+    return Timeline(local.cluster_id, int(local.identity[:8], 16), identity=local.identity)
 
 
 def own_timelines(catalog: Catalog, local: LocalMember) -> list[RestorableTimeline]:

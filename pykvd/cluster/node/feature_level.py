@@ -1,4 +1,4 @@
-"""Announces this member's feature level, and as leader raises the cluster's when all can follow."""
+"""Announces this member's feature level, and as leader raises the cluster's."""
 
 import asyncio
 from contextlib import suppress
@@ -9,7 +9,7 @@ from pykvd.cluster.node.lease_comparison import LeaseComparison
 from pykvd.cluster.node.local_member import LocalMember
 from pykvd.cluster.node.peers import Peers
 from pykvd.common.etcd.errors import Code, RpcError
-from pykvd.common.levels import HIGHEST, Level
+from pykvd.common.levels import HIGHEST, LOWEST, Level
 from pykvd.common.logs import get_logger
 from pykvd.pb import pykvd_pb2 as pb
 from pykvd.raft import ProposalDropped, Role
@@ -29,7 +29,8 @@ def random_identity(rng: Random) -> str:
 class FeatureLevel:
     """Tells peers this member's feature level, and as leader raises the level of the cluster.
 
-    With --hold-level it keeps the cluster's level from rising.
+    A cluster begins at level 1, and its leader raises it to `LOWEST` at once. A higher level waits
+    until every member is connected, supports it, and runs without --hold-level.
     """
 
     def __init__(
@@ -120,30 +121,37 @@ class FeatureLevel:
         )
 
     def check(self) -> None:
-        """On the leader: raise the level soon, if all members can apply a higher one."""
-        if self._state.level < HIGHEST and not self._holds:
+        """On the leader: raise the level soon, if the members allow a higher one."""
+        if self._state.level < (LOWEST if self._holds else HIGHEST):
             self._loop.call_soon(self._propose)
 
+    def _allowed_level(self, announced: list[Announcement | None]) -> int:
+        """Return the highest level that members with these announcements allow."""
+        supported = min((each.highest for each in announced if each), default=Level.BASE)
+        if any(holds_back(each, supported) for each in announced):
+            return min(supported, LOWEST)
+        return supported
+
     def _propose(self, disputed: list[int] | None = None) -> None:
-        """As leader, propose the highest level that all members support, if that is a rise.
+        """As leader, propose the highest level that the members allow, if that is a rise.
 
         `disputed` is the result of the lease comparison, once that has run.
         """
         raft = self._driver.raft
         state = self._state
         announced = [self.announced(each) for each in self._members]
-        if any(holds_back(each, state.level + 1) for each in announced):
+        level = self._allowed_level(announced)
+        if level <= state.level or self._proposed == (raft.term, level):
             return
-        level = min(each.highest for each in announced if each)
         # Wait while a membership change is pending: it may add a member whose level is unknown.
         if raft.role is not Role.LEADER or raft.status().changing:
             return
-        if self._proposed == (raft.term, level):
-            return
         if disputed is None and state.level == Level.V0_6 and len(self._members) > 1:
-            self.comparison.start()
+            # The comparison needs the leases of every member.
+            if all(announced):
+                self.comparison.start()
             return
-        # Members of 0.2.0 announce no cluster identity, so take the identity from any newer member.
+        # A store of 0.2.0 lacks the cluster's identity even if the other members' stores have it.
         identity = max(each.identity for each in announced if each) or random_identity(self._rng)
         with suppress(ProposalDropped):
             self._append(pb.LevelRequest(level=level, identity=identity, disputed_leases=disputed))

@@ -81,7 +81,7 @@ class Node:
     Its attributes are its parts; none of them knows the node. `make_network` makes the links to the
     other members; a cluster of one needs none. `on_failure` is called once when the member has
     failed (such as a failed sync), `on_removed` when it was removed from the cluster. A simulation
-    passes its own `log_writer`, `machine`, `publisher` and `inspector`. Errors from reading a
+    passes its own `log_writer`, `machine` and `inspector`. Errors from reading a
     corrupt store propagate.
     """
 
@@ -96,7 +96,6 @@ class Node:
         tokens: Tokens | None = None,
         log_writer: Callable[[Wal, Callable[[BaseException], None]], LogWriter] = WalWriter,
         machine: Machine = THIS_MACHINE,
-        publisher: type[Publisher] = Publisher,
         inspector: NodeInspector | None = None,
     ) -> None:
         self._loop = loop = asyncio.get_running_loop()
@@ -189,7 +188,7 @@ class Node:
         self.ticker = Ticker(
             local, driver, leadership, timings.loop_steps, self._tick, self._is_idle
         )
-        self.publisher = publisher(local, writes.proposals, committer, self.feature_level)
+        self.publisher = Publisher(local, writes.proposals, committer, self.feature_level)
         self._connect(make_network, inspector)
         self._memory = MemoryWatch(self.failed, config.election_timeout)
 

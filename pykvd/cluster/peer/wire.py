@@ -158,14 +158,14 @@ def decode_admission(data: bytes) -> tuple[int, int, list[bytes]]:
 
 # Handshakes.
 
-_SILENT: Final = Announcement()
+#: The newest release that does not name itself in its handshake.
+_LAST_UNNAMED: Final = "0.14.1"
+#: The newest release whose handshake also lacks the header `pykvd-token`.
+_LAST_TOKENLESS: Final = "0.10.0"
 
 
 def announcement_headers(announcement: Announcement) -> list[tuple[str, str]]:
-    """Encode a member's feature level, identity and state as gRPC request headers.
-
-    0.1.0 and 0.2.0 read only the first header, and refuse any level but 1.
-    """
+    """Encode a member's release, feature level, identity and state as gRPC request headers."""
     flags = (announcement.holds, announcement.started, announcement.peer_started)
     states = [name for name, is_set in zip(_STATES, flags, strict=True) if is_set]
     return [
@@ -173,13 +173,16 @@ def announcement_headers(announcement: Announcement) -> list[tuple[str, str]]:
         ("pykvd-highest-level", f"{announcement.highest:d}"),
         ("pykvd-identity", announcement.identity),
         ("pykvd-state", ",".join(states)),
+        ("pykvd-release", announcement.release),
     ]
 
 
-def parse_announcement(metadata: Mapping[str, str | bytes]) -> Announcement:
-    """Decode a peer's feature level, identity and state from its request headers.
+def parse_announcement(
+    metadata: Mapping[str, str | bytes], unnamed: str = _LAST_UNNAMED
+) -> Announcement:
+    """Decode a peer's release, feature level, identity and state from its request headers.
 
-    Raises RpcError INVALID_ARGUMENT.
+    `unnamed` stands for a release that the peer does not name. Raises RpcError INVALID_ARGUMENT.
     """
     states = str(metadata.get("pykvd-state", "")).split(",")
     holds, started, peer_started = (name in states for name in _STATES)
@@ -189,7 +192,8 @@ def parse_announcement(metadata: Mapping[str, str | bytes]) -> Announcement:
     except (KeyError, ValueError):
         raise RpcError(Code.INVALID_ARGUMENT, "peer: malformed handshake") from None
     identity = str(metadata.get("pykvd-identity", ""))
-    return Announcement(level, highest, holds, identity, started, peer_started)
+    release = str(metadata.get("pykvd-release", unnamed))
+    return Announcement(level, highest, holds, identity, started, peer_started, release)
 
 
 @dataclass(frozen=True, slots=True)
@@ -197,15 +201,14 @@ class Handshake:
     """The headers by which a member identifies itself and its cluster in a peer stream or call.
 
     `Members` has none. `urls` are the sender's peer URLs, at which a member can respond that does
-    not know the sender yet. `token` is its --initial-cluster-token, for a member without data; sent
-    since 0.11.0.
+    not know the sender yet. `token` is its --initial-cluster-token, for a member without data.
     """
 
     cluster_id: int
     sender: int
     to: int
     urls: tuple[str, ...] = ()
-    announcement: Announcement = _SILENT
+    announcement: Announcement = Announcement()  # noqa: RUF009 - immutable
     token: str = ""
 
     def metadata(self) -> list[tuple[str, str]]:
@@ -222,13 +225,14 @@ class Handshake:
     @classmethod
     def parse(cls, metadata: Mapping[str, str | bytes]) -> Handshake:
         """Decode the handshake in request headers. Raises RpcError INVALID_ARGUMENT without one."""
+        unnamed = _LAST_UNNAMED if "pykvd-token" in metadata else _LAST_TOKENLESS
         try:
             return cls(
                 cluster_id=int(str(metadata["pykvd-cluster"]), 16),
                 sender=int(str(metadata["pykvd-from"]), 16),
                 to=int(str(metadata["pykvd-to"]), 16),
                 urls=tuple(filter(None, str(metadata.get("pykvd-urls", "")).split(","))),
-                announcement=parse_announcement(metadata),
+                announcement=parse_announcement(metadata, unnamed),
                 token=unquote(str(metadata.get("pykvd-token", ""))),
             )
         except (KeyError, ValueError):

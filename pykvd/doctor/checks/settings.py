@@ -183,9 +183,7 @@ def level(facts: Facts) -> Iterator[Finding]:
         text = f"the feature level is held at {now:.0f} by {names(held)}"
         advice = "remove `--hold-level` or `hold_level=True` once you need no rollback"
         advice += "; `pykvd.open` also holds it while programs of an older release run"
-        if now == 1:
-            text += ": no checksums or quotas, and a write that a restart interrupts fails"
-        yield Finding(Severity.WARNING if now == 1 else Severity.NOTE, text, advice)
+        yield Finding(Severity.NOTE, text, advice)
 
 
 def exposure(facts: Facts) -> Iterator[Finding]:

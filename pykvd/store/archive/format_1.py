@@ -2,8 +2,7 @@
 
 Users, roles and leases change without a new revision. So a log may begin and end at the same
 revision, and among the objects that end at one revision the timestamps have to serve as sequence
-numbers. `pykvd.cluster.archiver.archive_formats` keeps the timestamps in order whatever the clock
-does; earlier releases did not.
+numbers. From 0.4.0 on its writers kept the timestamps in order whatever the clock did.
 """
 
 from collections.abc import Iterable, Iterator, Sequence

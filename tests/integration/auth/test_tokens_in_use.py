@@ -2,10 +2,7 @@
 
 import time
 
-import pytest
-
 from tests.harness import Client, wait_until
-from tests.harness.releases import released
 from tests.integration.auth.accounts import (
     ANN,
     FLAGS,
@@ -20,12 +17,9 @@ from tests.integration.cluster.cluster import QUICK, clustered
 TTL = 4
 
 
-@pytest.mark.parametrize("third", ["", pytest.param("0.4.0", marks=pytest.mark.long)])
-def test_a_token_in_use_survives_a_failover_and_an_idle_token_expires(third, tmp_path):
+def test_a_token_in_use_survives_a_failover_and_an_idle_token_expires():
     with clustered(flags=(*QUICK, *FLAGS, f"--auth-token-ttl={TTL}")) as cluster:
         first, second, last = cluster
-        if third:
-            last.kind = released(third, tmp_path)
         cluster.start()
         with Client(last.endpoint) as client:
             enable_auth(client)

@@ -18,6 +18,7 @@ from pykvd.common.status import Code
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.pb.writes_pb2 import WriteRequest
 from tests.harness import PYKVD, running, wait_until
+from tests.harness.levels import release_of
 from tests.integration.cluster.cluster import clustered
 from tests.integration.daemon import processes
 
@@ -122,9 +123,8 @@ def test_a_write_retried_across_a_restore_raises_maybe_applied_and_new_writes_wo
         restored.close()
 
 
-@pytest.mark.filterwarnings("ignore:hold_level")
 def test_a_write_is_not_retried_at_an_endpoint_that_cannot_deduplicate_it(lossy, db, tmp_path):
-    with pykvd.serve(private(tmp_path / "held", hold_level=True)) as held:
+    with release_of(3), pykvd.serve(private(tmp_path / "held")) as held:
         lossy.meanwhile = lambda: setattr(lossy, "inner", held.transport())
         with pytest.raises(Unavailable) as caught:
             db.increment("n", timeout=2)

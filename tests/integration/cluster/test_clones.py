@@ -8,7 +8,7 @@ from contextlib import contextmanager
 import pytest
 
 from tests.harness import wait_until
-from tests.harness.releases import released
+from tests.harness.releases import LAST, released
 from tests.harness.server import memory_directory
 from tests.integration.cluster.cluster import ending
 from tests.integration.cluster.following_advice.site import JOIN, STATIC, Host, Site
@@ -48,7 +48,7 @@ def warns_of(host, other):
     "old", ["", *(pytest.param(each, marks=pytest.mark.long) for each in ("cluster", "clone"))]
 )
 def test_force_new_cluster_on_a_copied_data_directory_leaves_the_original_cluster_intact(site, old):
-    release = old and released("0.10.0", site.home / "old")
+    release = old and released(LAST, site.home / "old")
     for host in site if old == "cluster" else ():
         host.kind = release
     site.found()
@@ -58,9 +58,8 @@ def test_force_new_cluster_on_a_copied_data_directory_leaves_the_original_cluste
         site.leader()
         force(clone)
         wait_until(lambda: warns_of(clone, site["n1"]), "the clone's warning")
-        if old != "cluster":
-            site["n1"].says(f"another cluster at {clone.peer_url}")
-            assert f'cluster{{address="{clone.peer_url}"}} 1' in page(site["n1"], "/metrics")
+        site["n1"].says(f"another cluster at {clone.peer_url}")
+        assert f'cluster{{address="{clone.peer_url}"}} 1' in page(site["n1"], "/metrics")
         put(clone, b"rehearsed", b"yes")
         site["n1"].stop()
         site.run(site["n1"], site["n3"])
@@ -158,16 +157,3 @@ def test_removing_a_stopped_member_warns_and_names_the_file_that_prevents_its_re
     site.assert_works()
     assert not [*stopped.data.glob("*/was-removed")]
     assert "Warning" not in site.ctl(f"member remove {site['n2'].id:x}")
-
-
-@pytest.mark.long
-def test_joining_member_of_an_older_release_is_refused_if_its_initial_cluster_token_differs(site):
-    for host in site:
-        host.usual["--initial-cluster-token"] = "production"
-    site.found(1)
-    old = site["n2"]
-    old.kind = released("0.10.0", site.home / "old")
-    old.typed["--initial-cluster-token"] = "staging"
-    old.spawn()
-    site.correct(old, old.says("token differs"), "--initial-cluster-token")
-    site.assert_works()

@@ -2,12 +2,12 @@
 
 import pytest
 
-from tests.harness.releases import released
+from tests.harness.releases import LAST, released
 from tests.integration.cluster.cluster import clustered
 from tests.integration.cluster.load import Load
 from tests.integration.cluster.requests import get, put
 
-OLDER = (("survivor", "0.12.0"), ("survivor", "0.11.1"), ("frozen", "0.11.1"))
+OLDER = (("survivor", LAST), ("frozen", LAST))
 
 
 @pytest.mark.parametrize(

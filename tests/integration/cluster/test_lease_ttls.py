@@ -7,7 +7,7 @@ import pytest
 import pykvd
 from pykvd.pb import rpc_pb2 as rpc
 from tests.harness import PYKVD
-from tests.harness.methods import GRANT, LEASES, REVOKE, TIME_TO_LIVE
+from tests.harness.methods import GRANT, LEASES, TIME_TO_LIVE
 from tests.harness.releases import released
 from tests.integration.cluster.cluster import clustered
 
@@ -46,7 +46,7 @@ def test_each_way_to_a_lease_keeps_its_ttl_when_the_log_is_replayed_under_other_
 
 
 @pytest.mark.interop
-def test_0_12_0_and_this_release_replay_each_others_grants_without_shortening_them(tmp_path):
+def test_a_grant_in_the_log_of_0_12_0_is_replayed_without_shortening_it(tmp_path):
     old = released("0.12.0", tmp_path)
     with clustered(["n1"], flags=HIGHER) as cluster:
         (member,) = cluster
@@ -54,8 +54,4 @@ def test_0_12_0_and_this_release_replay_each_others_grants_without_shortening_th
         member.start()
         assert member.call(GRANT, rpc.LeaseGrantRequest(ID=1, TTL=1)).TTL == 75
         restart(member, PYKVD, HIGHER)
-        assert granted_ttls(member) == [75]
-        member.call(REVOKE, rpc.LeaseRevokeRequest(ID=1))
-        assert member.call(GRANT, rpc.LeaseGrantRequest(TTL=1)).TTL == 75
-        restart(member, old, LOWER)
         assert granted_ttls(member) == [75]

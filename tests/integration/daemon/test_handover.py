@@ -10,7 +10,7 @@ import pytest
 
 import pykvd
 from pykvd.client import put
-from pykvd.common.levels import HIGHEST
+from pykvd.common.levels import HIGHEST, LOWEST
 from pykvd.common.version import VERSION
 from tests.harness import free_port, wait_until
 from tests.integration.daemon.processes import (
@@ -91,7 +91,7 @@ def test_upgraded_daemon_keeps_its_old_feature_level_until_the_client_that_pins_
         with pykvd.open(path, held) as older:
             older.put("k", "v")
         assert (starts(path), stored(path), '"99.0.0"' in log_of(path)) == (2, {}, True)
-        assert "\npykvd_feature_level 1\n" in http_get(path, "/metrics")
+        assert f"\npykvd_feature_level {LOWEST}\n" in http_get(path, "/metrics")
         db.close()
         risen = f"\npykvd_feature_level {HIGHEST}\n"
         wait_until(lambda: risen in http_get(path, "/metrics"), "the level", pause=0.2)

@@ -6,7 +6,7 @@ from functools import partial
 
 import pytest
 
-from tests.harness.releases import LAST, newest_in_ci, released
+from tests.harness.releases import LAST, released
 from tests.integration.cluster.namespaces import available
 from tests.integration.deploy.machines import lan
 from tests.integration.docs import one_host
@@ -62,7 +62,7 @@ def test_the_documented_steps_open_a_single_server_to_remote_tls_clients(hosts: 
     one_host.serve_remote_clients(install(hosts, NAMES[0]), hosts.run)
 
 
-@pytest.mark.parametrize("old", newest_in_ci(["0.6.0", LAST]))
+@pytest.mark.parametrize("old", [LAST])
 def test_a_single_server_is_upgraded_and_rolled_back(hosts: Hosts, old: str) -> None:
     hosts.add(NAMES[0])
     run = partial(hosts.run, on=NAMES[0])

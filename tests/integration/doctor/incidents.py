@@ -198,7 +198,6 @@ CAN_WAIT = {
         "etcd_server_proposals_committed_total 2000\netcd_server_proposals_applied_total 1000"
     ),
     "MixedReleases": [member(), of_release("1.1.0"), member()],
-    "LevelHeld": alone("pykvd_feature_level 1\npykvd_feature_level_held 1"),
     "SettingsDiffer": [
         member(SETTING.format("backup-log", on)) for on in ("true", "true", "false")
     ],

@@ -15,7 +15,7 @@ from pykvd.client import TLS
 from pykvd.doctor.samples import Samples
 from tests.harness import free_port, wait_until
 from tests.harness.certificates import DAY, CertificateAuthority, write_generated_pair
-from tests.harness.releases import released
+from tests.harness.releases import LAST, released
 from tests.integration.cluster.cluster import clustered
 from tests.integration.doctor.visits import Doctor, texts, troubles
 from tests.unit.store.auth import keys
@@ -235,7 +235,7 @@ def test_doctor_reports_no_config_drift_for_an_older_member_or_a_verify_only_jwt
     for path, content in zip((private, public), keys.pair("ES256"), strict=True):
         path.write_bytes(content)
     with clustered() as cluster:
-        cluster["n3"].kind = released("0.11.1", tmp_path)
+        cluster["n3"].kind = released(LAST, tmp_path)
         for each in cluster:
             key = f"pub-key={public}" if each.name == "n2" else f"priv-key={private}"
             each.flags += (f"--auth-token=jwt,sign-method=ES256,{key}",)

@@ -6,9 +6,9 @@ import pytest
 
 from tests.harness import PYKVD, running
 from tests.harness.certificates import CertificateAuthority
-from tests.harness.releases import released
+from tests.harness.releases import LAST, released
 from tests.integration.cluster.cluster import clustered
-from tests.integration.doctor.visits import Doctor, page, texts
+from tests.integration.doctor.visits import Doctor, page
 
 YEAR = timedelta(days=365)
 
@@ -27,8 +27,7 @@ def test_doctor_reports_unsafe_no_fsync_until_a_restart_without_it():
 def test_doctor_reports_a_feature_level_pinned_by_hold_level_until_the_flag_is_removed():
     with running(PYKVD, ["--hold-level"]) as server:
         doctor = Doctor(server)
-        assert "remove `--hold-level`" in doctor.finds("level", "held at 1 by default")["advice"]
-        assert "keeps this store at feature level 1" in str(server.log())
+        assert "remove `--hold-level`" in doctor.finds("level", "held at 5 by default")["advice"]
         server.stop()
         server.flags = ()
         server.start()
@@ -50,11 +49,10 @@ def test_doctor_reports_an_expiring_certificate_until_it_is_replaced(tmp_path):
 def test_doctor_reports_mixed_releases_until_the_upgrade_is_finished(tmp_path):
     with clustered() as cluster:
         old = cluster["n3"]
-        old.kind = released("0.3.0", tmp_path)
+        old.kind = released(LAST, tmp_path)
         cluster.start()
         doctor = Doctor(*cluster)
-        assert "finish the upgrade" in doctor.finds("releases", r"pykvd 0.3.0 \(n3\)")["advice"]
-        assert "no history of metrics on n3" in texts(doctor.last)
+        assert "finish the upgrade" in doctor.finds("releases", rf"pykvd {LAST} \(n3\)")["advice"]
         for member in cluster:
             assert page(member.url)["status"] != "ok"
         old.stop()

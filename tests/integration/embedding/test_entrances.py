@@ -125,21 +125,6 @@ def test_history_nearing_the_quota_logs_a_warning_whose_compaction_advice_frees_
 
 
 @pytest.mark.parametrize("name", ["serve", "Server", "open"])
-def test_hold_level_option_warns_on_a_new_store_but_not_once_the_feature_level_has_risen(
-    name, path
-):
-    run, held = ENTRANCES[name], {"hold_level": True}
-    with pytest.warns(RuntimeWarning, match="hold_level.* feature level 1"), run(path, held):
-        pass
-    with warnings.catch_warnings(record=True) as caught:
-        warnings.simplefilter("always", RuntimeWarning)
-        for options in ({}, held):
-            with run(path, options):
-                pass
-    assert not caught
-
-
-@pytest.mark.parametrize("name", ["serve", "Server", "open"])
 def test_closing_a_server_warns_if_its_last_writes_could_not_be_backed_up(name, path):
     (place := path.with_name("archive")).touch()
     run, options = ENTRANCES[name], {"backup_to": str(place)}

@@ -178,17 +178,6 @@ def test_lease_expiry_stays_suspended_when_a_new_member_leads_the_migration_dest
         )
 
 
-def test_migration_to_a_feature_level_1_cluster_warns_that_it_cannot_suspend_lease_expiry() -> None:
-    with moving(PYKVD, PYKVD, "--hold-level") as move:
-        move.destination.flags += ("--hold-level",)
-        move.begin()
-        move.old.put("key", "1", lease=move.old.lease(600))
-        move.catch_up()
-        assert move.interrupt() == 130
-        assert "the destination cannot freeze its leases" in move.printed
-        move.assert_identical()
-
-
 @pytest.mark.etcd
 @pytest.mark.long
 def test_pausing_a_migration_to_etcd_loses_leases_unless_etcd_is_stopped_meanwhile() -> None:

@@ -23,7 +23,7 @@ os.fsync(os.open(sys.argv[1], os.O_RDONLY))
 
 
 def life(trial: Trial) -> None:
-    """From the bootstrap to a stop, at the lowest feature level and then at the highest."""
+    """From the bootstrap to a stop, at a held feature level and then at the highest."""
     cluster, writers = trial.cluster, Writers(trial.cluster)
     with writers.in_background():
         with cluster.phase("bootstrap"):

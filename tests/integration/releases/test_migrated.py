@@ -13,7 +13,7 @@ from pykvd.pb.migration_pb2 import Changes, FillRequest, FillResponse
 from tests.harness import PYKVD, wait_until
 from tests.harness.methods import Method
 from tests.integration.cluster.cluster import clustered
-from tests.integration.releases.mixed import HOLD, connect, level, replace
+from tests.integration.releases.mixed import connect, level, replace
 
 pytestmark = pytest.mark.interop
 
@@ -44,9 +44,9 @@ def lead(cluster, member):
     wait_until(lambda: cluster.leader() is member, "the new leader")
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("old", ["0.6.0"], indirect=True)
-@pytest.mark.parametrize("leader", ["n3", pytest.param("n1", marks=pytest.mark.long)])
-def test_members_whose_leases_diverged_in_a_0_6_0_migration_agree_after_the_upgrade(old, leader):
+def test_members_whose_leases_diverged_in_a_0_6_0_migration_agree_after_the_upgrade(old):
     with clustered() as cluster, connect(cluster["n1"]) as client:
         for member in cluster:
             member.kind = old
@@ -65,14 +65,9 @@ def test_members_whose_leases_diverged_in_a_0_6_0_migration_agree_after_the_upgr
 
         # Its last checkpoint makes n1 store what it has in memory.
         for member in cluster:
-            replace(member, PYKVD, *HOLD)
-        lead(cluster, cluster[leader])
-        assert leases(cluster) == [both, both, sorted([*both, gone])]
-        replace(cluster["n2"], PYKVD)
-        for name in sorted(("n1", "n3"), key=lambda name: name != leader):
-            replace(cluster[name], PYKVD)
-            if name == leader:
-                lead(cluster, cluster[leader])
+            assert member.stop() == 0
+            member.kind = PYKVD
+        cluster.start()
         wait_until(lambda: all(level(each) == HIGHEST for each in cluster), "the level")
 
         assert leases(cluster) == [both] * 3

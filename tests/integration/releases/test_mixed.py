@@ -1,8 +1,5 @@
 """Clusters of a release and today's code: the way up, the way back, and who is refused."""
 
-import json
-import threading
-from contextlib import contextmanager
 from random import Random
 
 import pytest
@@ -12,19 +9,17 @@ import pykvd.backup
 from pykvctl.connection.metrics import parse_metrics
 from pykvd.client import EtcdError, txn
 from pykvd.common.etcd.methods import STORE_REVISION
-from pykvd.common.levels import HIGHEST
-from pykvd.common.version import VERSION, build
+from pykvd.common.levels import HIGHEST, LOWEST
 from pykvd.pb import rpc_pb2
 from tests.harness import PYKVD, wait_until
 from tests.harness.models import seeds
-from tests.harness.releases import HIGHEST_LEVELS, newest_in_ci
+from tests.harness.releases import HIGHEST_LEVELS
 from tests.integration.cluster.cluster import QUICK, clustered
 from tests.integration.cluster.load import Load
 from tests.integration.releases.mixed import HOLD, OPENER, connect, level, replace
 
 pytestmark = pytest.mark.interop
 
-BELOW_HIGHEST = [release for release, level in HIGHEST_LEVELS.items() if level < HIGHEST]
 SHORT_LOG = ("--snapshot-count=10", "--snapshot-catchup-entries=2")
 
 
@@ -44,86 +39,41 @@ def mix(cluster, old):
     cluster.start()
 
 
-@pytest.mark.long
-@pytest.mark.parametrize("old", ["0.1.0", "0.2.0"], indirect=True)
-def test_a_txn_needing_a_newer_feature_level_is_refused_and_names_the_old_member(old):
+def test_two_new_members_take_writes_at_level_5_and_the_last_release_joins_them(old):
     with clustered() as cluster:
-        mix(cluster, old)
-        held_back = r"needs feature level 2.* held back by n3 \(release 0.2.0 or older\)$"
-
-        def is_refused():
-            with pytest.raises(EtcdError, match="needs feature level 2") as caught:
-                put_if_store_is_at(cluster["n1"], 99)
-            return "not connected" not in str(caught.value) and caught.match(held_back)
-
-        wait_until(is_refused, "the refusal to name n3 alone")
-        assert cluster.wait_equal() == 1
-
-        with OPENER.open(f"{cluster['n1'].url}/v3/overview/members", b"{}", 30) as answer:
-            shown = {each["member"]["name"]: each for each in json.load(answer)["members"]}
-        fields = ("version", "build", "level", "highest_level")
-        assert [shown["n1"].get(each) for each in fields] == [VERSION, build(), 1, HIGHEST]
-        assert [shown["n3"].get(each) for each in fields] == [old.name[-5:], None, 1, 1]
-
-        replace(cluster["n3"], PYKVD)
-        wait_until(lambda: all(level(each) == HIGHEST for each in cluster), "the level")
-        assert not put_if_store_is_at(cluster["n1"], 99).succeeded
-        assert put_if_store_is_at(cluster["n3"], 1).succeeded
-        assert cluster.wait_equal() == 2
-
-
-@pytest.mark.long
-@pytest.mark.parametrize("old", ["0.3.0"], indirect=True)
-def test_the_cluster_feature_level_rises_only_after_the_oldest_member_is_upgraded(old):
-    with clustered() as cluster:
-        mix(cluster, old)
-        wait_until(lambda: all(level(each) == 2 for each in cluster), "level 2")
-        assert put_if_store_is_at(cluster["n3"], 1).succeeded
-        assert cluster.wait_equal() == 2
-        assert [level(each) for each in cluster] == [2, 2, 2]
-
-        replace(cluster["n3"], PYKVD)
-        wait_until(lambda: all(level(each) == HIGHEST for each in cluster), "the level")
-        assert put_if_store_is_at(cluster["n3"], 2).succeeded
-        assert cluster.wait_equal() == 3
-
-
-@pytest.mark.parametrize("old", newest_in_ci(BELOW_HIGHEST), indirect=True)
-def test_a_member_that_is_too_old_is_refused_when_it_starts_or_joins(old):
-    with clustered(("n1", "n2")) as cluster:
-        cluster.start()
-        wait_until(lambda: all(level(each) == HIGHEST for each in cluster), "the level")
-        late = cluster.newcomer("n3")
-        with connect(cluster["n1"]) as client:
-            wait_until(lambda: add_learner(client, late), "the cluster to take a learner")
+        *first, late = cluster
+        for member in first:
+            member.spawn()
+        for member in first:
+            member.wait_ready()
+        assert [level(each) for each in first] == [LOWEST] * 2
+        assert put_if_store_is_at(first[0], 1).succeeded
         late.kind = old
-        late.spawn()
-        wait_until(lambda: "too old for this cluster" in late.messages(), "the reason")
-        with connect(cluster["n1"]) as client:
-            client.put("after", "the refusal")
-        assert not late.log_text().count("installed a snapshot")
+        late.start()
+        assert cluster.wait_equal() == 2
+        assert [level(each) for each in cluster] == [LOWEST] * 3
+        replace(late, PYKVD)
+        wait_until(lambda: all(level(each) == HIGHEST for each in cluster), "the level")
 
+
+@pytest.mark.parametrize("old", ["0.10.0"], indirect=True)
+def test_a_member_that_is_too_old_is_refused_with_the_way_out_and_returns_upgraded(old):
+    with clustered() as cluster:
+        *others, late = cluster
+        late.kind = old
+        for member in cluster:
+            member.spawn()
+        for member in cluster:
+            wait_until(
+                lambda m=member: "to 0.14.1 first; or stop all" in m.messages(), "the advice"
+            )
+        for member in others:
+            member.wait_ready()
+        assert put_if_store_is_at(others[0], 1).succeeded
         late.kill()
         late.kind = PYKVD
         late.start()
-        assert level(late) == HIGHEST
-        assert late.stop() == 0
-        late.kind = old
-        late.spawn()
-        assert late.wait_exit() == 1
-        assert f"version {HIGHEST}" in late.messages()
-        late.kind = PYKVD
-        late.start()
-
-
-def add_learner(client, member):
-    try:
-        client.cluster.add([member.peer_url], learner=True)
-    except EtcdError as error:
-        if "unhealthy" not in str(error):
-            raise
-        return False
-    return True
+        assert cluster.wait_equal() == 2
 
 
 class Rollout:
@@ -139,8 +89,7 @@ class Rollout:
         events = [*self.rng.sample([self.kill_leader, self.leave_behind], 2), None]
         for member, event in zip(members, events, strict=True):
             with Load(self.cluster, writers=2, readers=0) as load:
-                with self.starting(load):
-                    replace(member, kind, *flags)
+                replace(member, kind, *flags)
                 load.wait_progress(10)
                 if event:
                     event(load, member)
@@ -154,26 +103,7 @@ class Rollout:
         leader = self.cluster.leader()
         leader.kill()
         load.wait_progress(10)
-        with self.starting(load):
-            leader.start()
-
-    @contextmanager
-    def starting(self, load):
-        """Beside 0.1.0, pause the writes if a start takes long.
-
-        That release keeps no log behind a snapshot that it sends. With so short a log, and writes
-        that go on, it may send one after the other for ever.
-        """
-        timer = threading.Timer(3.0, load.paused.set)
-        if any("0.1.0" in each.kind.name for each in self.cluster):
-            timer.start()
-        try:
-            yield
-        finally:
-            timer.cancel()
-            if timer.is_alive():
-                timer.join()
-            load.paused.clear()
+        leader.start()
 
     def leave_behind(self, load, replaced):
         """The member that was just replaced needs a snapshot, perhaps of the other release."""
@@ -181,8 +111,7 @@ class Rollout:
         def got_snapshot():
             replaced.kill()
             load.wait_progress(150)
-            with self.starting(load):
-                replaced.start()
+            replaced.start()
             return "installed a snapshot" in replaced.messages()
 
         wait_until(got_snapshot, "a snapshot", timeout=120)
@@ -216,7 +145,7 @@ class Rollout:
 @pytest.mark.parametrize("seed", seeds(10, short=1))
 def test_upgrade_rollback_and_second_upgrade_under_load_lose_no_data(old, seed, tmp_path):
     archive = tmp_path / "archive"
-    backups = () if "0.1.0" in old.name else (f"--backup-to={archive}", "--backup-lag=1s")
+    backups = (f"--backup-to={archive}", "--backup-lag=1s")
     with clustered(flags=(*QUICK, *SHORT_LOG, "--bcrypt-cost=4", *backups)) as cluster:
         for member in cluster:
             member.kind = old
@@ -226,18 +155,14 @@ def test_upgrade_rollback_and_second_upgrade_under_load_lose_no_data(old, seed, 
         rollout = Rollout(cluster, seed)
         rollout.to(PYKVD, *HOLD)
         assert [level(each) for each in cluster] == [held] * 3
-        if held == 1:
-            with pytest.raises(EtcdError, match=r"held back by .*n1 \(--hold-level\)"):
-                put_if_store_is_at(cluster["n1"], 99)
         rollout.to(old)
         before = cluster.wait_equal()
         # A revision that is not archived when its leader goes may be left with its keys only.
-        if backups:
-            check_backup(cluster["n1"], archive, before, tmp_path / "restored-early")
+        check_backup(cluster["n1"], archive, before, tmp_path / "restored-early")
         rollout.to(PYKVD)
         wait_until(lambda: all(level(each) == HIGHEST for each in cluster), "the level")
         last = cluster.wait_equal()
-        for revision in (before, last) if backups else ():
+        for revision in (before, last):
             check_backup(cluster["n1"], archive, revision, tmp_path / f"restored-{revision}")
         assert put_if_store_is_at(cluster["n2"], last).succeeded
 

@@ -8,6 +8,7 @@ import pytest
 
 import pykvd
 from tests.harness import PYKVD, ServerError, running
+from tests.harness.releases import released
 
 pytestmark = pytest.mark.interop
 
@@ -25,9 +26,11 @@ def move_by_snapshot(server, pykvctl):
 
 @pytest.mark.long
 @pytest.mark.parametrize("old", ["0.1.0"], indirect=True)
-def test_directory_restored_by_0_1_0_is_refused_with_migration_advice_that_keeps_all_keys(old):
+def test_directory_restored_by_0_1_0_is_refused_with_migration_advice_that_keeps_all_keys(
+    old, tmp_path
+):
     *python, start = old.command
-    with running(PYKVD, ["--hold-level"]) as server:
+    with running(released("0.14.1", tmp_path), ["--hold-level"]) as server:
         with pykvd.Client(server.endpoint, timeout=30) as client:
             client.put("before", "the restore")
         move_by_snapshot(server, [*python, start.replace("pykvd.__main__", "pykvctl.__main__")])

@@ -35,6 +35,7 @@ from pykvd.store.mvcc.integrity.page_format import pointers
 from pykvd.store.mvcc.integrity.verify import check_file
 from pykvd.store.mvcc.tables import APPLIED_KEY, SMALL_TABLES
 from tests.harness.damage import PAGE, damage, store_file
+from tests.harness.levels import release_of
 from tests.harness.models import new_seed
 from tests.harness.server import memory_directory
 
@@ -251,11 +252,18 @@ async def test_salvage_reports_lost_data_if_a_corrupt_btree_pointer_leads_to_a_s
     assert "changes between revision 1 and the last may be lost" in str(losses)
 
 
+@pytest.fixture
+def format_1():
+    with release_of(1):
+        yield
+
+
+@pytest.mark.usefixtures("format_1")
 async def test_undecodable_store_metadata_in_a_format_without_checksums_is_reported_as_corruption(
     tmp_path,
 ):
     """Before format 3 some tables have none, so only their decoders notice (seed 8434112)."""
-    config = Config(data_dir=str(data := tmp_path / "data"), unsafe_no_fsync=True, hold_level=True)
+    config = Config(data_dir=str(data := tmp_path / "data"), unsafe_no_fsync=True)
     async with Server(config, port=None) as server, server.client() as client:
         await client.put("key", "value")
     trim_log(data)

@@ -80,16 +80,13 @@ def test_a_member_exits_when_a_put_with_prev_kv_reads_a_value_corrupted_on_disk(
     assert "record 12.0 differs from its checksum; way out: back to" in restarted.log()[-1]["error"]
 
 
-@pytest.mark.parametrize("flags", [(), pytest.param(("--hold-level",), marks=pytest.mark.long)])
-def test_a_single_member_finds_a_corrupt_value_by_its_background_check(
-    flags: tuple[str, ...],
-) -> None:
+def test_a_single_member_finds_a_corrupt_value_by_its_background_check() -> None:
     def metric(name: str) -> float:
         return float(
             fetch(server.endpoint, "/metrics").body.split(f"\n{name} ".encode())[1].split()[0]
         )
 
-    with running(PYKVD, flags) as server, pykvd.Client(server.endpoint) as client:
+    with running(PYKVD) as server, pykvd.Client(server.endpoint) as client:
         client.put("key", RIGHT)
         client.maintenance.hash_kv()  # which commits it to the file
         before = metric(passed := "pykvd_scrub_last_pass_timestamp_seconds")

@@ -254,10 +254,3 @@ def test_a_member_that_exports_etcds_format_logs_that_quotas_are_left_out(tmp_pa
         ctl(exporting, "quota", "set", "a", "--keys=1")
         assert ctl(exporting, "snapshot", "save", tmp_path / "file")[0] == 0
         assert "quotas of prefixes are left out" in exporting.log_text()
-
-
-def test_quota_set_is_refused_below_cluster_feature_level_2():
-    with running(PYKVD, ["--hold-level"]) as held:
-        status, _, lines = ctl(held, "quota", "set", "a", "--keys=1")
-        assert (status, ctl(held, "quota", "list")) == (1, (0, "", []))
-        assert "needs feature level 2" in lines[0]

@@ -16,7 +16,7 @@ import shutil
 from itertools import pairwise
 from typing import TYPE_CHECKING
 
-from pykvd.backup.restore_point import INEXACT, Moment, Restored, rebuild_moment
+from pykvd.backup.restore_point import Moment, Restored, rebuild_moment
 from pykvd.backup.verifying import survey
 from pykvd.store.archive import ArchiveError
 from pykvd.store.archive.names import Name, ObjectKind
@@ -65,19 +65,8 @@ class Restores:
             guessed and not _among(guessed, recent)
         ):
             raise Violation(f"the newest restore is {guessed or found}, not {recent[0]} or later")
-        # Two leaders may each begin a timeline of format 1, and nothing in them says so.
-        is_forked = sum(each.id.format == 1 for each in own.timelines) > 1
-        is_forked |= self._is_unlinked(own.timelines)
-        if len(moments) > 1 and not (world.plan.disaster or is_forked):
+        if len(moments) > 1 and not world.plan.disaster:
             raise Violation("the cluster has several histories")
-
-    def _is_unlinked(self, timelines: Sequence[RestorableTimeline]) -> bool:
-        """Whether format 2 followed format 1 without proof, and a wrong label speaks against it."""
-        ends = [each.newest if each.id.format == 1 else each.oldest for each in timelines]
-        is_upgraded = {each.id.format for each in timelines} == {1, 2}
-        is_wrong = not all(self._store.written[str(each)].is_right for each in ends)
-        numbers = {each.id.number for each in timelines}
-        return is_upgraded and is_wrong and not any(each.parent in numbers for each in timelines)
 
     def check_moments(self) -> None:
         """Restore the newest state, some revisions and some times of each lineage."""
@@ -143,8 +132,6 @@ class Restores:
         """Each whole snapshot, and the last object to which whole logs lead from it."""
         damaged = self._store.damaged
         names = [each.name for each in timeline.objects]
-        if timeline.id.format == 1 and damaged & {*map(str, names)}:
-            return []  # its names do not say what a damaged object is needed for
         found = []
         for base in (e.name for e in timeline.snapshots if str(e.name) not in damaged):
             end = base
@@ -155,15 +142,9 @@ class Restores:
         return found
 
     def _whole_revisions(self, lineage: Lineage) -> set[int]:
-        """Those whose objects are whole. Inside a new leader's first log, format 1 lacks tables."""
-        found: set[int] = set()
-        for timeline in lineage:
-            own = {r for base, end in self._reach(timeline) for r in range(base.last, end.last + 1)}
-            for name, _ in timeline.logs if own and timeline.id.format == 1 else ():
-                if read_log(self._archive, name).complete:
-                    own -= {*range(name.first + 1, name.last)}
-            found |= own
-        return found
+        """Those whose objects are whole."""
+        reached = (pair for timeline in lineage for pair in self._reach(timeline))
+        return {each for base, end in reached for each in range(base.last, end.last + 1)}
 
     def _check_latest(self, catalog: Catalog, timeline: RestorableTimeline) -> None:
         found = self._restore(catalog, Moment())
@@ -177,21 +158,14 @@ class Restores:
         whole = self._whole_revisions(lineage)
         for revision in self._rng.sample(everything, min(MOMENTS, len(everything))):
             found = self._restore(catalog, Moment(revision=revision))
-            if not found and revision in whole and not self._is_in_a_fork(catalog, revision):
+            if not found and revision in whole:
                 raise Violation(f"revision {revision} is refused, although its objects are whole")
-            exact = revision not in revisions([e for e in promised if e.history.format == 1])
-            _check_promise(revision, found, revision in revisions(promised), exact=exact)
+            _check_promise(revision, found, revision in revisions(promised), exact=True)
             # Where the archive goes on, it is the last state with that revision.
             goes_on = any(each.first <= revision < each.last for each in promised)
             allowed = self._model.with_revision(revision)
-            if found and not _among(found, allowed[-1:] if goes_on and exact else allowed):
+            if found and not _among(found, allowed[-1:] if goes_on else allowed):
                 raise Violation(f"revision {revision} gives {found}, not {allowed[-1]}")
-
-    def _is_in_a_fork(self, catalog: Catalog, revision: int) -> bool:
-        """Whether --timeline restores it: two timelines of format 1 may be of two clusters."""
-        forks = [each.id.short for each in catalog.timelines if each.id.format == 1]
-        moments = (Moment(revision, timeline=each) for each in forks)
-        return len(forks) > 1 and any(self._restore(catalog, each) for each in moments)
 
     def _check_times(self, catalog: Catalog, lineage: Lineage, promised: list[Stretch]) -> None:
         world, rng = self._world, self._rng
@@ -205,15 +179,14 @@ class Restores:
             elif errors and rng.random() < 0.3:
                 at += rng.choice(errors)
             found = self._restore(catalog, Moment(at=at))
-            exact = not any(each.covers(at) and each.history.format == 1 for each in promised)
             listed = any(e.dated and e.covers(at) for e in promised) and at <= self._now_ns
             # The name of a damaged object, or of one that needs it, dates a state that another
             # object may have too.
             named = any(each.dated and each.covers(at) for each in by_names)
             listed |= bool(found) and (named or any(_spans(e, at) for e in self._store.damaged))
             # Names do not show every wrong label of a single write.
-            _check_promise(at, found, listed, exact=exact and not errors)
-            if found and not self._was_at(found, at, world.slack_ns, exact=exact):
+            _check_promise(at, found, listed, exact=not errors)
+            if found and not self._was_at(found, at, world.slack_ns, exact=True):
                 if not self._is_unknowable(found, at, lineage):
                     raise Violation(f"time {at} gives {found}, not {self._model.during(at, at)}")
                 world.count(EXCUSED)
@@ -233,14 +206,7 @@ class Restores:
 
     def _check_covered_times(self, catalog: Catalog, lineage: Lineage) -> None:
         """With right clocks, a time between any two objects restores if whole ones lead there."""
-        # As for revisions: between simultaneous timelines of format 1 the operator has to choose.
-        old = [each for each in lineage if each.id.format == 1]
-        is_forked = any(
-            later.oldest.last < each.newest.last or later.oldest.until < each.newest.until
-            for each, later in pairwise(old)
-        )
         for timeline in lineage:
-            chosen = catalog.only(timeline.id.short) if is_forked and timeline in old else catalog
             covered = [self._covered(*each) for each in self._reach(timeline)]
             edges = {edge for each in covered for edge in (each.start, each.stop)}
             edges |= {name.until for name, _ in timeline.objects}
@@ -251,14 +217,13 @@ class Restores:
                 if any(at in each for each in self._undatable(timeline)):
                     self._world.count("covered time that its writer could not date")
                 else:
-                    self._must_restore(chosen, at, exact=timeline.id.format > 1)
+                    self._must_restore(catalog, at)
 
     def _undatable(self, timeline: RestorableTimeline) -> Iterator[range]:
         """The times around marks that right clocks allow.
 
         A commit, or the last write before a lost majority, is as old as by a slow clock; or a
-        writer of format 1 does not know when the tables changed; or a compaction has dropped the
-        times of changes that a restarted leader had yet to archive.
+        compaction has dropped the times of changes that a restarted leader had yet to archive.
         """
         late = TOLERANCE_NS - SECOND
         slow = [e.revision for e in self._model.versions if 0 < e.proposed < e.applied - late]
@@ -266,7 +231,7 @@ class Restores:
         for position, name in enumerate(names):
             is_old = self._store.written[str(name)].error_ns < -late
             is_old |= any(name.first <= each <= name.last for each in slow)
-            if not name.since and (is_old or timeline.id.format == 1 or self._lost_times(name)):
+            if not name.since and (is_old or self._lost_times(name)):
                 first = sum(each.span[1] < name.span[0] for each in names)
                 labels = [each.until for each in names[max(first - 1, 0) : position + 2]]
                 # An old label also disputes the period in which it lies, back to that one's start.
@@ -281,27 +246,19 @@ class Restores:
         is_compacted = self._world.checks.truth.compacted > name.first
         return is_compacted and 0 in read_log(self._archive, name).steps[1:2]
 
-    def _must_restore(self, catalog: Catalog, at: int, *, exact: bool) -> None:
-        """Format 1 does not date users, roles and leases, so it may give only the keys."""
-        slack_ns = self._world.slack_ns
+    def _must_restore(self, catalog: Catalog, at: int) -> None:
         try:
-            done, access = self._rebuild(catalog, Moment(at=at), whole=exact)
+            done, access = self._rebuild(catalog, Moment(at=at), whole=True)
         except ArchiveError as error:
             raise Violation(f"time {at} is refused, although it is covered: {error}") from None
         found = Version(done.revision, access, 0, 0)
         self._world.count("covered time")
-        if INEXACT in done.warnings:
-            self._world.count("covered time, keys only")
-            around = self._model.during(at - slack_ns - SECOND, at + slack_ns)
-            is_right = found.revision in [each.revision for each in around]
-        else:
-            is_right = self._was_at(found, at, slack_ns, exact=exact)
-        if not is_right:
+        if not self._was_at(found, at, self._world.slack_ns, exact=True):
             raise Violation(f"time {at} gives {found}, not {self._model.during(at, at)}")
 
     def _was_at(self, found: Version, at: int, slack_ns: int, *, exact: bool) -> bool:
         since, until = at - slack_ns, at + slack_ns
-        # After a crash, and in format 1, the times of keys are known to a second.
+        # After a crash, the times of keys are known to a second.
         coarse = self._model.during(since - SECOND, until)
         fine = self._model.during(since, until) if exact else coarse
         return _among(found, coarse) and found.access in [each.access for each in fine]
@@ -335,7 +292,6 @@ def _spans(path: str, time_ns: int) -> bool:
 
 
 def _check_promise(moment: int, found: Version | None, listed: bool, *, exact: bool) -> None:
-    # Whether format 1 knows the users of a moment shows only when its objects are read.
     if listed != bool(found) and (found or exact):
         raise Violation(f"moment {moment}: listed is {listed}, but the restore gives {found}")
 

@@ -18,20 +18,16 @@ import pytest
 
 from pykvd.cluster.archiver import (
     archive_check,
-    archive_formats,
     archive_state,
-    archive_tip,
-    archive_writer,
     archiver,
     change_journal,
-    own_timeline,
 )
 from pykvd.config import Config
 from pykvd.server.wiring import source_of
 from pykvd.store.archive import StoreError, container
 from pykvd.store.archive.catalog import Catalog
 from pykvd.store.archive.links import Link
-from pykvd.store.archive.names import Name, ObjectKind, Timeline
+from pykvd.store.archive.names import Name, ObjectKind
 from pykvd.store.archive.objects import Archive
 from pykvd.store.mvcc.backend import export_spill, spool
 from pykvd.store.mvcc.timeline import TOLERANCE_NS
@@ -226,16 +222,15 @@ class ArchiveWorld(worlds.World):
         seed: int,
         *,
         calm: Plan | None = None,
-        old_format: bool = False,
         right_clocks: bool = False,
     ) -> None:
         rng = self._troubles = self.rng_of(seed, "archive")
         drawn = draw_plan(self.rng_of(seed, "plan"))
-        old_format = old_format or drawn.rollout
         plan = replace(
             drawn,
             lasting=(),
             rot=False,
+            rollout=False,
             seconds=min(drawn.seconds, 20.0),
             users=drawn.users or rng.choice(((), ("u1",), ("u1",))),
             faults=(*drawn.faults, "pause leader"),
@@ -251,7 +246,6 @@ class ArchiveWorld(worlds.World):
         if right_clocks:
             plan = replace(plan, wrong_clock=Plan().wrong_clock)
         super().__init__(seed, calm or with_variety(plan, self.rng_of(seed, "variety")))
-        self.old_format = old_format
         self.model, self.store = Model(self), WatchedStore(self)
         self.keep_seconds = 1000 if calm else rng.choice((6, 1000))
         self.config = Config(
@@ -281,7 +275,7 @@ class ArchiveWorld(worlds.World):
             for _ in range(rng.choice((1, 2, 4)) if kinds else 0):
                 when = rng.uniform(2.0, self.plan.seconds - 1.0)
                 self.scheduler.at(when, getattr(self, f"_{rng.choice(kinds)}"))
-            if rng.random() < 0.3 and not old_format:
+            if rng.random() < 0.3:
                 self.foreign = other_cluster()
                 self.store.objects.update(self.foreign)
             self._draw_bad_uploads(keeps_objects={*kinds} <= {"outage", "full"})
@@ -437,8 +431,8 @@ class ArchiveWorld(worlds.World):
 
 
 @contextmanager
-def archiving(*, old_format: bool = False) -> Iterator[None]:
-    """Have the members of new worlds archive; in format 1, as below feature level 2."""
+def archiving() -> Iterator[None]:
+    """Have the members of new worlds archive."""
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(worlds, "Process", ArchivingProcess)
         # So that the retry after a long series of failures falls into the quiet time.
@@ -449,12 +443,6 @@ def archiving(*, old_format: bool = False) -> Iterator[None]:
         patch.setattr(export_spill, "GROWTH_SHARE", 0.0)
         patch.setattr(export_spill, "READ_SHARE", 2.0)
         patch.setattr(spool, "RESERVE_BYTES", -(1 << 40))  # whatever room this machine has
-        for module in (
-            (archiver, archive_formats, archive_tip, archive_writer, own_timeline)
-            if old_format
-            else ()
-        ):
-            patch.setattr(module, "timeline_of", lambda local: Timeline(local.cluster_id, 0, 1))
         yield
 
 
@@ -467,18 +455,15 @@ def other_cluster() -> dict[str, bytes]:
 
 
 @contextmanager
-def archive_world(
-    seed: int, *, old_format: bool = False, right_clocks: bool = False
-) -> Iterator[ArchiveWorld]:
-    """The world of a seed; one in four stays in format 1 anyway."""
-    old_format = old_format or seed % 4 == 3
-    with archiving(old_format=old_format):
-        yield ArchiveWorld(seed, old_format=old_format, right_clocks=right_clocks)
+def archive_world(seed: int, *, right_clocks: bool = False) -> Iterator[ArchiveWorld]:
+    """The world of a seed."""
+    with archiving():
+        yield ArchiveWorld(seed, right_clocks=right_clocks)
 
 
-def run_archive(seed: int, *, old_format: bool = False, right_clocks: bool = False) -> ArchiveWorld:
+def run_archive(seed: int, *, right_clocks: bool = False) -> ArchiveWorld:
     """Run a seed. Raises `SeedFailed`."""
-    with archive_world(seed, old_format=old_format, right_clocks=right_clocks) as world:
+    with archive_world(seed, right_clocks=right_clocks) as world:
         run_world(world)
     return world
 

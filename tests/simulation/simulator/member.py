@@ -12,12 +12,10 @@ from pykvd.cluster.node.feature_level import random_identity
 from pykvd.cluster.node.force_new_cluster import expel_others
 from pykvd.cluster.node.machine import Machine
 from pykvd.cluster.node.node import Node
-from pykvd.cluster.node.publisher import Publisher
 from pykvd.common.etcd.errors import RpcError
 from pykvd.common.steps import APPLY_SLICE_S
 from pykvd.server.wiring import make_autopilot, make_monitor, make_split_brain_guard
 from pykvd.store.auth.tokens import SimpleTokens
-from pykvd.store.datadir.storage import BOOTSTRAP_ENTRY
 from pykvd.store.mvcc.errors import StoreDamagedError
 from pykvd.store.wal import WalError
 from tests.simulation.simulator.call import InjectedError
@@ -28,7 +26,7 @@ from tests.simulation.simulator.loop import ProcessLoop
 from tests.simulation.simulator.offered import Offered
 from tests.simulation.simulator.peers import SimulatedPeers
 from tests.simulation.simulator.rare import count_deferrals
-from tests.simulation.simulator.rollout import Release
+from tests.simulation.simulator.rollout import Release, behave_as_0_14
 from tests.simulation.simulator.variety import varied
 
 if TYPE_CHECKING:
@@ -73,15 +71,6 @@ class Inspector:
             self._world.note("m%d leads term %d", state.leader, term)
 
 
-class OldPublisher(Publisher):
-    """The old release knows no identities."""
-
-    async def offer_identity(self) -> None:
-        """Only wait for an entry. 0.2.0 does not, and is refused after a crash without one."""
-        while self._committer.index == BOOTSTRAP_ENTRY[0]:  # noqa: ASYNC110 - virtual time
-            await asyncio.sleep(0.01)
-
-
 def _make_node(process: Process, config: NodeConfig, storage: Storage) -> Node:
     plan = process.world.plan
     node = Node(
@@ -93,7 +82,6 @@ def _make_node(process: Process, config: NodeConfig, storage: Storage) -> Node:
         log_writer=process.make_log_writer,
         machine=_machine(process),
         tokens=SimpleTokens(plan.token_seconds, asyncio.get_running_loop().time),
-        publisher=OldPublisher if process.release is Release.OLD else Publisher,
         inspector=Inspector(process),
     )
     # Members need not agree on the length of a step.
@@ -102,6 +90,8 @@ def _make_node(process: Process, config: NodeConfig, storage: Storage) -> Node:
     node.applier.receipts.limit = plan.receipts
     # The meter measures real time, which must not steer a run.
     node.timings.charge = lambda *_: None
+    if process.release.is_old:
+        behave_as_0_14(node.feature_level)
     if process.is_previous:
         node.raft._raft.config = replace(node.raft._raft.config, fast_elections=False)
         node.local.renews_leases = lambda _: node.local.keeps_leases
@@ -257,7 +247,7 @@ class Process:
             rng = self.world.rng_for(f"flags {self.id}/{self.life}")
             self.config = varied(self.config, storage, rng)
         self.peers = SimulatedPeers(self)
-        config = self.config._replace(hold_level=self.release is not Release.NEW)
+        config = self.config._replace(hold_level=self.release.holds)
         self.node = _make_node(self, config, storage)
         self.offered = Offered(self)
         self.autopilot = make_autopilot(self.node, self.host.config, None)

@@ -14,7 +14,6 @@ from pykvd.raft import MessageKind, decode_message, encode_message
 from pykvd.store.announcement import Announcement, is_foreign, refusal
 from tests.simulation.simulator.plan import ENOUGH_LOG_BYTES
 from tests.simulation.simulator.raft_checks import Violation
-from tests.simulation.simulator.rollout import Release
 from tests.simulation.simulator.rot import WRONG
 
 if TYPE_CHECKING:
@@ -65,9 +64,7 @@ class SimulatedPeers:
         self._world.network.send(own, target.id, arrive)
 
     def announcement(self, to: int) -> Announcement:
-        """What the greeting to a member says; the old release announces nothing."""
-        if self._process.release is Release.OLD:
-            return Announcement()
+        """What the greeting to a member says."""
         return self._process.node.peer_events.announcement(to)
 
     def accepts(self, sender: int, announcement: Announcement) -> bool:

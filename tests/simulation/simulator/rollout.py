@@ -1,7 +1,7 @@
-"""Members of different feature levels, which an operator upgrades and takes back.
+"""Members of 0.14 and of today's release, which an operator upgrades and takes back.
 
-A member of the old release is today's node that announces nothing, offers no identity and raises
-no level. It is a violation if it meets what 0.1.0 cannot apply.
+A member of 0.14 is today's node that knows no level above 5, and as leader waits for every member
+before any rise. It is a violation if it meets a higher level.
 """
 
 from __future__ import annotations
@@ -10,13 +10,12 @@ from enum import Enum
 from typing import TYPE_CHECKING
 
 from pykvd.common.etcd.methods import STORE_REVISION
-from pykvd.common.levels import HIGHEST, Level
+from pykvd.common.levels import HIGHEST, LOWEST, Level
 from pykvd.pb import rpc_pb2 as rpc
+from pykvd.store.announcement import holds_back
 from pykvd.store.apply.commands import Command
 from pykvd.store.apply.validate import compares_store_revision
-from pykvd.store.membership import Member
 from pykvd.store.mvcc.operations import txn_of
-from pykvd.store.mvcc.tables import MEMBER_TABLE
 from tests.simulation.simulator.call import ClientCall
 from tests.simulation.simulator.operation import METHODS, Method
 from tests.simulation.simulator.raft_checks import Violation
@@ -24,10 +23,11 @@ from tests.simulation.simulator.raft_checks import Violation
 if TYPE_CHECKING:
     from google.protobuf.message import Message
 
+    from pykvd.cluster.node.feature_level import FeatureLevel
     from tests.simulation.simulator.member import Process
     from tests.simulation.simulator.world import World
 
-#: The store is never at revision 0, so today's members change nothing; 0.1.0 would.
+#: The store is never at revision 0, so it changes nothing. It needs level 2.
 NEW_REQUEST = rpc.TxnRequest(
     compare=[rpc.Compare(key=b"-", target=STORE_REVISION, mod_revision=0)],
     success=[rpc.RequestOp(request_put=rpc.PutRequest(key=b"-"))],
@@ -37,28 +37,48 @@ NEW_REQUEST = rpc.TxnRequest(
 class Release(Enum):
     """What a process is started as."""
 
-    OLD = "the old release"
+    OLD = "0.14"
+    OLD_HELD = "0.14 with --hold-level"
     HELD = "today's release with --hold-level"
     NEW = "today's release"
 
+    @property
+    def is_old(self) -> bool:
+        return self in (Release.OLD, Release.OLD_HELD)
+
+    @property
+    def holds(self) -> bool:
+        return self in (Release.HELD, Release.OLD_HELD)
+
+
+def behave_as_0_14(part: FeatureLevel) -> None:
+    """Give a node the announcement of 0.14, and its rule for raising the level."""
+    announcement = part.announcement
+
+    def old_announcement(to):
+        today = announcement(to)
+        return today._replace(highest=min(today.highest, Level.V0_7), release="0.14.1")
+
+    def allowed_level(announced):
+        if not announced or any(holds_back(each, Level.BASE) for each in announced):
+            return Level.BASE
+        return min(each.highest for each in announced)
+
+    part.announcement = old_announcement
+    part._allowed_level = allowed_level
+
 
 def check_readable(process: Process, command: Command, request: Message) -> None:
-    """A member of the old release is about to apply a command."""
-    is_new = command > Command.DOWNGRADE or (
-        command is Command.TXN and compares_store_revision(txn_of(request))
-    )
-    if is_new and process.release is Release.OLD:
-        raise Violation(f"m{process.id} is of the old release and meets a new {command.name}")
-
-
-def _has_name_on_disk(process: Process) -> bool:
-    stored = process.node.store.backend.environment.table(MEMBER_TABLE)
-    members = (Member.decode(value) for _, value in stored)
-    return any(each.id == process.id and each.started for each in members)
+    """A member is about to apply a command, which its release and the level must know."""
+    if command is Command.LEVEL and process.release.is_old and request.level > Level.V0_7:
+        raise Violation(f"m{process.id} runs 0.14 and meets level {request.level}")
+    is_new = command is Command.TXN and compares_store_revision(txn_of(request))
+    if is_new and process.node.local.level < Level.V0_3:
+        raise Violation(f"m{process.id} meets a comparison of level 2 below that level")
 
 
 class Rollout:
-    """The operator, and a client that asks for what the new level brings."""
+    """The operator, and a client that asks for what a higher level brings."""
 
     def __init__(self, world: World) -> None:
         self._world = world
@@ -69,8 +89,9 @@ class Rollout:
     def begin(self) -> None:
         """Choose the releases of the first members, before they start."""
         mixed = self._rng.random() < 0.3
+        old = self._rng.choice((Release.OLD, Release.OLD_HELD))
         for process in self._world.members.values():
-            process.next_release = self._rng.choice(list(Release)) if mixed else Release.OLD
+            process.next_release = self._rng.choice(list(Release)) if mixed else old
             if process.next_release is not Release.NEW:
                 self._anchors.add(process.id)
         self._later()
@@ -88,10 +109,6 @@ class Rollout:
             self._replace(self._rng.choice(serving))
 
     def _ask(self, process: Process) -> None:
-        # What 0.2.0 lets into the log of a cluster with 0.1.0 cannot be mended any more.
-        if process.release is Release.OLD:
-            return
-
         def answered(_code: int, text: str, _message: bytes) -> None:
             if "needs feature level" in text:
                 self._world.count("request held back")
@@ -101,8 +118,6 @@ class Rollout:
 
     def _replace(self, process: Process) -> None:
         world, plan = self._world, self._world.plan
-        if process.release is Release.OLD and not _has_name_on_disk(process):
-            return  # today's release would take it for one that has lost its data (ADR 13)
         # The way back is safe only while another member holds the level, and stays a member.
         is_held = self._anchors - {process.id} and not (
             plan.membership or plan.autopilot or plan.disaster
@@ -123,9 +138,13 @@ class Rollout:
         """In the end the level has risen if all members can follow, and not if one never could."""
         state = self._world.checks.truth.newest
         members = [self._world.members.get(each.id) for each in state.members]
-        if self._anchors & {each.id for each in state.members} and state.level != Level.BASE:
+        if self._anchors & {each.id for each in state.members} and state.level > LOWEST:
             raise Violation(f"the level rose although members {sorted(self._anchors)} hold it")
-        if all(each and not each.gone and each.release is Release.NEW for each in members):
+        if not all(each and not each.gone and not each.release.is_old for each in members):
+            return
+        if state.level < LOWEST:
+            raise Violation(f"today's members stay at level {state.level}")
+        if all(each.release is Release.NEW for each in members):
             if state.level != HIGHEST or not state.identity:
                 raise Violation(f"all could follow, but {state.level=} and {state.identity=}")
             if self._world.plan.rollout:

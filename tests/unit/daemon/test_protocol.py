@@ -11,7 +11,6 @@ LINES = {
     b'{"restart": true, "optional": true}': protocol.Restart(optional=True),
     b'{"refused": "why", "release": "0.6.0"}': protocol.Refused("why", "0.6.0"),
     b'{"failed": "why", "release": "0.8.0"}': protocol.Failed("why", "0.8.0"),
-    b'{"ready": false, "warning": "why"}': protocol.Ready(has_port=False, warning="why"),
 }
 
 

@@ -130,9 +130,6 @@ SICK = {
         2, "pykvd_descriptors_used 101\npykvd_descriptors_budget 144\nprocess_max_fds 256"
     ),
     "warning clocks the time on n2 is 11s ahead": member(2, f"pykvd_clock_seconds {NOW + 11}"),
-    "warning level the feature level is held at 1 by n2: no checksums": member(
-        2, "pykvd_feature_level 1\npykvd_feature_level_held 1"
-    ),
     "warning durability no syncs on n2": member(2, "pykvd_unsafe_no_fsync 1"),
     "critical integrity n2 has corrupt data": member(2, "pykvd_store_corrupt 1"),
     'critical integrity the table "leases" differs between n1 and n3': member(

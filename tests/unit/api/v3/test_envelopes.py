@@ -5,6 +5,7 @@ import pytest
 from pykvd.common.etcd.errors import Code, Failure
 from pykvd.pb import auth_pb2
 from pykvd.pb import rpc_pb2 as rpc
+from tests.harness.levels import release_of
 from tests.unit.api.v3.envelopes import IS_FREE, READ, TAKE, log_index
 from tests.unit.api.v3.secured import DENIED, EVERYTHING, OK, all_but, secured, verdict
 
@@ -66,10 +67,11 @@ async def test_invalid_extended_write_rpcs_are_refused_before_reaching_the_raft_
 async def test_extended_write_rpcs_return_unimplemented_below_cluster_feature_level_4(
     tmp_path, epoch
 ):
-    async with secured(tmp_path, hold_level=True) as member:
-        before = await log_index(member)
-        answer = await member.write("root", "Writes.Put", PUT, epoch=epoch)
-        assert (answer.code, await log_index(member)) == (Code.UNIMPLEMENTED, before)
+    with release_of(3):
+        async with secured(tmp_path) as member:
+            before = await log_index(member)
+            answer = await member.write("root", "Writes.Put", PUT, epoch=epoch)
+            assert (answer.code, await log_index(member)) == (Code.UNIMPLEMENTED, before)
 
 
 async def test_queue_peek_needs_read_permission_on_all_items_and_claims_and_adds_no_raft_entry(

@@ -14,7 +14,6 @@ from pykvd.common.etcd import methods
 from pykvd.common.levels import HIGHEST, Level
 from pykvd.common.status import Code, RpcError
 from pykvd.pb import rpc_pb2 as rpc
-from pykvd.pb.pykvd_pb2 import LevelRequest
 from pykvd.pb.writes_pb2 import WriteRequest
 from pykvd.server.running import node_config
 from pykvd.server.wiring import make_space
@@ -73,10 +72,6 @@ class Member:
         self._disk = Disk(self._directory / "m", self._rng, DiskSpeed((0, 0), (0, 0)), bootstrap)
         self.start()
         self._scheduler.run(self._scheduler.now + 1e-6)
-        if self.level < HIGHEST:
-            request = LevelRequest(level=self.level, identity=self._node.local.identity)
-            self.loop.run(lambda: self._node.feature_level._append(request))
-            self._scheduler.run(self._scheduler.now + 1e-6)
         assert self._node.local.level == self.level
         return self
 
@@ -96,7 +91,7 @@ class Member:
     async def _boot(self):
         loop, disk = self.loop, self._disk
         self._node = node = Node(
-            node_config(CONFIG, {})._replace(hold_level=self.level < HIGHEST),
+            node_config(CONFIG, {}),
             disk.open(loop),
             on_failure=loop.fail,
             log_writer=lambda wal, failed: SimulatedWalWriter(wal, disk, _Unobserved(), failed),
@@ -104,6 +99,7 @@ class Member:
                 loop.time_of_day, lambda: round(loop.time() * 1e9), loop.time, self._rng, loop.time
             ),
         )
+        node.feature_level._allowed_level = lambda _: self.level
         node.timings.charge = lambda *_: None  # it measures real time, which must not steer a run
         node.applier.listeners.append(self._note)
         self._note_expiries(node.leader.leases)

@@ -16,7 +16,7 @@ from pykvd.store.archive import FullError, MissingError
 from pykvd.store.archive.names import Name
 from pykvd.store.archive.objects import Archive
 from tests.harness import eventually
-from tests.unit.cluster.node.running import CONFIG, propose, start_node
+from tests.unit.cluster.node.running import propose, start_node
 
 if TYPE_CHECKING:
     from pykvd.cluster.node.node import Node
@@ -107,8 +107,7 @@ class Member:
     async def __aenter__(self) -> Self:
         machine = Machine(self.time_ns, self.elapsed_ns)
         self.node: Node
-        config = CONFIG._replace(hold_level=self.config.hold_level)
-        self.node, _ = await start_node(self._directory, machine=machine, config=config)
+        self.node, _ = await start_node(self._directory, machine=machine)
         self.archiver = Archiver(source_of(self.node), self.config, self.archive)
         self.archiver.start()
         await self.archived()

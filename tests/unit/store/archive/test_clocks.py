@@ -3,36 +3,29 @@
 `archives_0.3` is what 0.3.0 wrote in four simulated runs from which it then restored wrongly.
 """
 
-import asyncio
 from collections.abc import AsyncIterator
 from pathlib import Path
-from types import SimpleNamespace
 from unittest.mock import AsyncMock
 
 import pytest
 
 import pykvd.backup
 from pykvd.backup.restore_point import Moment
-from pykvd.cluster.archiver import archive_state
-from pykvd.cluster.archiver.archive_formats import Format1, Tip
 from pykvd.cluster.archiver.archive_writer import ArchiveWriter
 from pykvd.cluster.archiver.archiver import Archiver
 from pykvd.cluster.node.local_member import LocalMember
-from pykvd.common.levels import Level
 from pykvd.pb import rpc_pb2 as rpc
-from pykvd.store.archive import ArchiveError, StoreError
+from pykvd.store.archive import ArchiveError
 from pykvd.store.archive.catalog import Catalog
 from pykvd.store.archive.names import Name, ObjectKind, Timeline
-from pykvd.store.archive.objects import Archive, read_log
+from pykvd.store.archive.objects import Archive
 from pykvd.store.archive.timeline import RestorePlan
 from tests.harness import eventually
-from tests.unit.store.archive.cluster import LAG_S, START_NS, Member, MemoryStore, no_majority
+from tests.unit.store.archive.cluster import START_NS, Member, MemoryStore, no_majority
 from tests.unit.store.archive.timed import (
     DAY,
     HOUR,
-    SECOND,
     archive,
-    both_formats,
     grant,
     put,
     restore,
@@ -44,12 +37,11 @@ WRITTEN = Path(__file__).parents[3] / "data" / "archives_0.3"
 
 
 @pytest.fixture
-async def member(tmp_path: Path, held: bool) -> AsyncIterator[Member]:
-    async with Member(tmp_path / "member", MemoryStore(), hold_level=held) as running:
+async def member(tmp_path: Path) -> AsyncIterator[Member]:
+    async with Member(tmp_path / "member", MemoryStore()) as running:
         yield running
 
 
-@both_formats
 @pytest.mark.parametrize("error", [HOUR, -HOUR, 400 * DAY], ids=["ahead", "behind", "far ahead"])
 async def test_one_write_under_a_wrong_clock_makes_only_its_own_time_unrestorable(
     member: Member, tmp_path: Path, error: int
@@ -69,38 +61,14 @@ async def test_one_write_under_a_wrong_clock_makes_only_its_own_time_unrestorabl
         restore(member.archive, Moment(at=during), tmp_path)
 
 
-@pytest.mark.parametrize("held", [True])
-async def test_restoring_by_time_is_refused_after_a_write_stamped_by_a_fast_clock(
-    member: Member, tmp_path: Path
-) -> None:
-    """No change in the ten seconds before it gets a sample, and format 1 has no other labels."""
-    member.error_ns = 15 * SECOND
-    await member.do(put())
-    member.error_ns = 0
-    await member.archived()
-    member.skip(7)
-    await archive(member, put())
-    member.store.failure = StoreError("away")
-    await member.do(put())
-    member.skip(1.5)
-    at = member.time_ns()
-    member.skip(0.5)
-    await member.do(put())
-    member.store.failure = None
-    await member.archived()
-    with pytest.raises(ArchiveError, match="a clock was wrong"):
-        restore(member.archive, Moment(at=at), tmp_path)
-
-
-@both_formats
 async def test_restoring_to_the_time_of_a_first_snapshot_under_a_slow_clock_is_refused(
-    tmp_path, held, monkeypatch
+    tmp_path, monkeypatch
 ) -> None:
     """The clock is set right while the snapshot waits for the store."""
     # A check outlives `stop` in its thread, and its listing would set the clock right too soon.
     monkeypatch.setattr(Archiver, "_check", AsyncMock())
     store = MemoryStore()
-    async with Member(tmp_path / "member", store, hold_level=held) as member:
+    async with Member(tmp_path / "member", store) as member:
         member.archiver.stop()
         early = member.time_ns()
         member.skip(1)
@@ -124,7 +92,6 @@ async def test_restoring_to_the_time_of_a_first_snapshot_under_a_slow_clock_is_r
         assert restore(member.archive, Moment(at=late), tmp_path) == (3, [1])
 
 
-@both_formats
 @pytest.mark.parametrize("error", [DAY, -DAY])
 async def test_lease_changes_are_restored_in_order_despite_a_clock_jump(
     member: Member, tmp_path: Path, error: int
@@ -142,86 +109,6 @@ async def test_lease_changes_are_restored_in_order_despite_a_clock_jump(
     assert restore(member.archive, Moment(2), tmp_path) == (2, [3])
 
 
-@pytest.mark.parametrize("held", [True])
-@pytest.mark.parametrize("fault", ["lost", "damaged"])
-async def test_a_format_1_archive_restores_the_newest_state_despite_a_lost_log_of_lease_changes(
-    member: Member, tmp_path: Path, fault: str
-) -> None:
-    await archive(member, put())
-    at = await archive(member, grant(1))
-    victim = member.store.paths("log")[-1]
-    await archive(member, put())
-    member.archiver.stop()
-    member.store.damage(victim) if fault == "damaged" else member.store.delete([victim])
-    assert restore(member.archive, Moment(), tmp_path) == (3, [1])
-    with pytest.raises(ArchiveError, match=r"not the users, roles and leases .* --revision 2"):
-        restore(member.archive, Moment(at=at), tmp_path)
-
-
-@pytest.mark.parametrize("held", [True])
-async def test_format_1_restores_correctly_after_a_deposed_leader_with_a_fast_clock(
-    member: Member, tmp_path: Path
-) -> None:
-    await archive(member, put())
-    await archive(member, grant(1))
-    early = Name.parse(member.store.paths("log")[-1])
-    await archive(member, rpc.LeaseRevokeRequest(ID=1))
-    late = early._replace(until=early.until + HOUR, writer=1)
-    member.archive.write(late, read_log(member.archive, early).encode(1))
-    await eventually(lambda: member.store.paths("log")[-1] != str(late))
-    assert restore(member.archive, Moment(), tmp_path) == (2, [])
-
-
-@pytest.mark.parametrize("held", [True])
-async def test_a_deposed_leader_adds_no_format_1_snapshot_older_than_its_successors_first(
-    member, tmp_path, monkeypatch
-):
-    """A leader pins its state and freezes, while its successor begins to archive (seed 9970403)."""
-    join, frozen, thawed = Archiver._join, asyncio.Event(), asyncio.Event()
-
-    async def freeze(archiver, writer):
-        if not frozen.is_set():
-            frozen.set()
-            await thawed.wait()
-        await join(archiver, writer)
-
-    monkeypatch.setattr(Archiver, "_join", freeze)
-    member.archive_to(MemoryStore())
-    await frozen.wait()
-    await member.do(grant(1))
-    deposed = member.archiver
-    with monkeypatch.context() as patch:
-        patch.setattr(deposed, "stop", lambda: None)
-        member.hand_over()
-    await member.archived()
-    await archive(member, put())
-    member.archiver.stop()
-    member.archiver = deposed
-    member.skip(member.config.backup_every)
-    thawed.set()
-    await eventually(lambda: len(member.store.paths("snapshot")) == 2)
-    assert [Name.parse(each).last for each in member.store.paths("snapshot")] == [1, 2]
-    assert restore(member.archive, Moment(revision=2), tmp_path) == (2, [1])
-
-
-@pytest.mark.parametrize("held", [True])
-async def test_a_new_leader_adds_no_snapshot_to_a_format_1_archive_until_it_has_a_quorum(
-    member, monkeypatch
-):
-    """A leader that is cut off may lack users and leases that its successor has archived."""
-    monkeypatch.setattr(archive_state, "PAUSE_S", LAG_S)
-    with monkeypatch.context() as patch:
-        patch.setattr(member.node.reads, "read_barrier", no_majority)
-        member.hand_over()
-        await archive(member, grant(1))
-        member.archiver._schedule.snapshot_due = 0.0
-        state = member.archiver.state
-        await eventually(lambda: state.failures or member.store.paths("snapshot")[1:])
-        assert len(member.store.paths("snapshot")) == 1
-    await eventually(lambda: len(member.store.paths("snapshot")) == 2)
-
-
-@pytest.mark.parametrize("held", [False])
 async def test_restoring_by_time_is_refused_if_a_leader_without_quorum_archived_a_backdated_write(
     member: Member, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -235,7 +122,6 @@ async def test_restoring_by_time_is_refused_if_a_leader_without_quorum_archived_
         restore(member.archive, Moment(at=before), tmp_path)
 
 
-@pytest.mark.parametrize("held", [False])
 async def test_a_write_from_a_slow_clock_during_the_archivers_quorum_check_is_not_backdated(
     member: Member, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -256,7 +142,6 @@ async def test_a_write_from_a_slow_clock_during_the_archivers_quorum_check_is_no
     assert min(name.until for name, _ in history.logs if name.last == revision) >= time_ns
 
 
-@pytest.mark.parametrize("held", [False])
 @pytest.mark.parametrize("error", [0, -HOUR])
 async def test_restoring_by_time_is_refused_if_a_new_leader_archived_an_earlier_backdated_write(
     member: Member, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, error: int
@@ -281,57 +166,6 @@ async def test_restoring_by_time_is_refused_if_a_new_leader_archived_an_earlier_
         assert restore(member.archive, Moment(at=before), tmp_path).revision == 2
 
 
-@pytest.mark.parametrize("held", [True])
-async def test_restoring_to_a_time_is_refused_if_the_next_leaders_slow_clock_makes_it_ambiguous(
-    member: Member, tmp_path: Path
-) -> None:
-    """The next leader's clock is behind by a little more than has passed (seed 7402936)."""
-    await member.do(put())
-    await member.archived()
-    member.archiver.stop()
-    last = Name.parse(member.store.paths("log")[-1]).until
-    member.skip(3600)
-    await member.do(grant(1))
-    member.error_ns = last - 9 * SECOND - member.time_ns()
-    member.hand_over()
-    await member.archived()
-    await archive(member, put())
-    member.archiver.stop()
-    member.error_ns = 0
-    with pytest.raises(ArchiveError, match="the nearest that can be restored is --revision"):
-        restore(member.archive, Moment(at=last + SECOND // 1000), tmp_path)
-
-
-@pytest.mark.parametrize("error", [DAY, -DAY])
-async def test_an_upgrade_of_the_archive_format_during_a_clock_jump_restores_as_one_cluster(
-    tmp_path: Path, error: int, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(archive_state, "PAUSE_S", LAG_S)
-    store = MemoryStore()
-    async with Member(tmp_path / "member", store, hold_level=True) as member:
-        await archive(member, put())
-    member = Member(tmp_path / "member", store)
-    member.error_ns = error
-    async with member:
-        await eventually(lambda: any(path.startswith("2-") for path in list(store.objects)))
-        await archive(member, put())
-    (lineage,) = member.archive.catalog().lineages()
-    assert [each.id.format for each in lineage] == [1, 2]
-    assert restore(member.archive, Moment(), tmp_path).revision == 3
-
-
-def test_a_reelected_leader_stops_archiving_in_format_1_if_another_leader_came_between() -> None:
-    """The leader in between has begun format 2, so it looked like two clusters (seed 7500702)."""
-    local = SimpleNamespace(level=Level.V0_3, cluster_id=1, identity="12345678", is_leader=True)
-    source = SimpleNamespace(local=local, raft=SimpleNamespace(term=2))
-    writer, end = Format1(source, None), Tip(7, 5, 0, START_NS)
-    assert writer.snapshot_until(end) == START_NS
-    source.raft.term = 4
-    with pytest.raises(ArchiveError, match="the next leader has begun a history of format 2"):
-        writer.snapshot_until(end)
-
-
-@pytest.mark.parametrize("held", [False])
 async def test_a_restore_refused_for_damage_suggests_an_undamaged_revision(
     member: Member, tmp_path: Path
 ) -> None:

@@ -12,14 +12,12 @@ from pykvd.cluster.archiver import archive_state, own_timeline
 from pykvd.cluster.archiver.archive_position import NO_MAJORITY, PositionKeeper
 from pykvd.cluster.archiver.archive_writer import ArchiveWriter
 from pykvd.cluster.archiver.change_feed import ChangeFeed
-from pykvd.pb import rpc_pb2 as rpc
 from pykvd.store.archive import ArchiveError
 from pykvd.store.archive.names import Name
-from pykvd.store.archive.objects import read_log
 from tests.harness import eventually
 from tests.unit.store.archive.cluster import LAG_S, Member, MemoryStore, no_majority
 from tests.unit.store.archive.listings import A, catalog, snapshot
-from tests.unit.store.archive.timed import DAY, HOUR, SECOND, archive, grant, put, restore
+from tests.unit.store.archive.timed import HOUR, SECOND, archive, grant, put, restore
 
 
 def is_listed(member: Member, time_ns: int) -> bool:
@@ -44,78 +42,6 @@ async def test_a_damaged_logs_time_is_restorable_from_another_log_with_the_same_
         assert restore(member.archive, Moment(at=at), tmp_path) == (2, [1])
     with pytest.raises(ArchiveError, match=r"does not hold .* --revision 2$"):
         restore(member.archive, Moment(at=later.until + 1), tmp_path)
-
-
-async def test_a_time_logged_after_a_damaged_snapshot_is_restored_from_the_next_snapshot(
-    tmp_path: Path,
-) -> None:
-    """Format 1. Alone it is in doubt, for an undated log begins at its revision (seed 741630)."""
-    store = MemoryStore()
-    async with Member(tmp_path / "member", store, hold_level=True, backup_every=600.0) as member:
-        await archive(member, grant(1))
-        early = await archive(member, put())
-        await archive(member, put())
-        log = Name.parse(store.paths("log")[-1])
-        member.skip(600)
-        await eventually(lambda: len(store.paths("snapshot")) == 2)
-        member.skip(2)
-        member.error_ns = DAY
-        await archive(member, put())
-    member.error_ns = 0
-    first, second = store.paths("snapshot")
-    at = Name.parse(second).until
-    # The log that leads to the snapshot's revision was written just after it.
-    changes = read_log(member.archive, log)
-    store.delete([str(log)])
-    member.archive.write(log._replace(until=at + SECOND // 4), changes.encode(1))
-    store.damage(first)
-    assert not is_listed(member, at)
-    assert restore(member.archive, Moment(at=at), tmp_path) == (3, [1])
-    with pytest.raises(ArchiveError, match=r"is damaged.* not the users.* --revision 3, "):
-        restore(member.archive, Moment(at=early), tmp_path)
-
-
-@pytest.mark.parametrize(
-    ("old_error", "new_error", "is_linked"),
-    [(0, 0, True), (HOUR, 0, False), (0, -400 * DAY, False)],
-    ids=["right clocks", "ahead in format 1", "behind in format 2"],
-)
-async def test_timelines_around_a_format_upgrade_with_a_gap_restore_as_one_only_with_right_clocks(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, old_error: int, new_error: int, is_linked: bool
-) -> None:
-    """The store can no longer prove that the older timeline is its own (seeds 700865, 711549)."""
-    monkeypatch.setattr(archive_state, "PAUSE_S", LAG_S)
-    store = MemoryStore()
-    member = Member(tmp_path / "member", store, hold_level=True)
-    member.error_ns = old_error
-    async with member:
-        await archive(member, put())
-        member.archiver.stop()
-        await member.do(put())
-        await member.do(rpc.CompactionRequest(revision=await member.do(put())))
-        await member.node.sweeper.swept()
-        await member.node.committer.flush()
-    # The level rises while the archive is out of reach.
-    async with Member(tmp_path / "member", MemoryStore()) as member:
-        await eventually(lambda: member.store.paths("snapshot")[-1].startswith("2-"))
-        await member.node.committer.flush()
-    member = Member(tmp_path / "member", store)
-    member.skip(60)
-    member.error_ns = new_error
-    async with member:
-        await archive(member, put())
-    member.error_ns = 0
-    member.skip(2 * 3600)  # no label is in the future, where it would not count
-    old, new = sorted(member.archive.catalog().timelines, key=lambda each: each.id.format)
-    assert (old.id.format, new.id.format, new.parent) == (1, 2, 0)
-    if is_linked:
-        assert restore(member.archive, Moment(), tmp_path).revision == 5
-    else:
-        with pytest.raises(ArchiveError, match="several clusters: choose with --timeline") as error:
-            restore(member.archive, Moment(), tmp_path)
-        assert all(each.id.short in str(error.value) for each in (old, new))
-    assert restore(member.archive, Moment(timeline=old.id.short), tmp_path).revision == 2
-    assert restore(member.archive, Moment(timeline=new.id.short), tmp_path).revision == 5
 
 
 @pytest.mark.parametrize("is_confirmed", [False, True])
@@ -205,49 +131,6 @@ async def test_a_change_stamped_by_a_fast_clock_is_restorable_at_the_time_it_was
     assert restore(member.archive, Moment(at=granted + SECOND), tmp_path) == (2, [1])
 
 
-async def test_a_new_leader_without_quorum_archives_its_first_format_1_log_with_no_start_time(
-    tmp_path,
-):
-    """Format 1. They have a lease from before this process, of an unknown time (seed 8152821)."""
-    store = MemoryStore()
-    async with Member(tmp_path / "member", store, hold_level=True) as member:
-        await archive(member, put())
-        member.archiver.stop()
-        await member.do(grant(1))
-        granted, logs = member.time_ns(), len(store.paths("log"))
-        member.skip(2)
-        member.node.reads.read_barrier = no_majority
-        member.hand_over()
-        await eventually(lambda: len(store.paths("log")) > logs)
-    newest = member.archive.catalog().timelines[0].newest
-    assert not newest.since
-    assert newest.until > granted
-
-
-@pytest.mark.parametrize("leases", [[1], [1, 2]])
-async def test_a_revoked_lease_stays_revoked_on_restore_after_a_new_leader_rewrote_a_lost_log(
-    tmp_path, leases
-):
-    """Format 1. Its log reaches a revision after logs that stay there (seed 8400063)."""
-    store = MemoryStore()
-    async with Member(tmp_path / "member", store, hold_level=True) as member:
-        await archive(member, put())
-        await archive(member, put())
-        lost = store.paths("log")[-1]
-        for lease in leases:
-            await archive(member, grant(lease))
-        logs = len(store.paths("log"))
-        with mock.patch.object(ArchiveWriter, "has_news", new=False):
-            await member.do(rpc.LeaseRevokeRequest(ID=1))
-        store.delete([lost])
-        # A new writer whose journal knows the lost changes, as a former follower's does.
-        member.archiver._leave()
-        await eventually(lambda: len(store.paths("log")) >= logs)
-    store.delete(store.paths("snapshot")[1:])
-    for moment in (Moment(), Moment(revision=3)):
-        assert restore(member.archive, moment, tmp_path) == (3, leases[1:])
-
-
 @pytest.mark.parametrize("kind", ["log", "snapshot"])
 async def test_object_timestamps_do_not_go_back_when_quorum_is_lost(tmp_path, kind):
     """A write commits late, after an object of the other kind; all clocks are right (seed 146)."""
@@ -290,25 +173,6 @@ async def test_object_timestamps_do_not_go_back_when_a_new_leader_has_no_quorum(
         writer.drop()
         assert later.since
         assert later.until >= earlier.until
-
-
-async def test_restore_does_not_replay_a_deposed_leaders_log_over_a_newer_snapshot(tmp_path):
-    """Format 1. A deposed leader's clock sorts its log behind its successor's snapshot."""
-    store = MemoryStore()
-    async with Member(tmp_path / "member", store, hold_level=True) as member:
-        await archive(member, grant(1))
-        await archive(member, put())
-        with mock.patch.object(ArchiveWriter, "has_news", new=False):
-            await member.do(rpc.LeaseRevokeRequest(ID=1))
-            await member.do(grant(2))
-            async with member.archiver._writer.exporting() as write:
-                await write()
-            member.archiver.stop()
-    log = Name.parse(store.paths("log")[-1])
-    changes = read_log(member.archive, log)
-    store.delete([str(log)])
-    member.archive.write(log._replace(since=0, until=log.until + HOUR), changes.encode(1))
-    assert restore(member.archive, Moment(revision=2), tmp_path) == (2, [2])
 
 
 async def test_a_leader_uploads_no_backup_until_a_majority_has_recorded_its_archive_position(

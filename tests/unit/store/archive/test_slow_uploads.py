@@ -20,7 +20,7 @@ from pykvd.store.mvcc.backend import spool
 from tests.harness import eventually
 from tests.unit.store.archive.archived import put, whole
 from tests.unit.store.archive.cluster import LAG_S, Member, MemoryStore
-from tests.unit.store.archive.timed import both_formats, grant, restore
+from tests.unit.store.archive.timed import grant, restore
 
 YEAR = 365 * 86400
 
@@ -83,19 +83,17 @@ async def check_caught_up(member, directory, leases=()):
     assert restore(member.archive, Moment(), directory) == (revision, [*leases])
 
 
-@both_formats
-async def test_changes_made_during_the_first_snapshot_upload_are_archived_after_it(tmp_path, held):
-    async with uploading(tmp_path, hold_level=held) as (member, _):
+async def test_changes_made_during_the_first_snapshot_upload_are_archived_after_it(tmp_path):
+    async with uploading(tmp_path) as (member, _):
         await put(member, 5)
         await member.do(grant(1))
         await pass_minutes(member, 3)
         await check_caught_up(member, tmp_path, [1])
 
 
-@both_formats
 @pytest.mark.parametrize("kind", ["snapshot", "log"])
-async def test_compactions_during_an_upload_leave_no_gap(tmp_path, held, kind):
-    async with uploading(tmp_path, hold_level=held) as (member, store):
+async def test_compactions_during_an_upload_leave_no_gap(tmp_path, kind):
+    async with uploading(tmp_path) as (member, store):
         if kind == "log":
             await check_caught_up(member, tmp_path)
             store.open.clear()

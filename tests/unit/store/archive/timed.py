@@ -4,8 +4,6 @@ from itertools import count
 from pathlib import Path
 from typing import NamedTuple
 
-import pytest
-
 from pykvd.backup.restore_point import Moment, rebuild_moment
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.store.archive.objects import Archive
@@ -15,7 +13,6 @@ from tests.unit.store.archive.cluster import Member
 
 SECOND = 10**9
 HOUR, DAY = 3600 * SECOND, 86400 * SECOND
-both_formats = pytest.mark.parametrize("held", [False, True], ids=["format 2", "format 1"])
 _numbers = count()
 
 
