@@ -274,7 +274,8 @@ groups:
 
       - alert: PykvdNotCompacted
         expr: >-
-          etcd_debugging_mvcc_current_revision - etcd_debugging_mvcc_compact_revision >= clamp_min(2 * etcd_debugging_mvcc_keys_total, 100000)
+          etcd_debugging_mvcc_current_revision - etcd_debugging_mvcc_compact_revision
+          - (pykvd_store_skipped_revisions or 0 * etcd_debugging_mvcc_current_revision) >= clamp_min(2 * etcd_debugging_mvcc_keys_total, 100000)
           and (etcd_debugging_mvcc_compact_revision == 0 or time() - (etcd_debugging_mvcc_db_compaction_last > 0 or process_start_time_seconds) > 604800)
           unless on (job) pykvd_setting_info{flag="auto-compaction-retention", value!="0"}
         for: 1h

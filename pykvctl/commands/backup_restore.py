@@ -59,7 +59,7 @@ class _Repeated(ListType):
 @flag("--any-prefix", type=BOOL, default=False, help="With --into: let /app change /app-prod/ too")
 @flag("--keys-only", type=BOOL, default=False, help="With --into: show no values")
 @flag("--dry-run", type=BOOL, default=False, help="With --into: only show what would change")
-@flag("--exact", type=BOOL, default=False, help="Keep the original revision and history")
+@flag("--exact", type=BOOL, default=False, help="Do not raise the revision")
 @flag("--bump-revision", type=UINT, default=0, help="Raise the revision by this amount instead")
 @flag(
     "--later-auth",
@@ -167,10 +167,7 @@ def restore(
     session.streams.line(f"Restored {describe(done)}, to {directory}")
     if done.bumped_to > done.revision:
         beyond = "" if bump_revision else ", beyond all in the archive"
-        session.streams.line(
-            f"The new cluster begins at revision {done.bumped_to}{beyond}; older revisions count "
-            "as compacted"
-        )
+        session.streams.line(f"The new cluster begins at revision {done.bumped_to}{beyond}")
     hint_at_start(session, member, directory, wal_dir, as_usual=replace or if_missing)
 
 

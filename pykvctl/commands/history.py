@@ -11,6 +11,7 @@ from pykvctl.options.command import command, flag
 from pykvctl.output.differences import INDENT, STYLES
 from pykvctl.output.json import base64, pair_to_json
 from pykvctl.output.prefix_history import show_prefix_history
+from pykvctl.output.restores import restores_to_json, with_restores
 from pykvctl.output.values import described, readable
 from pykvctl.session import Session
 from pykvctl.tasks.timeline import progress_of_search
@@ -32,7 +33,7 @@ if TYPE_CHECKING:
     usage="history [options] <key>",
     short_help="Lists the changes of a key since the last compaction",
     help="One line per change: revision, time (- if unknown), PUT or DELETE, version, what\n"
-    "changed, value. A line that starts with # describes the compacted history.\n"
+    "changed, value. A line that starts with # describes a compaction or a restore.\n"
     "With --prefix, one line per revision: revision, time, the numbers of created, updated\n"
     "and deleted keys, and their common prefix.",
 )
@@ -87,7 +88,10 @@ class _View:
     def lines(self) -> Iterator[str]:
         if taken := self._taken(_summary if self.decode else quote):
             yield f"# {taken}"
-        for change in self.found.changes:
+        for change in with_restores(((e.revision, e) for e in self.found), self.found.restores):
+            if isinstance(change, str):
+                yield f"# {change}"
+                continue
             value, details = self._value(change, decoded=self.decode)
             yield "\t".join([*self._cells(change), *value])
             yield from (INDENT + line for line in details)
@@ -104,7 +108,14 @@ class _View:
         if not self.keys_only:
             title += "  VALUE"
         console.print(Text(title, "bold"), soft_wrap=True)
-        for head, change in zip(heads, self.found.changes, strict=True):
+        headed = (
+            (each.revision, (head, each)) for head, each in zip(heads, self.found, strict=True)
+        )
+        for row in with_restores(headed, self.found.restores):
+            if isinstance(row, str):
+                console.print(Text(row, "dim"))
+                continue
+            head, change = row
             sign = "-" if change.after is None else "+" if change.before is None else "~"
             value, details = self._value(change, decoded=True)
             console.print(Text.assemble(head, "  ", ("".join(value), STYLES[sign])), soft_wrap=True)
@@ -173,6 +184,7 @@ def _value(key: bytes, found: History, *, keys_only: bool) -> object:
     return {
         "key": base64(key),
         "compactRevision": found.compact_revision,
+        "restores": restores_to_json(found.restores),
         "base": pair_to_json(found.base, keys_only=keys_only),
         "changes": [
             {

@@ -54,9 +54,15 @@ def status(session: Session, args: list[str], max_unpacked_bytes: int) -> None:
     short_help="Creates a pykvd data directory from a snapshot",
     help="The directory is for one member of a new cluster; etcd cannot start on it. Restore all\n"
     "members from the same file with the same --initial-cluster and --initial-cluster-token. The\n"
-    "file may be etcd's; --from-data-dir takes the directory of a stopped etcd instead.",
+    "file may be etcd's; --from-data-dir takes the directory of a stopped etcd instead. The\n"
+    "revision is raised, so that no client sees one twice; the history stays.",
 )
-@flag("--bump-revision", type=UINT, default=0, help="How much to raise the latest revision by")
+@flag(
+    "--bump-revision",
+    type=UINT,
+    default=None,
+    help="Revisions to skip (default 1000000000; 0 for etcd's files)",
+)
 @flag("--data-dir", type=DATA_DIR, default="", help="Directory to create (default NAME.etcd)")
 @flag("--from-data-dir", type=DATA_DIR, default="", help="Data directory of a stopped etcd to read")
 @flag("--from-wal-dir", type=PATH, default="", help="Its WAL, if it had a --wal-dir")
@@ -66,7 +72,7 @@ def status(session: Session, args: list[str], max_unpacked_bytes: int) -> None:
     "--mark-compacted",
     type=BOOL,
     default=False,
-    help="Mark the raised revision as compacted; requires --bump-revision",
+    help="Discard the history too; requires --bump-revision",
 )
 @flag(
     "--skip-hash-check",
@@ -90,7 +96,7 @@ def restore(
     from_wal_dir: str,
     skip_hash_check: bool,
     skip_v2: bool,
-    bump_revision: int,
+    bump_revision: int | None,
     mark_compacted: bool,
     max_unpacked_bytes: int,
     initial_memory_map_size: int,  # noqa: ARG001

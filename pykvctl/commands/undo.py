@@ -1,6 +1,7 @@
 """undo: restore a key's value before its last change, or a deleted prefix."""
 
 import os
+from contextlib import suppress
 
 from pykvctl.connection.client import seconds
 from pykvctl.connection.full_prefixes import with_advice
@@ -15,6 +16,7 @@ from pykvctl.tasks.timeline import progress_of_search
 from pykvd.client import errors
 from pykvd.client.core.steps import Plan
 from pykvd.client.history.rescue_advice import command_line, counted
+from pykvd.client.history.restores import describe_restore, restores
 from pykvd.client.history.undo_choice import listing
 from pykvd.client.history.undoing import Undo, WouldNotExpireError, is_touch
 from pykvd.client.history.undoing_prefix import GO_BACK, PartialUndo, Shortfall, going_back
@@ -71,6 +73,7 @@ def undo(
     fields["freedEarly"] = list(map(base64, result.freed_early))
     session.printer.report(lines, {"undone": result.revision, "dryRun": dry_run, **fields})
     warn_of_freed(session, result.freed_early, dry_run=dry_run)
+    _note_restores(session, undoing, key, result.revision)
     if not prefix:
         _warn_of_value(session, key, result, dry_run=dry_run)
     elif not (result.changes or shortfalls):
@@ -78,6 +81,15 @@ def undo(
         session.streams.error_line(f"hint: the keys are as before that deletion already; {advice}")
     for shortfall in shortfalls:
         _warn_of_shortfall(session, key, shortfall)
+
+
+def _note_restores(session: Session, undoing: Undo, key: bytes, undone: int) -> None:
+    """Name the restores since the undone change: the user may have meant a change that is lost."""
+    # The undo is done, so a failed request for this note must not fail the command.
+    with suppress(RequestError):
+        for each in session.client.run(restores(undoing.engine, key, undoing.timeout)):
+            if undone <= each.backup_revision:
+                session.streams.error_line(f"note: since that change, {describe_restore(each)}")
 
 
 def _warn_of_shortfall(session: Session, prefix: bytes, shortfall: Shortfall) -> None:

@@ -5,6 +5,7 @@ from typing import TYPE_CHECKING
 
 from pykvctl.output.differences import STYLES
 from pykvctl.output.json import base64
+from pykvctl.output.restores import restores_to_json, with_restores
 from pykvctl.session import Session
 from pykvctl.terminal.fancy import present
 from pykvd.client.values import PrefixChange, PrefixHistory
@@ -24,6 +25,7 @@ def show_prefix_history(session: Session, prefix: bytes, found: PrefixHistory) -
         value=lambda: {
             "prefix": base64(prefix),
             "compactRevision": found.compact_revision,
+            "restores": restores_to_json(found.restores),
             "changes": list(map(_value, found)),
         },
         draw=lambda console: _draw(console, found),
@@ -37,7 +39,8 @@ def _compacted(found: PrefixHistory) -> str:
 def _lines(found: PrefixHistory) -> Iterator[str]:
     if found.compact_revision:
         yield f"# {_compacted(found)}"
-    yield from ("\t".join(_cells(change)) for change in found)
+    for row in with_restores(((each.revision, each) for each in found), found.restores):
+        yield f"# {row}" if isinstance(row, str) else "\t".join(_cells(row))
 
 
 def _draw(console: "Console", found: PrefixHistory) -> None:
@@ -48,8 +51,14 @@ def _draw(console: "Console", found: PrefixHistory) -> None:
     rows = [_TITLES, *map(_cells, found)]
     styles = ["bold", *(STYLES["-"] if change.deleted else "" for change in found)]
     widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
-    for row, style in zip(rows, styles, strict=True):
-        console.print(Text("  ".join(map(str.ljust, row, widths)).rstrip(), style), soft_wrap=True)
+    title, *lines = (
+        Text("  ".join(map(str.ljust, row, widths)).rstrip(), style)
+        for row, style in zip(rows, styles, strict=True)
+    )
+    console.print(title, soft_wrap=True)
+    revisions = (change.revision for change in found)
+    for line in with_restores(zip(revisions, lines, strict=True), found.restores):
+        console.print(Text(line, "dim") if isinstance(line, str) else line, soft_wrap=True)
 
 
 def _time(change: PrefixChange) -> str | None:

@@ -7,6 +7,7 @@ from itertools import islice
 from pykvctl.errors import CommandError
 from pykvd.client import AsyncClient
 from pykvd.client.errors import Compacted
+from pykvd.client.history.restores import restores
 from pykvd.common.etcd.methods import LEASE_TIME_TO_LIVE, Method, Req, Resp
 from pykvd.pb import rpc_pb2 as rpc
 
@@ -107,6 +108,11 @@ async def oldest_revision(client: AsyncClient, low: int, high: int) -> int:
 
     if await is_readable(low):
         return low
+    # The search needs readable revisions to follow unreadable ones, so end it before any revisions
+    # that a restore has skipped.
+    for restore in await client._runner.run(restores(client._engine, b"", None)):
+        if await is_readable(restore.backup_revision):
+            high = min(high, restore.backup_revision)
     high += 1
     while high - low > 1:
         middle = (low + high) // 2

@@ -24,7 +24,15 @@ from pykvd.common.gotext.durations import from_timedelta
 from pykvd.config.backup import Keep
 from pykvd.config.urls import parse_members
 from pykvd.config.values import format_timedelta
-from pykvd.offline.restore import RestoreError, Target, has_store, make_member, restored_cluster_id
+from pykvd.offline.restore import (
+    RestoreError,
+    Target,
+    has_store,
+    make_member,
+    restored_cluster_id,
+    usual_bump,
+)
+from pykvd.offline.revision_bump import Bump
 from pykvd.pb.kv_pb2 import KeyValue
 from pykvd.server.forming.bootstrap import new_cluster
 from pykvd.store.archive import (
@@ -41,6 +49,7 @@ from pykvd.store.archive.names import Timeline
 from pykvd.store.archive.objects import Archive
 from pykvd.store.archive.timeline import RestorableTimeline, Stretch
 from pykvd.store.mvcc.backend.environment import Environment
+from pykvd.store.mvcc.gaps import SMALLEST_BUMP
 from pykvd.store.mvcc.tables import META_TABLE
 
 
@@ -130,8 +139,8 @@ def restore(
     """Restore an archived state into the data directory of one member of a new cluster.
 
     Each member is restored in the same way, with the same revision or time. Unless `exact` is set,
-    the revision is raised above all in the archive, or by `bump_revision`, and the history counts
-    as compacted. With `later_auth` a moment of which only the keys are known gets the users, roles
+    the revision is raised above all in the archive, or by `bump_revision`; the history
+    stays. With `later_auth` a moment of which only the keys are known gets the users, roles
     and leases of a later one. A `timedelta` for `at` is an age. Raises ArchiveError, RestoreError,
     OSError.
 
@@ -185,7 +194,7 @@ def restore_moment(
     _checked(catalog, place, moment.timeline)
     found: builtins.list[Restored] = []
 
-    def fill(store: Path) -> int:
+    def fill(store: Path) -> Bump:
         done = rebuild_moment(
             archive, catalog, moment, store, whole=not later_auth, progress=progress
         )
@@ -203,9 +212,10 @@ def restore_moment(
             if not is_newest:
                 undone = undone_auth(archive, catalog, parent, done, environment, near=store)
                 done = replace(done, warnings=(*done.warnings, *undone))
-        bump = 0 if exact else bump_revision or _bump(catalog, done.revision)
-        found.append(replace(done, bumped_to=done.revision + bump))
-        return bump
+        archived = max(timeline.newest.last for timeline in catalog.timelines)
+        amount = 0 if exact else bump_revision or usual_bump(target, done.revision, archived)
+        found.append(replace(done, bumped_to=done.revision + amount))
+        return Bump(amount, compacts=amount < SMALLEST_BUMP)
 
     def warn(text: str) -> None:
         found[0] = replace(found[0], warnings=(*found[0].warnings, text))
@@ -227,17 +237,6 @@ def restore_moment(
             return None
         raise
     return found[0]
-
-
-def _bump(catalog: Catalog, revision: int) -> int:
-    """Return how far to raise a restored store's revision, to put it above all archived revisions.
-
-    The margin is at least half of BUMP_REVISION.
-
-    It is a round number, so that all members get the same one while the archive grows.
-    """
-    lost = max(timeline.newest.last for timeline in catalog.timelines) - revision
-    return BUMP_REVISION * (1 + (max(0, lost) + BUMP_REVISION // 2) // BUMP_REVISION)
 
 
 def _parent(catalog: Catalog, source_id: Timeline | None) -> RestorableTimeline:

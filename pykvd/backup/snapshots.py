@@ -26,7 +26,7 @@ def restore_snapshot(
     path: str | os.PathLike[str],
     target: Target,
     *,
-    bump_revision: int = 0,
+    bump_revision: int | None = None,
     skip_hash_check: bool = False,
     max_unpacked_bytes: int = UNPACKED_BYTES,
 ) -> None:
@@ -39,14 +39,15 @@ def restore_snapshot(
     Args:
         path: a snapshot of pykvd or etcd, which may be compressed.
         target: the member to make.
-        bump_revision: added to the newest revision; all before counts as compacted. Give
-            `BUMP_REVISION` if clients have seen later revisions than the snapshot has.
+        bump_revision: by default the revision rises by `BUMP_REVISION` and the history stays, and
+            a file of etcd keeps its revision. 0 keeps the revision. Any other amount is added, and
+            the history then counts as compacted.
         skip_hash_check: accept a copied data file, which has no checksum.
         max_unpacked_bytes: the most bytes to take from a compressed file.
 
     """
     name = path_meant(path)
-    bump = integer("bump_revision", bump_revision)
+    bump = None if bump_revision is None else integer("bump_revision", bump_revision)
     with plain_snapshot(Path(name), name, max_unpacked_bytes, near=target.data_dir) as file:
         try:
             restore(
@@ -54,7 +55,7 @@ def restore_snapshot(
                 target,
                 skip_hash_check=skip_hash_check,
                 bump_revision=bump,
-                mark_compacted=bump > 0,
+                mark_compacted=bool(bump),
                 warn=partial(warn_caller, may_raise=False),
                 how_to_bump="bump_revision={}",
             )

@@ -104,6 +104,7 @@ if TYPE_CHECKING:
         PrefixHistory,
         PutResult,
         RangeResult,
+        Restore,
         RevertResult,
         TxnResult,
         UndoResult,
@@ -173,6 +174,7 @@ __all__ = [
     "QueueEmpty",
     "RangeResult",
     "Registration",
+    "Restore",
     "RevertResult",
     "Semaphore",
     "SemaphoreMismatch",
@@ -197,6 +199,7 @@ __all__ = [
 ]
 
 _HOMES = {
+    "Restore": "values",
     "RevertResult": "values",
     "STM": "sync.stm",
     "TLS": "wire.tls",

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, NamedTuple
 
 from pykvd.pb import kv_pb2
@@ -199,6 +199,15 @@ class KeyChange(NamedTuple):
     """When the change was made, in UTC and at most a second too early; None if unknown."""
 
 
+class Restore(NamedTuple):
+    """A restore of the store from a backup. The revisions that it skipped count as compacted."""
+
+    backup_revision: int
+    """The last revision that the backup had."""
+    revision: int
+    """The revision at which the restored cluster began, with the same keys."""
+
+
 @dataclass(frozen=True, slots=True)
 class History:
     """The changes of a key, the oldest first: iterate it, index it, or take its `len`."""
@@ -209,6 +218,8 @@ class History:
     """The changes up to this revision are compacted; 0 if none is."""
     base: KeyValue | None
     """The key as of `compact_revision`, if it existed then."""
+    restores: list[Restore] = field(default_factory=list)
+    """The restores of the store since the last compaction, the oldest first."""
 
     def __iter__(self) -> Iterator[KeyChange]:
         return iter(self.changes)
@@ -245,6 +256,8 @@ class PrefixHistory:
     """The revisions that are not compacted."""
     compact_revision: int
     """The changes up to this revision are compacted; 0 if none is."""
+    restores: list[Restore] = field(default_factory=list)
+    """The restores of the store since the last compaction, the oldest first."""
 
     def __iter__(self) -> Iterator[PrefixChange]:
         return iter(self.changes)

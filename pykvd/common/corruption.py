@@ -6,8 +6,7 @@ ANY_WAY_OUT = (
     "while the other members work: `pykvctl member remove`, then `pykvctl member add`, "
     "move this member's directories aside, and start it again with "
     "`--initial-cluster-state=existing`; if there are no others: move them aside too, and "
-    "`pykvctl snapshot restore` a backup, or what `pykvctl snapshot salvage` saves of the store, "
-    "with `--bump-revision 1000000000 --mark-compacted`"
+    "`pykvctl snapshot restore` a backup, or what `pykvctl snapshot salvage` saves of the store"
 )
 #: The advice for turning a member into a cluster of its own. It names a file and not the flag
 #: --force-new-cluster, because a flag could accidentally reach other members too.

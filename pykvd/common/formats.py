@@ -21,6 +21,8 @@ BACKUP_MARK = 1
 """The format number in `member/archive-mark`, which is replaced if it has another number."""
 BUMP_REVISION = 1_000_000_000
 """A restored cluster starts at the restored revision plus a multiple of this."""
+RESTORE_MARKER = b"\0pykvd/restored/"
+"""The prefix of the key that a restore puts and deletes; see `store/mvcc/gaps.py`."""
 DAEMON_HOLDINGS = 1
 """The format number in the names `daemon/holdings-*`; a daemon leaves other numbers alone."""
 DAEMON_LEASES = 1

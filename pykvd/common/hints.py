@@ -184,7 +184,7 @@ HINTS = {
     ),
     "seek .*: invalid argument$": TOO_SHORT,
     "required if --revision-bump": (
-        "the flag is --bump-revision N; give both that and --mark-compacted, or neither"
+        "give neither flag to keep the history, or both --bump-revision N and --mark-compacted"
     ),
     'couldn\'t find local name "([^"]*)"': (
         r"correct --name, or list all members with their peer URLs, for example "

@@ -4,6 +4,7 @@ from pathlib import Path
 
 from pykvd.offline.reporting import Progress, RestoreReport
 from pykvd.offline.restore import Target, Warn, make_member
+from pykvd.offline.revision_bump import Bump
 from pykvd.offline.snapshot_file import opened_after_check, revision_of
 from pykvd.offline.snapshot_import import fill_from_snapshot
 from pykvd.store.apply.migration import MIGRATION_FORMAT, MIGRATION_KEY
@@ -19,11 +20,11 @@ def restore_copy(
 ) -> None:
     """Restore a snapshot for a live migration: the member's leases do not expire until it ends."""
 
-    def fill(store: Path) -> int:
+    def fill(store: Path) -> Bump:
         fill_from_snapshot(snapshot, store, progress, skip_hash_check=False)
         with opened_after_check(store) as environment:
             state = MIGRATION_FORMAT.pack(0, revision_of(environment))
             environment.write([], [], {(META_TABLE, MIGRATION_KEY): state})
-        return 0
+        return Bump()
 
     make_member(target, fill, source=str(snapshot), report=report, warn=warn)

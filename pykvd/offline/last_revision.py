@@ -23,13 +23,15 @@ class LastRevision(NamedTuple):
 
     number: int
     unreadable: Literal["store", "log"] | None = None
+    has_served: bool = True
+    """False for a member that was restored and never started: no client has seen its revision."""
 
 
 def last_revision(data_dir: Path, wal_dir: Path | None) -> LastRevision:
     """The highest revision that a stopped member may have given to a client. Never raises.
 
     This is the store's revision plus the writes that only the log has, as after a crash. It is 0
-    without a member, and for a member that has never served.
+    without a member.
     """
     found = LastRevision(0, "store" if (data_dir / layout.MEMBER).exists() else None)
     with suppress(Exception), stopped_member(data_dir, wal_dir) as member:
@@ -41,7 +43,7 @@ def last_revision(data_dir: Path, wal_dir: Path | None) -> LastRevision:
         log, replay = Wal.open(member.wal, filesystem=ReadOnlyFileSystem())
         log.close()
         if applied == BOOTSTRAP_ENTRY[0] and not replay.entries:
-            return LastRevision(0)
+            return LastRevision(found.number, has_served=False)
         writes = 0
         for entry in replay.entries:
             if entry.index > applied and entry.kind != EntryKind.CONF_CHANGE:

@@ -14,13 +14,13 @@ from pathlib import Path
 from pykvd.common.files import durable, layout, owners
 from pykvd.common.files.directories import data_dir_meant, foreign_folder, path_meant
 from pykvd.common.files.oserrors import naming
-from pykvd.common.formats import BUMP_REVISION
 from pykvd.config.urls import parse_members, parse_urls
 from pykvd.config.values import quote
 from pykvd.offline.application import application_stopped, is_applications
 from pykvd.offline.directory import check_links_in
 from pykvd.offline.replaced import record_replaced
 from pykvd.offline.reporting import Progress, RestoreReport
+from pykvd.offline.revision_bump import Bump, amount_beyond, raise_revision
 from pykvd.offline.snapshot_file import (
     RestoreError,
     SnapshotHash,
@@ -43,12 +43,13 @@ from pykvd.store.archive import PARENT_KEY
 from pykvd.store.datadir.directory import Directory, State
 from pykvd.store.datadir.disk_errors import system_errors
 from pykvd.store.datadir.storage import CLUSTER_KEY, Bootstrap, bootstrap_again
+from pykvd.store.etcdfiles.bolt.reader import is_etcd
 from pykvd.store.membership import cluster_id
 from pykvd.store.mvcc.backend.environment import Environment
+from pykvd.store.mvcc.gaps import SMALLEST_BUMP
 from pykvd.store.mvcc.tables import (
     ALARM,
     ALARM_TABLE,
-    COMPACT_KEY,
     MEMBER_TABLE,
     META_TABLE,
     REMOVED_TABLE,
@@ -68,6 +69,7 @@ __all__ = [
     "restored_cluster_id",
     "snapshot_hash",
     "snapshot_status",
+    "usual_bump",
 ]
 
 _REVISION_MAX = (1 << 63) - 1
@@ -125,30 +127,32 @@ def restore(
     from_wal_dir: Path | None = None,
     skip_hash_check: bool = False,
     skip_v2: bool = False,
-    bump_revision: int = 0,
+    bump_revision: int | None = None,
     mark_compacted: bool = False,
     report: RestoreReport = _silent,
     progress: Progress = lambda _done, _total: None,
     warn: Warn = _silent,
-    how_to_bump: str = "--bump-revision {} --mark-compacted",
+    how_to_bump: str = "--bump-revision {}",
 ) -> Bootstrap:
     """Make the data directory of one member of a new cluster; returns its bootstrap state.
 
     `snapshot` is a file, or the data directory of a stopped etcd; then `from_wal_dir` is the
     directory of its log, if that is separate, and `skip_v2` leaves its v2 keys behind.
 
-    `bump_revision` is added to the newest revision, and everything up to there counts as compacted.
-    Clients of the old cluster may have seen revisions that the snapshot does not have; this way
-    their watches are cancelled instead of missing events. It requires `mark_compacted`.
+    `bump_revision` is added to the newest revision: by default `usual_bump`, but 0 for data of
+    etcd. Clients of the old cluster may have seen the skipped revisions; this way their watches are
+    cancelled instead of missing events. `mark_compacted` also discards the snapshot's history.
     `warn` gets a text if nothing was replaced, if revisions of the replaced store will be used
     again, or if the files stay root's; for `how_to_bump` see `make_member`.
 
     The directory is created atomically. Raises RestoreError, OSError.
     """
-    if mark_compacted != (bump_revision > 0):
+    is_too_small = 0 < (bump_revision or 0) < SMALLEST_BUMP
+    if (not bump_revision) if mark_compacted else is_too_small:
         raise UsageError("--mark-compacted required if --revision-bump > 0")
 
-    def fill(store: Path) -> int:
+    def fill(store: Path) -> Bump:
+        usual = 0
         if snapshot.is_dir():
             from pykvd.offline.store_import import fill_from_member  # noqa: PLC0415 - slow to import
 
@@ -163,7 +167,9 @@ def restore(
                 # Remove the entry that names the archive timeline from which the saved store was
                 # once restored. The new store comes from a snapshot file, not from that archive.
                 environment.write([], [], {(META_TABLE, PARENT_KEY): None})
-        return bump_revision
+                if bump_revision is None and not is_etcd(snapshot):
+                    usual = usual_bump(target, revision_of(environment))
+        return Bump(bump_revision or usual, mark_compacted)
 
     return make_member(
         target,
@@ -176,9 +182,23 @@ def restore(
     )
 
 
+def usual_bump(target: Target, revision: int, archived: int = 0) -> int:
+    """The amount by which a restore of `revision` raises the revision by default.
+
+    The result lies above `archived`, and above the store that a lone member replaces. Several
+    members must all get the same amount, but their old stores may differ.
+    """
+    from pykvd.offline.last_revision import last_revision  # noqa: PLC0415 - slow to import
+
+    used = archived
+    if target.replaces and len(parse_members(target.initial_cluster)) == 1:
+        used = max(used, last_revision(target.data_dir, target.wal_dir).number)
+    return amount_beyond(used, revision)
+
+
 def make_member(
     target: Target,
-    fill: Callable[[Path], int],
+    fill: Callable[[Path], Bump],
     *,
     source: str,
     report: RestoreReport = _silent,
@@ -189,18 +209,18 @@ def make_member(
 ) -> Bootstrap:
     """Create a restored member's data directory; the callback `fill` writes its store.
 
-    `fill` gets the directory for the store, and returns the amount by which to raise the revision.
+    `fill` gets the directory for the store, and returns how to raise the revision.
     `source` names the data's origin for `report`. `how_to_bump` is how the caller's user asks for a
     higher revision, with `{}` for the amount. `fill_checks` says that `fill` ends with
     `check_store`, which is then not repeated. With `if_missing` the directory may hold other files
     than a store, as it may for a start.
     """
 
-    def fill_and_check(store: Path) -> int:
-        bump_revision = fill(store)
+    def fill_and_check(store: Path) -> Bump:
+        bump = fill(store)
         if not fill_checks:
             check_store(store)
-        return bump_revision
+        return bump
 
     with application_stopped(target.data_dir) as wal_dir, naming(target.data_dir):
         target = replace(target, wal_dir=target.wal_dir or wal_dir)
@@ -221,7 +241,7 @@ def make_member(
 
 def _make(
     target: Target,
-    fill: Callable[[Path], int],
+    fill: Callable[[Path], Bump],
     source: str,
     report: RestoreReport,
     warn: Warn,
@@ -246,15 +266,17 @@ def _make(
     made = [_first_missing(each) for each in (member_path, target.wal_dir) if each]
     with _appearing(target, owner) as (member_dir, wal_dir), system_errors(member_dir):
         store = member_dir / layout.STORE / "1"
-        bump_revision = fill(store)
+        bump = fill(store)
         with opened_after_check(store) as environment:
             report("Trimming membership information from the backend...")
             _lift_corrupt(environment, report)
             _forget_ended_migration(environment)
             record_replaced(environment, target.data_dir if target.replaces else None)
             revision = revision_of(environment)
-            if bump_revision:
-                _bump(environment, bump_revision, report)
+            if revision + bump.amount > _REVISION_MAX:
+                raise UsageError(f"revision {revision} cannot be bumped by {bump.amount}")
+            if bump.amount:
+                raise_revision(environment, revision, bump, report)
             number = restored_cluster_id(bootstrap, environment, revision_of(environment))
             trim(environment, report)
         bootstrap = bootstrap._replace(identity=bootstrap.identity._replace(cluster_id=number))
@@ -280,7 +302,7 @@ def _make(
         log_warning = ""
         if target.replaces:
             warning = _nothing_replaced(target) or _reuse(
-                target, revision, bump_revision, how_to_bump
+                target, revision, bump.amount, how_to_bump
             )
             # The old data is set aside last, so that a bad backup changes nothing.
             log_warning = _moved_log(target)
@@ -335,7 +357,7 @@ def _reuse(target: Target, revision: int, bump: int, how_to_bump: str) -> str:
     from pykvd.offline.last_revision import last_revision  # noqa: PLC0415 - slow to import
 
     old = last_revision(target.data_dir, target.wal_dir)
-    if old.number > revision + bump:
+    if old.number > revision + bump and old.has_served:
         found = f"the replaced store had revisions up to {old.number}"
         if old.unreadable:
             found += ", or later ones"
@@ -343,7 +365,7 @@ def _reuse(target: Target, revision: int, bump: int, how_to_bump: str) -> str:
         found = f"the replaced {old.unreadable} cannot be read, so its revision is unknown"
     else:
         return ""
-    enough = BUMP_REVISION * (1 + old.number // BUMP_REVISION)
+    enough = amount_beyond(old.number, revision)
     return (
         f"{found}, and the restored one is at {revision + bump}: fencing tokens may repeat, and "
         f"watches miss changes. Before you start it, restore again with "
@@ -501,19 +523,3 @@ def _forget_ended_migration(environment: Environment) -> None:
     """Clear a restored store's record of a finished migration, so `migrate-from` may run again."""
     if dict(environment.table(META_TABLE)).get(MIGRATION_KEY) == MIGRATION_ENDED:
         environment.write([], [], {(META_TABLE, MIGRATION_KEY): None})
-
-
-def _bump(environment: Environment, amount: int, report: RestoreReport) -> None:
-    """Raise a restored store's revision by `amount`, and mark all earlier revisions compacted."""
-    revision = revision_of(environment)
-    bumped = revision + amount
-    if bumped > _REVISION_MAX:
-        raise UsageError(f"revision {revision} cannot be bumped by {amount}")
-    report(
-        "bumping latest revision",
-        latest_revision=revision,
-        bump_amount=amount,
-        new_latest_revision=bumped,
-    )
-    environment.write([], [], {(META_TABLE, COMPACT_KEY): str(bumped).encode()})
-    report("marking revision compacted", revision=bumped)

@@ -51,16 +51,26 @@ class HistoryRequest(_message.Message):
     def __init__(self, key: _Optional[bytes] = ..., before_revision: _Optional[int] = ..., limit: _Optional[int] = ...) -> None: ...
 
 class HistoryResponse(_message.Message):
-    __slots__ = ("header", "changes", "more", "compact_revision")
+    __slots__ = ("header", "changes", "more", "compact_revision", "restores")
     HEADER_FIELD_NUMBER: _ClassVar[int]
     CHANGES_FIELD_NUMBER: _ClassVar[int]
     MORE_FIELD_NUMBER: _ClassVar[int]
     COMPACT_REVISION_FIELD_NUMBER: _ClassVar[int]
+    RESTORES_FIELD_NUMBER: _ClassVar[int]
     header: _rpc_pb2.ResponseHeader
     changes: _containers.RepeatedCompositeFieldContainer[Change]
     more: bool
     compact_revision: int
-    def __init__(self, header: _Optional[_Union[_rpc_pb2.ResponseHeader, _Mapping]] = ..., changes: _Optional[_Iterable[_Union[Change, _Mapping]]] = ..., more: _Optional[bool] = ..., compact_revision: _Optional[int] = ...) -> None: ...
+    restores: _containers.RepeatedCompositeFieldContainer[Restore]
+    def __init__(self, header: _Optional[_Union[_rpc_pb2.ResponseHeader, _Mapping]] = ..., changes: _Optional[_Iterable[_Union[Change, _Mapping]]] = ..., more: _Optional[bool] = ..., compact_revision: _Optional[int] = ..., restores: _Optional[_Iterable[_Union[Restore, _Mapping]]] = ...) -> None: ...
+
+class Restore(_message.Message):
+    __slots__ = ("backup_revision", "revision")
+    BACKUP_REVISION_FIELD_NUMBER: _ClassVar[int]
+    REVISION_FIELD_NUMBER: _ClassVar[int]
+    backup_revision: int
+    revision: int
+    def __init__(self, backup_revision: _Optional[int] = ..., revision: _Optional[int] = ...) -> None: ...
 
 class Change(_message.Message):
     __slots__ = ("revision", "deleted", "time_ns")

@@ -170,6 +170,11 @@ def _compactions(store: Store, sweeper: Sweeper) -> Iterator[Family]:
         "Revision of the latest compaction.",
         max(0, store.compact_revision),
     )
+    yield gauge(
+        "pykvd_store_skipped_revisions",
+        "Revisions since the latest compaction that restores have skipped.",
+        store.gaps.skipped_since(store.compact_revision),
+    )
     yield counter(
         "etcd_debugging_mvcc_db_compaction_keys_total",
         "Records removed by compactions.",

@@ -15,6 +15,7 @@ from pykvd.cluster.node.machine import Machine
 from pykvd.cluster.node.read.local_reads import LocalReads, Read
 from pykvd.common.etcd import methods
 from pykvd.common.etcd.errors import Code, Failure, RpcError
+from pykvd.common.formats import RESTORE_MARKER
 from pykvd.common.steps import STEP, fitting
 from pykvd.net.transport import Call, UnaryHandler
 from pykvd.pb import pykvd_pb2 as pb
@@ -71,10 +72,11 @@ class TimelineService:
             raise RpcError(Code.FAILED_PRECONDITION, UNCERTAIN) from None
         if revision is None:
             raise Failure.COMPACTED.error()
+        compacted = self._store.compact_revision
         response = pb.RevisionAtResponse(
             revision=revision,
             time_ns=self._revision_times.time_of(revision, now) or 0,
-            compact_revision=self._store.compact_revision,
+            compact_revision=self._store.history_start if revision < compacted else compacted,
         )
         return self._applier.present_header() + response.SerializeToString()
 
@@ -137,7 +139,12 @@ class TimelineService:
                 for each in reversed(ids[-limit:])
             ],
             more=len(ids) > limit,
-            compact_revision=self._store.compact_revision,
+            compact_revision=self._store.history_start,
+            restores=[
+                pb.Restore(backup_revision=gap.before, revision=gap.restored)
+                for gap in self._store.gaps.all
+                if gap.after > self._store.compact_revision
+            ],
         )
         return self._applier.present_header() + response.SerializeToString()
 
@@ -157,7 +164,7 @@ class TimelineService:
         now = self._time_ns()
         time_of = self._revision_times.time_of
         for key, revision in found[:limit]:
-            if revision:
+            if revision and not key.startswith(RESTORE_MARKER):
                 response.keys.add(key=key, revision=revision, time_ns=time_of(revision, now) or 0)
         return self._applier.present_header() + response.SerializeToString()
 

@@ -52,7 +52,7 @@ class TreeService:
         revision = request.revision
         if revision > store.revision:
             raise Failure.FUTURE_REVISION.error()
-        if 0 < revision < store.compact_revision:
+        if 0 < revision < store.compact_revision or store.gaps.end_of(revision):
             raise Failure.COMPACTED.error()
         index = store.index
         scans_left = SCANNED_MAX

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import contextlib
 from collections import deque
+from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from hashlib import sha256
 from typing import TYPE_CHECKING, Final
@@ -15,6 +16,7 @@ from typing import TYPE_CHECKING, Final
 from pykvd.client import errors
 from pykvd.client.core.engine import prefix_of
 from pykvd.client.history.replaying import Replay, compact_revision, no_progress
+from pykvd.client.history.restores import HISTORY, restores, restores_in
 from pykvd.client.inputs import arguments, requests
 from pykvd.client.services import batches, calls
 from pykvd.client.values import History, KeyChange, PrefixChange, PrefixHistory
@@ -29,7 +31,7 @@ if TYPE_CHECKING:
     from pykvd.client.core.engine import Engine
     from pykvd.client.core.steps import Plan
     from pykvd.client.history.replaying import Progress
-    from pykvd.client.values import Event, KeyValue
+    from pykvd.client.values import Event, KeyValue, Restore
     from pykvd.common.clocks import Duration
 
 REVISION_AT: Final = methods.Method(
@@ -37,9 +39,6 @@ REVISION_AT: Final = methods.Method(
 )
 TIMES: Final = methods.Method(
     methods.TIMELINE_TIMES, pb.TimesRequest, pb.TimesResponse, repeatable=True
-)
-HISTORY: Final = methods.Method(
-    methods.TIMELINE_HISTORY, pb.HistoryRequest, pb.HistoryResponse, repeatable=True
 )
 TIMES_AT_ONCE: Final = 10_000
 #: How many versions of a key are read in one request when only their hashes are kept. At the
@@ -68,20 +67,20 @@ def history(
         # Start over if another compaction happens during the reads.
         with contextlib.suppress(errors.Compacted):
             try:
-                compacted, revisions = yield from _listed(engine, name, limit, timeout)
+                compacted, revisions, restored = yield from _listed(engine, name, limit, timeout)
             except errors.Unimplemented:
                 compacted, revisions = yield from _searched(engine, name, limit, timeout, progress)
-            return (
-                yield from _with_values(
-                    engine, name, compacted, revisions, timeout, digests=digests
-                )
+                restored = []
+            found = yield from _with_values(
+                engine, name, compacted, revisions, timeout, digests=digests
             )
+            return replace(found, restores=restored)
 
 
 def _listed(
     engine: Engine, key: bytes, limit: int, timeout: Duration | None
-) -> Plan[tuple[int, list[int]]]:
-    """Return the compacted revision and the revisions that changed a key, from pykvd's index."""
+) -> Plan[tuple[int, list[int], list[Restore]]]:
+    """Return the compacted revision, the revisions that changed a key, and the restores."""
     request = pb.HistoryRequest(key=prefix_of(engine) + key)
     newest_first = list[int]()
     while True:
@@ -93,7 +92,8 @@ def _listed(
         request.before_revision = newest_first[-1]
     # Revision 1 is the empty store, so a compaction up to it has removed nothing.
     compacted = response.compact_revision if response.compact_revision > 1 else 0
-    return compacted, [revision for revision in reversed(newest_first) if revision > compacted]
+    revisions = [revision for revision in reversed(newest_first) if revision > compacted]
+    return compacted, revisions, restores_in(response)
 
 
 def _searched(
@@ -164,7 +164,8 @@ def prefix_history(
     progress: Progress = no_progress,
 ) -> Plan[PrefixHistory]:
     """The newest `limit` revisions that changed keys below a prefix; 0 for all."""
-    keys = requests.range_request(prefix, prefix=True, count_only=True)
+    name = arguments.data("prefix", prefix)
+    keys = requests.range_request(name, prefix=True, count_only=True)
     found = deque[PrefixChange](maxlen=arguments.integer("limit", limit) or None)
     last = (yield from calls.range_(engine, keys, timeout)).revision
     replay = Replay(engine, keys, last, timeout, progress)
@@ -177,7 +178,7 @@ def prefix_history(
         found.clear()
     known = yield from times(engine, [each.revision for each in found], timeout)
     changes = [each._replace(time=known.get(each.revision)) for each in found]
-    return PrefixHistory(changes, compacted)
+    return PrefixHistory(changes, compacted, (yield from restores(engine, name, timeout)))
 
 
 def _summary(events: list[Event]) -> PrefixChange:

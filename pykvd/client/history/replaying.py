@@ -13,6 +13,7 @@ from pykvd.client.core.watching import Watcher
 from pykvd.client.history.proxied_search import ProxiedSearch, is_behind_etcds_proxy
 from pykvd.client.inputs import requests
 from pykvd.client.services import calls
+from pykvd.common.formats import RESTORE_MARKER
 from pykvd.common.version import API_VERSION
 from pykvd.pb import rpc_pb2 as rpc
 
@@ -51,7 +52,7 @@ def no_progress(_done: int, _total: int) -> None:
 class Replay:
     """Replays the changes of `keys` up to revision `last`; `timeout` is for each request.
 
-    Values may be cut to their last `VALUE_BYTES`.
+    Values may be cut to their last `VALUE_BYTES`. The marker keys of restores are left out.
     """
 
     def __init__(
@@ -67,38 +68,69 @@ class Replay:
         self._last = last
         self._timeout = timeout
         self._progress = progress
+        self._reached = 0
+        """The revision up to which `run` has passed on all changes."""
 
     def run(
         self, first: int, take: Callable[[list[Event]], None], *, prev_kv: bool = False
     ) -> Plan[None]:
         """Pass the events of each revision from `first` on to `take`; raises Compacted."""
-        if first > self._last:
-            return
         create = rpc.WatchCreateRequest(
             key=self._keys.key, range_end=self._keys.range_end, prev_kv=prev_kv
         )
-        create.start_revision = first
-        if (yield from is_behind_etcds_proxy(self._engine, self._keys, self._timeout)):
-            yield from self._run_proxied(create, take)
-            return
-        reached = first - 1
+        self._reached = first - 1
+        while self._reached < self._last:
+            create.start_revision = self._reached + 1
+            try:
+                if (yield from is_behind_etcds_proxy(self._engine, self._keys, self._timeout)):
+                    yield from self._run_proxied(create, take)
+                else:
+                    yield from self._run_directly(create, take)
+            except errors.Compacted as error:
+                if error.compact_revision <= self._reached or not (
+                    yield from self._is_at_restore()
+                ):
+                    raise
+                self._reached = error.compact_revision
+
+    def _is_at_restore(self) -> Plan[bool]:
+        """Whether the next revisions count as compacted only because a restore has skipped them.
+
+        Unlike a compaction, a restore leaves the revision before them readable.
+        """
+        if self._reached < 1:
+            return False
+        probe = rpc.RangeRequest(key=self._keys.key, revision=self._reached, count_only=True)
+        try:
+            yield from calls.range_(self._engine, probe, self._timeout)
+        except errors.Compacted:
+            return False
+        return True
+
+    def _run_directly(
+        self, create: rpc.WatchCreateRequest, take: Callable[[list[Event]], None]
+    ) -> Plan[None]:
+        before = self._reached
         with contextlib.closing((yield from self._search(create))) as search:
-            while reached < self._last:
-                events = yield from self._next(search, reached - first + 1, self._last - first + 1)
-                reached = events[-1].revision if events else self._last
+            while self._reached < self._last:
+                events = yield from self._next(search, self._reached - before, self._last - before)
+                self._reached = events[-1].revision if events else self._last
                 self._pass_on(events, take)
 
     def _run_proxied(
         self, create: rpc.WatchCreateRequest, take: Callable[[list[Event]], None]
     ) -> Plan[None]:
         search = ProxiedSearch(self._engine, create, self._timeout)
-        before = search.reached
-        while search.reached < self._last:
-            self._progress(search.reached - before, self._last - before)
-            self._pass_on((yield from search.next_batch()), take)
+        before = self._reached
+        while self._reached < self._last:
+            self._progress(self._reached - before, self._last - before)
+            events = yield from search.next_batch()
+            self._reached = search.reached
+            self._pass_on(events, take)
 
     def _pass_on(self, events: list[Event], take: Callable[[list[Event]], None]) -> None:
-        for revision, group in groupby(events, lambda event: event.revision):
+        wanted = (event for event in events if not event.key.startswith(RESTORE_MARKER))
+        for revision, group in groupby(wanted, lambda event: event.revision):
             if revision <= self._last:
                 take(list(group))
 

@@ -24,6 +24,7 @@ from pykvd.client.history.rescue_advice import (
     repair_of_leased,
     revert_call,
 )
+from pykvd.client.history.restores import check_not_skipped
 from pykvd.client.inputs import arguments, requests
 from pykvd.client.services import calls
 from pykvd.client.services.cancellation import was_refused
@@ -185,7 +186,11 @@ class Revert:
             text = f"revision {self._revision} is in the future; the newest is {self._start}"
             raise errors.FutureRevision(text)
         count.revision = self._revision
-        found = yield from self._reading(calls.range_(self._engine, count, self._timeout))
+        try:
+            found = yield from self._reading(calls.range_(self._engine, count, self._timeout))
+        except errors.Compacted:
+            yield from check_not_skipped(self._engine, self._prefix, self._revision, self._timeout)
+            raise
         self.total = found.count
         self._plan_passes()
 

@@ -14,6 +14,7 @@ from pykvd.client.history import delays
 from pykvd.client.history.accidents import moments_before
 from pykvd.client.history.replaying import replay_of_prefix
 from pykvd.client.history.rescue_advice import counted, keeping_history, revert_command
+from pykvd.client.history.restores import check_not_skipped
 from pykvd.client.history.reverting import restores_any
 from pykvd.client.history.undo_choice import Choice, ended_leases
 from pykvd.client.services import batches
@@ -171,6 +172,7 @@ class PrefixUndo:
         """
         work = _Work(revision)
         if not (keys := (yield from self._replay(work))):
+            yield from check_not_skipped(self._engine, self._prefix, revision, self._timeout)
             raise errors.NothingToUndo(
                 f"no deletion at revision {revision} below {quote(self._prefix)} is left in the "
                 "history"

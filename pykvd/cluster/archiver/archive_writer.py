@@ -385,7 +385,9 @@ class ArchiveWriter:
         meta = export.table(META_TABLE)
         entry, _ = APPLIED.unpack(meta[APPLIED_KEY])
         crc = Digest.decode(meta[DIGEST_KEY]).newest.crc if DIGEST_KEY in meta else 0
-        first = max(int(meta.get(COMPACT_KEY, b"0")), EMPTY)
+        # A snapshot's range of revisions has no holes, so it cannot begin before the last restore.
+        origin = max((gap.restored for gap in self._store.gaps.all), default=EMPTY)
+        first = max(int(meta.get(COMPACT_KEY, b"0")), origin)
         newest = revision_of(export.newest())
         # If a majority has confirmed that this member is up to date, date the snapshot without the
         # timestamps of the Raft entries up to `begun`. Those entries were applied before the
@@ -393,7 +395,7 @@ class ArchiveWriter:
         steps = self._journal.steps(0 if confirmed is None else begun, entry)
         now_ns = self._journal.now_ns()
         since = until = self._timestamp(confirmed, 0, steps)
-        oldest = first + 1 if first == EMPTY else first
+        oldest = first + 1 if first == origin else first
         # The snapshot's history starts at the time of its oldest record. A store that was just
         # restored with a bumped revision has no record that recent, and keeps the snapshot's end
         # time as its start.

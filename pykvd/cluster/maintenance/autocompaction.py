@@ -112,7 +112,7 @@ class AutoCompactor(PeriodicTask):
         newest = self._applier.store.revision
         now = self._local.machine.time_ns()
         if self._mode != "periodic":
-            return newest - int(self._retention)
+            return self._applier.store.revision_before(int(self._retention))
         with suppress(UncertainTimeError):
             then = max(0, time_ns - int(self._retention * 1e9))
             revision = self._applier.revision_times.revision_at(then, newest, now)
@@ -168,7 +168,7 @@ class AutoCompactor(PeriodicTask):
             await asyncio.sleep(self._interval / SAMPLES)
             ticks += 1
             if self._is_due(ticks):
-                await self._compact(self._applier.store.revision - int(self._retention))
+                await self._compact(self._applier.store.revision_before(int(self._retention)))
 
     def _is_due(self, ticks: int) -> bool:
         return ticks % SAMPLES == 0 or self._is_urgent()

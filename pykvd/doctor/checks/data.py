@@ -214,7 +214,8 @@ def compaction(facts: Facts) -> Iterator[Finding]:
         return
     revision = highest("etcd_debugging_mvcc_current_revision")
     compacted = highest("etcd_debugging_mvcc_compact_revision")
-    if revision - compacted < max(HISTORY, 2 * highest("etcd_debugging_mvcc_keys_total")):
+    kept = revision - max(compacted, 0) - highest("pykvd_store_skipped_revisions")
+    if kept < max(HISTORY, 2 * highest("etcd_debugging_mvcc_keys_total")):
         return
     # A restart loses the time of the last compaction, so then count from the process's start.
     starts = (each.metrics.value("process_start_time_seconds") for each in facts.members)
@@ -227,7 +228,7 @@ def compaction(facts: Facts) -> Iterator[Finding]:
         f"`pykvctl compaction {revision - HISTORY // 10}`, and start the members with "
         "`--auto-compaction-retention`"
     )
-    text = f"no compaction {when}: {revision - max(compacted, 0)} revisions are kept"
+    text = f"no compaction {when}: {kept} revisions are kept"
     yield Finding(Severity.WARNING, text, advice)
 
 

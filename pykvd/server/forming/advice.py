@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING
 from pykvd.cluster.autopilot.startup_policy import StopCause
 from pykvd.common.corruption import FORCE_ADVICE, StaleError
 from pykvd.common.files import layout
-from pykvd.common.formats import BUMP_REVISION, NewerFormatError
+from pykvd.common.formats import NewerFormatError
 from pykvd.server.forming.bootstrap import ForgottenError, directory_of
 from pykvd.store.archive import ArchiveError
 from pykvd.store.archive.objects import Archive
@@ -42,7 +42,6 @@ if TYPE_CHECKING:
 
 #: Seconds to wait for the list of backups.
 LISTING_S = 10.0
-_BUMP = (f"--bump-revision={BUMP_REVISION}", "--mark-compacted")
 SALVAGE = "to save what is intact in its store as a snapshot, with a list of what is not"
 _FROM_SURVIVOR = (
     "if the majority is lost for good, first choose the running member with the highest raft "
@@ -85,9 +84,6 @@ def _advise_recovery(config: Config, error: DamagedError, members: Sequence[Memb
         source = ["snapshot", "restore", kept, "--skip-hash-check"]
     else:
         what, source = _newest_backup(config)
-    # Raise the revision, since clients may have seen later revisions than the snapshot has.
-    if source[0] == "snapshot":
-        source += _BUMP
     error.is_alone = len(members) == 1
     if len(members or config.initial_members or ()) <= 1 and (members or not config.join):
         restore = _restoring(config, source, {config.name: _own_urls(config)})
@@ -190,7 +186,7 @@ def beside_cluster(config: Config, other: MemberState, *, has_keys: bool) -> dic
         causes = f"has a wrong or emptied --data-dir, and {causes}"
     if has_keys:
         causes = "was restored without the others, or from another file, or began with another"
-        source = ["snapshot", "restore", "BACKUP", "--replace", *_BUMP]
+        source = ["snapshot", "restore", "BACKUP", "--replace"]
         restore = _restoring(config, source, _initial(config))
         steps = (
             f"to keep that cluster's keys and give up this member's: {steps}; only to keep those "

@@ -39,6 +39,7 @@ from pykvd.store.lessor import MAX_TTL, Lessor
 from pykvd.store.membership import MemberChange, Membership
 from pykvd.store.mvcc.errors import CompactedError, FutureRevisionError
 from pykvd.store.mvcc.operations import CONVERTERS, DeleteOp, PutOp, TxnOp
+from pykvd.store.mvcc.reads import ranges_of
 from pykvd.store.mvcc.store import Events, Store
 from pykvd.store.mvcc.tables import ALARM, ALARM_TABLE, META_TABLE, TIME_TABLE
 from pykvd.store.mvcc.timeline import Entry, RevisionTimes
@@ -387,6 +388,11 @@ class Applier:
         store = self.store
         if store.suspended:
             return None
+        if store.gaps.all:
+            for op in ranges_of(request.success + request.failure):
+                # Only `read_in_steps` refuses a revision that a restore has skipped.
+                if store.gaps.end_of(op.revision):
+                    return None
         if txn.is_small(store, request):
             succeeded = txn.decide(store, request)
             ops = request.success if succeeded else request.failure

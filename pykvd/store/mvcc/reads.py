@@ -55,10 +55,16 @@ def check_range(request: RangeOp) -> None:
         raise Failure.INVALID_SORT_OPTION.error()
 
 
-def check_revision(store: Store, revision: int) -> None:
-    """Raise the API's error for a revision that cannot be read; 0 is the newest."""
+def check_revision(store: Store, revision: int, *, is_replicated: bool = False) -> None:
+    """Raise the API's error for a revision that cannot be read; 0 is the newest.
+
+    A replicated command may read a revision that a restore has skipped. Members of 0.14 allow that,
+    and all members must come to the same result.
+    """
     if revision == 0:
         return
+    if not is_replicated and store.gaps.end_of(revision):
+        raise Failure.COMPACTED.error()
     try:
         store.check_revision(revision)
     except FutureRevisionError:

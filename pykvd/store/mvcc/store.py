@@ -9,7 +9,7 @@ the index already has a part of the next.
 Invariant: `revision` is the main revision of the newest record, or 1 in an empty store;
 `compact_revision` is -1 until the first compaction, and every revision from it on is readable. An
 earlier one is still readable while it is pinned (`pinning`), because a sweep waits until
-`pinned_before` returns False.
+`pinned_before` returns False. The revisions in `gaps` can be read here, but clients are refused.
 """
 
 from bisect import bisect_left
@@ -25,6 +25,7 @@ from pykvd.pb.rpc_pb2 import RangeRequest
 from pykvd.store.mvcc.backend.backend import Backend
 from pykvd.store.mvcc.backend.environment import data_file
 from pykvd.store.mvcc.errors import CompactedError, FutureRevisionError
+from pykvd.store.mvcc.gaps import Gaps, find_gaps
 from pykvd.store.mvcc.incoming_snapshot import IncomingSnapshot
 from pykvd.store.mvcc.index import Index, ids_of
 from pykvd.store.mvcc.integrity.page_format import Records
@@ -135,6 +136,8 @@ class Store:
         self.past_counts = PastCounts()
         self.revision = 1
         self.compact_revision = -1
+        #: The revisions that restores have skipped.
+        self.gaps = Gaps([])
         #: The revision of the latest sweep: records that only earlier revisions need may have been
         #: removed.
         self.swept_revision = -1
@@ -217,6 +220,7 @@ class Store:
                 self.compact_revision = int(value)
         self.revision = max(self.revision, loaded.revision, self.compact_revision)
         self.swept_revision = self.compact_revision
+        self.gaps = find_gaps(self.index, self.backend)
 
     # The methods below read keys and ranges.
 
@@ -226,6 +230,25 @@ class Store:
             raise FutureRevisionError
         if revision < self.compact_revision:
             raise CompactedError
+
+    @property
+    def history_start(self) -> int:
+        """The compact revision that clients are told: they can read it, and watch from the next.
+
+        After a compaction at or within a restore's gap, that is the end of the gap.
+        """
+        compacted = self.compact_revision
+        return self.gaps.end_of(compacted) or self.gaps.end_of(compacted + 1) or compacted
+
+    @property
+    def kept_revisions(self) -> int:
+        """How many revisions follow the oldest readable one, not counting skipped ones."""
+        oldest = max(1, self.compact_revision)
+        return self.revision - oldest - self.gaps.skipped_since(oldest)
+
+    def revision_before(self, count: int) -> int:
+        """The revision of `count` revisions ago, not counting skipped ones."""
+        return self.gaps.count_back(self.revision, count)
 
     def get(self, key: bytes) -> bytes | None:
         """The framed KeyValue of a live key."""

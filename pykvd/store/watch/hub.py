@@ -478,7 +478,7 @@ class Hub:
             self._slice = None
         for watcher in [w for w in self._unsynced if w.next < compacted and w.pin is None]:
             del self._unsynced[watcher]
-            watcher.session.compacted(watcher, compacted)
+            watcher.session.compacted(watcher, self._store.history_start)
 
     def _next_slice(self) -> tuple[int, Work[None]] | None:
         """Choose the next revisions to send, for the most and the least lagging watchers in turn.

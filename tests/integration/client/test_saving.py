@@ -96,7 +96,7 @@ def test_restore_snapshot_accepts_gzip_bumps_the_revision_and_warns_like_pykvctl
         restore_snapshot(packed, target, bump_revision=BUMP_REVISION)
     assert value_in(target.data_dir)[1] > BUMP_REVISION
     with pytest.warns(RuntimeWarning, match=r"tokens may repeat.* with bump_revision=\d+$"):
-        restore_snapshot(file, target)
+        restore_snapshot(file, target, bump_revision=0)
     os.truncate(file, file.stat().st_size // 2)
     with pytest.raises(RestoreError, match="cut short"):
         restore_snapshot(file, target)

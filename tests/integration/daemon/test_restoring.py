@@ -31,8 +31,11 @@ def test_the_manuals_restore_commands_keep_fencing_tokens_rising(path, monkeypat
     done = pykvctl(*restore)
     assert (done.returncode, "Warning" in done.stdout) == (0, False), done.stdout
     assert before < (before := token(path))
+    assert "Warning" not in pykvctl(*restore).stdout
+    assert before < (before := token(path))
 
-    amount = re.search(r"Warning: .* --bump-revision (\d+)", pykvctl(*restore).stdout)[1]
+    warning = pykvctl(*restore, "--bump-revision=0").stdout
+    amount = re.search(r"Warning: .* --bump-revision (\d+)", warning)[1]
     assert "Warning" not in pykvctl(*restore, "--bump-revision", amount).stdout
     assert token(path) > before
 
@@ -68,9 +71,10 @@ def restored(crashed, path, command, damaged="nothing"):
 @pytest.mark.parametrize(
     ("command", "warning"),
     [
-        ("snapshot restore IN/2.db", "up to 5, .* at 2: .*revision 1000000000 --mark-compacted$"),
-        ("snapshot restore IN/3.db", "up to 5, .* at 3"),
-        ("snapshot restore IN/5.db", "^$"),
+        ("snapshot restore IN/2.db", "^$"),
+        ("snapshot restore IN/2.db --bump-revision=0", "up to 5, .* at 2: .*revision 1000000000$"),
+        ("snapshot restore IN/3.db --bump-revision=0", "up to 5, .* at 3"),
+        ("snapshot restore IN/5.db --bump-revision=0", "^$"),
         ("snapshot restore IN/2.db --bump-revision=2 --mark-compacted", "up to 5, .* at 4"),
         ("snapshot restore IN/2.db --bump-revision=3 --mark-compacted", "^$"),
         ("backup restore IN/archive --revision=2 --exact", "up to 5, .* at 2: .*0, not --exact$"),
@@ -88,12 +92,15 @@ def test_a_restore_to_a_lower_revision_than_the_replaced_store_warns(
     ("damaged", "warning"), [("data.mdb", "cannot be read"), ("*.wal", "up to 3,")]
 )
 def test_a_restore_over_a_damaged_store_completes_with_a_warning(crashed, path, damaged, warning):
-    assert warning in restored(crashed, path, "snapshot restore IN/2.db", damaged)
+    assert warning in restored(crashed, path, "snapshot restore IN/2.db --bump-revision=0", damaged)
 
 
 @pytest.mark.parametrize(
     ("flags", "warning"),
-    [("", "^the replaced log cannot be read"), ("--bump-revision=100 --mark-compacted", "^$")],
+    [
+        ("--bump-revision=0", "^the replaced log cannot be read"),
+        ("--bump-revision=100 --mark-compacted", "^$"),
+    ],
 )
 def test_a_restore_to_the_stores_revision_warns_if_an_unreadable_log_may_hold_later_ones(
     crashed, path, flags, warning

@@ -319,7 +319,7 @@ def test_snapshot_restore_hints_how_to_start_on_the_restored_directory(ctl):
     assert "--data-dir" in the_hint(ctl("snapshot restore s.db")[1])
     assert "wrote default.etcd" in the_hint(ctl("snapshot restore s.db --replace", Terminal)[1])
 
-    for flag in ("--bump-revision 1000", "--mark-compacted"):
+    for flag in ("--bump-revision 1", "--mark-compacted"):
         assert "--bump-revision N" in the_hint(ctl(f"snapshot restore s.db {flag}")[1])
 
     named = "snapshot restore s.db --name n1 --wal-dir 'my log'"

@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 
+from pykvd.backup import BUMP_REVISION
 from pykvd.pb import kv_pb2 as kvpb
 from pykvd.pb import rpc_pb2 as rpc
 from tests.harness import PYKVD, Client, Failure, Server, WatchStream, running
@@ -74,6 +75,11 @@ def test_snapshot_commands_match_etcdctls_recorded_transcript(
     assert len(replayed) > 20
     for step in replayed:
         words = step.command.rpartition("etcdctl ")[2].split()
+        # Unlike etcdutl, a restore raises the revision by default, and need not compact for that.
+        if words[-2:] == ["--bump-revision", "1000"]:
+            continue
+        if "restore" in words and "--bump-revision" not in words:
+            words.append("--bump-revision=0")
         with subtests.test(msg=step.command, number=step.number):
             ours = comparable(outcome_of(*run_cli(words, {})))
             if "restore" in words and "--initial-cluster" not in words and not ours.status:
@@ -194,7 +200,7 @@ def test_every_restored_member_has_the_snapshots_keys_at_all_uncompacted_revisio
         with Client(member.endpoint) as client:
             for revision, pairs in saved.by_revision.items():
                 assert read_at(client, revision, serializable=True) == pairs
-            assert client.call(RANGE, ALL).header.revision == saved.revision
+            assert client.call(RANGE, ALL).header.revision == saved.revision + BUMP_REVISION
             before = rpc.HashKVRequest(revision=saved.revision)
             assert client.call(HASH_KV, before).hash == saved.hash
             refused = client.attempt(RANGE, rpc.RangeRequest(key=b"often", revision=COMPACTED - 1))
@@ -205,7 +211,7 @@ def test_every_restored_member_has_the_snapshots_keys_at_all_uncompacted_revisio
 def test_a_restored_cluster_serves_watches_of_the_snapshots_history(
     saved: Saved, cluster: Cluster
 ) -> None:
-    request = rpc.WatchCreateRequest(key=b"\0", range_end=b"\0", start_revision=COMPACTED + 1)
+    request = rpc.WatchCreateRequest(key=b"a", range_end=b"\0", start_revision=COMPACTED + 1)
     with Client(cluster["n2"].endpoint) as client, WatchStream(client) as stream:
         watch = stream.create(request).watch_id
         wanted = saved.revision - COMPACTED
@@ -235,16 +241,16 @@ def test_a_restored_cluster_lists_only_its_new_members(cluster: Cluster) -> None
 
 
 @pytest.mark.quick
-def test_a_restored_cluster_continues_from_the_snapshots_revision(
+def test_a_restored_cluster_continues_far_above_the_snapshots_revision(
     saved: Saved, cluster: Cluster
 ) -> None:
     follower = cluster.followers()[0]
     answer = follower.call(PUT, rpc.PutRequest(key=b"new", value=b"z"))
-    assert answer.header.revision == saved.revision + 1
-    assert cluster.wait_equal() == saved.revision + 1
+    assert answer.header.revision == saved.revision + BUMP_REVISION + 1
+    assert cluster.wait_equal() == answer.header.revision
     follower.kill()
     follower.start()
-    assert cluster.wait_equal() == saved.revision + 1
+    assert cluster.wait_equal() == answer.header.revision
 
 
 def test_a_restore_with_bump_revision_continues_from_the_bumped_revision(

@@ -6,6 +6,7 @@ from pathlib import Path
 import pytest
 
 import pykvd
+from pykvd.common.formats import BUMP_REVISION
 from pykvd.offline.restore import RestoreError, Target, UsageError, restore, snapshot_status
 from pykvd.pb.rpc_pb2 import RangeRequest
 from pykvd.raft import ConfState
@@ -17,7 +18,7 @@ from tests.unit.offline.restored import closed, opened, tables, target
 
 
 def test_restore_keeps_the_snapshots_keys_leases_and_alarms(old: Old, tmp_path: Path) -> None:
-    restore(old.file, target(tmp_path))
+    restore(old.file, target(tmp_path), bump_revision=0)
     kept = tables(tmp_path / "m1")
     assert kept["kv"] == [(number.to_bytes(12, "big"), framed) for number, framed in RECORDS]
     assert kept["lease"] == [LEASE_ENTRY]
@@ -41,7 +42,7 @@ def test_members_restored_from_one_snapshot_start_with_the_same_membership_and_r
             assert storage.applied == BOOTSTRAP_ENTRY == (storage.hard_state.commit, 1)
             voters = tuple(sorted(member.id for member in bootstrap.members))
             assert storage.conf_state == ConfState(voters=voters)
-            assert storage.store.revision == REVISION
+            assert storage.store.revision == REVISION + BUMP_REVISION
             assert not storage.fresh
         finally:
             closed(storage)
@@ -87,8 +88,8 @@ def test_restoring_twice_with_bump_revision_adds_up_both_bumps(old: Old, tmp_pat
     assert snapshot_status(tmp_path / "again/member/db/1/data.mdb").revision == REVISION + 20
 
 
-@pytest.mark.parametrize(("bump", "mark"), [(5, False), (0, True)])
-def test_bump_revision_and_mark_compacted_must_be_given_together(
+@pytest.mark.parametrize(("bump", "mark"), [(3, False), (0, True)])
+def test_mark_compacted_needs_a_bump_and_a_bump_without_room_for_a_gap_needs_it(
     old: Old, tmp_path: Path, bump: int, mark: bool
 ) -> None:
     with pytest.raises(UsageError, match=r"^--mark-compacted required if --revision-bump > 0$"):

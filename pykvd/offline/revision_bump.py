@@ -1,0 +1,45 @@
+"""Raises the revision of a restored store, so that it uses no revision of the old cluster again."""
+
+from typing import NamedTuple
+
+from pykvd.common.formats import BUMP_REVISION
+from pykvd.offline.reporting import RestoreReport
+from pykvd.store.mvcc.backend.environment import Environment
+from pykvd.store.mvcc.gaps import marker_records
+from pykvd.store.mvcc.integrity.running_crc import Digest
+from pykvd.store.mvcc.tables import COMPACT_KEY, DIGEST_KEY, META_TABLE
+
+
+class Bump(NamedTuple):
+    """By how much a restore raises the revision, and whether all history is then compacted."""
+
+    amount: int = 0
+    compacts: bool = False
+
+
+def amount_beyond(used: int, revision: int) -> int:
+    """The amount that takes `revision` above `used`, by at least half of BUMP_REVISION.
+
+    It is a round number, so that all members get the same one while an archive grows.
+    """
+    return BUMP_REVISION * (1 + (max(0, used - revision) + BUMP_REVISION // 2) // BUMP_REVISION)
+
+
+def raise_revision(store: Environment, revision: int, bump: Bump, report: RestoreReport) -> None:
+    """Raise a restored store's revision, which is `revision` now."""
+    bumped = revision + bump.amount
+    report(
+        "bumping latest revision",
+        latest_revision=revision,
+        bump_amount=bump.amount,
+        new_latest_revision=bumped,
+    )
+    if bump.compacts:
+        store.write([], [], {(META_TABLE, COMPACT_KEY): str(bumped).encode()})
+        report("marking revision compacted", revision=bumped)
+        return
+    records = marker_records(revision, bumped)
+    stored = dict(store.table(META_TABLE)).get(DIGEST_KEY)
+    digest = Digest.decode(stored) if stored else Digest()
+    digest.extend([record_id for record_id, _ in records], [framed for _, framed in records])
+    store.write(records, [], {(META_TABLE, DIGEST_KEY): digest.encode()})
