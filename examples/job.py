@@ -2,7 +2,8 @@
 
     python job.py & python job.py & python job.py
 
-If the holder of the lock is killed, the next process gets it within a second.
+If the holder of the lock is killed, the next process gets it within a second. A process that
+loses the lock ends with LeaseLost.
 """
 
 import time

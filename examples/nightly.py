@@ -26,7 +26,7 @@ def make_report(night: str) -> str:
 
 
 def run_if_due(db: pykvd.Client) -> None:
-    with db.lock("locks/nightly", on_lost="raise") as lock:
+    with db.lock("locks/nightly") as lock:
         night = last_night()
         # Not `==`: a worker whose clock is behind would run the night before again.
         if db.get_text("nightly/last-run", "") >= night:

@@ -47,7 +47,13 @@ def work(api: str) -> None:
                 if result and result.value == b"waiting":  # it may have been cancelled meanwhile
                     with urlopen(f"{api}/{name.decode()}", timeout=30) as answer:  # noqa: S310
                         db.compare_and_swap(result.key, result, answer.read())
-        except (OSError, HTTPException, ValueError, errors.RequestTooLarge) as error:
+        except (
+            OSError,
+            HTTPException,
+            ValueError,
+            errors.RequestTooLarge,
+            errors.LeaseLost,
+        ) as error:
             print(f"an attempt has failed: {error!r}", flush=True)
 
 

@@ -158,7 +158,7 @@ class SemaphoreMismatch(FailedPrecondition):
 
 
 class NameConflict(FailedPrecondition):
-    """A lock, semaphore, election or double barrier has a key under the name of a queue."""
+    """A queue has found a key of a lock or similar recipe, or a double barrier a data key."""
 
     text = HOLDER_IN_QUEUE
 

@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import copy
 from operator import methodcaller
-from typing import TYPE_CHECKING, Final, NamedTuple, Self
+from typing import TYPE_CHECKING, Final, NamedTuple, NoReturn, Self
 
 from pykvd.client import errors
 from pykvd.client.core import methods
@@ -24,7 +24,6 @@ from pykvd.client.core.steps import mapped
 from pykvd.client.inputs import arguments, requests
 from pykvd.client.services import expiring
 from pykvd.client.values import TxnResult
-from pykvd.common.caller_warnings import warn_caller
 from pykvd.pb import rpc_pb2 as rpc
 
 if TYPE_CHECKING:
@@ -51,18 +50,16 @@ _RESPONSES: Final[dict[str | None, str]] = {
 _is_read: Final = methodcaller("HasField", "request_range")
 
 
-def _always_true(_: Condition) -> bool:
-    # Warn but return True, so that `if condition: txn.when(condition)` still adds the condition.
-    warn_caller(
-        "a condition is always true in Python: give it to txn().when(), and join several with "
+def _refuse_truth_test(_: Condition) -> NoReturn:
+    raise TypeError(
+        "a condition has no truth value in Python: give it to txn().when(), and join several with "
         "commas instead of `and`; for what the client knows, test lock.locked or election.leading"
     )
-    return True
 
 
 # Patch the generated class: programs use conditions as messages, and a message class cannot have
 # subclasses.
-Condition.__bool__ = _always_true  # type: ignore[attr-defined]
+Condition.__bool__ = _refuse_truth_test  # type: ignore[attr-defined]
 
 
 class Operand:
@@ -207,7 +204,7 @@ def delete(
 
 
 def nested(txn: Draft) -> Operation:
-    """A transaction inside of another, whose namespace it uses; its response is a TxnResult."""
+    """A transaction inside of another of the same namespace; its response is a TxnResult."""
     request = txn.request
     operation = rpc.RequestOp(request_txn=request)
     has_keys = request.success or request.failure or not all(map(guarded_key, request.compare))
@@ -231,6 +228,7 @@ class Draft:
     """A transaction that is being written; every method returns the draft, for chaining.
 
     `nested` takes a draft. The drafts of `Client.txn` and `AsyncClient.txn` can also be committed.
+    Extending a draft whose writes were committed raises RuntimeError.
     """
 
     _engine: Engine | None = None
@@ -248,15 +246,12 @@ class Draft:
         branches = f"then {len(request.success)}, otherwise {len(request.failure)}"
         return f"<{type(self).__name__} when {len(request.compare)}, {branches}>"
 
-    def __bool__(self) -> bool:
-        text = "a transaction is always true, and does nothing until commit(): test its result"
-        warn_caller(text)
-        return True
+    def __bool__(self) -> NoReturn:
+        raise TypeError("a transaction has no truth value: test the result of its commit()")
 
     def when(self, *conditions: Condition) -> Self:
         """Add conditions, which all have to hold."""
-        if self._is_committed:
-            self._warn_of_repeat()
+        self._refuse_repeat()
         for item in conditions:
             if not isinstance(item, rpc.Compare):
                 raise TypeError(f"when: expected a condition, got {type(item).__name__}")
@@ -274,8 +269,7 @@ class Draft:
         return self
 
     def _operations(self, field: str, given: tuple[Operation | ItemPut, ...]) -> list[Operation]:
-        if self._is_committed:
-            self._warn_of_repeat()
+        self._refuse_repeat()
         found = []
         for item in given:
             if isinstance(item, rpc.RequestOp):
@@ -298,15 +292,15 @@ class Draft:
         if (own := self._namespace()) is None:
             self._adopted = origin
         elif origin is not None and origin != own:
-            warn_caller(
-                f"a nested transaction is of the namespace {quoted(origin)}, but its keys are used "
-                f"in {quoted(own)}: make both transactions from the same namespace"
+            raise ValueError(
+                f"a nested transaction is of the namespace {quoted(origin)}, but its keys would be "
+                f"used in {quoted(own)}: make both transactions from the same namespace"
             )
 
-    def _warn_of_repeat(self) -> None:
-        if not reads_only(self.request):
-            warn_caller(
-                "a transaction that is extended after its commit repeats its earlier writes: "
+    def _refuse_repeat(self) -> None:
+        if self._is_committed and not reads_only(self.request):
+            raise RuntimeError(
+                "a transaction that is extended after its commit would repeat its earlier writes: "
                 "call txn() anew for each commit"
             )
         self._is_committed = False

@@ -8,9 +8,10 @@ import inspect
 import sys
 import threading
 from functools import partial, update_wrapper
-from typing import TYPE_CHECKING, Any, TypeVar, cast
+from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar, cast
 
 from pykvd.client.errors import EtcdError
+from pykvd.client.recipes import tenures
 from pykvd.client.recipes.acquisitions import BaseAcquisition, R
 
 if TYPE_CHECKING:
@@ -23,8 +24,19 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
-_callers: dict[object, tuple[object, object]] = {}
-"""Maps a task that runs another task's call to that caller, and to what the caller held then."""
+
+class _Call(NamedTuple):
+    """What is known of a caller at the moment of its call."""
+
+    caller: object
+    held: object
+    """The acquisition that the caller held."""
+    tenure: tenures.Tenure
+    """Stands in the caller's context for the acquisition that the call may make."""
+
+
+_calls: dict[object, _Call] = {}
+"""Maps a task that runs another task's call to that call."""
 
 
 def _running() -> object:
@@ -47,20 +59,19 @@ def by_caller(method: F) -> F:
     `wait_for` and `gather` may run the call in another task than the one that made it.
     """
 
-    async def run(caller: object, held: object, work: Callable[[], Awaitable[Any]]) -> Any:
+    async def run(made: _Call, work: Callable[[], Awaitable[Any]]) -> Any:
         task = asyncio.current_task()
-        if not task or Acquisition.caller() is caller or not _was_made_for(task, run.__code__):
+        if not task or Acquisition.caller() is made.caller or not _was_made_for(task, run.__code__):
             return await work()
-        _callers[task] = caller, held
+        _calls[task] = made
         try:
             return await work()
         finally:
-            _callers.pop(task, None)
+            _calls.pop(task, None)
 
     def call(self: Any, *args: Any, **kwargs: Any) -> Any:
-        return run(
-            Acquisition.caller(), self._acquisitions.own(), partial(method, self, *args, **kwargs)
-        )
+        work = partial(method, self, *args, **kwargs)
+        return run(_Call(Acquisition.caller(), self._acquisitions.own(), tenures.begin(work)), work)
 
     # Python's warning "was never awaited" should name the method.
     run.__qualname__ = method.__qualname__
@@ -85,19 +96,25 @@ class Acquisition(BaseAcquisition[R]):
     def caller() -> object:
         """The task that made this call, even if another runs it; outside a task, the thread."""
         task = _running()
-        return _callers[task][0] if task in _callers else task
+        return _calls[task].caller if task in _calls else task
 
     @staticmethod
     def is_delegated() -> bool:
         """Whether this call runs in another task than its caller's, as under `asyncio.gather`."""
-        return _running() in _callers
+        return _running() in _calls
+
+    @staticmethod
+    def tenure_of_call() -> tenures.Tenure:
+        """A tenure in the caller's context, even if another task runs the call."""
+        call = _calls.get(_running())
+        return call.tenure if call else tenures.begin()
 
     def was_held_at_call(self) -> bool:
         """Whether the caller already held the lock or leadership when it made this call.
 
         False if it was won between the making of that call and its start in a task.
         """
-        return not self.is_delegated() or _callers[_running()][1] is self
+        return not self.is_delegated() or _calls[_running()].held is self
 
     @property
     def orphaned(self) -> bool:

@@ -9,7 +9,7 @@ import weakref
 from contextlib import closing
 from typing import TYPE_CHECKING, Self
 
-from pykvd.client.core.misuse import warn_if_closed
+from pykvd.client.core.misuse import refuse_if_closed
 from pykvd.client.core.time_slice import TimeSlice
 from pykvd.client.inputs import arguments, requests
 from pykvd.client.runtime.endings import Closer
@@ -207,7 +207,7 @@ class SnapshotReader:
         return piece
 
     async def __aenter__(self) -> Self:
-        warn_if_closed("download", is_closed=self._snapshot.closed)
+        refuse_if_closed("download", is_closed=self._snapshot.closed)
         return self
 
     async def __aexit__(self, *error: object) -> None:

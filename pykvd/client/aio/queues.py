@@ -81,8 +81,11 @@ class Claim:
         return self._acquisitions.current().recipe.attempt
 
     def held(self) -> Condition:
-        """A condition for transactions that holds while the caller has the item."""
-        return self._acquisitions.current().recipe.held()
+        """A condition for transactions that holds while the caller has the item.
+
+        Raises RuntimeError as `Lock.held` does.
+        """
+        return self._acquisitions.fenced().recipe.held()
 
     @by_caller
     async def give_back(self) -> None:

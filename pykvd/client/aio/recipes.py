@@ -11,8 +11,7 @@ from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar
 
 from pykvd.client import errors
 from pykvd.client.aio.acquisition import Acquisition, by_caller
-from pykvd.client.aio.queues import Claim, PriorityQueue, Queue  # noqa: F401 - here up to 0.6.0
-from pykvd.client.core.misuse import warn_if_closed
+from pykvd.client.core.misuse import refuse_if_closed
 from pykvd.client.core.time_slice import TimeSlice
 from pykvd.client.inputs import arguments
 from pykvd.client.recipes import barrier, election, mutex
@@ -70,6 +69,8 @@ class _Contest(Generic[C]):
     _acquisitions: Acquisitions[Acquisition[C]]
     _block: Block
     _name: bytes
+    _trusts_intact_key: bool
+    """Whether a key that the release finds intact overrules a loss that the client had assumed."""
 
     def __repr__(self) -> str:
         return f"<{type(self).__name__} {self._name!r}>"
@@ -99,11 +100,13 @@ class _Contest(Generic[C]):
                 raise
         return won
 
-    async def _end_acquisition(self, use: Acquisition[C], release: Plan[bool]) -> None:
+    async def _end_acquisition(self, use: Acquisition[C], release: Plan[bool | None]) -> None:
         plan = block_ends.ending(self, use.recipe.session.engine, release, use.failure)
-        was_checked = use.checked
-        was_lost = await use.end(plan) is False  # None means that the outcome is unknown
-        use.checked = was_checked and not was_lost
+        is_intact = await use.end(plan)  # None if the outcome is unknown
+        if is_intact is False:
+            use.was_lost = True
+        elif is_intact and self._trusts_intact_key:
+            use.was_lost = False
 
     async def __aenter__(self) -> Self:
         won, statement = await _begin_block(self, self._acquisitions, self._win_for_block)
@@ -121,7 +124,8 @@ class _Contest(Generic[C]):
         try:
             block.acquisition = use = self._acquisitions.leaving(_statement)
             if not use.recipe.session.inherited:
-                use.checked = not self._is_lost(use.recipe)
+                use.ends_block = True
+                use.was_lost = self._is_lost(use.recipe)
                 use.failure = failure
                 is_ending = True
                 with self._acquisitions.within(block):
@@ -130,14 +134,16 @@ class _Contest(Generic[C]):
                 # `release` or `resign` without calling the base method.
                 if is_owner:
                     await _abandon(use)
-        except block_ends.logged_errors(failure, is_strict=self._block.is_strict) as problem:
+        except block_ends.logged_errors(failure, is_strict=False) as problem:
             await _abandon(block.acquisition)
             block_ends.log(self, problem)
-        except BaseException:
+        except BaseException as problem:
+            if block_ends.is_interrupt(type(problem)):
+                failure = problem  # LeaseLost must not replace it
             await _abandon(block.acquisition)
             raise
         finally:
-            if is_ending and not block.acquisition.checked:
+            if is_ending and block.acquisition.was_lost:
                 self._block.lost(failed=bool(failure))
 
 
@@ -146,6 +152,7 @@ class Lock(_Contest["mutex.Mutex[Lease]"]):
 
     _kind = "lock"
     _n = 1
+    _trusts_intact_key = True
 
     def __init__(
         self,
@@ -184,8 +191,8 @@ class Lock(_Contest["mutex.Mutex[Lease]"]):
 
     @property
     def revision(self) -> int:
-        """A fencing token, which is higher for each new holder."""
-        return self._mutex.revision
+        """A fencing token, which is higher for each new holder; raises as `held` does."""
+        return self._acquisitions.fenced(for_token=True).recipe.revision
 
     @property
     def lease(self) -> Lease | None:
@@ -193,8 +200,16 @@ class Lock(_Contest["mutex.Mutex[Lease]"]):
         return self._mutex.session.share_lease()
 
     def held(self) -> Condition:
-        """A condition for transactions that holds while the caller has the lock."""
-        return self._mutex.held()
+        """A condition for transactions that holds while the caller has the lock.
+
+        A caller also has the acquisition that it has inherited through `contextvars`.
+
+        Raises:
+            RuntimeError: the caller's acquisition has ended and this object has another holder;
+                or the caller has none, and this object has had several.
+
+        """
+        return self._acquisitions.fenced().recipe.held()
 
     @by_caller
     async def acquire(self, *, blocking: bool = True, timeout: Duration | None = None) -> bool:
@@ -234,7 +249,7 @@ class Lock(_Contest["mutex.Mutex[Lease]"]):
             use = self._acquisitions.ending()
             if use.waiting or not use.recipe.key:
                 raise RuntimeError(f"the {self._kind} is not held{self._acquisitions.hint()}")  # noqa: TRY301
-            await self._end_acquisition(use, use.recipe.release(check=use.checked))
+            await self._end_acquisition(use, use.recipe.release(check=use.ends_block))
         except BaseException:
             await _abandon(use or self._acquisitions.own())
             raise
@@ -255,6 +270,8 @@ class Semaphore(Lock):
 
 class Election(_Contest["election.Candidacy[Lease]"]):
     """An election of one leader; made by `AsyncClient.election`."""
+
+    _trusts_intact_key = False  # the block may have ended because `leading` was false
 
     def __init__(
         self,
@@ -292,8 +309,8 @@ class Election(_Contest["election.Candidacy[Lease]"]):
 
     @property
     def revision(self) -> int:
-        """A fencing token, which is higher for each new leader."""
-        return self._candidacy.revision
+        """A fencing token, which is higher for each new leader; raises as `held` does."""
+        return self._acquisitions.fenced(for_token=True).recipe.revision
 
     @property
     def lease(self) -> Lease | None:
@@ -301,8 +318,11 @@ class Election(_Contest["election.Candidacy[Lease]"]):
         return self._candidacy.session.lease
 
     def held(self) -> Condition:
-        """A condition for transactions that holds while this candidate leads."""
-        return self._candidacy.held()
+        """A condition for transactions that holds while this candidate leads.
+
+        Raises RuntimeError as `Lock.held` does.
+        """
+        return self._acquisitions.fenced().recipe.held()
 
     @by_caller
     async def campaign(self, value: Data = b"", *, timeout: Duration | None = None) -> bool:
@@ -312,6 +332,7 @@ class Election(_Contest["election.Candidacy[Lease]"]):
         if leader := self._present_lead():
             with contextlib.suppress(errors.ElectionNotLeader):
                 await self._runner.run(leader.recipe.proclaim(data))
+                self._acquisitions.hand_down(leader)
                 return True
             await leader.abandon()
         use = self._acquisitions.new()
@@ -358,7 +379,8 @@ class Election(_Contest["election.Candidacy[Lease]"]):
         use = None
         try:
             use = self._acquisitions.ending()
-            await self._end_acquisition(use, use.recipe.resign(check=use.checked))
+            check = use.ends_block and not use.was_lost
+            await self._end_acquisition(use, use.recipe.resign(check=check))
         except BaseException:
             await _abandon(use or self._acquisitions.own())
             raise
@@ -399,7 +421,7 @@ class Observer:
         return found
 
     async def __aenter__(self) -> Self:
-        warn_if_closed("observer", is_closed=self._observation.closed)
+        refuse_if_closed("observer", is_closed=self._observation.closed)
         return self
 
     async def __aexit__(self, *_: object) -> None:
@@ -460,7 +482,10 @@ class DoubleBarrier:
 
     @by_caller
     async def enter(self, timeout: Duration | None = None) -> None:
-        """Wait until all have entered; raises TimeoutError, TooManyClients or LeaseLost."""
+        """Wait until all have entered; raises TimeoutError, TooManyClients or LeaseLost.
+
+        Raises NameConflict if the key `<name>/ready` has a value.
+        """
         use = self._acquisitions.new()
         await use.run(
             self._acquisitions.entering(use, use.recipe.enter(arguments.deadline(timeout)))

@@ -6,7 +6,7 @@ from datetime import timedelta
 from typing import TYPE_CHECKING, Self
 
 from pykvd.client import errors
-from pykvd.client.core.misuse import warn_if_closed
+from pykvd.client.core.misuse import refuse_if_closed
 from pykvd.client.core.time_slice import TimeSlice
 from pykvd.client.errors import ClientClosed
 from pykvd.client.inputs import arguments
@@ -120,7 +120,7 @@ class Watch:
             raise
 
     async def __aenter__(self) -> Self:
-        warn_if_closed("watch", is_closed=self._watcher.closed)
+        refuse_if_closed("watch", is_closed=self._watcher.closed)
         return self
 
     async def __aexit__(self, *_: object) -> None:

@@ -1,4 +1,4 @@
-"""Warns a program whose use of a recipe cannot do what it means."""
+"""Warnings and errors for a program whose use of a recipe cannot do what it means."""
 
 from __future__ import annotations
 
@@ -24,7 +24,8 @@ def warn_once(engine: Engine, kind: str, name: bytes, text: str) -> None:
         warn_caller(text, may_raise=False)
 
 
-def warn_if_closed(what: str, *, is_closed: bool) -> None:
-    """Warn if a `with` block is entered on a closed object that cannot start again."""
+def refuse_if_closed(what: str, *, is_closed: bool) -> None:
+    """Raise RuntimeError if a `with` block is entered on a closed object."""
     if is_closed:
-        warn_caller(f"this {what} is closed, and `with` does not start it again: make a new {what}")
+        text = f"this {what} is closed, and `with` does not start it again: make a new {what}"
+        raise RuntimeError(text)

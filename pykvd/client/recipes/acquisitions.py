@@ -5,7 +5,8 @@ Each use is an *acquisition*: a contender of its own, which waits at the servers
 1. A `with` block owns its acquisition, and ends it in whichever thread or task the block ends.
 2. Any other call means the acquisition of the thread or task that makes it. A caller that has not
    competed acts for the holder, and gets a RuntimeError if there are several.
-3. With `thread_local=False` those calls have no owner, and mean the earliest holder.
+3. Guards and fencing tokens are stricter: see `Acquisitions.fenced`.
+4. With `thread_local=False` those calls have no owner, and mean the earliest holder.
 """
 
 from __future__ import annotations
@@ -19,6 +20,7 @@ from typing import TYPE_CHECKING, Any, Final, Generic, Literal, Protocol, TypeVa
 
 from pykvd.client import errors
 from pykvd.client.inputs import arguments
+from pykvd.client.recipes import tenures
 from pykvd.client.runtime.forking import OwningProcess
 from pykvd.client.runtime.statements import Statement
 from pykvd.common.caller_warnings import warn_caller
@@ -61,9 +63,10 @@ class BaseAcquisition(OwningProcess, Generic[R]):
         self.owner = weakref.ref(self.caller())
         self.delegated = self.is_delegated()
         self.abandoned = self.in_block = self.waiting = False
-        self.checked = False
-        """Set when the `with` block ends, so that the release checks for a loss; a loss clears it.
-        """
+        self.ends_block = False
+        """Set when the `with` block ends, so that the release checks for a loss."""
+        self.was_lost = False
+        """Whether the end of the `with` block has a loss to report."""
         self.failure: object = None
         """The class of the exception that ends the `with` block."""
         self.endings = itertools.count()
@@ -78,6 +81,11 @@ class BaseAcquisition(OwningProcess, Generic[R]):
     def is_delegated() -> bool:
         """Whether the present call runs in a task of its own, while its caller may continue."""
         return False
+
+    @staticmethod
+    def tenure_of_call() -> tenures.Tenure:
+        """Return a tenure in the context of the thread or task that made the present call."""
+        return tenures.begin()
 
     def was_held_at_call(self) -> bool:
         """Whether the caller already held this acquisition when it made the present call."""
@@ -124,6 +132,9 @@ class Acquisitions(Generic[U]):
         """All active acquisitions; the holders among them are in the order in which they won."""
         self.competed = False
         """Whether two acquisitions have ever overlapped. Until then the callers count as one."""
+        self._by_tenure: WeakKeys[tenures.Tenure, U] = WeakKeys()
+        self._wins = itertools.count()
+        self._has_had_several = False
 
     def new(self, manager: object = None) -> U:
         """Create an acquisition for the caller, or for the `with` statement entering `manager`."""
@@ -131,7 +142,14 @@ class Acquisitions(Generic[U]):
         if statement := self._statement() if manager is None else Statement.entering(manager):
             use.bind(statement)
             statement.acquisitions = self
+        self.hand_down(use)
         return use
+
+    def hand_down(self, use: U) -> None:
+        """Let the caller, and the tasks that it starts from now on, inherit an acquisition."""
+        tenure = use.tenure_of_call()
+        tenure.stand_for(use)
+        self._by_tenure[tenure] = use
 
     @contextlib.contextmanager
     def within(self, statement: Statement) -> Iterator[None]:
@@ -160,6 +178,8 @@ class Acquisitions(Generic[U]):
                     self.competed = True
             return (yield from plan)
         finally:
+            if use.recipe.acquired and next(self._wins):
+                self._has_had_several = True
             self._entered[use] = self._entered.pop(use, None)
             use.waiting = False
 
@@ -190,6 +210,43 @@ class Acquisitions(Generic[U]):
     def current(self) -> U:
         """The acquisition that a call like `release` refers to; RuntimeError if ambiguous."""
         return self._meant()[0]
+
+    def fenced(self, *, for_token: bool = False) -> U:
+        """Return the acquisition that the caller's guard or fencing token stands for.
+
+        That is the acquisition that the caller has made or inherited. If the caller may be either
+        a late helper of an earlier holder or a helper of the present holder, this raises
+        RuntimeError: a true guard would be wrong for the first, and a false guard for the second.
+        """
+        if not self._thread_local or self._statement():
+            return self.current()
+        callers = self._of_caller()
+        if not callers:
+            use = self.current()
+            if self._has_had_several:
+                raise self._ambiguous("this caller has no acquisition, and there have been several")
+            return use
+        holding = self._holding()
+        for use in callers:
+            if use in holding:
+                return use
+        # A contender may still read its own token after its release, for example to log it.
+        is_own_token = for_token and self.competed and callers[0].owner() is self._caller()
+        if holding and not is_own_token:
+            raise self._ambiguous("this caller's acquisition has ended, and another one holds")
+        return callers[0]
+
+    def _of_caller(self) -> list[U]:
+        """Return the acquisitions that the caller has inherited or made, the latest first."""
+        inherited = [use for each in tenures.inherited() if (use := self._by_tenure.get(each))]
+        last = self._last.get(self._caller())
+        return inherited or self.all_own() or ([last] if last else [])
+
+    def _ambiguous(self, reason: str) -> RuntimeError:
+        return RuntimeError(
+            f"{reason}; take held() or revision in the holder and pass it on, or run the helper "
+            "in the holder's context with contextvars.copy_context().run"
+        )
 
     def possible(self) -> list[U]:
         """Return the acquisition that a call refers to, or all that hold if that is ambiguous."""
@@ -263,7 +320,6 @@ class Block:
         self._what = what
         self.timeout = None if timeout is None else arguments.seconds("timeout", timeout)
         self._on_lost = arguments.choice("on_lost", on_lost, ("warn", "raise", "ignore"))
-        self.is_strict = on_lost == "raise"
 
     def timed_out(self, line: Line) -> Plan[TimeoutError]:
         """Build the TimeoutError for a `with` block that did not get its lock or leadership."""
@@ -276,7 +332,7 @@ class Block:
         If the block has `failed`, its own exception is not replaced.
         """
         text = f"{self._what} was lost before the end of the block; another client may have had it"
-        if self.is_strict and not failed:
+        if self._on_lost == "raise" and not failed:
             raise errors.LeaseLost(text)
         if self._on_lost != "ignore":
             warn_caller(text, errors.LeaseLostWarning, may_raise=not failed)

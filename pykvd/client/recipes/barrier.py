@@ -7,7 +7,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Generic
 
 from pykvd.client import errors
-from pykvd.client.core.misuse import quoted, warn_once
+from pykvd.client.core.misuse import quoted
 from pykvd.client.inputs.arguments import INT64_MAX
 from pykvd.client.inputs.requests import range_request, watch_request
 from pykvd.client.recipes.contender import ContenderKey, new_token
@@ -18,13 +18,12 @@ from pykvd.client.recipes.waiting import (
     commit,
     first_event,
     only,
-    pair_of,
     read,
     through_outages,
     until_deleted,
 )
 from pykvd.client.services.cancellation import bounded, finished, undo
-from pykvd.client.txn import Draft, create_revision, delete, put
+from pykvd.client.txn import Draft, create_revision, delete, nested, put, value
 
 if TYPE_CHECKING:
     from pykvd.client.core.engine import Engine
@@ -32,8 +31,6 @@ if TYPE_CHECKING:
     from pykvd.client.recipes.session import Session
     from pykvd.client.txn import Operation
     from pykvd.client.values import Event, KeyValue, RangeResult
-
-_APART = "give the barrier a name of its own, such as 'barriers/start'"
 
 
 class Barrier:
@@ -127,10 +124,12 @@ class DoubleBarrier(Generic[L]):
 
         Raises:
             TooManyClients: `count` clients have entered already.
+            NameConflict: `<name>/ready` has a value, so it is not the barrier's key.
             LeaseLost: the caller's key was deleted while it waited.
             TimeoutError: not all entered by the deadline; the caller has left again.
 
         """
+        yield from self._refuse_data(deadline)
         try:
             lease = yield from self.session.begin(deadline)
             self._entry = yield from self._come_in(lease.id, deadline)
@@ -187,16 +186,30 @@ class DoubleBarrier(Generic[L]):
         return (yield from self._until_ready(entry, deadline))
 
     def _open(self, entry: ContenderKey, lease_id: int, deadline: float | None) -> Plan[int]:
-        opening = (
-            Draft().when(entry.exists()).then(put(self._ready, b"", lease=lease_id, prev_kv=True))
-        )
+        unless_data = Draft().when(value(self._ready) > b"")
+        unless_data.otherwise(put(self._ready, b"", lease=lease_id))
+        opening = Draft().when(entry.exists()).then(nested(unless_data))
         timeout = bounded(self._engine, deadline)
         if not (done := (yield from commit(self._engine, opening, timeout, guarded=True))):
             raise errors.LeaseLost
-        if (before := pair_of(done.responses[0])) and before.value:
-            text = f"a double barrier has overwritten the value of {quoted(self._ready)}; {_APART}"
-            warn_once(self._engine, "ready", self._name, text)
+        if done.responses[0]:
+            raise self._conflict()
         return done.revision
+
+    def _refuse_data(self, deadline: float | None) -> Plan[None]:
+        ready = only((yield from read(self._engine, range_request(self._ready), deadline)))
+        if ready and ready.value:
+            raise self._conflict()
+
+    def _conflict(self) -> errors.NameConflict:
+        return errors.NameConflict(
+            f"the double barrier {quoted(self._name)} needs the key {quoted(self._ready)}, which "
+            "has a value; give the barrier a name of its own, such as 'barriers/start'"
+        )
+
+    def _closing(self) -> Operation:
+        """Return the deletion of the `ready` key, which spares data that a program put there."""
+        return nested(Draft().when(value(self._ready) == b"").then(delete(self._ready)))
 
     def _until_ready(self, entry: ContenderKey, deadline: float | None) -> Plan[int]:
         """Wait until the `ready` key is put, and return that revision.
@@ -225,6 +238,8 @@ class DoubleBarrier(Generic[L]):
                 seen = found.kvs
                 revision = found.revision
             if seen and opens(seen[0]):
+                if seen[0].value:
+                    raise self._conflict()
                 return seen[0].mod_revision
             if not any(pair.key == entry.key and pair.lease for pair in seen):
                 raise errors.LeaseLost
@@ -241,7 +256,7 @@ class DoubleBarrier(Generic[L]):
             others = [each for each in ours if not (entry and each.key == entry.key)]
             is_first = ours[:1] != others[:1]
             if entry and not (is_first and others):
-                also = [delete(self._ready)] if is_first else []
+                also = [self._closing()] if is_first else []
                 leaving = partial(self._delete, entry, also, deadline)
                 yield from through_outages(self._engine, leaving, deadline)
             if not others:
@@ -261,7 +276,7 @@ class DoubleBarrier(Generic[L]):
         if not self.session.given:
             yield from self.session.give_up(failure, deadline)
         elif entry is not None:
-            also = [delete(self._ready)] if self._opens else []
+            also = [self._closing()] if self._opens else []
             yield from entry.give_up(failure, deadline, *also)
 
     def _delete(

@@ -77,8 +77,9 @@ class ContenderKey:
         self.key = key
         self.revision = 0
         """The revision that created the key; 0 while the key is not known to exist."""
-        self.vanished = False
-        """Whether `leave` found that the key was already gone."""
+        self._was_intact: bool | None = True
+        """Whether `leave` found the key; None if a request without a response may have deleted it.
+        """
         self._engine = engine
         self._content = content
         self._lease_id = lease_id
@@ -187,8 +188,11 @@ class ContenderKey:
             if in_doubt and found.value == content:
                 return True
 
-    def release(self) -> Plan[bool]:
-        """Delete the key; False if it was gone. After an error it is deleted in the background."""
+    def release(self) -> Plan[bool | None]:
+        """Delete the key; return whether it was still there, or None if that is unknown.
+
+        After an error the key is deleted in the background.
+        """
         try:
             yield from self.leave(None)
         except GeneratorExit:
@@ -196,7 +200,7 @@ class ContenderKey:
         except BaseException as failure:
             yield from self.give_up(failure, None)
             raise
-        return not self.vanished
+        return self._was_intact
 
     def give_up(
         self, failure: BaseException | None, deadline: float | None, *also: Operation
@@ -243,7 +247,7 @@ class ContenderKey:
                 done = yield from commit(
                     self._engine, draft, timeout, guarded=True, in_doubt=self._leaving_in_doubt
                 )
-                self.vanished = not (done.succeeded or self._may_have_left)
+                self._was_intact = done.succeeded or (None if self._may_have_left else False)
             except errors.PermissionDenied:
                 if not (void or signature):
                     raise
@@ -259,7 +263,7 @@ class ContenderKey:
                 continue
             except errors.LeaseNotFound:
                 # The lease has ended and has taken the key with it, so nothing is left to delete.
-                self.vanished = True
+                self._was_intact = False
             self.revision = 0
             self._doubtful = False
         if lacks_room:

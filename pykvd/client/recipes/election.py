@@ -99,7 +99,7 @@ class Candidacy(Generic[L]):
                 self.session.lease.let_go()
             raise errors.ElectionNotLeader
 
-    def resign(self, *, check: bool = False) -> Plan[bool]:
+    def resign(self, *, check: bool = False) -> Plan[bool | None]:
         """Withdraw from the election; False if the servers say that the key was lost before.
 
         `check` is as for `Mutex.release`.

@@ -89,7 +89,7 @@ class KeyWatch(Generic[L]):
 
         `watch` may not have noticed that yet.
         """
-        if self._session.ends_with_key:
+        if self._session.ends_with_key and self.lasts:
             return (yield from self._session.end())
         deadline = self._engine.deadline(None)
         try:

@@ -101,8 +101,8 @@ class Mutex(Generic[L]):
         self.key_watch = KeyWatch(self.session, entry)
         return True
 
-    def release(self, *, check: bool = False) -> Plan[bool]:
-        """Release the lock; False if the servers say that it was lost before.
+    def release(self, *, check: bool = False) -> Plan[bool | None]:
+        """Release the lock; return whether its key was intact, or None if that is unknown.
 
         With its own lease, a deleted key is only noticed with `check`, which may cost a read.
         """

@@ -2,7 +2,7 @@
 
 1. If the body has raised, that exception comes out; an error of the end is logged.
 2. If it has finished, a release that reaches no server is logged. Blocks whose end is part of
-   their result raise instead: claims, double barriers, `on_lost="raise"`.
+   their result raise instead: claims and double barriers.
 
 Either way a recipe's own lease is left to expire, and a key under the program's lease is deleted in
 the background.

@@ -11,7 +11,7 @@ import weakref
 from contextlib import closing
 from typing import TYPE_CHECKING, Self
 
-from pykvd.client.core.misuse import warn_if_closed
+from pykvd.client.core.misuse import refuse_if_closed
 from pykvd.client.core.time_slice import TimeSlice
 from pykvd.client.inputs import arguments, requests
 from pykvd.client.runtime.endings import Closer
@@ -199,7 +199,7 @@ class SnapshotReader:
         return piece
 
     def __enter__(self) -> Self:
-        warn_if_closed("download", is_closed=self._snapshot.closed)
+        refuse_if_closed("download", is_closed=self._snapshot.closed)
         return self
 
     def __exit__(self, *error: object) -> None:

@@ -750,7 +750,7 @@ class Client:
         ttl: Duration = 60,
         lease: Lease | None = None,
         timeout: Duration | None = None,
-        on_lost: OnLost = "warn",
+        on_lost: OnLost = "raise",
         thread_local: bool = True,
     ) -> recipes.Lock:
         """A lock on `name`: `with client.lock("locks/printer"):`.
@@ -760,11 +760,12 @@ class Client:
         `ttl` is rounded up to whole seconds, and the least is 2 s.
 
         The block raises TimeoutError if the lock is not free within `timeout` seconds. If the lock
-        is lost before the block ends, `on_lost` says what its end does: `"warn"` with
-        LeaseLostWarning, `"raise"` LeaseLost, or `"ignore"` it.
+        is lost before the block ends, `on_lost` says what its end does: `"raise"` LeaseLost,
+        `"warn"` with LeaseLostWarning, or `"ignore"` it.
 
-        `release`, `held()` and the like apply to the acquisition of the thread that calls them.
-        With `thread_local=False` they apply to whoever holds the lock through this object: use
+        `release` and the like apply to the acquisition of the thread that calls them, and `held()`
+        and `revision` also to an acquisition that the caller has inherited through `contextvars`.
+        With `thread_local=False` they apply to this object's holder, for any caller: use
         that for calls from a pool.
         """
         session = self._session(ttl, lease)
@@ -778,7 +779,7 @@ class Client:
         ttl: Duration = 60,
         lease: Lease | None = None,
         timeout: Duration | None = None,
-        on_lost: OnLost = "warn",
+        on_lost: OnLost = "raise",
         thread_local: bool = True,
     ) -> recipes.Semaphore:
         """A lock on `name` that `n` callers hold at once, in the order in which they came.
@@ -802,7 +803,8 @@ class Client:
     ) -> recipes.Election:
         """An election on `name`; `with` campaigns with `value`, and resigns at the end.
 
-        The other arguments are as for `lock`.
+        The other arguments are as for `lock`. By default a lost lead only warns, because a block
+        that loops `while election.leading` ends that way.
         """
         session = self._session(ttl, lease)
         return recipes.Election(self._runner, name, session, value, timeout, on_lost, thread_local)

@@ -9,7 +9,6 @@ from typing import TYPE_CHECKING, Final, TypeVar, cast
 from pykvd.client.recipes import leading
 from pykvd.client.sync.acquisition import Acquisition
 from pykvd.client.sync.lease import Lease
-from pykvd.common.caller_warnings import warn_caller
 from pykvd.common.clocks import Duration, in_seconds
 
 if TYPE_CHECKING:
@@ -22,8 +21,8 @@ T = TypeVar("T")
 
 _LAZY: Final = inspect.iscoroutinefunction, inspect.isgeneratorfunction, inspect.isasyncgenfunction
 _RUNS_TOO_LATE: Final = (
-    "a coroutine or generator that is given to lead runs only after resigning, in all programs at "
-    "once: pass a plain function, or a coroutine function to AsyncClient.lead"
+    "work: a coroutine or generator would run only after resigning, in all programs at once: "
+    "pass a plain function, or a coroutine function to AsyncClient.lead"
 )
 
 
@@ -38,8 +37,8 @@ class Term(leading.Term[Lease]):
 
 def lead(runner: Runner, leadership: leading.Leadership[Lease], work: Callable[[Term], T]) -> T:
     """Run `work` during each term that the program leads; see `Client.lead`."""
-    if is_lazy := any(test(work) for test in _LAZY):
-        warn_caller(_RUNS_TOO_LATE)
+    if any(test(work) for test in _LAZY):
+        raise TypeError(_RUNS_TOO_LATE)
     acquisition = Acquisition(runner, leadership)
 
     def begin() -> Plan[Term]:
@@ -51,19 +50,21 @@ def lead(runner: Runner, leadership: leading.Leadership[Lease], work: Callable[[
 
     def serve(term: Term) -> T:
         try:
-            return work(term)
+            result = work(term)
         except Exception as failure:
             if not leadership.outlasts(failure, term):
                 raise
-            return cast("T", None)  # the term has ended, so nobody gets this
+            return cast("T", None)  # the term has ended, so `lead` discards this
+        # A plain function, such as a lambda, can return a coroutine too.
+        if inspect.iscoroutine(result):
+            result.close()
+            raise TypeError(_RUNS_TOO_LATE)
+        return result
 
     try:
         while True:
             term = acquisition.run(begin())
             result = serve(term)
-            # A plain function, such as a lambda, can return a coroutine too.
-            if inspect.iscoroutine(result) and not is_lazy:
-                warn_caller(_RUNS_TOO_LATE)
             if acquisition.inherited:
                 return result
             has_led = term.leading

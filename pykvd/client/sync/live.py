@@ -6,7 +6,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Protocol, Self, TypeVar
 
-from pykvd.client.core.misuse import warn_if_closed
+from pykvd.client.core.misuse import refuse_if_closed
 from pykvd.client.inputs import arguments
 from pykvd.client.recipes.mirror import MirrorView
 from pykvd.client.recipes.registration import Registrar
@@ -68,7 +68,7 @@ class Mirror(MirrorView[V]):
         self._closer.close()
 
     def __enter__(self) -> Self:
-        warn_if_closed("mirror", is_closed=self._replica.closed)
+        refuse_if_closed("mirror", is_closed=self._replica.closed)
         return self
 
     def __exit__(self, *_: object) -> None:
@@ -116,7 +116,7 @@ class Registration:
             self._acquisition.end(self._registrar.abandon())
 
     def __enter__(self) -> Self:
-        warn_if_closed("registration", is_closed=self._registrar.closed)
+        refuse_if_closed("registration", is_closed=self._registrar.closed)
         self._acquisition.bind(Statement.entering(self))
         return self
 

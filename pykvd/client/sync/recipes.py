@@ -12,7 +12,7 @@ from abc import abstractmethod
 from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar
 
 from pykvd.client import errors
-from pykvd.client.core.misuse import warn_if_closed
+from pykvd.client.core.misuse import refuse_if_closed
 from pykvd.client.core.time_slice import TimeSlice
 from pykvd.client.inputs import arguments
 from pykvd.client.recipes import barrier, election, mutex
@@ -21,7 +21,6 @@ from pykvd.client.runtime.endings import Closer
 from pykvd.client.runtime.statements import Statement, with_statement
 from pykvd.client.services import block_ends
 from pykvd.client.sync.acquisition import Acquisition
-from pykvd.client.sync.queues import Claim, PriorityQueue, Queue  # noqa: F401 - here up to 0.6.0
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -72,6 +71,8 @@ class _Contest(Generic[C]):
     _acquisitions: Acquisitions[Acquisition[C]]
     _block: Block
     _name: bytes
+    _trusts_intact_key: bool
+    """Whether a key that the release finds intact overrules a loss that the client had assumed."""
 
     def __repr__(self) -> str:
         return f"<{type(self).__name__} {self._name!r}>"
@@ -101,11 +102,13 @@ class _Contest(Generic[C]):
                 raise
         return won
 
-    def _end_acquisition(self, use: Acquisition[C], release: Plan[bool]) -> None:
+    def _end_acquisition(self, use: Acquisition[C], release: Plan[bool | None]) -> None:
         plan = block_ends.ending(self, use.recipe.session.engine, release, use.failure)
-        was_checked = use.checked
-        was_lost = use.end(plan) is False  # None means that the outcome is unknown
-        use.checked = was_checked and not was_lost
+        is_intact = use.end(plan)  # None if the outcome is unknown
+        if is_intact is False:
+            use.was_lost = True
+        elif is_intact and self._trusts_intact_key:
+            use.was_lost = False
 
     def __enter__(self) -> Self:
         won, statement = _begin_block(self, self._acquisitions, self._win_for_block)
@@ -123,7 +126,8 @@ class _Contest(Generic[C]):
         try:
             block.acquisition = use = self._acquisitions.leaving(_statement)
             if not use.recipe.session.inherited:
-                use.checked = not self._is_lost(use.recipe)
+                use.ends_block = True
+                use.was_lost = self._is_lost(use.recipe)
                 use.failure = failure
                 is_ending = True
                 with self._acquisitions.within(block):
@@ -132,14 +136,16 @@ class _Contest(Generic[C]):
                 # `release` or `resign` without calling the base method.
                 if is_owner:
                     _abandon(use)
-        except block_ends.logged_errors(failure, is_strict=self._block.is_strict) as problem:
+        except block_ends.logged_errors(failure, is_strict=False) as problem:
             _abandon(block.acquisition)
             block_ends.log(self, problem)
-        except BaseException:
+        except BaseException as problem:
+            if block_ends.is_interrupt(type(problem)):
+                failure = problem  # LeaseLost must not replace it
             _abandon(block.acquisition)
             raise
         finally:
-            if is_ending and not block.acquisition.checked:
+            if is_ending and block.acquisition.was_lost:
                 self._block.lost(failed=bool(failure))
 
 
@@ -148,6 +154,7 @@ class Lock(_Contest["mutex.Mutex[Lease]"]):
 
     _kind = "lock"
     _n = 1
+    _trusts_intact_key = True
 
     def __init__(
         self,
@@ -186,8 +193,8 @@ class Lock(_Contest["mutex.Mutex[Lease]"]):
 
     @property
     def revision(self) -> int:
-        """A fencing token, which is higher for each new holder."""
-        return self._mutex.revision
+        """A fencing token, which is higher for each new holder; raises as `held` does."""
+        return self._acquisitions.fenced(for_token=True).recipe.revision
 
     @property
     def lease(self) -> Lease | None:
@@ -195,8 +202,16 @@ class Lock(_Contest["mutex.Mutex[Lease]"]):
         return self._mutex.session.share_lease()
 
     def held(self) -> Condition:
-        """A condition for transactions that holds while the caller has the lock."""
-        return self._mutex.held()
+        """A condition for transactions that holds while the caller has the lock.
+
+        A caller also has the acquisition that it has inherited through `contextvars`.
+
+        Raises:
+            RuntimeError: the caller's acquisition has ended and this object has another holder;
+                or the caller has none, and this object has had several.
+
+        """
+        return self._acquisitions.fenced().recipe.held()
 
     def acquire(self, *, blocking: bool = True, timeout: Duration | None = None) -> bool:
         """Take the lock; False if it was not free (in time).
@@ -234,7 +249,7 @@ class Lock(_Contest["mutex.Mutex[Lease]"]):
             use = self._acquisitions.ending()
             if use.waiting or not use.recipe.key:
                 raise RuntimeError(f"the {self._kind} is not held{self._acquisitions.hint()}")  # noqa: TRY301
-            self._end_acquisition(use, use.recipe.release(check=use.checked))
+            self._end_acquisition(use, use.recipe.release(check=use.ends_block))
         except BaseException:
             _abandon(use or self._acquisitions.own())
             raise
@@ -255,6 +270,8 @@ class Semaphore(Lock):
 
 class Election(_Contest["election.Candidacy[Lease]"]):
     """An election of one leader; made by `Client.election`."""
+
+    _trusts_intact_key = False  # the block may have ended because `leading` was false
 
     def __init__(
         self,
@@ -292,8 +309,8 @@ class Election(_Contest["election.Candidacy[Lease]"]):
 
     @property
     def revision(self) -> int:
-        """A fencing token, which is higher for each new leader."""
-        return self._candidacy.revision
+        """A fencing token, which is higher for each new leader; raises as `held` does."""
+        return self._acquisitions.fenced(for_token=True).recipe.revision
 
     @property
     def lease(self) -> Lease | None:
@@ -301,8 +318,11 @@ class Election(_Contest["election.Candidacy[Lease]"]):
         return self._candidacy.session.lease
 
     def held(self) -> Condition:
-        """A condition for transactions that holds while this candidate leads."""
-        return self._candidacy.held()
+        """A condition for transactions that holds while this candidate leads.
+
+        Raises RuntimeError as `Lock.held` does.
+        """
+        return self._acquisitions.fenced().recipe.held()
 
     def campaign(self, value: Data = b"", *, timeout: Duration | None = None) -> bool:
         """Wait until elected; returns False, after withdrawing, if that takes too long."""
@@ -311,6 +331,7 @@ class Election(_Contest["election.Candidacy[Lease]"]):
         if leader := self._present_lead():
             with contextlib.suppress(errors.ElectionNotLeader):
                 self._runner.run(leader.recipe.proclaim(data))
+                self._acquisitions.hand_down(leader)
                 return True
             leader.abandon()
         use = self._acquisitions.new()
@@ -355,7 +376,8 @@ class Election(_Contest["election.Candidacy[Lease]"]):
         use = None
         try:
             use = self._acquisitions.ending()
-            self._end_acquisition(use, use.recipe.resign(check=use.checked))
+            check = use.ends_block and not use.was_lost
+            self._end_acquisition(use, use.recipe.resign(check=check))
         except BaseException:
             _abandon(use or self._acquisitions.own())
             raise
@@ -396,7 +418,7 @@ class Observer:
         return found
 
     def __enter__(self) -> Self:
-        warn_if_closed("observer", is_closed=self._observation.closed)
+        refuse_if_closed("observer", is_closed=self._observation.closed)
         return self
 
     def __exit__(self, *_: object) -> None:
@@ -456,7 +478,10 @@ class DoubleBarrier:
         return f"<DoubleBarrier {self._shown}>"
 
     def enter(self, timeout: Duration | None = None) -> None:
-        """Wait until all have entered; raises TimeoutError, TooManyClients or LeaseLost."""
+        """Wait until all have entered; raises TimeoutError, TooManyClients or LeaseLost.
+
+        Raises NameConflict if the key `<name>/ready` has a value.
+        """
         use = self._acquisitions.new()
         use.run(self._acquisitions.entering(use, use.recipe.enter(arguments.deadline(timeout))))
 

@@ -8,7 +8,7 @@ from datetime import timedelta
 from typing import TYPE_CHECKING, Self
 
 from pykvd.client import errors
-from pykvd.client.core.misuse import warn_if_closed
+from pykvd.client.core.misuse import refuse_if_closed
 from pykvd.client.core.time_slice import TimeSlice
 from pykvd.client.errors import ClientClosed
 from pykvd.client.inputs import arguments
@@ -122,7 +122,7 @@ class Watch:
             raise
 
     def __enter__(self) -> Self:
-        warn_if_closed("watch", is_closed=self._watcher.closed)
+        refuse_if_closed("watch", is_closed=self._watcher.closed)
         return self
 
     def __exit__(self, *_: object) -> None:

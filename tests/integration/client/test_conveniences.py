@@ -107,7 +107,7 @@ def test_entering_a_taken_lock_or_election_raises_after_its_timeout(client, name
 def test_a_lock_is_lost_at_once_when_its_lease_is_revoked_through_another_lease_object(
     client, name
 ):
-    with pytest.warns(LeaseLostWarning, match="was lost"), client.lock(name) as lock:  # noqa: PT031
+    with pytest.raises(LeaseLost, match="was lost"), client.lock(name) as lock:  # noqa: PT012
         client.existing_lease(lock.lease.id).revoke()
         assert not lock.locked
         assert lock.lease.lost.is_set()

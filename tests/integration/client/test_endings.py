@@ -277,13 +277,12 @@ async def test_closing_a_stream_generator_after_its_client_was_closed_raises_not
 
 
 @pytest.mark.parametrize("row", [name for name, row in ROWS.items() if row.ending == "close"])
-async def test_using_a_closed_watch_or_other_client_resource_as_a_context_manager_warns(bench, row):
+async def test_using_a_closed_watch_or_other_client_resource_as_a_context_manager_fails(bench, row):
     held = await ROWS[row].start(bench)
     await done(held.close())
     async with contextlib.AsyncExitStack() as stack:
-        with pytest.warns(RuntimeWarning, match="is closed, and `with`") as seen:
+        with pytest.raises(RuntimeError, match="is closed, and `with`"):
             await done((stack.enter_async_context if bench.is_async else stack.enter_context)(held))
-    assert [each.filename for each in seen] == [__file__]
 
 
 async def test_snapshot_download_cut_by_a_server_kill_raises_again_when_read_again(bench):
@@ -378,11 +377,10 @@ def test_a_close_called_in_a_signal_handler_wakes_the_sleeping_event_loop(server
 BLOCKS = {name: row.make for name, row in ROWS.items() if name != "download"} | {
     "semaphore": lambda db: db.semaphore("held", 2, ttl=600),
     "double barrier": lambda db: db.double_barrier("held", 1, ttl=600),
-    "lock that raises": lambda db: db.lock("held", ttl=600, on_lost="raise"),
     "election that raises": lambda db: db.election("held", ttl=600, on_lost="raise"),
 }
-RAISING = {"claim", "double barrier", "lock that raises", "election that raises"}
-LOGGING = {"lease", "lock", "semaphore", "election"}
+RAISING = {"claim", "double barrier"}
+LOGGING = {"lease", "lock", "semaphore", "election", "election that raises"}
 
 
 async def entered_blocks(db, folder):

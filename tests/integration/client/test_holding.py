@@ -2,7 +2,7 @@
 
 import pytest
 
-from pykvd.client import ClientClosed, LeaseLost
+from pykvd.client import LeaseLost
 from tests.harness import wait_until
 
 HOLDS = {"lock": lambda lock: lock.locked, "election": lambda election: election.leading}
@@ -56,8 +56,6 @@ def test_a_lock_or_election_holder_notices_its_deleted_key_even_after_a_server_r
     wait_until(lambda: not HOLDS[recipe](holder), "the holder to notice")
 
 
-def test_closing_client_inside_lock_or_election_block_raises_client_closed_not_lease_lost(
-    client, name, recipe
-):
-    with pytest.raises(ClientClosed), getattr(client, recipe)(name, on_lost="raise"):
+def test_closing_client_inside_lock_or_election_block_raises_nothing(client, name, recipe):
+    with getattr(client, recipe)(name, on_lost="raise"):
         client.close()

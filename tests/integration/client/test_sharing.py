@@ -264,7 +264,8 @@ def test_election_object_reports_leading_after_losing_its_key_and_winning_in_ano
         client.delete(election.key)
         assert two.submit(election.campaign, timeout=20).result()
         assert election.leading
-        assert client.txn().when(election.held()).commit()
+        guard = two.submit(election.held).result() if thread_local else election.held()
+        assert client.txn().when(guard).commit()
         if thread_local:
             assert not client.txn().when(one.submit(election.held).result()).commit()
         election.resign()

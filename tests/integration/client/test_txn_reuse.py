@@ -64,22 +64,21 @@ def test_a_proxy_adds_its_namespace_prefix_to_a_lock_ownership_compare():
     assert request.compare[0].key == b"tenant/x/"
 
 
-def test_nesting_a_txn_built_for_another_key_namespace_emits_a_runtime_warning(client, name):
+def test_nesting_a_txn_built_for_another_key_namespace_raises_value_error(client, name):
     shop = client.namespace(name)
     inner = nested(shop.txn().then(put(name, "")))
     job = nested(Draft().then(shop.queue(name + "jobs").put_operation("job")))
     for operation in inner, nested(Draft().otherwise(inner)), job:
-        with pytest.warns(RuntimeWarning, match="nested transaction is of the namespace"):
-            assert client.txn().then(operation).commit()
-    assert (bool(client.get(name)), shop.get(name)) == (True, None)
-    with pytest.warns(RuntimeWarning, match="nested transaction is of the namespace ''"):
+        with pytest.raises(ValueError, match="nested transaction is of the namespace"):
+            client.txn().then(operation)
+    with pytest.raises(ValueError, match="nested transaction is of the namespace ''"):
         shop.txn().otherwise(nested(client.txn().then(get(name))))
     assert client.namespace(name).txn().then(inner, job, nested(Draft())).commit()
     assert shop.get(name)
 
 
 @pytest.mark.parametrize("method", ["when", "then", "otherwise"])
-def test_adding_to_a_committed_txn_warns_that_another_commit_repeats_its_writes(
+def test_adding_to_a_committed_txn_raises_because_another_commit_would_repeat_its_writes(
     client, name, method
 ):
     txn = client.txn().then(get(name))
@@ -87,7 +86,7 @@ def test_adding_to_a_committed_txn_warns_that_another_commit_repeats_its_writes(
     txn.then(put(name, ""))  # it had no write to repeat
     assert txn.commit()
     assert txn.commit()
-    with pytest.warns(RuntimeWarning, match="repeats its earlier writes"):
+    with pytest.raises(RuntimeError, match="repeat its earlier writes"):
         getattr(txn, method)(version(name) > 0 if method == "when" else get(name))
     assert txn.commit()
     assert client.get(name).version == 3

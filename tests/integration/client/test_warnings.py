@@ -83,7 +83,7 @@ def test_quorum_warning_on_adding_a_second_voter_does_not_raise_when_warnings_ar
     assert warning.filename == __file__
 
 
-def test_sync_client_lead_warns_if_its_function_is_a_coroutine_or_generator_function(client, name):
+def test_sync_client_lead_refuses_a_coroutine_or_generator_function(client, name):
     async def coroutine(_):
         pass
 
@@ -91,7 +91,7 @@ def test_sync_client_lead_warns_if_its_function_is_a_coroutine_or_generator_func
         yield
 
     for work in coroutine, generator, lambda term: coroutine(term.lease):
-        with pytest.warns(RuntimeWarning, match="after resigning") as seen:
-            client.lead(name, work).close()
-        assert [each.filename for each in seen] == [__file__]
+        with pytest.raises(TypeError, match="after resigning"):
+            client.lead(name, work)
+        wait_until(lambda: not client.count(name, prefix=True), "the resignation")
     assert list(client.lead(name, lambda _: (each for each in "ab"))) == ["a", "b"]

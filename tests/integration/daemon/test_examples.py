@@ -55,16 +55,17 @@ def test_the_job_example_runs_after_the_previous_lock_holder_was_killed(path):
     assert printed_by(*HELD_JOB, cwd=path.parent) == "run 1 begins\nrun 1 is done\n"
 
 
-def test_job_example_writes_nothing_and_warns_if_its_lock_key_is_deleted_while_it_runs(path):
+def test_job_example_writes_nothing_and_fails_if_its_lock_key_is_deleted_while_it_runs(path):
     with (
         pykvd.open(path) as db,
         running(sys.executable, *HELD_JOB, cwd=path.parent, stderr=subprocess.PIPE) as job,
     ):
         assert job.stdout.readline() == "run 1 begins\n"
         assert db.delete("locks/job/", prefix=True).deleted == 1
-        printed, warned = job.communicate(timeout=60)
+        printed, complaint = job.communicate(timeout=60)
         assert (printed, db.get("runs")) == ("", None)
-        assert "LeaseLostWarning" in warned
+        assert job.returncode == 1
+        assert "LeaseLost: the lock" in complaint
 
 
 def test_the_work_queue_example_processes_each_item_once(path):

@@ -218,13 +218,21 @@ def test_a_second_lock_waiter_is_also_warned_of_data_keys_under_the_locks_prefix
                 assert not await client.lock("x").acquire(timeout=11)
 
 
-def test_a_double_barrier_warns_when_it_overwrites_a_data_key(world):
+def test_a_double_barrier_refuses_a_data_key_and_leaves_it_unchanged(world):
     @running(world)
     async def _(client):
-        await client.put_many({"x/ready": "yes", "x/waiters-seen": "3"}, ttl=600)
-        with one_warning("overwritten the value of 'x/ready'", at="double_barrier("):
-            async with client.double_barrier("x", 1):
-                pass
+        await client.put("x/ready", "yes")
+        with pytest.raises(errors.NameConflict, match="'x/ready'"):
+            await client.double_barrier("x", 2).enter()
+        waiting = asyncio.ensure_future(client.double_barrier("y", 2).enter())
+        await asyncio.sleep(1)
+        await client.put("y/ready", "yes")
+        with pytest.raises(errors.NameConflict, match="'y/ready'"):
+            await waiting
+        await client.put_many({"z/ready": "", "z/waiters-seen": "3"})  # as etcd's recipe leaves it
+        async with client.double_barrier("z", 1):
+            await client.put("z/ready", "yes")
+        assert [await client.get_text(f"{name}/ready") for name in "xyz"] == ["yes"] * 3
 
 
 def test_a_nonblocking_or_timed_acquire_of_a_lock_the_caller_holds_fails_without_a_warning(world):

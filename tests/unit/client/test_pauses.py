@@ -30,11 +30,27 @@ def test_a_lock_holder_whose_lease_survived_a_process_pause_still_notices_its_ke
         assert not lock.locked
 
 
-def test_a_lock_block_raises_lease_lost_after_a_pause_longer_than_the_ttl(make_world):
+def test_a_lock_block_succeeds_after_a_long_pause_only_if_its_release_finds_the_key(make_world):
+    async def paused(client, *, deletes):
+        async with client.lock("x", ttl=9) as lock:
+            if deletes:
+                await client.delete(lock.key)
+            pause(client, 10)
+            assert not lock.locked
+            asyncio.get_running_loop().call_soon(pause, client, -10)
+
     @running(make_world(1))
     async def _(client):
+        await paused(client, deletes=False)
         with pytest.raises(errors.LeaseLost):
-            async with client.lock("x", ttl=9, on_lost="raise"):
+            await paused(client, deletes=True)
+
+
+def test_an_election_block_warns_after_a_long_pause_even_if_its_key_is_intact(make_world):
+    @running(make_world(1))
+    async def _(client):
+        with pytest.warns(errors.LeaseLostWarning):
+            async with client.election("x", ttl=9):
                 pause(client, 10)
 
 

@@ -7,7 +7,7 @@ from pykvd.client import txn
 from pykvd.pb import rpc_pb2 as rpc
 
 
-def test_using_a_txn_condition_or_uncommitted_txn_as_a_bool_warns_at_the_callers_line():
+def test_using_a_txn_condition_or_uncommitted_txn_as_a_bool_raises():
     with pykvd.serve(port=None) as server, server.client() as client:
         traps = [
             (client.lock("job").held(), "lock.locked"),
@@ -16,9 +16,8 @@ def test_using_a_txn_condition_or_uncommitted_txn_as_a_bool_warns_at_the_callers
             (client.txn().then(txn.put("k", "v")), "commit"),
         ]
         for trap, advice in traps:
-            with pytest.warns(RuntimeWarning, match=advice) as seen:
-                assert trap
-            assert [each.filename for each in seen] == [__file__]
+            with pytest.raises(TypeError, match=advice):
+                bool(trap)
         assert client.get("k") is None
 
 
@@ -26,6 +25,6 @@ def test_a_txn_condition_can_be_passed_as_a_protobuf_compare_message():
     assert rpc.TxnRequest(compare=[txn.version("k") == 1]).compare[0].version == 1
 
 
-def test_joining_txn_conditions_with_pythons_and_operator_warns_to_use_commas():
-    with pytest.warns(RuntimeWarning, match="commas"):
+def test_joining_txn_conditions_with_pythons_and_operator_says_to_use_commas():
+    with pytest.raises(TypeError, match="commas"):
         txn.Draft().when(txn.version("a") == 1 and txn.version("b") == 1)

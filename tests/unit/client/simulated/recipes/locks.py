@@ -3,6 +3,7 @@
 import math
 import re
 from contextlib import suppress
+from contextvars import copy_context
 from dataclasses import dataclass
 from functools import partial
 from itertools import takewhile
@@ -97,6 +98,10 @@ class Contest(Line):
             self.plan = self.plan._replace(shared=False)
         self._gives_lease = self.rng.random() < 0.4
         self.works_when_full &= not self._gives_lease
+        self._contexts = {}
+        """For each actor, the context in which it has last won."""
+        self._late = {}
+        """For each object, a context that was copied in a block which has ended since."""
 
     async def prepare(self, actor):
         if self._gives_lease:
@@ -108,7 +113,8 @@ class Contest(Line):
     def _make(self, actor):
         options = {"thread_local": False} if self.plan.way == "pool" else {}
         options |= {"lease": self.leases.get(actor.program), "timeout": self.timeout()}
-        return self.make(actor, "x", ttl=self.ttl, on_lost="raise", **options)
+        options |= {"on_lost": "raise"} if self.method == "election" else {}
+        return self.make(actor, "x", ttl=self.ttl, **options)
 
     async def round(self, actor):
         contender = self.kept(actor, partial(self._make, actor), self.run.is_stormy)
@@ -119,7 +125,9 @@ class Contest(Line):
 
         async def body(_):
             nonlocal was_lost
+            self._contexts[actor] = copy_context()
             keys.append(self.won(actor, contender.revision, since))
+            await self._check_late_helper(actor, contender)
             await self._hold(actor, contender, *keys)
             was_lost = self.is_lost(actor, *keys)
 
@@ -133,12 +141,34 @@ class Contest(Line):
         if self.must_know_of_losses(actor):
             require(not was_lost, f"{actor.name} is not told of its loss")
         self._check_gone(actor, *keys)
+        self._late[contender] = self._contexts[actor]
+
+    async def _check_late_helper(self, actor, contender):
+        """A task that an earlier block has started must not get the present holder's guard."""
+        if context := self._late.get(contender):
+            with suppress(RuntimeError, errors.Unavailable):
+                guard = context.run(contender.held)
+                done = await actor.do(actor.client.txn().when(guard).commit)
+                require(not done, f"a late helper passes the guard of {actor.name}")
+
+    async def _win(self, actor, take, *, elsewhere):
+        """Call `take`, and keep the context from which helpers inherit the acquisition."""
+
+        async def winning():
+            has_won = await actor.call(take)
+            self._contexts[actor] = copy_context()
+            return has_won
+
+        return await (actor.elsewhere(winning) if elsewhere else winning())
+
+    def _token(self, actor, contender):
+        return self._contexts[actor].run(getattr, contender, "revision")
 
     async def _bare(self, actor, contender):
         since, way = self.history.revision, self.plan.way
         try:
             take = partial(self.take, contender, self.timeout())
-            has_won = await actor.call(take, elsewhere=way in {"pool", "pool takes"})
+            has_won = await self._win(actor, take, elsewhere=way in {"pool", "pool takes"})
         except (GaveUp, errors.EtcdError):
             await self._check_outsider(actor, contender)
             raise
@@ -149,7 +179,7 @@ class Contest(Line):
             await actor.sleep(self.rng.uniform(0, 1))
             await actor.call(partial(self.release, contender), elsewhere=True)
         else:
-            key = self.won(actor, contender.revision, since)
+            key = self.won(actor, self._token(actor, contender), since)
             await self._hold(actor, contender, key)
             await self._release(actor, contender, key)
 
@@ -160,7 +190,7 @@ class Contest(Line):
         for _ in range(self.rng.randint(1, 2)):
             await actor.sleep(self.rng.uniform(0, self.rng.choice([0.05, 0.5, 0.5, 4])))
             self.check_belief(actor, key, holds=self.holds(contender))
-            await self.check_condition(actor, key, contender.held())
+            await self.check_condition(actor, key, self._contexts[actor].run(contender.held))
         self.is_lost(actor, key)
 
     async def _release(self, actor, contender, key):
@@ -252,7 +282,7 @@ class Limiting(Locking):
         try:
             if self._has_dissent and self.run.is_stormy and self.rng.random() < 0.3:
                 n = self.rng.choice([n - 1 or 3, n + 1])
-                other = actor.client.semaphore("x", n, ttl=self.ttl, on_lost="raise")
+                other = actor.client.semaphore("x", n, ttl=self.ttl)
                 await self._block(actor, other)
             else:
                 await super().round(actor)
@@ -355,8 +385,8 @@ class Electing(Contest):
         may_skip = self.plan.way in {*BARE, "pool takes"} and self.run.is_stormy
         while may_skip and not election.leading and self.is_lost(actor, key):
             since, take = self.history.revision, partial(self.take, election, None)
-            if await actor.call(take, elsewhere=self.plan.way == "pool takes"):
-                key = self.won(actor, election.revision, since)
+            if await self._win(actor, take, elsewhere=self.plan.way == "pool takes"):
+                key = self.won(actor, self._token(actor, election), since)
                 await self._hold(actor, election, key)
             may_skip = False
         await super()._release(actor, election, key)
