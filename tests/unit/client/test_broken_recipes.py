@@ -40,6 +40,16 @@ def test_simulation_catches_a_planted_bug_making_the_wait_for_task_an_elections_
     finds("second holder|is told it holds|several compete", (Violation, RuntimeError), **plan)
 
 
+def test_simulation_catches_a_planted_bug_giving_a_late_task_the_next_holders_guard(monkeypatch):
+    monkeypatch.setattr(acquisitions.Acquisitions, "fenced", lambda self, **_: self.current())
+    finds("a late helper passes", recipe="lock", way="with")
+
+
+def test_simulation_catches_a_planted_bug_where_a_lock_block_hides_its_loss(monkeypatch):
+    monkeypatch.setattr(acquisitions.Block, "lost", lambda *_, **__: None)
+    finds("is not told of its loss", recipe="lock", way="with", faults=("meddling",))
+
+
 def test_simulation_catches_a_planted_bug_where_election_resign_only_warns(
     monkeypatch,
 ):
@@ -98,7 +108,8 @@ def test_simulation_catches_a_planted_bug_where_a_thread_ends_another_threads_qu
 ):
     monkeypatch.setattr(acquisitions.Acquisitions, "leaving", lambda self, _: self._holding()[0])
     plan = {"way": "with, ended elsewhere", "shared": True, "workers": 3, "clients": ("blocking",)}
-    finds("finished and stays|another has ended", recipe="queue claim", **plan)
+    text = "finished and stays|another has ended|acquisition has ended"
+    finds(text, (Violation, RuntimeError), recipe="queue claim", **plan)
 
 
 def test_simulation_catches_a_planted_bug_losing_a_requeued_queue_item_whose_key_was_reused(

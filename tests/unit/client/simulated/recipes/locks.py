@@ -69,10 +69,6 @@ class Line(Scenario):
             seconds = self.run.now - self.history.time_of(self.history.end_of(key))
             require(seconds < NOTICE, f"{actor.name} still holds {seconds:.1f} s after its loss")
 
-    async def check_condition(self, actor, key, condition):
-        with suppress(errors.Unavailable):
-            await self.commit_guarded(actor, key, condition)
-
     async def commit_guarded(self, actor, key, condition):
         done = await actor.do(actor.client.txn().when(condition).commit)
         holds = self.history.has(key, done.revision)
@@ -190,8 +186,12 @@ class Contest(Line):
         for _ in range(self.rng.randint(1, 2)):
             await actor.sleep(self.rng.uniform(0, self.rng.choice([0.05, 0.5, 0.5, 4])))
             self.check_belief(actor, key, holds=self.holds(contender))
-            await self.check_condition(actor, key, self._contexts[actor].run(contender.held))
+            await self.check_guard(actor, key, contender)
         self.is_lost(actor, key)
+
+    async def check_guard(self, actor, key, contender):
+        with suppress(errors.Unavailable):
+            await self.commit_guarded(actor, key, self._contexts[actor].run(contender.held))
 
     async def _release(self, actor, contender, key):
         release = partial(self.release, contender)
@@ -360,9 +360,9 @@ class Electing(Contest):
         if holds or not self._skips_for(key):  # else that resign may be on its way
             super().check_belief(actor, key, holds=holds)
 
-    async def check_condition(self, actor, key, condition):
+    async def check_guard(self, actor, key, election):
         if not self._skips_for(key):
-            await super().check_condition(actor, key, condition)
+            await super().check_guard(actor, key, election)
 
     def has_left(self, key):
         return self._skips_for(key) or super().has_left(key)
