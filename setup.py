@@ -117,7 +117,7 @@ COMPILED = [
     "pykvd/store/mvcc/integrity/record_checksum.py",
     "pykvd/store/mvcc/record_run.py",
     "pykvd/store/mvcc/store.py",
-    "pykvd/store/mvcc/timeline.py",
+    "pykvd/store/mvcc/revision_times.py",
     "pykvd/store/wal/log.py",
     "pykvd/store/wal/record.py",
     "pykvd/store/wal/writer.py",

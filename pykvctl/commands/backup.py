@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 from pykvctl.errors import BadArgumentsError, CommandError, ReportedError
 from pykvctl.options.command import Group, flag
 from pykvctl.session import Session
-from pykvctl.tasks.timeline import format_time
+from pykvctl.tasks.revision_times import format_time
 from pykvctl.terminal.fancy import present
 from pykvctl.terminal.tables import whole_table
 from pykvd.common.flags.values import BOOL, PATH, STRING
@@ -26,7 +26,7 @@ backup = Group(
     extra={"restore": "pykvctl.commands.backup_restore:restore"},
 )
 
-HISTORY_HELP = "Timeline to use, if the archive has several (also --history)"
+TIMELINE_HELP = "Timeline to use, if the archive has several"
 _HEADS = ("FROM", "TO", "REVISIONS", "SIZE", "WHAT")
 
 
@@ -54,8 +54,8 @@ def describe(restored: "Restored") -> str:
 
 def timeline_of(restored: "Restored") -> str:
     """Return the short ID of the backup timeline (one cluster history) that was restored."""
-    assert restored.history
-    return restored.history.short
+    assert restored.timeline
+    return restored.timeline.short
 
 
 def tell_source(session: Session, restored: "Restored") -> None:
@@ -99,9 +99,9 @@ def list_(session: Session, args: list[str]) -> None:
 def _cells(stretch: "Stretch") -> tuple[str, ...]:
     revisions = f"{stretch.first}-{stretch.last}"
     size = "" if stretch.gap else human_bytes(stretch.size)
-    what = f"every revision ({stretch.history.short})"
+    what = f"every revision ({stretch.timeline.short})"
     if stretch.gap:
-        what = f"keys only ({stretch.history.short})" if stretch.keys_only else "gap"
+        what = f"keys only ({stretch.timeline.short})" if stretch.keys_only else "gap"
     elif not stretch.dated:
         what += ", not by time: a clock was wrong"
     return format_time(stretch.since), format_time(stretch.until), revisions, size, what
@@ -117,8 +117,8 @@ def _value(stretch: "Stretch") -> dict[str, object]:
         "last_revision": stretch.last,
         "size": stretch.size,
         "snapshots": stretch.snapshots,
-        "cluster_id": f"{stretch.history.cluster_id:x}",
-        "history": stretch.history.short,
+        "cluster_id": f"{stretch.timeline.cluster_id:x}",
+        "timeline": stretch.timeline.short,
     }
 
 
@@ -155,14 +155,11 @@ def verify(session: Session, args: list[str], key_file: str) -> None:
             )
     if found.problems:
         raise ReportedError
-    # Say "intact" only on a terminal. Piped output keeps "whole", the word of earlier releases,
-    # because scripts match it.
-    state = "intact" if session.streams.stdout.isatty() else "whole"
-    text = f"{found.objects} objects ({human_bytes(found.size)}) are {state}"
+    text = f"{found.objects} objects ({human_bytes(found.size)}) are intact"
     if found.objects:
         text += f", and revision {found.revision} was restored from them"
     timelines = [
-        {"history": timeline_of(e), "revision": e.revision, "time": format_time(e.label_ns)}
+        {"timeline": timeline_of(e), "revision": e.revision, "time": format_time(e.label_ns)}
         for e in found.restored
     ]
     value = {"objects": found.objects, "size": found.size, "revision": found.revision}
@@ -190,7 +187,7 @@ def retire(session: Session, args: list[str], timeline: str, successor: str) -> 
         record(url, timeline, successor=successor)
     session.printer.report(
         [f"Timeline {timeline} is retired; its successor is {successor}"],
-        {"history": timeline, "successor": successor},
+        {"timeline": timeline, "successor": successor},
     )
 
 
@@ -204,11 +201,11 @@ def retire(session: Session, args: list[str], timeline: str, successor: str) -> 
     "the last intact one and exits with 1, as it does if every deletion is refused.",
 )
 @flag("--keep", type=STRING, default="", help="As --backup-keep: 7d, or 2d,daily=14,weekly=8")
-@flag("history", "--timeline", "--history", type=STRING, default="", help=HISTORY_HELP)
+@flag("--timeline", type=STRING, default="", help=TIMELINE_HELP)
 @flag("--dry-run", type=BOOL, default=False, help="Only show what would be removed")
 @flag("--key-file", type=PATH, default="", help="The archive's encryption keys, for a full check")
 def prune(
-    session: Session, args: list[str], keep: str, history: str, dry_run: bool, key_file: str
+    session: Session, args: list[str], keep: str, timeline: str, dry_run: bool, key_file: str
 ) -> None:
     """Delete the archive's objects that the retention policy does not keep."""
     url = archive_argument(args, "prune")
@@ -217,7 +214,7 @@ def prune(
     from pykvd.backup.operations import prune_place  # noqa: PLC0415
 
     with explained():
-        done = prune_place(url, keep, timeline=history, dry_run=dry_run, key_file=key_file)
+        done = prune_place(url, keep, timeline=timeline, dry_run=dry_run, key_file=key_file)
     removed = [(str(name), size) for name, size in done.removed]
     refusal = f"the store refuses to remove {done.locked} objects" if done.locked else ""
     for warning in filter(None, (done.unchecked, refusal if removed else "")):

@@ -101,9 +101,9 @@ class WriteBack:
             tell_source(session, restored)
             for warning in restored.warnings:
                 self._warn(warning)
-            if restored.history and restored.history.cluster_id != cluster_id:
+            if restored.timeline and restored.timeline.cluster_id != cluster_id:
                 self._warn(
-                    f"the keys are from cluster {restored.history.cluster_id:x}, and this is "
+                    f"the keys are from cluster {restored.timeline.cluster_id:x}, and this is "
                     f"cluster {cluster_id:x}"
                 )
             self._survey(archived)

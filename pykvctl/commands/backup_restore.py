@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Any
 
 from pykvctl.commands.backup import (
-    HISTORY_HELP,
+    TIMELINE_HELP,
     archive_argument,
     describe,
     explained,
@@ -20,7 +20,7 @@ from pykvctl.errors import BadArgumentsError
 from pykvctl.options.command import command, flag
 from pykvctl.options.new_member import new_member
 from pykvctl.session import Session
-from pykvctl.tasks.timeline import read_time
+from pykvctl.tasks.revision_times import read_time
 from pykvd.common.flags.values import BOOL, DATA_DIR, PATH, STRING, UINT, ListType
 
 _CALLER = "pykvctl/commands/backup_restore.py"
@@ -50,7 +50,7 @@ class _Repeated(ListType):
 @flag("--at", type=STRING, default="", help="Point in time; 10m or 2d ago, 2026-01-01T10:00")
 @flag("--revision", type=UINT, default=0, help="Revision to restore")
 @flag("--latest", type=BOOL, default=False, help="Restore the latest state")
-@flag("history", "--timeline", "--history", type=STRING, default="", help=HISTORY_HELP)
+@flag("--timeline", type=STRING, default="", help=TIMELINE_HELP)
 @flag("--key-file", type=PATH, default="", help="File with the archive's encryption keys")
 @flag("--into", type=STRING, default="", help="Endpoints of a running cluster to write to")
 @flag("--prefix", type=_Repeated(), default="", help="With --into: prefix to restore; repeatable")
@@ -79,7 +79,7 @@ def restore(
     at: str,
     revision: int,
     latest: bool,
-    history: str,
+    timeline: str,
     key_file: str,
     into: str,
     prefix: Sequence[str],
@@ -103,7 +103,7 @@ def restore(
     from pykvd.backup.restore_point import Moment  # noqa: PLC0415 - slow to import
 
     with explained():
-        chosen = Moment(revision or None, time_ns, history)
+        chosen = Moment(revision or None, time_ns, timeline)
     if into:
         if any((data_dir, wal_dir, replace, if_missing, exact, bump_revision, later_auth)) or not (
             prefix or match

@@ -7,7 +7,7 @@ from pykvctl.connection.store_timeout import store_timeout_s
 from pykvctl.errors import BadArgumentsError, CommandError, RequestError
 from pykvctl.options.command import command, flag
 from pykvctl.session import Session
-from pykvctl.tasks.timeline import CompactedError, revision_at
+from pykvctl.tasks.revision_times import CompactedError, revision_at
 from pykvctl.terminal.progress_line import ProgressLine
 from pykvd.client.errors import Compacted, FutureRevision
 from pykvd.common.etcd.methods import COMPACT, STATUS

@@ -11,7 +11,7 @@ from pykvctl.errors import BadArgumentsError
 from pykvctl.options.command import command, flag
 from pykvctl.output.differences import show_differences
 from pykvctl.session import Session
-from pykvctl.tasks.timeline import naming_oldest, parse_time, revision_at
+from pykvctl.tasks.revision_times import naming_oldest, parse_time, revision_at
 from pykvctl.terminal.hints import hint_at_prefix
 from pykvd.client.history.differences import differences
 from pykvd.common.flags.values import BOOL

@@ -148,7 +148,7 @@ def get(
         raise BadArgumentsError("`--at` and `--rev` cannot be set at the same time, choose one")
     client = session.client
     if at:
-        from pykvctl.tasks.timeline import revision_at  # noqa: PLC0415
+        from pykvctl.tasks.revision_times import revision_at  # noqa: PLC0415
 
         request.revision = revision_at(session, at, time.time_ns(), session.timeout_s)
 

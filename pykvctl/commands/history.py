@@ -14,7 +14,7 @@ from pykvctl.output.prefix_history import show_prefix_history
 from pykvctl.output.restores import restores_to_json, with_restores
 from pykvctl.output.values import described, readable
 from pykvctl.session import Session
-from pykvctl.tasks.timeline import progress_of_search
+from pykvctl.tasks.revision_times import progress_of_search
 from pykvctl.terminal.fancy import present
 from pykvctl.terminal.hints import hint_at_prefix
 from pykvd.client.history.history import history as history_of

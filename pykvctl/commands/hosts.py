@@ -15,7 +15,7 @@ from pykvctl.options.command import Group, flag
 from pykvctl.provisioning.hosts import DIRECTORY, SSH_USER, parse_hosts
 from pykvctl.provisioning.release import read_release
 from pykvctl.session import Session
-from pykvctl.tasks.timeline import read_time
+from pykvctl.tasks.revision_times import read_time
 from pykvctl.terminal.interrupts import ending_by_signal
 from pykvctl.terminal.prompt import read_line, read_password
 from pykvd.common.files import durable
@@ -116,14 +116,7 @@ def install(session: Session, args: list[str], is_compiled: bool, **common: Any)
 @flag("--latest", type=BOOL, default=False, help="Restore the latest state")
 @flag("--at", type=STRING, default="", help="Point in time; 10m or 2d ago, 2026-01-01T10:00")
 @flag("--revision", type=UINT, default=0, help="Revision to restore")
-@flag(
-    "history",
-    "--timeline",
-    "--history",
-    type=STRING,
-    default="",
-    help="Timeline, if there are several",
-)
+@flag("--timeline", type=STRING, default="", help="Timeline, if there are several")
 @flag(
     "--later-auth",
     type=BOOL,
@@ -147,7 +140,7 @@ def restore(
     latest: bool,
     at: str,
     revision: int,
-    history: str,
+    timeline: str,
     later_auth: bool,
     snapshot: str,
     abort: bool,
@@ -158,7 +151,7 @@ def restore(
     require_unix("pykvctl hosts")
     from pykvctl.provisioning import environment, restoring  # noqa: PLC0415  # slow to import
 
-    if abort and any((args, latest, at, revision, history, later_auth, snapshot)):
+    if abort and any((args, latest, at, revision, timeline, later_auth, snapshot)):
         raise BadArgumentsError("--abort takes no backup")
     if [abort, latest, bool(at), bool(revision), bool(snapshot)].count(True) != 1:
         raise BadArgumentsError("give one of --latest, --at, --revision and --snapshot")
@@ -194,9 +187,8 @@ def restore(
         archive = args[0] if args else settings.get("ETCD_BACKUP_TO", "")
         if not (archive or snapshot):
             raise BadArgumentsError("ETCD_BACKUP_TO is not set: name an archive")
-        name = os.path.abspath(snapshot) if snapshot else f"{archive} {history} {at or moment}"
-        # Pass --history, the older name of --timeline, because the hosts may run an older release.
-        words = [archive, moment, f"--history={history}"]
+        name = os.path.abspath(snapshot) if snapshot else f"{archive} {timeline} {at or moment}"
+        words = [archive, moment, f"--timeline={timeline}"]
         if later_auth:
             words.append("--later-auth")
         if others := environment.other_endpoints(rollout.folder.path, rollout.folder.hosts):

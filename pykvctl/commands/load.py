@@ -8,7 +8,7 @@ from pykvctl.errors import BadArgumentsError, CommandError, RequestError
 from pykvctl.options.command import command, flag
 from pykvctl.output.table import draw_table
 from pykvctl.session import Session
-from pykvctl.tasks.timeline import format_time
+from pykvctl.tasks.revision_times import format_time
 from pykvctl.terminal.fancy import console_on
 from pykvctl.terminal.interrupts import interruptible
 from pykvctl.terminal.tables import whole_table

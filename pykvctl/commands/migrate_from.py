@@ -119,7 +119,7 @@ def _has_v2_keys(session: Session, source: Client, flags: GlobalFlags) -> bool:
 
 def _restore(session: Session, source: Client, data_dir: Path, member: dict[str, str]) -> None:
     # Import late, because the server's modules take a while to load.
-    from pykvd.offline.copies import restore_copy  # noqa: PLC0415
+    from pykvd.offline.migration_start import restore_for_migration  # noqa: PLC0415
     from pykvd.offline.restore import RestoreError, Target  # noqa: PLC0415
 
     def report(message: str, **fields: Any) -> None:
@@ -141,7 +141,7 @@ def _restore(session: Session, source: Client, data_dir: Path, member: dict[str,
             with progress_of_bytes(session, "restoring snapshot") as progress:
                 # `member` has only the fields of `Target` that are strings, which mypy cannot know.
                 target = Target(data_dir=data_dir, **member)  # type: ignore[arg-type]
-                restore_copy(snapshot, target, report, progress, session.warn)
+                restore_for_migration(snapshot, target, report, progress, session.warn)
     except RestoreError as error:
         raise CommandError(str(error)) from None
     except OSError as error:

@@ -15,7 +15,7 @@ from pykvctl.output.differences import show_differences
 from pykvctl.output.json import base64
 from pykvctl.session import Session
 from pykvctl.tasks.delayed_jobs import warn_of_freed
-from pykvctl.tasks.timeline import CompactedError, revision_at
+from pykvctl.tasks.revision_times import CompactedError, revision_at
 from pykvctl.terminal.interrupts import ending_by_signal
 from pykvctl.terminal.progress_line import ProgressLine
 from pykvctl.terminal.prompt import can_ask, confirm

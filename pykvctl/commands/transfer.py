@@ -30,7 +30,7 @@ from pykvctl.tasks.filetext import MAX_REQUEST_BYTES, KeyFileError, Pair
 from pykvctl.tasks.guarded_writer import how_to_finish
 from pykvctl.tasks.importing import Import, Wanted, moved
 from pykvctl.tasks.keyfiles import FORMATS, READ_FORMATS, read_pairs, write_pairs
-from pykvctl.tasks.timeline import naming_oldest, revision_at
+from pykvctl.tasks.revision_times import naming_oldest, revision_at
 from pykvctl.tasks.within_quotas import DoesNotFitError
 from pykvctl.terminal.interrupts import ending_by_signal
 from pykvctl.terminal.progress_line import ProgressLine

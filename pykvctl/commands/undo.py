@@ -12,7 +12,7 @@ from pykvctl.output.json import base64, pair_to_json
 from pykvctl.output.values import described, readable
 from pykvctl.session import Session
 from pykvctl.tasks.delayed_jobs import warn_of_freed
-from pykvctl.tasks.timeline import progress_of_search
+from pykvctl.tasks.revision_times import progress_of_search
 from pykvd.client import errors
 from pykvd.client.core.steps import Plan
 from pykvd.client.history.rescue_advice import command_line, counted

@@ -109,7 +109,7 @@ def undone_auth(
     The snapshots that are needed for that are downloaded to a temporary directory in `near`.
     """
     restored = AuthTables(store)
-    timelines = [*dropwhile(lambda each: each.id != done.history, catalog.lineage(head))]
+    timelines = [*dropwhile(lambda each: each.id != done.timeline, catalog.lineage(head))]
     download = lru_cache(maxsize=1)(partial(_auth_of_snapshot, archive, near=near))
     periods = []
     errors: list[Exception] = []
@@ -122,7 +122,7 @@ def undone_auth(
         try:
             snapshot = _snapshots(timeline)[-1]
             logs = [each.name for each in timeline.logs if each.name.order > snapshot.order]
-            if timeline.id == done.history and snapshot.last < done.revision:
+            if timeline.id == done.timeline and snapshot.last < done.revision:
                 # The restored store already has this snapshot and the first logs.
                 logs = [each for each in logs if each.last >= done.revision]
                 end = deepcopy(restored)

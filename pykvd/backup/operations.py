@@ -96,7 +96,7 @@ def restore(
     *,
     revision: int | None = None,
     at: datetime | timedelta | int | None = None,
-    history: str = "",
+    timeline: str = "",
     exact: bool = False,
     later_auth: bool = False,
     bump_revision: int = 0,
@@ -112,7 +112,7 @@ def restore(
     *,
     revision: int | None = None,
     at: datetime | timedelta | int | None = None,
-    history: str = "",
+    timeline: str = "",
     exact: bool = False,
     later_auth: bool = False,
     bump_revision: int = 0,
@@ -127,7 +127,7 @@ def restore(
     *,
     revision: int | None = None,
     at: datetime | timedelta | int | None = None,
-    history: str = "",
+    timeline: str = "",
     exact: bool = False,
     later_auth: bool = False,
     bump_revision: int = 0,
@@ -150,7 +150,7 @@ def restore(
     return restore_moment(
         os.fspath(place),
         target,
-        Moment(revision, _time_of(at), history),
+        Moment(revision, _time_of(at), timeline),
         exact=exact,
         later_auth=later_auth,
         bump_revision=bump_revision,
@@ -201,8 +201,8 @@ def restore_moment(
         with closing(Environment(store)) as environment:
             if not (exact or bump_revision):
                 _check_not_started(catalog, target, environment, done.revision)
-            parent = _parent(catalog, done.history)
-            is_newest = moment.includes is None and parent.id == done.history
+            parent = _parent(catalog, done.timeline)
+            is_newest = moment.includes is None and parent.id == done.timeline
             origin = {
                 PARENT_KEY: parent.id.short.encode(),
                 PARENT_END_KEY: str(parent.newest).encode() if is_newest else None,
@@ -298,7 +298,7 @@ def read(
     *,
     revision: int | None = None,
     at: datetime | timedelta | int | None = None,
-    history: str = "",
+    timeline: str = "",
     key_file: str | Path = "",
     progress: Progress = no_progress,
 ) -> tuple[Restored, Sequence[KeyValue]]:
@@ -307,7 +307,7 @@ def read(
     A `timedelta` for `at` is an age. Raises ArchiveError, RestoreError, OSError.
     """
     selection = Selection([span(prefix, None, prefix=True)[0]] if prefix else ())
-    moment = Moment(revision, _time_of(at), history)
+    moment = Moment(revision, _time_of(at), timeline)
     with reading(place, selection, moment, key_file=key_file, progress=progress) as (done, pairs):
         return done, [*pairs]
 
@@ -324,16 +324,16 @@ def verify(
     return verify_archive(archive, _catalog(archive, place), os.fspath(place), progress)
 
 
-def retire(place: str | Path, history: str, *, successor: str) -> None:
-    """Mark the archived timeline `history` as ended, and replaced by the timeline `successor`.
+def retire(place: str | Path, timeline: str, *, successor: str) -> None:
+    """Mark the archived `timeline` as ended, and replaced by the timeline `successor`.
 
     Restores then take it only on request, no loss of its data is reported, and the successor's
     retention applies to it. If its store archives again, it is no longer retired. Raises
     ArchiveError.
     """
     archive = Archive.open(place)
-    catalog = _catalog(archive, place, history)
-    old, new = (_single(catalog, each) for each in (history, successor))
+    catalog = _catalog(archive, place, timeline)
+    old, new = (_single(catalog, each) for each in (timeline, successor))
     if new is old or catalog.succession.has_retired(old, new):
         reason = "itself" if new is old else f"{new.id.short}, which it has retired"
         raise ArchiveError(f"the successor of timeline {old.id.short} cannot be {reason}")
@@ -353,20 +353,20 @@ def prune(
     place: str | Path,
     keep: str | timedelta,
     *,
-    history: str = "",
+    timeline: str = "",
     dry_run: bool = False,
     locked: Callable[[int], object] = lambda _count: None,
     key_file: str | Path = "",
 ) -> builtins.list[tuple[str, int]]:
     """Delete backups beyond the retention `keep` (as `--backup-keep`); return paths and sizes.
 
-    It applies to every timeline in the archive, or only to `history`. It first reads the snapshot
+    It applies to every timeline in the archive, or only to `timeline`. It first reads the snapshot
     that restores will then need; without `key_file`, only an encrypted one's structure is checked.
     Gives a RuntimeWarning if it keeps more because that snapshot is damaged, or if it may not read
     it. `locked` is called with the number of objects that the store refuses to remove. Raises
     ArchiveError.
     """
-    done = prune_place(place, keep, timeline=history, dry_run=dry_run, key_file=key_file)
+    done = prune_place(place, keep, timeline=timeline, dry_run=dry_run, key_file=key_file)
     if done.locked:
         locked(done.locked)
     for text in filter(None, (done.held, done.unchecked)):

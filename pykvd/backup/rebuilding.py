@@ -22,6 +22,7 @@ from pykvd.store.archive.timeline import RestorePlan
 from pykvd.store.mvcc.backend.environment import Environment
 from pykvd.store.mvcc.integrity.running_crc import Digest
 from pykvd.store.mvcc.record import LEASED, MAIN_SHIFT, key_of, parse
+from pykvd.store.mvcc.revision_times import RevisionTimes
 from pykvd.store.mvcc.tables import (
     ALARM,
     ALARM_TABLE,
@@ -34,7 +35,6 @@ from pykvd.store.mvcc.tables import (
     TIME_TABLE,
     LeaseRow,
 )
-from pykvd.store.mvcc.timeline import RevisionTimes
 
 #: The number of records that are removed from a store in one transaction.
 REMOVED_AT_ONCE = 10_000

@@ -51,7 +51,7 @@ class Restored:
     revision: int
     time_ns: int
     bumped_to: int
-    history: Timeline | None = None
+    timeline: Timeline | None = None
     """The cluster whose changes were restored."""
     warnings: tuple[str, ...] = ()
     label_ns: int = 0

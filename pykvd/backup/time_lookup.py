@@ -17,7 +17,7 @@ from pykvd.store.archive.objects import Archive, read_log
 from pykvd.store.archive.timeline import Lineage, RestorableTimeline, RestorePlan
 from pykvd.store.archive.timestamps import periods_of, timestamps_of, trusted
 from pykvd.store.mvcc.errors import UncertainTimeError
-from pykvd.store.mvcc.timeline import TOLERANCE_NS, RevisionTimes
+from pykvd.store.mvcc.revision_times import TOLERANCE_NS, RevisionTimes
 
 #: The error for an uncertain time lists at most this many candidate revisions.
 CANDIDATES_MAX = 8

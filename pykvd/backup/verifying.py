@@ -51,7 +51,7 @@ def verify_archive(archive: Archive, catalog: Catalog, place: str, progress: Pro
         revision = done.revision if done else 0
         if done:
             restored.append(done)
-        problems += [f"history {timeline.id.short}: {each}" for each in found]
+        problems += [f"timeline {timeline.id.short}: {each}" for each in found]
     problems += [*key_advice, *_losses(archive, catalog, place)]
     sizes = [each.size for timeline in catalog.timelines for each in timeline.objects]
     stretches = catalog.stretches(past=False)

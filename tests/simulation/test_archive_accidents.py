@@ -38,7 +38,7 @@ def test_reading_a_backup_at_a_time_only_in_a_retired_timeline_fails_and_names_t
         backup.retire(site.place, old.timeline, successor=new.timeline)
         with pytest.raises(backup.ArchiveError, match=f"have that moment.* {old.timeline}"):
             backup.read(site.place, at=at)
-        assert backup.read(site.place, at=at, history=old.timeline)[1][0].value == b"lost"
+        assert backup.read(site.place, at=at, timeline=old.timeline)[1][0].value == b"lost"
 
 
 @pytest.mark.quick
@@ -71,7 +71,7 @@ def test_a_cloned_server_stopped_mid_backup_removes_its_snapshot_from_the_origin
         assert intruders() == ["snapshot"]
         clone.stop()
         assert intruders() == []
-        assert backup.read(site.place, history=clone.timeline)[1][0].value == b"clone"
+        assert backup.read(site.place, timeline=clone.timeline)[1][0].value == b"clone"
 
 
 @pytest.mark.quick
@@ -139,7 +139,7 @@ def test_many_redeployments_neither_grow_the_backup_archive_nor_clear_a_data_los
         site.production.stop()
         (problem,) = backup.verify(site.place).problems
         assert f"lacks the data of timeline {lost}" in problem
-        assert [each.value for each in backup.read(site.place, history=lost)[1]] == [b"late"]
+        assert [each.value for each in backup.read(site.place, timeline=lost)[1]] == [b"late"]
 
 
 def test_a_server_restored_from_the_archive_prunes_old_backups_only_after_a_grace_period():

@@ -234,7 +234,7 @@ def test_a_data_loss_report_clears_when_the_lost_datas_backups_are_deleted_from_
     lost = []
     for _ in range(2):
         customer.run_briefly()
-        lost += {each.history for each in backup.list(PLACE)} - {*lost}
+        lost += {each.timeline for each in backup.list(PLACE)} - {*lost}
         shutil.rmtree(customer.server.directory)
     customer.server.start()
     for history in reversed(lost):

@@ -205,7 +205,7 @@ def test_a_retired_timeline_keeps_its_last_readable_state(site):
     os.truncate(last, 0)
     site.wait(2 * KEEP + 2 * EVERY)
     assert [each for each in snapshots(site) if each.parent == good.parent] == [good, last]
-    assert backup.read(site.place, history=old)[1]
+    assert backup.read(site.place, timeline=old)[1]
 
 
 def test_a_retired_timeline_whose_downloads_fail_does_not_stop_the_pruning_of_its_successor(

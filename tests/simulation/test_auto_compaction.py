@@ -10,7 +10,7 @@ import pytest
 from pykvd.cluster.maintenance.autocompaction import AutoCompactor
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.store.apply.commands import Command
-from pykvd.store.mvcc.timeline import RevisionTimes
+from pykvd.store.mvcc.revision_times import RevisionTimes
 from tests.simulation.simulator.loop import ProcessLoop, Scheduler
 
 HOUR = 3600
@@ -126,7 +126,7 @@ def test_auto_compaction_honors_a_long_retention_across_restarts_with_few_stored
         work()
 
     monkeypatch.setattr("pykvd.cluster.maintenance.autocompaction.in_thread", at_once)
-    monkeypatch.setattr("pykvd.store.mvcc.timeline.MAX_SAMPLES", 120)
+    monkeypatch.setattr("pykvd.store.mvcc.revision_times.MAX_SAMPLES", 120)
     node, retention = WrittenEverySecond(), 12 * HOUR
     node.directory = tmp_path
     for start in range(0, 30 * HOUR, minutes * 60):

@@ -33,8 +33,8 @@ from pykvd.store.mvcc.backend.export import PIPE_BYTES, Export
 from pykvd.store.mvcc.backend.export_spill import Receiver
 from pykvd.store.mvcc.backend.spool import Chunk, Spool, SpoolError
 from pykvd.store.mvcc.integrity.running_crc import Digest
+from pykvd.store.mvcc.revision_times import EMPTY, TOLERANCE_NS
 from pykvd.store.mvcc.tables import APPLIED_KEY, COMPACT_KEY, DIGEST_KEY, META_TABLE
-from pykvd.store.mvcc.timeline import EMPTY, TOLERANCE_NS
 
 #: A log object is written once it has this many bytes of records. If that happens within
 #: --backup-lag, the load is high and the log is not compressed.

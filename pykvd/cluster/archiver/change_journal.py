@@ -17,8 +17,8 @@ from pykvd.cluster.archiver.source import Source
 from pykvd.raft import EntryKind
 from pykvd.store.apply.commands import Command, decode_batch_head, decode_commands
 from pykvd.store.archive.changes import STEP, TableChange, is_kept, sampled_revision
+from pykvd.store.mvcc.revision_times import RESOLUTION_NS, TOLERANCE_NS
 from pykvd.store.mvcc.tables import LEASE_TABLE, TIME_TABLE, LeaseRow
-from pykvd.store.mvcc.timeline import RESOLUTION_NS, TOLERANCE_NS
 
 #: With more recorded Raft entries (steps) or table changes than these limits, the journal forgets
 #: everything, even if the archive then has a gap.

@@ -18,7 +18,7 @@ from pykvd.store.apply.applier import Applier
 from pykvd.store.apply.commands import Command
 from pykvd.store.datadir.old_times import OldTimes
 from pykvd.store.mvcc.errors import UncertainTimeError
-from pykvd.store.mvcc.timeline import EMPTY
+from pykvd.store.mvcc.revision_times import EMPTY
 
 #: Seconds between two automatic compactions in mode `revision` (etcd's figure).
 REVISION_INTERVAL = 300.0

@@ -6,7 +6,7 @@ Revisions get their times from the member that proposes them, so one wrong clock
 from collections.abc import Callable, Iterable
 
 from pykvd.common import clocks
-from pykvd.store.mvcc.timeline import TOLERANCE_NS
+from pykvd.store.mvcc.revision_times import TOLERANCE_NS
 
 
 class ClusterClock:

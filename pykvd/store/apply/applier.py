@@ -40,9 +40,9 @@ from pykvd.store.membership import MemberChange, Membership
 from pykvd.store.mvcc.errors import CompactedError, FutureRevisionError
 from pykvd.store.mvcc.operations import CONVERTERS, DeleteOp, PutOp, TxnOp
 from pykvd.store.mvcc.reads import ranges_of
+from pykvd.store.mvcc.revision_times import Entry, RevisionTimes
 from pykvd.store.mvcc.store import Events, Store
 from pykvd.store.mvcc.tables import ALARM, ALARM_TABLE, META_TABLE, TIME_TABLE
-from pykvd.store.mvcc.timeline import Entry, RevisionTimes
 
 #: The result of starting a command: its serialized response, or a generator that runs the command's
 #: remaining steps and then returns the response.

@@ -135,7 +135,7 @@ class Catalog:
             listed.update(each.id for each in timelines)
             own = list(stretches_of(timelines, periods_of(lineage, self.now_ns)))
             for before, each in zip([None, *own], own, strict=False):
-                is_first = not (before and is_one_store(before.history, each.history))
+                is_first = not (before and is_one_store(before.timeline, each.timeline))
                 if past or not (is_first and each.keys_only):
                     found.append(each)
         return found
@@ -328,11 +328,11 @@ def stretches_of(timelines: Lineage, periods: dict[Name, Period]) -> Iterator[St
     for before, after in pairwise(stretches):
         # Report the time between two timelines as not restorable even if no revision is missing,
         # because users and roles may have changed meanwhile without a new revision.
-        is_seam = after.history != before.history and not (before.gap or after.gap)
+        is_seam = after.timeline != before.timeline and not (before.gap or after.gap)
         is_apart = after.first > before.last or (is_seam and after.since > before.until)
-        if is_apart and is_one_store(before.history, after.history):
+        if is_apart and is_one_store(before.timeline, after.timeline):
             yield Stretch(
-                after.history,
+                after.timeline,
                 before.last,
                 max(before.last, after.first - 1),
                 before.until,

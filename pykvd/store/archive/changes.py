@@ -21,6 +21,7 @@ from typing import NamedTuple
 from pykvd.common.etcd.protowire import read_varint
 from pykvd.store.mvcc.errors import UncertainTimeError
 from pykvd.store.mvcc.record import ID_BYTES, MAIN_SHIFT
+from pykvd.store.mvcc.revision_times import TOLERANCE_NS
 from pykvd.store.mvcc.tables import (
     ALARM_TABLE,
     AUTH_TABLE,
@@ -32,7 +33,6 @@ from pykvd.store.mvcc.tables import (
     TIME_TABLE,
     USER_TABLE,
 )
-from pykvd.store.mvcc.timeline import TOLERANCE_NS
 
 #: The tables that a restored cluster keeps; it gets new members and a new log position.
 TABLES = (LEASE_TABLE, ALARM_TABLE, AUTH_TABLE, USER_TABLE, ROLE_TABLE, TIME_TABLE)

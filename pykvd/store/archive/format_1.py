@@ -29,6 +29,7 @@ from pykvd.store.archive.timeline import (
 )
 from pykvd.store.mvcc.backend.environment import Environment
 from pykvd.store.mvcc.errors import UncertainTimeError
+from pykvd.store.mvcc.revision_times import RESOLUTION_NS, TOLERANCE_NS
 from pykvd.store.mvcc.tables import (
     AUTH_TABLE,
     LEASE_TABLE,
@@ -37,7 +38,6 @@ from pykvd.store.mvcc.tables import (
     USER_TABLE,
     LeaseRow,
 )
-from pykvd.store.mvcc.timeline import RESOLUTION_NS, TOLERANCE_NS
 
 
 def is_keyless(name: Name) -> bool:

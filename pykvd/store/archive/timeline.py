@@ -32,7 +32,7 @@ class Stretch(NamedTuple):
     the keys if `keys_only`. If not `dated`, a clock was wrong: restore by revision, not by time.
     """
 
-    history: Timeline
+    timeline: Timeline
     """The cluster that made these revisions."""
     first: int
     last: int

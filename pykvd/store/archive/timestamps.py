@@ -21,7 +21,7 @@ from typing import NamedTuple
 
 from pykvd.store.archive.names import Name, ObjectKind
 from pykvd.store.archive.timeline import Lineage, Run
-from pykvd.store.mvcc.timeline import RESOLUTION_NS, TOLERANCE_NS
+from pykvd.store.mvcc.revision_times import RESOLUTION_NS, TOLERANCE_NS
 
 #: Successive timestamps that differ by at most this much count as coming from one clock, even in
 #: different Raft terms.

@@ -126,7 +126,7 @@ def test_backup_verify_reports_lost_writes_only_if_force_new_cluster_used_a_lagg
     assert ["lacks the data" in each for each in problems] == [True] * is_behind
     assert pykvd.backup.read(tmp_path)[0].revision == newest
     for lost, own in re.findall(r"--timeline (\w+) --successor (\w+)", str(problems)):
-        assert pykvd.backup.read(tmp_path, history=lost)[0].revision == last
+        assert pykvd.backup.read(tmp_path, timeline=lost)[0].revision == last
         pykvd.backup.retire(tmp_path, lost, successor=own)
     assert not pykvd.backup.verify(tmp_path).problems
 

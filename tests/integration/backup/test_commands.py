@@ -46,7 +46,7 @@ def test_backup_restore_to_an_earlier_revision_gives_a_cluster_with_the_old_valu
     assert head == "FROM\tTO\tREVISIONS\tSIZE\tWHAT"
     assert line.split("\t")[2].startswith("1-")
     assert "every revision" in line
-    assert "are whole, and revision" in backups("backup", "verify", backups.place)
+    assert "are intact, and revision" in backups("backup", "verify", backups.place)
 
     with running(PYKVD) as server:
         server.kill()
@@ -192,7 +192,7 @@ def test_prefix_restore_writes_large_values_and_skips_a_key_changed_during_the_r
         ("restore PLACE --at 2001-01-01", "does not hold 2001-01-01T00:00:00Z"),
         ("restore PLACE --at 2999-01-01", "is in the future"),
         ("restore PLACE --at tomorrow", 'bad time "tomorrow"'),
-        ("restore PLACE --latest --history abc", "no timeline 'abc'; it has: "),
+        ("restore PLACE --latest --timeline abc", "no timeline 'abc'; it has: "),
         ("restore PLACE --latest --prefix x", "--prefix and --dry-run need --into"),
         ("restore PLACE --latest --into x:1", "--into goes with --prefix"),
         ("restore PLACE --latest --into x:1 --prefix=", "a --prefix or --match is empty"),
@@ -200,7 +200,7 @@ def test_prefix_restore_writes_large_values_and_skips_a_key_changed_during_the_r
         ("restore PLACE --latest --key-file /nowhere", "read the key file /nowhere: no such file"),
         ("restore PLACE --latest --only-missing", "--only-missing and --keys-only need --into"),
         ("restore PLACE --latest --exact --bump-revision 5", "give no bump"),
-        ("prune PLACE --keep=1d --history abc", "no timeline 'abc'"),
+        ("prune PLACE --keep=1d --timeline abc", "no timeline 'abc'"),
         ("prune PLACE --keep=1d --timeline abc", "no timeline 'abc'"),
         ("restore PLACE --latest --timeline=abc", "no timeline 'abc'; it has: "),
         ("prune PLACE", "needs --keep"),

@@ -142,5 +142,5 @@ def check_life_of_an_archive(place, home):
         revision = client.put("last", "1").revision
     found = pykvd.backup.verify(place)
     assert (found.revision, found.problems) == (revision, ())
-    assert len({each.history for each in pykvd.backup.list(place)}) == 2
+    assert len({each.timeline for each in pykvd.backup.list(place)}) == 2
     assert not store.delete([*first, "never/there"])

@@ -266,10 +266,10 @@ def test_a_higher_auth_revision_of_another_branch_leads_to_no_false_advice(site:
         abandoned = client.put("key", "abandoned").revision
         client.put("key", "bad")
     first, second = Archive.open(site.place).catalog().timelines
-    site.restore("three", revision=abandoned, history=second.id.short)
+    site.restore("three", revision=abandoned, timeline=second.id.short)
     with site.serving("three"):
         pass
-    (warning,) = site.restore("four", revision=meant, history=first.id.short).warnings
+    (warning,) = site.restore("four", revision=meant, timeline=first.id.short).warnings
     found, doubted = warning.split(". Also, ")
     assert found.startswith(f'{UNDOES}deleted users are back: "leaver". ')
     details = 'a lower auth revision; auth was off; other users or roles: "newcomer", "root"'

@@ -106,7 +106,7 @@ def test_prune_of_a_rehearsals_timeline_leaves_the_store_that_it_was_restored_fr
     original = {*site.objects("*")}
     site.restore("rehearsal")
     fill(site, "rehearsal")
-    rehearsal = pykvd.backup.list(site.place)[-1].history
+    rehearsal = pykvd.backup.list(site.place)[-1].timeline
     status, removed, _ = prune(site.place, "--timeline", rehearsal.short)
     assert (status, {each.partition("/")[0] for each in removed}) == (0, {str(rehearsal)})
     assert original <= {*site.objects("*")}

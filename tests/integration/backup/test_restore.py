@@ -90,8 +90,8 @@ def test_a_restored_cluster_starts_at_a_revision_above_all_archived_revisions(si
     archive.write(name._replace(timeline=history, first=begun, last=begun), [b""])
     source = archive.catalog().timelines[0].id.short
     with pytest.raises(ArchiveError, match=f"late member of it add --bump-revision {begun - 6}"):
-        site.restore("four", three, revision=6, history=source)
-    late = site.restore("four", three, revision=6, history=source, bump_revision=begun - 6)
+        site.restore("four", three, revision=6, timeline=source)
+    late = site.restore("four", three, revision=6, timeline=source, bump_revision=begun - 6)
     assert late.bumped_to == begun
 
 
@@ -220,7 +220,7 @@ def test_clusters_that_share_an_archive_are_read_separately(site: Site) -> None:
         wait_until(lambda: before - set(site.objects("*")), "pruning")
     assert len({each.parent for each in before - set(site.objects("*"))}) == 1
     (other,) = [each for each in pykvd.backup.list(site.place) if each.first == 1]
-    assert pykvd.backup.read(site.place, history=other.history.short)[1][0].value == b"two"
+    assert pykvd.backup.read(site.place, timeline=other.timeline.short)[1][0].value == b"two"
 
 
 @pytest.mark.parametrize("exact", [False, True])

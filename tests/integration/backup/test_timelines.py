@@ -40,7 +40,7 @@ def ctl(*words):
 
 
 def timelines(site):
-    return [*dict.fromkeys(each.history.short for each in pykvd.backup.list(site.place))]
+    return [*dict.fromkeys(each.timeline.short for each in pykvd.backup.list(site.place))]
 
 
 def replace(site, **options):
@@ -93,7 +93,7 @@ def test_after_two_disk_wipes_restoring_the_first_timeline_reports_the_second_as
         with site.serving("one") as client:
             client.put("key", "after a loss")
     good, second, _ = timelines(site)
-    replace(site, history=good)
+    replace(site, timeline=good)
     with site.serving("one"):
         wait_until(lambda: is_behind(site), "the metric", 10)
     said = ctl("backup", "verify", site.place)[1]
@@ -115,7 +115,7 @@ def test_a_refused_restore_to_a_time_names_the_backup_timeline_that_covers_that_
     serve(b"first")
     shutil.rmtree(site.home / "one")
     serve(b"after the empty start")
-    replace(site, history=timelines(site)[0])
+    replace(site, timeline=timelines(site)[0])
     serve(b"after the restore")
     for number, (value, at) in enumerate(times.items()):
         name = f"restored-{number}"
@@ -131,7 +131,7 @@ def test_a_refused_restore_to_a_time_names_the_backup_timeline_that_covers_that_
 def test_successful_verify_uses_the_word_intact_on_a_terminal_and_whole_in_a_pipe(site):
     words = ["backup", "verify", site.place]
     assert b"are intact, and revision 2 " in on_pty(words, {})
-    assert "are whole, and revision 2 " in ctl(*words)[1]
+    assert "are intact, and revision 2 " in ctl(*words)[1]
 
 
 def doctor(site):
@@ -192,7 +192,7 @@ def test_diverged_copies_of_a_store_with_equal_keys_and_terms_archive_to_separat
     _, new = timelines(site)
     with site.serving("one") as client:
         client.put("key", "original")
-    assert [each.value for each in pykvd.backup.read(site.place, history=new)[1]] == [b"good"]
+    assert [each.value for each in pykvd.backup.read(site.place, timeline=new)[1]] == [b"good"]
 
 
 @pytest.mark.parametrize("logs", [True, False])
@@ -287,7 +287,7 @@ def test_backup_verify_still_reports_a_wiped_server_after_a_trial_restore_elsewh
     (lost,) = timelines(site)
     with site.serving("empty"):
         pass
-    site.restore("rehearsal", history=lost)
+    site.restore("rehearsal", timeline=lost)
     with site.serving("rehearsal"):
         pass
     with pytest.raises(ArchiveError, match=f"{lost} \\("):
@@ -351,7 +351,7 @@ def test_backup_restore_and_verify_name_timelines_and_a_revision_bump_is_not_an_
     assert (status, "gap" in said) == (0, False)
     assert re.findall(r"20.*, from timeline (\w+)", said) == timelines(site)
     value = json.loads(run_cli(["backup", "verify", site.place, "-w", "json"], {})[0])
-    assert [each["history"] for each in value["timelines"]] == timelines(site)
+    assert [each["timeline"] for each in value["timelines"]] == timelines(site)
 
 
 def test_backup_verify_gives_no_warning_after_a_restored_clusters_old_backups_are_pruned(site):

@@ -4,7 +4,7 @@ import shutil
 
 import pytest
 
-from pykvd.offline.copies import restore_copy
+from pykvd.offline.migration_start import restore_for_migration
 from pykvd.offline.restore import Target, restore
 from tests.harness import PYKVD, Client, methods, newest_etcd, running
 
@@ -21,7 +21,7 @@ def move(server, way):
         data_dir=server.data, initial_cluster=f"default={peer}", initial_advertise_peer_urls=peer
     )
     if way == "migrate-from":
-        restore_copy(file, target, lambda *_, **__: None, lambda *_: None)
+        restore_for_migration(file, target, lambda *_, **__: None, lambda *_: None)
     else:
         restore(old if way == "directory" else file, target)
     shutil.rmtree(old)

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from pykvctl.tasks.timeline import QUIET_S
+from pykvctl.tasks.revision_times import QUIET_S
 from tests.harness import PYKVD, Server, running
 from tests.integration.pykvctl.conftest import environment
 from tests.integration.pykvctl.relay import relayed

@@ -312,7 +312,7 @@ class Site:
         if self.rng.random() < 0.5:
             self._retire_as_told(production.archiver.state.behind)
         else:
-            self.replacement(history=lost)
+            self.replacement(timeline=lost)
 
     def _retire_as_told(self, notice):
         for old, new in re.findall(r"--timeline (\w+) --successor (\w+)", notice.advice):
@@ -398,7 +398,7 @@ class Site:
     # Checks
 
     def _keep_last_state(self, timeline):
-        self._last_states[timeline] = self._read(history=timeline)
+        self._last_states[timeline] = self._read(timeline=timeline)
 
     def _read(self, **moment):
         return [each.value for each in backup.read(self.place, **moment)[1]]
@@ -414,7 +414,7 @@ class Site:
                 found = self._read(at=at)
             except backup.ArchiveError as error:
                 offered = re.findall(r"\b([0-9a-f]{8}) \(", str(error))
-                found = [e for each in offered for e in self._read(at=at, history=each)]
+                found = [e for each in offered for e in self._read(at=at, timeline=each)]
             assert value in found, f"time {at} gives {found}, not {value}"
 
     def check_settled(self):
@@ -433,7 +433,7 @@ class Site:
         directories = {each.name[-8:] for each in self.place.iterdir()}
         assert not directories & self._absorbed, "earlier deployments are not removed"
         for timeline, values in self._last_states.items():
-            assert self._read(history=timeline) == values, "what the successor lacks is pruned"
+            assert self._read(timeline=timeline) == values, "what the successor lacks is pruned"
         self.check_settled()
 
 

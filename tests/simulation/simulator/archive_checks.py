@@ -21,7 +21,7 @@ from pykvd.backup.verifying import survey
 from pykvd.store.archive import ArchiveError
 from pykvd.store.archive.names import Name, ObjectKind
 from pykvd.store.archive.objects import Archive, read_log
-from pykvd.store.mvcc.timeline import TOLERANCE_NS
+from pykvd.store.mvcc.revision_times import TOLERANCE_NS
 from tests.harness.excuses import skips
 from tests.simulation.simulator.archive_clocks import SECOND
 from tests.simulation.simulator.archive_model import Access, Version, read_store

@@ -6,7 +6,7 @@ import math
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
-from pykvd.store.mvcc.timeline import TOLERANCE_NS
+from pykvd.store.mvcc.revision_times import TOLERANCE_NS
 from tests.simulation.simulator.clocks import right_time
 
 if TYPE_CHECKING:

@@ -30,7 +30,7 @@ from pykvd.store.archive.links import Link
 from pykvd.store.archive.names import Name, ObjectKind
 from pykvd.store.archive.objects import Archive
 from pykvd.store.mvcc.backend import export_spill, spool
-from pykvd.store.mvcc.timeline import TOLERANCE_NS
+from pykvd.store.mvcc.revision_times import TOLERANCE_NS
 from tests.simulation.simulator import world as worlds
 from tests.simulation.simulator.archive_accidents import run_accidents
 from tests.simulation.simulator.archive_checks import SETTLE_SECONDS, Restores, revisions

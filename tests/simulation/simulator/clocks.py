@@ -5,7 +5,7 @@ All are a little wrong; one may be wrong by a day, for a while or for good.
 
 from __future__ import annotations
 
-from pykvd.store.mvcc.timeline import RESOLUTION_NS, TOLERANCE_NS
+from pykvd.store.mvcc.revision_times import RESOLUTION_NS, TOLERANCE_NS
 from tests.simulation.simulator.loop import EPOCH
 
 COMPARING_NS = 1_500_000_000

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from pykvd.api.v3.timeline import UNCERTAIN
 from pykvd.common.etcd.errors import Failure
-from pykvd.store.mvcc.timeline import RESOLUTION_NS, TOLERANCE_NS
+from pykvd.store.mvcc.revision_times import RESOLUTION_NS, TOLERANCE_NS
 from tests.simulation.simulator.operation import Method, Operation, Outcome
 from tests.simulation.simulator.raft_checks import Violation
 

@@ -10,7 +10,7 @@ from datetime import timedelta
 import pytest
 
 from pykvctl.commands import ROOT
-from pykvctl.tasks.timeline import parse_time
+from pykvctl.tasks.revision_times import parse_time
 from pykvd import Config
 from pykvd.common.flags.commands import FlagError, Group
 from pykvd.common.hints import hint_for

@@ -13,7 +13,7 @@ from pykvctl.commands.tree import build
 from pykvctl.commands.v2 import names_below
 from pykvctl.connection.metrics import parse_metrics
 from pykvctl.errors import BadArgumentsError
-from pykvctl.tasks.timeline import parse_time
+from pykvctl.tasks.revision_times import parse_time
 from pykvd.client.history.differences import Difference, differences
 from pykvd.common.gotext.durations import SECOND
 from pykvd.pb import kv_pb2 as kvpb

@@ -15,7 +15,7 @@ from pykvd.store.archive.objects import Archive
 from pykvd.store.archive.retention import to_remove
 from pykvd.store.archive.timeline import RestorePlan
 from pykvd.store.archive.timestamps import periods_of
-from pykvd.store.mvcc.timeline import RevisionTimes
+from pykvd.store.mvcc.revision_times import RevisionTimes
 from tests.unit.store.archive.cluster import MemoryStore
 from tests.unit.store.archive.listings import (
     DAY,

@@ -11,7 +11,7 @@ from pykvd.store.apply.migration import MIGRATION_FORMAT, MIGRATION_KEY
 from pykvd.store.mvcc.tables import META_TABLE
 
 
-def restore_copy(
+def restore_for_migration(
     snapshot: Path,
     target: Target,
     report: RestoreReport,

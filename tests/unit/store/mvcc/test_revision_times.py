@@ -7,7 +7,7 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 
 from pykvd.store.mvcc.errors import UncertainTimeError
-from pykvd.store.mvcc.timeline import EMPTY, MAX_BREAKS, RESOLUTION_NS, Entry, RevisionTimes
+from pykvd.store.mvcc.revision_times import EMPTY, MAX_BREAKS, RESOLUTION_NS, Entry, RevisionTimes
 
 #: The present, where no clock is ahead of it.
 FUTURE = 1 << 62
