@@ -155,7 +155,7 @@ def restore(
         raise BadArgumentsError("--abort takes no backup")
     if [abort, latest, bool(at), bool(revision), bool(snapshot)].count(True) != 1:
         raise BadArgumentsError("give one of --latest, --at, --revision and --snapshot")
-    if len(args) > 1 or (snapshot and (args or history or later_auth)):
+    if len(args) > 1 or (snapshot and (args or timeline or later_auth)):
         raise BadArgumentsError("hosts restore takes one archive with its flags, or --snapshot")
     if snapshot and not os.path.isfile(snapshot):
         raise BadArgumentsError(f"{snapshot} is not a file")

@@ -201,7 +201,6 @@ def test_prefix_restore_writes_large_values_and_skips_a_key_changed_during_the_r
         ("restore PLACE --latest --only-missing", "--only-missing and --keys-only need --into"),
         ("restore PLACE --latest --exact --bump-revision 5", "give no bump"),
         ("prune PLACE --keep=1d --timeline abc", "no timeline 'abc'"),
-        ("prune PLACE --keep=1d --timeline abc", "no timeline 'abc'"),
         ("restore PLACE --latest --timeline=abc", "no timeline 'abc'; it has: "),
         ("prune PLACE", "needs --keep"),
         ("prune PLACE --keep=0", "keeps nothing"),
