@@ -226,13 +226,12 @@ class Acquisitions(Generic[U]):
             if self._has_had_several:
                 raise self._ambiguous("this caller has no acquisition, and there have been several")
             return use
-        holding = self._holding()
         for use in callers:
-            if use in holding:
+            if use.active and not use.waiting:
                 return use
         # A contender may still read its own token after its release, for example to log it.
         is_own_token = for_token and self.competed and callers[0].owner() is self._caller()
-        if holding and not is_own_token:
+        if self._holding() and not is_own_token:
             raise self._ambiguous("this caller's acquisition has ended, and another one holds")
         return callers[0]
 
