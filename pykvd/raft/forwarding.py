@@ -2,8 +2,7 @@
 
 This is go-back-N. A follower numbers its proposals, and keeps each until an append brings its data
 back. While one is overdue it sends a probe; the leader responds to a probe, or a gap, with the
-number that it expects. Nothing is resent unasked, so a slow link carries no copies, and a leader of
-0.5.0, which would append them, gets none.
+number that it expects. Nothing is resent unasked, so a slow link carries no copies.
 """
 
 from __future__ import annotations
@@ -111,9 +110,6 @@ class ProposalInbox:
 
     def admit(self, message: Message) -> bool:
         """Return whether a forwarded proposal is next in order; else tell its sender which is."""
-        # Followers of releases up to 0.5 send each proposal only once, and without a number.
-        if not message.index:
-            return True
         source = message.sender, message.context
         expected = max(self._expected.get(source, 0), message.log_term)
         if message.entries and message.index == expected:

@@ -181,8 +181,7 @@ class Leader(RoleState):
         confchange.apply_change(self.raft.conf, ConfChange.decode(data))
 
     def _handle_propose(self, message: Message) -> None:
-        # Accept a forwarded proposal only for this term, or with term 0, which release 0.1 sends.
-        if message.term in (self.raft.term, 0) and self._inbox.admit(message):
+        if message.term == self.raft.term and self._inbox.admit(message):
             self._take_proposal(message)
 
     def _take_proposal(self, message: Message) -> None:

@@ -8,6 +8,7 @@ elsewhere.
 from __future__ import annotations
 
 import asyncio
+import json
 from random import Random
 from typing import TYPE_CHECKING, Any, cast
 
@@ -15,11 +16,12 @@ import pytest
 
 from pykvd import Config
 from pykvd.cluster.autopilot.bootstrap import BootstrapMember, electorate
+from pykvd.cluster.autopilot.reports import MemberState
 from pykvd.cluster.autopilot.startup_policy import Bootstrapped
 from pykvd.cluster.discovery import survey
 from pykvd.cluster.discovery.acceptor import BootstrapAcceptor
 from pykvd.cluster.discovery.join_loop import JoinLoop
-from pykvd.cluster.discovery.survey import JoinAddress
+from pykvd.cluster.discovery.survey import JoinAddress, as_json
 from pykvd.cluster.peer import wire
 from pykvd.common.etcd.errors import Code, RpcError
 from pykvd.config.urls import URL
@@ -150,8 +152,9 @@ class Seeker:
         """What it says to another member: bytes, or an error."""
         if self.acceptor_service and path == wire.MEET:
             return self.acceptor_service.serve(cast("Any", None), payload)
-        if self.cluster and path == wire.MEMBERS:
-            return wire.encode_members(self.cluster, self.members)
+        if self.cluster and path == wire.MEET and json.loads(payload)["kind"] == "hello":
+            state = MemberState(self.cluster, tuple(map(Member.decode, self.members)))
+            return json.dumps(as_json(state)).encode()
         if self.cluster and path == wire.JOIN:
             running = [each for each in self.town.seekers if each.members and each.loop.alive]
             if len(running) <= self.town.expected // 2:

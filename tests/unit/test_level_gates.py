@@ -34,10 +34,9 @@ from pykvd.store.apply.commands import Command
 from pykvd.store.apply.migration import MIGRATION_FORMAT, MIGRATION_KEY
 from pykvd.store.apply.validate import STORE_REVISION
 from pykvd.store.auth.identity import ITSELF, UNMETERED
-from tests.harness import eventually, wait_until
+from tests.harness import eventually
 from tests.harness.levels import release_of
 from tests.harness.server import memory_directory
-from tests.integration.v2.exchanges import ask
 from tests.simulation.simulator.script import Script
 from tests.unit.api.v3.envelopes import IS_FREE, READ, log_index
 from tests.unit.api.v3.secured import OK, Member, verdict
@@ -148,24 +147,6 @@ async def a_look_and_a_large_pick_and_the_proposers_spare_room(level):
         request = rpc.TxnRequest(success=[put_op(b"k")])
         txn = partial(member.write, "", "Writes.Txn", request, spare_room=True)
         return [look, large, await refusal_of(member, txn)]
-
-
-@gate("ChangeWriter._operations", outcomes={1: "/d/e/f /d/e /d /d/g", 2: "/d /d/e /d/e/f /d/g"})
-def the_order_in_which_v2_deletes_keys_with_a_ttl(level):
-    with (
-        release_of(level),
-        memory_directory() as home,
-        pykvd.serve(pykvd.Config(enable_v2=True), data_dir=home, port=0) as server,
-        server.client() as client,
-    ):
-        reached = f"pykvd_feature_level {level}\n"
-        wait_until(lambda: reached in ask(server, "GET", "/metrics").text, "the level")
-        for key in ("d/e?dir=true&ttl=300", "d/e/f?ttl=300", "d/g"):
-            ask(server, "PUT", f"/v2/keys/{key}")
-        with client.watch("/_etcd/v2/keys", prefix=True) as watch:
-            ask(server, "DELETE", "/v2/keys/d?recursive=true")
-            keys = [watch.get(timeout=60).key.decode() for _ in range(4)]
-    return " ".join(keys).replace("/_etcd/v2/keys", "")
 
 
 # The state machine

@@ -200,11 +200,6 @@ class Doctor:
         return MemberFacts(message_of(member), said.status, _release(said.version))
 
     async def _without_status(self, member: Member, error: RpcError) -> MemberFacts:
-        if error.code == Code.UNIMPLEMENTED:
-            # The peer runs release 0.1.0, which cannot report its status to other members. It has
-            # responded, so assume that it follows the same leader as this member.
-            status = rpc.StatusResponse(leader=self._local.leader)
-            return MemberFacts(message_of(member), status, _release("0.1.0"))
         reason = self._peers.failure(member.id) or error.message
         timed_out = error.code == Code.DEADLINE_EXCEEDED or reason.endswith(NO_ANSWER)
         frozen = timed_out and await asyncio.to_thread(_accepts_connections, member)
@@ -230,7 +225,7 @@ def _accepts_connections(member: Member) -> bool:
 
 
 def _release(version: str) -> Samples:
-    """Return a version metric that stands in for the metrics of a member too old to send any."""
+    """Return a version metric that stands in for the metrics of a member that has sent none."""
     return Samples(f'pykvd_version{{version="{version}"}} 1')
 
 
@@ -244,8 +239,7 @@ def _read(
         status,
         Samples(said["metrics"]),
         said["health"],
-        # A report of release 0.3.0 has no history of metrics.
-        windows=windows_of(said.get("history", ())),
+        windows=windows_of(said["history"]),
         scraped=(asked, time.time()),
         listeners=Listeners.from_json(said.get("listeners")),
     )

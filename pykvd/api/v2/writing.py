@@ -20,7 +20,6 @@ from pykvd.common.cycles import drop_traceback, outcome
 from pykvd.common.etcd.errors import Failure, RpcError
 from pykvd.common.etcd.keyrange import prefix_end
 from pykvd.common.fairqueue import Client, FairQueue
-from pykvd.common.levels import Level
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.store.apply.commands import Command
 from pykvd.store.apply.lease_ttl import settle_ttl
@@ -28,8 +27,6 @@ from pykvd.store.auth.identity import ITSELF, UNMETERED, Identity
 from pykvd.store.lessor import MAX_TTL
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
-
     from pykvd.api.v2.state import State
     from pykvd.cluster.node.local_member import LocalMember
     from pykvd.cluster.node.write.proposals import Proposals
@@ -277,26 +274,9 @@ class ChangeWriter:
             found.append(put(records.lease_key(lease), to_bytes(change.event.key), lease))
         if change.removed:
             key = records.node_key(change.removed)
-            if self._local.level < Level.V0_3:
-                found += self._delete_leased(change)
             found += [delete(key), delete(key + b"/", prefix_end(key + b"/"))]
         event = records.encode_event(change.event)
         return [*found, put(records.event_key(change.event.index), event)]
-
-    def _delete_leased(self, change: Change) -> Iterator[rpc.RequestOp]:
-        """Yield separate deletions for the nodes with a TTL in a directory that is being deleted.
-
-        They precede the directory's deletion, and are limited to what fits in the transaction.
-
-        A member of release 0.2.0 otherwise keeps them, and writes their expiry endlessly.
-        """
-        size = 0
-        for lease in change.released:
-            key = records.node_key(self._state.tree.leased[lease].path)
-            size += len(key)
-            if size > BYTES_AT_ONCE:
-                return
-            yield delete(key)
 
     def _finish(self, pending: _PendingChange, change: Change) -> None:
         """Resolve a written change with its event, as this member has received it."""

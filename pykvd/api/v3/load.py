@@ -165,7 +165,6 @@ class LoadService:
         async def ask(member_id: int) -> bytes | None:
             try:
                 return await self._peers.call(member_id, kind, payload, seconds + MEMBER_TIMEOUT_S)
-            # The peer may be down, or run an older release that does not know this call.
             except RpcError:
                 if member_id == self._member_id:
                     raise

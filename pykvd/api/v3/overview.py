@@ -14,8 +14,8 @@ from pykvd.cluster.node.local_member import LocalMember
 from pykvd.cluster.node.observation.statistics_history import STEP_S, Load, StatisticsHistory
 from pykvd.cluster.node.peers import Peers
 from pykvd.common.etcd import methods
-from pykvd.common.etcd.errors import Code, Failure, RpcError
-from pykvd.common.levels import HIGHEST, Level
+from pykvd.common.etcd.errors import Failure, RpcError
+from pykvd.common.levels import HIGHEST
 from pykvd.common.version import VERSION, build
 from pykvd.net.transport import Call, UnaryHandler
 from pykvd.pb import pykvd_pb2 as pb
@@ -107,11 +107,6 @@ class OverviewService:
             found.ParseFromString(await self._peers.call(member.id, STATUS, b"", MEMBER_TIMEOUT_S))
         except RpcError as error:
             found.error = self._peers.failure(member.id) or error.message
-            if error.code == Code.UNIMPLEMENTED:
-                found.version = "0.1.0"
-                found.error = "pykvd 0.1.0 does not report its status"
-        if found.version and not found.level:
-            found.level = found.highest_level = Level.BASE
         found.member.CopyFrom(message_of(member))
         return found
 
@@ -143,7 +138,6 @@ class OverviewService:
             said = pb.LogResponse.FromString(
                 await self._peers.call(member.id, EVENT_LOG, b"", MEMBER_TIMEOUT_S)
             )
-        # The peer may be down, or run an older release that does not know this call.
         except RpcError:
             response.silent.append(name)
             return

@@ -105,8 +105,7 @@ class Renewals:
         ttls: list[int | None] = [None] * len(batch)
         try:
             request = b"".join([each.request for each in batch])
-            # Releases before 0.10.0 lack this call. After any error each renewal is sent on its
-            # own.
+            # After any error each renewal is sent on its own.
             with suppress(RpcError):
                 if response := await self._peers.try_at_leader(RENEW_BATCH, request):
                     ttls = [None if n == _DECLINED else n for (n,) in _INT64.iter_unpack(response)]

@@ -86,8 +86,8 @@ class TipFinder:
         try:
             return int(await source.peers.ask_leader(ARCHIVED, b""))
         except RpcError as error:
-            # Releases up to 0.5, and a leader without --backup-to, do not report their archived
-            # revision. Use this member's own revision then.
+            # A leader without --backup-to does not report its archived revision. Use this
+            # member's own revision then.
             return source.applier.store.revision if error.code == Code.UNIMPLEMENTED else 0
 
     async def _list(self, since: Name | None) -> Catalog:

@@ -85,8 +85,7 @@ def to_propose(
     """Return the Paxos value to propose after these promises; empty without a quorum.
 
     A value that a lower ballot may have chosen has to be proposed again. A new value has the
-    initial members and, unless it is 0, the `cluster_id`, encoded as a member without URLs so that
-    acceptors of 0.2.0 keep it.
+    initial members and, unless it is 0, the `cluster_id`, encoded as a member without URLs.
     """
     if len(promises) < expected:
         return ()

@@ -30,10 +30,7 @@ VERY_SLOW_SHARE = 0.2
 
 
 class Report(NamedTuple):
-    """What a member tells the leader about its disks, links and priority. Times are seconds.
-
-    The defaults stand for releases up to 0.2, which send no report.
-    """
+    """What a member tells the leader about its disks, links and priority. Times are seconds."""
 
     priority: int = DEFAULT_PRIORITY
     log_wait: float = 0.0

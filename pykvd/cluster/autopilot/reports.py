@@ -18,8 +18,6 @@ class Newcomer(NamedTuple):
     member: BootstrapMember
     nonce: str
     has_seen_cluster: bool = False
-    is_old: bool = False
-    """Whether the member runs 0.2.0, which derives the cluster id from the initial URLs."""
 
 
 class InitialData(NamedTuple):
@@ -79,10 +77,7 @@ def _counted(count: int, noun: str) -> str:
 
 
 class MemberState(NamedTuple):
-    """The report of a member that has data: its cluster, its members and its log position.
-
-    Releases before 0.4.0 report only the first three fields.
-    """
+    """The report of a member that has data: its cluster, its members and its log position."""
 
     cluster_id: int
     members: tuple[Member, ...]
@@ -97,7 +92,7 @@ class MemberState(NamedTuple):
     """Index and term of the last entry that the member has applied, which is committed."""
     leader: int = 0
     token: str = ""
-    """The member's --initial-cluster-token. From here on, new in release 0.11.0."""
+    """The member's --initial-cluster-token."""
     nonce: int = 0
     """Distinguishes this process from another one with the same id."""
     has_moved: bool = False
@@ -107,7 +102,7 @@ class MemberState(NamedTuple):
     copies: tuple[str, ...] = ()
     """The identities of clusters that began as a copy, and ran beside their original."""
     initial_data: InitialData | None = None
-    """The store that the member began with, if known. From here on, new in release 0.12.0."""
+    """The store that the member began with, if known."""
     expels: bool = False
     """Whether the member was forced moments ago, while a majority of its old cluster ran."""
     served_without: tuple[int, ...] = ()

@@ -271,7 +271,7 @@ def _joining(disk: Empty, running: list[tuple[str, MemberState]]) -> Decision:
             f"{FORCE_ADVICE}"
         )
     # A removed member must not displace the member that took its name or address. The leader checks
-    # that too, unless the leader runs a release before 0.11.0.
+    # that too.
     for each in newest.members if disk.removed_from is not None else ():
         if reason := displaces(own, each.id, each.name, each.peer_urls):
             return Wait(reason)
@@ -394,14 +394,12 @@ def _blank(disk: Data, reports: PeerReports, same_id: list[MemberState]) -> Deci
     if wait := _beside_other_data(disk.state, reports):
         return wait
     ids = {own.id, *(each.member_id for each in same_id)}
-    # Count the members that have responded, by id or else by URL, since releases before 0.4.0
-    # report no id. Leave out members of another cluster: otherwise two members could each count a
-    # majority, and start without having compared their initial data.
-    urls = {url for url, each in reports.states if each in same_id}
+    # Count no member of another cluster: otherwise two members could each count a majority, and
+    # start without having compared their initial data.
     members = disk.state.members
     if predecessor and 2 * len(ids) <= len(members):
         return Wait(BESIDE_MAJORITY)
-    responded = sum(each.id in ids or not urls.isdisjoint(each.peer_urls) for each in members)
+    responded = sum(each.id in ids for each in members)
     if 2 * responded <= len(members):
         return Wait("waiting for other members before voting")
     return Serve()

@@ -118,15 +118,6 @@ class BootstrapAcceptor:
             self.known_cluster.note(f"member {handshake.sender:x} of it has called")
         raise RpcError(Code.UNIMPLEMENTED, "this member has no data")
 
-    def refuse_members(self, _call: Call, request: bytes) -> NoReturn:
-        """Refuse a request for the member list, as this member has no data; note who asked.
-
-        A running member of 0.3.0 searches for moved members with this call, `Members`.
-        """
-        if request == wire.PRESENT_URLS:
-            self.known_cluster.note("a member of it has called")
-        raise RpcError(Code.UNIMPLEMENTED, "this member has no data")
-
     def _called_by(self, caller: MeetCaller) -> None:
         state = caller.state
         # If one side has the default --initial-cluster-token, the tokens prove nothing. Then only
@@ -147,6 +138,7 @@ class BootstrapAcceptor:
         if kind == "hello":
             if caller := caller_of(request):
                 self._called_by(caller)
+            # Without "level", a member of 0.14 would take this one for a member of 0.2.0.
             return {"level": HIGHEST, "has_seen_cluster": bool(self.known_cluster.refusal())}
         if request["token"] != self.token:
             raise RpcError(Code.FAILED_PRECONDITION, OTHER_TOKEN)

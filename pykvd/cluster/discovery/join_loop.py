@@ -151,7 +151,7 @@ class JoinLoop:
         )
         with suppress(NotServedError):
             return await self._survey.call(url, wire.JOIN, request, _joined, JOIN_TIMEOUT)
-        self._survey.reasons[url] = "its version does not support --join"
+        self._survey.reasons[url] = "it admits no members yet"
         return None
 
     # The methods below bootstrap a new cluster.
@@ -172,8 +172,7 @@ class JoinLoop:
         seen = max(self._highest_round, acceptor.acceptor.promised.round)
         ballot = Ballot(seen + 1, acceptor.initial_member.name)
         promises = await self._poll(voters, "prepare", ballot=ballot)
-        random_id = 0 if any(each.is_old for each in voters.values()) else int(acceptor.nonce, 16)
-        value = to_propose(self._expected, promises, random_id)
+        value = to_propose(self._expected, promises, int(acceptor.nonce, 16))
         if not value:
             return ()
         if len(await self._poll(voters, "accept", ballot=ballot, founders=value)) < self._expected:

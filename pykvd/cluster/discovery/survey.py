@@ -1,8 +1,7 @@
 """Asks the processes at peer addresses for their reports, on which `startup_policy` decides.
 
 The call is `Meet` with the kind `hello`, in JSON. A caller with data sends its own report along, so
-the member that is called learns of the caller too. Running members of releases before 0.4.0 respond
-only to `Members`.
+the member that is called learns of the caller too.
 """
 
 from __future__ import annotations
@@ -97,9 +96,7 @@ class Survey:
         return None
 
     async def _at_peer_url(self, url: str, hello: bytes) -> Newcomer | MemberState | None:
-        with suppress(NotServedError):
-            return await self.call(url, wire.MEET, hello, _decode_response)
-        return await self.call(url, wire.MEMBERS, wire.PRESENT_URLS, _decode_old_state)
+        return await self.call(url, wire.MEET, hello, _decode_response)
 
     async def call(
         self, url: str, path: str, payload: bytes, read: Callable[[bytes], T], limit: float = 0.0
@@ -139,13 +136,7 @@ class MeetCaller(NamedTuple):
 
 
 def _hello(own: MemberState | None, join: Sequence[str]) -> bytes:
-    hello: dict[str, object] = {"kind": "hello", "join": join, "standing": None}
-    if own:
-        # `former` lists the earlier identities of this member's cluster. Members before release
-        # 0.11.0 stop if they find their own identity there, so send the list outside the status
-        # report, where they ignore it.
-        hello |= {"standing": as_json(own._replace(former=())), "former": own.former}
-    return json.dumps(hello).encode()
+    return json.dumps({"kind": "hello", "join": join, "standing": own and as_json(own)}).encode()
 
 
 def caller_of(hello: dict[str, Any]) -> MeetCaller | None:
@@ -156,6 +147,7 @@ def caller_of(hello: dict[str, Any]) -> MeetCaller | None:
     if not hello.get("standing"):
         return None
     state = _decode_state(hello["standing"])
+    # A member of 0.14 sends the earlier identities of its cluster beside its report.
     former = _texts(hello.get("former", state.former))
     return MeetCaller(state._replace(former=former), _texts(hello["join"]))
 
@@ -202,14 +194,7 @@ def _decode_response(data: bytes) -> Newcomer | MemberState:
         BootstrapMember(fields["name"], _texts(fields["urls"])),
         fields["nonce"],
         has_seen_cluster=fields.get("has_seen_cluster", False),
-        is_old="level" not in fields,
     )
-
-
-def _decode_old_state(data: bytes) -> MemberState:
-    cluster_id, encoded = wire.decode_members(data)
-    members = tuple(map(Member.decode, encoded))
-    return MemberState(cluster_id, members, tuple((each.id, each.peer_urls) for each in members))
 
 
 def _texts(items: Iterable[object]) -> tuple[str, ...]:

@@ -62,8 +62,6 @@ class KeyComparison(PeriodicTask):
         request = json.dumps([salt, self._hashes(salt)]).encode()
         try:
             response = await self._peers.call(member, COMPARE_KEYS, request, INTERVAL_S)
-        # Treat a failed call as no response. It also fails with releases before 0.12.0, which
-        # cannot compare secret keys.
         except RpcError:
             return None
         return list(json.loads(response))

@@ -62,8 +62,6 @@ class TokenUses(PeriodicTask):
         seconds = asked - known.get(member, -inf) + TIMEOUT_S
         try:
             response = await self._peers.call(member, TOKEN_USES, b"%f" % seconds, TIMEOUT_S)
-        # Skip a member whose call fails. It also fails with releases before 0.5.0, which do not
-        # report token uses.
         except RpcError:
             return
         revision, uses = json.loads(response)

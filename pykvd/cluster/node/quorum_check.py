@@ -10,7 +10,7 @@ from pykvd.cluster.node.driver import RaftDriver
 from pykvd.cluster.node.leader.leadership import REPORT
 from pykvd.cluster.node.local_member import LocalMember
 from pykvd.cluster.node.peers import Peers
-from pykvd.common.etcd.errors import Code, Failure, RpcError
+from pykvd.common.etcd.errors import Failure, RpcError
 from pykvd.store.membership import MemberChange
 
 #: Seconds that a member has to show that it can write, unless the election timeout is longer.
@@ -71,10 +71,8 @@ class QuorumCheck:
             try:
                 report = json.loads(await self._peers.call(member, REPORT, b"", self._timeout))
                 responses[member] = report["log_wait"] < self._local.config.election_timeout
-            except RpcError as error:
-                # Members of releases up to 0.2 do not implement the health report. Their
-                # UNIMPLEMENTED error shows that they run, so count them as able to write.
-                responses[member] = error.code == Code.UNIMPLEMENTED
+            except RpcError:
+                responses[member] = False
 
         calls = [asyncio.create_task(ask(each)) for each in self._local.membership.members]
         try:

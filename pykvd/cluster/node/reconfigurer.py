@@ -13,7 +13,7 @@ from pykvd.cluster.node.quorum_check import QuorumCheck
 from pykvd.cluster.node.responder import FutureResponder
 from pykvd.common import memory
 from pykvd.common.cycles import drop_cancellation
-from pykvd.common.etcd.errors import Code, Failure, RpcError
+from pykvd.common.etcd.errors import Failure, RpcError
 from pykvd.raft import (
     NONE,
     ConfChange,
@@ -154,7 +154,7 @@ class Reconfigurer:
                 return
 
     async def _forward(self, responder: _Responder) -> bool:
-        """Ask the leader to check and propose a change; return False if no other member can."""
+        """Ask the leader to check and propose a change; return False if no other member leads."""
         leader = self._raft.leader
         term = self._raft.term
         if leader in (NONE, self._member_id):
@@ -165,11 +165,7 @@ class Reconfigurer:
         while True:
             try:
                 refusal = await self._peers.call(leader, CHANGE, payload, self._timeout)
-            except RpcError as error:
-                # Leaders of releases up to 0.9 lack this call, so this member checks the change.
-                if error.code == Code.UNIMPLEMENTED:
-                    responder.term = math.inf
-                    return False
+            except RpcError:
                 is_first = False
                 await asyncio.sleep(self._retry)
             else:

@@ -23,7 +23,6 @@ from pykvd.common.logs import get_logger
 from pykvd.common.tasks import Tasks
 from pykvd.net.transport import async_stream
 from pykvd.raft import NONE, Link
-from pykvd.store.membership import Member
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
@@ -126,19 +125,8 @@ class PeerNetwork:
         return {wire.STREAM: self._inbox.open, wire.SNAPSHOT: async_stream(self._receiver.serve)}
 
     def _list_members(self, call: Call, request: bytes) -> bytes:
-        del call
-        members = self._handler.members()
-        if request == wire.PRESENT_URLS:
-            members = [self._as_reached(Member.decode(data)).encode() for data in members]
-        return wire.encode_members(self.cluster_id, members)
-
-    def _as_reached(self, member: Member) -> Member:
-        """Return a member with its current URLs, as far as this member knows them."""
-        if member.id == self.member_id:
-            return member._replace(peer_urls=self._advertised or member.peer_urls)
-        if self.connected_since(member.id) is None:
-            return member
-        return member._replace(peer_urls=(self._peers[member.id].url,))
+        del call, request
+        return wire.encode_members(self.cluster_id, self._handler.members())
 
     # Members.
 

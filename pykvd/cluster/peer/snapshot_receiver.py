@@ -130,11 +130,10 @@ class SnapshotReceiver:
     ) -> tuple[Path, SnapshotArrival]:
         """Receive, verify and sync a snapshot's file; return its path and its early reader."""
         path = self._scratch / f"{offer.id.hex()}{SUFFIX}"
-        is_version_2 = wire.SNAPSHOT_VERSION in stream.metadata
-        partial = _Partial(path, is_version_2=is_version_2)
+        partial = _Partial(path)
         try:
             await off_loop(partial.open, offer.size, self._limits.max_snapshot_bytes)
-            await stream.send(wire.encode_resume(partial.size, is_version_2=is_version_2))
+            await stream.send(wire.encode_resume(partial.size))
             with ExitStack() as undo:
                 arrival = self._handler.snapshot_arriving(path, offer.size)
                 undo.callback(arrival.close)
@@ -192,7 +191,7 @@ class SnapshotReceiver:
             now = perf_counter()
             busy += now - begin
             if partial.size - told >= self._limits.progress_bytes:
-                waits = partial.is_version_2 and busy < (1 - WAITING_SHARE) * (now - since)
+                waits = busy < (1 - WAITING_SHARE) * (now - since)
                 told = partial.size
                 since = now
                 busy = 0.0
@@ -238,12 +237,11 @@ def _is_snapshot(message: Message, sender: int) -> bool:
 class _Partial:
     """A snapshot file that is being received, with its length and its checksum so far."""
 
-    def __init__(self, path: Path, *, is_version_2: bool) -> None:
+    def __init__(self, path: Path) -> None:
         self._path = path
-        self.is_version_2 = is_version_2
         self.descriptor = -1
         self.size = 0
-        self._digest = wire.FileDigest(is_version_2=is_version_2)
+        self._digest = wire.FileDigest()
 
     def open(self, whole: int, max_bytes: int) -> None:
         """Open the file to resume it, and delete other partial snapshots.

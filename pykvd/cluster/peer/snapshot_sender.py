@@ -112,7 +112,7 @@ class SnapshotSender:
         channel = await PeerChannel.connect(url, self._limits, self._context.tls)
         try:
             metadata = self._context.handshake(peer.member_id).metadata()
-            metadata.append((wire.SNAPSHOT_VERSION, "2"))
+            metadata.append(wire.SNAPSHOT_VERSION)
             transfer = _Transfer(channel, channel.open(wire.SNAPSHOT, metadata), self._confirm)
             transfer.send(wire.encode_offer(offer))
             stall_timeout = self._limits.snapshot_stall_timeout
@@ -127,7 +127,7 @@ class SnapshotSender:
             await channel.wait_closed()
 
     async def _send_file(self, file: BinaryIO, size: int, offset: int, transfer: _Transfer) -> None:
-        digest = wire.FileDigest(is_version_2=transfer.is_version_2)
+        digest = wire.FileDigest()
         await off_loop(_hash_prefix, digest, file, offset)
         chunks = _chunks(
             digest, file, range(offset, size, self._limits.chunk_bytes), transfer.packer
@@ -171,7 +171,6 @@ class _Transfer:
         self._changed = asyncio.Event()
         self.resume: int | None = None
         """The offset to send from; None until the receiver has responded, or if it has all."""
-        self.is_version_2 = False
         self.packer = Packer()
         call.changed = self._on_change
 
@@ -213,7 +212,6 @@ class _Transfer:
         """Handle the receiver's response: first the offset to resume from, then its progress."""
         if self.resume is None:
             self.resume = response.offset
-            self.is_version_2 = response.is_version_2
         self.packer.receiver_waits = response.is_waiting
         self._confirm(response.offset)
 

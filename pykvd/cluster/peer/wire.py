@@ -16,15 +16,12 @@ continues from that offset with `CHUNK`s, each with its CRC32C, and ends with th
 whole file. Now and then the receiver reports how much is on disk (`PROGRESS`). Status OK means
 installed.
 
-Version 2 of that is used if the sender has the header `SNAPSHOT_VERSION`, which 0.3 and older
-ignore, and the receiver answers with `RESUME_2`. The digest is then a CRC32C instead of a SHA-256,
-a chunk may be `PACKED` with zstd, and the receiver says `WAITING` instead of `PROGRESS` if it could
-take more and has zstd.
+The digest is a CRC32C too. A chunk may be `PACKED` with zstd, and the receiver says `WAITING`
+instead of `PROGRESS` if it could take more and has zstd.
 """
 
 from __future__ import annotations
 
-import hashlib
 import struct
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
@@ -44,16 +41,15 @@ STREAM: Final = "/pykvd.peer.Peer/Stream"
 SNAPSHOT: Final = "/pykvd.peer.Peer/Snapshot"
 CALL: Final = "/pykvd.peer.Peer/Call"
 MEMBERS: Final = "/pykvd.peer.Peer/Members"
-PRESENT_URLS: Final = b"present"
-"""A request of `Members` for the members' current URLs; releases up to 0.2 ignore it."""
 MEET: Final = "/pykvd.peer.Peer/Meet"
 """Served by members without data, and its hello (`discovery.survey`) by running ones too."""
 JOIN: Final = "/pykvd.peer.Peer/Join"
 """Served by running members: adds the caller, which has no data, as a learner."""
 
 SNAPSHOT_ID_BYTES: Final = 16
-SNAPSHOT_VERSION: Final = "pykvd-snapshot-version"
-_DIGEST_SIZES: Final = (32, 4)
+SNAPSHOT_VERSION: Final = ("pykvd-snapshot-version", "2")
+"""The header without which a receiver of 0.14 would expect another digest."""
+_DIGEST_BYTES: Final = 4
 
 _LENGTH = struct.Struct(">I")
 _UINT64 = struct.Struct(">Q")
@@ -66,12 +62,13 @@ _STATES: Final = ("holds", "started", "peer-started")
 _OFFER_TAG: Final = b"O"
 _CHUNK_TAG: Final = b"C"
 _DIGEST_TAG: Final = b"D"
-_RESUME_TAG: Final = b"R"
+_RESUME_TAG: Final = b"S"
 _PROGRESS_TAG: Final = b"P"
 _PACKED_TAG: Final = b"Z"
-_RESUME_2_TAG: Final = b"S"
+#: Instead of `RESUME`, from a receiver of 0.14 that is already installing the snapshot.
+_INSTALLING_TAG: Final = b"R"
 _WAITING_TAG: Final = b"W"
-_RESPONSE_TAGS: Final = (_RESUME_TAG, _PROGRESS_TAG, _RESUME_2_TAG, _WAITING_TAG)
+_RESPONSE_TAGS: Final = (_RESUME_TAG, _PROGRESS_TAG, _INSTALLING_TAG, _WAITING_TAG)
 
 
 class WireError(ValueError):
@@ -273,31 +270,25 @@ class TransferResponse:
     """The response by which a snapshot's receiver reports that it has all before `offset`."""
 
     offset: int
-    is_version_2: bool
     is_waiting: bool
 
 
 class FileDigest:
     """Computes the checksum of a whole snapshot file, to detect a corrupt resumed part.
 
-    Version 2 uses CRC32C: SHA-256 takes five times as long, and the content has checksums of its
-    own.
+    It is a CRC32C: SHA-256 takes five times as long, and the content has checksums of its own.
     """
 
-    def __init__(self, *, is_version_2: bool) -> None:
-        self._sha256 = None if is_version_2 else hashlib.sha256()
+    def __init__(self) -> None:
         self._crc = 0
 
     def update(self, data: bytes) -> None:
         """Add the next bytes of the snapshot file to the checksum."""
-        if self._sha256 is None:
-            self._crc = extend(self._crc, data)
-        else:
-            self._sha256.update(data)
+        self._crc = extend(self._crc, data)
 
     def digest(self) -> bytes:
         """Return the checksum of all bytes that were added so far."""
-        return self._crc.to_bytes(4) if self._sha256 is None else self._sha256.digest()
+        return self._crc.to_bytes(_DIGEST_BYTES)
 
 
 def encode_offer(offer: Offer) -> bytes:
@@ -327,7 +318,7 @@ def decode_transfer(data: bytes) -> Offer | Chunk | Digest:
         if crc32c(piece) != checksum:
             raise RpcError(Code.DATA_LOSS, f"peer: snapshot chunk at {offset} is corrupt")
         return Chunk(offset, piece, tag == _PACKED_TAG)
-    if tag == _DIGEST_TAG and len(data) - 1 in _DIGEST_SIZES:
+    if tag == _DIGEST_TAG and len(data) - 1 == _DIGEST_BYTES:
         return Digest(data[1:])
     if tag == _OFFER_TAG and len(data) > _OFFER.size:
         _, snapshot_id, size = _OFFER.unpack_from(data)
@@ -338,9 +329,9 @@ def decode_transfer(data: bytes) -> Offer | Chunk | Digest:
     raise WireError("malformed part of a snapshot")
 
 
-def encode_resume(offset: int, *, is_version_2: bool = False) -> bytes:
+def encode_resume(offset: int) -> bytes:
     """Encode the receiver's request to send the snapshot from `offset` on."""
-    return _OFFSET.pack(_RESUME_2_TAG if is_version_2 else _RESUME_TAG, offset)
+    return _OFFSET.pack(_RESUME_TAG, offset)
 
 
 def encode_progress(offset: int, *, is_waiting: bool = False) -> bytes:
@@ -353,5 +344,4 @@ def decode_snapshot_response(data: bytes) -> TransferResponse:
     tag = data[:1]
     if len(data) != _OFFSET.size or tag not in _RESPONSE_TAGS:
         raise WireError("malformed answer to a snapshot")
-    is_waiting = tag == _WAITING_TAG
-    return TransferResponse(_OFFSET.unpack(data)[1], is_waiting or tag == _RESUME_2_TAG, is_waiting)
+    return TransferResponse(_OFFSET.unpack(data)[1], is_waiting=tag == _WAITING_TAG)

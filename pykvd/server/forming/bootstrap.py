@@ -170,11 +170,7 @@ async def _join_or_bootstrap(
         acceptor.known_cluster.note("it was a member, and has set its data aside")
     for removal_file in removal_files(member.parent):
         acceptor.removed_from = removal_file.read_text(errors="replace")
-    unary: dict[str, UnaryHandler] = {
-        wire.MEET: acceptor.serve,
-        wire.MEMBERS: acceptor.refuse_members,
-    }
-    async with answering(unary, {wire.STREAM: acceptor.refuse_stream}):
+    async with answering({wire.MEET: acceptor.serve}, {wire.STREAM: acceptor.refuse_stream}):
         outcome = await JoinLoop(config, acceptor, tls, on_wait).run()
     if isinstance(outcome, startup_policy.Bootstrapped):
         named = {

@@ -415,10 +415,8 @@ class SplitBrainGuard:
 
         try:
             hello = json.loads(request)
-            if "standing" not in hello:
-                # The polling peer is of an older release, which assumes that every member that
-                # answers this call has an empty data directory. This member has data, so refuse the
-                # call.
+            if hello["kind"] != "hello":
+                # The other kinds are the steps of a bootstrap, among members without data.
                 raise RpcError(Code.UNIMPLEMENTED, "this member has data")
             caller = caller_of(hello)
         except (ValueError, TypeError, KeyError, AttributeError) as error:

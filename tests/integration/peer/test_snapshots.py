@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import errno
-import hashlib
 import os
 import random
 import shutil
@@ -322,9 +321,8 @@ async def test_sending_an_oversized_or_unreadable_snapshot_reports_failure(
     assert two.scratch_files == []
 
 
-@pytest.mark.parametrize("receiver", ["new", "old"])
-async def test_a_snapshot_on_a_slow_link_is_zstd_compressed_if_the_receiver_supports_it(
-    pair: tuple[Station, Station], tmp_path: Path, monkeypatch: pytest.MonkeyPatch, receiver: str
+async def test_a_snapshot_on_a_slow_link_is_zstd_compressed(
+    pair: tuple[Station, Station], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     one, two = pair
     path, data = tmp_path / "state.db", b"a pod..." * (6 * MIB)
@@ -334,33 +332,13 @@ async def test_a_snapshot_on_a_slow_link_is_zstd_compressed_if_the_receiver_supp
     packer._spare = float("inf")
     packer.waited = lambda _: None
     monkeypatch.setattr(snapshot_sender, "Packer", lambda: packer)
-    if receiver == "old":  # which does not look at the header
-        monkeypatch.setattr(snapshot_receiver, "wire", SimpleNamespace(**vars(wire)))
-        snapshot_receiver.wire.SNAPSHOT_VERSION = "unknown"
     async with Proxy(two.port) as proxy:
         one.network.remove_peer(2)  # an open connection would stay
         one.network.set_peer(2, [proxy.url])
         await one.network.send_snapshot(snapshot_message(2, 1), path)
         # The receiver first reports after 4 MiB, and 16 more may be under way or prepared.
-        assert proxy.passed < len(data) / 2 if receiver == "new" else proxy.passed > len(data)
+        assert proxy.passed < len(data) / 2
     assert [received == data for _, received in two.handler.snapshots] == [True]
-
-
-async def test_a_snapshot_receiver_sends_an_older_release_only_the_message_types_it_understands(
-    build: Builder,
-) -> None:
-    one, two = await build(1), await build(2, limits=replace(QUICK, progress_bytes=1))
-    introduce(one, two)
-    channel = await PeerChannel.connect(two.url, QUICK)
-    call = channel.open(wire.SNAPSHOT, wire.Handshake(0xC0FFEE, 1, 2).metadata())
-    channel.send(call, _offer(5))
-    await eventually(lambda: call.messages, "the answer")
-    channel.send(call, wire.encode_chunk(0, b"12345"))
-    await eventually(lambda: len(call.messages) == 2, "the progress")
-    channel.send(call, wire.encode_digest(hashlib.sha256(b"12345").digest()), last=True)
-    await eventually(lambda: call.code is not None, "the status")
-    assert (call.code, [each[:1] for each in call.messages]) == (0, [b"R", b"P"])
-    await channel.wait_closed()
 
 
 async def test_a_snapshot_receiver_reports_the_growing_file_size_to_its_progress_callback(
@@ -388,9 +366,9 @@ def _offer(size: int) -> bytes:
         ([_offer(5), wire.encode_chunk(1, b"x")], "peer: chunk at 1 is misplaced"),
         ([_offer(5), wire.encode_chunk(0, b"123456")], "peer: chunk at 0 is misplaced"),
         ([_offer(5), wire.encode_chunk(0, b"12345")], "peer: snapshot ended early"),
-        ([_offer(5), wire.encode_digest(bytes(32))], "peer: snapshot has 0 of 5 bytes"),
+        ([_offer(5), wire.encode_digest(bytes(4))], "peer: snapshot has 0 of 5 bytes"),
         (
-            [_offer(5), wire.encode_chunk(0, b"12345"), wire.encode_digest(bytes(32))],
+            [_offer(5), wire.encode_chunk(0, b"12345"), wire.encode_digest(bytes(4))],
             "peer: snapshot does not match its digest",
         ),
         (

@@ -7,10 +7,13 @@ of its own: another `Process`. What the host was before is gone for good.
 from __future__ import annotations
 
 import asyncio
+import json
 from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING
 
 from pykvd import Config
+from pykvd.cluster.autopilot.reports import MemberState
+from pykvd.cluster.discovery.survey import as_json
 from pykvd.cluster.peer import wire
 from pykvd.common.etcd.errors import Code, RpcError
 from pykvd.config.urls import URL
@@ -155,6 +158,10 @@ def _serve_member(process: Process, path: str, payload: bytes, reply: Reply) -> 
 
     if path == wire.MEMBERS:
         reply(wire.encode_members(node.local.cluster_id, node.peer_events.members()))
+    elif path == wire.MEET and json.loads(payload)["kind"] == "hello":
+        members = tuple(node.local.membership.in_order())
+        state = MemberState(node.local.cluster_id, members, member_id=process.id)
+        reply(json.dumps(as_json(state)).encode())
     elif path == wire.JOIN:
         asyncio.get_running_loop().create_task(join())
     else:

@@ -48,8 +48,12 @@ def test_a_leader_confirms_to_an_asking_follower_that_all_its_forwarded_proposal
 
 def test_conf_changes_proposed_while_one_is_pending_queue_up_to_a_limit_and_block_no_write():
     leader, learners = leading(), range(4, 40)
-    leader.hears(Kind.PROPOSE, 2, entries=[change(0, 0, learners[0]), normal()])
-    leader.hears(Kind.PROPOSE, 2, entries=[change(0, 0, each) for each in learners[1:]])
+    leader.hears(
+        Kind.PROPOSE, 2, index=1, log_term=1, entries=[change(0, 0, learners[0]), normal()]
+    )
+    leader.hears(
+        Kind.PROPOSE, 2, index=2, log_term=1, entries=[change(0, 0, each) for each in learners[1:]]
+    )
     assert leader.node.status().last_index == 5
     for _ in learners:
         leader.acknowledged(leader.node.status().last_index, by=[2])

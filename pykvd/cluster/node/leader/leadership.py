@@ -15,7 +15,7 @@ from pykvd.cluster.autopilot.leadership import (
     Voter,
 )
 from pykvd.cluster.node.disks import DiskWatch, WatchedFile
-from pykvd.common.etcd.errors import Code, RpcError
+from pykvd.common.etcd.errors import RpcError
 from pykvd.common.logs import get_logger
 from pykvd.common.pacing import Pacer
 from pykvd.raft import Role
@@ -166,13 +166,9 @@ class Leadership:
             response = await self._peers.call(
                 member_id, REPORT, b"", REPORT_TIMEOUT_SHARE * self._timeout
             )
-        except RpcError as error:
-            return Report() if error.code == Code.UNIMPLEMENTED else None
+        except RpcError:
+            return None
         fields = json.loads(response)
-        # Keep only voters among the members that a peer reaches: releases up to 0.5 list learners
-        # too.
-        if fields.get("reaches"):
-            fields["reaches"] = [each for each in self._voter_ids if each in fields["reaches"]]
         return Report(**{name: fields[name] for name in Report._fields if name in fields})
 
     async def _respond(self, _payload: bytes) -> bytes:

@@ -4,7 +4,7 @@ import pytest
 
 from pykvd.cluster.autopilot.bootstrap import BootstrapMember
 from pykvd.cluster.autopilot.relations import copies, is_another_cluster, would_expel
-from pykvd.cluster.autopilot.reports import MemberState, Newcomer
+from pykvd.cluster.autopilot.reports import Newcomer
 from pykvd.cluster.autopilot.startup_policy import (
     BESIDE_MAJORITY,
     HAS_SEEN,
@@ -112,7 +112,6 @@ ROWS = {
     "a minority": (no_entry(), heard(b=None), NO_MAJORITY),
     "a half": (no_entry("abcd"), heard(b=blank("b", "abcd")), NO_MAJORITY),
     "a majority": (no_entry(), heard(elsewhere=blank("b")), Serve()),
-    "a majority with 0.3.0": (no_entry(), heard(b=MemberState(*blank("b")[:3])), Serve()),
     "the last to start": (no_entry(), heard(b=WITHOUT_NAME), Serve()),
     "the only one": (no_entry("a"), heard(0), Serve()),
     # Entries
@@ -163,8 +162,6 @@ ROWS = {
     "another identity": (entries("a"), heard(b=AHEAD._replace(identity="x")), Serve()),
     "no identities": (own("a", identity=""), heard(b=AHEAD._replace(identity="")), Serve()),
     "other changes": (entries(), heard(b=running("b", "abd")), Serve()),
-    "0.3.0 against a bootstrap": (empty(), heard(**ALL, d=MemberState(*AHEAD[:3])), Join(["d"])),
-    "0.3.0 against an old copy": (entries("a"), heard(b=MemberState(*AHEAD[:3])), Serve()),
 }
 
 

@@ -110,13 +110,11 @@ def test_a_malformed_handshake_is_refused_as_invalid_argument(
 def test_snapshot_transfer_messages_survive_encoding_and_decoding() -> None:
     offer = wire.Offer(bytes(range(16)), 2**40, SNAPSHOT)
     assert wire.decode_transfer(wire.encode_offer(offer)) == offer
-    assert wire.decode_transfer(wire.encode_digest(bytes(32))) == wire.Digest(bytes(32))
+    assert wire.decode_transfer(wire.encode_digest(bytes(4))) == wire.Digest(bytes(4))
     assert wire.decode_snapshot_response(wire.encode_resume(2**40)) == wire.TransferResponse(
-        2**40, False, False
+        2**40, False
     )
-    assert wire.decode_snapshot_response(wire.encode_progress(3)) == wire.TransferResponse(
-        3, False, False
-    )
+    assert wire.decode_snapshot_response(wire.encode_progress(3)) == wire.TransferResponse(3, False)
 
 
 @given(numbers, st.binary(min_size=1, max_size=100), st.data())
