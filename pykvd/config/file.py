@@ -14,7 +14,7 @@ from pykvd.common.files.text import text_of
 from pykvd.common.logs import get_logger
 from pykvd.config.catalog import FLAGS, Flag, Settings
 from pykvd.config.errors import ConfigError
-from pykvd.config.yaml_values import GoLoader, convert, is_swallowed, is_unset, lacks_unit
+from pykvd.config.yaml_values import convert, is_swallowed, is_unset, lacks_unit
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -32,6 +32,8 @@ _SECURITY: Final = re.compile(
     r"tls|ssl|cert|crl|cipher|secur|auth(?!ors?\b)|passw|bcrypt|jwt|(ca|key).?file|allowed|whitelist",
     re.IGNORECASE,
 )
+#: How deeply lists and mappings may nest; etcd's own files need two levels.
+_DEPTH_MAX: Final = 100
 _PEER: Final = "peer-transport-security"
 
 
@@ -57,6 +59,7 @@ class _FileEntry(NamedTuple):
     keys: Keys
     line: int
     value: yaml.Node
+    has_anchor: bool
 
     @property
     def name(self) -> str:
@@ -125,10 +128,11 @@ def _load(path: str) -> list[_FileEntry]:
 
 def _parse(path: str, text: str) -> list[_FileEntry]:
     try:
-        loader = GoLoader(text)
+        _check_depth(text)
+        loader = yaml.CSafeLoader(text)
         document = loader.get_node() if loader.check_node() else None
         if isinstance(document, yaml.MappingNode):
-            entries = list(_entries(loader, document, ()))
+            entries = list(_entries(loader, document, (), text))
         elif document is None or document.tag.endswith(":null"):
             entries = []
         else:
@@ -137,12 +141,33 @@ def _parse(path: str, text: str) -> list[_FileEntry]:
         return entries
     except yaml.MarkedYAMLError as error:
         line = error.problem_mark.line + 1 if error.problem_mark else 1
-        raise ConfigError(f"{path}, line {line}: invalid YAML: {error.problem}") from None
+        raise ConfigError(f"{path}, line {line}: invalid YAML: {_problem(error, text)}") from None
     except yaml.reader.ReaderError as error:
-        line = text.count("\n", 0, error.position) + 1
+        line = text.encode().count(b"\n", 0, error.position) + 1
         raise ConfigError(f"{path}, line {line}: invalid YAML: {error.reason}") from None
     except RecursionError:
         raise ConfigError(f"{path}: invalid YAML: it is nested too deeply") from None
+
+
+def _problem(error: yaml.MarkedYAMLError, text: str) -> str | None:
+    """Return PyYAML's description of an error, or a plainer one where that hides the cause."""
+    if error.problem_mark and text.startswith("\t", error.problem_mark.index):
+        return "indent with blanks, not tabs"
+    return "an anchor is defined twice" if error.problem == "second occurrence" else error.problem
+
+
+def _check_depth(text: str) -> None:
+    """Raise RecursionError at deep nesting, where the loader's C code would overflow the stack."""
+    depth = 0
+    for event in yaml.parse(text, yaml.CSafeLoader):
+        if isinstance(event, yaml.DocumentEndEvent):
+            return
+        if isinstance(event, yaml.CollectionEndEvent):
+            depth -= 1
+        elif isinstance(event, yaml.CollectionStartEvent):
+            depth += 1
+            if depth > _DEPTH_MAX:
+                raise RecursionError
 
 
 def _report_rest(path: str, text: str, end: int) -> None:
@@ -177,7 +202,9 @@ def _read_text(path: str) -> str:
     return text
 
 
-def _entries(loader: GoLoader, mapping: yaml.MappingNode, above: Keys) -> Iterator[_FileEntry]:
+def _entries(
+    loader: yaml.CSafeLoader, mapping: yaml.MappingNode, above: Keys, text: str
+) -> Iterator[_FileEntry]:
     """Yield the values of a YAML mapping and of its known sections, in the file's order."""
     own = list(mapping.value)
     loader.flatten_mapping(mapping)
@@ -188,9 +215,10 @@ def _entries(loader: GoLoader, mapping: yaml.MappingNode, above: Keys) -> Iterat
         key, value = pair
         if pair in own or pair is last[str(key.value)]:
             name = key.value if isinstance(key, yaml.ScalarNode) else "?"
-            entry = _FileEntry((*above, name), key.start_mark.line + 1, value)
+            has_anchor = text.startswith("&", value.start_mark.index)
+            entry = _FileEntry((*above, name), key.start_mark.line + 1, value, has_anchor)
             if entry.lowered in _SECTIONS and isinstance(value, yaml.MappingNode):
-                yield from _entries(loader, value, entry.keys)
+                yield from _entries(loader, value, entry.keys, text)
             else:
                 yield entry
 
@@ -207,10 +235,9 @@ def _report_unknown(path: str, entry: _FileEntry) -> None:
     # is exempt.
     inner = entry.value.value if isinstance(entry.value, yaml.MappingNode) else ()
     names = (entry.name, similar, *(str(key.value) for key, _ in inner))
-    # The type is ignored because the stubs allow a YAML position without a text buffer. That only
-    # happens when a stream is parsed, and here a string is.
-    has_anchor = (mark := entry.value.start_mark).buffer[mark.pointer] == "&" and bool(inner)  # type: ignore[index]
-    is_template = entry.name.startswith(("x-", ".")) or (has_anchor and not similar)
+    is_template = entry.name.startswith(("x-", ".")) or (
+        entry.has_anchor and bool(inner) and not similar
+    )
     # Text that was pasted from a web page may be indented with no-break spaces, which YAML takes as
     # a part of the key.
     is_pasted = entry.keys[-1][:1].isspace()

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import re
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 import yaml
 
@@ -24,12 +24,7 @@ if TYPE_CHECKING:
 #: In a configuration file, a duration without a unit counts nanoseconds. One below this limit was
 #: probably meant in seconds, and gets a warning. Read as seconds, the limit would be 115 days.
 _SHORTEST_MEANT = 10 * MILLISECOND
-_TAG = "tag:yaml.org,2002:"
-_WORDS = {
-    f"{_TAG}bool": {"yes", "true", "on", "no", "false", "off"},
-    f"{_TAG}null": {"", "~", "null"},
-    f"{_TAG}merge": {"<<"},
-}
+_NULL = "tag:yaml.org,2002:null"
 _FLOAT = re.compile(r"[-+]?(\.[0-9]+|[0-9]+(\.[0-9]*)?)([eE][-+]?[0-9]+)?", re.ASCII)
 _BOOLS = dict.fromkeys(("y", "yes", "true", "on"), True) | dict.fromkeys(
     ("n", "no", "false", "off"), False
@@ -60,51 +55,10 @@ def _number(text: str) -> int | float | None:
     return int(value) if value is not None and value.is_integer() else value
 
 
-class GoLoader(yaml.SafeLoader):
-    """Reads YAML by Go's rules where those of PyYAML differ."""
-
-    # Go's YAML also accepts an escaped single quote. The type stubs declare this table as an
-    # instance's attribute, but PyYAML keeps it in the class.
-    ESCAPE_REPLACEMENTS = yaml.SafeLoader.ESCAPE_REPLACEMENTS | {"'": "'"}  # type: ignore[misc]
-
-    def peek(self, index: int = 0) -> str:
-        """Show PyYAML's scanner a tab as a blank, so that tabs may separate words as in Go.
-
-        Values keep their tabs, because they are read by `prefix`.
-        """
-        character: str = self.buffer[self.pointer + index]
-        return " " if character == "\t" else character
-
-    def scan_to_next_token(self) -> None:
-        """Skip white space and comments, but refuse a tab that is used for indentation."""
-        super().scan_to_next_token()
-        before = self.buffer[self.pointer - self.column : self.pointer]
-        if "\t" in before and before.isspace() and not self.flow_level and self.peek() != "\0":
-            mark = self.get_mark()
-            raise yaml.MarkedYAMLError(problem="indent with blanks, not tabs", problem_mark=mark)
-
-    def compose_node(self, parent: yaml.Node | None, index: Any) -> Any:
-        """Read a YAML node; as in Go, its anchor may replace an earlier one of that name."""
-        event = self.peek_event()  # type: ignore[no-untyped-call]  # untyped in the stubs
-        if not isinstance(event, yaml.AliasEvent):
-            self.anchors.pop(event.anchor, None)
-        return super().compose_node(parent, index)
-
-    def resolve(self, kind: type[yaml.Node], value: str | None, implicit: tuple[bool, bool]) -> str:
-        """Decide by Go's rules if an unquoted YAML value is a boolean, null, number or text."""
-        if kind is not yaml.ScalarNode or value is None or not implicit[0]:
-            return str(super().resolve(kind, value, implicit))  # type: ignore[no-untyped-call]
-        if value in {value.lower(), value.upper(), value.capitalize()}:
-            for tag, words in _WORDS.items():
-                if value.lower() in words:
-                    return tag
-        return f"{_TAG}str" if _number(value) is None else f"{_TAG}int"
-
-
 def is_unset(flag: Flag, node: yaml.Node) -> bool:
     """Whether a value in the file, such as null, leaves its option at the default."""
     may_be_empty = flag.kind is URLS or flag.name in _EMPTY_IS_DEFAULT
-    return node.tag == f"{_TAG}null" or (may_be_empty and not node.value)
+    return node.tag == _NULL or (may_be_empty and not node.value)
 
 
 def is_swallowed(node: yaml.Node) -> bool:

@@ -69,9 +69,7 @@ def load(tmp_path: Path, text: str, encoding: str = "utf-8") -> Config:
         ("log-outputs: [stderr,\t/dev/null]", "log_outputs", ("stderr", "/dev/null")),
         ("name: a\x85max-txn-ops: 5\u2028", "max_txn_ops", 5),
         ("\xa0\xa0name: a\n\xa0 client-cert-auth: false", "name", "default"),
-        ('name: "it\\\'s"', "name", "it's"),
         ("base: &t\n  auto-tls: true\npeer-transport-security:\n  <<: *t", "peer_auto_tls", True),
-        ("x-a: &n a\nx-b: &n b\nname: *n", "name", "b"),
         ("x-notes: |\n  ETCD_NAME=b\nname: a", "name", "a"),
         ("max-txn-ops: many\nmax-txn-ops: 5", "max_txn_ops", 5),
         ("initial-cluster-state: ''", "initial_cluster_state", "new"),
@@ -184,6 +182,9 @@ def test_tls_settings_in_a_config_file_are_accepted_under_their_flag_names(tmp_p
             "client-transport-security:\n\xa0cert-file: c",
             f"FILE, line 2: \\xa0cert-file: {UNKNOWN}; indent it with plain blanks",
         ),
+        ("x-a: &n a\nx-b: &n b", "FILE, line 2: invalid YAML: an anchor is defined twice"),
+        ("name: " + "[" * 200, "FILE: invalid YAML: it is nested too deeply"),
+        ("name: é\n\n\x01", "FILE, line 3: invalid YAML: control characters are not allowed"),
         (
             "socket-options:\n\treuse-port: true",
             "FILE, line 2: invalid YAML: indent with blanks, not tabs",
@@ -291,3 +292,8 @@ def test_an_unquoted_value_with_yaml_syntax_characters_logs_advice_to_quote_it(
 ):
     load(tmp_path, f"initial-cluster-token: {value}\n")
     assert ("put it into quotes" in caplog.text) == is_named
+
+
+def test_a_template_with_an_anchor_is_recognized_behind_letters_of_several_bytes(tmp_path):
+    text = "# größer\r\nbase: &base\r\n  cert-file: c\r\nname: é\r\n---\r\n"
+    assert load(tmp_path, text).name == "é"
