@@ -7,7 +7,7 @@ import, hence only here and only on a terminal.
 
 import io
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, BinaryIO
 
 from pykvctl.session import Session
@@ -101,6 +101,31 @@ def progress_of_keys(
     ):
         task = progress.add_task(text, total=None)
         yield lambda done, total: progress.update(task, completed=done, total=total or None)
+
+
+@contextmanager
+def status_line(stream: BinaryIO) -> Iterator[Callable[[str], None]]:
+    """A line that is removed in the end. Yields a function that draws a text there."""
+    from rich.progress import Progress, TextColumn  # noqa: PLC0415
+    from rich.table import Column  # noqa: PLC0415
+
+    column = TextColumn("{task.description}", markup=False, table_column=Column(no_wrap=False))
+    with suppress(OSError), console_on(stream) as console:
+        # Drawing erases the cursor's row, where another program may have left an unfinished line.
+        # A row of blanks wraps to a fresh row in that case.
+        console.out(" " * console.width, end="")
+        with Progress(
+            column,
+            console=console,
+            transient=True,
+            auto_refresh=False,
+            redirect_stdout=False,
+            redirect_stderr=False,
+        ) as progress:
+            # A signal may end the command at any time, and would leave the cursor hidden.
+            console.show_cursor()
+            task = progress.add_task("", visible=False)
+            yield lambda text: progress.update(task, description=text, visible=True, refresh=True)
 
 
 def present(

@@ -1,12 +1,11 @@
 """A line on the terminal that says what a slow command does, and for how long it has done so.
 
-Unlike the bars of `fancy` it appears late, needs no `rich`, and leaves signals and cursor alone.
+Unlike the bars of `fancy` it appears late, so a quick command does not import `rich`.
 """
 
-import os
 import threading
 import time
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from typing import Self, TypeVar
 
@@ -35,7 +34,9 @@ class ProgressLine:
         self._session = session
         self._began = self._quiet_since = time.monotonic()
         self._is_hidden = False
-        self._lock = threading.Lock()
+        self._lock = session.streams.lock
+        #: Draws the line; None while the line is not on the terminal.
+        self._draw: Callable[[str], None] | None = None
         self._ended = threading.Event()
 
     def __enter__(self) -> Self:
@@ -63,7 +64,7 @@ class ProgressLine:
         """Erase the progress line, and keep it hidden until the command's next phase begins."""
         with self._lock:
             self._is_hidden = True
-            self._session.streams.status("")
+            self._session.streams.progress.close()
 
     def between(self, items: Iterable[T]) -> Iterator[T]:
         """Yield items for the caller to print, hiding the progress line while it prints them.
@@ -88,9 +89,26 @@ class ProgressLine:
 
     def refresh(self) -> None:
         """Draw the progress line, unless it is hidden, too early, or the terminal is in use."""
-        with self._lock:
+        # If the terminal is gone, the command goes on without its progress line.
+        with self._lock, suppress(OSError):
             if self._is_due():
-                self._session.streams.status(self._line(), self._columns())
+                self._draw = self._draw or self._show()
+                self._draw(f"{visible(self._text)}: {self._figures()}")
+
+    def _show(self) -> Callable[[str], None]:
+        # Import late, because a command that ends quickly never gets here.
+        from pykvctl.terminal.fancy import status_line  # noqa: PLC0415
+
+        streams = self._session.streams
+        streams.progress.close()
+        streams.progress.callback(setattr, self, "_draw", None)
+        return streams.progress.enter_context(status_line(streams.stderr))
+
+    def _figures(self) -> str:
+        seconds = f"{int(time.monotonic() - self._began)} s"
+        if self.total:
+            return f"{self.done} of {self.total} keys, {seconds}"
+        return f"{self.done} keys, {seconds}" if self.done else seconds
 
     def _start_refreshing(self) -> None:
         def run() -> None:
@@ -110,21 +128,3 @@ class ProgressLine:
         with suppress(OSError):
             return not is_taken(self._session.streams.stderr.fileno())
         return True
-
-    def _line(self) -> str:
-        figures = f"{int(time.monotonic() - self._began)} s"
-        if self.total:
-            figures = f"{self.done} of {self.total} keys, {figures}"
-        elif self.done:
-            figures = f"{self.done} keys, {figures}"
-        # Keep the progress line narrower than the terminal, because a wrapped line cannot be
-        # erased. Use only ASCII, because other characters may take two columns.
-        text = visible(self._text).encode("ascii", "replace").decode()
-        width = self._columns() - 1
-        return f"{text[: max(width - len(figures) - 2, 0)]}: {figures}".lstrip(": ")[:width]
-
-    def _columns(self) -> int:
-        columns = 0
-        with suppress(OSError):
-            columns = os.get_terminal_size(self._session.streams.stderr.fileno()).columns
-        return columns or 80

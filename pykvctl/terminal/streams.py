@@ -9,7 +9,7 @@ import sys
 import threading
 from collections import deque
 from collections.abc import Iterable
-from contextlib import suppress
+from contextlib import ExitStack
 from typing import BinaryIO, TextIO, cast
 
 from pykvd.common.platforms import means_broken_pipe
@@ -18,7 +18,6 @@ from pykvd.common.platforms import means_broken_pipe
 NO_READER = 128 + 13
 #: A long output is written in parts of about this size, which a pipe takes at once.
 WRITE_BYTES = 1 << 16
-_ERASE_LINE = b"\r\x1b[K"
 
 
 class Streams:
@@ -30,12 +29,14 @@ class Streams:
         self.stderr = stderr
         #: The last lines written to standard error, from which the hint after a failure is chosen.
         self.last_errors: deque[str] = deque(maxlen=8)
-        self._lock = threading.Lock()
-        self._has_status = False
+        #: Held by each thread that writes.
+        self.lock = threading.RLock()
+        #: Holds the progress line while one is on the terminal; closing this erases the line.
+        self.progress = ExitStack()
 
     def write(self, data: bytes) -> None:
         """Write to standard output."""
-        with self._lock:
+        with self.lock:
             try:
                 self.stdout.write(data)
                 self.stdout.flush()
@@ -63,9 +64,9 @@ class Streams:
 
     def error_line(self, text: str) -> None:
         """Write a line to standard error; ignores a full disk, as the exit status is enough."""
-        with self._lock:
+        with self.lock:
             self.last_errors.append(text)
-            self._replace_status("")
+            self.progress.close()
             try:
                 self.stderr.write(encode(text) + b"\n")
                 self.stderr.flush()
@@ -73,23 +74,6 @@ class Streams:
                 raise
             except OSError:
                 return
-
-    def status(self, text: str, columns: int = 0) -> None:
-        """Show a line on the terminal of standard error until the next one; "" only erases it."""
-        with self._lock:
-            self._replace_status(text, columns)
-
-    def _replace_status(self, text: str, columns: int = 0) -> None:
-        if text or self._has_status:
-            # Drawing the status line erases the cursor's row, where another program may have left
-            # an unfinished line. So first write a terminal's width of blanks, which wraps to a
-            # fresh row in that case.
-            blanks = b"" if self._has_status else b" " * columns
-            self._has_status = bool(text)
-            # If the terminal is gone, the command goes on without its status line.
-            with suppress(OSError):
-                self.stderr.write(blanks + _ERASE_LINE + encode(text))
-                self.stderr.flush()
 
 
 def encode(text: str) -> bytes:

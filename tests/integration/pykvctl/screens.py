@@ -7,7 +7,10 @@ import pytest
 from tests.harness import wait_until
 from tests.integration.pykvctl.tmux import installed
 
-ERASE = b"\r\x1b[K"
+ERASE = b"\r\x1b[2K"
+ERASE_ROW_ABOVE = b"\n\r\x1b[1A\x1b[2K"
+HIDE_CURSOR = b"\x1b[?25l"
+SHOW_CURSOR = b"\x1b[?25h"
 
 
 class Terminal(io.BytesIO):
@@ -16,7 +19,9 @@ class Terminal(io.BytesIO):
 
     def screen(self):
         """What is left to see."""
-        return b"\n".join(line.rpartition(ERASE)[2] for line in self.getvalue().split(b"\n"))
+        written = self.getvalue().replace(HIDE_CURSOR, b"").replace(SHOW_CURSOR, b"")
+        lines = written.replace(ERASE_ROW_ABOVE, ERASE).split(b"\n")
+        return b"\n".join(line.rpartition(ERASE)[2] for line in lines)
 
     def wait_for_refresh(self):
         seen = self.getvalue().count(ERASE)

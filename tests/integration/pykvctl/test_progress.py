@@ -13,6 +13,7 @@ import pytest
 import pykvd
 from pykvctl.connection.client import Client
 from pykvctl.dispatch import run
+from pykvctl.session import Session
 from pykvctl.terminal import platforms, progress_line
 from pykvctl.terminal.progress_line import ProgressLine
 from pykvctl.terminal.streams import Streams
@@ -21,7 +22,7 @@ from pykvd.offline import directory
 from tests.harness import PYKVD, running, wait_until
 from tests.integration.pykvctl import tmux
 from tests.integration.pykvctl.relay import relayed
-from tests.integration.pykvctl.screens import ERASE, Terminal, in_tmux
+from tests.integration.pykvctl.screens import ERASE, HIDE_CURSOR, SHOW_CURSOR, Terminal, in_tmux
 from tests.integration.pykvctl.tmux import Tmux
 
 
@@ -161,10 +162,13 @@ def test_pipes_dumb_terminals_and_quick_commands_get_no_progress_line(cli, monke
     assert piped.getvalue() == dumb.getvalue() == quick.getvalue() == b""
 
 
-def test_a_warning_erases_the_progress_line_before_it_is_printed():
+def test_a_warning_erases_the_progress_line_and_the_cursor_stays_visible(monkeypatch):
+    monkeypatch.setattr(progress_line, "QUIET_S", 0)
     terminal = Terminal()
     streams = Streams(io.BytesIO(), terminal, terminal)
-    streams.status("reading: 2 s")
+    ProgressLine(Session(streams, {}, {}), "reading [red]").refresh()
+    assert terminal.screen().startswith(b"reading [red]: ")
+    assert terminal.getvalue().rfind(SHOW_CURSOR) > terminal.getvalue().rfind(HIDE_CURSOR)
     streams.error_line("Still waiting")
     assert terminal.screen() == b"Still waiting\n"
 
