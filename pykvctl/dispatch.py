@@ -8,14 +8,12 @@ from functools import partial
 from pykvctl.commands import API_VERSION, ROOT
 from pykvctl.errors import CommandError, ExitCode, ReportedError, RequestError, needs_package
 from pykvctl.options.command import Group
-from pykvctl.options.global_flags import given_globally
+from pykvctl.options.global_flags import COMPLETION_VARIABLE, given_globally
 from pykvctl.session import Session
 from pykvctl.terminal.streams import Streams, encode
 from pykvd.common.flags.commands import FlagError, Line
 from pykvd.common.terminals import is_fancy
 
-#: The hidden first word by which shells ask for completions.
-COMPLETE = "__complete"
 NOT_UTF8 = (
     "rpc error: code = Internal desc = grpc: error while marshaling: "
     "string field contains invalid UTF-8"
@@ -40,8 +38,8 @@ def run(words: Sequence[str], streams: Streams, environ: Mapping[str, str]) -> i
 
 
 def _dispatch(words: Sequence[str], streams: Streams, environ: Mapping[str, str]) -> int:
-    if words and words[0] == COMPLETE:
-        return _complete(words[1:], streams, environ)
+    if COMPLETION_VARIABLE in environ:
+        return _complete(streams, environ)
     if list(words) in (["--version"], ["-v"]):
         words = ["version"]
     try:
@@ -66,13 +64,19 @@ def _dispatch(words: Sequence[str], streams: Streams, environ: Mapping[str, str]
     return _run_command(line, Session(streams, environ, given_globally(line)))
 
 
-def _complete(words: Sequence[str], streams: Streams, environ: Mapping[str, str]) -> int:
+def _complete(streams: Streams, environ: Mapping[str, str]) -> int:
     """Answer a shell's completion request."""
+    # Imported late, because only shells need these.
     from pykvctl.connection.members import member_names  # noqa: PLC0415
-    from pykvctl.options.completing import candidates  # noqa: PLC0415  # for shells only
+    from pykvctl.options.completing import candidates  # noqa: PLC0415
+    from pykvctl.options.shells import answer, shell_named  # noqa: PLC0415
 
-    for text, summary in candidates(ROOT, words, partial(member_names, environ)):
-        streams.line(f"{text}\t{summary}")
+    shell = shell_named(environ[COMPLETION_VARIABLE].removesuffix("_complete"))
+    if shell is None:
+        streams.error_line("Error: `pykvctl completion SHELL` prints the script for a shell")
+        return ExitCode.ERROR
+    for line in answer(shell, partial(candidates, ROOT, members=partial(member_names, environ))):
+        streams.line(line)
     return ExitCode.SUCCESS
 
 

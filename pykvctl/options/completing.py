@@ -1,9 +1,7 @@
 """Completes command lines: commands, flags, and values of flags with a few possible ones.
 
-The scripts of `completion` call `pykvctl __complete WORDS...` with the words typed so far, the last
-one being the one to complete (maybe empty), and get one `candidate<TAB>summary` per line. If file
-names are expected the only line is FILES or DIRECTORIES, and the shell completes them. Words are
-parsed as by the commands, so every candidate would be accepted.
+If file names are expected, the only candidate is FILES or DIRECTORIES, and the shell completes
+them. Words are parsed as by the commands, so every candidate would be accepted.
 """
 
 import re

@@ -18,6 +18,8 @@ from pykvd.common.flags.values import (
 from pykvd.common.gotext.durations import SECOND
 
 PREFIX = "ETCDCTL_"
+#: The variable by which a shell asks for completions.
+COMPLETION_VARIABLE = "_PYKVCTL_COMPLETE"
 FORMATS = ("fields", "json", "protobuf", "simple", "table")
 
 

@@ -12,8 +12,6 @@ from tests.harness.ports import free_port
 #: Run in this order. Behind `!` is a part of the error that the whole package gives, too.
 WORKING = """
 --help
-__complete g
-__complete member remove ''
 completion bash
 help get
 version

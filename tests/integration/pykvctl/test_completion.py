@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from pykvctl.commands.completion import SCRIPTS
+from pykvctl.options.shells import script_for, shell_named
 from tests.harness import wait_until
 
 DEADLINE_S = 30.0
@@ -47,12 +47,12 @@ def folder(tmp_path: Path) -> Path:
     shim = programs / "pykvctl"
     shim.write_text(
         "#!/bin/sh\n"
-        f'[ "$1" != __complete ] || exec {sys.executable} -m pykvctl "$@"\n'
+        f'[ -z "$_PYKVCTL_COMPLETE" ] || exec {sys.executable} -m pykvctl "$@"\n'
         f"printf '<%s>' \"$@\"; echo '{END}'\n"
     )
     shim.chmod(0o755)
     for shell, name in (("bash", "script.bash"), ("zsh", "_pykvctl"), ("fish", "script.fish")):
-        (programs / name).write_text(SCRIPTS[shell])
+        (programs / name).write_text(script_for(shell_named(shell)))
     return here
 
 

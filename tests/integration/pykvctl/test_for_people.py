@@ -5,6 +5,7 @@ import re
 
 from tests.harness import PYKVD, running
 from tests.harness.certificates import CertificateAuthority
+from tests.harness.completion import offered
 from tests.harness.ports import free_port
 from tests.integration.cluster.cluster import clustered
 from tests.integration.pykvctl.conftest import environment
@@ -26,8 +27,7 @@ def test_member_commands_accept_names_in_place_of_ids():
         assert f"hint: name the leader: --endpoints={cluster.leader().url}\r\n" in shown.decode()
         shown = on_pty(["move-leader", follower.name], {"ETCDCTL_ENDPOINTS": follower.url}, 128)
         assert f"put ETCDCTL_ENDPOINTS={cluster.leader().url} before" in shown.decode()
-        offered = run_cli(["__complete", *both, "member", "remove", "n"], {})[0]
-        assert offered.decode() == f"node\t{cluster['node'].id:x}\n"
+        assert offered(*both, "member", "remove", "n") == {"node": f"{cluster['node'].id:x}"}
         assert b"hint: the members are " in on_pty([*both, "member", "remove", "nod"], {}, 128)
         rows = json.loads(run_cli([*both, "top", "--interval=1ms", "-w", "json"], {})[0])
         assert {row["name"] for row in rows if row["latencySeconds"] > 0} == {"db1", "node"}

@@ -12,6 +12,7 @@ import pytest
 import pykvd
 from pykvd.client.recipes.queue import BaseQueue
 from tests.harness import PYKVD, running
+from tests.harness.completion import offered
 from tests.integration.pykvctl.past import Cli
 from tests.integration.pykvctl.runner import run_cli
 from tests.integration.pykvctl.terminals import on_pty
@@ -281,5 +282,4 @@ def test_queue_status_against_an_unresponsive_server_fails_with_deadline_exceede
 
 
 def test_queue_subcommands_tab_complete():
-    offered = run_cli(["__complete", "queue", ""], {})[0].decode()
-    assert [line.split("\t")[0] for line in offered.splitlines()] == ["status", "failed", "retry"]
+    assert list(offered("queue", "")) == ["status", "failed", "retry"]

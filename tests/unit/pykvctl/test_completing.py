@@ -7,11 +7,11 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from pykvctl.commands import ROOT
-from pykvctl.commands.completion import SCRIPTS
 from pykvctl.dispatch import run
 from pykvctl.options.command import Group
 from pykvctl.options.completing import DIRECTORIES, FILES, candidates
 from pykvctl.terminal.streams import Streams
+from tests.harness.completion import offered
 
 
 def proposed(*words: str) -> list[str]:
@@ -102,10 +102,9 @@ def test_any_input_gets_only_candidates_that_start_with_its_last_word(words: lis
 
 
 def test_each_completion_candidate_comes_with_a_summary() -> None:
-    out, err, status = call("__complete", "endpoint", "h")
-    assert (err, status) == (b"", 0)
-    assert [line.split(b"\t")[0] for line in out.splitlines()] == [b"health", b"hashkv"]
-    assert all(line.split(b"\t")[1] for line in out.splitlines())
+    found = offered("endpoint", "h")
+    assert list(found) == ["health", "hashkv"]
+    assert "_" not in found.values()  # click's sign for no summary
 
 
 @pytest.mark.parametrize(
@@ -120,7 +119,8 @@ def test_completion_with_wrong_arguments_fails_with_an_error(words: list[str], t
     assert call("completion", *words) == (b"", f"Error: {text}\n".encode(), 1)
 
 
-@pytest.mark.parametrize("shell", SCRIPTS)
+@pytest.mark.parametrize("shell", ["bash", "zsh", "fish", "powershell"])
 def test_completion_prints_the_script_for_each_shell(shell: str) -> None:
     out, err, status = call("completion", shell)
-    assert (out.decode(), err, status) == (SCRIPTS[shell], b"", 0)
+    assert (err, status) == (b"", 0)
+    assert f"{shell}_complete" in out.decode()

@@ -12,6 +12,7 @@ from pykvctl.options.catalog import CATALOG
 from pykvctl.options.global_flags import GLOBAL_OPTIONS
 from pykvctl.options.screens import COMMON
 from pykvctl.terminal.streams import Streams
+from tests.harness.completion import offered
 
 GROUPS = sorted({name.split()[0] for name in CATALOG if " " in name})
 
@@ -90,6 +91,6 @@ def test_the_options_command_and_help_all_list_every_global_flag(show, line, out
     assert [each.long for each in GLOBAL_OPTIONS if each.long not in text] == []
 
 
-def test_shells_complete_the_options_command_and_help_all(show):
-    assert show("__complete opt").startswith("options\t")
-    assert show("__complete help --al").startswith("--all\t")
+def test_shells_complete_the_options_command_and_help_all():
+    assert list(offered("opt")) == ["options"]
+    assert list(offered("help", "--al")) == ["--all"]
