@@ -88,7 +88,7 @@ class Inspection:
         """Raise if a host's name leads to the machine of another host."""
         for host, state in self.states.items():
             first = belonging.first_name(self.folder, host, state)
-            if first and self.is_second_name(host, first):
+            if first and self._is_second_name(host, first):
                 raise CommandError(
                     f"{host} has the ETCD_NAME of {first}, so no host was changed. If both are one "
                     f"machine, `{self.folder.command('hosts', 'remove', host)}` drops the second "
@@ -96,17 +96,22 @@ class Inspection:
                     "machine must not keep its original's /etc/pykvd and data"
                 )
 
-    def is_second_name(self, host: str, first: str) -> bool | None:
-        """Whether `host` leads to the machine at `first`, whose ETCD_NAME it has; None if unknown.
+    def is_same_machine(self, host: str, other: str) -> bool | None:
+        """Whether two hosts lead to one machine; None unless ssh reaches both."""
+        if other not in self.skipped:
+            with suppress(CommandError):
+                fingerprints = {self.remote.run(each, {}, "fingerprint") for each in (host, other)}
+                return len(fingerprints) == 1
+        return None
+
+    def _is_second_name(self, host: str, first: str) -> bool:
+        """Whether `host` seems to lead to the machine at `first`, whose ETCD_NAME it has.
 
         That name alone proves nothing: a machine keeps it when it moves to another address.
         """
-        if first not in self.skipped:
-            with suppress(CommandError):
-                fingerprints = {self.remote.run(each, {}, "fingerprint") for each in (host, first)}
-                return len(fingerprints) == 1
+        is_same = self.is_same_machine(host, first)
         # A member that still serves at its first name has not moved.
-        return True if first in self.members.health().healthy else None
+        return first in self.members.health().healthy if is_same is None else is_same
 
     def is_unused(self, host: str) -> bool:
         """Whether a host has never had data, nor heard of a cluster that has."""

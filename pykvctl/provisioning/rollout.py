@@ -162,10 +162,11 @@ class Rollout(Inspection):
         self.inspect(others, needs_pykvd=False, leaving=host)
         expiry.refuse_invalid(self.folder, list(self.states))
         # Remove a member that no other host shares before asking its host, where ssh may hang.
-        ids = self.members.health().ids
+        health = self.members.health()
+        ids = health.ids
         has_own_member = host in ids and ids[host] not in map(ids.get, others)
         if has_own_member:
-            self._remove_member(host)
+            self._remove_member(host, health)
         first = ""
         is_deployed = False
         failure = None
@@ -177,15 +178,12 @@ class Rollout(Inspection):
             with suppress(CommandError):
                 first = belonging.first_name(self.folder, host, state)
                 is_deployed = belonging.has_proof(self.folder, state)
-        is_second = self.is_second_name(host, first) if first else False
-        if is_second:
+        if first and self._check_same_machine(host, first):
             self.say(f"{host}: is a second name of {first}, whose member stays as it is")
-        elif is_second is None:
-            self._leave_alone(host, first)
         elif has_own_member:
             self._retire(host, failure)
-        elif not self._is_unformed() or (is_deployed and not self.is_unused(host)):
-            self._remove_member(host)
+        elif not self._is_unformed(health) or (is_deployed and not self.is_unused(host)):
+            self._remove_member(host, health)
             self._retire(host, failure)
         elif is_deployed:
             self._retire(host, failure)
@@ -199,24 +197,21 @@ class Rollout(Inspection):
             is_quiet = self._changes(each) <= WITHOUT_RESTART and not self._edits(each)
             self.step(each, "configure" if is_quiet and each != host else "record")
 
-    def _leave_alone(self, host: str, first: str) -> None:
-        """Warn that the machine at `host` keeps its data, because it may run `first`'s member."""
-        # The name may as well be that of a voter, which can only be removed with a quorum.
-        if not self.members.health().healthy:
+    def _check_same_machine(self, host: str, first: str) -> bool:
+        """Whether `host` is a second name of the machine at `first`; raises if ssh cannot tell."""
+        is_same = self.is_same_machine(host, first)
+        if is_same is None:
             raise CommandError(
-                f"quorum would be lost without {host}, unless it is a second name of {first}: "
-                "rerun the command once ssh reaches both"
+                f"{host} has the ETCD_NAME of {first}, so both names may lead to one machine. "
+                f"{host} stays in the folder, and its service is untouched: rerun the command once "
+                f"ssh reaches both. If no machine is at {first} any more, first run "
+                f"`{self.folder.command('hosts', 'remove', first)}`"
             )
-        self.warn(
-            f"{host}: its service, data and keys stay, because it has the ETCD_NAME of {first}, "
-            "which ssh does not reach. If this machine is to leave the cluster, run `sudo "
-            f"systemctl disable --now pykvd` on {host}. If no machine is at {first} any more, run "
-            f"`{self.folder.command('hosts', 'remove', first)}`"
-        )
+        return is_same
 
-    def _is_unformed(self) -> bool:
+    def _is_unformed(self, health: Health) -> bool:
         """Whether no member serves, and all hosts of this command answer and are unused."""
-        if self.skipped or self.members.health().healthy:
+        if self.skipped or health.healthy:
             return False
         return all(map(self.is_unused, self.states))
 
@@ -243,9 +238,10 @@ class Rollout(Inspection):
             secrets += "; and tls.key, which admits it as a member until you rotate the CA"
         self.say(secrets)
 
-    def _remove_member(self, host: str) -> None:
-        for _ in self._attempts():
-            health = self.members.health()
+    def _remove_member(self, host: str, health: Health) -> None:
+        for attempt, _ in enumerate(self._attempts()):
+            if attempt:
+                health = self.members.health()
             others = health.healthy - {host}
             if others and host not in health.ids:
                 break

@@ -256,15 +256,30 @@ def test_a_half_applied_swap_is_finished_once_ssh_reaches_the_applied_machine(th
     assert three.hosts["c"].running_with["ETCD_NAME"] == "c"
 
 
-def test_dropping_a_name_to_which_a_machine_may_have_moved_says_what_is_left(three):
+def test_a_name_to_which_a_machine_may_have_moved_is_dropped_only_after_the_old_name(three):
     three.folder.add_hosts("x")
     machine = three.hosts["x"] = three.hosts["b"]
     three.hosts["b"] = Host(is_reachable=False)
-    three.rollout().remove("x")
-    assert (three.folder.hosts, machine.data) == ([*"abc"], "old")
-    assert "second name" not in "".join(three.said)
-    advice = "x: .*disable --now pykvd.*no machine is at b any more, .*`pykvctl hosts remove b "
-    assert re.search(advice, "".join(three.warned))
+    advice = "once ssh reaches both. If no machine is at b any more, .*`pykvctl hosts remove b "
+    assert re.search(advice, refusal(three.rollout().remove, "x"))
+    assert (three.folder.hosts, machine.service, machine.data) == ([*"abcx"], "running", "old")
+    for host in "bx":
+        three.rollout().remove(host)
+    assert (three.folder.hosts, machine.service == "running") == ([*"ac"], False)
+
+
+def test_the_removal_of_a_machine_in_a_half_applied_swap_stops_it_once_ssh_reaches_both(three):
+    three.hosts["b"], three.hosts["c"] = three.hosts["c"], three.hosts["b"]
+    three.rollout().apply("b")
+    health = three.health()
+    three.health = lambda: health
+    three.hosts["b"].is_reachable = False
+    assert "once ssh reaches both" in refusal(three.rollout().remove, "c")
+    assert three.folder.hosts == [*"abc"]
+    del three.health
+    three.hosts["b"].is_reachable = True
+    three.rollout().remove("c")
+    assert (three.folder.hosts, three.hosts["c"].service == "running") == ([*"ab"], False)
 
 
 @pytest.mark.parametrize("is_partner_reachable", [True, False])
@@ -272,7 +287,8 @@ def test_a_swapped_machine_is_not_dropped_without_a_quorum(three, is_partner_rea
     three.hosts["b"], three.hosts["c"] = three.hosts["c"], three.hosts["b"]
     three.hosts["b"].is_reachable = is_partner_reachable
     three.health = lambda: Health(frozenset(), dict.fromkeys("abc", "no answer"))
-    assert "quorum would be lost" in refusal(three.rollout().remove, "c")
+    reason = "quorum would be lost" if is_partner_reachable else "once ssh reaches both"
+    assert reason in refusal(three.rollout().remove, "c")
     assert three.folder.hosts == [*"abc"]
 
 
@@ -283,8 +299,8 @@ def test_a_second_name_is_known_while_only_the_member_answers_at_the_first(three
     three.health = lambda: health
     three.hosts["b"] = Host(is_reachable=False)
     assert re.search("`pykvctl hosts remove x .*once ssh reaches both", refusal(three.apply))
-    three.rollout().remove("x")
-    assert (three.folder.hosts, machine.service) == ([*"abc"], "running")
+    assert "once ssh reaches both" in refusal(three.rollout().remove, "x")
+    assert (three.folder.hosts, machine.service) == ([*"abcx"], "running")
 
 
 def test_a_dead_member_whose_name_now_leads_to_another_member_is_removed_alone(three):
