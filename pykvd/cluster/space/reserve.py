@@ -31,6 +31,8 @@ COPIED_BYTES_MAX = 128 << 20
 #: Disk space is reserved for this many bytes of writes at a time.
 CREDIT_BYTES = 256 << 10
 _KEEP_SIZE = 1
+#: The unit of `st_blocks`.
+_BLOCK_BYTES = 512
 
 _log = get_logger("quota")
 
@@ -93,14 +95,29 @@ class Reserve:
             if self._reserved_at != (state := (revision, self._backend.size)):
                 self._reserved_at = state if await self._reserve(0) else (0, 0)
 
+    async def give_back(self) -> None:
+        """Return the store's preallocated blocks that it no longer needs to the disk.
+
+        They were reserved for a larger store, and can be all the room that a full disk has left.
+        """
+        async with self._lock:
+            needed = self._pages_for(max(0, self._promised - self._wal.written_bytes)) + SPARE_BYTES
+            # Only the store's thread may truncate: beside a commit that makes the file longer, a
+            # truncation would cut off the commit's pages.
+            await self._backend.read(lambda store: _shrink_allocation(store.contents.file, needed))
+
+    def _pages_for(self, coming: int) -> int:
+        """The bytes by which the store's file may grow, with `coming` bytes of further writes."""
+        backend = self._backend
+        copied = min(backend.size_in_use // 4, COPIED_BYTES_MAX)
+        return PAGE_FACTOR * (coming + backend.uncommitted_bytes) + copied
+
     async def _reserve(self, size: int, *, spare: bool = False) -> bool:
         """Reserve room for `size` more bytes of writes; return whether the disk has the room."""
-        backend = self._backend
         written = self._wal.written_bytes
         coming = max(0, self._promised - written) + size
-        pages = PAGE_FACTOR * (coming + backend.uncommitted_bytes)
-        pages += min(backend.size_in_use // 4, COPIED_BYTES_MAX)
-        store = backend.environment.contents.file
+        pages = self._pages_for(coming)
+        store = self._backend.environment.contents.file
 
         def allocate() -> bool:
             make_room(store, coming + pages)
@@ -134,6 +151,16 @@ def _allocate(path: Path, size: int) -> bool:
         if error in {0, errno.ENOSPC, errno.EDQUOT}:
             return not error
     return free_bytes(path) >= 2 * size
+
+
+def _shrink_allocation(path: Path, size: int) -> None:
+    """Leave only `size` bytes preallocated behind a file's end, if it has clearly more."""
+    with suppress(OSError):
+        status = path.stat()
+        if status.st_blocks * _BLOCK_BYTES > status.st_size + size + CREDIT_BYTES:
+            # A truncation to the file's own length frees all blocks behind its end.
+            os.truncate(path, status.st_size)
+            _allocate(path, size)
 
 
 @cache
