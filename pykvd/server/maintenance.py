@@ -191,7 +191,7 @@ class MaintenanceTasks:
         await self._compactor.resume()
 
     async def catch_up(self) -> None:
-        """At a start, compact all history that has exceeded its retention by now."""
+        """At a start, compact the history that has exceeded its retention by now."""
         await self._compactor.catch_up()
 
     def stop(self) -> None:

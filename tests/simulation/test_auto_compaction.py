@@ -43,6 +43,10 @@ class WrittenEverySecond:
             compact_revision=self.compactions[-1][1] if self.compactions else 0,
         )
 
+    def write(self) -> None:
+        self.revision_times.note(self.time_ns(), self.store.revision)
+        self._first += 1
+
     def time_ns(self) -> int:
         return round(START + self._scheduler.now + self.clock_error) * 10**9
 
@@ -50,12 +54,12 @@ class WrittenEverySecond:
         self.compactions.append((round(self._scheduler.now), request.revision))
 
     @contextmanager
-    def running(self, retention: int, **options):
+    def running(self, retention: int, start: str = "resume", **options):
         """Yields a function that runs it up to a second after its start."""
         compactor = AutoCompactor(self, self, self, "periodic", retention, **options)
         loop = ProcessLoop(self._scheduler, rate=1.0, offset=0.0, stepped=lambda: None)
         loop.run(compactor.start)
-        loop.run(lambda: asyncio.create_task(compactor.resume()))
+        loop.run(lambda: asyncio.create_task(getattr(compactor, start)()))
         yield self._scheduler.run
         loop.kill()
 
@@ -116,6 +120,30 @@ def test_a_clock_jump_does_not_compact_revisions_within_the_retention(at_start, 
         node.clock_error = later * HOUR
         run(3 * HOUR + 1)
     assert node.compactions == [(3 * HOUR, 61)]
+
+
+@pytest.mark.parametrize(("is_full", "expected"), [(False, []), (True, [(0, 11)])])
+@pytest.mark.parametrize("start", ["resume", "catch_up"])
+def test_a_restart_after_a_forward_clock_jump_keeps_young_history_unless_the_store_is_full(
+    start, is_full, expected
+):
+    node = WrittenEverySecond(earlier=600)
+    node.clock_error = 5 * HOUR
+    node.write()
+    with node.running(HOUR, start, is_urgent=lambda: is_full) as run:
+        run(1)
+    assert node.compactions == expected
+
+
+def test_a_program_that_runs_briefly_once_a_day_keeps_the_history_of_ten_runs():
+    node = WrittenEverySecond()
+    for _ in range(30):
+        node.clock_error += 24 * HOUR
+        node.write()
+    node.clock_error += 24 * HOUR
+    with node.running(HOUR, "catch_up") as run:
+        run(1)
+    assert node.compactions == [(0, 22)]
 
 
 @pytest.mark.parametrize("minutes", [1, 7, 600])

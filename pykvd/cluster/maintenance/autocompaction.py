@@ -4,6 +4,7 @@ import asyncio
 from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
+from itertools import chain
 from math import ceil
 
 from pykvd.cluster.maintenance.periodic import PeriodicTask
@@ -26,6 +27,9 @@ REVISION_INTERVAL = 300.0
 #: revision at each check: ten times an hour, or ten times per retention if that is shorter.
 SAMPLES = 10
 HOUR = 3600.0
+#: A pause between two stored writes adds at most this part of the retention to the age of older
+#: history. The pause may be a jump of the clock, which the stored times cannot show.
+PAUSE_PART = 0.1
 #: Seconds for which the compaction at a start waits for the archive to save the history. After that
 #: the member serves, and compacts in the background.
 START_WAIT_S = 2.0
@@ -105,8 +109,11 @@ class AutoCompactor(PeriodicTask):
             await asyncio.sleep(START_POLL_S)
         await self._compact(revision)
 
-    def _expired_at(self, time_ns: int) -> int:
-        """Return the revision that exceeds the retention at `time_ns`; 0 or less if none does."""
+    def _expired_at(self, time_ns: int, elapsed_s: float = 0.0) -> int:
+        """Return the revision that exceeds the retention; 0 or less if none does.
+
+        The moment is `elapsed_s` seconds, by the monotonic clock, after the wall clock's `time_ns`.
+        """
         if not self._retention:
             return 0
         newest = self._applier.store.revision
@@ -114,13 +121,33 @@ class AutoCompactor(PeriodicTask):
         if self._mode != "periodic":
             return self._applier.store.revision_before(int(self._retention))
         with suppress(UncertainTimeError):
-            then = max(0, time_ns - int(self._retention * 1e9))
+            then = self._time_before(time_ns, int((self._retention - elapsed_s) * 1e9))
+            # If the clock has been set back since `time_ns`, believe the clock that keeps more.
+            then = max(0, min(then, now - int(self._retention * 1e9)))
             revision = self._applier.revision_times.revision_at(then, newest, now)
             if revision is None:
                 revision = self._old_times.revision_at(then)
             if revision > EMPTY:
                 return revision
         return 0
+
+    def _time_before(self, time_ns: int, age_ns: int) -> int:
+        """Return the stored time that is `age_ns` before `time_ns`, with long pauses cut short.
+
+        While space is short, pauses count in full.
+        """
+        if self._is_urgent():
+            return time_ns - age_ns
+        longest = int(PAUSE_PART * self._retention * 1e9)
+        stored = chain(self._applier.revision_times.newest_first(), self._old_times.newest_first())
+        for written in stored:
+            if written < time_ns:
+                pause = min(time_ns - written, longest)
+                if pause >= age_ns:
+                    break
+                age_ns -= pause
+                time_ns = written
+        return time_ns - age_ns
 
     async def _keep_old_times(self) -> None:
         """Save the store's oldest (time, revision) sample to a file before the store drops it.
@@ -141,8 +168,7 @@ class AutoCompactor(PeriodicTask):
         # Round the number of revision samples up, so that the oldest sample is never younger than
         # the retention.
         samples: deque[int] = deque(maxlen=ceil(round(self._retention / interval, 6)))
-        clock = self._local.machine.time_ns
-        started = clock()
+        started = self._local.machine.time_ns()
         ticks = 0
         while True:
             samples.append(self._applier.store.revision)
@@ -154,12 +180,9 @@ class AutoCompactor(PeriodicTask):
                     await self._compact(samples[0])
             elif self._overdue is not None:
                 if self._is_due(ticks):
-                    # Use the earlier of the wall clock and the start time plus the elapsed time, so
-                    # that a forward jump of the clock does not make history look expired. Never
-                    # compact revisions written since this process started: they are younger than
-                    # the retention.
-                    now = min(clock(), started + int(ticks * interval * 1e9))
-                    self._overdue = min(self._expired_at(now), samples[0])
+                    # Never compact revisions written since this process started: they are younger
+                    # than the retention.
+                    self._overdue = min(self._expired_at(started, ticks * interval), samples[0])
                 await self._compact(self._overdue)
 
     async def _by_revision(self) -> None:

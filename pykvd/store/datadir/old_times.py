@@ -30,6 +30,10 @@ class OldTimes:
         """The newest revision that is known to have existed at that time; 0 for none."""
         return max((revision for at, revision in self._samples if at <= time_ns), default=0)
 
+    def newest_first(self) -> list[int]:
+        """The times of the samples, from the newest revision to the oldest."""
+        return [time_ns for time_ns, _ in reversed(self._samples)]
+
     def is_due(self, time_ns: int) -> bool:
         """Whether `time_ns` is far enough from the last saved sample for a new one to be saved."""
         return not self._samples or abs(time_ns - self._samples[-1][0]) >= SPACING_NS

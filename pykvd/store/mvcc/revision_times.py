@@ -176,6 +176,10 @@ class RevisionTimes:
         self._breaks = [each - kept_from for each in self._breaks if each > kept_from]
         return self._remove(0, kept_from)
 
+    def newest_first(self) -> Iterator[int]:
+        """Yield the times of the samples, from the newest revision to the oldest."""
+        return reversed(self._times)
+
     def next_to_go(self) -> tuple[int, int] | None:
         """Return the oldest sample, as (time, revision), if the next sample would push it out.
 
