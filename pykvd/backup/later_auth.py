@@ -1,18 +1,15 @@
-"""Finds the later changes of users, roles and passwords that a restore undoes.
+"""Warns of the users, roles and passwords that a restore of an earlier moment brings back.
 
-Those are the changes in the rest of the restored timeline, and within each later one. What an
-earlier restore has undone is no change. The result is advice: nothing here fails the restore.
+It compares the restored auth with the last auth that the archive has of the same store, and of each
+store that was restored since. The result is advice: nothing here fails the restore.
 """
 
-from collections import defaultdict
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from copy import deepcopy
-from functools import lru_cache, partial
 from itertools import dropwhile, pairwise
 from pathlib import Path
 from shutil import disk_usage
 from tempfile import TemporaryDirectory
-from typing import NamedTuple
 
 from pykvd.backup.read_ahead import read_ahead
 from pykvd.backup.rebuilding import DATA_FILE
@@ -21,21 +18,21 @@ from pykvd.common.gotext.quoting import quote
 from pykvd.offline.restore import RestoreError
 from pykvd.offline.snapshot_file import opened
 from pykvd.pb.auth_pb2 import Role, User
-from pykvd.store.archive import PARENT_END_KEY, ArchiveError
+from pykvd.store.archive import ArchiveError
 from pykvd.store.archive.catalog import Catalog, is_one_store
 from pykvd.store.archive.changes import Changes
 from pykvd.store.archive.names import Name
 from pykvd.store.archive.objects import Archive, decode_log
 from pykvd.store.archive.timeline import Lineage, RestorableTimeline
-from pykvd.store.auth.store import ENABLED, REVISION
+from pykvd.store.auth.store import ENABLED
 from pykvd.store.mvcc.backend.environment import Environment
-from pykvd.store.mvcc.tables import AUTH_TABLE, META_TABLE, ROLE_TABLE, USER_TABLE
+from pykvd.store.mvcc.tables import AUTH_TABLE, ROLE_TABLE, USER_TABLE
 
 #: The most users or roles that are named for one kind of change.
 _NAMED = 20
 _AUTH_OFF = "auth is off, so every client has full access"
 _AUTH_ON = "auth is on again"
-_UNREADABLE = (ArchiveError, RestoreError, OSError)
+_COMMANDS = "`pykvctl user`, `pykvctl role` and `pykvctl auth`"
 
 
 class AuthTables:
@@ -45,8 +42,6 @@ class AuthTables:
         self._rows = {
             table: dict(store.table(table)) for table in (AUTH_TABLE, USER_TABLE, ROLE_TABLE)
         }
-        #: If the store was restored from a timeline's newest state: that timeline's last object.
-        self.parent_end = dict(store.table(META_TABLE)).get(PARENT_END_KEY, b"").decode()
 
     def apply(self, changes: Changes) -> None:
         """Apply a log's changes. Each replaces a whole row, so logs may overlap."""
@@ -66,11 +61,6 @@ class AuthTables:
         """Whether auth is on."""
         return self._rows[AUTH_TABLE].get(ENABLED) == b"1"
 
-    @property
-    def revision(self) -> int:
-        """The auth revision, which each change of a user or role raises."""
-        return int(self._rows[AUTH_TABLE].get(REVISION, b"1"))
-
     def users(self) -> dict[bytes, User]:
         """The users by name."""
         return {each.name: each for each in map(User.FromString, self._rows[USER_TABLE].values())}
@@ -80,19 +70,8 @@ class AuthTables:
         return {each.name: each for each in map(Role.FromString, self._rows[ROLE_TABLE].values())}
 
 
-#: The auth at the start and at the end of each series of timelines.
-_Periods = list[tuple[AuthTables, AuthTables]]
-#: The names of users or roles for each kind of change that a restore undoes.
-_Undone = defaultdict[str, set[bytes]]
-
-
-class _Start(NamedTuple):
-    """The auth with which a series of timelines began."""
-
-    auth: AuthTables | None
-    """None if the snapshot that had it is gone or cannot be read."""
-    error: Exception | None = None
-    """Why that snapshot cannot be read."""
+#: For each kind of difference between two states of auth, the users or roles that it concerns.
+_Differences = dict[str, set[bytes]]
 
 
 def undone_auth(
@@ -104,85 +83,58 @@ def undone_auth(
     *,
     near: Path,
 ) -> list[str]:
-    """Return warnings of the changes of auth, up to the end of `head`, that `store` lacks.
+    """Return warnings of how auth in the restored `store` differs from later states up to `head`.
 
     The snapshots that are needed for that are downloaded to a temporary directory in `near`.
     """
     restored = AuthTables(store)
-    timelines = [*dropwhile(lambda each: each.id != done.timeline, catalog.lineage(head))]
-    download = lru_cache(maxsize=1)(partial(_auth_of_snapshot, archive, near=near))
-    periods = []
+    lineage = [*dropwhile(lambda each: each.id != done.timeline, catalog.lineage(head))]
+    found: list[_Differences] = []
     errors: list[Exception] = []
-    has_gap = False
-    for (start, start_error), timeline in _series(catalog, timelines, restored, download):
-        has_gap = has_gap or start is None
-        # The newest state makes up for the unknown start of its own series, but of no other.
-        if start_error and timeline is not timelines[-1]:
-            errors.append(start_error)
+    for timeline in _last_of_each_store(catalog, lineage):
+        last = deepcopy(restored)
         try:
-            snapshot = _snapshots(timeline)[-1]
+            snapshot = _last_snapshot(timeline)
             logs = [each.name for each in timeline.logs if each.name.order > snapshot.order]
             if timeline.id == done.timeline and snapshot.last < done.revision:
                 # The restored store already has this snapshot and the first logs.
                 logs = [each for each in logs if each.last >= done.revision]
-                end = deepcopy(restored)
             else:
-                end = deepcopy(download(snapshot))
-            if has_gap and timeline is timelines[-1]:
-                # Any difference in the newest state may date from a period that is unknown.
-                periods.append((restored, end))
-            else:
-                periods.append((start or deepcopy(end), end))
+                last = _auth_of_snapshot(archive, snapshot, near)
             for name, content in read_ahead(archive, logs):
-                end.apply(decode_log(name, content))
-        except _UNREADABLE as error:
-            has_gap = True
+                last.apply(decode_log(name, content))
+        except (ArchiveError, RestoreError, OSError) as error:
             errors.append(error)
-    unchecked = [
-        "could not check the archive for later changes of auth, which a restore undoes "
-        f"({error}): check `pykvctl auth status` and `pykvctl user list` before clients connect"
-        for error in errors[:1]
-    ]
-    known = _undone(restored, periods)
-    findings = ". Also, ".join([*_tell_changes(known), *_tell_doubts(restored, periods, known)])
-    return [findings, *unchecked] if findings else unchecked
+        found.append(_differences(restored, last))
+    own, *of_later_stores = found
+    warnings = [_undone_changes(own), _other_auth(of_later_stores, own)]
+    if errors:
+        warnings.append(
+            "could not check the archive for later changes of auth, which a restore undoes "
+            f"({errors[0]}): check `pykvctl auth status` and `pykvctl user list` before clients "
+            "connect"
+        )
+    return [each for each in warnings if each]
 
 
-def _series(
-    catalog: Catalog,
-    timelines: Lineage,
-    restored: AuthTables,
-    download: Callable[[Name], AuthTables],
-) -> Iterator[tuple[_Start, RestorableTimeline]]:
-    """Split timelines where a restore went back; yield each series' start and last timeline."""
-    absorbed = catalog.succession.absorbed()
-    start = _Start(restored)
-    for earlier, later in pairwise(timelines):
-        is_deployed = earlier in absorbed and catalog.succession.is_deployment(later)
-        if is_deployed or is_one_store(earlier.id, later.id):
-            continue
-        try:
-            oldest = download(_snapshots(later)[0])
-        except _UNREADABLE as error:
-            yield start, earlier
-            start = _Start(None, error)
-            continue
-        if oldest.parent_end != str(earlier.newest):
-            yield start, earlier
-            start = _Start(oldest if _has_first_snapshot(catalog, later) else None)
-    yield start, timelines[-1]
+def _last_of_each_store(catalog: Catalog, lineage: Lineage) -> Iterator[RestorableTimeline]:
+    """Yield the timelines of a lineage, except those that the next one simply continues.
+
+    One store can write several timelines, and each start with `--if-missing` begins another.
+    """
+    succession = catalog.succession
+    absorbed = succession.absorbed()
+    for earlier, later in pairwise(lineage):
+        is_redeployed = earlier in absorbed and succession.is_deployment(later)
+        if not (is_redeployed or is_one_store(earlier.id, later.id)):
+            yield earlier
+    yield lineage[-1]
 
 
-def _has_first_snapshot(catalog: Catalog, timeline: RestorableTimeline) -> bool:
-    """Return whether a timeline still has the snapshot that was begun before its first link."""
-    times = (each.time_ns for each in catalog.links if each.later == timeline.id.number)
-    return _snapshots(timeline)[0].until <= min(times, default=0)
-
-
-def _snapshots(timeline: RestorableTimeline) -> list[Name]:
+def _last_snapshot(timeline: RestorableTimeline) -> Name:
     if not timeline.snapshots:
         raise ArchiveError(f"timeline {timeline.id.short} has no snapshot")
-    return [each.name for each in timeline.snapshots]
+    return timeline.snapshots[-1].name
 
 
 def _auth_of_snapshot(archive: Archive, snapshot: Name, near: Path) -> AuthTables:
@@ -200,65 +152,44 @@ def _auth_of_snapshot(archive: Archive, snapshot: Name, near: Path) -> AuthTable
             return AuthTables(environment)
 
 
-def _tell_changes(known: _Undone) -> Iterator[str]:
-    """Describe the changes that the archive proves."""
+def _undone_changes(found: _Differences) -> str:
+    """Word the differences from the restored store's own last state, which are later changes."""
     changes = [
-        change if change in (_AUTH_OFF, _AUTH_ON) else f"{change}: {_listed(sorted(names))}"
-        for change, names in known.items()
+        kind if kind in (_AUTH_OFF, _AUTH_ON) else f"{kind}: {_listed(names)}"
+        for kind, names in found.items()
         if names
     ]
-    if changes:
-        yield (
-            "the archive has later changes of auth, which this restore undoes: "
-            f"{'; '.join(changes)}. Before clients connect, repeat these changes with "
-            "`pykvctl user`, `pykvctl role` and `pykvctl auth`"
-        )
+    if not changes:
+        return ""
+    return (
+        "the archive has later changes of auth, which this restore undoes: "
+        f"{'; '.join(changes)}. Before clients connect, repeat these changes with {_COMMANDS}"
+    )
 
 
-def _tell_doubts(restored: AuthTables, periods: _Periods, known: _Undone) -> Iterator[str]:
-    """Describe the differences from a later series that no known change explains.
+def _other_auth(found: Sequence[_Differences], reported: _Differences) -> str:
+    """Word the further differences from stores that were restored since.
 
-    They may be changes that were made while backups were off. They may as well come from another
-    branch of the archive, so this text does not advise to repeat them.
+    Such a store may have begun at an earlier moment, so a difference need not be a later change.
     """
-    signs = set[str]()
-    names = set[bytes]()
-    for start, end in periods:
-        found = _differences(restored, end)
-        doubts = {change: found[change] - known[change] for change in found}
-        if doubts.pop(_AUTH_OFF):
-            signs.add("auth was on")
-        if start.revision < restored.revision:
-            # This series may lack users who were never deleted, so it names nobody.
-            if any(doubts.values()):
-                signs.add("a lower auth revision")
-            continue
-        # Enabling auth raises no revision, so at an equal one auth may never have been on.
-        if doubts.pop(_AUTH_ON) and start.revision > restored.revision:
-            signs.add("auth was off")
-        names.update(*doubts.values())
-    details = sorted(signs)
-    if names:
-        details.append(f"other users or roles: {_listed(sorted(names))}")
-    if details:
-        yield (
-            f"a later timeline had other auth than this restore has ({'; '.join(details)}). "
-            "It may come from another moment, or have changed while backups were off. Before "
-            "clients connect, check auth with `pykvctl user`, `pykvctl role` and `pykvctl auth`"
-        )
+    new = {kind: set().union(*(each[kind] for each in found)) - reported[kind] for kind in reported}
+    details = []
+    if new.pop(_AUTH_OFF):
+        details.append("auth was on")
+    if new.pop(_AUTH_ON):
+        details.append("auth was off")
+    if names := set().union(*new.values()):
+        details.append(f"other users or roles: {_listed(names)}")
+    if not details:
+        return ""
+    return (
+        f"a later timeline had other auth than this restore has ({'; '.join(details)}). That may "
+        "be a later change, or date from the moment to which that timeline was restored. Before "
+        f"clients connect, check auth with {_COMMANDS}"
+    )
 
 
-def _undone(restored: AuthTables, periods: _Periods) -> _Undone:
-    """Return what has changed from the start to the end of a period, and `restored` lacks."""
-    undone = _Undone(set)
-    for start, end in periods:
-        lacking = _differences(restored, end)
-        for change, names in _differences(start, end).items():
-            undone[change] |= names & lacking[change]
-    return undone
-
-
-def _differences(restored: AuthTables, newest: AuthTables) -> dict[str, set[bytes]]:
+def _differences(restored: AuthTables, newest: AuthTables) -> _Differences:
     """Return the names of the rows that differ, for each kind of difference."""
     old_users = restored.users()
     new_users = newest.users()
@@ -285,6 +216,6 @@ def _differences(restored: AuthTables, newest: AuthTables) -> dict[str, set[byte
     }
 
 
-def _listed(names: Sequence[bytes]) -> str:
+def _listed(names: set[bytes]) -> str:
     others = f" and {len(names) - _NAMED} more" if len(names) > _NAMED else ""
-    return ", ".join(map(quote, names[:_NAMED])) + others
+    return ", ".join(map(quote, sorted(names)[:_NAMED])) + others

@@ -7,7 +7,6 @@ import pytest
 
 import pykvd
 import pykvd.backup
-from pykvd.store.archive.objects import Archive
 from tests.harness import wait_until
 from tests.integration.backup.site import Site
 from tests.integration.pykvctl.runner import run_cli
@@ -94,7 +93,7 @@ def test_a_restore_sees_the_changes_of_a_cluster_that_was_restored_since(site: S
     with site.serving("two") as client:
         client.auth.delete_user("leaver")
     (warning,) = site.restore("three", revision=good).warnings
-    assert warning.startswith(f'{UNDOES}deleted users are back: "leaver". ')
+    assert warning.startswith(f'{DOUBTED} (other users or roles: "leaver"). ')
 
 
 def abandoned_restore(site: Site) -> int:
@@ -117,34 +116,17 @@ def abandoned_restore(site: Site) -> int:
     return meant
 
 
-def test_a_second_restore_is_not_compared_with_the_abandoned_first(site: Site) -> None:
-    meant = abandoned_restore(site)
-    with site.serving("two") as client:
-        client.put("key", "abandoned")
-    (warning,) = site.restore("three", revision=meant).warnings
-    assert warning.startswith(f'{UNDOES}deleted users are back: "leaver". ')
-
-
-def test_a_second_restore_also_names_what_changed_in_the_abandoned_first(site: Site) -> None:
+def test_an_abandoned_restore_hides_no_change_and_its_auth_is_only_to_be_checked(
+    site: Site,
+) -> None:
     meant = abandoned_restore(site)
     with site.serving("two", bcrypt_cost=4) as client:
         client.auth.delete_user("late leaver")
-        # The restored state has this user too, so nothing of that is undone.
-        client.auth.add_user("newcomer", "old secret")
-    (warning,) = site.restore("three", revision=meant).warnings
-    assert warning.startswith(f'{UNDOES}deleted users are back: "late leaver", "leaver". ')
-
-
-def test_a_restore_sees_changes_from_before_a_later_timelines_oldest_snapshot(site: Site) -> None:
-    with site.serving("one", bcrypt_cost=4) as client:
-        good = add_accounts(client)
-    site.restore("two")
-    with site.serving("two", backup_to="") as client:
-        client.auth.delete_user("leaver")
-    with site.serving("two"):
-        pass
-    (warning,) = site.restore("three", revision=good).warnings
-    assert warning.startswith(f'{UNDOES}deleted users are back: "leaver". ')
+    undone, doubted = site.restore("three", revision=meant).warnings
+    assert undone.startswith(f'{UNDOES}deleted users are back: "leaver". ')
+    details = 'auth was off; other users or roles: "late leaver", "newcomer", "root"'
+    assert doubted.startswith(f"{DOUBTED} ({details}). ")
+    assert "repeat" not in doubted
 
 
 def test_a_restore_sees_what_changed_without_backups_after_a_restore_that_went_back(
@@ -159,40 +141,6 @@ def test_a_restore_sees_what_changed_without_backups_after_a_restore_that_went_b
         pass
     (warning,) = site.restore("three", revision=good).warnings
     assert warning.startswith(f'{DOUBTED} (other users or roles: "leaver"). ')
-
-
-@pytest.mark.parametrize("deletes", [True, False])
-def test_a_restore_says_that_a_timeline_with_older_auth_may_hide_changes(
-    site: Site, deletes: bool
-) -> None:
-    """Both users give the same evidence, so neither is told a name or a change to repeat."""
-    with site.serving("one", bcrypt_cost=4) as client:
-        too_early = add_accounts(client)
-        for name in ("newcomer", "second newcomer"):
-            client.auth.add_user(name, "old secret")
-        meant = client.put("key", "meant").revision
-        client.put("key", "bad")
-    site.restore("two", revision=too_early)
-    with site.serving("two", backup_to="") as client:
-        if deletes:
-            client.auth.delete_user("leaver")
-    with site.serving("two"):
-        pass
-    (warning,) = site.restore("three", revision=meant).warnings
-    assert warning.startswith(f"{DOUBTED} (a lower auth revision). ")
-    assert "repeat" not in warning
-
-
-def test_a_lower_auth_revision_alone_is_no_reason_to_warn(site: Site) -> None:
-    with site.serving("one", bcrypt_cost=4) as client:
-        too_early = add_accounts(client)
-        client.auth.grant_permission("shop", "read", "/shop/", prefix=True)
-        meant = client.put("key", "meant").revision
-        client.put("key", "bad")
-    site.restore("two", revision=too_early)
-    with site.serving("two"):
-        pass
-    assert site.restore("three", revision=meant).warnings == ()
 
 
 def test_a_restore_says_that_auth_was_off_when_a_later_timeline_began(site: Site) -> None:
@@ -212,16 +160,10 @@ def test_a_restore_says_that_auth_was_off_when_a_later_timeline_began(site: Site
     assert warning.startswith(f"{DOUBTED} (auth was off). ")
 
 
-@pytest.mark.parametrize("has_lower_revision", [False, True])
-def test_a_restore_says_that_auth_was_on_when_a_later_timeline_began(
-    site: Site, has_lower_revision: bool
-) -> None:
+def test_a_restore_says_that_auth_was_on_in_a_later_timeline(site: Site) -> None:
     with site.serving("one", bcrypt_cost=4) as client:
-        too_early = add_accounts(client)
-        client.auth.grant_permission("shop", "read", "/shop/", prefix=True)
-        good = client.put("key", "good").revision
-        client.put("key", "bad")
-    site.restore("two", revision=too_early if has_lower_revision else good)
+        good = add_accounts(client)
+    site.restore("two", revision=good)
     with site.serving("two", backup_to="") as client:
         client.auth.enable()
     with site.serving("two"):
@@ -243,40 +185,6 @@ def test_a_change_that_the_restored_timeline_shows_is_named_only_once(site: Site
     assert warning.startswith(f'{UNDOES}deleted users are back: "leaver". ')
 
 
-def test_a_restore_to_just_before_auth_was_enabled_has_not_disabled_it(site: Site) -> None:
-    """Enabling auth does not raise the auth revision."""
-    with site.serving("one", bcrypt_cost=4) as client:
-        too_early = add_accounts(client)
-        client.auth.enable()
-        with pykvd.Client(site.endpoint, user="root", password="old secret") as root:
-            meant = root.put("key", "good").revision
-            root.put("key", "bad")
-    site.restore("two", revision=too_early)
-    with site.serving("two"):
-        pass
-    assert site.restore("three", revision=meant).warnings == ()
-
-
-def test_a_higher_auth_revision_of_another_branch_leads_to_no_false_advice(site: Site) -> None:
-    meant = abandoned_restore(site)
-    with site.serving("two") as client:
-        for _ in range(3):
-            client.auth.add_role("brief")
-            client.auth.delete_role("brief")
-        abandoned = client.put("key", "abandoned").revision
-        client.put("key", "bad")
-    first, second = Archive.open(site.place).catalog().timelines
-    site.restore("three", revision=abandoned, timeline=second.id.short)
-    with site.serving("three"):
-        pass
-    (warning,) = site.restore("four", revision=meant, timeline=first.id.short).warnings
-    found, doubted = warning.split(". Also, ")
-    assert found.startswith(f'{UNDOES}deleted users are back: "leaver". ')
-    details = 'a lower auth revision; auth was off; other users or roles: "newcomer", "root"'
-    assert doubted.startswith(f"{DOUBTED} ({details}). ")
-    assert "repeat" not in doubted
-
-
 def test_a_restore_sees_changes_in_the_pruned_part_of_a_later_timeline(site: Site) -> None:
     with site.serving("one", bcrypt_cost=4) as client:
         good = add_accounts(client)
@@ -288,7 +196,7 @@ def test_a_restore_sees_changes_in_the_pruned_part_of_a_later_timeline(site: Sit
     with site.serving("two", backup_every=0.2, backup_keep="1s"):
         wait_until(lambda: not expired.exists(), "the pruning")
     (warning,) = site.restore("three", revision=good).warnings
-    assert warning.startswith(f'{UNDOES}deleted users are back: "leaver". ')
+    assert warning.startswith(f'{DOUBTED} (other users or roles: "leaver"). ')
 
 
 def test_unreadable_snapshots_in_between_do_not_hide_what_the_newest_shows(site: Site) -> None:
@@ -305,7 +213,7 @@ def test_unreadable_snapshots_in_between_do_not_hide_what_the_newest_shows(site:
     for each in cold:
         each.write_bytes(b"damaged")
     found, *_ = site.restore("three", revision=good).warnings
-    assert found.startswith(f'{UNDOES}deleted users are back: "leaver". ')
+    assert found.startswith(f'{DOUBTED} (other users or roles: "leaver"). ')
 
 
 def test_a_later_timeline_shows_what_the_restored_ones_unreadable_snapshots_hide(
@@ -322,45 +230,8 @@ def test_a_later_timeline_shows_what_the_restored_ones_unreadable_snapshots_hide
     for each in cold:
         each.write_bytes(b"damaged")
     found, unchecked = site.restore("three", revision=good).warnings
-    assert found.startswith(f'{UNDOES}deleted users are back: "leaver". ')
+    assert found.startswith(f'{DOUBTED} (other users or roles: "leaver"). ')
     assert unchecked.startswith(UNCHECKED)
-
-
-def test_an_unreadable_log_does_not_make_an_abandoned_restore_count(site: Site) -> None:
-    meant = abandoned_restore(site)
-    last_log = site.objects("log")[-1]
-    with site.serving("two") as client:
-        client.put("key", "abandoned")
-    site.restore("three", revision=meant)
-    with site.serving("three"):
-        pass
-    last_log.write_bytes(b"damaged")
-    *found, unchecked = site.restore("four", revision=meant).warnings
-    assert "auth is on again" not in "".join(found)
-    assert unchecked.startswith(UNCHECKED)
-
-
-@pytest.mark.parametrize("is_pruned", [True, False])
-def test_an_abandoned_restore_does_not_count_once_its_first_snapshot_is_lost(
-    site: Site, is_pruned: bool
-) -> None:
-    meant = abandoned_restore(site)
-    before = {*site.objects("snapshot")}
-    with site.serving("two"):
-        (first,) = {*site.objects("snapshot")} - before
-    with site.serving("two", backup_every=0.2) as client:
-        client.put("key", "abandoned")
-        wait_until(lambda: {*site.objects("snapshot")} - before - {first}, "another snapshot")
-    site.restore("three", revision=meant)
-    with site.serving("three"):
-        pass
-    if is_pruned:
-        first.unlink()
-    else:
-        first.write_bytes(b"damaged")
-    found, *unchecked = site.restore("four", revision=meant).warnings
-    assert found.startswith(f'{UNDOES}deleted users are back: "leaver". ')
-    assert [each.startswith(UNCHECKED) for each in unchecked] == ([] if is_pruned else [True])
 
 
 def test_a_restore_reads_only_the_last_of_a_series_of_deployments(site: Site) -> None:
