@@ -8,7 +8,6 @@ from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import replace
 
 from pykvctl.commands.backup import explained, progress_of_objects, tell_source
-from pykvctl.commands.backup_deletions import Deletions
 from pykvctl.connection.paging import Pages
 from pykvctl.connection.ranges import is_beside, key_range
 from pykvctl.errors import CommandError, RequestError
@@ -22,6 +21,7 @@ from pykvd.backup.operations import reading
 from pykvd.backup.restore_point import Moment
 from pykvd.backup.selection import Selection
 from pykvd.client.history.differences import Difference, differences
+from pykvd.client.history.rescue_advice import counted
 from pykvd.client.services.recipe_keys import delayed_item, is_bookkeeping, queue_of
 from pykvd.common.etcd.methods import RANGE
 from pykvd.common.gotext.quoting import quote
@@ -54,11 +54,12 @@ class WriteBack:
         folders: Sequence[bytes],
         *,
         only_missing: bool,
+        prune: bool,
     ) -> None:
         """Connect to the cluster at the endpoints `into`, and note its revision.
 
         An existing key that only begins like one of `folders`, as /app-prod/ begins like /app, and
-        is below none of them, is left alone.
+        is below none of them, is left alone. Only `prune` deletes the keys that the archive lacks.
         """
         self._folders = folders
         self._neighbour = b""
@@ -66,16 +67,14 @@ class WriteBack:
         self._into = into
         self._selection = selection
         self._only_missing = only_missing
+        self._prune = prune
         endpoints = session.reach(into.split(","))
         self._client = session.connect(endpoints, session.flags, prompt="Password: ")
         key, _ = key_range(selection.prefixes[0], prefix=True)
         count = rpc.RangeRequest(key=key, count_only=True)
         self._start = self._client.unary(RANGE, count, session.full_timeout_s).header
-        self._deletions = Deletions(selection.prefixes)
-        self._writer = GuardedWriter(
-            self._client, session.full_timeout_s, self._skip, self._deletions.note
-        )
-        self._refused = self._leased = self._neighbours = self._archived = 0
+        self._writer = GuardedWriter(self._client, session.full_timeout_s, self._skip)
+        self._refused = self._leased = self._neighbours = self._archived = self._newer = 0
         self._left_alone: set[bytes] = set()
         """The keys that have changed meanwhile or were refused; each gets one warning."""
         self._delayed: set[bytes] = set()
@@ -116,8 +115,6 @@ class WriteBack:
                 # delay. Do so even if the restore has failed midway, because a rerun skips the jobs
                 # that are restored already and so would not warn of them.
                 warn_of_freed(session, self._added_jobs & self._delayed, dry_run=dry_run)
-                self._deletions.note_unanswered(self._writer.unanswered)
-                self._deletions.tell(session, self._into, self._start.revision)
         self._sum_up(restored.revision, dry_run=dry_run)
 
     def _sum_up(self, revision: int, *, dry_run: bool) -> None:
@@ -128,6 +125,8 @@ class WriteBack:
             )
         if self._leased:
             self._warn(f"{self._leased} keys with a lease were left alone")
+        if self._newer:
+            self._warn(f"kept {counted(self._newer, 'newer key')}, which --prune deletes")
         if self._session.printer.name == "simple" and not dry_run:
             changed = len(self._left_alone) - self._refused
             skipped = f"; {changed} had changed meanwhile" if changed else ""
@@ -171,13 +170,15 @@ class WriteBack:
 
     def _wanted(self, archived: Iterable[KeyValue]) -> Iterator[Difference]:
         """Compare cluster and archive, yield the changes to make, and count the keys left out."""
-        self._leased = self._neighbours = 0
+        self._leased = self._neighbours = self._newer = 0
         selected = (pair for pair in archived if pair.key in self._selection)
         for change in differences(self._present(), selected, lambda pair: pair.value):
             if (self._only_missing and change.before) or change.key in self._left_alone:
                 continue
             if any(pair and pair.lease for pair in (change.before, change.after)):
                 self._leased += 1
+            elif change.after is None and not self._prune:
+                self._newer += 1
             elif change.before and self._is_neighbour(change.key):
                 self._neighbours += 1
                 self._neighbour = self._neighbour or change.key

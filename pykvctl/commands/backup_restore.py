@@ -44,7 +44,8 @@ class _Repeated(ListType):
     "the same --revision, --initial-cluster and --initial-cluster-token. Without --exact,\n"
     "the new cluster starts at a higher revision than any in the archive.\n"
     "With --into, it restores the keys selected by --prefix and --match into a running\n"
-    "cluster, and prints a diff. It skips leased keys and keys that change concurrently.\n"
+    "cluster, and prints a diff. It skips leased keys and keys that change concurrently,\n"
+    "and keeps newer keys unless you pass --prune.\n"
     "Use --if-missing before each start of a single server, not for a cluster's member.",
 )
 @flag("--at", type=STRING, default="", help="Point in time; 10m or 2d ago, 2026-01-01T10:00")
@@ -56,6 +57,7 @@ class _Repeated(ListType):
 @flag("--prefix", type=_Repeated(), default="", help="With --into: prefix to restore; repeatable")
 @flag("--match", type=_Repeated(), default=[], help="With --into: a glob for keys; repeatable")
 @flag("--only-missing", type=BOOL, default=False, help="With --into: skip existing keys")
+@flag("--prune", type=BOOL, default=False, help="With --into: delete keys that did not exist then")
 @flag("--any-prefix", type=BOOL, default=False, help="With --into: let /app change /app-prod/ too")
 @flag("--keys-only", type=BOOL, default=False, help="With --into: show no values")
 @flag("--dry-run", type=BOOL, default=False, help="With --into: only show what would change")
@@ -85,6 +87,7 @@ def restore(
     prefix: Sequence[str],
     match: list[str],
     only_missing: bool,
+    prune: bool,
     any_prefix: bool,
     keys_only: bool,
     dry_run: bool,
@@ -113,6 +116,8 @@ def restore(
             )
         if not all((*prefix, *match)):
             raise BadArgumentsError("a --prefix or --match is empty; --match '*' selects all keys")
+        if prune and only_missing:
+            raise BadArgumentsError("--only-missing keeps all existing keys: leave out --prune")
         # Import late, because the server's modules take a while to load.
         from pykvctl.commands.backup_into import WriteBack  # noqa: PLC0415
         from pykvd.backup.selection import Selection  # noqa: PLC0415
@@ -120,13 +125,13 @@ def restore(
         prefixes = [*map(os.fsencode, prefix)]
         selection = Selection(prefixes, [*map(os.fsencode, match)])
         folders = [] if any_prefix else prefixes
-        work = WriteBack(session, into, selection, folders, only_missing=only_missing)
+        work = WriteBack(session, into, selection, folders, only_missing=only_missing, prune=prune)
         work.run(url, chosen, key_file, dry_run=dry_run, keys_only=keys_only)
         return
     if any(prefix) or dry_run:
         raise BadArgumentsError("--prefix and --dry-run need --into")
-    if any_prefix:
-        raise BadArgumentsError("--any-prefix needs --into")
+    if any_prefix or prune:
+        raise BadArgumentsError(f"{'--prune' if prune else '--any-prefix'} needs --into")
     if match or only_missing or keys_only:
         raise BadArgumentsError("--match, --only-missing and --keys-only need --into")
     from pykvd.backup import Target  # noqa: PLC0415

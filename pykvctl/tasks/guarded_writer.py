@@ -26,12 +26,10 @@ class GuardedWriter(GuardedWrites):
         client: Client,
         timeout_s: float | None,
         on_skip: Callable[[Difference, RequestError | None], None] | None = None,
-        on_written: Callable[[list[Difference]], None] | None = None,
     ) -> None:
         """Create a writer that passes `on_skip` each key that has changed or is too large.
 
-        Without `on_skip`, such a key raises an error. `on_written` gets each transaction that has
-        succeeded, even if the caller of `write` stops iterating within it.
+        Without `on_skip`, such a key raises an error.
         """
 
         def skip(difference: Difference, refusal: EtcdError | None) -> None:
@@ -44,29 +42,13 @@ class GuardedWriter(GuardedWrites):
 
         super().__init__(client.engine, seconds(timeout_s), skip, splits_conflicts=bool(on_skip))
         self._client = client
-        self._on_written = on_written
-        #: After a signal or a timeout, the transaction that may or may not have been written.
-        self.unanswered: list[Difference] = []
 
     def write(self, differences: Iterable[Difference]) -> Iterator[Difference]:
         """Write the differences, and yield each once it is written."""
         for batch in self.batches(differences):
             self.pending.append(batch)
             while self.pending:
-                yield from self._write_first_pending()
-
-    def _write_first_pending(self) -> list[Difference]:
-        self.unanswered = self.pending[0]
-        try:
-            written = self._client.run_logged(self.write_next(), TXN.path, may_refuse=True)
-        except RequestError as error:
-            if not error.is_unanswered:
-                self.unanswered = []
-            raise
-        if self._on_written:
-            self._on_written(written)
-        self.unanswered = []
-        return written
+                yield from self._client.run_logged(self.write_next(), TXN.path, may_refuse=True)
 
 
 def is_too_large(error: RequestError) -> bool:

@@ -21,7 +21,7 @@ from pykvd.client.inputs.requests import span
 from pykvd.common.caller_warnings import warn_caller
 from pykvd.common.formats import BUMP_REVISION
 from pykvd.common.gotext.durations import from_timedelta
-from pykvd.config.backup import Keep
+from pykvd.config.backup import Keep, check_minutes
 from pykvd.config.urls import parse_members
 from pykvd.config.values import format_timedelta
 from pykvd.offline.restore import (
@@ -380,6 +380,8 @@ def prune_place(
     """Prune as `prune` does, and return all that happened instead of warning."""
     try:
         rule = Keep.parse(format_timedelta(keep) if isinstance(keep, timedelta) else keep)
+        if isinstance(keep, str):
+            check_minutes(keep, 3600, "an hour")
     except ValueError as error:
         raise ArchiveError(str(error)) from None
     archive = Archive.open(place, key_file)

@@ -9,6 +9,7 @@ from pykvd.config.options import BOOL, DURATION, PATH, RETENTION, TEXT, Options,
 from pykvd.config.values import quote
 
 _SCHEMES = re.compile(r"([a-z][a-z0-9+.-]*)://", re.IGNORECASE)
+_MINUTES = re.compile(r"([0-9]+(?:\.[0-9]+)?)m")
 #: The URL schemes of --backup-to: those that the library `obstore` supports, and `file` for a
 #: directory.
 STORES = ("file", "s3", "s3a", "gs", "az", "azure", "adl", "abfs", "abfss")
@@ -74,6 +75,20 @@ class Keep(NamedTuple):
                 raise ValueError(f"expected hourly=N, daily=N or weekly=N once, got {quote(part)}")
             counts[name] = int(number)
         return cls(seconds, **counts)
+
+
+def check_minutes(keep: str, shortest_s: float, shortest: str) -> None:
+    """Refuse a window such as `6m` below `shortest_s` seconds, which probably means months.
+
+    `keep` has passed `Keep.parse`, and `shortest` names the limit. Raises ValueError.
+    """
+    window = keep.partition(",")[0]
+    if (found := _MINUTES.fullmatch(window)) and (seconds := parse_age(window)) < shortest_s:
+        days = in_days(f"{round(float(found[1]))}mo")
+        raise ValueError(
+            f"{quote(window)} is in minutes, and less than {shortest}: "
+            f"write {days} for months, or {seconds:g}s if you mean minutes"
+        )
 
 
 def parse_age(text: str) -> float:

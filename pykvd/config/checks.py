@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from pykvd.common.logs import FORMATS, LEVELS, STREAMS
-from pykvd.config.backup import Keep, check_place
+from pykvd.config.backup import Keep, check_minutes, check_place
 from pykvd.config.errors import ConfigError
 from pykvd.config.retention import parse_retention
 from pykvd.config.urls import (
@@ -217,6 +217,7 @@ def _backups(config: AllOptions) -> None:
         raise ConfigError(f"--backup-to: {error}") from None
     try:
         Keep.parse(config.backup_keep)
+        check_minutes(config.backup_keep, config.backup_every, "--backup-every")
     except ValueError as error:
         raise ConfigError(f"--backup-keep: {error}") from None
     if config.backup_every <= 0:

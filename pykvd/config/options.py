@@ -334,7 +334,11 @@ def _checked(name: str, kind: Kind[Any], default: object, given: object) -> obje
         default = "" if isinstance(default, str) else ()
     try:
         if isinstance(given, timedelta) and kind.timedelta_as_text:
-            return kind.parse(format_timedelta(given))
+            text = format_timedelta(given)
+            # --backup-keep refuses a few minutes, as `6m` may mean months. A timedelta cannot.
+            if kind is RETENTION and text.removesuffix("m").isdigit():
+                text = f"{given.total_seconds():.0f}s"
+            return kind.parse(text)
         if type(given) is int and kind.int_as_text:
             return kind.parse(str(given))
         if isinstance(given, str) and not isinstance(default, str):

@@ -117,7 +117,6 @@ class HealthChecks:
             "behind": state.behind,
             "kept": state.kept,
             "pruning_held": state.pruning_held,
-            "short_window": state.short_window,
         }
         return {
             "archives": True,

@@ -41,8 +41,6 @@ class ArchiveState:
     """The warning that related timelines are not pruned."""
     pruning_held: "Notice | None" = None
     """The warning that expired backups stay, because no later snapshot has passed a check."""
-    short_window: "Notice | None" = None
-    """The warning that --backup-keep is shorter than --backup-every."""
     bytes: int = 0
     objects: int = 0
     failures: int = 0

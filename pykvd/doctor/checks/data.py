@@ -38,7 +38,6 @@ BACKUP_NOTICES = {
     "behind": Severity.WARNING,
     "kept": Severity.NOTE,
     "pruning_held": Severity.WARNING,
-    "short_window": Severity.WARNING,
 }
 
 PREFIX_METRICS = (

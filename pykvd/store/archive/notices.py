@@ -4,8 +4,6 @@ import shlex
 from collections.abc import Sequence
 from typing import NamedTuple
 
-from pykvd.common.gotext.durations import SECOND, format_as_typed, in_days
-from pykvd.config.backup import Keep
 from pykvd.store.archive.catalog import Catalog
 from pykvd.store.archive.timeline import RestorableTimeline
 
@@ -32,25 +30,6 @@ def of_held_pruning(objection: str) -> Notice:
         f"pruning is held back, because a snapshot has not passed its check: {objection}",
         "check the storage with `pykvctl backup verify`; the archive grows until a snapshot that "
         "can be read is older than --backup-keep",
-    )
-
-
-def of_short_window(keep: str, every_s: float) -> Notice | None:
-    """Warn if the recovery window of --backup-keep is shorter than the interval of snapshots."""
-    if Keep.parse(keep).seconds >= every_s:
-        return None
-    window, _, periods = keep.partition(",")
-    # Whoever keeps daily snapshots may want no window. Only `m` is likely to be a slip then.
-    if periods and not window.endswith("m"):
-        return None
-    every = format_as_typed(round(every_s * SECOND))
-    advice = "give --backup-keep a longer time, such as 7d"
-    if window.endswith("m") and (days := in_days(f"{window}o")):
-        advice = f"`m` means minutes; for months, write {days}"
-    return Notice(
-        f"the window of --backup-keep, {window}, is shorter than --backup-every, {every}: each "
-        "pruning leaves only the changes since the previous snapshot",
-        advice,
     )
 
 

@@ -1,10 +1,8 @@
 """From a running server to another one, by the commands that a person types."""
 
 import json
-import os
 import re
 import shutil
-import signal
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -16,12 +14,9 @@ import pytest
 import pykvd
 import pykvd.backup
 from pykvctl.tasks.guarded_writer import GuardedWriter
-from pykvd.client import errors
-from tests.harness import PYKVD, Forked, running
+from tests.harness import PYKVD, running
 from tests.integration.backup.commands import Backups
 from tests.integration.pykvctl.conftest import environment
-from tests.integration.pykvctl.runner import run_cli
-from tests.integration.pykvctl.terminals import on_pty
 
 FLAGS = ("--backup-lag=100ms",)
 
@@ -75,11 +70,14 @@ def test_restoring_a_prefix_into_a_running_cluster_leaves_other_keys_alone(
     backups("put", "app/here", "now", f"--lease={lease}")
     into = ("--into", backups.server.endpoint, "--prefix", "app/", "--revision", revision)
     command = ("backup", "restore", backups.place, *into)
-    difference = '~\t"app/a"\t"changed"\t"1"\n+\t"app/b"\t"2"\n-\t"app/c"\t"new"\n'
+    difference = '~\t"app/a"\t"changed"\t"1"\n+\t"app/b"\t"2"\n'
     assert backups(*command, "--dry-run") == difference
     assert backups("get", "app/a", "--print-value-only") == "changed\n"
-    written = f"3 keys were written, as they were at revision {revision}\n"
-    assert backups(*command) == difference + written
+    out, err, _ = backups.run(*command)
+    assert out == f"{difference}2 keys were written, as they were at revision {revision}\n"
+    assert "kept 1 newer key, which --prune deletes" in err
+    assert backups("get", "app/c", "--print-value-only") == "new\n"
+    assert backups(*command, "--prune").startswith('-\t"app/c"\t"new"\n1 keys were written')
     assert backups("get", "", "--from-key", "--keys-only").split() == [
         *("a", "app/a", "app/b", "app/here", "other")
     ]
@@ -112,7 +110,7 @@ def test_restoring_a_prefix_that_also_matches_sibling_keys_needs_the_any_prefix_
     revision = str(backups.archived())
     for key in ("/web/a", "/web-prod/a", "/web-prod/b"):
         backups("put", key, "new")
-    into = ("--into", backups.server.endpoint, "--prefix=/web", "--revision", revision)
+    into = ("--into", backups.server.endpoint, "--prefix=/web", "--prune", "--revision", revision)
     values = ("get", "/web", "--prefix", "--print-value-only")
     _, err, status = backups.run("backup", "restore", backups.place, *into)
     assert (status, '2 keys such as "/web-prod/a"' in err) == (1, True)
@@ -198,10 +196,12 @@ def test_prefix_restore_writes_large_values_and_skips_a_key_changed_during_the_r
         ("restore PLACE --latest --into x:1 --prefix=", "a --prefix or --match is empty"),
         ("restore PLACE --revision 99999 --prefix=", "does not hold revision 99999"),
         ("restore PLACE --latest --key-file /nowhere", "read the key file /nowhere: no such file"),
+        ("restore PLACE --latest --prune", "--prune needs --into"),
+        ("restore PLACE --latest --into x:1 --prefix=a --prune --only-missing", "leave out"),
+        ("prune PLACE --keep=6m", "write 180d for months, or 360s"),
         ("restore PLACE --latest --only-missing", "--only-missing and --keys-only need --into"),
         ("restore PLACE --latest --exact --bump-revision 5", "give no bump"),
         ("prune PLACE --keep=1d --timeline abc", "no timeline 'abc'"),
-        ("restore PLACE --latest --timeline=abc", "no timeline 'abc'; it has: "),
         ("prune PLACE", "needs --keep"),
         ("prune PLACE --keep=0", "keeps nothing"),
         ("list s3://me:secret@bucket", "credentials come from variables"),
@@ -316,77 +316,13 @@ def test_restoring_to_a_relative_time_outside_the_supported_years_is_refused(
         pykvd.backup.read(backups.place, b"age", at=timedelta.min)
 
 
-def follow_advice(warnings: str, environ: dict[str, str]) -> str:
-    """Run the command that brings deleted keys back in a shell, with a password at hand."""
-    (command,) = re.findall("to bring deleted keys back, run `(.*)`", warnings)
-    script = f'pykvctl() {{ echo secret | "$0" -m pykvctl "$@"; }}; {command}'
-    subprocess.run(["bash", "-c", script, sys.executable], env=environ, check=True)
-    return command
-
-
-def test_a_restore_that_empties_a_prefix_on_a_terminal_asks_nothing_and_names_the_way_back(backups):
-    revision = backups.archived()
-    with pykvd.Client(backups.server.endpoint) as client:
-        client.put_many({f"late/{number}": "1" for number in range(300)})
-        into = ["--into", backups.server.endpoint, "--prefix=late/", f"--revision={revision}"]
-        words = ["backup", "restore", backups.place, *into]
-        assert "deleted" not in backups.run(*words, "--dry-run")[1]
-        shown = on_pty(words, environment(backups.server)).decode()
-        assert "deleted 300 keys" in shown
-        assert client.count("late/", prefix=True) == 0
-        assert "deleted" not in backups.run(*words)[1]
-        follow_advice(shown, environment(backups.server))
-        assert client.count("late/", prefix=True) == 300
-
-
-def test_an_interrupted_restore_counts_all_keys_that_it_has_deleted(backups):
-    revision = backups.archived()
-    environ = environment(backups.server)
-    with pykvd.Client(backups.server.endpoint) as client:
-        # The first transaction's part of the diff is more than a pipe holds.
-        client.put_many({f"cut/{number:03}/{'k' * 2000}": "1" for number in range(200)})
-        into = ["--into", backups.server.endpoint, "--prefix=cut/", f"--revision={revision}"]
-        words = ["backup", "restore", backups.place, *into]
-        pipes = {"stdout": subprocess.PIPE, "stderr": subprocess.PIPE}
-        restore = Forked("pykvctl", words, env=environ, **pipes)
-        restore.stdout.peek(1)
-        restore.send_signal(signal.SIGINT)
-        warnings = restore.communicate(timeout=60)[1].decode()
-        left = client.count("cut/", prefix=True)
-        assert (restore.returncode, left > 0) == (-signal.SIGINT, True)
-        assert f"deleted {200 - left} keys" in warnings
-        follow_advice(warnings, environ)
-        assert client.count("cut/", prefix=True) == 200
-
-
-@pytest.mark.parametrize("failure", [KeyboardInterrupt, errors.DeadlineExceeded])
-def test_the_way_back_from_a_restore_covers_deletions_whose_response_did_not_arrive(
-    backups, monkeypatch, failure
-):
-    revision = backups.archived()
-    commit = GuardedWriter._commit
-
-    def unanswered(writer, batch):
-        yield from commit(writer, batch)
-        raise failure
-
-    monkeypatch.setattr(GuardedWriter, "_commit", unanswered)
-    with pykvd.Client(backups.server.endpoint) as client:
-        client.put_many({"unsure/1": "1", "unsure/2": "1"})
-        into = ["--into", backups.server.endpoint, "--prefix=unsure/", f"--revision={revision}"]
-        warnings = backups.run("backup", "restore", backups.place, *into)[1]
-        assert client.count("unsure/", prefix=True) == 0
-        assert "deleted up to 2 keys" in warnings
-        follow_advice(warnings, environment(backups.server))
-        assert client.delete("unsure/", prefix=True).deleted == 2
-
-
 def test_a_restore_goes_on_at_a_sigterm_that_its_script_ignores(backups):
     revision = backups.archived()
     with pykvd.Client(backups.server.endpoint) as client:
         # The first transaction's part of the diff is more than a pipe holds.
         client.put_many({f"shielded/{number:03}/{'k' * 2000}": "1" for number in range(200)})
-        into = ["--into", backups.server.endpoint, "--prefix=shielded/", f"--revision={revision}"]
+        into = ["--into", backups.server.endpoint, "--prefix=shielded/", "--prune"]
+        into.append(f"--revision={revision}")
         script = ["sh", "-c", 'trap "" TERM; exec "$0" -m pykvctl "$@"', sys.executable]
         words = [*script, "backup", "restore", backups.place, *into]
         with subprocess.Popen(
@@ -396,28 +332,3 @@ def test_a_restore_goes_on_at_a_sigterm_that_its_script_ignores(backups):
             job.terminate()
             job.communicate(timeout=60)
         assert (job.returncode, client.count("shielded/", prefix=True)) == (0, 0)
-
-
-@pytest.mark.parametrize("has_variable", [False, True])
-def test_the_way_back_from_a_restore_reaches_its_cluster_and_spares_other_folders(
-    backups, has_variable
-):
-    revision = backups.archived()
-    deleted = ["/a b/shop/1", "/a b/shop/2", "/c/shop/\0/1"]
-    # The variable names the archived cluster, and not the one that is restored into.
-    environ = environment(backups.server) if has_variable else dict(os.environ)
-    with running(PYKVD) as server, pykvd.Client(server.endpoint) as client:
-        client.put_many(dict.fromkeys([*deleted, "/a b/other"], "old"))
-        for line in ("user add root:secret", "user grant-role root root", "auth enable"):
-            Backups(server, Path(backups.place))(*line.split())
-        url = f"http://root:secret@{server.endpoint}"
-        into = ["--into", url, "--user=root:secret", "--insecure-transport"]
-        selection = ["--prefix=/a b/", "--prefix=/c/", "--match=*/shop/*", f"--revision={revision}"]
-        words = ["backup", "restore", backups.place, *into, *selection]
-        warnings = run_cli(words, environ)[1].decode()
-        assert "deleted 3 keys" in warnings
-        with pykvd.Client(server.endpoint, user="root", password="secret") as root:
-            root.put("/a b/other", "new")
-            assert "secret" not in follow_advice(warnings, environ)
-            assert [root.get_text(key) for key in deleted] == ["old"] * 3
-            assert root.get_text("/a b/other") == "new"

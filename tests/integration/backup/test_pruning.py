@@ -1,4 +1,4 @@
-"""What `backup prune` removes and reports, and what a server says about its retention."""
+"""What `backup prune` removes and reports."""
 
 import json
 import os
@@ -175,17 +175,3 @@ def test_the_log_and_the_doctor_say_why_pruning_is_held_back(tmp_path, monkeypat
         held = "pruning is held back, because a snapshot has not passed its check"
         wait_until(lambda: held in caplog.text, "the warning")
         assert f"warning\tbackups\t{held}" in doctor(site)
-
-
-@pytest.mark.parametrize(
-    ("keep", "warns"), [("6m", True), ("6m,daily=3", True), ("1h", False), ("0.5h,daily=14", False)]
-)
-def test_the_start_and_the_doctor_warn_of_a_window_below_the_interval_of_snapshots(
-    tmp_path, caplog, keep, warns
-):
-    site = Site(tmp_path)
-    with site.serving("one", backup_keep=keep):
-        found = doctor(site)
-    text = "the window of --backup-keep, 6m, is shorter than --backup-every, 1h"
-    assert [text in caplog.text, text in found, "write 180d" in found] == [warns] * 3
-    assert warns or "--backup-keep" not in found

@@ -48,7 +48,7 @@ class Shop:
         else:
             revision = self.client.range("/").revision
             wait_until(lambda: self._is_archived(revision), "the archive")
-            target = ("--into", self._server.endpoint, "--prefix", self.prefix)
+            target = ("--into", self._server.endpoint, "--prefix", self.prefix, "--prune")
             self._words = ("backup", "restore", self._archive, "--revision", revision, *target)
         self.keys.delete("", prefix=True)
         self.keys.put_many(present)

@@ -67,7 +67,7 @@ def import_anew(server, _client, folder, _since):
 
 
 def restore_into(server, _client, folder, since):
-    words = ["--revision", since, "--into", server.endpoint, "--prefix", "/"]
+    words = ["--revision", since, "--into", server.endpoint, "--prefix", "/", "--prune"]
     restore = ["backup", "restore", str(folder / "archive"), *map(str, words)]
     wait_until(lambda: run_cli(restore, {})[2] == 0, "the archive to have that revision")
 

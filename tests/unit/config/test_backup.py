@@ -1,5 +1,7 @@
 """The options of backups."""
 
+from datetime import timedelta
+
 import pytest
 
 from pykvd.config import Config, ConfigError
@@ -29,6 +31,19 @@ def test_valid_backup_keep_values_are_parsed(text: str, keep: Keep) -> None:
 def test_invalid_backup_keep_values_are_refused(text: str) -> None:
     with pytest.raises(ConfigError, match="--backup-keep: "):
         Config(backup_keep=text).validate()
+
+
+@pytest.mark.parametrize("text", ["6m", "6m,daily=3", "6.0m"])
+def test_minutes_below_the_interval_of_snapshots_are_refused_as_they_may_mean_months(text):
+    with pytest.raises(ConfigError, match=r"--backup-keep: .*write 180d for months, or 360s"):
+        Config(backup_keep=text).validate()
+
+
+@pytest.mark.parametrize(
+    ("keep", "every"), [("360s", 3600), (timedelta(minutes=6), 3600), ("6m", 360), ("60m", 3600)]
+)
+def test_a_short_window_that_cannot_mean_months_is_accepted(keep, every):
+    Config(backup_keep=keep, backup_every=every).validate()
 
 
 @pytest.mark.parametrize(

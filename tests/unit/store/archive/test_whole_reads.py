@@ -71,7 +71,7 @@ async def reading(request, tmp_path, monkeypatch):
     monkeypatch.setattr(pruner, "STOP_READ_BYTES", 1)
     monkeypatch.setattr(archiver, "READ_WAIT_S", 600)
     store = SlowDownloads()
-    async with Member(tmp_path / "member", store, backup_keep="30m") as member:
+    async with Member(tmp_path / "member", store, backup_keep="1800s") as member:
         for _ in range(2):
             await take_snapshot(member)
         await eventually(lambda: store.open)
@@ -511,7 +511,7 @@ async def test_a_stop_that_runs_out_of_time_is_quiet_if_no_pruning_runs(
     monkeypatch.setattr(upload_deadline, "STOP_S", 0.5)
     monkeypatch.setattr(pruner.Pruner, "postpone", hang)
     store = MemoryStore()
-    async with Member(tmp_path / "member", store, backup_keep="30m") as member:
+    async with Member(tmp_path / "member", store, backup_keep="1800s") as member:
         if has_failed:
             store.delete = deny
             for _ in range(2):
