@@ -170,23 +170,23 @@ def verify(session: Session, args: list[str], key_file: str) -> None:
     "retire",
     usage="retire [options] <url>",
     short_help="Retires a timeline whose store is permanently gone",
-    help="Accepts the loss of what the successor lacks of the timeline's data. Restores choose\n"
-    "the successor by default, and its retention policy applies to both. The command deletes\n"
-    "nothing. If the store resumes its backups, its timeline is no longer retired.",
+    help="Accepts the loss of the timeline's data, so that its server may start empty. Restores\n"
+    "then choose the successor by default, and its retention policy applies to both. The\n"
+    "command deletes nothing. If the store resumes its backups, it is no longer retired.",
 )
 @flag("--timeline", type=STRING, default="", help="The timeline whose store is gone")
-@flag("--successor", type=STRING, default="", help="The timeline of the store that is in use")
+@flag("--successor", type=STRING, default="", help="The timeline that replaces it, if any")
 def retire(session: Session, args: list[str], timeline: str, successor: str) -> None:
     """Record that an archive's timeline is retired, and which timeline succeeds it."""
     url = archive_argument(args, "retire")
-    if not (timeline and successor):
-        raise BadArgumentsError("backup retire needs --timeline and --successor; see `backup list`")
+    if not timeline:
+        raise BadArgumentsError("backup retire needs --timeline; see `backup list`")
     from pykvd.backup import retire as record  # noqa: PLC0415
 
     with explained():
         record(url, timeline, successor=successor)
     session.printer.report(
-        [f"Timeline {timeline} is retired; its successor is {successor}"],
+        [f"Timeline {timeline} is retired" + (successor and f"; its successor is {successor}")],
         {"timeline": timeline, "successor": successor},
     )
 

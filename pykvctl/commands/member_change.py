@@ -96,15 +96,9 @@ def _tell_start_command(session: Session, name: str, response: rpc.MemberAddResp
 def remove(session: Session, args: list[str]) -> None:
     """Remove a member."""
     member_id = _named(session, args)
-    # Get the members' statuses first: after the removal no member can tell whether the removed
-    # member was running.
-    before = survey(session, min(session.timeout_s, advice.SURVEY_S) / 2)
-
     request = rpc.MemberRemoveRequest(ID=member_id)
     with _changing(session, MEMBER_REMOVE, request, session.timeout_s) as response:
         session.printer.member_change(member_id, "removed from", response)
-    for text in advice.after_removing(member_id, before):
-        session.warn(text)
 
 
 @command("leave", usage="leave", short_help="Removes the member at the endpoint from the cluster")

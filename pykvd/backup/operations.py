@@ -324,21 +324,23 @@ def verify(
     return verify_archive(archive, _catalog(archive, place), os.fspath(place), progress)
 
 
-def retire(place: str | Path, timeline: str, *, successor: str) -> None:
-    """Mark the archived `timeline` as ended, and replaced by the timeline `successor`.
+def retire(place: str | Path, timeline: str, *, successor: str = "") -> None:
+    """Mark the archived `timeline` as ended, and as replaced by the timeline `successor`, if given.
 
-    Restores then take it only on request, no loss of its data is reported, and the successor's
-    retention applies to it. If its store archives again, it is no longer retired. Raises
-    ArchiveError.
+    No loss of its data is reported then, and its server may start empty. Restores prefer any other
+    timeline, and the successor's retention applies to it. If its store archives again, it is no
+    longer retired. Raises ArchiveError.
     """
     archive = Archive.open(place)
     catalog = _catalog(archive, place, timeline)
-    old, new = (_single(catalog, each) for each in (timeline, successor))
-    if new is old or catalog.succession.has_retired(old, new):
+    old = _single(catalog, timeline)
+    new = _single(catalog, successor) if successor else None
+    if new and (new is old or catalog.succession.has_retired(old, new)):
         reason = "itself" if new is old else f"{new.id.short}, which it has retired"
         raise ArchiveError(f"the successor of timeline {old.id.short} cannot be {reason}")
-    link = Link(LinkKind.RETIRED, old.id.number, new.id.number, old.newest.order, time.time_ns())
-    for each in (old, new):
+    later = new.id.number if new else 0
+    link = Link(LinkKind.RETIRED, old.id.number, later, old.newest.order, time.time_ns())
+    for each in filter(None, (old, new)):
         archive.write_link(link, each.id)
 
 

@@ -29,12 +29,12 @@ from pykvd.server.forming.rejoining import (
     write_removal_file,
 )
 from pykvd.server.running import (
-    OthersLostError,
     RemovedError,
     RemovedWhileConnectedError,
     RunningMember,
 )
 from pykvd.store.datadir.directory import Directory, record_leaving
+from pykvd.store.datadir.known_cluster import DiscoveryReceipt
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine
@@ -117,7 +117,7 @@ class Lifecycle:
     async def _live(self) -> BaseException:
         try:
             check_data_dir(self._config)
-            while isinstance(error := await self._run(), OthersLostError) or self._rejoins(error):
+            while self._rejoins(error := await self._run()):
                 await self._replace(error)
         # Catch every error and return it: whoever owns this Lifecycle reports it.
         except Exception as raised:  # noqa: BLE001
@@ -127,7 +127,10 @@ class Lifecycle:
             # path in the error instead.
             error.filename = format(error.filename)
         if isinstance(error, RemovedWhileConnectedError) and not self._is_leaving:
-            _record_removal(self.member.directory.member)
+            try:
+                self._record_removal(stays_out=True)
+            except OSError as failure:
+                _log.warn("cannot record the removal of this member", error=opening(failure))
         self.serving = False
         self._is_lost = isinstance(error, pinned_paths.LostError)
         if self.up.done() or self._failed.done():
@@ -169,11 +172,17 @@ class Lifecycle:
 
     async def _serve(self) -> None:
         config = self._config
-        is_leftover = self._has_force_flag and not config.force_new_cluster
-        await self.member.start(has_leftover_force=is_leftover)
+        if self._has_force_flag and not config.force_new_cluster:
+            _log.warn(
+                "ignoring --force-new-cluster, which the last start had too: remove it from the "
+                "settings. To force a new cluster, make this empty file and restart",
+                file=self.member.directory.member.parent / layout.FORCE_ONCE,
+            )
+        await self.member.start()
         member = self.member.directory.member
         pinned_paths.verify(member.parent)
         self._record_forcing()
+        DiscoveryReceipt(member).forget()
         # The member has started in its cluster, so any earlier attempt to leave the cluster has
         # failed. Delete the files that mark it as having left or been removed.
         (member / layout.LEFT).unlink(missing_ok=True)
@@ -206,20 +215,33 @@ class Lifecycle:
 
     async def _replace(self, error: BaseException) -> None:
         self.serving = False
-        removed_by = self.member.node.removed_by() if self.member.node else ""
+        directory = self.member.directory
+        if isinstance(error, RemovedError):
+            self._record_removal(stays_out=await self._is_unwanted())
         self._closing = asyncio.create_task(self.member.stop(None))
         await shield(self._closing)
-        directory = self.member.directory
         if isinstance(error, RemovedError):
             left = directory.member / layout.LEFT
             self.member.waiting_for = f"it has left its cluster; delete {left}"
             await stay_out(directory)
-            write_removal_file(directory, removed_by)
-        if isinstance(error, OthersLostError):
-            self._config = replace(self._config, force_new_cluster=True)
-        else:
-            set_aside(directory, error)
+        set_aside(directory, error)
         self._renew()
+
+    async def _is_unwanted(self) -> bool:
+        """Whether a member that finds itself removed at a start must now begin to stay out."""
+        if self._config.remove_dead_after or self._config.leave_on_stop:
+            return False
+        if (self.member.directory.member / layout.WAS_REMOVED).exists():
+            # An earlier run has decided that, and the operator may have let the member in since.
+            return False
+        return not (self.member.guard and await self.member.guard.poller.was_displaced())
+
+    def _record_removal(self, *, stays_out: bool) -> None:
+        """Record which cluster has removed the member, and if it `stays_out`. Raises OSError."""
+        directory = self.member.directory
+        if stays_out:
+            record_leaving(directory.member)
+        write_removal_file(directory, self.member.node.removed_by() if self.member.node else "")
 
     async def _leave_when_corrupt(self) -> None:
         """Leave the cluster once corruption is detected, if the others can keep a quorum."""
@@ -234,7 +256,7 @@ class Lifecycle:
             await sleep_on_beat(CORRUPTION_INTERVAL)
 
     async def leave(self) -> None:
-        """Have the member removed from its cluster; a later start may join. Raises RpcError."""
+        """Have the member removed from its cluster. Raises RpcError."""
         if self.member.maintenance:
             self._is_leaving = True
             try:
@@ -263,16 +285,8 @@ class Lifecycle:
             await (self.member.kill() if kill or self._is_lost else self.member.stop(grace))
 
 
-def _record_removal(member: Path) -> None:
-    """Keep a removed member from joining again at its next start."""
-    try:
-        record_leaving(member)
-    except OSError as error:
-        _log.warn("with --join this member joins again at its next start", error=opening(error))
-
-
 def _forces_new_cluster(config: Config) -> bool:
-    """Whether this start forces a new cluster at once, without checking if other members run."""
+    """Whether this start forces a new cluster, which a flag left from the last start does not."""
     directory = Path(config.data_dir)
     flag_used = directory / layout.FORCE_FLAG_USED
     is_new_flag = config.force_new_cluster and not os.path.exists(flag_used)

@@ -10,7 +10,7 @@ from pykvd.api.v3.in_process import InProcessServices
 from pykvd.api.v3.services import make_services
 from pykvd.cluster.node.config import NodeConfig
 from pykvd.cluster.node.feature_level import random_identity
-from pykvd.cluster.node.force_new_cluster import RemovedMemberError, expel_others, logged_peer_urls
+from pykvd.cluster.node.force_new_cluster import RemovedMemberError, expel_others
 from pykvd.cluster.node.machine import THIS_MACHINE
 from pykvd.cluster.node.node import Node
 from pykvd.common.corruption import DamagedError
@@ -53,6 +53,7 @@ if TYPE_CHECKING:
     from pykvd.net.transport import Http, StreamHandler, UnaryHandler
     from pykvd.server.forming.split_brain_guard import SplitBrainGuard
     from pykvd.server.workers.processes import Workers
+    from pykvd.store.archive.objects import Archive
     from pykvd.store.auth.tokens import Tokens
     from pykvd.store.datadir.directory import Directory
 
@@ -78,10 +79,6 @@ class RemovedWhileConnectedError(RemovedError):
 
     It had a leader at that time, or applied the removal itself.
     """
-
-
-class OthersLostError(Exception):
-    """Makes the member restart and obey a leftover --force-new-cluster, as its peers are gone."""
 
 
 class RunningMember:
@@ -124,6 +121,7 @@ class RunningMember:
         #: stop.
         self.node: Node | None = None
         self.maintenance: MaintenanceTasks | None = None
+        self.guard: SplitBrainGuard | None = None
         self.endpoints: Endpoints | None = None
         self.in_process: InProcessServices | None = None
         self.services: Services
@@ -135,11 +133,8 @@ class RunningMember:
         self._draining: list[Callable[[float], Awaitable[None]]] = []
         self._closing = contextlib.AsyncExitStack()
 
-    async def start(self, *, has_leftover_force: bool = False) -> None:
-        """Run the phases of a start; raises what `Server.start` lists.
-
-        Raises OthersLostError if a --force-new-cluster that the last start had too should act.
-        """
+    async def start(self) -> None:
+        """Run the phases of a start; raises what `Server.start` lists."""
         config = self._config
         _warn_of_large_requests(config)
         warn_of_fallbacks()
@@ -148,8 +143,7 @@ class RunningMember:
         archive = open_archive(config)
         self._tls = None if config.needs_no_tls else _member_tls(config, self.directory)
         tokens = _tokens(config)
-        storage, names = await self._open_storage()
-        logged_urls = logged_peer_urls(storage) if has_leftover_force else []
+        storage, names = await self._open_storage(archive)
         self.node = node = self._make_node(storage, tokens, names)
         self.fail = node.failed
         self.maintenance = maintenance = MaintenanceTasks(node, config, self._tls, archive)
@@ -158,22 +152,11 @@ class RunningMember:
             unattended = UnattendedTasks(self._unattended, node, storage.wal, maintenance.space)
             self._refusing.callback(unattended.stop)
         self._make_services(node, maintenance)
-        guard = make_split_brain_guard(
+        self.guard = guard = make_split_brain_guard(
             node, config, self._tls and self._tls.dialler, is_fresh=storage.fresh
         )
         self._refusing.callback(guard.stop)
         await self._listen_to_peers()
-        # If --force-new-cluster was merely left in the settings after an earlier start, obey it
-        # only if all peers are gone. The peer port is open by now, because peers with the same
-        # leftover flag may be asking this member too.
-        if has_leftover_force:
-            if not storage.fresh and await guard.has_lost_others(logged_urls):
-                raise OthersLostError
-            _log.warn(
-                "ignoring --force-new-cluster, which the last start had too: remove it from the "
-                "settings. To force a new cluster, make this empty file and restart",
-                file=self.directory.member.parent / layout.FORCE_ONCE,
-            )
         await self._join(node, maintenance, guard)
         if unattended:
             await unattended.start()
@@ -216,7 +199,7 @@ class RunningMember:
 
     # The following methods are the phases of a start.
 
-    async def _open_storage(self) -> tuple[Storage, Mapping[str, str]]:
+    async def _open_storage(self, archive: Archive | None) -> tuple[Storage, Mapping[str, str]]:
         """Open the storage, bootstrapping if it is empty; also returns member names it learnt."""
         config = self._config
         loop = asyncio.get_running_loop()
@@ -229,6 +212,10 @@ class RunningMember:
         bootstrap = await bootstrap_member(
             config, dialler, self._answering, self._note_wait, member
         )
+        if archive and bootstrap and len(bootstrap.members) == 1:
+            from pykvd.server.forming.lost_data import check_archive  # noqa: PLC0415
+
+            await check_archive(archive, bootstrap, config)
         pinned_paths.verify(member.parent)
 
         def failed(error: BaseException) -> None:

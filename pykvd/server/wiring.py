@@ -10,6 +10,7 @@ from pykvd.cluster.maintenance.checksums import MemberChecksums
 from pykvd.cluster.maintenance.consistency import INTERVAL, ConsistencyMonitor
 from pykvd.cluster.space.owner import Space
 from pykvd.server.forming.initial_data import initial_data_of
+from pykvd.server.forming.peer_poller import PeerPoller
 from pykvd.server.forming.split_brain_guard import Controls, SplitBrainGuard
 
 if TYPE_CHECKING:
@@ -87,13 +88,24 @@ def make_split_brain_guard(
     node: Node, config: Config, tls: TlsClient | None, *, is_fresh: bool
 ) -> SplitBrainGuard:
     """Build the task that decides whether the member may vote and lead."""
-    return SplitBrainGuard(
+    poller = PeerPoller(
         node.local,
         node.peers,
         config,
         tls,
         raft=node.raft,
         committer=node.committer,
+        event_log=node.event_log,
+        is_fresh=is_fresh,
+        has_keys=lambda: node.store.revision > 1,
+        initial_data=initial_data_of(node.local, node.raft, node.applier),
+    )
+    return SplitBrainGuard(
+        node.local,
+        node.peers,
+        config,
+        poller,
+        raft=node.raft,
         event_log=node.event_log,
         controls=Controls(
             node.ticker.campaign,
@@ -102,10 +114,6 @@ def make_split_brain_guard(
             node.failed,
             node.publisher.replace_identity,
         ),
-        is_fresh=is_fresh,
-        has_keys=lambda: node.store.revision > 1,
-        client_writes=lambda: node.applier.client_writes,
-        initial_data=initial_data_of(node.local, node.raft, node.applier),
     )
 
 

@@ -6,8 +6,6 @@ from contextlib import contextmanager
 import pytest
 
 from pykvd.config.urls import URL
-from pykvd.pb import rpc_pb2 as rpc
-from pykvd.store.apply.commands import Command
 from pykvd.store.membership import Action
 from tests.harness.models import new_seed
 from tests.simulation.simulator.second_cluster import (
@@ -162,24 +160,32 @@ def test_a_wiped_member_with_another_cluster_token_does_not_join_through_the_sam
 
 @pytest.mark.parametrize("restarts", [False, True])
 @pytest.mark.parametrize("joins", [False, True])
-def test_a_majority_and_a_force_new_cluster_minority_both_serve_after_reconnecting(joins, restarts):
+def test_a_majority_that_kept_writing_behind_a_cut_link_stops_beside_the_forced_member(
+    joins, restarts
+):
     with production(joins=joins) as first:
-        first.force_minority(first.members[-1], restarts=restarts)
-        first.check()
-        for event in ("restart", "restart_all", "cut_off"):
-            getattr(first, event)(first.members[0])
-            first.check()
+        *old, forced = first.members
+        first.force_minority(forced, restarts=restarts)
+        if not restarts:
+            assert sorted(forced.node.event_log.expelled()) == [f"m{e.number}" for e in old]
+        if joins:
+            first.site.await_one_cluster()
+            assert not forced.node.event_log.expelled()
 
 
-@pytest.mark.parametrize("size", [3, 5])
-def test_a_majority_survives_reconnecting_to_a_forced_minority_while_its_leader_restarts(size):
-    with production(size) as first:
-        first.force_minority(first.members[-1])
-        leader = next(each for each in first.members if each.node.local.is_leader)
-        leader.stop()
-        first.site.wait(3.0)
-        leader.start()
-        first.check()
+def test_a_majority_that_only_heard_the_forced_member_for_long_stops_once_it_answers(monkeypatch):
+    """Until then the survivor looks like a clone that advertises its original's URL."""
+    with production(joins=False) as first:
+        site, (*old, forced) = first.site, first.members
+        with monkeypatch.context() as patch:
+            patch.setattr(
+                site, "at", lambda url, at=site.at: None if url == forced.url else at(url)
+            )
+            forced.start(forced=True)
+            site.wait(2 * SERVED_SECONDS)
+            assert not any(each.endings for each in old)
+        site.wait(STOPPING_SECONDS)
+        assert [each.endings[0] for each in old] == ["removed"] * 2
 
 
 @pytest.mark.parametrize("unreachable", [0.0, UNREACHABLE_SECONDS])
@@ -192,16 +198,6 @@ def test_members_frozen_under_load_stop_when_they_wake_after_a_forced_recovery(
         first.force_beside_frozen(first.members[0], clocks_ran=clocks_ran, unreachable=unreachable)
         if joins:
             first.site.await_one_cluster()
-
-
-def test_frozen_members_stop_though_they_had_served_without_the_survivor_before_the_freeze():
-    with production(joins=False) as first:
-        site, (survivor, *old) = first.site, first.members
-        survivor.stop()
-        site.wait(2 * SERVED_SECONDS)
-        site.freeze(old)
-        site.wait(15.0)
-        first.force_beside_frozen(survivor, clocks_ran=True)
 
 
 @pytest.mark.parametrize("added", [0, 2])
@@ -234,32 +230,6 @@ def test_members_that_freeze_while_polling_do_not_take_the_survivor_for_a_copy_o
         old[0].loop.freeze()
         site.wait(4.0)
         first.force_beside_frozen(survivor, clocks_ran=False)
-
-
-def test_a_majority_whose_only_writes_behind_a_cut_link_were_lease_expiries_stops():
-    async def put_with_lease(node, ttl):
-        await node.writes.proposals.execute(
-            Command.LEASE_GRANT, rpc.LeaseGrantRequest(ID=ttl, TTL=ttl)
-        )
-        await node.writes.proposals.execute(
-            Command.PUT, rpc.PutRequest(key=b"k%d" % ttl, lease=ttl)
-        )
-
-    with production(joins=False) as first:
-        site, (forced, *old) = first.site, first.members
-        site.has_clients = False
-        loop, node = old[0].loop, old[0].node
-        loop.run(lambda: loop.create_task(put_with_lease(node, 20)))
-        site.wait(1.0)
-        site.cut([forced])
-        forced.start(forced=True)
-        site.wait(SERVED_SECONDS)
-        assert node.store.get(b"k20")
-        site.wait(40.0, lambda: not node.store.get(b"k20"))
-        assert not node.store.get(b"k20")
-        site.cut([])
-        site.wait(STOPPING_SECONDS)
-        assert [each.endings[0] for each in old] == ["removed"] * 2
 
 
 def test_an_idle_cluster_goes_on_beside_the_forced_clone_of_a_stopped_member_also_after_a_freeze():
@@ -304,7 +274,7 @@ def test_a_member_that_starts_beside_a_forced_clone_that_is_slow_to_elect_itself
         first.check()
 
 
-def test_force_new_cluster_in_a_minority_partition_stops_its_peer_there_but_not_the_majority():
+def test_force_new_cluster_in_a_minority_partition_stops_its_peer_there_and_later_the_majority():
     with site_of(layout=Layout(5, joins=False, by_name=True)) as site:
         serve(site, *site.machines)
         forced, neighbour, *majority = site.machines
@@ -312,11 +282,10 @@ def test_force_new_cluster_in_a_minority_partition_stops_its_peer_there_but_not_
         site.wait(10.0)
         forced.start(forced=True)
         site.wait(5.0)
+        assert (neighbour.endings[0], any(each.endings for each in majority)) == ("removed", False)
         site.cut([])
-        site.wait(10.0)
-        serve(site, forced, *majority)
-        assert neighbour.endings[0] == "removed"
-        assert not any(each.endings for each in majority)
+        site.wait(STOPPING_SECONDS)
+        assert [each.endings[0] for each in majority] == ["removed"] * 3
 
 
 def test_members_long_without_quorum_stop_as_removed_on_reaching_a_force_new_cluster_peer():

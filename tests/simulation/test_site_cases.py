@@ -241,7 +241,7 @@ def test_force_new_cluster_on_a_learner_never_tells_peers_new_state_under_its_ol
             applied(inspector, entry)
             if inspector.host is learner:
                 with pytest.raises(StopIteration) as answer:
-                    inspector.node.peer_events.forwarded("meet", b'{"standing": null}').send(None)
+                    inspector.node.peer_events.forwarded("meet", b'{"kind": "hello"}').send(None)
                 told.append(json.loads(answer.value.value))
 
         monkeypatch.setattr(SiteInspector, "applied", tell)

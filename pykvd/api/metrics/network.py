@@ -40,6 +40,11 @@ def families(
             for url in (*event_log.other_clusters, *event_log.calling_clusters)
         ),
     )
+    yield gauges(
+        "pykvd_expelled_member",
+        "Members that a forced start has removed, and that have not been replaced.",
+        ((labels(name=name), 1) for name in event_log.expelled()),
+    )
     if network is None:
         return
     statistics = network.statistics()

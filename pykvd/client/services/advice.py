@@ -123,8 +123,7 @@ def _why_too_few(
 
 
 def _is_down(member: pb.MemberStatus) -> bool:
-    # Only a member that responded has a `version`. An empty `status` field does not mean that it is
-    # down, because pykvd 0.1.0 never sends one.
+    # Only a member that responded has a `version`.
     return not member.version
 
 
@@ -180,17 +179,6 @@ def after_adding(response: rpc.MemberAddResponse, name: str = "") -> Iterator[st
                 f"member {described(each)} was added earlier and has not started, yet it raises "
                 f"the majority. If it was a mistake, {_removal(each)}, and leave its entry out of "
                 "ETCD_INITIAL_CLUSTER"
-            )
-
-
-def after_removing(member_id: int, before: Sequence[pb.MemberStatus]) -> Iterator[str]:
-    """Yield a warning if a removed member was down, and so has not recorded its removal."""
-    for each in before:
-        if member_id == each.member.ID and each.member.name and _is_down(each):
-            yield (
-                f"{visible(each.member.name)} is down. If it starts again with --join, it rejoins "
-                "as a new member. To keep it out, disable its service, or keep its data and make "
-                "an empty file member/left in its --data-dir"
             )
 
 

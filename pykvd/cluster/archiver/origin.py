@@ -207,7 +207,7 @@ class Origin:
     def _with_same_ids(self) -> list[RestorableTimeline]:
         succession = self._succession
         ids = {self._timeline.cluster_id, self._bootstrap_id}
-        same = [each for each in self._catalog.timelines if ids & succession.cluster_ids(each)]
+        same = succession.with_cluster_ids(ids)
         # Leave out timelines without a cluster identity: they may be this cluster's own, from
         # before its upgrade.
         return [each for each in succession.successors(same) if each.id.identity]

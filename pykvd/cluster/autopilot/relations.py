@@ -12,8 +12,7 @@ new identity and keeps the earlier ones in `former`; such a cluster is called *f
 | clone     | ran a twin, which may since have   | a twin; or a member of the same identity that   |
 |           | added further members              | lists this member's id at other URLs            |
 | successor | forced a surviving member, to      | it is forced from this identity and responds at |
-|           | recover from a lost majority       | its recorded URL; and this cluster has taken no |
-|           |                                    | writes without it, or was expelled on purpose   |
+|           | recover from a lost majority       | its recorded URL                                |
 | copy      | forced or split off a clone, such  | it descends from this identity, while this      |
 |           | as to rehearse a recovery          | cluster works or still has the original         |
 | stranger  | set up an unrelated cluster at an  | both sides were given an                        |
@@ -33,6 +32,8 @@ from pykvd.config.clustering import DEFAULT_TOKEN
 from pykvd.store.membership import member_id
 
 if TYPE_CHECKING:
+    from collections.abc import Sequence
+
     from pykvd.cluster.autopilot.reports import MemberState, PeerReports
 
 OTHER_TOKEN = "the --initial-cluster-token differs"  # noqa: S105 - a message
@@ -65,12 +66,6 @@ def cluster_in_place(own: MemberState, reports: PeerReports) -> MemberState | No
         if other.cluster_id != own.cluster_id and 2 * len(ids) >= len(own.members):
             return other
     return None
-
-
-def would_expel(own: MemberState, other: MemberState) -> bool:
-    """Return whether --force-new-cluster on this member would cut off `other` and its data."""
-    is_ours = other.cluster_id == own.cluster_id and other.identity not in own.former
-    return is_ours and other.has_data and other.member_id not in {own.member_id, *own.removed}
 
 
 def is_another_cluster(own: MemberState, other: MemberState) -> bool:
@@ -122,21 +117,6 @@ def is_in_place(own: MemberState, other: MemberState, reports: PeerReports) -> b
     return is_there and other.member_id not in running_members(own, reports)
 
 
-def is_successor(own: MemberState, other: MemberState, reports: PeerReports) -> bool:
-    """Return whether `other` has replaced this member's cluster by --force-new-cluster.
-
-    A cluster that has kept acknowledging writes without `other` is replaced only on purpose: if the
-    network between the two was down, the operator took this cluster for lost by mistake. A leader
-    proves nothing, because members that were frozen during the recovery wake up with one.
-    """
-    if not is_in_place(own, other, reports):
-        return False
-    members = [each for each in (own, *reports.responding) if each.identity == own.identity]
-    has_served = any(other.member_id in each.served_without for each in members)
-    has_worked_beside = any(other.identity in each.copies for each in members)
-    return other.expels or not (has_served or has_worked_beside)
-
-
 def running_members(own: MemberState, reports: PeerReports) -> set[int]:
     """Return the ids of this member and of the members of its cluster that respond."""
     return {each.member_id for each in (own, *reports.responding) if each.identity == own.identity}
@@ -151,20 +131,20 @@ def copies(own: MemberState, reports: PeerReports) -> set[str]:
     """Return the identities of clusters that are copies of a cluster which still runs.
 
     A cluster that has split from this member's cluster is a copy if the original of the reporting
-    member still runs here, or if this cluster acknowledges writes without it. A leader here is
-    enough, unless the other cluster may be a successor that has yet to respond. Copies that other
-    members report count too, also if they name this member's own cluster.
+    member still runs here. A leader here is enough, unless the other cluster may be a successor
+    that has yet to respond. Copies that other members report count too, also if they name this
+    member's own cluster.
     """
     states = [own, *(each for _, each in reports.states)]
     told = {identity for each in states for identity in each.copies}
-    originals = {*running_members(own, reports), *own.served_without}
+    originals = running_members(own, reports)
     later = [each for each in states if descends_from(each, own)]
     proven = {
         each.identity
         for each in later
         if each.member_id in originals or (own.leader and not _claims_place(own, each))
     }
-    successors = {each.identity for each in later if is_successor(own, each, reports)}
+    successors = {each.identity for each in later if is_in_place(own, each, reports)}
     return (told & {each.identity for each in states} | proven) - successors
 
 
@@ -181,10 +161,15 @@ def unconfirmed_successors(own: MemberState, reports: PeerReports) -> set[str]:
     return {each.identity for each in later} - in_place
 
 
-def has_majority_responded(own: MemberState, reports: PeerReports) -> bool:
-    """Return whether the other voters that respond form a majority without this member."""
-    others = (running_members(own, reports) & own.voters) - {own.member_id}
-    return 2 * len(others) > len(own.voters)
+def is_displaced(own: MemberState, name: str, witnesses: Sequence[MemberState]) -> bool:
+    """Return whether a member lost its place to a replacement or a recovery, not to a removal.
+
+    `name` is the member's, and `witnesses` are the reports that list it as removed.
+    """
+    ours = [each for each in witnesses if not descends_from(each, own)]
+    if not ours:
+        return bool(witnesses)
+    return any(e.member_at(own.urls) or name in (m.name for m in e.members) for e in ours)
 
 
 def is_twin(own: MemberState, other: MemberState) -> bool:

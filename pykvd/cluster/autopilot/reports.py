@@ -103,10 +103,6 @@ class MemberState(NamedTuple):
     """The identities of clusters that began as a copy, and ran beside their original."""
     initial_data: InitialData | None = None
     """The store that the member began with, if known."""
-    expels: bool = False
-    """Whether the member was forced moments ago, while a majority of its old cluster ran."""
-    served_without: tuple[int, ...] = ()
-    """The absent members without which the cluster acknowledges writes. New in release 0.13.0."""
 
     @property
     def has_data(self) -> bool:

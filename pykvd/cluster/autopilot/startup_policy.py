@@ -23,7 +23,6 @@ from pykvd.cluster.autopilot.relations import (
     is_clone,
     is_in_place,
     is_stranger,
-    is_successor,
     is_twin,
     knows_more,
     running_members,
@@ -289,7 +288,7 @@ def _one_cluster(running: list[tuple[str, MemberState]], token: str) -> dict[str
     # partition has healed.
     working = [each for _, each in running if each.leader]
     for _, each in running:
-        if not each.expels and any(descends_from(each, original) for original in working):
+        if any(descends_from(each, original) for original in working):
             known_copies.add(each.identity)
 
     def rank(pair: tuple[str, MemberState]) -> tuple[bool, ...]:
@@ -506,9 +505,9 @@ def _beside_forced(own: MemberState, reports: PeerReports) -> Iterator[Decision]
     for _, other in reports.states:
         if not descends_from(other, own) or own.member_id not in other.removed:
             continue
-        if is_successor(own, other, reports):
+        if is_in_place(own, other, reports):
             yield Stop(StopCause.REMOVED, own.itself, other)
-        elif is_in_place(own, other, reports) or _goes_on_beside(own, other, reports):
+        elif _goes_on_beside(own, other, reports):
             yield Serve()
         elif (
             other in reports.responding

@@ -106,6 +106,17 @@ class Registry:
         if any(entry.has_name(name) for entry in others.values()):
             raise DiscoveryError("discovery: found duplicate name", _REUSED)
 
+    def check_unused(self) -> None:
+        """Raise DiscoveryError if the token's cluster is complete, and so may have data."""
+        if self.complete:
+            there = ",".join(url for entry in self.found for url in entry.urls)
+            raise DiscoveryError(
+                "discovery: the token has been used, but this member has no data",
+                "check --data-dir, and mount its volume. If the data are gone, start this member "
+                f"with --join={shlex.quote(there)} and without the --discovery flags. For a new "
+                "cluster generate a new token",
+            )
+
     def _way_in(self, name: str, text: str) -> str:
         """Return advice for a member that finds the cluster full."""
         there = ",".join(url for entry in self.found for url in entry.urls)

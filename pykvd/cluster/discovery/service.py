@@ -1,8 +1,8 @@
 """Joining through a discovery service: any cluster that speaks the etcd v3 API.
 
 The protocol, its delays and its log lines are those of etcd 3.6, so that tools for tokens and logs
-keep working. Two things are stricter: another member's registration is not overwritten, and one
-that is deleted while members still wait no longer counts.
+keep working. Three things are stricter: another member's registration is not overwritten, one that
+is deleted while members still wait no longer counts, and a used token forms no second cluster.
 """
 
 from __future__ import annotations
@@ -30,6 +30,7 @@ if TYPE_CHECKING:
 
     from pykvd.config import Config
     from pykvd.config.urls import URL
+    from pykvd.store.datadir.known_cluster import DiscoveryReceipt
 
 T = TypeVar("T")
 
@@ -42,7 +43,7 @@ SHORTEST_KEEPALIVE = 10.0
 _log = get_logger("discovery")
 
 
-async def join(config: Config) -> dict[str, tuple[URL, ...]]:
+async def join(config: Config, receipt: DiscoveryReceipt) -> dict[str, tuple[URL, ...]]:
     """Register this member and wait for all others; returns their peer URLs by name.
 
     An unreachable service is retried for ever. Raises DiscoveryError.
@@ -54,7 +55,7 @@ async def join(config: Config) -> dict[str, tuple[URL, ...]]:
     }
     try:
         async with _client(config) as client:
-            members = await _V3Discovery(client, config).run()
+            members = await _V3Discovery(client, config).run(receipt)
     except (DiscoveryError, EtcdError) as error:
         _log.error("discovery failed to join cluster", error=error, **about)
         if isinstance(error, DiscoveryError) and error.hint:
@@ -108,11 +109,15 @@ class _V3Discovery:
         self._text = ",".join(f"{config.name}={url}" for url in urls)
         self._token = config.discovery_token
         self._prefix = members_prefix(self._token)
-        self._key = member_key(self._token, member_id(urls, self._token))
+        self._member_id = member_id(urls, self._token)
+        self._key = member_key(self._token, self._member_id)
 
-    async def run(self) -> dict[str, tuple[URL, ...]]:
+    async def run(self, receipt: DiscoveryReceipt) -> dict[str, tuple[URL, ...]]:
         """Register this member, wait until the cluster is complete, and return its members."""
-        await self._persist("cluster status check", self._list_members)
+        registry, _ = await self._persist("cluster status check", self._list_members)
+        if not receipt.has(self._member_id):
+            registry.check_unused()
+            receipt.note(self._member_id)
         await self._persist("register member itself", self._register)
         while True:
             registry, revision = await self._persist("cluster status check", self._list_members)

@@ -7,7 +7,6 @@ the member that is called learns of the caller too.
 from __future__ import annotations
 
 import asyncio
-import errno
 import json
 import socket
 from contextlib import suppress
@@ -65,8 +64,6 @@ class Survey:
         self._timeout = timeout
         self._addresses: dict[str, JoinAddress] = {}
         self.reasons: dict[str, str] = {}
-        #: The URLs at which every address refused the connection in the last round.
-        self.refused: set[str] = set()
         #: The URLs to which the addresses of --join resolved in the last round.
         self.listed: list[str] = []
 
@@ -75,7 +72,6 @@ class Survey:
     ) -> dict[str, Newcomer | MemberState | None]:
         """Return the report from each address of --join and each `further` URL, in that order."""
         self.reasons.clear()
-        self.refused.clear()
         found = await find_addresses(self._config, self.reasons) if self._config else []
         self._addresses = {each.url: each for each in found}
         self.listed = list(self._addresses)
@@ -121,8 +117,6 @@ class Survey:
             self.reasons[url] = error.message
         except OSError as error:
             self.reasons[url] = system_reason(error) or "no answer"
-            if error.errno == errno.ECONNREFUSED:
-                self.refused.add(url)
         except (ValueError, KeyError, TypeError) as error:
             self.reasons[url] = str(error) or "no answer"
         return None
@@ -181,8 +175,6 @@ def _decode_state(fields: dict[str, Any]) -> MemberState:
         has_served=bool(fields.get("has_served")),
         copies=_texts(fields.get("copies", ())),
         initial_data=InitialData.from_fields(initial_data) if initial_data else None,
-        expels=bool(fields.get("expels")),
-        served_without=tuple(map(int, fields.get("served_without", ()))),
     )
 
 

@@ -26,6 +26,7 @@ if TYPE_CHECKING:
 
     from pykvd.config import Config
     from pykvd.config.urls import URL
+    from pykvd.store.datadir.known_cluster import DiscoveryReceipt
 
 T = TypeVar("T")
 
@@ -51,14 +52,14 @@ class _RefusedError(DiscoveryError):
         super().__init__(f"{self.code}: {fields['message']} ({cause}) [{index}]")
 
 
-async def join(config: Config) -> dict[str, tuple[URL, ...]]:
+async def join(config: Config, receipt: DiscoveryReceipt) -> dict[str, tuple[URL, ...]]:
     """Register this member and wait for all others; returns their peer URLs by name.
 
     An unreachable service is retried for ever. Raises DiscoveryError, FullError.
     """
     _log.info("Bootstrapping cluster using v2 discovery.")
     try:
-        members = await _V2Discovery(config).run()
+        members = await _V2Discovery(config).run(receipt)
     except FullError:
         raise
     except DiscoveryError as error:
@@ -80,11 +81,15 @@ class _V2Discovery:
         self._proxy = config.discovery_proxy
         self._name = config.name
         self._text = ",".join(f"{config.name}={url}" for url in urls)
-        self._id = f"{member_id(urls, config.discovery):x}"
+        self._member_id = member_id(urls, config.discovery)
+        self._id = f"{self._member_id:x}"
 
-    async def run(self) -> dict[str, tuple[URL, ...]]:
+    async def run(self, receipt: DiscoveryReceipt) -> dict[str, tuple[URL, ...]]:
         """Register this member, wait until the cluster is complete, and return its members."""
         registry, _ = await self._persist(self._list_members)
+        if not receipt.has(self._member_id):
+            registry.check_unused()
+            receipt.note(self._member_id)
         if self._id not in [entry.key for entry in registry.found]:
             await self._persist(self._register)
         while True:

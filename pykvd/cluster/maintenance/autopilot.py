@@ -57,6 +57,12 @@ ADMIT = "admit"
 VOTE = "vote"
 LEAVE = "leave"
 
+NEEDS_LOGIN = (
+    "pykvd: auth is on, so this member admits newcomers only if it has --join itself, or checks "
+    "peer certificates. Restart it with --join and its own peer URL; or run `pykvctl member add` "
+    "as root, and start the new member with what that prints"
+)
+
 _log = get_logger("autopilot")
 
 
@@ -89,6 +95,7 @@ class Autopilot(PeriodicTask):
         self._leader = leader
         self._tls = tls
         self._token = config.initial_cluster_token
+        self._expects_newcomers = bool(config.join) or _checks_peer_certificates(config)
         self._wants_vote = bool(config.join)
         self._policy = Policy(
             stabilization_time=config.stabilization_time,
@@ -243,6 +250,8 @@ class Autopilot(PeriodicTask):
 
     async def _join(self, payload: bytes) -> bytes:
         """Handle the join request of a member without data: the leader adds it as a learner."""
+        if self._applier.auth.enabled and not self._expects_newcomers:
+            raise RpcError(Code.FAILED_PRECONDITION, NEEDS_LOGIN)
         if self._local.is_leader:
             return await self._admit(payload)
         return await self._peers.ask_leader(ADMIT, payload)
@@ -311,6 +320,12 @@ class Autopilot(PeriodicTask):
                 reason = f"{url}: {str(error) or 'no answer'}"
         text = f"pykvd: cannot reach the new member {newcomer.name}: {reason}"
         raise RpcError(Code.FAILED_PRECONDITION, text)
+
+
+def _checks_peer_certificates(config: Config) -> bool:
+    """Return whether every peer listener demands a certificate."""
+    demands = config.peer_client_cert_auth or bool(config.peer_trusted_ca_file)
+    return demands and all(url.is_secure for url in config.listen_peer_urls)
 
 
 def _changed(member: int) -> RpcError:

@@ -99,6 +99,9 @@ class EventLog:
         #: errors.
         self.unanswered: Mapping[str, str] = {}
         self._split = _Lasting()
+        # The members that --force-new-cluster has removed in this run, as they were listed.
+        self._expelled: list[Member] = []
+        self._listed = dict(membership.members)
 
     def _kept(self, text: str) -> str:
         self.lines.append(EventLine(self._time_ns(), text))
@@ -133,6 +136,10 @@ class EventLog:
     def membership_changed(self, change: MemberChange) -> None:
         """Log a membership change that was just applied."""
         member = self._membership.members.get(change.member.id, change.member)
+        # Only the changes of --force-new-cluster have no proposer.
+        if change.action is Action.REMOVE and not change.origin:
+            self._expelled.append(self._listed.get(member.id, member))
+        self._listed = dict(self._membership.members)
         _log.info(
             self._kept(f"{_DONE[change.action]} {self.name(member.id)}"),
             peer_urls=member.peer_urls,
@@ -167,6 +174,17 @@ class EventLog:
         if urls := ", ".join(self.calling_clusters):
             texts.append(f"another cluster at {urls} began with the same data, and calls this one")
         return "; ".join((*texts, f"way out: {TWO_CLUSTERS}")) if texts else ""
+
+    def expelled(self) -> list[str]:
+        """Name the members that a forced start has removed, and that none has replaced since."""
+        present = self._membership.members.values()
+        names = {each.name for each in present if each.started}
+        urls = {url for each in present for url in each.peer_urls}
+        return [
+            each.name or next(iter(each.peer_urls), f"{each.id:x}")
+            for each in self._expelled
+            if each.name not in names and urls.isdisjoint(each.peer_urls)
+        ]
 
     def unreachable_seconds(self) -> dict[int, float]:
         """Return the seconds for which each missing member has been unreachable since our start."""

@@ -67,16 +67,6 @@ def expel_others(storage: Storage, identity: str) -> None:
     )
 
 
-def logged_peer_urls(storage: Storage) -> list[str]:
-    """Return the other members' peer URLs from the changes in the log, which the store may lack."""
-    others = set(_member_ids(storage)) - {storage.identity.member_id}
-    entries = (each for each in storage.replay.entries if each.kind == EntryKind.CONF_CHANGE)
-    contexts = (ConfChange.decode(each.data).context for each in entries if each.data)
-    members = (MemberChange.decode(each).member for each in contexts if each)
-    latest = {each.id: each.peer_urls for each in members if each.peer_urls}
-    return [url for each in others for url in latest.get(each, ())]
-
-
 def _member_ids(storage: Storage) -> list[int]:
     """Return the member ids as of the log's last entry, including any whose addition failed."""
     members = set(storage.conf_state.members())

@@ -22,12 +22,13 @@ The small files, with the modules that write and delete them. Their meanings are
     ----------------------  ------------------  ------------------  ----------  --------------
     member/LOCK             wal/lock            nobody              sets aside  keeps
     member/founders.json    discovery/acceptor  bootstrap (1)       sets aside  deletes
+    member/registered       discovery           lifecycle (3)       sets aside  deletes
     member/cluster-seen     discovery/acceptor, bootstrap (2),      sets aside  keeps
                             join_loop,          the operator
                             bootstrap,
                             split_brain_guard
     member/old-copy         split_brain_guard   split_brain_guard   sets aside  deletes
-    member/copies           split_brain_guard   nobody              sets aside  keeps
+    member/copies           peer_poller         nobody              sets aside  keeps
     member/restored-alone   split_brain_guard   split_brain_guard   sets aside  deletes
     member/initial-data     initial_data        nobody              sets aside  keeps
     member/left             v3/cluster,         lifecycle (3),      sets aside  deletes
@@ -51,7 +52,7 @@ name.
 2. When this member has founded a cluster with --join.
 3. After each start that succeeds; `was-removed` also in the directories that were set aside.
 4. If the member's own removal was refused for lack of a majority.
-5. Just before `member` is set aside, so the file is found in `member.set-aside-*`.
+5. When the member learns of its removal. After a rejoin the file is in `member.set-aside-*`.
 6. Only if the file cannot be updated.
 7. Written if the start had the flag, and deleted by the next start without the flag.
 8. Each start of a lone member behind `pykvd.open` writes it anew.
@@ -80,6 +81,8 @@ SCRATCH_SUFFIX: Final = ".pykvd-tmp"
 LOCK: Final = "LOCK"
 #: This member's votes on who founds a new cluster.
 FOUNDERS: Final = "founders.json"
+#: The key under which this member has registered at a discovery service, until it has started.
+REGISTERED: Final = "registered"
 #: This member has seen a cluster with data, so it bootstraps no other.
 CLUSTER_SEEN: Final = "cluster-seen"
 #: This member's data are an old copy, so it must not lead alone.

@@ -119,7 +119,7 @@ def _gaps(facts: Facts) -> Iterator[Finding]:
 
 
 def clusters(facts: Facts) -> Iterator[Finding]:
-    """Report members of different clusters, and a --join that reaches another cluster."""
+    """Report members of different clusters, a --join that reaches another, and expelled members."""
     groups: list[list[MemberFacts]] = []
     for each in (*facts.asked, *facts.answering):
         group = next((g for g in groups if not any(map(each.is_stranger_to, g))), None)
@@ -136,6 +136,14 @@ def clusters(facts: Facts) -> Iterator[Finding]:
         if urls := ", ".join(labels.get("address", "") for labels, _ in found):
             text = f"the --join of {each.name} reaches another cluster at {urls}, or the reverse"
             yield Finding(Severity.WARNING, text, TWO_CLUSTERS)
+    samples = (e for each in facts.members for e in each.metrics.each("pykvd_expelled_member"))
+    if expelled := ", ".join(sorted({labels.get("name", "") for labels, _ in samples})):
+        text = f"a forced new cluster has expelled {expelled}"
+        advice = (
+            "an expelled member that still runs stops when it reaches the forced one, and keeps "
+            "its data. If it has writes that you need, its log names the way back"
+        )
+        yield Finding(Severity.NOTE, text, advice)
 
 
 def _cluster_name(member: MemberFacts) -> str:

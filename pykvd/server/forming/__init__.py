@@ -4,8 +4,8 @@
 members. Read in this order:
 
 - `bootstrap`: what a member without data starts from. `peer_urls` compares its addresses.
-- `split_brain_guard`: whether a member with data may vote and lead. Before their first vote, the
-  initial members compare their `initial_data`.
+- `split_brain_guard`: whether a member with data may vote and lead, by the reports that
+  `peer_poller` collects. Before their first vote, the initial members compare their `initial_data`.
 - `rejoining`: a removed or corrupt member sets its data aside, and joins as a new one.
 - `addresses`: a member restarts with its data at other peer URLs.
 - `advice` and `etcd_directory`: the texts for an operator whose member cannot take part.

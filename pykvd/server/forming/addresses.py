@@ -1,7 +1,7 @@
 """Handles members that restart with their data at peer URLs other than the recorded ones.
 
 Such a member sends its URLs in its handshakes, so that peers can reach it. With --join it also has
-them recorded. `split_brain_guard` finds the others, which may have moved too.
+them recorded. `peer_poller` finds the others, which may have moved too.
 """
 
 from __future__ import annotations

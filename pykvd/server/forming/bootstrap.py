@@ -18,7 +18,7 @@ from pykvd.server.forming.etcd_directory import conversion_advice
 from pykvd.server.forming.peer_urls import missing_from, resolve, same_listeners, spelled
 from pykvd.server.forming.rejoining import removal_files, was_set_aside
 from pykvd.store.datadir.directory import Directory, State, record_leaving
-from pykvd.store.datadir.known_cluster import KnownCluster
+from pykvd.store.datadir.known_cluster import DiscoveryReceipt, KnownCluster
 from pykvd.store.datadir.storage import Bootstrap, Identity
 from pykvd.store.membership import Member, cluster_id, member_id
 
@@ -133,7 +133,7 @@ async def bootstrap_member(
     if config.join:
         assert answering
         return await _join_or_bootstrap(config, tls, answering, on_wait, member)
-    initial = await _initial(config)
+    initial = await _initial(config, DiscoveryReceipt(member))
     named = initial.named
     own = named.get(config.name, ())
     addresses: Mapping[str, frozenset[str]] = {}
@@ -218,7 +218,7 @@ class _Initial(NamedTuple):
     token: str
 
 
-async def _initial(config: Config) -> _Initial:
+async def _initial(config: Config, receipt: DiscoveryReceipt) -> _Initial:
     """Return the initial members, from the flags or from discovery. Raises BootstrapError."""
     own = config.initial_advertise_peer_urls
     token = config.initial_cluster_token
@@ -242,11 +242,11 @@ async def _initial(config: Config) -> _Initial:
         if config.discovery:
             from pykvd.cluster.discovery import tokens  # noqa: PLC0415
 
-            return _Initial(await tokens.join(config), own, config.discovery)
+            return _Initial(await tokens.join(config, receipt), own, config.discovery)
         if config.discovery_endpoints:
             from pykvd.cluster.discovery.service import join  # noqa: PLC0415
 
-            return _Initial(await join(config), own, config.discovery_token)
+            return _Initial(await join(config, receipt), own, config.discovery_token)
     except FullError as error:
         raise FullClusterError(error.peer_urls) from None
     except DiscoveryError as error:

@@ -1,7 +1,7 @@
 """Moves unusable data of a member aside, so that it can join as a new one.
 
 Nothing is deleted. If there is such data beside a directory, its cluster exists already: the member
-may only join it, and never bootstrap another. A member that was asked to leave stays out.
+may only join it, and never bootstrap another. A member that was removed on purpose stays out.
 """
 
 from __future__ import annotations

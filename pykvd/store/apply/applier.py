@@ -96,7 +96,6 @@ class Applier:
         self._expected = 0
         self._keys_before = 0
         #: The number of revisions that the end of a lease has made.
-        self._revocations = 0
         self._clock = clock
         self._min_lease_ttl = min_lease_ttl
         self.quotas = Quotas(store, header, self.cluster)
@@ -181,14 +180,6 @@ class Applier:
     def key_count(self) -> int:
         """The number of live keys, not counting the changes of an unfinished write."""
         return self._keys_before if self.store.suspended else len(self.store.index.live)
-
-    @property
-    def client_writes(self) -> int:
-        """A count that grows when clients change keys, users or roles, or get a lease.
-
-        The end of a lease does not count, because leases expire without any client.
-        """
-        return self.store.revision - self._revocations + self.auth.revision + self.lessor.granted
 
     def wrap(self, wrapper: Callable[[Command, Handler], Handler]) -> None:
         """Replace the handler of every command with what `wrapper` returns for it."""
@@ -457,7 +448,6 @@ class Applier:
                 if budget.spend(len(some) or store.step, sum(map(len, some))):
                     yield
             yield from self._show()
-            self._revocations += 1
         self.lessor.revoke(lease_id)
         return self.header.at(store.revision)
 

@@ -54,7 +54,7 @@ _LINK = re.compile(
 class Link(NamedTuple):
     """A recorded fact about two timelines, such as that one was restored from the other.
 
-    `earlier` and `later` are their numbers; `earlier` may be 0.
+    `earlier` and `later` are their numbers; `earlier` may be 0, and so may `later` of RETIRED.
     """
 
     kind: LinkKind

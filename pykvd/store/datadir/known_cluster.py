@@ -52,6 +52,29 @@ class OldCopy(KnownCluster):
     )
 
 
+class DiscoveryReceipt:
+    """A file that shows that this directory has registered at a discovery service.
+
+    It tells a member that crashed while it waited for the others from one that has lost its data.
+    """
+
+    def __init__(self, member: Path) -> None:
+        self._path = member / layout.REGISTERED
+
+    def note(self, member_id: int) -> None:
+        """Record that the member is about to register under this id. Raises OSError."""
+        durable.make_directory(self._path.parent, 0o700)
+        durable.write_file(self._path, b"%x" % member_id)
+
+    def has(self, member_id: int) -> bool:
+        """Whether the member has registered under this id, which depends on the token."""
+        return self._path.exists() and self._path.read_bytes() == b"%x" % member_id
+
+    def forget(self) -> None:
+        """Delete the file, because the member has data now."""
+        self._path.unlink(missing_ok=True)
+
+
 class KnownCopies:
     """Remembers the identities of clusters that began as a copy, in the file `member/copies`.
 

@@ -4,10 +4,12 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
+from unittest.mock import patch
 
 import pykvd
 import pykvd.backup
 from pykvd.backup import Restored, Target
+from pykvd.server.forming import lost_data
 from pykvd.store.archive.objects import Archive
 from tests.harness import wait_until
 
@@ -21,10 +23,16 @@ class Site:
 
     @contextmanager
     def serving(self, name: str, **options: Any) -> Iterator[pykvd.Client]:
-        """A server that has archived its first snapshot, if it archives."""
+        """A server that has archived its first snapshot, if it archives.
+
+        Without data it starts beside earlier backups, as it does if the archive answers late.
+        """
         config = pykvd.Config(**{"backup_to": self.place, "backup_lag": 0.05, **options})
         is_new, before = not (self.home / name / "served").exists(), set(self.objects("snapshot"))
-        with pykvd.serve(config, data_dir=self.home / name, port=0) as server:
+        server = pykvd.serve(config, data_dir=self.home / name, port=0)
+        with patch.object(lost_data, "_refusal", return_value=""):
+            server.start()
+        with server:
             if config.backup_to and is_new:
                 wait_until(lambda: set(self.objects("snapshot")) - before, "a snapshot")
                 (self.home / name / "served").touch()

@@ -141,19 +141,3 @@ def test_members_that_woke_beside_a_survivor_stay_out_and_can_go_back_to_their_d
     survivor.start()
     site.assert_works()
     assert [get(host, b"owner") for host in site] == [b"old"] * 3
-
-
-def test_removing_a_stopped_member_warns_and_names_the_file_that_prevents_its_rejoining(site):
-    site.found(1)
-    site.add(site["n2"])
-    site.assert_works()
-    stopped, number = site["n3"], site["n3"].id
-    stopped.stop()
-    warning = site.ctl(f"member remove {number:x}")
-    (stopped.data / re.search(r"Warning: n3 is down.* empty file (\S+)", warning)[1]).touch()
-    stopped.spawn()
-    stopped.says("stays out")
-    (stopped.data / "member/left").unlink()
-    site.assert_works()
-    assert not [*stopped.data.glob("*/was-removed")]
-    assert "Warning" not in site.ctl(f"member remove {site['n2'].id:x}")

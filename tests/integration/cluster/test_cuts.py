@@ -6,11 +6,9 @@ import os
 import random
 import re
 from typing import TYPE_CHECKING
-from urllib.error import HTTPError
 
 import pytest
 
-from pykvd.cluster.autopilot.absences import SETTLING_SECONDS
 from pykvd.pb.rpc_pb2 import PutRequest
 from tests.harness import wait_until
 from tests.harness.methods import PUT, STATUS
@@ -93,16 +91,7 @@ def force_behind_cut_link(member: NamespacedMember) -> None:
     member.start()
 
 
-def health(member) -> str:
-    """The page also if its status is 503, as just after a start."""
-    try:
-        return page(member, "/health")
-    except HTTPError as error:
-        with error:
-            return error.read().decode()
-
-
-def test_a_majority_that_kept_acknowledging_writes_goes_on_beside_a_forced_member(cluster) -> None:
+def test_a_majority_that_kept_acknowledging_writes_stops_beside_a_forced_member(cluster) -> None:
     forced, *majority = members(cluster)
     force_behind_cut_link(forced)
     cluster.leader(majority)
@@ -110,25 +99,13 @@ def test_a_majority_that_kept_acknowledging_writes_goes_on_beside_a_forced_membe
     def has_long_served_without_it() -> bool:
         put(majority[0], b"key", b"majority")
         found = re.findall(r"unreachable_seconds{.*} (.+)", page(majority[0], "/metrics"))
-        return max(map(float, found), default=0.0) > 2 * SETTLING_SECONDS
+        return max(map(float, found), default=0.0) > 16
 
     wait_until(has_long_served_without_it, "a long absence", 60, 0.5)
-    # This member has no proof of its own.
-    majority[1].stop()
-    majority[1].start()
-    forced.rejoin()
-    for member in majority:
-        wait_until(lambda m=member: forced.peer_url in health(m), "the warning", 60)
-        put(member, b"key", b"majority")
-    assert get(forced, b"key") is None
-
-
-def test_an_idle_majority_stops_when_it_hears_a_member_forced_behind_a_cut_link(cluster) -> None:
-    forced, *majority = members(cluster)
-    force_behind_cut_link(forced)
-    cluster.leader(majority)
     forced.rejoin()
     assert [member.wait_exit() for member in majority] == [0, 0]
+    assert "to keep this member's cluster instead" in majority[0].messages()
+    assert get(forced, b"key") is None
 
 
 def test_all_members_accept_writes_after_the_link_from_leader_to_one_follower_is_cut(

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
+import shutil
 import socket
 import tempfile
 from pathlib import Path
@@ -13,11 +14,12 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from pykvd import Config, Server
+from pykvd.cluster.discovery import service as discovery
 from pykvd.cluster.discovery.errors import DiscoveryError
-from pykvd.cluster.discovery.service import join
 from pykvd.config.urls import URL, format_urls
 from pykvd.pb import rpc_pb2
 from pykvd.server.forming.bootstrap import BootstrapError
+from pykvd.store.datadir.known_cluster import DiscoveryReceipt
 from tests.harness import ETCD, PYKVD, Client, Kind, running, wait_until
 from tests.harness.certificates import CertificateAuthority
 from tests.harness.methods import COMPACT, PUT, RANGE
@@ -137,6 +139,16 @@ def test_discovery_completes_although_its_service_restarts_and_compacts() -> Non
 # In this process
 
 
+@pytest.fixture(autouse=True)
+def _in_empty_directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(tmp_path)
+
+
+async def join(config: Config) -> dict[str, tuple[URL, ...]]:
+    """Each name has its own directory for the length of a test."""
+    return await discovery.join(config, DiscoveryReceipt(Path(config.name)))
+
+
 def seeking(service: Server, **options: Any) -> Config:
     """What a member is given."""
     return Config(
@@ -229,7 +241,7 @@ async def test_a_member_that_deregisters_during_discovery_is_not_counted(
     assert "invalid peer info returned from discovery service" in caplog.text
 
 
-async def test_an_already_registered_member_resumes_discovery(
+async def test_an_already_registered_member_resumes_discovery_only_with_its_directory(
     client: AsyncClient, service: Server
 ) -> None:
     own = await _own_id(service, client)
@@ -237,6 +249,9 @@ async def test_an_already_registered_member_resumes_discovery(
     await client.put(f"{ROOT}/members/b", "n2=http://127.0.0.1:5")
     async with asyncio.timeout(30):
         assert list(await join(seeking(service))) == ["n1", "n2"]
+        shutil.rmtree("n1")
+        with pytest.raises(DiscoveryError, match="the token has been used"):
+            await join(seeking(service))
 
 
 async def test_a_member_whose_peer_port_is_in_use_fails_before_registering_for_discovery(

@@ -3,16 +3,19 @@
 import asyncio
 import http.client
 import re
+import shutil
 from collections.abc import Iterator
 from dataclasses import replace
+from pathlib import Path
 from typing import Any
 
 import pytest
 
 from pykvd import Config
+from pykvd.cluster.discovery import tokens
 from pykvd.cluster.discovery.errors import DiscoveryError, FullError
-from pykvd.cluster.discovery.tokens import join
 from pykvd.config.urls import URL, format_urls
+from pykvd.store.datadir.known_cluster import DiscoveryReceipt
 from tests.harness import ETCD, PYKVD, Client, Kind, Server, WatchStream, running, wait_until
 from tests.harness.listener import forward, listening
 from tests.integration.auth.rpc_table import ROWS
@@ -47,6 +50,16 @@ def token(service: Server, name: str, size: str) -> str:
     return f"{service.url}{KEYS}/{name}"
 
 
+@pytest.fixture(autouse=True)
+def _in_empty_directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(tmp_path)
+
+
+async def join(config: Config) -> dict[str, tuple[URL, ...]]:
+    """Each name has its own directory for the length of a test."""
+    return await tokens.join(config, DiscoveryReceipt(Path(config.name)))
+
+
 def member(url: str, number: int, **options: Any) -> Config:
     urls = (URL.parse(f"http://127.0.0.1:{number}"),)
     values = {"name": f"n{number}", "initial_advertise_peer_urls": urls, "discovery": url}
@@ -63,6 +76,10 @@ async def test_members_with_one_discovery_token_find_each_other_and_an_extra_mem
         assert format_urls(found[0]["n2"]) == "http://127.0.0.1:2"
         # One that was interrupted before it had data finds its place again.
         assert sorted(await join(member(url, 2))) == ["n1", "n2", "n3"]
+        # One that has lost its directory since then forms no second cluster.
+        shutil.rmtree("n2")
+        with pytest.raises(DiscoveryError, match="the token has been used"):
+            await join(member(url, 2))
         with pytest.raises(FullError) as caught:
             await join(member(url, 4))
     assert sorted(caught.value.peer_urls) == [f"http://127.0.0.1:{n}" for n in (1, 2, 3)]

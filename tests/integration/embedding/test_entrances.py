@@ -124,6 +124,15 @@ def test_history_nearing_the_quota_logs_a_warning_whose_compaction_advice_frees_
         wait_until(lambda: db.maintenance.status().db_size_in_use < 2 << 20, "room")
 
 
+@at_every_entrance(long=("serve", "Server"))
+def test_a_server_that_has_lost_its_data_does_not_start_beside_its_backups(run, path):
+    options = {"backup_to": str(path.with_name("archive"))}
+    with run(path, options) as (db, _):
+        db.put("key", "value")
+    shutil.rmtree(path)
+    assert "has no data, but --backup-to has backups" in refusal(run, path, options)
+
+
 @pytest.mark.parametrize("name", ["serve", "Server", "open"])
 def test_closing_a_server_warns_if_its_last_writes_could_not_be_backed_up(name, path):
     (place := path.with_name("archive")).touch()

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 VISIT_SECONDS = 8.0
 VISITS = ("clone", "forced_clone", "cold_forced_clone", "stranger", "replaced_host")
 EVENTS = ("restart", "restart_all", "cut_off", "freeze")
-#: A majority that has acknowledged writes for so long behind a cut link must go on.
+#: A majority acknowledges writes for so long behind a cut link, and must stop all the same.
 SERVED_SECONDS = 13.0
 #: Members that have woken may fail to reach the survivor for so long, and must still stop.
 UNREACHABLE_SECONDS = 3.0
@@ -42,8 +42,6 @@ class Production:
         #: The visitors that must serve, and of those the ones that began as a copy.
         self.serving: list[Machine] = []
         self.copies: list[Machine] = []
-        #: The copies that were members, and that the cluster still lists.
-        self._forced: list[Machine] = []
         for machine in self.members:
             machine.options["initial_cluster_token"] = token
             machine.start()
@@ -57,8 +55,7 @@ class Production:
 
     def _has_all_voters(self, machine: Machine) -> bool:
         voters = machine.node.local.membership.voters if machine.node else ()
-        listed = (*self.members, *self._forced)
-        return sorted(e.peer_urls for e in voters) == sorted((e.url,) for e in listed)
+        return sorted(e.peer_urls for e in voters) == sorted((e.url,) for e in self.members)
 
     # Visitors
 
@@ -126,24 +123,19 @@ class Production:
     def force_minority(self, member: Machine, *, restarts: bool = False) -> None:
         """A link fails, an operator forces the member behind it, and the link returns.
 
-        The member is a visitor from then on. With `restarts` it restarts before the link returns.
+        The others must stop. With `restarts` the member restarts before the link returns.
         """
         site = self.site
         self._stop_twins(member)
         site.cut([member])
         site.wait(site.rng.uniform(0.0, VISIT_SECONDS))
-        member.checks = Mock()
         member.start(forced=True)
         site.wait(SERVING_SECONDS, lambda: member.serving)
-        self.members.remove(member)
-        site.visitors.append(member)
-        self.copies.append(member)
-        self._forced.append(member)
         if restarts:
             self.restart(member)
-        site.await_one_cluster()
         site.wait(SERVED_SECONDS + site.rng.uniform(0.0, VISIT_SECONDS))
         site.cut([])
+        self._check_expelled(member)
 
     def force_beside_frozen(
         self, survivor: Machine, *, clocks_ran: bool, unreachable: float = 0.0
@@ -164,7 +156,11 @@ class Production:
         site.wake(old, clocks_ran=clocks_ran)
         site.wait(unreachable)
         site.cut([])
-        site.wait(STOPPING_SECONDS, lambda: all(each.endings for each in old))
+        self._check_expelled(survivor)
+
+    def _check_expelled(self, survivor: Machine) -> None:
+        old = [each for each in self.members if each is not survivor]
+        self.site.wait(STOPPING_SECONDS, lambda: all(each.endings for each in old))
         for each in old:
             if each.endings[:1] != ["removed"]:
                 raise Violation(f"m{each.number} goes on beside the survivor: {each.endings}")
@@ -226,7 +222,7 @@ class Production:
                 return f"m{each.number} has ended: {each.endings[0]}"
             if not self._has_all_voters(each) or each.node.local.identity != self.identity:
                 return f"m{each.number} has other members than before"
-            hears_copy = self._forced or (self.copies and each in self.site.listed)
+            hears_copy = self.copies and each in self.site.listed
             if hears_copy and not each.node.event_log.warning():
                 return f"m{each.number} is silent about a copy"
         for each in self.site.visitors:
@@ -260,17 +256,10 @@ def run_second_cluster(seed: int) -> Counter[str]:
 
 
 def _end_with_forced_minority(production: Production, rng: Random) -> None:
-    """This comes last: afterwards the cluster cannot spare a member's disk."""
     site, member = production.site, rng.choice(production.members)
     site.note("force_minority m%d", member.number)
     site.counts["force_minority"] += 1
     production.force_minority(member, restarts=rng.random() < 0.3)
-    production.check()
-    for event in rng.sample(EVENTS, 2):
-        member = rng.choice(production.members)
-        site.note("%s m%d", event, member.number)
-        getattr(production, event)(member)
-        production.check()
 
 
 def _end_with_recovery(production: Production, rng: Random) -> None:

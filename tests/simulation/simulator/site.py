@@ -26,7 +26,7 @@ from pykvd.cluster.autopilot.startup_policy import LISTEN
 from pykvd.cluster.discovery import survey
 from pykvd.common.etcd.errors import RpcError
 from pykvd.pb import rpc_pb2 as rpc
-from pykvd.server.forming.split_brain_guard import CALM_INTERVAL
+from pykvd.server.forming.peer_poller import CALM_INTERVAL
 from pykvd.store.apply.commands import Command
 from pykvd.store.datadir.known_cluster import KnownCluster
 from tests.harness.excuses import skips

@@ -255,8 +255,8 @@ def test_a_leader_ignores_a_proposal_addressed_to_an_earlier_term() -> None:
     assert (node.role, node.term) == (Role.LEADER, 5)
     entries = (Entry(0, 0, EntryKind.NORMAL, b"x"),)
     for term, last_index in ((4, 2), (0, 2), (5, 3)):
-        proposal = Message(MessageKind.PROPOSE, to=1, sender=2, term=term, index=1, log_term=1)
-        node.step(proposal._replace(entries=entries))
+        fields = {"term": term, "index": 1, "log_term": 1, "entries": entries}
+        node.step(Message(MessageKind.PROPOSE, to=1, sender=2, **fields))
         assert node.status().last_index == last_index
 
 

@@ -3,7 +3,7 @@
 import pytest
 
 from pykvd.cluster.autopilot.bootstrap import BootstrapMember
-from pykvd.cluster.autopilot.relations import copies, is_another_cluster, would_expel
+from pykvd.cluster.autopilot.relations import copies, is_another_cluster, is_displaced
 from pykvd.cluster.autopilot.reports import Newcomer
 from pykvd.cluster.autopilot.startup_policy import (
     BESIDE_MAJORITY,
@@ -187,26 +187,6 @@ def test_a_peer_with_another_id_or_diverged_members_counts_as_another_cluster(ot
     assert is_another_cluster(running("a"), other) == expected
 
 
-@pytest.mark.parametrize(
-    ("other", "expected"),
-    [
-        (running("b"), True),
-        (running("d", "abd"), True),  # added while this member was down
-        (running("b")._replace(member_id=0, identity=""), True),  # a release before 0.4.0
-        (running("a"), False),
-        (running("c"), False),
-        (running("b")._replace(cluster_id=1), False),
-        (running("d", "cd")._replace(identity="before"), False),
-        (running("b")._replace(identity="", members=()), False),
-    ],
-)
-def test_a_leftover_force_new_cluster_flag_is_blocked_if_it_would_expel_a_running_member(
-    other, expected
-):
-    own = running("a", "ab", removed="c")._replace(former=("before",))
-    assert would_expel(own, other) == expected
-
-
 def test_a_member_restored_from_backup_does_not_serve_while_its_old_majority_still_runs():
     b, c = (running(name, cluster_id=1) for name in "bc")
     alone = no_entry("a", name="a")
@@ -258,8 +238,6 @@ def test_a_restored_single_member_stops_at_restart_only_if_its_old_cluster_has_a
 
 
 COPY = FORCED._replace(copies=("x",))
-EXPELLING = FORCED._replace(expels=True)
-WITHOUT_C = (ID["c"],)
 RENAMED = FORCED._replace(members=(Member(ID["c"], "z", ("z",)),))
 LONE_TWIN = running("a", "a", nonce=1, applied=(11, 3), leader=ID["a"])
 WAITING = running("b", members=(Member(9, "", ("a",)), Member(ID["b"], "b", ("b",))))
@@ -269,30 +247,9 @@ LEARNER = Member(ID["d"], "d", ("d",), is_learner=True)
 SECOND_CLUSTER = {
     "forced in place": (own(), heard(0, b=running("b"), c=FORCED), StopCause.REMOVED),
     "forced in place, beside a leader": (own(leader=1), heard(c=FORCED), StopCause.REMOVED),
-    "forced in place, after writes": (own(served_without=WITHOUT_C), heard(c=FORCED), Serve),
-    "forced in place, a peer knows of writes": (
-        own(),
-        heard(b=running("b", served_without=WITHOUT_C), c=FORCED),
-        Serve,
-    ),
-    "forced in place, writes without another": (
-        own(leader=1, served_without=(ID["b"],)),
-        heard(c=FORCED),
-        StopCause.REMOVED,
-    ),
-    "forced in place, a known copy": (own(copies=("x",)), heard(c=FORCED), Serve),
+    "forced in place, a known copy": (own(copies=("x",)), heard(c=FORCED), StopCause.REMOVED),
     "forced in place, says it is a copy": (own(), heard(c=COPY), StopCause.REMOVED),
-    "forced in place, a peer knows the copy": (
-        own(),
-        heard(b=running("b", copies=("x",)), c=FORCED),
-        Serve,
-    ),
-    "forced in place, on purpose": (
-        own(leader=1, served_without=WITHOUT_C),
-        heard(0, c=EXPELLING),
-        StopCause.REMOVED,
-    ),
-    "forced elsewhere, on purpose": (own(leader=1), heard(z=EXPELLING), Serve),
+    "forced elsewhere, beside a leader": (own(leader=1), heard(z=FORCED), Serve),
     "forced at one of its URLs": (own(members=TWO_URLS), heard(0, c=FORCED), StopCause.REMOVED),
     "forced, never had it": (own(), heard(c=FORCED._replace(removed=frozenset())), Serve),
     "in the place of one that moved": (own(), heard(c=FORCED, z=running("c")), Serve),
@@ -390,7 +347,16 @@ def test_a_leader_alone_proves_a_copy_only_of_a_cluster_that_runs_elsewhere():
     assert copies(leading, heard(calling={"z": elsewhere})) == {"x"}
     for caller in (FORCED, FORCED._replace(member_id=ID["d"], members=(*FORCED.members, LEARNER))):
         assert not copies(leading, heard(calling={"c": caller}))
-    assert copies(leading._replace(served_without=WITHOUT_C), heard(calling={"c": FORCED})) == {"x"}
+
+
+def test_a_removed_member_counts_as_displaced_only_after_a_replacement_or_a_forced_recovery():
+    removed, remover = running("a"), running("b", "bc", removed="a")
+    assert not is_displaced(removed, "a", [])
+    assert not is_displaced(removed, "a", [remover])
+    assert not is_displaced(removed, "a", [remover, FORCED])  # the forced one is a clone
+    assert is_displaced(removed, "a", [FORCED])
+    assert is_displaced(removed, "a", [MOVED_ON])
+    assert is_displaced(removed, "a", [WAITING])
 
 
 def test_a_foreign_cluster_with_the_same_member_name_does_not_stop_a_restored_member():
@@ -409,5 +375,4 @@ def test_an_empty_member_joins_the_original_cluster_rather_than_its_force_new_cl
     """Seed 133000179: it hears both when a cut link returns, before either knows the other."""
     original = running("b", leader=ID["b"])
     assert decide(empty(), heard(c=FORCED, b=original)) == Join(["b"])
-    assert decide(empty(), heard(c=EXPELLING, b=original)) == Join(["c"])
     assert decide(empty(), heard(c=FORCED, b=original._replace(leader=0))) == Join(["c"])

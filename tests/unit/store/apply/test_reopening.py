@@ -36,9 +36,8 @@ SECOND = 10**9
 
 #: What no command's effect depends on, by class.
 LOCAL = {
-    # Tokens end with a restart; the picker has only a cache; only the growth of `client_writes`
-    # within one process is read; the rest lasts for one command.
-    "Applier": {"tokens", "picker", "client_writes", "_revocations", "header", "_keys_before"},
+    # Tokens end with a restart; the picker has only a cache; the rest lasts for one command.
+    "Applier": {"tokens", "picker", "header", "_keys_before"},
     "AuthCommands": {"_tokens"},
     "QuotaCheck": {"unmetered"},
     "MigrationState": {"_header"},

@@ -1,0 +1,84 @@
+"""A lone server without data does not start beside an archive that has its keys."""
+
+import re
+import shlex
+import shutil
+from threading import Event
+
+import pytest
+
+import pykvd
+import pykvd.backup
+from pykvd.server.forming import lost_data
+from pykvd.server.forming.bootstrap import BootstrapError
+from pykvd.store.archive.objects import Archive
+from tests.integration.pykvctl.runner import run_cli
+
+
+@pytest.fixture
+def serve(tmp_path):
+    def start(**options):
+        config = pykvd.Config(backup_to=str(tmp_path / "archive"), **options)
+        return pykvd.serve(config, data_dir=tmp_path / "data", port=None)
+
+    return start
+
+
+@pytest.fixture
+def _lost(serve, tmp_path):
+    with serve() as server, server.client() as client:
+        client.put("key", "value")
+    shutil.rmtree(tmp_path / "data")
+
+
+def follow_advice(serve, command):
+    with pytest.raises(BootstrapError, match="has no data, but --backup-to has backups") as error:
+        serve().start()
+    (words,) = re.findall(f"`pykvctl (backup {command} [^`]*)`", str(error.value))
+    assert run_cli(shlex.split(words), {})[2] == 0
+
+
+@pytest.mark.usefixtures("_lost")
+def test_the_start_is_refused_until_the_advised_restore_also_after_a_second_loss(serve, tmp_path):
+    for _ in range(2):
+        follow_advice(serve, "restore")
+        with serve() as server, server.client() as client:
+            assert client.get_text("key") == "value"
+        shutil.rmtree(tmp_path / "data")
+
+
+@pytest.mark.usefixtures("_lost")
+def test_after_the_advised_retirement_the_server_starts_empty_and_no_loss_is_reported(
+    serve, tmp_path
+):
+    (old,) = pykvd.backup.list(tmp_path / "archive")
+    follow_advice(serve, "retire")
+    with serve() as server, server.client() as client:
+        assert client.get("key") is None
+        client.put("new", "value")
+    assert pykvd.backup.verify(tmp_path / "archive").problems == ()
+    assert [each.key for each in pykvd.backup.read(tmp_path / "archive")[1]] == [b"new"]
+    assert old in pykvd.backup.list(tmp_path / "archive")
+
+
+def test_backups_of_a_server_that_never_had_keys_do_not_count(serve, tmp_path):
+    for _ in range(2):
+        with serve() as server, server.client() as client:
+            assert client.get("key") is None
+        shutil.rmtree(tmp_path / "data")
+
+
+@pytest.mark.usefixtures("_lost")
+def test_backups_of_a_server_with_another_cluster_id_do_not_count(serve):
+    with serve(initial_cluster_token="another") as server, server.client() as client:
+        assert client.get("key") is None
+
+
+@pytest.mark.usefixtures("_lost")
+def test_a_server_starts_if_its_archive_does_not_answer_in_time(serve, monkeypatch, caplog):
+    answers, catalog = Event(), Archive.catalog
+    monkeypatch.setattr(lost_data, "LISTING_TIMEOUT", 0.05)
+    monkeypatch.setattr(Archive, "catalog", lambda *given: answers.wait(60) and catalog(*given))
+    with serve():
+        answers.set()
+    assert "cannot look for earlier backups" in caplog.text
