@@ -132,15 +132,15 @@ class Pruner:
         That happens only once, or a server that always runs briefly would never prune. Nor does it
         happen at a full archive: backups need the room, and no note would reach the next start.
         """
-        self._reads.full_timeline = timeline if self._is_full else None
+        self._reads.stop.full_timeline = timeline if self._is_full else None
         # Not every object store names its limit in a way that we know.
         may_be_full = self._is_full or (uploads_fail and not self._is_announced)
         if not (self._is_resumed or may_be_full):
-            self._reads.size_max = STOP_READ_BYTES
+            self._reads.stop.end_reads(above_bytes=STOP_READ_BYTES)
 
     def shorten_reads(self) -> None:
         """In a stop that has waited long enough, let a first block stand in for a whole read."""
-        self._reads.is_late = True
+        self._reads.stop.shorten_reads()
 
     def warn_if_unfinished(self) -> None:
         """At a stop whose time has ended, warn of a pruning that still waits for a read."""
@@ -238,7 +238,7 @@ class Pruner:
         if outcome.tried:
             locked = outcome.tried - outcome.removed
             _log.info("removed old backups", objects=outcome.removed, locked=locked)
-        if outcome.removed and self._reads.cut_short:
+        if outcome.removed and self._reads.stop.cut_short:
             _log.warn(
                 "the stop left no time to read a snapshot whole before pruning",
                 advice="run `pykvctl backup verify` regularly",
@@ -279,7 +279,7 @@ class Pruner:
         old = expired(is_sound=judge.is_sound) if due else []
         refused_ns = int(self._refused_s * _NS)
         # Only a whole read lets a full bucket shrink to its last snapshot.
-        is_unread = bool(self._reads.cut_short or judge.denial)
+        is_unread = bool(self._reads.stop.cut_short or judge.denial)
         if is_unread and self._archive.is_remote and waited_ns > refused_ns:
             due = expired(waited_ns=refused_ns)
             old = expired(waited_ns=refused_ns, is_sound=judge.is_sound)

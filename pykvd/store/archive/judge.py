@@ -10,6 +10,7 @@ read, and a job whose downloads outlast its run. The first block has to do for t
 
 from collections.abc import Iterable
 from contextlib import suppress
+from dataclasses import dataclass, field
 from functools import partial
 from math import inf
 
@@ -28,6 +29,37 @@ class _OutOfTimeError(Exception):
     """A snapshot's first block has passed, and a stop has no time for the rest."""
 
 
+@dataclass
+class Stop:
+    """The limits that the stop of a server puts on reads of snapshots; by default there are none.
+
+    A stop may first postpone large reads, later shorten them, and in the end it ends all.
+    """
+
+    #: The read of a larger snapshot raises ReadEndedError, also one that has begun.
+    _size_max: float = inf
+    _is_late: bool = False
+    #: The leader's timeline, if the archive is full. Its backups need the room, so a late read
+    #: there goes on if a first block cannot stand in.
+    full_timeline: Timeline | None = None
+    #: The snapshots for which a first block has stood in.
+    cut_short: set[Archived] = field(default_factory=set)
+
+    def end_reads(self, above_bytes: float = 0) -> None:
+        """End the reads of snapshots above a size, or of all."""
+        self._size_max = above_bytes
+
+    def shorten_reads(self) -> None:
+        """Let a large snapshot's first block stand in for a whole read."""
+        self._is_late = True
+
+    def is_out_of_time(self, snapshot: Archived) -> bool:
+        """Return whether large reads are shortened. Raises ReadEndedError if this one is ended."""
+        if snapshot.size > self._size_max:
+            raise ReadEndedError
+        return self._is_late
+
+
 class SnapshotReads:
     """Reads snapshots back, and remembers what it has found. Threads may share it.
 
@@ -41,20 +73,12 @@ class SnapshotReads:
         self.findings: dict[Archived, Finding] = {}
         #: The size that each snapshot had at its upload, or else at its first check.
         self.sizes: dict[Name, int] = {}
-        #: The read of a larger snapshot raises ReadEndedError, also one that has begun.
-        self.size_max = inf
-        #: Whether a large snapshot's first block stands in for a whole read.
-        self.is_late = False
-        #: The snapshots that have passed in that way.
-        self.cut_short: set[Archived] = set()
-        #: The leader's timeline, if the archive is full. Its backups need the room, so a late read
-        #: there goes on if a first block cannot stand in.
-        self.full_timeline: Timeline | None = None
+        self.stop = Stop()
 
     def check(self, snapshot: Archived, *, whole: bool = True, again: bool = False) -> Finding:
         """Read a snapshot unless it has a finding; `again` doubts a pass. Raises StoreError."""
         self.sizes.setdefault(snapshot.name, snapshot.size)
-        if snapshot in self.cut_short:
+        if snapshot in self.stop.cut_short:
             return PASSED
         finding = self.findings.get(snapshot)
         if finding is not None and not (again and finding == PASSED):
@@ -77,18 +101,19 @@ class SnapshotReads:
         return [each.name for each, found in findings if found.problem and not found.lacks_key]
 
     def _end_if_stopping(self, snapshot: Archived, has_begun: bool) -> None:
-        if snapshot.size > self.size_max:
-            raise ReadEndedError
+        is_late = self.stop.is_out_of_time(snapshot)
         is_large = snapshot.size > self._large_bytes
-        if not (self.is_late and is_large and has_begun) or self.is_resized(snapshot):
+        if not (is_late and is_large and has_begun) or self.is_resized(snapshot):
             return
-        if not (snapshot.name.timeline == self.full_timeline and self._is_near_damage(snapshot)):
+        if not (
+            snapshot.name.timeline == self.stop.full_timeline and self._is_near_damage(snapshot)
+        ):
             raise _OutOfTimeError
 
     def _by_first_block(self, snapshot: Archived) -> Finding:
         if self._is_near_damage(snapshot):
             raise StoreError(f"a snapshot is damaged, and the stop cannot wait for {snapshot.name}")
-        self.cut_short.add(snapshot)
+        self.stop.cut_short.add(snapshot)
         return PASSED
 
     def _is_near_damage(self, snapshot: Archived) -> bool:
@@ -97,7 +122,7 @@ class SnapshotReads:
         # Once a pruning relies on a snapshot, only retired timelines are left to judge.
         is_beside = any(each.timeline == snapshot.name.timeline for each in damaged)
         is_before = any(each.until > snapshot.name.until for each in damaged)
-        return is_beside or (is_before and not self.cut_short)
+        return is_beside or (is_before and not self.stop.cut_short)
 
     def forget_removed(self, catalog: Catalog, newest: Name) -> None:
         """Forget the snapshots before `newest` that a listing of the whole archive lacks."""

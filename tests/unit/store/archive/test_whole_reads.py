@@ -402,9 +402,9 @@ def test_damage_in_one_retired_timeline_does_not_hold_back_a_late_stop_in_anothe
     earlier, damaged = snapshot(3, 4), snapshot(3, 5)
     store.damage(str(damaged.name))
     reads.check(damaged)
-    reads.is_late = True
+    reads.stop.shorten_reads()
     # A retired timeline's read would use up the time in which the own one can make room.
-    reads.full_timeline = own.name.timeline
+    reads.stop.full_timeline = own.name.timeline
     # Each run of a job with --if-missing has a timeline of its own, so later damage counts.
     with pytest.raises(StoreError, match="a snapshot is damaged"):
         reads.check(intact)
@@ -423,7 +423,7 @@ def test_a_first_block_that_has_passed_is_not_read_again(monkeypatch):
     name = Name(Timeline(1, 0, 1), ObjectKind.SNAPSHOT, 1, 1, 0, 1, 0, 0)
     snapshot = Archived(name, archive.write(name, [bytes(10_000)]))
     reads = SnapshotReads(archive, large_bytes=1)
-    reads.is_late = True
+    reads.stop.shorten_reads()
     assert [reads.check(snapshot), reads.check(snapshot, again=True)] == [PASSED, PASSED]
     assert (len(store.begun), store.completed) == (1, 0)
 
