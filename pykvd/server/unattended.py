@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from pykvd.cluster.node.node import Node
-    from pykvd.cluster.space.owner import Space
+    from pykvd.cluster.space.admission import Space
     from pykvd.store.change_table import TableWriter
     from pykvd.store.wal import Wal
 

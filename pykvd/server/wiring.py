@@ -8,7 +8,7 @@ from pykvd.cluster.archiver.source import Source
 from pykvd.cluster.maintenance.autopilot import Autopilot
 from pykvd.cluster.maintenance.checksums import MemberChecksums
 from pykvd.cluster.maintenance.consistency import INTERVAL, ConsistencyMonitor
-from pykvd.cluster.space.owner import Space
+from pykvd.cluster.space.admission import Space
 from pykvd.server.forming.initial_data import initial_data_of
 from pykvd.server.forming.peer_poller import PeerPoller
 from pykvd.server.forming.split_brain_guard import Controls, SplitBrainGuard

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from pykvd.cluster.node.leader.leader import LeaderParts
-from pykvd.cluster.space.owner import Space
+from pykvd.cluster.space.admission import Space
 from pykvd.common.etcd.errors import Failure
 from pykvd.pb import pykvd_pb2 as pb
 from pykvd.pb import rpc_pb2 as rpc

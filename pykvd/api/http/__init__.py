@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from pykvd.api.v2.store import V2Store
     from pykvd.api.v3.services import Services
     from pykvd.cluster.node.node import Node
-    from pykvd.cluster.space.owner import Space
+    from pykvd.cluster.space.admission import Space
     from pykvd.config import Config
     from pykvd.config.urls import URL
     from pykvd.net.http import HttpServer

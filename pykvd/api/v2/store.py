@@ -40,7 +40,7 @@ if TYPE_CHECKING:
     from pykvd.cluster.node.peers import Peers
     from pykvd.cluster.node.read.local_reads import LocalReads
     from pykvd.cluster.node.write.proposals import Proposals
-    from pykvd.cluster.space.owner import Space
+    from pykvd.cluster.space.admission import Space
     from pykvd.raft import RawNode
     from pykvd.store.apply.applier import Applier
     from pykvd.store.watch.hub import Hub

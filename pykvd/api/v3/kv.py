@@ -21,7 +21,7 @@ from pykvd.cluster.node.observation.request_timings import RequestTimings
 from pykvd.cluster.node.read.local_reads import LocalReads
 from pykvd.cluster.node.write.entry_limit import ENTRY_COST_MAX
 from pykvd.cluster.node.write.proposals import Proposals
-from pykvd.cluster.space.owner import Space
+from pykvd.cluster.space.admission import Space
 from pykvd.common.clocks import perf_counter
 from pykvd.common.etcd import methods
 from pykvd.common.etcd.errors import Failure, RpcError

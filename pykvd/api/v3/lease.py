@@ -16,7 +16,7 @@ from pykvd.cluster.node.peers import Peers
 from pykvd.cluster.node.read.local_reads import LocalReads
 from pykvd.cluster.node.responder import FutureResponder
 from pykvd.cluster.node.write.proposals import Proposals
-from pykvd.cluster.space.owner import Space
+from pykvd.cluster.space.admission import Space
 from pykvd.common.etcd import methods
 from pykvd.common.etcd.errors import Failure, RpcError
 from pykvd.common.etcd.protowire import (

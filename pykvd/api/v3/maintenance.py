@@ -18,7 +18,7 @@ from pykvd.api.v3.tasks import CallTasks
 from pykvd.cluster.node.leader.leader import LeaderParts
 from pykvd.cluster.node.local_member import LocalMember
 from pykvd.cluster.node.write.proposals import Proposals
-from pykvd.cluster.space.owner import Space
+from pykvd.cluster.space.admission import Space
 from pykvd.common import open_files
 from pykvd.common.etcd import methods
 from pykvd.common.etcd.errors import MIGRATION_NOTICE, Code, Failure, RpcError

@@ -7,7 +7,7 @@ from pykvd.api.v3.decode import decode
 from pykvd.api.v3.tasks import CallTasks
 from pykvd.cluster.node.feature_level import FeatureLevel
 from pykvd.cluster.node.write.proposals import Proposals
-from pykvd.cluster.space.owner import Space
+from pykvd.cluster.space.admission import Space
 from pykvd.common.etcd import methods
 from pykvd.common.etcd.errors import MIGRATION_NOTICE, Code, RpcError
 from pykvd.common.levels import Level

@@ -44,7 +44,7 @@ if TYPE_CHECKING:
 
     from pykvd.api.v3.health import HealthService
     from pykvd.cluster.node.node import Node
-    from pykvd.cluster.space.owner import Space
+    from pykvd.cluster.space.admission import Space
     from pykvd.config import Config
     from pykvd.net.transport import StreamHandler, UnaryHandler
 

@@ -10,7 +10,7 @@ from pykvd.store.datadir.sweeper import Sweeper
 
 
 class AlarmListener(Protocol):
-    """Is told when the cluster's alarms change; `pykvd.cluster.space.owner.Space` implements it."""
+    """Is told when the cluster's alarms change; `space.admission.Space` implements it."""
 
     def before_alarm(self) -> None:
         """Handle an alarm that is about to be raised."""

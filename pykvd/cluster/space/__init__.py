@@ -1,5 +1,5 @@
 """Keeps a member from running out of storage: the backend quota, and room on the disk.
 
-`owner` enforces the quota and the alarm NOSPACE, `reserve` preallocates disk space, and
+`admission` enforces the quota and the alarm NOSPACE, `reserve` preallocates disk space, and
 `history_warning` tells the operator in time that nobody compacts.
 """

@@ -7,7 +7,7 @@ import grpc
 import grpc.aio
 import pytest
 
-from pykvd.cluster.space import owner
+from pykvd.cluster.space import admission
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.server.member import Server
 from pykvd.server.wiring import make_space
@@ -130,8 +130,8 @@ async def test_auto_compaction_and_auto_defrag_recover_a_full_store_unattended(
         await defragment(backend)
 
     monkeypatch.setattr(Backend, "defragment", failing)
-    monkeypatch.setattr(owner, "INTERVAL", 0.1)
-    monkeypatch.setattr(owner, "PAUSE_AFTER_FAILURE", 0.0)
+    monkeypatch.setattr(admission, "INTERVAL", 0.1)
+    monkeypatch.setattr(admission, "PAUSE_AFTER_FAILURE", 0.0)
     retention = {"auto_compaction_retention": "200ms"}
     async with serving(tmp_path, quota_backend_bytes=QUOTA, **retention) as client:
         # Live keys, as the compactions could keep up with a slow writer that overwrites one.
@@ -142,7 +142,7 @@ async def test_auto_compaction_and_auto_defrag_recover_a_full_store_unattended(
 
         async def has_room() -> bool:
             size = (await client.status()).dbSize
-            return size < owner.SHORT * QUOTA and await is_writable(client)
+            return size < admission.SHORT * QUOTA and await is_writable(client)
 
         await eventually(has_room, "room")
     assert not failures

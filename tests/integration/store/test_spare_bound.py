@@ -80,7 +80,7 @@ def test_spare_room_for_locks_under_nospace_is_renewed_by_compaction_but_not_by_
 def test_followers_with_unflushed_writes_limit_locks_under_nospace_to_the_same_spare_room(
     monkeypatch,
 ):
-    monkeypatch.setattr("pykvd.cluster.space.owner.INTERVAL", 3600)
+    monkeypatch.setattr("pykvd.cluster.space.admission.INTERVAL", 3600)
     config = pykvd.Config(quota_backend_bytes=QUOTA, backend_batch_interval="1h")
     with pykvd.serve_cluster(3, config) as cluster:
         fill(cluster.leader())
@@ -100,7 +100,7 @@ def test_followers_with_unflushed_writes_limit_locks_under_nospace_to_the_same_s
 def test_a_follower_that_missed_a_nospace_alarm_refuses_locks_once_spare_room_is_used_up(
     monkeypatch, commits, value_bytes
 ):
-    monkeypatch.setattr("pykvd.cluster.space.owner.INTERVAL", 3600)
+    monkeypatch.setattr("pykvd.cluster.space.admission.INTERVAL", 3600)
     with pykvd.serve_cluster(3, pykvd.Config(quota_backend_bytes=QUOTA, **commits)) as cluster:
         leader = cluster.leader()
         fill(leader, value_bytes)

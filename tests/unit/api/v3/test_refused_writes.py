@@ -10,7 +10,7 @@ from urllib.error import HTTPError
 import pytest
 
 from pykvd import Config, Server
-from pykvd.cluster.space import owner
+from pykvd.cluster.space import admission
 from pykvd.cluster.space.reserve import CREDIT_BYTES, SPARE_BYTES
 from pykvd.common.etcd import methods
 from pykvd.common.etcd.errors import Code, Failure
@@ -120,7 +120,7 @@ async def test_writes_to_a_full_store_get_nospace_unless_it_is_configured_to_com
 async def test_a_put_gets_too_many_requests_if_too_many_writes_already_wait_for_storage_space(
     tmp_path, monkeypatch
 ):
-    monkeypatch.setattr(owner, "WAITING_BYTES_MAX", 0)
+    monkeypatch.setattr(admission, "WAITING_BYTES_MAX", 0)
     async with serving(tmp_path, drops_history=True) as member:
         answers = await asyncio.gather(*(member.start("", "KV.Put", **PUT) for _ in range(2)))
         assert [*map(verdict, answers)] == [OK, Failure.TOO_MANY_REQUESTS.text]
@@ -174,7 +174,7 @@ async def test_over_quota_a_small_txn_flagged_to_use_reserve_space_succeeds_but_
     tmp_path,
 ):
     async with serving(tmp_path, quota_backend_bytes=1) as member:
-        for size, expected in ((owner.SPARE_MIN, Failure.NO_SPACE.text), (1000, OK)):
+        for size, expected in ((admission.SPARE_MIN, Failure.NO_SPACE.text), (1000, OK)):
             request = rpc.TxnRequest(success=[{"request_put": {"key": b"k", "value": bytes(size)}}])
             answer = await member.write("", "Writes.Txn", request, spare_room=True)
             assert verdict(answer) == expected
@@ -183,7 +183,7 @@ async def test_over_quota_a_small_txn_flagged_to_use_reserve_space_succeeds_but_
 async def test_over_quota_txns_flagged_to_use_reserve_space_succeed_until_the_reserve_is_used_up(
     tmp_path,
 ):
-    put = {"key": b"k", "value": bytes(owner.SPARE_MIN * 2 // 5)}
+    put = {"key": b"k", "value": bytes(admission.SPARE_MIN * 2 // 5)}
     request = rpc.TxnRequest(success=[{"request_put": put}])
     async with serving(tmp_path, quota_backend_bytes=1) as member:
         for expected in (OK, OK, Failure.NO_SPACE.text):

@@ -4,7 +4,7 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 
-from pykvd.cluster.space.owner import Space
+from pykvd.cluster.space.admission import Space
 from pykvd.common.etcd.errors import RpcError
 
 
