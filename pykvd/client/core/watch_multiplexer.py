@@ -109,7 +109,7 @@ class Watches:
         self._leader: AnyWatcher | Watches | None = None
         """The watch whose consumer leads; this object while a background plan does."""
         self._opening_error: Exception | None = None
-        """The error of `_open_in_background`, for a timed wait that is under way to raise."""
+        """Why the background could not open the stream, for a timed wait under way to raise."""
         self._sleepers: dict[AnyWatcher, None] = {}
         self._stream: Stream | AsyncStream | None = None
         self._progress_due = False
@@ -196,7 +196,10 @@ class Watches:
                 finally:
                     self._opening_error = None
             has_begun = self.signal()
-            if not (yield Detach(self._open_in_background(watcher, has_begun), expendable=True)):
+            opening = self._lead_in_background(
+                watcher, lambda: not self._is_due_to_open(), self._keep_opening_error, has_begun
+            )
+            if not (yield Detach(opening, expendable=True)):
                 break
             yield Await(has_begun, deadline)
         # No other thread can dial, so the caller has to.
@@ -205,19 +208,33 @@ class Watches:
     def _is_due_to_open(self) -> bool:
         return self._stream is None and self._engine.clock() >= self._rests_until
 
-    def _open_in_background(self, watcher: AnyWatcher, has_begun: Signal) -> Plan[None]:
-        """Make one attempt to open the stream, unless a caller leads by now."""
+    def _keep_opening_error(self, error: Exception) -> None:
+        # The traceback would form a reference cycle with this object.
+        self._opening_error = error.with_traceback(None)
+
+    def _lead_in_background(
+        self,
+        watcher: AnyWatcher,
+        is_done: Callable[[], bool],
+        on_error: Callable[[Exception], None],
+        has_begun: Signal | None = None,
+    ) -> Plan[None]:
+        """Serve the stream until `is_done`, unless a caller does so by now.
+
+        `on_error` gets a failure such as a refused login, under the lock.
+        """
         with self.lock:
-            has_begun.set()
+            if has_begun:
+                has_begun.set()
             if self._leader or watcher.over:
                 return
             self._attach(watcher)
             self._leader = self
         try:
-            yield from self._lead(watcher, lambda: not self._is_due_to_open(), None)
-        except Exception as error:  # noqa: BLE001 - such as a refused login; a caller raises it
-            # The traceback would form a reference cycle with this object.
-            self._opening_error = error.with_traceback(None)
+            yield from self._lead(watcher, is_done, None)
+        except Exception as error:  # noqa: BLE001 - also a custom transport's own error
+            with self.lock:
+                on_error(error)
         finally:
             with self.lock:
                 self._pass_lead(self)
@@ -227,33 +244,26 @@ class Watches:
 
         A poll has no time to resume a lost watch, so it starts that in the background.
         """
+
+        def end(error: Exception) -> None:
+            if not isinstance(error, errors.EtcdError):
+                raise error
+            self._end(watcher, error)
+
         deadline = self._engine.clock() + POLL_S
         with contextlib.suppress(TimeoutError):
             yield from self.wait(watcher, lambda: ready() or self._stream is None, deadline)
         if watcher.over or ready():
             return
         if self._leader is None and not watcher.is_confirmed():
-            yield Detach(self._resume(watcher), expendable=True)
+            yield Detach(
+                self._lead_in_background(watcher, watcher.is_confirmed, end), expendable=True
+            )
         if self._stream is None:
             # Pause briefly, or a program that polls in a tight loop would starve the background
             # work that reopens the watch stream.
             yield Pause(POLL_S)
         raise TimeoutError
-
-    def _resume(self, watcher: AnyWatcher) -> Plan[None]:
-        with self.lock:
-            if self._leader or watcher.over:
-                return
-            self._attach(watcher)
-            self._leader = self
-        try:
-            yield from self._lead(watcher, watcher.is_confirmed, None)
-        except errors.EtcdError as refused_login:
-            with self.lock:
-                self._end(watcher, refused_login)
-        finally:
-            with self.lock:
-                self._pass_lead(self)
 
     def close(self, watcher: AnyWatcher) -> None:
         """Remove a watch, and wake the caller that waits for it."""
