@@ -4,7 +4,7 @@ from pykvctl.connection.members import survey
 from pykvctl.errors import BadArgumentsError
 from pykvctl.options.command import Group
 from pykvctl.session import Session
-from pykvd.client.services import advice
+from pykvd.client.services import rescue_reports
 from pykvd.common.etcd.methods import ALARM
 from pykvd.pb import rpc_pb2 as rpc
 
@@ -38,5 +38,5 @@ def disarm(session: Session, args: list[str]) -> None:
         disarmed.header.CopyFrom(response.header)
         disarmed.alarms.extend(response.alarms)
     session.printer.alarm(disarmed)
-    for text in advice.after_disarming(disarmed.alarms, survey(session)):
+    for text in rescue_reports.after_disarming(disarmed.alarms, survey(session)):
         session.warn(text)

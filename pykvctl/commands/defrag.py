@@ -12,7 +12,7 @@ from pykvctl.options.command import command, flag, lock_timeout
 from pykvctl.session import Session
 from pykvctl.terminal.hints import hint
 from pykvctl.terminal.progress_line import ProgressLine
-from pykvd.client.services import advice
+from pykvd.client.services import rescue_reports
 from pykvd.common.etcd.methods import DEFRAGMENT
 from pykvd.common.flags.values import DATA_DIR
 from pykvd.common.gotext.durations import format_duration
@@ -70,7 +70,7 @@ def defrag(session: Session, args: list[str], cluster: bool, data_dir: str) -> N
     if failed:
         raise ReportedError
     after = survey(session)
-    if warning := next(advice.still_full(after), ""):
+    if warning := next(rescue_reports.still_full(after), ""):
         session.warn(warning)
     elif before and after:
         _hint_at_the_rest(session, len(endpoints), before, after)
@@ -87,5 +87,5 @@ def _hint_at_the_rest(
     sizes = {each.member.ID: each.status.dbSize for each in before}
     if all(each.status.dbSize >= KEPT * sizes.get(each.member.ID, 0) for each in after):
         hint(session.streams, FREED_LITTLE)
-    if advice.has_alarms(after):
+    if rescue_reports.has_alarms(after):
         hint(session.streams, "if the alarm does not clear within seconds, `pykvctl alarm disarm`")

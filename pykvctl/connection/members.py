@@ -10,7 +10,7 @@ from pykvctl.connection.endpoints import Endpoint
 from pykvctl.errors import BadArgumentsError, CommandError, ReportedError, RequestError
 from pykvctl.session import Session
 from pykvctl.terminal.streams import Streams
-from pykvd.client.services import advice
+from pykvd.client.services import surveying
 from pykvd.common.etcd.methods import MEMBER_LIST, Method, Req, Resp
 from pykvd.common.gotext.durations import SECOND
 from pykvd.common.gotext.numbers import parse_uint
@@ -46,10 +46,10 @@ def known_members(client: Client, timeout_s: float) -> list[rpc.Member]:
     return list(next(found, rpc.MemberListResponse()).members)
 
 
-def survey(session: Session, timeout_s: float = advice.SURVEY_S) -> list[pb.MemberStatus]:
+def survey(session: Session, timeout_s: float = surveying.SURVEY_S) -> list[pb.MemberStatus]:
     """All members with their statuses, for advice; empty if the server cannot tell."""
     client = session.client
-    return client.run(advice.survey(client.engine, client.engine.deadline(seconds(timeout_s))))
+    return client.run(surveying.survey(client.engine, client.engine.deadline(seconds(timeout_s))))
 
 
 def find_member(session: Session, word: str, refusal: Callable[[ValueError], str] = str) -> int:
@@ -82,7 +82,7 @@ def find_member(session: Session, word: str, refusal: Callable[[ValueError], str
 def _listing(members: list[rpc.Member]) -> str:
     if not members:
         return "no server lists the members"
-    text = f"the members are {', '.join(map(advice.described, members))}"
+    text = f"the members are {', '.join(map(surveying.described, members))}"
     if all(member.name for member in members):
         return text
     return f"a member has no name until it starts, so use its ID; {text}"

@@ -10,7 +10,7 @@ from pykvctl.connection.client import Client
 from pykvctl.connection.endpoints import Endpoint, parse_endpoints
 from pykvctl.errors import RequestError
 from pykvd.client.errors import NoLeader
-from pykvd.client.services.advice import MEMBERS
+from pykvd.client.services.surveying import MEMBERS
 from pykvd.common.etcd.methods import STATUS, Method, Req, Resp
 from pykvd.common.gotext.quoting import visible
 from pykvd.pb import pykvd_pb2 as pb

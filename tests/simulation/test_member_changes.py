@@ -10,7 +10,7 @@ from itertools import product
 
 import pytest
 
-from pykvd.client.services import advice
+from pykvd.client.services import advice, surveying
 from pykvd.common.etcd import methods
 from pykvd.common.etcd.errors import Failure, RpcError
 from pykvd.common.files import layout
@@ -72,10 +72,10 @@ class Scene(Script):
         return answers[0]
 
     def hint(self, through, request, refusal):
-        answers = self.begin(through, advice.MEMBERS.request(), advice.MEMBERS)
+        answers = self.begin(through, surveying.MEMBERS.request(), surveying.MEMBERS)
         self.until(lambda: answers)
         [kind] = [each for each in advice.REFUSALS if each.text == refusal]
-        members = advice.MEMBERS.response.FromString(answers[1]).members
+        members = surveying.MEMBERS.response.FromString(answers[1]).members
         return advice.why_refused(kind, request, members)
 
     def leave(self, process):

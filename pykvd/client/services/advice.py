@@ -1,7 +1,7 @@
-"""Explains why a change of members was refused, and what a rescue call has left undone.
+"""Explains why a change of members was refused, and what an added member still needs. No I/O.
 
-Responses keep etcd's texts, which name no member. So the members are surveyed afterwards, and
-`pykvctl` and the clients add the same advice. Only `survey` makes a call.
+Responses keep etcd's texts, which name no member. So `pykvctl` and the clients survey the members
+afterwards, and add the same advice.
 """
 
 from __future__ import annotations
@@ -9,10 +9,8 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final, TypeVar
 
 from pykvd.client import errors
+from pykvd.client.services.surveying import described, joined
 from pykvd.common.corruption import FORCE_ADVICE
-from pykvd.common.etcd.methods import OVERVIEW_MEMBERS, Method
-from pykvd.common.etcd.quota import SHORT, writable_size
-from pykvd.common.gotext.numbers import human_bytes
 from pykvd.common.gotext.quoting import visible
 from pykvd.pb import pykvd_pb2 as pb
 from pykvd.pb import rpc_pb2 as rpc
@@ -20,13 +18,7 @@ from pykvd.pb import rpc_pb2 as rpc
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Sequence
 
-    from pykvd.client.core.engine import Engine
-    from pykvd.client.core.steps import Plan
 
-MEMBERS: Final = Method(OVERVIEW_MEMBERS, pb.MembersRequest, pb.MembersResponse, repeatable=True)
-#: The timeout for asking one member for the status of all. That member itself waits 2 s for silent
-#: members.
-SURVEY_S: Final = 5.0
 #: The errors of membership changes whose cause `why_refused` can explain to the user.
 REFUSALS: Final = (
     errors.LearnerNotReady,
@@ -51,19 +43,6 @@ Change = (
 ChangeT = TypeVar("ChangeT", bound=Change)
 
 
-def survey(engine: Engine, deadline: float) -> Plan[list[pb.MemberStatus]]:
-    """Ask one member for the status of all members; empty if it cannot tell, as with etcd."""
-    timeout = min(SURVEY_S, engine.left(deadline))
-    try:
-        found = yield from engine.call(MEMBERS, pb.MembersRequest(), timeout)
-    except errors.EtcdError:
-        return []
-    return sorted(found.members, key=lambda each: each.member.name)
-
-
-# Members
-
-
 def why_refused(
     kind: type[errors.EtcdError], change: Change, members: Sequence[pb.MemberStatus]
 ) -> str:
@@ -76,7 +55,7 @@ def why_refused(
     if kind is errors.PeerURLExists:
         return _why_taken(change, members)
     if kind is errors.TooManyLearners:
-        learners = _joined(described(each.member) for each in members if each.member.isLearner)
+        learners = joined(described(each.member) for each in members if each.member.isLearner)
         return f"first promote or remove {learners}, or raise --max-learners"
     if kind is errors.LearnerNotReady:
         faulty = [each for each in _faulty(members) if getattr(change, "ID", 0) == each.member.ID]
@@ -106,7 +85,7 @@ def _why_too_few(
 ) -> str:
     faulty = _faulty(voters)
     if 2 * len(faulty) >= len(voters):
-        return f"{_joined(map(_fault, faulty))}; {NO_MAJORITY}"
+        return f"{joined(map(_fault, faulty))}; {NO_MAJORITY}"
     if issubclass(kind, errors.RequestTimedOut):
         return "the change may still be made: see `pykvctl member list` before you retry"
     if faulty:
@@ -141,18 +120,11 @@ def _remedy(faulty: Sequence[pb.MemberStatus], otherwise: str) -> str:
     verb = "start" if all(map(_is_down, faulty)) else "repair"
     whom = "it" if len(faulty) == 1 else "them"
     removals = " and ".join(_removal(each.member) for each in faulty)
-    return f"{_joined(map(_fault, faulty))}: {verb} {whom}, {otherwise} {removals}"
+    return f"{joined(map(_fault, faulty))}: {verb} {whom}, {otherwise} {removals}"
 
 
 def _removal(member: rpc.Member) -> str:
     return f"run `pykvctl member remove {member.ID:x}`"
-
-
-def described(member: rpc.Member) -> str:
-    """Describe a member by name and ID, or by ID and peer URLs if it has not started yet."""
-    if member.name:
-        return f"{visible(member.name)} ({member.ID:x})"
-    return f"{member.ID:x} ({visible(','.join(member.peerURLs))})"
 
 
 def after_adding(response: rpc.MemberAddResponse, name: str = "") -> Iterator[str]:
@@ -180,58 +152,3 @@ def after_adding(response: rpc.MemberAddResponse, name: str = "") -> Iterator[st
                 f"the majority. If it was a mistake, {_removal(each)}, and leave its entry out of "
                 "ETCD_INITIAL_CLUSTER"
             )
-
-
-# Space and alarms
-
-
-def still_full(members: Sequence[pb.MemberStatus]) -> Iterator[str]:
-    """Yield a warning if any member's store file has no room left below its quota."""
-    full = [
-        each
-        for each in members
-        if each.status.dbSizeQuota and each.status.dbSize >= writable_size(each.status.dbSizeQuota)
-    ]
-    if not full:
-        return
-    way = (
-        "history or live keys fill the store: `pykvctl doctor` says how to free space, and "
-        "--auto-compaction-retention limits the history"
-    )
-    worst = max((each.status for each in full), key=lambda status: status.dbSize)
-    # All members hold the same data, so the smallest size in use is what the data need. Larger ones
-    # have not finished a compaction.
-    needed = min(each.status.dbSizeInUse for each in members if each.HasField("status"))
-    if needed < SHORT * worst.dbSizeQuota:
-        way = "`pykvctl defrag --cluster` frees the unused space"
-    yield (
-        f"{_joined(visible(each.member.name) for each in full)} "
-        f"{'is' if len(full) == 1 else 'are'} still full ({human_bytes(worst.dbSize)} with a "
-        f"quota of {human_bytes(worst.dbSizeQuota)}), so writes will soon be refused; {way}"
-    )
-
-
-def after_disarming(
-    disarmed: Iterable[rpc.AlarmMember], members: Sequence[pb.MemberStatus]
-) -> Iterator[str]:
-    """Yield warnings about disarmed alarms whose cause is still there."""
-    yield from still_full(members)
-    corrupt = {each.memberID for each in disarmed if each.alarm == rpc.CORRUPT}
-    for each in members:
-        if each.member.ID in corrupt:  # a replaced member has a new ID
-            yield (
-                f"{described(each.member)} was found corrupt and has not been replaced; if "
-                "`pykvctl endpoint hashkv --cluster` fails for it or shows another hash, replace "
-                "it (its log has the commands)"
-            )
-
-
-def has_alarms(members: Sequence[pb.MemberStatus]) -> bool:
-    """Whether every member that responds reports an alarm; a single member may lag behind."""
-    reports = [each.status.errors for each in members if each.HasField("status")]
-    return bool(reports) and all(any(" alarm:" in line for line in each) for each in reports)
-
-
-def _joined(words: Iterable[str]) -> str:
-    *others, last = [*words] or [""]
-    return f"{', '.join(others)} and {last}" if others else last

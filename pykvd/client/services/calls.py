@@ -12,7 +12,7 @@ from pykvd.client.core import methods, retry
 from pykvd.client.core.engine import prefix_of
 from pykvd.client.core.steps import Pause, mapped
 from pykvd.client.inputs import arguments, requests
-from pykvd.client.services import advice, expiring
+from pykvd.client.services import advice, expiring, rescue_reports, surveying
 from pykvd.client.services.paging import advance_page
 from pykvd.client.values import (
     Alarm,
@@ -184,7 +184,7 @@ def _change(
         try:
             return (yield from call)
         except advice.REFUSALS as error:
-            found = yield from advice.survey(engine, deadline)
+            found = yield from surveying.survey(engine, deadline)
             if hint := advice.why_refused(type(error), request, found):
                 error.add_note(f"hint: {hint}")
             raise
@@ -244,7 +244,7 @@ def defragment(engine: Engine, endpoint: str | None, timeout: Duration | None) -
 
     def plan() -> Plan[None]:
         yield from call
-        for text in advice.still_full((yield from advice.survey(engine, deadline))):
+        for text in rescue_reports.still_full((yield from surveying.survey(engine, deadline))):
             warn_caller(text, may_raise=False)
 
     return plan()
@@ -306,10 +306,10 @@ def disarm(
 
     def plan() -> Plan[list[Alarm]]:
         done = yield from call
-        found = yield from advice.survey(engine, deadline)
-        for text in advice.after_disarming(done.alarms, found):
+        found = yield from surveying.survey(engine, deadline)
+        for text in rescue_reports.after_disarming(done.alarms, found):
             warn_caller(text, may_raise=False)
-        if not done.alarms and advice.has_alarms(found):
+        if not done.alarms and rescue_reports.has_alarms(found):
             text = f"member {member_id:x} has no such alarm; `alarms()` lists the active ones"
             warn_caller(text, may_raise=False)
         return _alarms(done)
