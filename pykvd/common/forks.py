@@ -25,9 +25,14 @@ class OpenFile:
         self.status = status
         self._pid = os.getpid()
 
+    @property
+    def is_inherited(self) -> bool:
+        """Whether another process has opened the file, and then forked this one."""
+        return os.getpid() != self._pid
+
     def is_open(self) -> bool:
         """Whether the descriptor still refers to the recorded file."""
-        if os.getpid() == self._pid:
+        if not self.is_inherited:
             return self.descriptor >= 0
         try:
             return os.path.samestat(os.fstat(self.descriptor), self.status)
@@ -61,12 +66,17 @@ def _files(holder: Any) -> list[Any]:
     return list(getattr(holder, "sockets", [holder]))
 
 
+def _inherited_sockets() -> list[tuple[Any, OpenFile]]:
+    """The kept sockets of the parent. An earlier hook may have connected anew in this child."""
+    files = ((sock, _kept_files.get(sock)) for sock in _kept.values())
+    return [(sock, file) for sock, file in files if file and file.is_inherited]
+
+
 def _close_inherited() -> None:
     holders = _holders.values()
     numbers = {file.fileno() for holder in holders for file in _files(holder) if file} - {-1}
     _holders.clear()
-    kept = map(_kept_files.get, _kept.values())
-    numbers |= {file.descriptor for file in kept if file and file.is_open()}
+    numbers |= {file.descriptor for _, file in _inherited_sockets() if file.is_open()}
     if numbers:
         # Point the descriptors at /dev/null instead of closing them: their owners may still close
         # them, so the numbers must stay taken. A child without a free descriptor keeps them.
@@ -76,8 +86,8 @@ def _close_inherited() -> None:
 
 
 def _keep_inherited() -> None:
-    for each in _kept.values():
-        atexit.register(each.detach)  # the registration also keeps the socket alive
+    for sock, _ in _inherited_sockets():
+        atexit.register(sock.detach)  # the registration also keeps the socket alive
 
 
 after_fork(_close_inherited)
