@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any, Final, Generic, NamedTuple, TypeVar
 
 from pykvd.client import errors
 from pykvd.client.core import retry
+from pykvd.client.core.misuse import quoted
 from pykvd.client.core.steps import Await
 from pykvd.client.core.time_slice import TimeSlice
 from pykvd.client.core.watching import Watcher
@@ -27,6 +28,7 @@ from pykvd.client.services import calls
 from pykvd.client.services.paging import FIRST_PAGE
 from pykvd.client.txn import Draft, get
 from pykvd.client.values import RangeResult
+from pykvd.common.caller_warnings import warn_caller
 from pykvd.common.platforms import after_fork
 from pykvd.common.weak import WeakValues
 
@@ -52,6 +54,12 @@ REFUSED_PAUSE: Final = 5.0
 FIRST_PROBE: Final = 0.02
 
 _ABSENT: Final[Any] = object()
+
+
+class _Undecodable(NamedTuple):
+    """Stands for a value that `decode` has refused, if its key had no good value before."""
+
+    reason: str
 
 
 class Change(NamedTuple):
@@ -105,6 +113,8 @@ class Replica(Generic[V]):
         self.count = 0
         self.revision = 0
         self.failure: errors.EtcdError | None = None
+        #: Why the copy cannot be read: the prefix has outgrown `max_bytes`. Empty if it fits.
+        self._excess = ""
         self.closed = False
         self._sizes: dict[str, int] = {}
         self._bytes = 0
@@ -199,15 +209,15 @@ class Replica(Generic[V]):
                 name = self._name(found)
                 sizes[name] = size = _size(found)
                 total = self._within_limit(total + size)
-                if (value := self._value(found)) is not _ABSENT:
-                    data[name] = value
-        before = self.snapshot()
+                data[name] = self._value(found)
+        before = self.data
         with self._lock:
             self.data = data
             self.count = len(data)
             self.revision = request.revision
             self._sizes = sizes
             self._bytes = total
+            self._excess = ""
         self._wake()
         return _differences(before, dict.fromkeys(before, _ABSENT) | data)
 
@@ -269,14 +279,21 @@ class Replica(Generic[V]):
         try:
             return self._decode(found.value)
         except Exception as error:  # noqa: BLE001 - one bad value must not end the mirror
-            # Log only the error's type, since its text may quote a secret value.
-            logger().warning("the mirror leaves out %r: %s", found.key, type(error).__name__)
-            return _ABSENT
+            # Name only the error's type, since its text may quote a secret value.
+            reason = f"`decode` raises {type(error).__name__} for the value of {quoted(found.key)}"
+        last = self.data.get(self._name(found), _ABSENT)
+        if last is _ABSENT or type(last) is _Undecodable:
+            warn_caller(f"{reason}; reading that key of the mirror raises", may_raise=False)
+            return _Undecodable(reason)
+        warn_caller(f"{reason}; the mirror keeps the last good value", may_raise=False)
+        return last
 
     def _within_limit(self, size: int) -> int:
         if size > self._max_bytes:
-            text = f"the keys of {self.prefix!r} take more than max_bytes, {self._max_bytes}"
-            raise errors.ResourceExhausted(text)
+            self._excess = (
+                f"the keys of {self.prefix!r} take more than max_bytes, {self._max_bytes}"
+            )
+            raise errors.ResourceExhausted(self._excess)
         return size
 
     def _report(self, changes: list[Change]) -> None:
@@ -288,9 +305,11 @@ class Replica(Generic[V]):
 
     # Reading and waiting
 
-    def snapshot(self) -> dict[str, V]:
-        """Return a dict of all mirrored keys and values as of one revision."""
-        return {name: value for name, value in self.data.copy().items() if value is not _ABSENT}
+    def readable(self) -> dict[str, V]:
+        """Return the copy; raises ResourceExhausted while it is too large to be kept up to date."""
+        if self._excess:
+            raise errors.ResourceExhausted(self._excess)
+        return self.data
 
     def wait(self, revision: object, timeout: Duration | None) -> Plan[None]:
         """Wait until the copy has reached `revision`, or for None the cluster's present revision.
@@ -366,7 +385,7 @@ def _revision_of(event: Event) -> int:
 
 def _differences(before: Mapping[str, Any], after: Mapping[str, Any]) -> list[Change]:
     """Return the changes from `before` to `after`, in which deleted keys are `_ABSENT`."""
-    pairs = ((name, before.get(name, _ABSENT), new) for name, new in after.items())
+    pairs = ((name, _good(before.get(name, _ABSENT)), _good(new)) for name, new in after.items())
     return [
         Change(
             name, None if old is _ABSENT else old, None if new is _ABSENT else new, new is _ABSENT
@@ -376,9 +395,19 @@ def _differences(before: Mapping[str, Any], after: Mapping[str, Any]) -> list[Ch
     ]
 
 
+def _good(value: object) -> object:
+    return _ABSENT if type(value) is _Undecodable else value
+
+
+def _decoded(value: V) -> V:
+    if isinstance(value, _Undecodable):
+        raise ValueError(value.reason)  # noqa: TRY004 - the stored value is wrong, not a type
+    return value
+
+
 def _differ(old: object, new: object) -> bool:
     try:
-        return type(old) is not type(new) or bool(old != new)
+        return old is not new and (type(old) is not type(new) or bool(old != new))
     except Exception:  # noqa: BLE001 - arrays and data frames have no single answer
         return True
 
@@ -403,19 +432,23 @@ class MirrorView(Mapping[str, V]):
         self._replica = replica
 
     def __getitem__(self, key: str) -> V:
-        value = self._replica.data[key]
+        value = self._replica.readable()[key]
         if value is _ABSENT:
             raise KeyError(key)
-        return value
+        return _decoded(value)
+
+    def __contains__(self, key: object) -> bool:
+        return isinstance(key, str) and self._replica.readable().get(key, _ABSENT) is not _ABSENT
 
     def __iter__(self) -> Iterator[str]:
-        return iter(self.snapshot())
+        return iter(self._present())
 
     def __len__(self) -> int:
+        self._replica.readable()
         return self._replica.count
 
     def __repr__(self) -> str:
-        state = f"{len(self)} keys at revision {self.revision}"
+        state = f"{self._replica.count} keys at revision {self.revision}"
         if self.stale:
             state += ", stale"
         return f"<Mirror of {self._replica.prefix!r}, {state}>"
@@ -425,12 +458,16 @@ class MirrorView(Mapping[str, V]):
 
         def get(self, key, default=None):
             """The value of a key, or `default`."""
-            value = self._replica.data.get(key, _ABSENT)
-            return default if value is _ABSENT else value
+            value = self._replica.readable().get(key, _ABSENT)
+            return default if value is _ABSENT else _decoded(value)
 
     def snapshot(self) -> dict[str, V]:
         """A dict of all keys as of one revision."""
-        return self._replica.snapshot()
+        return {name: _decoded(value) for name, value in self._present().items()}
+
+    def _present(self) -> dict[str, V]:
+        copy = self._replica.readable().copy()
+        return {name: value for name, value in copy.items() if value is not _ABSENT}
 
     def items(self) -> ItemsView[str, V]:
         """The keys and values as of one revision."""

@@ -52,7 +52,7 @@ def test_a_prefix_mirror_follows_writes_and_reports_the_changes_to_its_callback(
         changes = client.txn().then(txn.put(f"{name}b", "null"), txn.delete(f"{name}a"))
         mirror.wait(changes.commit())
         assert (mirror["b"], mirror.get("a", "gone")) == (None, "gone")
-        client.put(f"{name}b", "not JSON")
+        client.delete(f"{name}b")
         elsewhere = client.put("elsewhere", "")
         mirror.wait()
         assert (mirror.snapshot(), mirror.revision >= elsewhere.revision) == ({}, True)
@@ -94,11 +94,34 @@ def test_a_prefix_mirror_goes_stale_above_max_bytes_and_recovers_when_the_data_s
         client.put(f"{name}large", bytes(2000))
         wait_until(lambda: mirror.stale, "the limit")
         assert isinstance(mirror.failure, ResourceExhausted)
-        assert mirror.snapshot() == {"small": b"1"}
+        keys = mirror.keys()
+        reads = (mirror.snapshot, mirror.items, lambda: mirror.get("small"), lambda: len(keys))
+        for read in (*reads, lambda: mirror["small"], lambda: "x" in keys, lambda: [*keys]):
+            with pytest.raises(ResourceExhausted, match="max_bytes"):
+                read()
         with pytest.raises(ResourceExhausted, match="max_bytes"):
             client.mirror(name, max_bytes=2000)
         mirror.wait(client.delete(f"{name}large"), timeout=30)
         wait_until(lambda: not mirror.stale, "it to follow again")
+        assert mirror.snapshot() == {"small": b"1"}
+
+
+def test_a_mirror_keeps_the_last_good_value_and_raises_for_a_key_that_never_had_one(client, name):
+    client.put(f"{name}old", "1")
+    reports = []
+    with client.mirror(name, decode=json.loads, on_change=reports.append) as mirror:
+        with pytest.warns(RuntimeWarning, match="JSONDecodeError") as caught:
+            mirror.wait(client.put_many({f"{name}old": "secret,", f"{name}new": "secret,"}))
+        assert ["secret" in str(each.message) for each in caught] == [False, False]
+        keys = mirror.keys()
+        assert (mirror["old"], "new" in keys, sorted(keys)) == (1, True, ["new", "old"])
+        for read in (lambda: mirror["new"], lambda: mirror.get("new", 0), mirror.snapshot):
+            with pytest.raises(ValueError, match=r"JSONDecodeError for the value of .*new"):
+                read()
+        mirror.wait(client.put(f"{name}new", "2"))
+        assert mirror.snapshot() == {"old": 1, "new": 2}
+        wait_until(lambda: reports, "the report")
+    assert reports == [[Change("new", None, 2, False)]]
 
 
 def test_prefix_mirror_callbacks_run_under_the_trace_function_that_coverage_tools_install(
