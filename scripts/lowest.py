@@ -34,7 +34,7 @@ with pykvd.serve() as server, pykvd.Client(server.endpoint) as client:
     subprocess.run([*tool, "endpoint", "status", "-w", "table"], check=True)
     subprocess.run([*tool, "member", "list", "-w", "json"], check=True)
     subprocess.run([*tool, "snapshot", "save", "snapshot.db"], check=True)
-    assert dict(client.namespace("k").mirror("")) == {}
+    assert dict(client.namespace("k/").mirror("")) == {}
     web = urllib.request.build_opener(urllib.request.ProxyHandler({}))
     txn = {"success": [{"request_range": {"key": "aw=="}}]}
     url = f"http://{server.endpoint}"

@@ -109,7 +109,7 @@ class AsyncClient:
 
         """
         single = dialling.is_single(transport)
-        names = [IN_PROCESS] if single else settings.parse_endpoints(endpoints)
+        names = [IN_PROCESS] if single else settings.parse_endpoints(endpoints, tls)
         settings.check_tls(tls)
         self._engine = settings.make_engine(
             names,
@@ -148,14 +148,24 @@ class AsyncClient:
 
         return cls(**client_arguments(environ) | options)
 
-    def namespace(self, prefix: Data) -> Self:
+    def namespace(self, prefix: Data, *, any_prefix: bool = False) -> Self:
         """A view in which every key, lock and queue lies under `prefix`.
 
         It shares this client's connections and login; closing it does nothing. `cluster`,
         `maintenance`, `quotas`, `auth`, `leases` and `compact` still concern the whole cluster.
-        """
-        from pykvd.client.core.view import in_namespace  # noqa: PLC0415 - starts sooner
 
+        Args:
+            prefix: ends with a separator, as `/tenants/1/` does.
+            any_prefix: allow a text such as `/tenants/1`, which also has the keys of `/tenants/10`.
+
+        Raises:
+            ValueError: a text ends with a letter or digit, and `any_prefix` is not given.
+
+        """
+        from pykvd.client.core.view import check_prefix, in_namespace  # noqa: PLC0415 - starts sooner
+
+        if not arguments.flag("any_prefix", any_prefix):
+            check_prefix(prefix)
         view = object.__new__(type(self))
         vars(view).update(vars(self), _engine=in_namespace(self._engine, prefix), _is_view=True)
         return view
@@ -198,8 +208,12 @@ class AsyncClient:
         return self._engine.pool.endpoints
 
     async def sync_endpoints(self, *, timeout: Duration | None = None) -> list[str]:
-        """Switch to the client URLs of all voting members, and return them."""
-        return await self._runner.run(self._engine.sync(timeout))
+        """Switch to the client URLs of all voting members, and return the endpoints in use.
+
+        A client that uses TLS skips URLs with `http://`.
+        """
+        await self._runner.run(self._engine.sync(timeout))
+        return self.endpoints
 
     # Keys.
 
@@ -896,10 +910,12 @@ class AsyncClient:
 
         Args:
             prefix: of the keys; the mapping has them without it, as text.
-            decode: makes each value from its bytes, as `json.loads` does. A key for which it raises
-                is left out, and logged.
+            decode: makes each value from its bytes, as `json.loads` does. If it raises, the mirror
+                warns and keeps the key's last good value; without one, reading the key raises
+                ValueError.
             on_change: is called on the loop with the differences of each revision.
             max_bytes: the most that keys and values may take, with 200 bytes more for each key.
+                Above that, reading the mirror raises ResourceExhausted.
             timeout: seconds for each call of the first read.
 
         """

@@ -22,4 +22,5 @@ def dial(
     transport: AsyncTransport | None, tls: TLS | None, times: Times | None, endpoint: str
 ) -> AsyncTransport:
     """The transport to an endpoint, given the client's arguments."""
+    settings.refuse_plain_text(endpoint, tls)
     return transport or AsyncioTransport(*settings.locate(endpoint, tls), times)

@@ -131,6 +131,8 @@ class Attempts:
             if error is last:
                 error.__context__ = interrupt_behind(error)
             last = self._reason = None
+            if isinstance(error, errors.PermissionDenied):
+                self._explain(error)
             if self.identified:
                 self._give_up(error)
             raise
@@ -226,6 +228,13 @@ class Attempts:
         if self._on_doubt and not self.identified:
             self._on_doubt()
             self.data = self._request.SerializeToString()
+
+    def _explain(self, error: errors.PermissionDenied) -> None:
+        # Imported late, so that pykvctl starts sooner.
+        from pykvd.client.core.denials import denial  # noqa: PLC0415
+
+        operation = self._method.path.rpartition("/")[2]
+        error.add_note(denial(operation, self._request, self._engine.user()))
 
     def _give_up(self, error: BaseException) -> None:
         """Tell the caller that a write may have been applied, unless `error` rules that out."""

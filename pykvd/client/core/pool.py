@@ -62,15 +62,18 @@ class Pool:
         waits: bool = False,
         stays: bool = False,
         logs: bool = False,
+        needs_tls: bool = False,
     ) -> None:
         """Set up the pool; with `waits`, calls wait for servers even if none has ever responded.
 
         `stays` sticks to one endpoint until it fails, which saves connections. With `logs` the
-        first failure of an endpoint and its recovery are logged.
+        first failure of an endpoint and its recovery are logged. With `needs_tls`, `replace` skips
+        URLs of plain text.
         """
         self._waits = waits
         self._stays = stays
         self._logs = logs
+        self._needs_tls = needs_tls
         self._states = {endpoint: _State() for endpoint in endpoints}
         self._order = list(self._states.items())
         self._next = 0
@@ -214,6 +217,8 @@ class Pool:
     def replace(self, endpoints: Iterable[str]) -> None:
         """Replace the endpoints; those that stay keep their state."""
         order = list(dict.fromkeys(endpoints))
+        if self._needs_tls:
+            order = [each for each in order if not each.lower().startswith("http://")]
         if order:
             self._states = {one: self._states.get(one) or _State() for one in order}
             self._order = list(self._states.items())

@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
 
 from pykvd.client import errors
 from pykvd.client.core.continuity import Continuity
+from pykvd.client.core.denials import denial
 from pykvd.client.inputs import arguments
 from pykvd.client.runtime.forking import OwningProcess
 from pykvd.client.values import Event
@@ -145,6 +146,7 @@ class BaseWatcher(Generic[T]):
     def __init__(self, engine: Engine, progress: WatchPosition, patience: Duration | None) -> None:
         self._watches = engine.watches
         self._owner = OwningProcess()
+        self._user = engine.user
         self._progress = progress
         self._events: list[T] = []
         self._next_revision = progress.next_revision
@@ -272,6 +274,8 @@ class BaseWatcher(Generic[T]):
         elif not self.over:
             # Keep a copy without the traceback, which refers to the consumer.
             self._failure = copy(failure)
+            if isinstance(failure, errors.PermissionDenied):
+                self._failure.__notes__ = [denial("Watch", self._progress.request, self._user())]
         self.signal.set()
 
 

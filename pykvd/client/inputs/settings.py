@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from functools import partial
 from typing import TYPE_CHECKING
 
@@ -9,7 +10,7 @@ from pykvd.client.core.engine import Engine
 from pykvd.client.core.pool import Pool
 from pykvd.client.inputs import arguments
 from pykvd.client.wire.carrying import carries_any_method
-from pykvd.client.wire.endpoint import Endpoint, clean
+from pykvd.client.wire.endpoint import Endpoint, clean, split_scheme
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
@@ -17,6 +18,9 @@ if TYPE_CHECKING:
     from pykvd.client.core.steps import Signal
     from pykvd.client.wire.tls import TLS
     from pykvd.common.clocks import Duration
+
+#: A URL without a path, except that of the JSON gateway, which names the same server.
+_URL = re.compile(r"\w+://[^/?#]*(/v3)?/*")
 
 DEFAULT_ENDPOINT = "127.0.0.1:2379"
 RECONNECT_TIMEOUT_S = 60.0
@@ -27,12 +31,41 @@ MIRROR_BYTES = 64 << 20
 """The default size limit of a mirror, in bytes."""
 
 
-def parse_endpoints(given: str | Iterable[str]) -> list[str]:
+def parse_endpoints(given: str | Iterable[str], tls: TLS | None = None) -> list[str]:
     """Check a list of endpoints, or one string with commas, and return them as a list."""
     texts = given.split(",") if isinstance(given, str) else arguments.several("endpoints", given)
     found = [arguments.text("endpoints", text) for text in texts]
     named = [text for text in found if clean(text)] or found  # a list may end with a comma
-    return list(dict.fromkeys(Endpoint.parse(text).text for text in named))
+    try:
+        return list(dict.fromkeys(_checked(text, tls) for text in named))
+    except ValueError:
+        # A password with a comma or a slash can be in any part of the text that the error quotes.
+        if not any("@" in text for text in named):
+            raise
+    raise ValueError(
+        "endpoints: one is not valid, and is not shown because it may have a password. Give a "
+        "login as `user` and `password`"
+    )
+
+
+def _checked(text: str, tls: TLS | None) -> str:
+    endpoint = Endpoint.parse(text)
+    refuse_plain_text(text, tls)
+    if endpoint.secure is not None and not endpoint.path and not _URL.fullmatch(endpoint.text):
+        raise ValueError(
+            f"endpoint {endpoint.text!r} has a path, which would be ignored: remove it. "
+            "`client.namespace` gives keys a prefix"
+        )
+    return endpoint.text
+
+
+def refuse_plain_text(text: str, tls: TLS | None) -> None:
+    """Raise ValueError for an endpoint at which a client's TLS settings would not be used."""
+    if tls is not None and split_scheme(shown := clean(text))[0] == "http":
+        raise ValueError(
+            f"endpoint {shown!r} is plain text, but the client has TLS settings: write https://, "
+            "or leave those settings out"
+        )
 
 
 def make_engine(
@@ -57,13 +90,14 @@ def make_engine(
         login = arguments.text("user", user), arguments.text("password", password)
     if sync_interval is not None:
         sync_interval = arguments.seconds("sync_interval", sync_interval)
+    needs_tls = tls is not None or all(split_scheme(each)[0] == "https" for each in endpoints)
     make = Engine
     if arguments.flag("tracing", tracing):
         from pykvd.client.core.tracing import TracingEngine  # noqa: PLC0415 - an extra
 
         make = TracingEngine
     engine = make(
-        Pool(endpoints, waits=wait_for_server, logs=True),
+        Pool(endpoints, waits=wait_for_server, logs=True, needs_tls=needs_tls),
         login=login,
         timeout=arguments.seconds("timeout", timeout),
         max_request_bytes=arguments.integer("max_request_bytes", max_request_bytes, 1),

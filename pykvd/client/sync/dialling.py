@@ -28,6 +28,7 @@ def dial(
     endpoint: str,
 ) -> Transport:
     """The transport to an endpoint, given the client's arguments."""
+    settings.refuse_plain_text(endpoint, tls)
     if callable(transport):
         return transport(*settings.locate(endpoint, tls), times)
     if transport is not None:

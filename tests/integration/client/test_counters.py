@@ -17,7 +17,7 @@ def test_concurrent_increments_get_each_number_once(client, name):
         assert sorted(numbers) == list(range(1, 31))
         assert [int(watch.get(timeout=30).kv.value) for _ in range(30)] == list(range(1, 31))
     assert client.increment(name, -32) == -2
-    assert client.namespace(name[:3]).increment(name[3:], by=0) == -2
+    assert client.namespace(name[:3], any_prefix=True).increment(name[3:], by=0) == -2
 
 
 def test_incrementing_a_non_number_or_overflowing_raises_and_changes_nothing(client, name):

@@ -182,7 +182,7 @@ def test_client_that_reconnects_after_a_daemon_kill_keeps_the_new_daemon_from_ex
         db.put("k", "v")
         kill(path)
         starter = pykvd.open(path)
-        db.namespace("k").close()
+        db.namespace("k/").close()
         assert db.get("k")
         with pytest.raises(TimeoutError):
             starter.wait_stopped(0.3)

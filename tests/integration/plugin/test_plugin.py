@@ -297,7 +297,7 @@ EXTENSION = """
 
     @pytest.fixture
     def etcd_client(etcd_client):
-        return etcd_client.namespace(f"/{__name__}")
+        return etcd_client.namespace(f"/{__name__}", any_prefix=True)
     """
 
 
