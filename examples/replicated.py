@@ -1,13 +1,14 @@
 """An application on three hosts, each with a copy of the store. It lists the hosts that run it.
 
-    python replicated.py 10.0.0.1,10.0.0.2,10.0.0.3
+    python replicated.py http://10.0.0.1:2380,http://10.0.0.2:2380,http://10.0.0.3:2380
 
 On one machine, run it in three directories, and add each one's own address:
 
     python replicated.py 127.0.0.1:12380,127.0.0.1:22380,127.0.0.1:32380 127.0.0.1:12380
 
 The first start waits for all three, later ones for two. A host that has lost its directory gets
-the data from the others. Outside a trusted network, set Config's peer_* options for TLS.
+the data from the others. `http://` trusts every host that reaches the port: outside a trusted
+network, set Config's peer_* options for TLS.
 """
 
 import socket

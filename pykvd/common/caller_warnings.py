@@ -31,24 +31,6 @@ def warn_caller(
         warnings.showwarning(category(text), category, filename, line)
 
 
-def warn_of_unarchived(directory: str, reason: str) -> None:
-    """Warn that a stopped server's backup archive may lack changes, if `reason` is set."""
-    if reason:
-        warn_caller(
-            f"the archive may lack the last changes of {directory}: {reason}; keep the directory, "
-            "and its next start archives them",
-            may_raise=False,
-        )
-
-
-def warn_of_cluster_folder(directory: object, call: str) -> None:
-    """Warn that `call`, which starts a single server, was given the folder of a `serve_cluster`."""
-    warn_caller(
-        f"{directory} holds a cluster, and `{call}` makes an empty store beside its members: "
-        "open the cluster with `serve_cluster`"
-    )
-
-
 def _caller() -> tuple[str, int, dict[str, Any]]:
     """Return the file, line and globals of the place where the user's program called pykvd."""
     frame = next(iter(waiting_caller.get(())), sys._getframe(1))

@@ -234,3 +234,11 @@ def note_hint(error: BaseException) -> None:
     """Attach any matching advice to an exception as a note, leaving its message unchanged."""
     if hint := hint_for(str(error)):
         error.add_note(f"hint: {hint}")
+
+
+def unarchived(directory: str, reason: str) -> str:
+    """Say that the backup archive of a server that has stopped may lack its last changes."""
+    return (
+        f"the archive may lack the last changes of {directory}: {reason}; keep the directory, "
+        "and its next start archives them"
+    )

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import fields
+from dataclasses import InitVar, fields
 
 from pykvd.common.logs import get_logger
 from pykvd.config.backup import BackupOptions
@@ -38,7 +38,11 @@ class AllOptions(
     Values are ready for use: a 0 that means "the default" is replaced by that default.
     """
 
-    def __post_init__(self) -> None:
+    #: The options that the constructor was given, even at their default. As an `InitVar` this is no
+    #: option, but `dataclasses.replace`, which passes all options, carries it over.
+    _named: InitVar[frozenset[str]] = frozenset()
+
+    def __post_init__(self) -> None:  # type: ignore[override]  # `Options` has stored `_named`
         values = vars(self)
         for option in _ZERO_IS_DEFAULT:
             values[option.field_name] = values[option.field_name] or option.default

@@ -9,7 +9,7 @@ from __future__ import annotations
 import math
 import os
 import re
-from dataclasses import FrozenInstanceError, dataclass, field, fields
+from dataclasses import FrozenInstanceError, dataclass, field, fields, is_dataclass
 from datetime import timedelta
 from functools import partial
 from inspect import Parameter, Signature
@@ -208,7 +208,7 @@ class _Arguments:
     """The signature of an `Options` class for `help` and notebooks; made when it is first read."""
 
     def __get__(self, _: object, owner: type[Options]) -> Signature:
-        options = getattr(owner, "__dataclass_fields__", {}).values()
+        options = fields(owner) if is_dataclass(owner) else ()
         return Signature(
             [Parameter(each.name, Parameter.KEYWORD_ONLY, default=each.default) for each in options]
         )
@@ -232,6 +232,7 @@ class Options:
 
     def __init__(self, **given: Any) -> None:
         values = vars(self)
+        values["_named"] = given.pop("_named", frozenset(given))
         for each in fields(self):
             value = given.pop(each.name, each.default)
             if value is not each.default:
@@ -247,10 +248,17 @@ class Options:
         """Fill in derived values; a hook for subclasses."""
 
     def __eq__(self, other: object) -> bool:
-        return vars(self) == vars(other) if type(other) is type(self) else NotImplemented
+        return (
+            self._values() == other._values()
+            if isinstance(other, Options) and type(other) is type(self)
+            else NotImplemented
+        )
 
     def __hash__(self) -> int:
-        return hash(tuple(vars(self).values()))
+        return hash(self._values())
+
+    def _values(self) -> tuple[object, ...]:
+        return tuple(getattr(self, each.name) for each in fields(self))
 
     def __repr__(self) -> str:
         shown = ", ".join(f"{name}={_shown(name, value)}" for name, value in self._set().items())

@@ -3,7 +3,7 @@
 import os
 import re
 from collections.abc import Callable
-from dataclasses import replace
+from dataclasses import fields, replace
 from pathlib import Path
 from typing import Any
 
@@ -45,7 +45,9 @@ def _with_paths(config: Config, convert: Callable[[str], str]) -> Config:
         # "," and "=" separate the parts of --auth-token, so a converted path must not contain them.
         return found[0] if "," in path or "=" in path else path
 
-    names = [name for name in vars(config) if OPTIONS[name.replace("_", "-")].kind is PATH]
+    names = [
+        each.name for each in fields(config) if OPTIONS[each.name.replace("_", "-")].kind is PATH
+    ]
     if "://" not in config.backup_to:
         names.append("backup_to")
     changes: dict[str, Any] = {name: convert(getattr(config, name)) for name in names}

@@ -55,7 +55,7 @@ class AsyncDatabase(AsyncClient):
         """Close the client, and wait until the server has stopped; see `Database.wait_stopped`."""
         await self.close()
         await in_thread(lambda: self._attachment.wait_stopped(timeout))
-        self._attachment.warn_of_unarchived()
+        self._attachment.check_archived()
 
 
 class _Transport(AsyncioTransport):

@@ -17,13 +17,12 @@ from pykvd.client.inputs import arguments
 from pykvd.client.runtime.log import logger
 from pykvd.client.runtime.threads import make_thread
 from pykvd.common import clocks
-from pykvd.common.caller_warnings import warn_of_cluster_folder, warn_of_unarchived
 from pykvd.common.files import layout
-from pykvd.common.files.directories import holds_only_a_cluster
+from pykvd.common.files.directories import refuse_cluster_folder
 from pykvd.common.files.pinned_paths import Pins
 from pykvd.common.forks import OpenFile
 from pykvd.common.formats import WRITTEN_BY_NEWER
-from pykvd.common.hints import with_hint
+from pykvd.common.hints import unarchived, with_hint
 from pykvd.common.sockets.unix_sockets import connect_unix
 from pykvd.common.version import VERSION
 from pykvd.daemon import spawning
@@ -128,14 +127,13 @@ class Attachment:
         Raises TypeError or ValueError for an invalid argument.
         """
         directory = directory_named(path)
+        refuse_cluster_folder(directory)
         settings = None
         if config is not None:
             # Imported late, so that callers without a Config start sooner.
-            from pykvd.daemon.settings import settings_of  # noqa: PLC0415
+            from pykvd.daemon.settings import protected_settings  # noqa: PLC0415
 
-            settings = settings_of(config)
-        if holds_only_a_cluster(directory):
-            warn_of_cluster_folder(directory, "open")
+            settings = protected_settings(Files(os.path.realpath(directory)), config)
         return cls(directory, Hello("application", VERSION, settings))
 
     def open(self, timeout: float, prepare: Callable[[], object] | None = None) -> None:
@@ -284,11 +282,16 @@ class Attachment:
                     f"the server of {self.files.directory} is still in use"
                 ) from None
 
-    def warn_of_unarchived(self) -> None:
-        """Warn if the backup archive may lack the last changes of the daemon that has ended."""
-        with suppress(OSError):
+    def check_archived(self) -> None:
+        """Raise ArchiveError if the archive may lack the stopped daemon's last changes."""
+        try:
             reason = Path(self.files.unarchived).read_bytes().decode(errors="replace")
-            warn_of_unarchived(self.files.directory, reason)
+        except OSError:
+            return
+        # Imported late, because most programs never get here.
+        from pykvd.store.archive import ArchiveError  # noqa: PLC0415
+
+        raise ArchiveError(unarchived(self.files.directory, reason))
 
     def _attach(self, hello: Hello, deadline: float) -> None:
         # If the daemon refuses this client because other clients prevent a restart, retry for a

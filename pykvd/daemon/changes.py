@@ -35,11 +35,12 @@ def loss(old: Settings, new: Settings) -> str:
     """
     if in_cluster(old) and not in_cluster(new):
         return "leave the cluster"
-    names = [name for name in differences(old, new) if _weakens(name, old, new)]
+    names = [name for name in differences(old, new) if weakens(name, old, new)]
     return f"drop protection ({', '.join(names)})" if names else ""
 
 
-def _weakens(name: str, old: Settings, new: Settings) -> bool:
+def weakens(name: str, old: Settings, new: Settings) -> bool:
+    """Whether the change of one option gives up a protection."""
     if name in PROTECTIONS:
         return bool(old.get(name)) and not (new.get(name) or new.get(_STRONGER.get(name, name)))
     if name.startswith("listen_"):

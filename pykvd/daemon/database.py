@@ -75,12 +75,12 @@ class Database(Client):
     def wait_stopped(self, timeout: Duration = START_TIMEOUT_S) -> None:
         """Close the client, and wait until the server has stopped, which it does once unused.
 
-        Raises TimeoutError after `timeout` seconds. Gives a RuntimeWarning if the archive at
-        `backup_to` may lack the last changes.
+        Raises TimeoutError after `timeout` seconds. Raises `pykvd.backup.ArchiveError` if the
+        archive at `backup_to` may lack the last changes.
         """
         self.close()
         self._attachment.wait_stopped(timeout)
-        self._attachment.warn_of_unarchived()
+        self._attachment.check_archived()
 
     if not TYPE_CHECKING:
 

@@ -38,7 +38,8 @@ def open(  # noqa: A001 - as in shelve and dbm
     Args:
         path: The data directory; it is created if it is missing. `~` is expanded.
         config: The server's options; by default those that the directory was last opened with.
-            Other options, or a newer release, restart the server for all its users.
+            Other options, or a newer release, restart the server for all its users. Backups, TLS,
+            required auth and kept history stay on unless `config` gives them another value.
         start_timeout: Seconds to wait until the server is ready.
         cache_bytes: The most memory for responses that `get` uses again; 0 for none.
         **options: `user`, `password`, `timeout`, `max_request_bytes` and `tracing`, as for

@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from pykvd.common import formats
+from pykvd.common.caller_warnings import warn_caller
 from pykvd.common.files import durable
 from pykvd.common.logs import STREAMS
 from pykvd.common.sockets.hostport import join_host_port
@@ -23,11 +24,12 @@ from pykvd.config.options import Unset
 from pykvd.config.paths import with_absolute_paths
 from pykvd.config.urls import parse_address
 from pykvd.daemon.changes import CLUSTER
-from pykvd.daemon.protocol import OpenError, compatible
+from pykvd.daemon.protections import check_peers, omitted_protections
+from pykvd.daemon.protocol import Hello, OpenError, compatible
 
 if TYPE_CHECKING:
     from pykvd.common.files.pinned_paths import Pins
-    from pykvd.daemon.protocol import Files, Hello, Settings
+    from pykvd.daemon.protocol import Files, Settings
 
 RETENTIONS = {"periodic": "1h", "revision": "10000"}
 LOG_ROTATION = '{"maxsize": 10, "maxbackups": 2}'
@@ -50,6 +52,28 @@ def settings_of(config: Config) -> Settings:
         for field in fields(config)
         if field.name != "data_dir" and _is_set(values[field.name], field.default)
     }
+
+
+def protected_settings(files: Files, config: Config) -> Settings:
+    """Return the settings for `open`: a Config's, and the remembered protections that it omits.
+
+    Raises TypeError, ConfigError.
+    """
+    settings = settings_of(config)
+    try:
+        last = remembered(files, Hello("application", VERSION))
+    # Settings that are damaged, or that belong to the original of a copy, must not be used.
+    except (OSError, formats.NewerFormatError):
+        last = {}
+    kept = omitted_protections(last, settings, vars(config)["_named"])
+    check_peers(settings | kept)
+    if kept:
+        warn_caller(
+            f"{files.directory} keeps its {', '.join(kept)}, which this Config omits: give the "
+            'same values, or turn a protection off by an explicit value such as backup_to=""',
+            may_raise=False,
+        )
+    return settings | kept
 
 
 def _is_set(value: object, default: object) -> bool:

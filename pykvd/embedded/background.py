@@ -11,9 +11,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Self, TypeAlias
 
 from pykvd.api.v3.in_process import ForkedError
-from pykvd.common.caller_warnings import warn_of_cluster_folder
 from pykvd.common.clocks import Duration, in_seconds
-from pykvd.common.files.directories import holds_only_a_cluster
 from pykvd.common.logs import get_logger
 from pykvd.common.logs.unhandled import new_event_loop
 from pykvd.common.threads import ThreadPool
@@ -306,7 +304,4 @@ def serve(
         TypeError, ValueError: an argument cannot be used; the text names it.
 
     """
-    server = Server(config, data_dir=data_dir, port=port, timeout=timeout)
-    if data_dir is not None and holds_only_a_cluster(server.config.data_dir):
-        warn_of_cluster_folder(data_dir, "serve")
-    return BackgroundServer(server)
+    return BackgroundServer(Server(config, data_dir=data_dir, port=port, timeout=timeout))

@@ -18,13 +18,11 @@ from typing import TYPE_CHECKING, Any, Self, TypeAlias
 
 from pykvd.cluster.peer import PeerNetwork
 from pykvd.common import clocks
-from pykvd.common.caller_warnings import warn_caller
 from pykvd.common.etcd.errors import Code, RpcError
 from pykvd.common.files import durable
 from pykvd.common.files.directories import (
-    data_dir_meant,
     directory_meant,
-    holds_only_a_single_store,
+    refuse_single_store,
 )
 from pykvd.config.config import Config
 from pykvd.config.urls import URL
@@ -190,11 +188,12 @@ class BackgroundCluster:
     ) -> None:
         """Create `size` members without starting them, on the given `ports` or on free ones."""
         self._remove: Callable[[], object] | None = None
-        home = data_dir
+        home = data_dir = _chosen_directory(config) if data_dir is None else data_dir
         if home is None:
             self._remove, home = temporary_directory(self)
         elif not any(Path(home).glob("*/member")):
             home = directory_meant("data_dir", os.fspath(home))
+            refuse_single_store(home)
         home = Path(home).absolute()
         if config is None:
             config = quick(Config(unsafe_no_fsync=data_dir is None))
@@ -313,6 +312,15 @@ class BackgroundCluster:
         self.start()
 
 
+def _chosen_directory(config: Config | None) -> str | None:
+    """The `data_dir` of a Config, unless that is only its default."""
+    if config is None:
+        return None
+    # A Config that was renamed by `replace` keeps the default directory of its first name.
+    is_default = config.data_dir in {f"{config.name}.etcd", Config().data_dir}
+    return None if is_default and "data_dir" not in vars(config)["_named"] else config.data_dir
+
+
 def _has_started(member: ClusterMember) -> bool:
     """Whether a member serves, or stays out because it was removed; raises if it has failed."""
     if member.running:
@@ -376,9 +384,10 @@ def serve_cluster(
 
     Args:
         size: The number of members.
-        config: Further flags for all members; the cluster sets names, addresses and directories. By
-            default elections take half a second.
-        data_dir: A directory to keep the data in, synced; by default a temporary one.
+        config: Further flags for all members; the cluster sets names and addresses. By default
+            elections take half a second.
+        data_dir: A directory to keep the data in, synced; by default that of `config`, or else a
+            temporary one.
 
     Raises:
         TypeError, ValueError: an argument cannot be used; the text names it.
@@ -389,21 +398,4 @@ def serve_cluster(
         raise TypeError(f"size is {size!r}: expected a number of members")
     if size < 1:
         raise ValueError(f"size is {size}: expected at least 1 member")
-    _warn_of_unused_data(config, data_dir)
     return BackgroundCluster(size, config, data_dir)
-
-
-def _warn_of_unused_data(config: Config | None, data_dir: PathLike | None) -> None:
-    """Warn if the cluster will not have the data that its caller seems to expect."""
-    if data_dir is not None:
-        if holds_only_a_single_store(data_dir_meant(data_dir)):
-            warn_caller(
-                f"{data_dir} holds a single store, and `serve_cluster` makes empty members beside "
-                "it: open the store with `open` or `serve`"
-            )
-    # A Config that was renamed by `replace` keeps the default directory of its first name.
-    elif config and config.data_dir not in {f"{config.name}.etcd", Config().data_dir}:
-        warn_caller(
-            "`serve_cluster` ignores the data_dir of a Config, and its data are deleted at the "
-            "end: pass data_dir to `serve_cluster` to keep them"
-        )

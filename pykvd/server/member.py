@@ -9,10 +9,10 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Self
 
 from pykvd.cluster.autopilot.changes import PAIRING_WAIT_PERIODS
-from pykvd.common.caller_warnings import warn_of_unarchived
+from pykvd.common.caller_warnings import warn_caller
 from pykvd.common.clocks import Duration, in_seconds
-from pykvd.common.files.directories import directory_meant
-from pykvd.common.hints import note_hint, with_hint
+from pykvd.common.files.directories import directory_meant, refuse_cluster_folder
+from pykvd.common.hints import note_hint, unarchived, with_hint
 from pykvd.common.sockets.hostport import join_host_port
 from pykvd.common.tasks import shield
 from pykvd.config.paths import with_absolute_paths
@@ -76,6 +76,7 @@ class Server:
         """The configuration that the server runs with."""
         if self._embedded:
             data_dir = directory_meant("data_dir", self.config.data_dir)
+            refuse_cluster_folder(data_dir)
             self.config = with_absolute_paths(replace(self.config, data_dir=data_dir))
             embedding.warn_of_options(self.config)
         #: Replaces `PeerNetwork` as the network between the members.
@@ -304,7 +305,8 @@ class Server:
 
     def _warn_of_unarchived(self) -> None:
         reason, self._unarchived = self._unarchived, ""
-        warn_of_unarchived(self.config.data_dir, reason)
+        if reason:
+            warn_caller(unarchived(self.config.data_dir, reason), may_raise=False)
 
     async def kill(self) -> None:
         """Stop as in a crash: nothing is announced or finished, the directory stays as it is."""

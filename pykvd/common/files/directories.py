@@ -80,16 +80,18 @@ def is_member_folder(path: str) -> bool:
     return is_named_so and _has(path, layout.STORE, "snap") and not _has(path, layout.MEMBER)
 
 
-def holds_only_a_cluster(directory: str) -> bool:
-    """Whether a directory holds the data of a `serve_cluster`, and no single server's store."""
+def refuse_cluster_folder(directory: str) -> None:
+    """Raise ValueError if a single server would make an empty store beside a cluster's data."""
     names = ("ports.json", "n1/member")
     has_cluster = all(os.path.exists(os.path.join(directory, name)) for name in names)
-    return has_cluster and not _has(directory, layout.MEMBER)
+    if has_cluster and not _has(directory, layout.MEMBER):
+        raise ValueError(f"{directory} holds a cluster: open it with `serve_cluster`")
 
 
-def holds_only_a_single_store(directory: str) -> bool:
-    """Whether a directory holds a single server's store, and no data of a `serve_cluster`."""
-    return os.path.exists(os.path.join(directory, "member/db")) and not _has(directory, "n1/member")
+def refuse_single_store(directory: str) -> None:
+    """Raise ValueError if `serve_cluster` would make empty members beside a single store."""
+    if os.path.exists(os.path.join(directory, "member/db")) and not _has(directory, "n1/member"):
+        raise ValueError(f"{directory} holds a single store: open it with `open` or `serve`")
 
 
 def foreign_folder(data_dir: os.PathLike[str] | str, name: str) -> str:

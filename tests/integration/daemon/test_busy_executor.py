@@ -63,7 +63,7 @@ def joining_by_name(path):
     port = free_port()
     url = f"http://127.0.0.1:{port}"
     urls = {"listen_peer_urls": url, "initial_advertise_peer_urls": url}
-    return on_the_loop(path, join=f"member.test:{port}", bootstrap_expect=1, **urls)
+    return on_the_loop(path, join=f"http://member.test:{port}", bootstrap_expect=1, **urls)
 
 
 def listed_by_name(path):

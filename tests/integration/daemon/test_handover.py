@@ -79,7 +79,7 @@ def test_open_with_a_config_that_disables_backups_is_refused_and_names_attached_
     with pykvd.open(path, pykvd.Config(backup_to=str(path.with_name("archive")))):
         text = rf"drop protection \(backup_to\): first close it in process {os.getpid()} "
         with pytest.raises(pykvd.OpenError, match=text):
-            pykvd.open(path, SMALL)
+            pykvd.open(path, pykvd.Config(backup_to=""))
     assert starts(path) == 1
 
 

@@ -1,7 +1,6 @@
-"""`open` and `serve_cluster` say so if the data are not where their caller expects them."""
+"""`open` and `serve_cluster` keep the data where their caller expects them."""
 
 import asyncio
-import warnings
 from dataclasses import replace
 
 import pytest
@@ -26,33 +25,54 @@ def open_async(path):
     return asyncio.run(read())
 
 
-@pytest.mark.parametrize("read", [open_blocking, open_async])
-def test_open_warns_once_before_it_makes_a_store_in_the_folder_of_a_cluster(path, read):
+def serve(path):
+    with pykvd.serve(pykvd.Config(data_dir=path), port=None) as server:
+        return server.client().get_text("k")
+
+
+@pytest.mark.parametrize("read", [open_blocking, open_async, serve])
+def test_a_single_server_refuses_the_folder_of_a_cluster_and_leaves_it_unchanged(path, read):
     with pykvd.serve_cluster(1, data_dir=path) as cluster, cluster.client() as client:
         client.put("k", "v")
-    with pytest.warns(RuntimeWarning, match="holds a cluster, and `open`") as caught:
-        assert read(path) is None
-    assert [each.filename for each in caught] == [__file__]
-    with warnings.catch_warnings(action="error"):
-        assert read(path) is None
-        with pykvd.serve_cluster(1, data_dir=path) as cluster, cluster.client() as client:
-            assert client.get_text("k") == "v"
+    with pytest.raises(ValueError, match="holds a cluster: open it with `serve_cluster`"):
+        read(path)
+    assert sorted(each.name for each in path.iterdir()) == ["n1", "ports.json"]
 
 
-def test_serve_cluster_warns_before_it_makes_members_in_the_folder_of_a_single_store(path):
-    with pykvd.open(path) as db:
-        db.put("k", "v")
-    db.wait_stopped()
-    with warnings.catch_warnings(action="error"), pytest.raises(RuntimeWarning, match="`open`"):
+def test_serve_cluster_refuses_the_folder_of_a_single_store(path):
+    with pykvd.serve(data_dir=path, port=None) as server:
+        server.client().put("k", "v")
+    with pytest.raises(ValueError, match="holds a single store: open it with `open` or `serve`"):
         pykvd.serve_cluster(1, data_dir=path)
-    assert sorted(each.name for each in path.iterdir()) == ["daemon", "member"]
+    assert [each.name for each in path.iterdir()] == ["member"]
 
 
-def test_serve_cluster_warns_only_if_the_data_dir_of_its_config_would_be_lost(path):
-    config = pykvd.Config(data_dir=path)
-    with pytest.warns(RuntimeWarning, match="deleted at the end"):
-        pykvd.serve_cluster(1, config).close()
-    with warnings.catch_warnings(action="error"):
-        pykvd.serve_cluster(1, config, data_dir=path).close()
-        pykvd.serve_cluster(1, pykvd.Config(name="other")).close()
-        pykvd.serve_cluster(1, replace(pykvd.Config(), name="other")).close()
+def test_a_folder_that_has_both_kinds_opens_as_either(path, tmp_path):
+    with pykvd.serve_cluster(1, data_dir=path) as cluster, cluster.client() as client:
+        client.put("k", "cluster")
+    with pykvd.serve(data_dir=tmp_path / "other", port=None) as server:
+        server.client().put("k", "single")
+    (tmp_path / "other" / "member").rename(path / "member")
+    assert serve(path) == "single"
+    with pykvd.serve_cluster(1, data_dir=path) as cluster, cluster.client() as client:
+        assert client.get_text("k") == "cluster"
+
+
+@pytest.mark.parametrize(
+    ("config", "starts"),
+    [
+        (pykvd.Config(data_dir="kept"), 2),
+        (pykvd.Config(data_dir="default.etcd"), 2),
+        (replace(pykvd.Config(), data_dir="kept"), 2),
+        (pykvd.Config(name="other"), 1),
+        (replace(pykvd.Config(), name="other"), 1),
+    ],
+)
+def test_serve_cluster_keeps_its_data_if_its_config_names_a_directory(
+    tmp_path, monkeypatch, config, starts
+):
+    monkeypatch.chdir(tmp_path)
+    for _ in range(2):
+        with pykvd.serve_cluster(1, config) as cluster, cluster.client() as client:
+            counted = client.increment("starts")
+    assert counted == starts

@@ -134,14 +134,18 @@ def test_a_server_that_has_lost_its_data_does_not_start_beside_its_backups(run, 
 
 
 @pytest.mark.parametrize("name", ["serve", "Server", "open"])
-def test_closing_a_server_warns_if_its_last_writes_could_not_be_backed_up(name, path):
+def test_closing_a_server_says_if_its_last_writes_could_not_be_backed_up(name, path):
     (place := path.with_name("archive")).touch()
     run, options = ENTRANCES[name], {"backup_to": str(place)}
     said = "may lack the last changes of .*app.pykvd: list .*not a directory"
-    with pytest.warns(RuntimeWarning, match=said) as caught, run(path, options) as (db, _):
-        db.put("k", "v")
-    assert len(caught) == 1
-    assert name == "Server" or caught[0].filename.endswith("entrances.py")
+    if name == "open":
+        with pytest.raises(pykvd.backup.ArchiveError, match=said), run(path, options) as (db, _):
+            db.put("k", "v")
+    else:
+        with pytest.warns(RuntimeWarning, match=said) as caught, run(path, options) as (db, _):
+            db.put("k", "v")
+        assert len(caught) == 1
+        assert name == "Server" or caught[0].filename.endswith("entrances.py")
     place.unlink()
     with warnings.catch_warnings(record=True) as caught, run(path, options):
         warnings.simplefilter("always", RuntimeWarning)
@@ -149,9 +153,9 @@ def test_closing_a_server_warns_if_its_last_writes_could_not_be_backed_up(name, 
     assert [each.value for each in pykvd.backup.read(place)[1]] == [b"v"]
 
 
-async def test_waiting_for_a_killed_daemon_to_stop_warns_that_its_backup_may_be_incomplete(path):
+async def test_waiting_for_a_killed_daemon_to_stop_raises_that_its_backup_may_be_incomplete(path):
     async with pykvd.open_async(path, pykvd.Config(backup_to=f"{path}-archive")) as db:
         (process := processes.daemon(path)).kill()
     wait_until(lambda: processes.has_ended(process), "its end")
-    with pytest.warns(RuntimeWarning, match="may lack the last changes.* was killed"):
+    with pytest.raises(pykvd.backup.ArchiveError, match=r"may lack the last changes.* was killed"):
         await db.wait_stopped()

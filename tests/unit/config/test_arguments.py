@@ -1,5 +1,6 @@
 """Every field of a `Config` takes its type or the text of its flag, and nothing else."""
 
+from dataclasses import fields
 from pathlib import Path
 
 import pytest
@@ -33,7 +34,7 @@ def test_a_constructor_argument_is_converted_to_the_type_of_its_field(name, give
 
 def test_every_config_field_accepts_its_default_as_a_string_and_rejects_unrelated_types():
     default = Config()
-    for name in vars(default):
+    for name in (each.name for each in fields(default)):
         option = OPTIONS[name.replace("_", "-")]
         assert Config(**{name: option.kind.show(getattr(default, name))}) == default, name
         for wrong in (object(), b"bytes", [5], {"a": 1}):

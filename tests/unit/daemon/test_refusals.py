@@ -153,7 +153,7 @@ def test_open_refuses_a_config_that_would_turn_off_the_running_servers_audit_log
     with pykvd.open(path, Config(audit_log="writes"), timeout=60):
         running = daemon(path)
         with pytest.raises(OpenError, match=r"would drop protection \(audit_log\)"):
-            pykvd.open(path, Config(), timeout=20)
+            pykvd.open(path, Config(audit_log=Config().audit_log), timeout=20)
         assert daemon(path) == running
 
 

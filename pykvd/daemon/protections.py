@@ -1,0 +1,66 @@
+"""Keeps a directory protected: by what it remembers, and against hosts that are not its members."""
+
+from __future__ import annotations
+
+from ipaddress import ip_address
+from typing import TYPE_CHECKING
+
+from pykvd.config import URL, ConfigError
+from pykvd.config.urls import parse_address
+from pykvd.daemon.changes import PROTECTIONS, weakens
+
+if TYPE_CHECKING:
+    from collections.abc import Set as AbstractSet
+
+    from pykvd.daemon.protocol import Settings
+
+#: Options that are no protection themselves, but say how the option before them works.
+_COMPANIONS = {
+    "auto_compaction_retention": ("auto_compaction_mode",),
+    "backup_to": ("backup_every", "backup_lag", "backup_log"),
+    "cert_file": ("key_file", "client_cert_file", "client_key_file"),
+    "peer_cert_file": ("peer_key_file", "peer_client_cert_file", "peer_client_key_file"),
+}
+#: Options that say how long history and backups are kept.
+_RETENTIONS = ("auto_compaction_retention", "backup_keep")
+
+
+def omitted_protections(last: Settings, new: Settings, named: AbstractSet[str]) -> Settings:
+    """Return the protections among a directory's `last` settings that a Config has left out.
+
+    `new` are the Config's settings. `named` has the options that it gives, even as their default.
+    """
+    omitted = last.keys() - new.keys() - named
+    names = {name for name in omitted if name in PROTECTIONS and weakens(name, last, new)}
+    names |= omitted.intersection(_RETENTIONS)
+    names |= omitted.intersection(each for name in names for each in _COMPANIONS.get(name, ()))
+    if "backup_to" not in names and "backup_to" not in new:
+        names = {name for name in names if not name.startswith("backup_")}
+    return {name: last[name] for name in sorted(names)}
+
+
+def check_peers(settings: Settings) -> None:
+    """Raise ConfigError if `join` would open the store to any host, and has not chosen that."""
+    checks_peers = settings.get("peer_cert_file") and settings.get("peer_trusted_ca_file")
+    addresses = settings.get("join", ())
+    if checks_peers or all(map(_is_deliberate, addresses)):
+        return
+    has_certificate = settings.get("peer_cert_file") or settings.get("peer_auto_tls")
+    like = URL.parse(f"{'https' if has_certificate else 'http'}://localhost:2380")
+    urls = (each if each.startswith("_") else str(parse_address(each, like)) for each in addresses)
+    raise ConfigError(
+        "join: any host that reaches the peer port could read and change the store. Check the "
+        "peers' certificates, with peer_cert_file, peer_key_file and peer_trusted_ca_file. Or, "
+        f'if only trusted hosts reach that port, write join="{",".join(urls)}"'
+    )
+
+
+def _is_deliberate(address: str) -> bool:
+    """Whether an address names its scheme, as an SRV name does too, or stays on this machine."""
+    if "://" in address or address.startswith("_"):
+        return True
+    host = parse_address(address, URL.parse("http://localhost:2380")).host
+    try:
+        return ip_address(host).is_loopback
+    except ValueError:
+        return host == "localhost"

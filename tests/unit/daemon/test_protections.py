@@ -1,0 +1,106 @@
+"""A Config cannot drop a directory's protections by omission, or open it to any host."""
+
+import pickle
+import re
+import shutil
+import warnings
+from dataclasses import replace
+
+import pytest
+
+from pykvd import Config
+from pykvd.common.files.pinned_paths import Pins
+from pykvd.config import ConfigError
+from pykvd.daemon.protocol import Files
+from pykvd.daemon.settings import protected_settings, remember
+
+BACKUPS = {"backup_to": "s3://b/p", "backup_keep": "365d", "backup_key_file": "/k", "backup_lag": 9}
+TLS = {"cert_file": "/c", "key_file": "/k", "client_cert_auth": True, "require_auth": True}
+HISTORY = {"auto_compaction_retention": "100", "auto_compaction_mode": "revision"}
+PEERS = {"peer_cert_file": "/c", "peer_key_file": "/k", "peer_trusted_ca_file": "/ca"}
+
+
+@pytest.fixture
+def opened(tmp_path):
+    """Gives the settings and warnings of an `open` in a directory that remembers `last`."""
+    files = Files(str(tmp_path / "app"))
+    (tmp_path / "app" / "daemon").mkdir(parents=True)
+
+    def open_with(last, config, *, is_copy=False):
+        remember(files, last, Pins())
+        place = shutil.copytree(files.directory, tmp_path / "copy") if is_copy else files.directory
+        with warnings.catch_warnings(record=True, action="always") as caught:
+            settings = protected_settings(Files(str(place)), config)
+        return settings, [str(each.message) for each in caught]
+
+    return open_with
+
+
+@pytest.mark.parametrize("last", [BACKUPS, TLS, HISTORY, PEERS])
+@pytest.mark.parametrize(
+    "config", [Config(log_level="debug"), replace(Config(), log_level="debug")]
+)
+def test_protections_that_a_config_omits_are_kept_with_a_warning(opened, last, config):
+    settings, (warning,) = opened(last | {"max_txn_ops": 7}, config)
+    assert settings == last | {"log_level": "debug"}
+    assert f"keeps its {', '.join(sorted(last))}, which" in warning
+
+
+@pytest.mark.parametrize(
+    ("last", "config", "settings"),
+    [
+        (BACKUPS, Config(**BACKUPS), BACKUPS),
+        (BACKUPS, Config(backup_to=""), {}),
+        (BACKUPS, pickle.loads(pickle.dumps(Config(backup_to=""))), {}),
+        (BACKUPS, replace(Config(backup_to="s3://b/p"), backup_to=""), {}),
+        (TLS, Config(cert_file="", client_cert_auth=False, require_auth=False), {}),
+        ({"auto_tls": True}, Config(cert_file="/c"), {"cert_file": "/c"}),
+        # Not 24 revisions.
+        (HISTORY, Config(auto_compaction_retention="24"), {"auto_compaction_retention": "24"}),
+    ],
+)
+def test_an_explicit_value_replaces_a_protection_without_a_warning(opened, last, config, settings):
+    assert opened(last, config) == (settings, [])
+
+
+def test_a_config_that_names_only_the_archive_keeps_its_retention_and_key(opened):
+    settings, _ = opened(BACKUPS, Config(backup_to="s3://b/p"))
+    assert settings.keys() == {"backup_to", "backup_keep", "backup_key_file"}
+
+
+def test_a_copy_of_a_directory_does_not_write_to_the_archive_of_the_original(opened):
+    assert opened(BACKUPS, Config(), is_copy=True) == ({}, [])
+
+
+def test_naming_a_default_does_not_make_a_config_differ():
+    assert len({Config(backup_to=""), Config()}) == 1
+
+
+@pytest.mark.parametrize(
+    ("options", "pasted"),
+    [
+        ({"join": "10.0.0.1,b:7"}, "http://10.0.0.1:2380,http://b:7"),
+        ({"join": "127.0.0.1,http://a:1,b"}, "http://127.0.0.1:2380,http://b:2380,http://a:1"),
+        ({"join": "a,b", "peer_auto_tls": True}, "https://a:2380,https://b:2380"),
+        ({"join": "a,b", "peer_trusted_ca_file": "/ca"}, "http://a:2380,http://b:2380"),
+    ],
+)
+def test_join_without_a_check_of_peers_is_refused_with_a_list_that_works(opened, options, pasted):
+    with pytest.raises(ConfigError, match="any host that reaches the peer port") as refusal:
+        opened({}, Config(**options))
+    (offered,) = re.findall(r'join="(.*)"', str(refusal.value))
+    assert set(offered.split(",")) == set(pasted.split(","))
+    assert opened({}, Config(**options | {"join": offered}))[0]["join"]
+
+
+@pytest.mark.parametrize(
+    ("last", "options"),
+    [
+        ({}, {"join": "127.0.0.1:1,[::1]:2,localhost:3"}),
+        ({}, {"join": "_etcd-server._tcp.example.com"}),
+        ({}, {"join": "a,b", **PEERS}),
+        (PEERS, {"join": "a,b"}),
+    ],
+)
+def test_join_needs_no_scheme_on_loopback_or_if_peers_are_checked(opened, last, options):
+    assert opened(last, Config(**options))[0]["join"]
